@@ -7,12 +7,13 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use corelog_broker::io::connection::{Conn, RemoteAddr};
 use corelog_broker::io::disk::{DiskDone, DiskOrder};
 use corelog_broker::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_broker::io::random::Random;
 use corelog_broker::io::time::{Monotonic, Now, Wall};
 use corelog_broker::shard::effect::{Effect, Effects};
-use corelog_broker::shard::event::{Conn, Event, RemoteAddr};
+use corelog_broker::shard::event::Event;
 use corelog_broker::shard::{Shard, ShardConfig};
 use corelog_protocol::Durability;
 use corelog_protocol::batch::{BatchBuilder, NewRecord};

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::io;
 
+use corelog_broker::io::connection::{Conn, RemoteAddr};
 use corelog_broker::io::disk::{DiskDone, DiskOrder, OpId};
 use corelog_broker::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_broker::io::random::Random;
@@ -11,7 +12,7 @@ use corelog_broker::io::time::{Monotonic, Now, Wall};
 use corelog_broker::shard::Shard;
 use corelog_broker::shard::config::ShardConfig;
 use corelog_broker::shard::effect::{Effect, Effects};
-use corelog_broker::shard::event::{Conn, Event, RemoteAddr};
+use corelog_broker::shard::event::Event;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{ClusterId, Incarnation, PartitionId, ShardId};
 use corelog_protocol::message::{TopicCreate, TopicCreateReply, TopicSettings};

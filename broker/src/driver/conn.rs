@@ -9,8 +9,8 @@ use socket2::SockRef;
 
 use crate::driver::memory::DmaMemory;
 use crate::driver::task::WaitingTask;
+use crate::io::connection::Conn;
 use crate::io::memory::{Memory, Piece};
-use crate::shard::event::Conn;
 
 /// Pieces in one system call. A step produces few replies; Linux accepts up to 1,024 pieces.
 const PIECES_PER_SEND: usize = 64;

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use corelog_protocol::ids::ShardId;
 
 use crate::driver::task::WaitingTask;
-use crate::shard::event::DialId;
+use crate::io::connection::DialId;
 
 /// Connection attempts of one shard in flight. Further ones are queued, so that a shard with many links to open does not
 /// exhaust the process's descriptors.

@@ -13,9 +13,10 @@ use glommio::net::TcpStream;
 use crate::driver::conn::{Closing, Connection, Flushed, Reading};
 use crate::driver::core::{Core, Inner, Life};
 use crate::driver::task::yield_to_io;
+use crate::io::connection::{Conn, DialId, RemoteAddr};
 use crate::io::memory::{Memory, Piece};
 use crate::limits::RECEIVE_BYTES;
-use crate::shard::event::{Conn, DialId, Event, RemoteAddr};
+use crate::shard::event::Event;
 
 /// Full reads of one connection in a row. 4 x 64 KiB is about 0.1 ms of copying, the longest delay for other
 /// connections.

@@ -14,12 +14,13 @@ use crate::driver::Broker;
 use crate::driver::machine::Machine;
 use crate::driver::memory::DmaMemory;
 use crate::fatal::FatalReason;
+use crate::io::connection::{Conn, DialId};
 use crate::io::disk::{DirectoryId, DiskDone, DiskError, DiskOrder, DiskPath, FileId, OpId};
 use crate::io::memory::{Memory, Piece, Slot};
 use crate::io::time::{Nanos, Now};
 use crate::shard::ShardConfig;
 use crate::shard::effect::{Effect, Effects};
-use crate::shard::event::{Conn, DialId, Event};
+use crate::shard::event::Event;
 use crate::shard::message::ShardMessage;
 
 /// Answers each line that a connection sends. The first word is the command:

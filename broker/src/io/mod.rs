@@ -3,7 +3,9 @@
 //! The driver and the simulator provide these; `log/`, `session/`, `replica/` and `shard/` use them. Nothing here does
 //! I/O by itself.
 
+pub mod connection;
 pub mod disk;
+pub mod jobs;
 pub mod memory;
 
 pub use corelog_protocol::{random, time};

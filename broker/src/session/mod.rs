@@ -9,8 +9,8 @@ pub mod table;
 
 use corelog_protocol::ids::{BrokerId, ShardId};
 
-use crate::shard::event::{Conn, RemoteAddr};
-use crate::shard::jobs::JobId;
+use crate::io::connection::{Conn, RemoteAddr};
+use crate::io::jobs::JobId;
 use incoming::Incoming;
 use outgoing::Outgoing;
 

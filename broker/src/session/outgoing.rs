@@ -3,10 +3,9 @@
 
 use std::collections::VecDeque;
 
+use crate::io::connection::{Conn, SendQueue};
 use crate::io::memory::{Memory, Piece, Slot};
 use crate::limits::SLOT_BYTES_MIN;
-use crate::shard::effect::Effects;
-use crate::shard::event::Conn;
 
 #[derive(Debug, Default)]
 pub struct Outgoing {
@@ -72,13 +71,18 @@ impl Outgoing {
     }
 
     /// Orders everything queued to be sent. Returns the number of bytes, 0 if the queue is empty.
-    pub fn flush<M: Memory>(&mut self, memory: &mut M, effects: &mut Effects, conn: Conn) -> usize {
+    pub fn flush<M: Memory>(
+        &mut self,
+        memory: &mut M,
+        sends: &mut impl SendQueue,
+        conn: Conn,
+    ) -> usize {
         self.close_slot(memory);
         if self.pieces.is_empty() {
             return 0;
         }
         let bytes = std::mem::take(&mut self.pieces_bytes);
-        effects.send(conn, self.pieces.drain(..));
+        sends.push_send(conn, self.pieces.drain(..));
         self.sends.push_back(bytes);
         self.unsent_bytes += bytes;
         bytes

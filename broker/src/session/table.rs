@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Phase, Role, Session};
-use crate::shard::event::{Conn, RemoteAddr};
+use crate::io::connection::{Conn, RemoteAddr};
 
 #[derive(Debug, Default)]
 pub struct Sessions {

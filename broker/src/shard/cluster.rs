@@ -10,7 +10,6 @@ use corelog_protocol::message::{
 };
 
 use super::Cx;
-use super::event::Conn;
 use super::forward::{Forward, ForwardKind};
 use super::lane::ReplyTarget;
 use super::message::{Answer, Change, Refusal, ShardMessage};
@@ -20,6 +19,7 @@ use crate::controller::membership::broker_of;
 use crate::controller::raft::{Members, ReplicaId};
 use crate::controller::status::ReplicationStatus;
 use crate::controller::{BrokerRecord, LaneRecord};
+use crate::io::connection::Conn;
 use crate::io::memory::Memory;
 
 /// Upper bounds for a lane, a replica and a broker in a reply, in bytes.

@@ -9,10 +9,10 @@ use corelog_protocol::message::Encoder;
 
 use super::Cx;
 use super::effect::Effect;
-use super::event::{Conn, RemoteAddr};
 use super::links::Links;
 use super::message::Refusal;
 use super::receive::Flow;
+use crate::io::connection::{Conn, RemoteAddr};
 use crate::io::memory::{Memory, Piece};
 use crate::limits::{
     FRAME_BYTES_PER_TICK_MIN, FRAME_TICKS_MAX, FRAMES_MALFORMED_MAX, FRAMES_UNSUPPORTED_MAX,

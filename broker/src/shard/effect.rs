@@ -9,10 +9,10 @@ use std::ops::Range;
 
 use corelog_protocol::ids::ShardId;
 
+use crate::io::connection::{Conn, DialId, SendQueue};
 use crate::io::disk::{DiskOrder, DiskQueue, OpId};
 use crate::io::memory::Piece;
 use crate::io::time::Monotonic;
-use crate::shard::event::{Conn, DialId};
 use crate::shard::message::ShardMessage;
 
 #[derive(Debug)]
@@ -93,5 +93,11 @@ impl Effects {
 impl DiskQueue for Effects {
     fn push_disk_order(&mut self, op: OpId, order: DiskOrder) {
         self.push(Effect::Disk { op, order });
+    }
+}
+
+impl SendQueue for Effects {
+    fn push_send(&mut self, conn: Conn, pieces: impl IntoIterator<Item = Piece>) {
+        self.send(conn, pieces);
     }
 }

@@ -5,27 +5,9 @@ use std::net::SocketAddr;
 use corelog_protocol::ids::{BrokerId, ShardId};
 
 use super::message::ShardMessage;
+use crate::io::connection::{Conn, DialId, RemoteAddr};
 use crate::io::disk::{DiskDone, OpId};
 use crate::io::memory::Piece;
-
-/// A connection of this shard. The driver chooses `index` (small, reused) and a `generation` that differs at each
-/// reuse. So a late completion cannot hit the next connection with the same index.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Conn {
-    pub index: u32,
-    pub generation: u32,
-}
-
-/// Remote address of a connection, for limits and log lines. IPv4 is mapped into IPv6.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct RemoteAddr {
-    pub address: [u8; 16],
-    pub port: u16,
-}
-
-/// A connection attempt that the shard ordered with `Effect::Dial`. Never reused in a shard's life.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct DialId(pub u64);
 
 #[derive(Debug)]
 pub enum Event {

@@ -12,13 +12,13 @@ use corelog_protocol::message::{
 
 use super::Cx;
 use super::effect::Effect;
-use super::event::Conn;
 use super::fetch::FetchHandler;
 use super::forward::{Forward, ForwardKind};
-use super::jobs::JobId;
 use super::lane::ReplyTarget;
 use super::message::{Answer, ShardMessage, Token};
 use super::status::CounterSelection;
+use crate::io::connection::Conn;
+use crate::io::jobs::JobId;
 use crate::io::memory::{Memory, Piece};
 
 #[derive(Debug)]

@@ -7,12 +7,12 @@ use corelog_protocol::ids::{LaneId, ShardId};
 
 use super::effect::Effect;
 use super::fetch::DamagedRead;
-use super::jobs::JobId;
 use super::lane::{LaneState, ReadOwner, ReadRole};
 use super::lifecycle::Shutdown;
 use super::message::ShardMessage;
 use super::{Cx, Parts};
 use crate::io::disk::DirectoryId;
+use crate::io::jobs::JobId;
 use crate::io::memory::{Memory, Piece};
 use crate::io::time::{Monotonic, Nanos};
 use crate::limits::{GROUP_TICK_MS, LANE_WAKE_MS_MIN, PARTITIONS_PER_REQUEST_MAX, TICK_MS};

@@ -9,11 +9,11 @@ use corelog_protocol::ids::{PartitionId, ShardId};
 
 use super::Cx;
 use super::effect::Effect;
-use super::event::Conn;
-use super::jobs::{JobId, Jobs};
 use super::message::{Answer, Refusal, ShardMessage, Token};
 use super::replies::RECOVERING;
 use super::topics::AdminHandler;
+use crate::io::connection::Conn;
+use crate::io::jobs::{JobId, Jobs};
 use crate::io::memory::Memory;
 use crate::limits::FORWARDS_MAX;
 

@@ -8,9 +8,9 @@ use corelog_protocol::message::{Hello, HelloReply};
 use super::Cx;
 use super::connections::Connections;
 use super::controller::REMOVED;
-use super::event::Conn;
 use super::message::Refusal;
 use super::receive::Flow;
+use crate::io::connection::Conn;
 use crate::io::memory::Memory;
 use crate::session::Phase;
 

@@ -8,11 +8,11 @@ use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId, ShardId};
 use corelog_protocol::{Durability, ErrorCode};
 
 use super::batch::NewBatch;
-use super::event::Conn;
-use super::jobs::JobId;
 use super::message::Token;
 use super::replication::ReplicaContext;
 use crate::controller::view::View;
+use crate::io::connection::Conn;
+use crate::io::jobs::JobId;
 use crate::io::time::Monotonic;
 use crate::log::{Log, ReadId};
 use crate::replica::{Leader, Meter, Replica, Traffic};

@@ -23,12 +23,12 @@ use corelog_protocol::ids::{LaneId, ShardId};
 
 use super::controller::Controller;
 use super::effect::Effect;
-use super::event::Conn;
 use super::lane::{Lane, LaneState};
 use super::log_config::log_config;
 use super::message::ShardMessage;
 use super::{Cx, Parts};
 use crate::controller::view::View;
+use crate::io::connection::Conn;
 use crate::io::disk::DirectoryId;
 use crate::io::memory::Memory;
 use crate::io::random::Random;

@@ -8,13 +8,13 @@ use corelog_protocol::frame::FrameHeader;
 use corelog_protocol::message::{OffsetsAnswer, OffsetsQuery, OffsetsReply};
 
 use super::Cx;
-use super::event::Conn;
 use super::fan_out::refused_offsets;
 use super::fetch::FetchHandler;
-use super::jobs::{JobId, Jobs};
 use super::lane::{ReadOwner, ReplyTarget};
 use super::message::Answer;
 use super::replies::{OVERLOADED, STOPPING};
+use crate::io::connection::Conn;
+use crate::io::jobs::{JobId, Jobs};
 use crate::io::memory::Memory;
 use crate::limits::FETCHES_MAX;
 use crate::log::Lookup;

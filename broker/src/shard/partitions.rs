@@ -5,7 +5,7 @@
 
 use corelog_protocol::ids::PartitionId;
 
-use super::jobs::JobId;
+use crate::io::jobs::JobId;
 
 const PAGE: usize = 256;
 const NONE: u32 = u32::MAX;

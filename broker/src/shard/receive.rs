@@ -13,13 +13,13 @@ use corelog_protocol::peer::PeerHello;
 use corelog_protocol::produce::Produce;
 
 use super::effect::Effect;
-use super::event::{Conn, RemoteAddr};
 use super::fetch::has_duplicates;
 use super::lane::ReplyTarget;
 use super::message::Refusal;
 use super::produce::{EXPIRED, KIND};
 use super::topics::LocalChange;
 use super::{Cx, Parts};
+use crate::io::connection::{Conn, RemoteAddr};
 use crate::io::memory::{Memory, Piece};
 use crate::limits::{
     FRAME_BYTES_HARD, FRAME_BYTES_PRE_HELLO, PEER_CONNECTIONS_RESERVED, RECEIVE_BYTES,

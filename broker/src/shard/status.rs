@@ -5,10 +5,10 @@ use corelog_protocol::message::{COUNTERS_MAX, ShardCounters as WireCounters, Sta
 
 use super::Cx;
 use super::connections::Connections;
-use super::event::Conn;
 use super::fetch::{FetchHandler, Fetches};
 use super::lanes::Lanes;
 use super::partitions::Partitions;
+use crate::io::connection::Conn;
 use crate::io::memory::Memory;
 use crate::io::time::Monotonic;
 use crate::log::LogCounters;

@@ -15,9 +15,7 @@ use corelog_protocol::message::{
 
 use super::Cx;
 use super::connections::Connections;
-use super::event::Conn;
 use super::forward::{Forward, ForwardKind, METADATA_LOST};
-use super::jobs::Jobs;
 use super::lane::ReplyTarget;
 use super::lanes::Lanes;
 use super::message::{Answer, Change, Refusal, ShardMessage};
@@ -27,6 +25,8 @@ use super::topic_info::{
 };
 use crate::controller::topic::is_valid_name;
 use crate::controller::{Topic, TopicChanges, TopicSettings};
+use crate::io::connection::Conn;
+use crate::io::jobs::Jobs;
 use crate::io::memory::Memory;
 use crate::limits::RETRY_AFTER_MS;
 use crate::log::Retention;

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use corelog_protocol::ids::BrokerId;
 
 use super::{LinkState, Links, PeerShard};
+use crate::io::connection::{Conn, DialId, RemoteAddr};
 use crate::io::memory::Memory;
 use crate::io::time::{Monotonic, Nanos};
 use crate::limits::{REDIAL_MS_MAX, REDIAL_MS_MIN};
@@ -12,7 +13,6 @@ use crate::session::{Role, Session};
 use crate::shard::Cx;
 use crate::shard::connections::Connections;
 use crate::shard::effect::Effect;
-use crate::shard::event::{Conn, DialId, RemoteAddr};
 
 impl Links {
     /// Dials the links that are due.

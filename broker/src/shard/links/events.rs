@@ -8,9 +8,9 @@ use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::message::ErrorReply;
 use corelog_protocol::peer::{PEER_VERSION, PeerHello, PeerHelloReply, PeerRelation};
 
+use crate::io::connection::{Conn, DialId};
 use crate::io::memory::{Memory, Piece};
 use crate::session::{Phase, Role};
-use crate::shard::event::{Conn, DialId};
 use crate::shard::links::PeerShard;
 use crate::shard::receive::Flow;
 use crate::shard::{Cx, Parts};

@@ -10,13 +10,13 @@ use corelog_protocol::peer::{PEER_VERSION, PeerHello, PeerHelloReply, PeerIdenti
 
 use super::{LinkState, Links, PeerShard};
 use crate::controller::view::View;
+use crate::io::connection::Conn;
 use crate::io::memory::Memory;
 use crate::io::time::Nanos;
 use crate::limits::{KNOWN_PEERS_MAX, REDIAL_MS_MAX, REDIAL_MS_MIN};
 use crate::session::{Phase, Role};
 use crate::shard::connections::Connections;
 use crate::shard::controller::REMOVED;
-use crate::shard::event::Conn;
 use crate::shard::message::Refusal;
 use crate::shard::{Cx, ShardConfig};
 

@@ -22,8 +22,8 @@ use std::net::SocketAddr;
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::peer::PeerIdentity;
 
-use super::event::{Conn, DialId};
 use crate::controller::BROKERS_MAX;
+use crate::io::connection::{Conn, DialId};
 use crate::io::time::{Monotonic, Nanos};
 
 /// A shard of another broker.

@@ -3,11 +3,11 @@
 use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind};
 use corelog_protocol::ids::{BrokerId, ShardId};
 
+use crate::io::connection::Conn;
 use crate::io::memory::{Memory, Piece};
 use crate::limits::{FRAME_BYTES_HARD, PEER_SEND_BYTES_MAX, REPLICATION_FRAME_BYTES};
 use crate::shard::Cx;
 use crate::shard::connections::Connections;
-use crate::shard::event::Conn;
 
 impl Connections {
     /// Sends a frame to a shard of another broker, and retains the payload's buffers until it is sent. Returns false if

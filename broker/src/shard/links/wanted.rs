@@ -8,11 +8,11 @@ use corelog_protocol::ids::{BrokerId, ShardId};
 use super::handshake::has_stale_disks;
 use super::{Link, LinkState, Links, PeerShard};
 use crate::controller::view::lane_shard;
+use crate::io::connection::Conn;
 use crate::io::memory::Memory;
 use crate::io::time::Nanos;
 use crate::limits::REDIAL_MS_MIN;
 use crate::shard::Cx;
-use crate::shard::event::Conn;
 
 /// Required links with the addresses to try, at least one each.
 pub(super) type WantedLinks = BTreeMap<PeerShard, Vec<SocketAddr>>;

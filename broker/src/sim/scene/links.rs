@@ -6,9 +6,10 @@ use std::net::SocketAddr;
 use corelog_protocol::ids::ShardId;
 
 use super::World;
+use crate::io::connection::{Conn, DialId, RemoteAddr};
 use crate::io::memory::{Memory, Piece};
 use crate::limits::RECEIVE_BYTES;
-use crate::shard::event::{Conn, DialId, Event, RemoteAddr};
+use crate::shard::event::Event;
 
 /// A client's end of a connection.
 #[derive(Debug, Default)]

@@ -36,10 +36,10 @@ mod workload;
 use corelog::engine::AssignmentId;
 use corelog_protocol::ids::ShardId;
 
+use crate::io::connection::{Conn, DialId};
 use crate::io::disk::OpId;
 use crate::io::random::Random;
 use crate::io::time::Monotonic;
-use crate::shard::event::{Conn, DialId};
 use crate::shard::message::ShardMessage;
 use crate::sim::check::history::Kept;
 use crate::sim::disk::Fault;

@@ -16,9 +16,10 @@ use corelog_protocol::preamble::{PREAMBLE_BYTES, Preamble};
 
 use super::bytes::Bytes;
 use super::{Action, BrokerAction, World};
+use crate::io::connection::{Conn, DialId, RemoteAddr};
 use crate::io::memory::{Memory, Piece};
 use crate::limits::RECEIVE_BYTES;
-use crate::shard::event::{Conn, DialId, Event, RemoteAddr};
+use crate::shard::event::Event;
 use crate::sim::wiretap::Wiretap;
 
 /// More than this waiting moves as fast as the sockets allow.
