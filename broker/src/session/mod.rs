@@ -71,15 +71,29 @@ pub struct Session {
     pub outgoing: Outgoing,
     /// Bytes that the session may consume before other sessions have their turn. Negative after a large frame.
     pub credit: i64,
-    /// Frames of unknown kinds or versions, and frames that violated a rule of their kind.
-    pub frames_unsupported: u32,
-    pub frames_malformed: u32,
+    pub bad_frames: BadFrames,
     /// Number of long-running requests in flight: fetches, and requests to other shards.
     pub requests: u32,
     /// Fetches that run on this shard only.
     pub fetches: Vec<JobId>,
     /// Requests with parts on several shards.
     pub fan_outs: Vec<JobId>,
+    pub timeouts: Timeouts,
+    /// Whether the session is in the list of those with frames to send at the end of the step.
+    pub is_dirty: bool,
+}
+
+/// Numbers of refused frames. Too many close the connection.
+#[derive(Debug, Default)]
+pub struct BadFrames {
+    /// Frames of unknown kinds or versions, and frames that violated a rule of their kind.
+    pub unsupported: u32,
+    pub malformed: u32,
+}
+
+/// Counts behind the timeouts of a connection.
+#[derive(Debug, Default)]
+pub struct Timeouts {
     /// Ticks that the connection has spent without hello, with an incomplete frame, or without reading its replies.
     pub ticks_hello: u32,
     pub ticks_frame: u32,
@@ -88,8 +102,6 @@ pub struct Session {
     pub bytes_since_tick: u64,
     /// Whether the timers count ticks for this session.
     pub is_watched: bool,
-    /// Whether the session is in the list of those with frames to send at the end of the step.
-    pub is_dirty: bool,
 }
 
 impl Session {
@@ -104,16 +116,11 @@ impl Session {
             incoming: Incoming::default(),
             outgoing: Outgoing::default(),
             credit: 0,
-            frames_unsupported: 0,
-            frames_malformed: 0,
+            bad_frames: BadFrames::default(),
             requests: 0,
             fetches: Vec::new(),
             fan_outs: Vec::new(),
-            ticks_hello: 0,
-            ticks_frame: 0,
-            ticks_send: 0,
-            bytes_since_tick: 0,
-            is_watched: false,
+            timeouts: Timeouts::default(),
             is_dirty: false,
         }
     }

@@ -180,7 +180,7 @@ impl ProduceHandler<'_> {
 
     /// Replicated lane: more entries may be durable here, in the memory of a quorum, or committed.
     pub(super) fn on_replication_progress<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize) {
-        let (write_done_at, flush_done_at) = self.lanes[lane].last_flush;
+        let (write_done_at, flush_done_at) = self.lanes[lane].times.last_flush;
         if let Some(through) = self.lanes[lane].log.committed_end().0.checked_sub(1) {
             self.on_committed(cx, lane, Lsn(through), write_done_at, flush_done_at);
         }

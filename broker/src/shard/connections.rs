@@ -61,7 +61,7 @@ impl Connections {
     pub(super) fn on_sent<M: Memory>(&mut self, _cx: &mut Cx<'_, M>, conn: Conn) {
         let Some(session) = self.sessions.get_mut(conn) else { return };
         session.outgoing.sent();
-        session.ticks_send = 0;
+        session.timeouts.ticks_send = 0;
         if session.wait == Wait::Sends && session.outgoing.pending_bytes() <= SEND_BYTES_MAX / 2 {
             session.wait = Wait::Turn;
             self.ready.push_back(conn);
@@ -90,7 +90,7 @@ impl Connections {
         let bytes = session.outgoing.flush(cx.memory, cx.effects, conn);
         session.phase = Phase::Closing;
         session.wait = Wait::No;
-        session.ticks_send = 0;
+        session.timeouts.ticks_send = 0;
         cx.counters.bytes_out += bytes as u64;
         cx.counters.sends += u64::from(bytes > 0);
         cx.effects.push(Effect::Close { conn, after_sends });
@@ -102,9 +102,9 @@ impl Connections {
     /// Counts ticks for this connection until none of its timeouts is running.
     pub(super) fn watch(&mut self, conn: Conn) {
         if let Some(session) = self.sessions.get_mut(conn)
-            && !session.is_watched
+            && !session.timeouts.is_watched
         {
-            session.is_watched = true;
+            session.timeouts.is_watched = true;
             self.watched.push(conn);
         }
     }
@@ -114,8 +114,8 @@ impl Connections {
         let Some(session) = self.sessions.get_mut(conn) else { return false };
         let is_sending = session.outgoing.has_sends();
         if is_sending {
-            session.ticks_send += 1;
-            if session.ticks_send > SEND_TICKS_MAX {
+            session.timeouts.ticks_send += 1;
+            if session.timeouts.ticks_send > SEND_TICKS_MAX {
                 cx.counters.connections_stalled += 1;
                 if session.phase == Phase::Closing {
                     // Replaces the close that waits for the sends.
@@ -130,8 +130,8 @@ impl Connections {
             return is_sending;
         }
         if session.phase == Phase::BeforeHello {
-            session.ticks_hello += 1;
-            if session.ticks_hello > HELLO_TICKS_MAX {
+            session.timeouts.ticks_hello += 1;
+            if session.timeouts.ticks_hello > HELLO_TICKS_MAX {
                 cx.counters.connections_timed_out += 1;
                 self.close(cx, conn, true);
             }
@@ -139,10 +139,10 @@ impl Connections {
         }
         let is_partial = session.incoming.held_bytes() > 0 || session.incoming.skip > 0;
         if is_partial && session.wait == Wait::No {
-            let has_moved = session.bytes_since_tick >= FRAME_BYTES_PER_TICK_MIN as u64;
-            session.ticks_frame += u32::from(!has_moved);
-            session.bytes_since_tick = 0;
-            if session.ticks_frame > FRAME_TICKS_MAX {
+            let has_moved = session.timeouts.bytes_since_tick >= FRAME_BYTES_PER_TICK_MIN as u64;
+            session.timeouts.ticks_frame += u32::from(!has_moved);
+            session.timeouts.bytes_since_tick = 0;
+            if session.timeouts.ticks_frame > FRAME_TICKS_MAX {
                 cx.counters.connections_timed_out += 1;
                 self.close(cx, conn, true);
             }
@@ -210,10 +210,10 @@ impl Connections {
         cx.counters.frames_unsupported += 1;
         self.refuse_unsupported(cx, conn, frame.correlation, frame.kind);
         let Some(session) = self.sessions.answerable(conn) else { return rest };
-        session.frames_unsupported += 1;
+        session.bad_frames.unsupported += 1;
         let whole = corelog_protocol::frame::FRAME_HEADER_BYTES as u64 + frame.skip_bytes;
         if session.phase == Phase::BeforeHello
-            && session.frames_unsupported >= FRAMES_UNSUPPORTED_MAX
+            && session.bad_frames.unsupported >= FRAMES_UNSUPPORTED_MAX
         {
             self.close(cx, conn, true);
             return rest;
@@ -236,8 +236,10 @@ impl Connections {
         let refusal = Refusal::new(ErrorCode::Malformed, reason);
         self.refuse_conn(cx, conn, header.correlation, header.kind.to_wire(), refusal);
         let Some(session) = self.sessions.answerable(conn) else { return Flow::Done };
-        session.frames_malformed += 1;
-        if session.phase == Phase::BeforeHello || session.frames_malformed >= FRAMES_MALFORMED_MAX {
+        session.bad_frames.malformed += 1;
+        if session.phase == Phase::BeforeHello
+            || session.bad_frames.malformed >= FRAMES_MALFORMED_MAX
+        {
             self.close(cx, conn, true);
         }
         Flow::Done

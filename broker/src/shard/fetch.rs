@@ -63,9 +63,9 @@ pub(super) struct FetchJob {
     waiting: FetchWait,
     /// Number of the current long poll. Waiter lists may still name an earlier one, which is then ignored.
     wait_number: u32,
-    /// Index of the partition that the pass has reached, and the role in which it is read.
-    next: usize,
+    /// Role in which the current partition is read.
     read_role: ReadRole,
+    /// Results of this pass, in the order of the request. The length is the index of the current partition.
     found: Vec<FetchedPartition>,
     pieces: Vec<Piece>,
     bytes: usize,
@@ -208,7 +208,6 @@ impl FetchHandler<'_> {
             deadline: cx.now.monotonic + wait,
             waiting: FetchWait::No,
             wait_number: 0,
-            next: 0,
             read_role: ReadRole::Leader,
             found: Vec::with_capacity(fetch.partitions.len()),
             pieces: Vec::new(),
@@ -249,7 +248,7 @@ impl FetchHandler<'_> {
             // Reserve memory for the read: its buffer lives until the slowest client has read the reply.
             let free = cx.room();
             let job = self.fetches.jobs.get_mut(id)?;
-            let Some(&wanted) = job.fetch.partitions.get(job.next) else { break };
+            let Some(&wanted) = job.fetch.partitions.get(job.found.len()) else { break };
             let Some(local) = self.partitions.get_mut(wanted.partition) else {
                 let code = cx.unknown_partition(wanted.partition).code;
                 self.add_result(id, wanted.partition, Err(code), 0, None);
@@ -338,7 +337,7 @@ impl FetchHandler<'_> {
         bounds: PartitionBounds,
     ) -> Option<DamagedRead> {
         let job = self.fetches.jobs.get_mut(id)?;
-        let (partition, voice) = (job.fetch.partitions[job.next].partition, job.read_role);
+        let (partition, voice) = (job.fetch.partitions[job.found.len()].partition, job.read_role);
         match read {
             Read::Ready { bytes } => {
                 let listed: usize =
@@ -396,13 +395,13 @@ impl FetchHandler<'_> {
             return self.add_lost_range(fetch, bounds, range);
         }
         let Some(job) = self.fetches.jobs.get(fetch) else { return };
-        let partition = job.fetch.partitions[job.next].partition;
+        let partition = job.fetch.partitions[job.found.len()].partition;
         self.add_error(fetch, partition, ErrorCode::NotLeader, bounds, None);
     }
 
     fn add_lost_range(&mut self, id: JobId, bounds: PartitionBounds, range: Range<Offset>) {
         let Some(job) = self.fetches.jobs.get(id) else { return };
-        let partition = job.fetch.partitions[job.next].partition;
+        let partition = job.fetch.partitions[job.found.len()].partition;
         let range = Some(range).filter(|range| range.start < range.end);
         self.add_error(id, partition, ErrorCode::RangeCorrupt, bounds, range);
     }
@@ -444,7 +443,6 @@ impl FetchHandler<'_> {
             bytes,
             corrupt,
         });
-        job.next += 1;
     }
 
     /// The pass is complete: answers the client, or starts a long poll.
@@ -471,7 +469,6 @@ impl FetchHandler<'_> {
             cx.memory.release(piece.slot);
         }
         job.missing_bytes = u64::from(job.fetch.bytes_min) - job.bytes as u64;
-        job.next = 0;
         job.bytes = 0;
         job.is_stale = false;
         job.found.clear();
@@ -523,7 +520,7 @@ impl FetchHandler<'_> {
         *cx.held_bytes -= read_bytes;
         let before = job.pieces.len();
         job.pieces.extend(pieces);
-        let partition = job.fetch.partitions[job.next].partition;
+        let partition = job.fetch.partitions[job.found.len()].partition;
         let lane = self.partitions.get(partition).map(|local| usize::from(local.lane));
         let now = cx.now.monotonic;
         let serves = |lane: &usize| {

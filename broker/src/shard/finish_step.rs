@@ -78,7 +78,7 @@ impl Parts {
                 if is_metadata {
                     self.on_metadata_durable(cx, through);
                 } else if self.lanes[lane].replica_context.is_some() {
-                    self.lanes[lane].last_flush = (write_done_at, flush_done_at);
+                    self.lanes[lane].times.last_flush = (write_done_at, flush_done_at);
                     self.on_replica_durable(cx, lane);
                 } else {
                     self.produce().on_committed(cx, lane, through, write_done_at, flush_done_at);
@@ -259,10 +259,7 @@ impl Parts {
     /// Reports the next deadline to the driver, if it is earlier than the one that the driver knows.
     pub(super) fn order_wake<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
         let never = Monotonic(u64::MAX);
-        let is_waited_for = self
-            .lanes
-            .iter()
-            .any(|lane| !lane.waiting_conns.is_empty() || !lane.forwarded_batches.is_empty());
+        let is_waited_for = self.lanes.iter().any(|lane| !lane.waiting.is_empty());
         if self.timers.tick_at == never && (is_waited_for || !self.connections.watched.is_empty()) {
             self.timers.tick_at = cx.now.monotonic + Nanos::from_millis(TICK_MS);
         }

@@ -88,19 +88,10 @@ pub struct Lane {
     pub is_recovered: bool,
     /// Batches that are not committed, in LSN order.
     pub pending: VecDeque<PendingAck>,
-    /// Whether the last batch that got space came from another shard. Local and forwarded batches take turns.
-    pub last_was_forwarded: bool,
-    /// Pairs (LSN, time): every entry below the LSN was ready to be written at that time. Oldest first.
-    pub turn_times: VecDeque<(Lsn, Monotonic)>,
-    /// Pairs (LSN, time): every entry below the LSN had been sent to enough followers for a quorum at that time. Oldest
-    /// first.
-    pub replication_times: VecDeque<(Lsn, Monotonic)>,
+    pub times: StageClock,
     /// The log refused an append for lack of space. Cleared by `LogEvent::Room`.
     pub is_busy: bool,
-    /// Connections with a batch for this lane that wait for space, oldest first.
-    pub waiting_conns: VecDeque<Conn>,
-    /// Batches from other shards that wait for space.
-    pub forwarded_batches: VecDeque<NewBatch>,
+    pub waiting: WaitingBatches,
     pub reads: BTreeMap<ReadId, ReadOwner>,
     /// Reads that the log refused because too many were in flight.
     pub reads_to_retry: VecDeque<ReadOwner>,
@@ -108,13 +99,40 @@ pub struct Lane {
     pub deadline_min: Monotonic,
     /// Ends of the entries acknowledged before their commit: at level `leader_durable`, and at level `quorum_memory`.
     pub early_acked: (Lsn, Lsn),
-    /// Completion times of the last write and the last flush, for stage times.
-    pub last_flush: (Monotonic, Monotonic),
     /// Bytes and records appended and served here, and their rates per second while this replica leads.
     pub traffic: Traffic,
     pub meter: Option<Meter>,
     /// State of replication. `None` for a lane with a single replica.
     pub replica_context: Option<Box<ReplicaContext>>,
+}
+
+/// When pending batches passed each stage, for the stage times of their acknowledgments.
+#[derive(Debug, Default)]
+pub struct StageClock {
+    /// Pairs (LSN, time): every entry below the LSN was ready to be written at that time. Oldest first.
+    pub turns: VecDeque<(Lsn, Monotonic)>,
+    /// Pairs (LSN, time): every entry below the LSN had been sent to enough followers for a quorum at that time. Oldest
+    /// first.
+    pub replications: VecDeque<(Lsn, Monotonic)>,
+    /// Completion times of the last write and the last flush, for stage times.
+    pub last_flush: (Monotonic, Monotonic),
+}
+
+/// Batches that wait for space in a lane's log.
+#[derive(Debug, Default)]
+pub struct WaitingBatches {
+    /// Connections with a batch for this lane that wait for space, oldest first.
+    pub conns: VecDeque<Conn>,
+    /// Batches from other shards that wait for space.
+    pub forwarded: VecDeque<NewBatch>,
+    /// Whether the last batch that got space came from another shard. Local and forwarded batches take turns.
+    pub last_was_forwarded: bool,
+}
+
+impl WaitingBatches {
+    pub fn is_empty(&self) -> bool {
+        self.conns.is_empty() && self.forwarded.is_empty()
+    }
 }
 
 impl Lane {
@@ -125,17 +143,13 @@ impl Lane {
             state: LaneState::Recovering,
             is_recovered: false,
             pending: VecDeque::new(),
-            last_was_forwarded: false,
-            turn_times: VecDeque::new(),
-            replication_times: VecDeque::new(),
+            times: StageClock::default(),
             is_busy: false,
-            waiting_conns: VecDeque::new(),
-            forwarded_batches: VecDeque::new(),
+            waiting: WaitingBatches::default(),
             reads: BTreeMap::new(),
             reads_to_retry: VecDeque::new(),
             deadline_min: Monotonic(u64::MAX),
             early_acked: (Lsn(0), Lsn(0)),
-            last_flush: (Monotonic(0), Monotonic(0)),
             traffic: Traffic::default(),
             meter: None,
             replica_context: None,
@@ -243,18 +257,19 @@ impl Lane {
     /// The log writes everything appended so far. Records the time for the stage times.
     pub fn on_turn(&mut self, now: Monotonic) {
         let end = self.log.next_lsn();
-        if self.pending.is_empty() || self.turn_times.back().is_some_and(|&(last, _)| last >= end) {
+        if self.pending.is_empty() || self.times.turns.back().is_some_and(|&(last, _)| last >= end)
+        {
             return;
         }
-        self.turn_times.push_back((end, now));
+        self.times.turns.push_back((end, now));
     }
 
     /// When the entry with this LSN was ready to be written. Callers ask in LSN order.
     pub fn turn_time_of(&mut self, lsn: Lsn) -> Option<Monotonic> {
-        while self.turn_times.front().is_some_and(|&(end, _)| end <= lsn) {
-            self.turn_times.pop_front();
+        while self.times.turns.front().is_some_and(|&(end, _)| end <= lsn) {
+            self.times.turns.pop_front();
         }
-        self.turn_times.front().map(|&(_, at)| at)
+        self.times.turns.front().map(|&(_, at)| at)
     }
 
     /// Records the time if more entries have been sent to a quorum since the last call.
@@ -264,24 +279,24 @@ impl Lane {
             return;
         };
         if !self.pending.is_empty()
-            && self.replication_times.back().is_none_or(|&(last, _)| last < end)
+            && self.times.replications.back().is_none_or(|&(last, _)| last < end)
         {
-            self.replication_times.push_back((end, now));
+            self.times.replications.push_back((end, now));
         }
     }
 
     /// When the entry with this LSN had been sent to a quorum. Callers ask in LSN order. `None`: not in this epoch.
     pub fn replication_time_of(&mut self, lsn: Lsn) -> Option<Monotonic> {
-        while self.replication_times.front().is_some_and(|&(end, _)| end <= lsn) {
-            self.replication_times.pop_front();
+        while self.times.replications.front().is_some_and(|&(end, _)| end <= lsn) {
+            self.times.replications.pop_front();
         }
-        self.replication_times.front().map(|&(_, at)| at)
+        self.times.replications.front().map(|&(_, at)| at)
     }
 
     /// No batch waits for an acknowledgment: resets the state kept for them.
     pub fn on_no_pending_acks(&mut self) {
-        self.turn_times.clear();
-        self.replication_times.clear();
+        self.times.turns.clear();
+        self.times.replications.clear();
         // After a truncation, new entries may have lower LSNs.
         self.early_acked = (Lsn(0), Lsn(0));
         self.deadline_min = Monotonic(u64::MAX);
@@ -297,7 +312,7 @@ impl Lane {
 
     /// Whether a waiting batch could be appended now.
     pub fn can_serve_waiting(&self) -> bool {
-        let is_wanted = !self.waiting_conns.is_empty() || !self.forwarded_batches.is_empty();
+        let is_wanted = !self.waiting.is_empty();
         is_wanted && !self.is_busy
     }
 }

@@ -371,10 +371,7 @@ impl Parts {
             self.lanes.iter().all(|lane| lane.state == LaneState::Stopped) && self.close_votes(cx);
         let is_answered = self.forwards.is_empty()
             && self.fetches.jobs.is_empty()
-            && self
-                .lanes
-                .iter()
-                .all(|lane| lane.waiting_conns.is_empty() && lane.forwarded_batches.is_empty())
+            && self.lanes.iter().all(|lane| lane.waiting.is_empty())
             && self.controller.as_ref().is_none_or(|keeper| keeper.is_idle());
         // A hanging disk never completes its operations. Clients are disconnected at the deadline, so that they turn to
         // other brokers.

@@ -389,7 +389,7 @@ impl Parts {
         watched.retain(|&conn| {
             let stays = self.connections.tick_session(cx, conn);
             if !stays && let Some(session) = self.connections.sessions.get_mut(conn) {
-                session.is_watched = false;
+                session.timeouts.is_watched = false;
             }
             stays
         });

@@ -177,7 +177,7 @@ impl ProduceHandler<'_> {
         let batch = Piece::new(slot, 0, bytes.len());
         let received_at = cx.now.monotonic;
         let adopted = NewBatch { origin, produce, checked, batch, socket_ns: 0, received_at };
-        self.lanes[usize::from(lane)].forwarded_batches.push_back(adopted);
+        self.lanes[usize::from(lane)].waiting.forwarded.push_back(adopted);
         self.append_forwarded_batches(cx, usize::from(lane));
     }
 
@@ -185,7 +185,7 @@ impl ProduceHandler<'_> {
         let mut left = SESSION_QUANTUM_BYTES as i64;
         while left > 0
             && !self.lanes[lane].is_busy
-            && !self.lanes[lane].forwarded_batches.is_empty()
+            && !self.lanes[lane].waiting.forwarded.is_empty()
         {
             left -= self.append_next_forwarded(cx, lane);
         }
@@ -197,7 +197,7 @@ impl ProduceHandler<'_> {
         cx: &mut Cx<'_, M>,
         lane: usize,
     ) -> i64 {
-        let Some(&adopted) = self.lanes[lane].forwarded_batches.front() else { return 0 };
+        let Some(&adopted) = self.lanes[lane].waiting.forwarded.front() else { return 0 };
         let NewBatch { origin, batch, .. } = adopted;
         match self.append_batch(cx, lane, &adopted) {
             Err(NotAppended::Wait) => return 0,
@@ -210,7 +210,7 @@ impl ProduceHandler<'_> {
                 self.connections.refuse(cx, origin, KIND, refusal)
             }
         }
-        self.lanes[lane].forwarded_batches.pop_front();
+        self.lanes[lane].waiting.forwarded.pop_front();
         cx.memory.release(batch.slot);
         i64::from(batch.len)
     }

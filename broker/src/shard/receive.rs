@@ -103,7 +103,7 @@ impl Parts {
         }
         incoming.last_byte_at = now;
         incoming.last_bytes = piece.len as usize;
-        session.bytes_since_tick += u64::from(piece.len);
+        session.timeouts.bytes_since_tick += u64::from(piece.len);
         if incoming.is_own(piece) {
             incoming.received_own(piece);
             session.reading = Reading::Paused;
@@ -227,7 +227,7 @@ impl Parts {
                     used += frame_bytes;
                     if let Some(session) = self.connections.sessions.get_mut(conn) {
                         session.credit -= frame_bytes as i64;
-                        session.ticks_frame = 0;
+                        session.timeouts.ticks_frame = 0;
                         session.incoming.first_byte_at = session.incoming.last_byte_at;
                     }
                 }
@@ -258,14 +258,14 @@ impl Parts {
             }
             ParseEnd::Waiting(wait) => {
                 session.wait = wait;
-                session.ticks_frame = 0;
+                session.timeouts.ticks_frame = 0;
                 if session.reading == Reading::Shared {
                     session.reading = Reading::Paused;
                     cx.effects.push(Effect::Pause { conn });
                 }
                 match wait {
                     Wait::Turn => self.connections.ready.push_back(conn),
-                    Wait::Lane(lane) => self.lanes[usize::from(lane)].waiting_conns.push_back(conn),
+                    Wait::Lane(lane) => self.lanes[usize::from(lane)].waiting.conns.push_back(conn),
                     Wait::No | Wait::Sends => {}
                 }
             }
@@ -281,17 +281,18 @@ impl Parts {
                 // Local and forwarded batches alternate. Otherwise a busy client at the wrong shard would block all
                 // local ones.
                 let target = &mut self.lanes[lane];
-                let is_turn = target.waiting_conns.is_empty() || !target.last_was_forwarded;
-                target.last_was_forwarded = target.forwarded_batches.front().is_some() && is_turn;
-                if target.last_was_forwarded {
+                let is_turn = target.waiting.conns.is_empty() || !target.waiting.last_was_forwarded;
+                target.waiting.last_was_forwarded =
+                    target.waiting.forwarded.front().is_some() && is_turn;
+                if target.waiting.last_was_forwarded {
                     left -= self.produce().append_next_forwarded(cx, lane);
                     continue;
                 }
-                let Some(conn) = self.lanes[lane].waiting_conns.pop_front() else { break };
+                let Some(conn) = self.lanes[lane].waiting.conns.pop_front() else { break };
                 let (touched, has_moved) = self.resume(cx, conn, Wait::Lane(lane as u16));
                 left -= touched;
                 // The log had no space after all: the connection stays first in the queue.
-                let waiting = &mut self.lanes[lane].waiting_conns;
+                let waiting = &mut self.lanes[lane].waiting.conns;
                 if !has_moved && waiting.back() == Some(&conn) {
                     waiting.rotate_right(1);
                 }
@@ -520,17 +521,17 @@ impl Parts {
         if !self.lanes[lane].is_busy {
             return;
         }
-        for _ in 0..self.lanes[lane].waiting_conns.len() {
-            let Some(conn) = self.lanes[lane].waiting_conns.pop_front() else { break };
+        for _ in 0..self.lanes[lane].waiting.conns.len() {
+            let Some(conn) = self.lanes[lane].waiting.conns.pop_front() else { break };
             // The lane is still busy: the connection waits again at the end of the queue, unless its deadline has
             // passed.
             self.resume(cx, conn, Wait::Lane(lane as u16));
         }
         let now = cx.now.monotonic;
-        for _ in 0..self.lanes[lane].forwarded_batches.len() {
-            let Some(adopted) = self.lanes[lane].forwarded_batches.pop_front() else { break };
+        for _ in 0..self.lanes[lane].waiting.forwarded.len() {
+            let Some(adopted) = self.lanes[lane].waiting.forwarded.pop_front() else { break };
             if now <= adopted.deadline() {
-                self.lanes[lane].forwarded_batches.push_back(adopted);
+                self.lanes[lane].waiting.forwarded.push_back(adopted);
                 continue;
             }
             cx.counters.requests_expired += 1;

@@ -187,13 +187,13 @@ fn first_connection_waiting_for_a_lane_keeps_its_position_after_a_failed_retry()
         world.send(client, &produce(partitions[0], Durability::QuorumDurable, 7, &large));
     }
     let lane = usize::from(world.nodes[0].shard.parts.partitions.get(partitions[0]).unwrap().lane);
-    let before = world.nodes[0].shard.parts.lanes[lane].waiting_conns.clone();
+    let before = world.nodes[0].shard.parts.lanes[lane].waiting.conns.clone();
     assert_eq!(before.len(), 6);
     // Simulates a log that reports space when there is not enough.
     world.nodes[0].shard.parts.lanes[lane].is_busy = false;
     world.tell(0, crate::shard::event::Event::Turn);
     assert!(world.nodes[0].shard.parts.lanes[lane].is_busy);
-    assert_eq!(world.nodes[0].shard.parts.lanes[lane].waiting_conns, before);
+    assert_eq!(world.nodes[0].shard.parts.lanes[lane].waiting.conns, before);
     world.release_disk();
     assert_eq!(world.take(first).len() as u64, sent);
     assert_eq!(world.take_one(others[4]).ack().base_offset, Offset(sent + 4));

@@ -66,8 +66,8 @@ impl World {
             }
             _ => false,
         };
-        let at = machine.faults.iter().position(fits)?;
-        let fault = machine.faults.remove(at);
+        let at = machine.trouble.faults.iter().position(fits)?;
+        let fault = machine.trouble.faults.remove(at);
         match (fault, order) {
             (DiskFault::Lose | DiskFault::Misdirect, DiskOrder::Write { file, position, .. }) => {
                 let (_, size) = machine.disk.open_file(shard as u16, *file)?;

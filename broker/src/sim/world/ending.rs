@@ -127,13 +127,13 @@ impl World {
         self.plan.disk_bytes = ROOMY_BYTES;
         for broker in 0..self.plan.brokers {
             let machine = &mut self.machines[broker];
-            machine.stalled_until = 0;
-            machine.slow = (1, 0);
-            machine.full_until = 0;
+            machine.trouble.stalled_until = 0;
+            machine.trouble.slow = (1, 0);
+            machine.trouble.full_until = 0;
             machine.due_cut = None;
             machine.stays_down = false;
-            machine.faults.clear();
-            for (shard, op) in machine.hung.take().unwrap_or_default() {
+            machine.trouble.faults.clear();
+            for (shard, op) in machine.trouble.hung.take().unwrap_or_default() {
                 self.for_broker(
                     self.now,
                     broker,
@@ -146,7 +146,7 @@ impl World {
             if let Some(until) = machine.paused_until {
                 self.resume(broker, until);
             }
-            if self.machines[broker].has_failed {
+            if self.machines[broker].trouble.has_failed {
                 self.power_cut(broker, CutStyle::Torn(50), false);
             }
             // One that is stopping starts when it has stopped.
@@ -154,7 +154,7 @@ impl World {
         }
         self.mend_everything();
         for stream in 0..self.streams.len() {
-            if std::mem::take(&mut self.streams[stream].is_silent) {
+            if std::mem::take(&mut self.streams[stream].faults.is_silent) {
                 self.reset_stream(stream);
             }
         }
@@ -169,7 +169,8 @@ impl World {
         }
         // Nor can one with rot in it: it is that one which may be left. If there are more, any of them may have the only copy of
         // something, and whether one is left all must say.
-        let mut rotten = (0..self.plan.brokers).filter(|broker| self.machines[*broker].has_rotted);
+        let mut rotten =
+            (0..self.plan.brokers).filter(|broker| self.machines[*broker].trouble.has_rotted);
         let (rotten, another) = (rotten.next(), rotten.next());
         if another.is_some() {
             self.tally.one("minorities left whole, for rot on several disks");
@@ -205,7 +206,7 @@ impl World {
                 for broker in chosen(count).collect::<Vec<_>>() {
                     self.line(|| format!("the disk of broker {broker} completes nothing"));
                     self.tally.one("disks that stand still at the end");
-                    self.machines[broker].hung = Some(Vec::new());
+                    self.machines[broker].trouble.hung = Some(Vec::new());
                 }
             }
         }
@@ -523,7 +524,7 @@ impl World {
 
     /// Whether corruption is left, or a replica lacks committed entries because of it.
     fn is_rotten(&self) -> bool {
-        if !self.machines.iter().any(|machine| machine.has_rotted) {
+        if !self.machines.iter().any(|machine| machine.trouble.has_rotted) {
             return false;
         }
         let lanes = self.checks.commits.lanes();

@@ -43,18 +43,18 @@ impl World {
                 self.stop_broker(broker);
             }
             FaultKind::StallDisk { broker, length } => {
-                self.machines[broker].stalled_until = self.now + length;
+                self.machines[broker].trouble.stalled_until = self.now + length;
             }
             FaultKind::SlowDisk { broker, times, length } => {
-                self.machines[broker].slow = (times, self.now + length);
+                self.machines[broker].trouble.slow = (times, self.now + length);
             }
             FaultKind::FullDisk { broker, room, length } => {
-                self.machines[broker].full_until = self.now + length;
-                self.machines[broker].refusals_before = Some(self.tally.get(FULL));
+                self.machines[broker].trouble.full_until = self.now + length;
+                self.machines[broker].trouble.refusals_before = Some(self.tally.get(FULL));
                 self.limit_disk(broker, room);
                 self.after(length, Action::FreeDisk { broker });
             }
-            FaultKind::Disk { broker, fault } => self.machines[broker].faults.push(fault),
+            FaultKind::Disk { broker, fault } => self.machines[broker].trouble.faults.push(fault),
             FaultKind::Cut { from, to, way, length } => {
                 self.tally.one(way_name(way));
                 let ways = Self::ways_between(from, std::iter::once(to), way, false);
@@ -82,8 +82,8 @@ impl World {
                     }
                 }
             }
-            FaultKind::HalfOpen => self.some_clients(|stream| stream.is_silent = true),
-            FaultKind::CorruptUp => self.some_clients(|stream| stream.corrupts = true),
+            FaultKind::HalfOpen => self.some_clients(|stream| stream.faults.is_silent = true),
+            FaultKind::CorruptUp => self.some_clients(|stream| stream.faults.corrupts = true),
             FaultKind::FailDials { broker, length } => {
                 self.network.dials_fail_until.insert(broker, self.now + length);
             }
@@ -105,11 +105,11 @@ impl World {
 
     /// Ends the fault of a full disk, unless another one has begun.
     pub(super) fn free_disk(&mut self, broker: usize) {
-        if self.machines[broker].full_until > self.now {
+        if self.machines[broker].trouble.full_until > self.now {
             return;
         }
         self.limit_disk(broker, u64::MAX);
-        let before = self.machines[broker].refusals_before.take();
+        let before = self.machines[broker].trouble.refusals_before.take();
         if before.is_some_and(|before| self.tally.get(FULL) > before) {
             self.tally.one("checked I13 full disks");
         }

@@ -76,7 +76,7 @@ impl World {
                 }
             }
         }
-        self.streams[stream].is_deaf = self.random.chance(1, 2);
+        self.streams[stream].faults.is_deaf = self.random.chance(1, 2);
         self.client_sends(stream, [&bytes, &[]]);
     }
 

@@ -89,6 +89,17 @@ pub struct Machine {
     /// Actions that wait until the process continues.
     pub held: Vec<Action>,
     pub wall_offset_ms: i64,
+    pub trouble: DiskTrouble,
+    pub shards_next: u16,
+    pub due_cut: Option<DueCut>,
+    /// Left down on purpose.
+    pub stays_down: bool,
+    lives: u64,
+}
+
+/// Current faults of a machine's disk, and the traces of past ones.
+#[derive(Default)]
+pub struct DiskTrouble {
     pub stalled_until: u64,
     /// Disk orders take so many times as long, until then.
     pub slow: (u64, u64),
@@ -105,11 +116,6 @@ pub struct Machine {
     pub was_torn: bool,
     /// Bits on its disk have changed.
     pub has_rotted: bool,
-    pub shards_next: u16,
-    pub due_cut: Option<DueCut>,
-    /// Left down on purpose.
-    pub stays_down: bool,
-    lives: u64,
 }
 
 impl Machine {
@@ -121,15 +127,7 @@ impl Machine {
             paused_until: None,
             held: Vec::new(),
             wall_offset_ms,
-            stalled_until: 0,
-            slow: (1, 0),
-            full_until: 0,
-            refusals_before: None,
-            faults: Vec::new(),
-            has_failed: false,
-            hung: None,
-            was_torn: false,
-            has_rotted: false,
+            trouble: DiskTrouble::default(),
             shards_next: 1,
             due_cut: None,
             stays_down: false,
@@ -154,7 +152,7 @@ impl Machine {
         let is_whole = |process: &Process| {
             process.is_ready() && process.shards.iter().all(|sim| sim.shard.are_logs_intact())
         };
-        self.was_torn && !self.process.as_ref().is_some_and(is_whole)
+        self.trouble.was_torn && !self.process.as_ref().is_some_and(is_whole)
     }
 }
 
@@ -181,7 +179,7 @@ impl World {
         let seed = self.random.next_u64();
         let shards = (0..count).map(|shard| self.make_shard(broker, shard, count, seed)).collect();
         let told_at = vec![0; usize::from(count) * usize::from(count)];
-        let is_full = self.machines[broker].full_until > self.now;
+        let is_full = self.machines[broker].trouble.full_until > self.now;
         self.limit_disk(broker, if is_full { 0 } else { u64::MAX });
         self.machines[broker].process = Some(Process { life, shards, told_at, is_stopping: false });
         for shard in 0..usize::from(count) {

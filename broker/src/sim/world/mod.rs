@@ -141,6 +141,7 @@ enum BrokerAction {
     Closed { conn: Conn },
 }
 
+/// One simulated run. More than fifteen fields: this is the root of all parts, and one action may touch any of them.
 pub struct World {
     plan: Plan,
     now: u64,

@@ -34,7 +34,7 @@ impl World {
     }
 
     fn end_process(&mut self, broker: usize) {
-        if self.machines[broker].has_failed {
+        if self.machines[broker].trouble.has_failed {
             // The data of a refused flush is lost, though the process could still read it.
             return self.power_cut(broker, CutStyle::Torn(50), false);
         }
@@ -57,7 +57,7 @@ impl World {
         machine.process = None;
         machine.paused_until = None;
         machine.held.clear();
-        machine.hung.iter_mut().for_each(Vec::clear);
+        machine.trouble.hung.iter_mut().for_each(Vec::clear);
         machine.disk.abandon(&carried_out);
         let keeps = self.random.chance(1, 2);
         self.end_streams_of(broker, keeps);
@@ -101,7 +101,7 @@ impl World {
         });
         let decays = self.plan.theme == Theme::Decay;
         let has_bad = decays && self.spoil_under_head(broker, &mut image, &lost_sectors);
-        let may_be_missing = self.machines[broker].has_rotted || self.is_damaged;
+        let may_be_missing = self.machines[broker].trouble.has_rotted || self.is_damaged;
         let checked = self.checks.on_power_cut(broker, may_be_missing, image.contents());
         self.check(checked);
         if is_damaging {
@@ -111,12 +111,12 @@ impl World {
         let machine = &mut self.machines[broker];
         machine.disk = SimDisk::load(&image);
         machine.process = None;
-        machine.has_failed = false;
+        machine.trouble.has_failed = false;
         machine.paused_until = None;
         machine.held.clear();
         machine.due_cut = None;
         machine.is_on = false;
-        machine.was_torn |= kept > 0 || has_bad;
+        machine.trouble.was_torn |= kept > 0 || has_bad;
         self.tally.add("sectors kept by power losses", kept);
         self.tally.add("sectors lost by power losses", lost);
         self.trace.mix(&[self.now, 50, image.digest()]);
@@ -139,7 +139,7 @@ impl World {
         }
         if let Some(due) = machine.due_cut {
             self.cut_due(broker, due);
-        } else if machine.has_failed {
+        } else if machine.trouble.has_failed {
             self.power_cut(broker, CutStyle::Torn(50), false);
             self.after(50_000_000, Action::Start { broker });
         }
@@ -158,7 +158,7 @@ impl World {
     /// A broker does not use a disk again that has refused a write: its machine is restarted.
     pub(super) fn give_up_disk(&mut self, broker: usize) {
         let machine = &mut self.machines[broker];
-        if !std::mem::replace(&mut machine.has_failed, true)
+        if !std::mem::replace(&mut machine.trouble.has_failed, true)
             && let Some(life) = machine.life()
         {
             let delay = 50_000_000 + self.random.below(300_000_000);

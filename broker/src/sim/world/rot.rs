@@ -119,7 +119,7 @@ impl World {
     fn spoil(&mut self, broker: usize, inode: InodeId, at: usize) {
         let machine = &mut self.machines[broker];
         machine.disk.files_mut().damage(inode, at as u64, 1, |bytes| bytes[0] ^= SPOILT);
-        machine.has_rotted = true;
+        machine.trouble.has_rotted = true;
         self.tally.one("bytes spoilt on a disk");
         let files = self.machines[broker].disk.files();
         self.trace.line(self.now, || {

@@ -162,7 +162,7 @@ impl World {
         let machine = &mut self.machines[broker];
         let Some(process) = &mut machine.process else { return };
         machine.disk.start(shard as u16, op, order, &mut process.shards[shard].memory);
-        if let Some(hung) = &mut machine.hung {
+        if let Some(hung) = &mut machine.trouble.hung {
             return hung.push((shard, op));
         }
         self.for_broker(at, broker, shard, BrokerAction::DiskDone { op, fault });
@@ -177,8 +177,8 @@ impl World {
             _ => self.plan.disk_latency / 4,
         };
         let machine = &self.machines[broker];
-        let times = if self.now < machine.slow.1 { machine.slow.0 } else { 1 };
-        let stalled = machine.stalled_until.saturating_sub(self.now);
+        let times = if self.now < machine.trouble.slow.1 { machine.trouble.slow.0 } else { 1 };
+        let stalled = machine.trouble.stalled_until.saturating_sub(self.now);
         self.draw_delay(most * times).max(stalled)
     }
 

@@ -121,6 +121,12 @@ pub struct Stream {
     is_refused: bool,
     /// The client breaks the protocol on purpose: no check listens.
     pub is_hostile: bool,
+    pub faults: StreamFaults,
+}
+
+/// Independent faults of one connection.
+#[derive(Debug, Default)]
+pub struct StreamFaults {
     /// The client reads nothing.
     pub is_deaf: bool,
     /// No byte passes, and neither end is told.
@@ -170,9 +176,7 @@ impl World {
             wanted,
             is_refused: false,
             is_hostile: false,
-            is_deaf: false,
-            is_silent: false,
-            corrupts: false,
+            faults: StreamFaults::default(),
         });
         let delay = self.draw_delay(self.plan.net_latency);
         self.after(delay, Action::Dial { stream });
@@ -403,7 +407,7 @@ impl World {
     /// The network takes bytes from the socket to the other end.
     fn carry(&mut self, stream: usize, way: usize) -> bool {
         let state = &self.streams[stream];
-        if state.is_silent {
+        if state.faults.is_silent {
             return false;
         }
         let [from, to] = [state.ends[way].host, state.ends[1 - way].host];
@@ -427,7 +431,7 @@ impl World {
             return false;
         }
         match state.ends[1 - way].owner {
-            Owner::Client { .. } if state.is_deaf => false,
+            Owner::Client { .. } if state.faults.is_deaf => false,
             Owner::Client { .. } => {
                 let (have, behind) = (state.ways[way].socket.len(), state.ways[way].backlog());
                 let take = self.draw_chunk(have, behind);
@@ -465,7 +469,7 @@ impl World {
         }
         let take = self.draw_chunk(have, behind);
         let mut bytes = self.streams[stream].ways[way].socket.take(take);
-        if way == 0 && std::mem::take(&mut self.streams[stream].corrupts) {
+        if way == 0 && std::mem::take(&mut self.streams[stream].faults.corrupts) {
             let bit = self.random.below(bytes.len() as u64 * 8) as usize;
             bytes[bit / 8] ^= 1 << (bit % 8);
             self.tally.one("bits flipped on the network");
