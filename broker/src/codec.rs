@@ -1,10 +1,15 @@
 //! Little-endian encoding of commands, snapshots and messages between brokers.
 //!
+//! A type states its layout once, with `fields!` or `variants!`, and gets both directions from that.
+//!
 //! Decoding never panics and never allocates by a length that it has read: a list grows as its elements are decoded.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
-use corelog_protocol::ids::{Epoch, Lsn, Position};
+use bytes::Bytes;
+use corelog_protocol::ids::{
+    BrokerId, Epoch, Incarnation, LaneId, Lsn, Offset, PartitionId, Position, TopicId,
+};
 
 /// The bytes are too short, corrupt, or of an unknown format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -19,6 +24,13 @@ pub struct Writer {
 impl Writer {
     pub fn new(format: u8, tag: u8) -> Self {
         Self { bytes: vec![0, 0, 0, 0, format, tag, 0, 0] }
+    }
+    pub fn put(&mut self, value: &impl Field) {
+        value.write(self);
+    }
+    /// Writes elements without their count.
+    pub fn items<T: Field>(&mut self, items: &[T]) {
+        items.iter().for_each(|item| self.put(item));
     }
     pub fn u8(&mut self, value: u8) {
         self.bytes.push(value);
@@ -44,10 +56,6 @@ impl Writer {
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.u32(u32::try_from(bytes.len()).expect("far less than 4 GiB"));
         self.bytes.extend_from_slice(bytes);
-    }
-    pub fn position(&mut self, position: Position) {
-        self.u64(position.epoch.0);
-        self.u64(position.end.0);
     }
     /// Tag 4, IPv4 address and port; or tag 6, IPv6 address, port, flow label and scope.
     pub fn address(&mut self, address: SocketAddr) {
@@ -101,19 +109,19 @@ impl<'a> Reader<'a> {
         self.rest = rest;
         Ok(*head)
     }
+    pub fn get<T: Field>(&mut self) -> Result<T, DecodeError> {
+        T::read(self)
+    }
+    /// Reads a value, and rejects it unless it is valid.
+    pub fn get_if<T: Field>(&mut self, is_valid: impl Fn(&T) -> bool) -> Result<T, DecodeError> {
+        Some(self.get()?).filter(is_valid).ok_or(DecodeError)
+    }
+    /// Reads so many elements.
+    pub fn items<T: Field>(&mut self, count: u32) -> Result<Vec<T>, DecodeError> {
+        (0..count).map(|_| self.get()).collect()
+    }
     pub fn u8(&mut self) -> Result<u8, DecodeError> {
         self.take().map(u8::from_le_bytes)
-    }
-    /// Decodes 0 as false and 1 as true, and rejects other values.
-    pub fn flag(&mut self) -> Result<bool, DecodeError> {
-        match self.u8()? {
-            0 => Ok(false),
-            1 => Ok(true),
-            _ => Err(DecodeError),
-        }
-    }
-    pub fn position(&mut self) -> Result<Position, DecodeError> {
-        Ok(Position { epoch: Epoch(self.u64()?), end: Lsn(self.u64()?) })
     }
     pub fn u16(&mut self) -> Result<u16, DecodeError> {
         self.take().map(u16::from_le_bytes)
@@ -159,18 +167,192 @@ impl<'a> Reader<'a> {
         &mut self,
         mut element: impl FnMut(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<Vec<T>, DecodeError> {
-        let count = self.u32()?;
-        let mut list = Vec::new();
-        for _ in 0..count {
-            list.push(element(self)?);
-        }
-        Ok(list)
-    }
-    pub fn is_at_end(&self) -> bool {
-        self.rest.is_empty()
+        (0..self.u32()?).map(|_| element(self)).collect()
     }
     /// Returns an error if bytes are left.
     pub fn finish(self) -> Result<(), DecodeError> {
-        if self.is_at_end() { Ok(()) } else { Err(DecodeError) }
+        if self.rest.is_empty() { Ok(()) } else { Err(DecodeError) }
+    }
+}
+
+/// A value with an encoding.
+pub trait Field: Sized {
+    fn write(&self, writer: &mut Writer);
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError>;
+}
+
+/// An enum with a tag for each variant.
+pub trait Variants: Sized {
+    fn tag(&self) -> u8;
+    fn write_fields(&self, writer: &mut Writer);
+    fn read_fields(tag: u8, reader: &mut Reader<'_>) -> Result<Self, DecodeError>;
+}
+
+/// Encodes a body with the variant's tag. `head` holds the fields that all variants share, and comes first.
+pub fn encode(format: u8, head: &impl Field, variant: &impl Variants) -> Vec<u8> {
+    let mut writer = Writer::new(format, variant.tag());
+    writer.put(head);
+    variant.write_fields(&mut writer);
+    writer.finish()
+}
+
+/// Decodes a body that [`encode`] has written.
+pub fn decode<H: Field, V: Variants>(format: u8, body: &[u8]) -> Result<(H, V), DecodeError> {
+    let (tag, mut reader) = Reader::new(body, format)?;
+    let decoded = (reader.get()?, V::read_fields(tag, &mut reader)?);
+    reader.finish().map(|()| decoded)
+}
+
+/// Implements [`Field`] for a struct: `fields!(Type { first, second })`, in the order of the encoding.
+///
+/// - `name(read)` decodes a field with its own function, for example to check a range.
+/// - `name(read, write)` gives a field its own encoding.
+/// - `if check` behind the braces rejects a decoded value that fails the check.
+macro_rules! fields {
+    ($type:ident { $($name:ident $(($read:expr $(, $write:expr)?))?),* } $(if $check:expr)?) => {
+        impl $crate::codec::Field for $type {
+            fn write(&self, writer: &mut $crate::codec::Writer) {
+                $($crate::codec::fields!(@write $($($write)?)?)(writer, &self.$name);)*
+            }
+
+            fn read(reader: &mut $crate::codec::Reader<'_>) -> Result<Self, $crate::codec::DecodeError> {
+                $(let $name = $crate::codec::fields!(@read $($read)?)(reader)?;)*
+                Some(Self { $($name),* })$(.filter($check))?.ok_or($crate::codec::DecodeError)
+            }
+        }
+    };
+    (@read) => { $crate::codec::Reader::get };
+    (@write) => { $crate::codec::Writer::put };
+    (@$direction:ident $function:expr) => { $function };
+}
+
+/// Implements [`Variants`] from rows `tag => Name { fields }`, `tag => Name(value)` or `tag => Name`. Fields are listed
+/// as in `fields!`.
+macro_rules! variants {
+    ($type:ty { $(
+        $tag:literal => $variant:ident
+        $({ $($name:ident $(($read:expr $(, $write:expr)?))?),* })? $(($value:ident))?,
+    )* }) => {
+        impl $crate::codec::Variants for $type {
+            fn tag(&self) -> u8 {
+                match self { $(Self::$variant { .. } => $tag,)* }
+            }
+
+            fn write_fields(&self, writer: &mut $crate::codec::Writer) {
+                match self { $(Self::$variant $({ $($name),* })? $(($value))? => {
+                    $($($crate::codec::fields!(@write $($($write)?)?)(writer, $name);)*)?
+                    $(writer.put($value);)?
+                })* }
+            }
+
+            fn read_fields(tag: u8, reader: &mut $crate::codec::Reader<'_>) -> Result<Self, $crate::codec::DecodeError> {
+                match tag {
+                    $($tag => {
+                        $($(let $name = $crate::codec::fields!(@read $($read)?)(reader)?;)*)?
+                        $(let $value = reader.get()?;)?
+                        Ok(Self::$variant $({ $($name),* })? $(($value))?)
+                    })*
+                    _ => Err($crate::codec::DecodeError),
+                }
+            }
+        }
+    };
+}
+
+/// Implements [`Field`] from rows `Type: |writer, value| write, |reader| read;`.
+macro_rules! values {
+    ($($type:ty: |$writer:pat_param, $value:pat_param| $write:expr, |$reader:pat_param| $read:expr;)*) => {$(
+        impl $crate::codec::Field for $type {
+            fn write(&self, $writer: &mut $crate::codec::Writer) {
+                let $value = self;
+                $write
+            }
+
+            fn read($reader: &mut $crate::codec::Reader<'_>) -> Result<Self, $crate::codec::DecodeError> {
+                $read
+            }
+        }
+    )*};
+}
+
+pub(crate) use {fields, values, variants};
+
+values! {
+    (): |_, _| {}, |_| Ok(());
+    u8: |writer, value| writer.u8(*value), |reader| reader.u8();
+    u16: |writer, value| writer.u16(*value), |reader| reader.u16();
+    u32: |writer, value| writer.u32(*value), |reader| reader.u32();
+    u64: |writer, value| writer.u64(*value), |reader| reader.u64();
+    bool: |writer, flag| writer.u8(u8::from(*flag)), |reader| Ok(reader.get_if(|byte: &u8| *byte <= 1)? == 1);
+    Box<str>: |writer, text| writer.text(text), |reader| reader.text().map(Self::from);
+    Bytes: |writer, bytes| writer.bytes(bytes), |reader| reader.bytes().map(Self::copy_from_slice);
+    BrokerId: |writer, id| writer.put(&id.0), |reader| reader.get().map(Self);
+    Epoch: |writer, id| writer.put(&id.0), |reader| reader.get().map(Self);
+    Incarnation: |writer, id| writer.put(&id.0), |reader| reader.get().map(Self);
+    LaneId: |writer, id| writer.put(&id.0), |reader| reader.get().map(Self);
+    Lsn: |writer, id| writer.put(&id.0), |reader| reader.get().map(Self);
+    Offset: |writer, id| writer.put(&id.0), |reader| reader.get().map(Self);
+    PartitionId: |writer, id| writer.put(&id.0), |reader| reader.get().map(Self);
+    TopicId: |writer, id| writer.put(&id.0), |reader| reader.get().map(Self);
+}
+
+fields!(Position { epoch, end });
+
+/// Inside a body, the tag of an enum is one byte before its fields.
+impl<V: Variants> Field for V {
+    fn write(&self, writer: &mut Writer) {
+        writer.u8(self.tag());
+        self.write_fields(writer);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Self::read_fields(reader.u8()?, reader)
+    }
+}
+
+/// Count as u32, then the elements.
+impl<T: Field> Field for Vec<T> {
+    fn write(&self, writer: &mut Writer) {
+        writer.u32(u32::try_from(self.len()).expect("far fewer elements"));
+        writer.items(self);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        reader.list(T::read)
+    }
+}
+
+/// `None` is encoded as the default, such as 0. Only for values that cannot be the default.
+impl<T: Field + Default + PartialEq> Field for Option<T> {
+    fn write(&self, writer: &mut Writer) {
+        writer.put(self.as_ref().unwrap_or(&T::default()));
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Some(reader.get()?).filter(|value| *value != T::default()))
+    }
+}
+
+impl<A: Field, B: Field> Field for (A, B) {
+    fn write(&self, writer: &mut Writer) {
+        writer.put(&self.0);
+        writer.put(&self.1);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok((reader.get()?, reader.get()?))
+    }
+}
+
+/// Asserts that `decode` rejects these bytes with any one bit flipped, and when they are cut short.
+#[cfg(test)]
+pub fn assert_rejects_damage<T>(bytes: &[u8], decode: impl Fn(&[u8]) -> Result<T, DecodeError>) {
+    for bit in 0..bytes.len() * 8 {
+        let mut flipped = bytes.to_vec();
+        flipped[bit / 8] ^= 1 << (bit % 8);
+        assert!(decode(&flipped).is_err(), "bit {bit}");
+    }
+    for len in 0..bytes.len() {
+        assert!(decode(&bytes[..len]).is_err(), "cut at {len}");
     }
 }

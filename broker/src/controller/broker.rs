@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use corelog_protocol::ids::{BrokerId, Incarnation};
 
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::{DecodeError, Field, Reader, Writer};
 use crate::limits::SHARDS_MAX;
 
 pub use crate::limits::BROKERS_MAX;
@@ -65,8 +65,10 @@ impl BrokerRecord {
             && (1..=SHARDS_MAX).contains(&self.shards)
             && (1..=DIRECTORIES_MAX).contains(&self.directories)
     }
+}
 
-    pub(super) fn write(&self, writer: &mut Writer) {
+impl Field for BrokerRecord {
+    fn write(&self, writer: &mut Writer) {
         writer.u32(self.id.0);
         writer.u64(self.incarnation.0);
         writer.u64(self.life);
@@ -82,7 +84,7 @@ impl BrokerRecord {
         }
     }
 
-    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let mut record = Self {
             id: BrokerId(reader.u32()?),
             incarnation: Incarnation(reader.u64()?),

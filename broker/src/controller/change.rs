@@ -21,15 +21,15 @@
 //! Names, settings and brokers are encoded as in commands, see `command.rs`.
 
 use corelog_protocol::ErrorCode;
-use corelog_protocol::ids::{BrokerId, LaneId, TopicId};
+use corelog_protocol::ids::TopicId;
 use corelog_protocol::message::{FailedPrecondition, Operation};
 
 use super::broker::BrokerRecord;
-use super::command::{Command, read_changes, write_changes};
+use super::command::{Command, read_changes, read_name, write_changes};
 use super::operation::{self, LiveCluster};
 use super::state::{Outcome, State};
-use super::topic::{TopicChanges, TopicSettings, is_valid_name};
-use crate::codec::{DecodeError, Reader, Writer};
+use super::topic::{TopicChanges, TopicSettings};
+use crate::codec::{self, DecodeError, Field, Reader, Variants, Writer, fields, values, variants};
 
 const FORMAT: u8 = 1;
 
@@ -113,225 +113,150 @@ impl Change {
 
 impl ChangeRequest {
     pub fn encode(&self) -> Vec<u8> {
-        let start = |tag| {
-            let mut writer = Writer::new(FORMAT, tag);
-            writer.u64(self.token);
-            writer
-        };
-        match &self.change {
-            Change::TopicCreate { name, settings } => {
-                let mut writer = start(1);
-                writer.text(name);
-                writer.u32(settings.partitions);
-                writer.optional(settings.retention_ms);
-                writer.optional(settings.retention_bytes);
-                writer.finish()
-            }
-            Change::TopicDelete { name } => {
-                let mut writer = start(2);
-                writer.text(name);
-                writer.finish()
-            }
-            Change::TopicAlter { name, changes } => {
-                let mut writer = start(3);
-                writer.text(name);
-                write_changes(&mut writer, changes);
-                writer.finish()
-            }
-            Change::BrokerRegister { record } => {
-                let mut writer = start(4);
-                record.write(&mut writer);
-                writer.finish()
-            }
-            Change::Operate { operation, check_only } => {
-                let start = |tag| {
-                    let mut writer = start(tag);
-                    writer.u8(u8::from(*check_only));
-                    writer
-                };
-                if let Operation::Replace { lane, replicas } = operation {
-                    let mut writer = start(8);
-                    writer.u32(lane.0);
-                    writer.u32(replicas.len() as u32);
-                    replicas.iter().for_each(|id| writer.u32(id.0));
-                    return writer.finish();
-                }
-                let (mut writer, broker) = match operation {
-                    Operation::Transfer { lane, to } => {
-                        let mut writer = start(5);
-                        writer.u32(lane.0);
-                        (writer, to)
-                    }
-                    Operation::Drain { broker } => (start(6), broker),
-                    Operation::Undrain { broker } => (start(7), broker),
-                    Operation::Remove { broker } => (start(9), broker),
-                    Operation::AddLanes { broker, up_to } => {
-                        let mut writer = start(10);
-                        writer.u32(up_to.0);
-                        (writer, broker)
-                    }
-                    Operation::Replace { .. } => unreachable!("written above"),
-                };
-                writer.u32(broker.0);
-                writer.finish()
-            }
-        }
+        codec::encode(FORMAT, &self.token, &self.change)
     }
 
     /// # Errors
     /// If `encode` cannot have written this.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let (tag, mut reader) = Reader::new(bytes, FORMAT)?;
-        let fields = &mut reader;
-        let token = fields.u64()?;
-        let change = match tag {
-            1 => {
-                let name = read_name(fields)?;
-                let settings = TopicSettings {
-                    partitions: fields.u32()?,
-                    retention_ms: fields.optional()?,
-                    retention_bytes: fields.optional()?,
-                };
-                Change::TopicCreate { name, settings }
-            }
-            2 => Change::TopicDelete { name: read_name(fields)? },
-            3 => {
-                let name = read_name(fields)?;
-                Change::TopicAlter { name, changes: read_changes(fields)? }
-            }
-            4 => Change::BrokerRegister { record: BrokerRecord::read(fields)? },
-            5..=10 => {
-                let check_only = fields.flag()?;
-                let operation = match tag {
-                    5 => Operation::Transfer {
-                        lane: LaneId(fields.u32()?),
-                        to: BrokerId(fields.u32()?),
-                    },
-                    6 => Operation::Drain { broker: BrokerId(fields.u32()?) },
-                    7 => Operation::Undrain { broker: BrokerId(fields.u32()?) },
-                    9 => Operation::Remove { broker: BrokerId(fields.u32()?) },
-                    10 => {
-                        let up_to = LaneId(fields.u32()?);
-                        Operation::AddLanes { broker: BrokerId(fields.u32()?), up_to }
-                    }
-                    _ => Operation::Replace {
-                        lane: LaneId(fields.u32()?),
-                        replicas: fields.list(|fields| fields.u32().map(BrokerId))?,
-                    },
-                };
-                Change::Operate { operation, check_only }
-            }
-            _ => return Err(DecodeError),
-        };
-        reader.finish()?;
-        Ok(Self { token, change })
+        codec::decode(FORMAT, bytes).map(|(token, change)| Self { token, change })
     }
 }
 
-/// Refuses an invalid name early: no topic can have it.
-fn read_name(reader: &mut Reader<'_>) -> Result<Box<str>, DecodeError> {
-    let name = reader.text()?;
-    if is_valid_name(name) { Ok(name.into()) } else { Err(DecodeError) }
+/// Written by hand, since an operation lends its tag to the change.
+impl Variants for Change {
+    fn tag(&self) -> u8 {
+        match self {
+            Self::TopicCreate { .. } => 1,
+            Self::TopicDelete { .. } => 2,
+            Self::TopicAlter { .. } => 3,
+            Self::BrokerRegister { .. } => 4,
+            Self::Operate { operation, .. } => operation.tag(),
+        }
+    }
+
+    fn write_fields(&self, writer: &mut Writer) {
+        match self {
+            Self::TopicCreate { name, settings } => {
+                writer.put(name);
+                writer.put(settings);
+            }
+            Self::TopicDelete { name } => writer.put(name),
+            Self::TopicAlter { name, changes } => {
+                writer.put(name);
+                write_changes(writer, changes);
+            }
+            Self::BrokerRegister { record } => writer.put(record),
+            Self::Operate { operation, check_only } => {
+                writer.put(check_only);
+                operation.write_fields(writer);
+            }
+        }
+    }
+
+    fn read_fields(tag: u8, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(match tag {
+            1 => Self::TopicCreate { name: read_name(reader)?, settings: reader.get()? },
+            2 => Self::TopicDelete { name: read_name(reader)? },
+            3 => Self::TopicAlter { name: read_name(reader)?, changes: read_changes(reader)? },
+            4 => Self::BrokerRegister { record: reader.get()? },
+            _ => Self::Operate {
+                check_only: reader.get()?,
+                operation: Operation::read_fields(tag, reader)?,
+            },
+        })
+    }
 }
+
+fields!(TopicSettings { partitions, retention_ms, retention_bytes });
+
+variants!(Operation {
+    5 => Transfer { lane, to },
+    6 => Drain { broker },
+    7 => Undrain { broker },
+    8 => Replace { lane, replicas },
+    9 => Remove { broker },
+    10 => AddLanes { up_to, broker },
+});
 
 impl ChangeReply {
     pub fn encode(&self) -> Vec<u8> {
-        match self.result {
-            ChangeResult::Decided { outcome, version } => {
-                let mut writer = Writer::new(FORMAT, 16);
-                writer.u64(self.token);
-                writer.u64(version);
-                let (number, topic) = match outcome {
-                    Outcome::Done(topic) => (0, topic.0),
-                    Outcome::Applied => (1, 0),
-                    Outcome::TopicExists => (2, 0),
-                    Outcome::UnknownTopic => (3, 0),
-                    Outcome::Invalid => (4, 0),
-                    Outcome::FewerPartitions => (5, 0),
-                    Outcome::LimitReached => (6, 0),
-                    Outcome::CheckPassed => (7, 0),
-                    Outcome::PreconditionFailed(_) => (8, 0),
-                };
-                writer.u8(number);
-                writer.u32(topic);
-                if let Outcome::PreconditionFailed(precondition) = outcome {
-                    let (number, lane, broker, entries) = precondition.to_wire();
-                    writer.u8(number);
-                    writer.u32(lane);
-                    writer.u32(broker);
-                    writer.u64(entries);
-                }
-                writer.finish()
-            }
-            ChangeResult::Refused { code, retry_after_ms } => {
-                let mut writer = Writer::new(FORMAT, 17);
-                writer.u64(self.token);
-                writer.u16(code.to_wire());
-                writer.u32(retry_after_ms);
-                writer.finish()
-            }
-        }
+        codec::encode(FORMAT, &self.token, &self.result)
     }
 
     /// # Errors
     /// If `encode` cannot have written this.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let (tag, mut reader) = Reader::new(bytes, FORMAT)?;
-        let token = reader.u64()?;
-        let result = match tag {
-            16 => {
-                let version = reader.u64()?;
-                let outcome = match (reader.u8()?, reader.u32()?) {
-                    (0, topic) => Outcome::Done(TopicId(topic)),
-                    (1, 0) => Outcome::Applied,
-                    (2, 0) => Outcome::TopicExists,
-                    (3, 0) => Outcome::UnknownTopic,
-                    (4, 0) => Outcome::Invalid,
-                    (5, 0) => Outcome::FewerPartitions,
-                    (6, 0) => Outcome::LimitReached,
-                    (7, 0) => Outcome::CheckPassed,
-                    (8, 0) => {
-                        let number = reader.u8()?;
-                        let (lane, broker) = (reader.u32()?, reader.u32()?);
-                        let precondition =
-                            FailedPrecondition::from_wire(number, lane, broker, reader.u64()?);
-                        Outcome::PreconditionFailed(precondition.map_err(|_| DecodeError)?)
-                    }
-                    _ => return Err(DecodeError),
-                };
-                ChangeResult::Decided { outcome, version }
-            }
-            17 => {
-                let code = ErrorCode::from_wire(reader.u16()?).ok_or(DecodeError)?;
-                ChangeResult::Refused { code, retry_after_ms: reader.u32()? }
+        codec::decode(FORMAT, bytes).map(|(token, result)| Self { token, result })
+    }
+}
+
+variants!(ChangeResult {
+    16 => Decided { version, outcome },
+    17 => Refused { code, retry_after_ms },
+});
+
+values! {
+    ErrorCode: |writer, code| writer.u16(code.to_wire()), |reader| Self::from_wire(reader.u16()?).ok_or(DecodeError);
+}
+
+impl Field for Outcome {
+    fn write(&self, writer: &mut Writer) {
+        let (number, topic) = match *self {
+            Outcome::Done(topic) => (0, topic.0),
+            Outcome::Applied => (1, 0),
+            Outcome::TopicExists => (2, 0),
+            Outcome::UnknownTopic => (3, 0),
+            Outcome::Invalid => (4, 0),
+            Outcome::FewerPartitions => (5, 0),
+            Outcome::LimitReached => (6, 0),
+            Outcome::CheckPassed => (7, 0),
+            Outcome::PreconditionFailed(_) => (8, 0),
+        };
+        writer.u8(number);
+        writer.u32(topic);
+        if let Outcome::PreconditionFailed(precondition) = *self {
+            let (number, lane, broker, entries) = precondition.to_wire();
+            writer.u8(number);
+            writer.u32(lane);
+            writer.u32(broker);
+            writer.u64(entries);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(match (reader.u8()?, reader.u32()?) {
+            (0, topic) => Outcome::Done(TopicId(topic)),
+            (1, 0) => Outcome::Applied,
+            (2, 0) => Outcome::TopicExists,
+            (3, 0) => Outcome::UnknownTopic,
+            (4, 0) => Outcome::Invalid,
+            (5, 0) => Outcome::FewerPartitions,
+            (6, 0) => Outcome::LimitReached,
+            (7, 0) => Outcome::CheckPassed,
+            (8, 0) => {
+                let number = reader.u8()?;
+                let (lane, broker) = (reader.u32()?, reader.u32()?);
+                let precondition =
+                    FailedPrecondition::from_wire(number, lane, broker, reader.u64()?);
+                Outcome::PreconditionFailed(precondition.map_err(|_| DecodeError)?)
             }
             _ => return Err(DecodeError),
-        };
-        reader.finish()?;
-        Ok(Self { token, result })
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use corelog_protocol::ids::{BrokerId, Incarnation};
+    use corelog_protocol::ids::{BrokerId, LaneId};
 
     fn asked() -> Vec<ChangeRequest> {
         let settings =
             TopicSettings { partitions: 3, retention_ms: Some(5), retention_bytes: None };
         let changes =
             TopicChanges { partitions: None, retention_ms: Some(0), retention_bytes: Some(9) };
-        let record = BrokerRecord {
-            id: BrokerId(4),
-            incarnation: Incarnation(11),
-            life: 12,
-            address: ([10, 0, 0, 1], 7421).into(),
-            rack: "r1".into(),
-            shards: 2,
-            directories: 3,
-            age: 0,
-        };
+        let record = BrokerRecord { rack: "r1".into(), ..BrokerRecord::for_test(BrokerId(4), 2) };
         let operate = |operation| Change::Operate { operation, check_only: true };
         let changes = vec![
             Change::TopicCreate { name: "orders".into(), settings },
@@ -374,33 +299,19 @@ mod tests {
         results.into_iter().map(|result| ChangeReply { token: 3, result }).collect()
     }
 
-    fn refuses_corrupt_bytes<T: PartialEq + std::fmt::Debug>(
-        bytes: &[u8],
-        decode: impl Fn(&[u8]) -> Result<T, DecodeError>,
-    ) {
-        for bit in 0..bytes.len() * 8 {
-            let mut bad = bytes.to_vec();
-            bad[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(decode(&bad), Err(DecodeError), "bit {bit}");
-        }
-        for len in 0..bytes.len() {
-            assert_eq!(decode(&bytes[..len]), Err(DecodeError), "cut at {len}");
-        }
-    }
-
     #[test]
     fn requests_and_replies_round_trip_and_corrupt_ones_are_refused() {
         for asked in asked() {
             let bytes = asked.encode();
             assert_eq!(ChangeRequest::decode(&bytes), Ok(asked));
             assert_eq!(ChangeReply::decode(&bytes), Err(DecodeError));
-            refuses_corrupt_bytes(&bytes, ChangeRequest::decode);
+            codec::assert_rejects_damage(&bytes, ChangeRequest::decode);
         }
         for reply in replies() {
             let bytes = reply.encode();
             assert_eq!(ChangeReply::decode(&bytes), Ok(reply));
             assert_eq!(ChangeRequest::decode(&bytes), Err(DecodeError));
-            refuses_corrupt_bytes(&bytes, ChangeReply::decode);
+            codec::assert_rejects_damage(&bytes, ChangeReply::decode);
         }
     }
 

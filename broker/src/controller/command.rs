@@ -32,9 +32,9 @@ use std::sync::Arc;
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, TopicId};
 
 use super::broker::BrokerRecord;
-use super::lane::{LaneReplica, is_valid_replica_set, read_replicas, write_replicas};
+use super::lane::{LaneReplica, is_valid_replica_set};
 use super::topic::{TopicChanges, TopicSettings, is_valid_name};
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::{self, DecodeError, Reader, Writer, variants};
 use corelog_protocol::ids::Position;
 
 pub const FORMAT: u8 = 2;
@@ -137,174 +137,65 @@ pub enum Command {
 
 impl Command {
     pub fn encode(&self) -> Vec<u8> {
-        match self {
-            Self::Boot { lanes } => {
-                let mut writer = Writer::new(FORMAT, 1);
-                writer.u32(lanes.len() as u32);
-                lanes.iter().for_each(|set| write_replicas(&mut writer, set));
-                writer.finish()
-            }
-            Self::TopicCreate { name, settings, lanes } => {
-                assert!(lanes.len() == settings.partitions as usize);
-                let mut writer = Writer::new(FORMAT, 2);
-                writer.text(name);
-                writer.optional(settings.retention_ms);
-                writer.optional(settings.retention_bytes);
-                writer.u32(lanes.len() as u32);
-                for lane in lanes {
-                    writer.u32(lane.0);
-                }
-                writer.finish()
-            }
-            Self::TopicDelete { name } => {
-                let mut writer = Writer::new(FORMAT, 3);
-                writer.text(name);
-                writer.finish()
-            }
-            Self::TopicAlter { topic, changes, lanes_from, lanes } => {
-                let mut writer = Writer::new(FORMAT, 4);
-                writer.u32(topic.0);
-                write_changes(&mut writer, changes);
-                writer.u32(*lanes_from);
-                writer.u32(lanes.len() as u32);
-                for lane in lanes {
-                    writer.u32(lane.0);
-                }
-                writer.finish()
-            }
-            Self::BrokerRegister { record } => {
-                let mut writer = Writer::new(FORMAT, 5);
-                record.write(&mut writer);
-                writer.finish()
-            }
-            Self::BrokerRemove { id } => {
-                let mut writer = Writer::new(FORMAT, 6);
-                writer.u32(id.0);
-                writer.finish()
-            }
-            Self::LaneFence { lane, epoch } => of_lane(7, *lane, *epoch).finish(),
-            Self::LaneLeader { lane, epoch, broker, position } => {
-                let mut writer = of_lane(8, *lane, *epoch);
-                writer.u32(broker.0);
-                writer.position(*position);
-                writer.finish()
-            }
-            Self::LaneReassigned { lane, epoch } => of_lane(9, *lane, *epoch).finish(),
-            Self::LaneForceReplicas { lane, epoch, replicas } => {
-                let mut writer = of_lane(10, *lane, *epoch);
-                write_replicas(&mut writer, replicas);
-                writer.finish()
-            }
-            Self::LaneSetTransfer { lane, epoch, to } => {
-                let mut writer = of_lane(11, *lane, *epoch);
-                writer.u32(to.map_or(0, |to| to.0));
-                writer.finish()
-            }
-            Self::LaneFinishTransfer { lane, epoch, number } => {
-                let mut writer = of_lane(12, *lane, *epoch);
-                writer.u64(*number);
-                writer.finish()
-            }
-            Self::LanePreferLeader { lane, epoch, to } => {
-                let mut writer = of_lane(14, *lane, *epoch);
-                writer.u32(to.0);
-                writer.finish()
-            }
-            Self::LaneReassign { lane, epoch, replicas } => {
-                let mut writer = of_lane(15, *lane, *epoch);
-                write_replicas(&mut writer, replicas);
-                writer.finish()
-            }
-            Self::LanesAdd { first, lanes } => {
-                let mut writer = Writer::new(FORMAT, 16);
-                writer.u32(first.0);
-                writer.u32(lanes.len() as u32);
-                lanes.iter().for_each(|set| write_replicas(&mut writer, set));
-                writer.finish()
-            }
-            Self::BrokerDrain { id, is_draining } => {
-                let mut writer = Writer::new(FORMAT, 13);
-                writer.u32(id.0);
-                writer.u8(u8::from(*is_draining));
-                writer.finish()
-            }
+        if let Self::TopicCreate { settings, lanes, .. } = self {
+            assert!(lanes.len() == settings.partitions as usize);
         }
+        codec::encode(FORMAT, &(), self)
     }
 
     /// Decodes a command. Returns an error for anything that `encode` cannot have written.
     pub fn decode(body: &[u8]) -> Result<Self, DecodeError> {
-        let (tag, mut reader) = Reader::new(body, FORMAT)?;
-        let command = match tag {
-            1 => Self::Boot { lanes: reader.list(read_set)? },
-            2 => {
-                let name: Box<str> = reader.text()?.into();
-                let retention_ms = reader.optional()?;
-                let retention_bytes = reader.optional()?;
-                let lanes = reader.list(|reader| reader.u32().map(LaneId))?;
-                let partitions = u32::try_from(lanes.len()).map_err(|_| DecodeError)?;
-                let settings = TopicSettings { partitions, retention_ms, retention_bytes };
-                if !settings.is_valid() || !is_valid_name(&name) {
-                    return Err(DecodeError);
-                }
-                Self::TopicCreate { name, settings, lanes }
-            }
-            3 => Self::TopicDelete { name: reader.text()?.into() },
-            4 => read_alteration(&mut reader)?,
-            5 => Self::BrokerRegister { record: BrokerRecord::read(&mut reader)? },
-            6 => Self::BrokerRemove { id: BrokerId(reader.u32()?) },
-            7..=12 | 14 | 15 => read_of_lane(tag, &mut reader)?,
-            13 => {
-                let id = BrokerId(reader.u32()?);
-                Self::BrokerDrain { id, is_draining: reader.flag()? }
-            }
-            16 => Self::LanesAdd { first: LaneId(reader.u32()?), lanes: reader.list(read_set)? },
-            _ => return Err(DecodeError),
-        };
-        reader.finish()?;
-        Ok(command)
+        codec::decode(FORMAT, body).map(|((), command)| command)
     }
 }
 
-fn of_lane(tag: u8, lane: LaneId, epoch: Epoch) -> Writer {
-    let mut writer = Writer::new(FORMAT, tag);
-    writer.u32(lane.0);
-    writer.u64(epoch.0);
-    writer
-}
+variants!(Command {
+    1 => Boot { lanes(read_sets) },
+    2 => TopicCreate {
+        name(read_name),
+        settings(read_settings, write_settings),
+        lanes(|reader| Reader::items(reader, settings.partitions), Writer::items)
+    },
+    3 => TopicDelete { name },
+    4 => TopicAlter { topic, changes(read_changes, write_changes), lanes_from, lanes },
+    5 => BrokerRegister { record },
+    6 => BrokerRemove { id },
+    7 => LaneFence { lane, epoch },
+    8 => LaneLeader { lane, epoch, broker, position },
+    9 => LaneReassigned { lane, epoch },
+    10 => LaneForceReplicas { lane, epoch, replicas(read_set) },
+    11 => LaneSetTransfer { lane, epoch, to },
+    12 => LaneFinishTransfer { lane, epoch, number },
+    13 => BrokerDrain { id, is_draining },
+    14 => LanePreferLeader { lane, epoch, to },
+    15 => LaneReassign { lane, epoch, replicas(read_set) },
+    16 => LanesAdd { first, lanes(read_sets) },
+});
 
-fn read_of_lane(tag: u8, reader: &mut Reader<'_>) -> Result<Command, DecodeError> {
-    let lane = LaneId(reader.u32()?);
-    let epoch = Epoch(reader.u64()?);
-    match tag {
-        7 => Ok(Command::LaneFence { lane, epoch }),
-        8 => {
-            let broker = BrokerId(reader.u32()?);
-            Ok(Command::LaneLeader { lane, epoch, broker, position: reader.position()? })
-        }
-        9 => Ok(Command::LaneReassigned { lane, epoch }),
-        10 => Ok(Command::LaneForceReplicas { lane, epoch, replicas: read_set(reader)? }),
-        11 => {
-            let to = Some(BrokerId(reader.u32()?)).filter(|to| to.0 > 0);
-            Ok(Command::LaneSetTransfer { lane, epoch, to })
-        }
-        12 => Ok(Command::LaneFinishTransfer { lane, epoch, number: reader.u64()? }),
-        14 => Ok(Command::LanePreferLeader { lane, epoch, to: BrokerId(reader.u32()?) }),
-        15 => Ok(Command::LaneReassign { lane, epoch, replicas: read_set(reader)? }),
-        _ => Err(DecodeError),
-    }
+fn read_sets(reader: &mut Reader<'_>) -> Result<Vec<Arc<[LaneReplica]>>, DecodeError> {
+    reader.list(read_set)
 }
 
 fn read_set(reader: &mut Reader<'_>) -> Result<Arc<[LaneReplica]>, DecodeError> {
-    let replicas = read_replicas(reader)?;
-    if is_valid_replica_set(&replicas) { Ok(replicas.into()) } else { Err(DecodeError) }
+    reader.get_if(|set: &Arc<[LaneReplica]>| is_valid_replica_set(set))
 }
 
-fn read_alteration(reader: &mut Reader<'_>) -> Result<Command, DecodeError> {
-    let topic = TopicId(reader.u32()?);
-    let changes = read_changes(reader)?;
-    let lanes_from = reader.u32()?;
-    let lanes = reader.list(|reader| reader.u32().map(LaneId))?;
-    Ok(Command::TopicAlter { topic, changes, lanes_from, lanes })
+/// Refuses an invalid name early: no topic can have it.
+pub(super) fn read_name(reader: &mut Reader<'_>) -> Result<Box<str>, DecodeError> {
+    let name = reader.text()?;
+    if is_valid_name(name) { Ok(name.into()) } else { Err(DecodeError) }
+}
+
+fn write_settings(writer: &mut Writer, settings: &TopicSettings) {
+    writer.optional(settings.retention_ms);
+    writer.optional(settings.retention_bytes);
+    writer.u32(settings.partitions);
+}
+
+fn read_settings(reader: &mut Reader<'_>) -> Result<TopicSettings, DecodeError> {
+    let (retention_ms, retention_bytes) = reader.get()?;
+    let settings = TopicSettings { partitions: reader.u32()?, retention_ms, retention_bytes };
+    if settings.is_valid() { Ok(settings) } else { Err(DecodeError) }
 }
 
 /// Format: u16 with one bit per changed setting, then all three values.
@@ -456,14 +347,7 @@ mod tests {
     fn flipped_bits_and_truncated_commands_are_refused() {
         for command in samples() {
             let bytes = command.encode();
-            for bit in 0..bytes.len() * 8 {
-                let mut bad = bytes.clone();
-                bad[bit / 8] ^= 1 << (bit % 8);
-                assert_eq!(Command::decode(&bad), Err(DecodeError), "bit {bit}");
-            }
-            for len in 0..bytes.len() {
-                assert_eq!(Command::decode(&bytes[..len]), Err(DecodeError), "cut at {len}");
-            }
+            codec::assert_rejects_damage(&bytes, Command::decode);
         }
     }
 

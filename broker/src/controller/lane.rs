@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId};
 
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::{DecodeError, Field, Reader, Writer, fields, values};
 use crate::io::disk::DirectoryId;
 use crate::limits;
 use corelog_protocol::ids::Position;
@@ -21,7 +21,7 @@ pub struct LaneReplica {
 
 /// The appointed leader, and the end of its log when it was chosen. It begins to lead only if its log is still
 /// readable up to `position`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LaneLeader {
     pub broker: BrokerId,
     pub position: Position,
@@ -30,7 +30,7 @@ pub struct LaneLeader {
 /// A leadership transfer in progress. The leader pauses appends and waits until the target has every entry; then the
 /// next epoch begins. A reassignment of replicas is a transfer from the leader to itself, see
 /// `LaneRecord::target_replicas`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LeaderTransfer {
     pub to: BrokerId,
     /// Unique per transfer, so that a late report about an earlier transfer is ignored.
@@ -152,53 +152,25 @@ impl LaneRecord {
         are_sets && leads_one_of_them && is_move && is_change && (is_one || is_epoch)
     }
 
+    /// The id is not encoded: it follows from the position in the image.
     pub(super) fn write(&self, writer: &mut Writer) {
-        writer.u64(self.epoch.0);
-        let leader = self
-            .leader
-            .unwrap_or(LaneLeader { broker: BrokerId(0), position: Position::default() });
-        writer.u32(leader.broker.0);
-        writer.position(leader.position);
-        write_replicas(writer, &self.replicas);
-        write_replicas(writer, self.previous_replicas.as_deref().unwrap_or(&[]));
-        let nobody = LeaderTransfer { to: BrokerId(0), number: 0, makes_preferred: false };
-        let transfer = self.transfer.unwrap_or(nobody);
-        writer.u32(transfer.to.0);
-        writer.u64(transfer.number);
-        writer.u8(u8::from(transfer.makes_preferred));
-        write_replicas(writer, self.target_replicas.as_deref().unwrap_or(&[]));
+        writer.put(&self.epoch);
+        writer.put(&self.leader);
+        writer.put(&self.replicas);
+        writer.put(&self.previous_replicas);
+        writer.put(&self.transfer);
+        writer.put(&self.target_replicas);
     }
 
     pub(super) fn read(id: LaneId, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let epoch = Epoch(reader.u64()?);
-        let leader = LaneLeader { broker: BrokerId(reader.u32()?), position: reader.position()? };
-        let replicas = read_replicas(reader)?.into();
-        let before = read_replicas(reader)?;
-        let before = (!before.is_empty()).then(|| before.into());
-        let is_named = leader.broker.0 > 0;
-        if !is_named && leader.position != Position::default() {
-            return Err(DecodeError);
-        }
-        let transfer = LeaderTransfer {
-            to: BrokerId(reader.u32()?),
-            number: reader.u64()?,
-            makes_preferred: reader.flag()?,
-        };
-        if transfer.to.0 == 0 && (transfer.number > 0 || transfer.makes_preferred) {
-            return Err(DecodeError);
-        }
-        let transfer = (transfer.to.0 > 0).then_some(transfer);
-        let next = read_replicas(reader)?;
-        let next = (!next.is_empty()).then(|| next.into());
-        let leader = is_named.then_some(leader);
         let record = Self {
             id,
-            replicas,
-            epoch,
-            leader,
-            previous_replicas: before,
-            transfer,
-            target_replicas: next,
+            epoch: reader.get()?,
+            leader: reader.get()?,
+            replicas: reader.get()?,
+            previous_replicas: reader.get()?,
+            transfer: reader.get()?,
+            target_replicas: reader.get()?,
         };
         if record.is_consistent() { Ok(record) } else { Err(DecodeError) }
     }
@@ -214,21 +186,21 @@ pub(super) fn is_valid_replica_set(replicas: &[LaneReplica]) -> bool {
         && replicas.iter().enumerate().all(|(at, replica)| is_first(at, replica))
 }
 
-/// Format: count u8, then broker u32 and directory u16 per replica.
-pub(super) fn write_replicas(writer: &mut Writer, replicas: &[LaneReplica]) {
-    writer.u8(u8::try_from(replicas.len()).expect("a set is small"));
-    for replica in replicas {
-        writer.u32(replica.broker.0);
-        writer.u16(replica.directory.0);
-    }
+values! {
+    DirectoryId: |writer, id| writer.u16(id.0), |reader| reader.u16().map(Self);
 }
+fields!(LaneReplica { broker, directory });
+fields!(LaneLeader { broker, position });
+fields!(LeaderTransfer { to, number, makes_preferred });
 
-/// Does not validate the set: an empty list stands for `None` in some fields. Callers check the rest.
-pub(super) fn read_replicas(reader: &mut Reader<'_>) -> Result<Vec<LaneReplica>, DecodeError> {
-    let count = reader.u8()?;
-    let mut read = || {
-        let broker = BrokerId(reader.u32()?);
-        Ok(LaneReplica { broker, directory: DirectoryId(reader.u16()?) })
-    };
-    (0..count).map(|_| read()).collect()
+/// Count as u8, then the replicas. Callers validate the set, since an empty one stands for `None` in some fields.
+impl Field for Arc<[LaneReplica]> {
+    fn write(&self, writer: &mut Writer) {
+        writer.u8(u8::try_from(self.len()).expect("a set is small"));
+        writer.items(self);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        (0..reader.u8()?).map(|_| reader.get()).collect()
+    }
 }

@@ -45,12 +45,9 @@ impl ReplicationStatus {
     pub fn encode(&self, token: u64) -> Vec<u8> {
         let mut writer = Writer::new(FORMAT, 3);
         writer.u64(token);
-        writer.u32(self.reachable.len() as u32);
-        self.reachable.iter().for_each(|id| writer.u32(id.0));
-        writer.u32(self.lanes.len() as u32);
-        self.lanes.iter().for_each(|lane| lane.write(&mut writer));
-        writer.u32(self.loads.len() as u32);
-        self.loads.iter().for_each(|load| load.write(&mut writer));
+        writer.put(&self.reachable);
+        writer.put(&self.lanes);
+        writer.put(&self.loads);
         writer.finish()
     }
 
@@ -64,11 +61,10 @@ impl ReplicationStatus {
             return Err(DecodeError);
         }
         let token = reader.u64()?;
-        let alive = reader.list(|reader| reader.u32().map(BrokerId))?;
-        let lanes = reader.list(LaneProgress::read)?;
-        let loads = if tag == 3 { reader.list(LaneLoad::read)? } else { Vec::new() };
+        let (reachable, lanes) = reader.get()?;
+        let loads = if tag == 3 { reader.get()? } else { Vec::new() };
         reader.finish()?;
-        let survey = Self { reachable: alive, lanes, loads };
+        let survey = Self { reachable, lanes, loads };
         let are_sorted = survey.lanes.is_sorted_by(|one, next| one.lane < next.lane)
             && survey.loads.is_sorted_by(|one, next| one.lane < next.lane);
         if are_sorted { Ok((token, survey)) } else { Err(DecodeError) }
@@ -95,6 +91,7 @@ pub fn decode_request(bytes: &[u8]) -> Result<u64, DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec;
     use crate::replica::FollowerProgress;
     use corelog_protocol::ids::{Epoch, Lsn};
 
@@ -121,12 +118,8 @@ mod tests {
         let bytes = survey.encode(7);
         assert_eq!(ReplicationStatus::decode(&bytes), Ok((7, survey.clone())));
         assert_eq!(decode_request(&encode_request(9)), Ok(9));
-        for bit in 0..bytes.len() * 8 {
-            let mut flipped = bytes.clone();
-            flipped[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(ReplicationStatus::decode(&flipped), Err(DecodeError), "bit {bit}");
-            assert_eq!(decode_request(&flipped), Err(DecodeError), "bit {bit}");
-        }
+        codec::assert_rejects_damage(&bytes, ReplicationStatus::decode);
+        codec::assert_rejects_damage(&bytes, decode_request);
         assert_eq!((survey.lane(LaneId(4)), survey.lane(LaneId(2))), (Some(&lane(4)), None));
         assert_eq!((survey.rates(LaneId(4)), survey.rates(LaneId(1))), (Some(rates), None));
         survey.lanes.reverse();

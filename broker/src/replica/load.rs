@@ -10,7 +10,7 @@
 
 use corelog_protocol::ids::{Epoch, LaneId};
 
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::fields;
 use crate::io::time::Monotonic;
 use crate::limits::{LOAD_SMOOTHING_NS, LOAD_WARMUP_NS};
 
@@ -66,21 +66,6 @@ impl Rates {
         let request_cost = self.requests.saturating_mul(REQUEST_BYTES);
         replicated.saturating_add(self.bytes_out).saturating_add(request_cost)
     }
-
-    pub(crate) fn write(&self, writer: &mut Writer) {
-        for rate in [self.bytes_in, self.records_in, self.bytes_out, self.requests] {
-            writer.u64(rate);
-        }
-    }
-
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            bytes_in: reader.u64()?,
-            records_in: reader.u64()?,
-            bytes_out: reader.u64()?,
-            requests: reader.u64()?,
-        })
-    }
 }
 
 /// Traffic of a lane, as its leader reports it.
@@ -91,18 +76,8 @@ pub struct LaneLoad {
     pub rates: Rates,
 }
 
-impl LaneLoad {
-    pub(crate) fn write(&self, writer: &mut Writer) {
-        writer.u32(self.lane.0);
-        writer.u64(self.epoch.0);
-        self.rates.write(writer);
-    }
-
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let (lane, epoch) = (LaneId(reader.u32()?), Epoch(reader.u64()?));
-        Ok(Self { lane, epoch, rates: Rates::read(reader)? })
-    }
-}
+fields!(Rates { bytes_in, records_in, bytes_out, requests });
+fields!(LaneLoad { lane, epoch, rates });
 
 /// Turns totals, sampled at any interval, into smoothed rates. During the first `LOAD_SMOOTHING_NS` a rate is the mean
 /// since the start. After that, older traffic loses weight exponentially.

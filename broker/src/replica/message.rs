@@ -29,7 +29,7 @@
 
 use corelog_protocol::ids::{Epoch, LaneId, Lsn};
 
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::{self, DecodeError, Reader, fields, variants};
 
 const FORMAT: u8 = 1;
 
@@ -77,102 +77,32 @@ pub struct Append {
 
 impl LaneMessage {
     pub fn encode(&self, lane: LaneId, epoch: Epoch) -> Vec<u8> {
-        let tag = match self {
-            Self::LeaderAnnounce { .. } => 1,
-            Self::ReplicateFrom { .. } => 2,
-            Self::Append(_) => 3,
-            Self::Ack { .. } => 4,
-            Self::Heartbeat => 5,
-            Self::InstallSnapshot { .. } => 6,
-            Self::RepairRequest { .. } => 7,
-            Self::RepairData { .. } => 8,
-            Self::RepairMiss { .. } => 9,
-        };
-        let mut writer = Writer::new(FORMAT, tag);
-        writer.u32(lane.0);
-        writer.u64(epoch.0);
-        match self {
-            Self::LeaderAnnounce { history, end } => {
-                writer.u64(end.0);
-                writer.u32(u32::try_from(history.len()).expect("far fewer epochs"));
-                for (epoch, first) in history {
-                    writer.u64(epoch.0);
-                    writer.u64(first.0);
-                }
-            }
-            Self::ReplicateFrom { next, durable, is_disk_full } => {
-                writer.u64(next.0);
-                writer.u64(durable.0);
-                writer.u8(u8::from(*is_disk_full));
-            }
-            Self::Append(append) => {
-                writer.u64(append.first.0);
-                writer.u64(append.committed.0);
-                writer.u8(u8::from(append.wants_memory_acks));
-                writer.u8(u8::from(append.may_use_reserve));
-            }
-            Self::Ack { received, durable, is_disk_full } => {
-                writer.u64(received.0);
-                writer.u64(durable.0);
-                writer.u8(u8::from(*is_disk_full));
-            }
-            Self::InstallSnapshot { first, end } => {
-                writer.u64(first.0);
-                writer.u64(end.0);
-            }
-            Self::RepairRequest { lsn } | Self::RepairData { lsn } => writer.u64(lsn.0),
-            Self::RepairMiss { lsn, had_it } => {
-                writer.u64(lsn.0);
-                writer.u8(u8::from(*had_it));
-            }
-            Self::Heartbeat => {}
-        }
-        writer.finish()
+        codec::encode(FORMAT, &(lane, epoch), self)
     }
 
     /// # Errors
     /// If `encode` did not write this, or a history is not ascending.
     pub fn decode(bytes: &[u8]) -> Result<(LaneId, Epoch, Self), DecodeError> {
-        let (tag, mut reader) = Reader::new(bytes, FORMAT)?;
-        let lane = LaneId(reader.u32()?);
-        let epoch = Epoch(reader.u64()?);
-        let message = match tag {
-            1 => {
-                let end = Lsn(reader.u64()?);
-                let step = |reader: &mut Reader<'_>| Ok((Epoch(reader.u64()?), Lsn(reader.u64()?)));
-                let history = reader.list(step)?;
-                let rises = |pair: &[(Epoch, Lsn)]| pair[0].0 < pair[1].0 && pair[0].1 < pair[1].1;
-                if !history.windows(2).all(rises) {
-                    return Err(DecodeError);
-                }
-                Self::LeaderAnnounce { history, end }
-            }
-            2 => Self::ReplicateFrom {
-                next: Lsn(reader.u64()?),
-                durable: Lsn(reader.u64()?),
-                is_disk_full: reader.flag()?,
-            },
-            3 => Self::Append(Append {
-                first: Lsn(reader.u64()?),
-                committed: Lsn(reader.u64()?),
-                wants_memory_acks: reader.flag()?,
-                may_use_reserve: reader.flag()?,
-            }),
-            4 => Self::Ack {
-                received: Lsn(reader.u64()?),
-                durable: Lsn(reader.u64()?),
-                is_disk_full: reader.flag()?,
-            },
-            5 => Self::Heartbeat,
-            6 => Self::InstallSnapshot { first: Lsn(reader.u64()?), end: Lsn(reader.u64()?) },
-            7 => Self::RepairRequest { lsn: Lsn(reader.u64()?) },
-            8 => Self::RepairData { lsn: Lsn(reader.u64()?) },
-            9 => Self::RepairMiss { lsn: Lsn(reader.u64()?), had_it: reader.flag()? },
-            _ => return Err(DecodeError),
-        };
-        reader.finish()?;
-        Ok((lane, epoch, message))
+        codec::decode(FORMAT, bytes).map(|((lane, epoch), message)| (lane, epoch, message))
     }
+}
+
+variants!(LaneMessage {
+    1 => LeaderAnnounce { end, history(read_history) },
+    2 => ReplicateFrom { next, durable, is_disk_full },
+    3 => Append(append),
+    4 => Ack { received, durable, is_disk_full },
+    5 => Heartbeat,
+    6 => InstallSnapshot { first, end },
+    7 => RepairRequest { lsn },
+    8 => RepairData { lsn },
+    9 => RepairMiss { lsn, had_it },
+});
+
+fields!(Append { first, committed, wants_memory_acks, may_use_reserve });
+
+fn read_history(reader: &mut Reader<'_>) -> Result<Vec<(Epoch, Lsn)>, DecodeError> {
+    reader.get_if(|history: &Vec<(Epoch, Lsn)>| history.is_sorted_by(|a, b| a.0 < b.0 && a.1 < b.1))
 }
 
 #[cfg(test)]
@@ -201,11 +131,7 @@ mod tests {
         for message in messages {
             let bytes = message.encode(LaneId(3), Epoch(9));
             assert_eq!(LaneMessage::decode(&bytes), Ok((LaneId(3), Epoch(9), message)));
-            for bit in 0..bytes.len() * 8 {
-                let mut flipped = bytes.clone();
-                flipped[bit / 8] ^= 1 << (bit % 8);
-                assert_eq!(LaneMessage::decode(&flipped), Err(DecodeError), "bit {bit}");
-            }
+            codec::assert_rejects_damage(&bytes, LaneMessage::decode);
         }
     }
 

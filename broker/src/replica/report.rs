@@ -3,11 +3,13 @@
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId};
 
 use super::load::LaneLoad;
-use super::position::{FenceAnswer, TAG_FENCE_ANSWER, TAG_FENCE_ANSWER_REPAIRING};
+use super::position::FenceAnswer;
 use super::progress::LaneProgress;
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::{DecodeError, Reader, Variants, Writer, variants};
 
 const FORMAT: u8 = 1;
+/// Tag of a fence answer from a replica that is still repairing its log.
+const TAG_REPAIRING: u8 = 8;
 
 /// A report may be lost. It is repeated while it is true.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -46,39 +48,9 @@ impl LaneReport {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let (tag, lane, epoch) = match self {
-            Self::FenceAnswered(answer) => return answer.encode(),
-            Self::Progress(progress) => {
-                let mut writer = Writer::new(FORMAT, 6);
-                progress.write(&mut writer);
-                return writer.finish();
-            }
-            Self::Load(load) => {
-                let mut writer = Writer::new(FORMAT, 7);
-                load.write(&mut writer);
-                return writer.finish();
-            }
-            Self::SteppedDown { lane, epoch } => (2, lane, epoch),
-            Self::Reassigned { lane, epoch } => (3, lane, epoch),
-            Self::TransferOffered { lane, epoch, .. } => (4, lane, epoch),
-            Self::TransferReady { lane, epoch, .. } => (5, lane, epoch),
-        };
-        let mut writer = Writer::new(FORMAT, tag);
-        writer.u32(lane.0);
-        writer.u64(epoch.0);
-        match self {
-            Self::TransferOffered { candidates, is_draining, .. } => {
-                writer.u8(u8::from(*is_draining));
-                writer.u32(candidates.len() as u32);
-                candidates.iter().for_each(|to| writer.u32(to.0));
-            }
-            Self::TransferReady { number, .. } => writer.u64(*number),
-            Self::FenceAnswered(_)
-            | Self::Progress(_)
-            | Self::Load(_)
-            | Self::SteppedDown { .. }
-            | Self::Reassigned { .. } => {}
-        }
+        let is_repairing = matches!(self, Self::FenceAnswered(answer) if answer.is_repairing);
+        let mut writer = Writer::new(FORMAT, if is_repairing { TAG_REPAIRING } else { self.tag() });
+        self.write_fields(&mut writer);
         writer.finish()
     }
 
@@ -86,50 +58,40 @@ impl LaneReport {
     /// If `encode` did not write this.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (tag, mut reader) = Reader::new(bytes, FORMAT)?;
-        if matches!(tag, TAG_FENCE_ANSWER | TAG_FENCE_ANSWER_REPAIRING) {
-            return FenceAnswer::decode(bytes).map(Self::FenceAnswered);
-        }
-        if tag == 6 {
-            let progress = LaneProgress::read(&mut reader)?;
-            reader.finish()?;
-            return Ok(Self::Progress(progress));
-        }
-        if tag == 7 {
-            let load = LaneLoad::read(&mut reader)?;
-            reader.finish()?;
-            return Ok(Self::Load(load));
-        }
-        let lane = LaneId(reader.u32()?);
-        let epoch = Epoch(reader.u64()?);
         let report = match tag {
-            2 => Self::SteppedDown { lane, epoch },
-            3 => Self::Reassigned { lane, epoch },
-            4 => {
-                let is_draining = reader.flag()?;
-                let candidates = reader.list(|reader| reader.u32().map(BrokerId))?;
-                Self::TransferOffered { lane, epoch, candidates, is_draining }
+            TAG_REPAIRING => {
+                Self::FenceAnswered(FenceAnswer { is_repairing: true, ..reader.get()? })
             }
-            5 => Self::TransferReady { lane, epoch, number: reader.u64()? },
-            _ => return Err(DecodeError),
+            _ => Self::read_fields(tag, &mut reader)?,
         };
-        reader.finish()?;
-        Ok(report)
+        reader.finish().map(|()| report)
     }
 }
+
+variants!(LaneReport {
+    1 => FenceAnswered(answer),
+    2 => SteppedDown { lane, epoch },
+    3 => Reassigned { lane, epoch },
+    4 => TransferOffered { lane, epoch, is_draining, candidates },
+    5 => TransferReady { lane, epoch, number },
+    6 => Progress(progress),
+    7 => Load(load),
+});
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec;
     use crate::replica::{FollowerProgress, Rates};
     use corelog_protocol::ids::Lsn;
     use corelog_protocol::ids::Position;
 
     #[test]
     fn reports_round_trip_and_any_flipped_bit_is_rejected() {
-        let end = Position { epoch: Epoch(3), end: Lsn(70) };
+        let acked_bound = Position { epoch: Epoch(4), end: Lsn(u64::MAX) };
+        let readable_end = Position { epoch: Epoch(3), end: Lsn(70) };
         let (lane, epoch) = (LaneId(5), Epoch(6));
-        let answer =
-            FenceAnswer { lane, epoch, readable_end: end, acked_bound: end, is_repairing: false };
+        let answer = FenceAnswer { lane, epoch, readable_end, acked_bound, is_repairing: false };
         let reports = [
             LaneReport::FenceAnswered(answer),
             LaneReport::FenceAnswered(FenceAnswer { is_repairing: true, ..answer }),
@@ -161,11 +123,7 @@ mod tests {
         for report in reports {
             let bytes = report.encode();
             assert_eq!(LaneReport::decode(&bytes), Ok(report.clone()));
-            for bit in 0..bytes.len() * 8 {
-                let mut flipped = bytes.clone();
-                flipped[bit / 8] ^= 1 << (bit % 8);
-                assert_eq!(LaneReport::decode(&flipped), Err(DecodeError), "bit {bit}");
-            }
+            codec::assert_rejects_damage(&bytes, LaneReport::decode);
         }
     }
 }

@@ -24,7 +24,7 @@ const CHANGES_TAG: u8 = 4;
 pub(super) fn changes_to_context(changes: &[MemberChange]) -> Vec<u8> {
     let mut writer = Writer::new(RECORD_FORMAT, CHANGES_TAG);
     writer.u32(changes.len() as u32);
-    changes.iter().for_each(|change| change.write(&mut writer));
+    writer.items(changes);
     writer.finish()
 }
 
@@ -34,7 +34,7 @@ fn changes_from_context(context: &[u8]) -> Result<Vec<MemberChange>, DecodeError
         return Ok(Vec::new());
     }
     let (tag, mut reader) = Reader::new(context, RECORD_FORMAT)?;
-    let changes = reader.list(MemberChange::read)?;
+    let changes = reader.get()?;
     reader.finish()?;
     if tag == CHANGES_TAG { Ok(changes) } else { Err(DecodeError) }
 }

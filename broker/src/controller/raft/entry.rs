@@ -11,7 +11,7 @@
 use bytes::Bytes;
 
 use super::members::{MEMBERS_MAX, MemberChange, Members, NUMBER_MAX};
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::{DecodeError, Reader, fields, variants};
 
 /// Content of an entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,12 +45,11 @@ pub struct Snapshot {
 
 /// Reads an index or a term. 0 stands for "before the first entry" where that is allowed.
 pub(super) fn read_number(reader: &mut Reader<'_>) -> Result<u64, DecodeError> {
-    let number = reader.u64()?;
-    if number <= NUMBER_MAX { Ok(number) } else { Err(DecodeError) }
+    reader.get_if(|number| *number <= NUMBER_MAX)
 }
 
 /// Reads an index or a term that cannot be 0.
-pub(super) fn read_positive(reader: &mut Reader<'_>) -> Result<u64, DecodeError> {
+fn read_positive(reader: &mut Reader<'_>) -> Result<u64, DecodeError> {
     read_number(reader).and_then(|number| if number > 0 { Ok(number) } else { Err(DecodeError) })
 }
 
@@ -63,59 +62,21 @@ impl LogEntry {
             Payload::Members(changes) => 21 + 9 * changes.len(),
         }
     }
-
-    pub(super) fn write(&self, writer: &mut Writer) {
-        writer.u64(self.index);
-        writer.u64(self.term);
-        match &self.payload {
-            Payload::Noop => writer.u8(0),
-            Payload::Command(command) => {
-                writer.u8(1);
-                writer.bytes(command);
-            }
-            Payload::Members(changes) => {
-                writer.u8(2);
-                writer.u32(changes.len() as u32);
-                changes.iter().for_each(|change| change.write(writer));
-            }
-        }
-    }
-
-    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let index = read_positive(reader)?;
-        let term = read_positive(reader)?;
-        let payload = match reader.u8()? {
-            0 => Payload::Noop,
-            1 => match reader.bytes()? {
-                [] => return Err(DecodeError),
-                command => Payload::Command(Bytes::copy_from_slice(command)),
-            },
-            2 => {
-                let changes = reader.list(MemberChange::read)?;
-                if changes.len() > MEMBERS_MAX {
-                    return Err(DecodeError);
-                }
-                Payload::Members(changes)
-            }
-            _ => return Err(DecodeError),
-        };
-        Ok(Self { index, term, payload })
-    }
 }
 
-impl Snapshot {
-    pub(super) fn write(&self, writer: &mut Writer) {
-        writer.u64(self.index);
-        writer.u64(self.term);
-        self.members.write(writer);
-        writer.bytes(&self.image);
-    }
+fields!(LogEntry { index(read_positive), term(read_positive), payload(read_payload) });
+fields!(Snapshot { index(read_positive), term(read_positive), members, image });
 
-    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let index = read_positive(reader)?;
-        let term = read_positive(reader)?;
-        let members = Members::read(reader)?;
-        let image = Bytes::copy_from_slice(reader.bytes()?);
-        Ok(Self { index, term, members, image })
-    }
+variants!(Payload {
+    0 => Noop,
+    1 => Command(command),
+    2 => Members(changes),
+});
+
+fn read_payload(reader: &mut Reader<'_>) -> Result<Payload, DecodeError> {
+    reader.get_if(|payload| match payload {
+        Payload::Noop => true,
+        Payload::Command(command) => !command.is_empty(),
+        Payload::Members(changes) => changes.len() <= MEMBERS_MAX,
+    })
 }

@@ -1,6 +1,6 @@
 //! Members of the group: voters, learners, and two sets of voters during a change of several (joint consensus).
 
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::{DecodeError, fields, values, variants};
 
 /// Upper limit of terms, indexes and ids. They count up one by one, so a higher value is corrupt.
 pub(super) const NUMBER_MAX: u64 = 1 << 62;
@@ -102,48 +102,16 @@ impl Members {
             && !self.voters.is_empty()
             && (self.is_joint() || is_plain)
     }
-
-    pub(super) fn write(&self, writer: &mut Writer) {
-        for list in [&self.voters, &self.learners, &self.voters_outgoing, &self.learners_next] {
-            writer.u32(list.len() as u32);
-            list.iter().for_each(|id| writer.u64(id.0));
-        }
-        writer.u8(u8::from(self.auto_leave));
-    }
-
-    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let mut list = || reader.list(|reader| ReplicaId::checked(reader.u64()?));
-        let (voters, learners, voters_outgoing, learners_next) =
-            (list()?, list()?, list()?, list()?);
-        let auto_leave = match reader.u8()? {
-            0 => false,
-            1 => true,
-            _ => return Err(DecodeError),
-        };
-        let members = Self { voters, learners, voters_outgoing, learners_next, auto_leave };
-        if members.is_valid() { Ok(members) } else { Err(DecodeError) }
-    }
 }
 
-impl MemberChange {
-    pub(super) fn write(self, writer: &mut Writer) {
-        let (tag, id) = match self {
-            Self::AddVoter(id) => (1, id),
-            Self::AddLearner(id) => (2, id),
-            Self::Remove(id) => (3, id),
-        };
-        writer.u8(tag);
-        writer.u64(id.0);
-    }
-
-    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let tag = reader.u8()?;
-        let id = ReplicaId::checked(reader.u64()?)?;
-        match tag {
-            1 => Ok(Self::AddVoter(id)),
-            2 => Ok(Self::AddLearner(id)),
-            3 => Ok(Self::Remove(id)),
-            _ => Err(DecodeError),
-        }
-    }
+values! {
+    ReplicaId: |writer, id| writer.u64(id.0), |reader| Self::checked(reader.u64()?);
 }
+
+fields!(Members { voters, learners, voters_outgoing, learners_next, auto_leave } if Members::is_valid);
+
+variants!(MemberChange {
+    1 => AddVoter(id),
+    2 => AddLearner(id),
+    3 => Remove(id),
+});

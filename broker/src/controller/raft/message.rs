@@ -13,9 +13,9 @@
 //! tag 8 TimeoutNow:      no fields
 //! ```
 
-use super::entry::{LogEntry, Snapshot, read_number, read_positive};
-use super::members::ReplicaId;
-use crate::codec::{DecodeError, Reader, Writer};
+use super::entry::{LogEntry, Snapshot, read_number};
+use super::members::{NUMBER_MAX, ReplicaId};
+use crate::codec::{self, DecodeError, Reader, Writer, values, variants};
 
 pub const MESSAGE_FORMAT: u8 = 1;
 
@@ -80,116 +80,19 @@ pub enum PeerBody {
 
 impl PeerMessage {
     pub fn encode(&self) -> Vec<u8> {
-        let tag = match &self.body {
-            PeerBody::Append { .. } => 1,
-            PeerBody::AppendReply { .. } => 2,
-            PeerBody::VoteRequest { .. } => 3,
-            PeerBody::VoteReply { .. } => 4,
-            PeerBody::Snapshot(_) => 5,
-            PeerBody::Heartbeat { .. } => 6,
-            PeerBody::HeartbeatReply { .. } => 7,
-            PeerBody::TimeoutNow => 8,
-        };
-        let mut writer = Writer::new(MESSAGE_FORMAT, tag);
-        writer.u64(self.from.0);
-        writer.u64(self.to.0);
-        writer.u64(self.term);
-        match &self.body {
-            PeerBody::Append { previous_index, previous_term, commit, entries } => {
-                writer.u64(*previous_index);
-                writer.u64(*previous_term);
-                writer.u64(*commit);
-                writer.u32(entries.len() as u32);
-                entries.iter().for_each(|entry| entry.write(&mut writer));
-            }
-            PeerBody::AppendReply { index, commit, hint } => {
-                writer.u64(*index);
-                writer.u64(*commit);
-                writer.u8(u8::from(hint.is_some()));
-                let (index, term) = hint.unwrap_or_default();
-                writer.u64(index);
-                writer.u64(term);
-            }
-            PeerBody::VoteRequest {
-                ballot,
-                is_transfer,
-                last_index,
-                last_term,
-                commit,
-                commit_term,
-            } => {
-                writer.u8(ballot.to_wire());
-                writer.u8(u8::from(*is_transfer));
-                for number in [last_index, last_term, commit, commit_term] {
-                    writer.u64(*number);
-                }
-            }
-            PeerBody::VoteReply { ballot, is_granted, commit, commit_term } => {
-                writer.u8(ballot.to_wire());
-                writer.u8(u8::from(*is_granted));
-                writer.u64(*commit);
-                writer.u64(*commit_term);
-            }
-            PeerBody::Snapshot(snapshot) => snapshot.write(&mut writer),
-            PeerBody::Heartbeat { commit } | PeerBody::HeartbeatReply { commit } => {
-                writer.u64(*commit);
-            }
-            PeerBody::TimeoutNow => {}
-        }
-        writer.finish()
+        codec::encode(MESSAGE_FORMAT, &((self.from, self.to), self.term), &self.body)
     }
 
     /// Decodes a message. Returns an error for anything that no correct member sends.
     pub fn decode(body: &[u8]) -> Result<Self, DecodeError> {
-        let (tag, mut reader) = Reader::new(body, MESSAGE_FORMAT)?;
-        let reader = &mut reader;
-        let from = ReplicaId::checked(reader.u64()?)?;
-        let to = ReplicaId::checked(reader.u64()?)?;
-        let term = read_positive(reader)?;
-        let body = match tag {
-            1 => PeerBody::Append {
-                previous_index: read_number(reader)?,
-                previous_term: read_number(reader)?,
-                commit: read_number(reader)?,
-                entries: reader.list(LogEntry::read)?,
-            },
-            2 => {
-                let (index, commit) = (read_number(reader)?, read_number(reader)?);
-                let is_rejected = reader.flag()?;
-                let hint = (read_number(reader)?, read_number(reader)?);
-                if !is_rejected && hint != (0, 0) {
-                    return Err(DecodeError);
-                }
-                PeerBody::AppendReply { index, commit, hint: is_rejected.then_some(hint) }
-            }
-            3 => PeerBody::VoteRequest {
-                ballot: VoteKind::read(reader)?,
-                is_transfer: reader.flag()?,
-                last_index: read_number(reader)?,
-                last_term: read_number(reader)?,
-                commit: read_number(reader)?,
-                commit_term: read_number(reader)?,
-            },
-            4 => PeerBody::VoteReply {
-                ballot: VoteKind::read(reader)?,
-                is_granted: reader.flag()?,
-                commit: read_number(reader)?,
-                commit_term: read_number(reader)?,
-            },
-            5 => PeerBody::Snapshot(Snapshot::read(reader)?),
-            6 => PeerBody::Heartbeat { commit: read_number(reader)? },
-            7 => PeerBody::HeartbeatReply { commit: read_number(reader)? },
-            8 => PeerBody::TimeoutNow,
-            _ => return Err(DecodeError),
-        };
-        let message = Self { from, to, term, body };
-        if reader.is_at_end() && message.is_sensible() { Ok(message) } else { Err(DecodeError) }
+        let (((from, to), term), body) = codec::decode(MESSAGE_FORMAT, body)?;
+        Some(Self { from, to, term, body }).filter(Self::is_sensible).ok_or(DecodeError)
     }
 
     /// True if indexes have no gaps, and terms never decrease or exceed the sender's term.
     fn is_sensible(&self) -> bool {
-        let is_apart = self.from != self.to;
-        is_apart
+        self.from != self.to
+            && (1..=NUMBER_MAX).contains(&self.term)
             && match &self.body {
                 PeerBody::Append { previous_index, previous_term, entries, .. } => {
                     let starts = (*previous_index == 0) == (*previous_term == 0);
@@ -210,12 +113,33 @@ impl PeerMessage {
     }
 }
 
-impl VoteKind {
-    fn to_wire(self) -> u8 {
-        u8::from(self == Self::PreVote)
-    }
+variants!(PeerBody {
+    1 => Append { previous_index(read_number), previous_term(read_number), commit(read_number), entries },
+    2 => AppendReply { index(read_number), commit(read_number), hint(read_hint, write_hint) },
+    3 => VoteRequest {
+        ballot, is_transfer, last_index(read_number), last_term(read_number),
+        commit(read_number), commit_term(read_number)
+    },
+    4 => VoteReply { ballot, is_granted, commit(read_number), commit_term(read_number) },
+    5 => Snapshot(snapshot),
+    6 => Heartbeat { commit(read_number) },
+    7 => HeartbeatReply { commit(read_number) },
+    8 => TimeoutNow,
+});
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(if reader.flag()? { Self::PreVote } else { Self::Vote })
+values! {
+    VoteKind: |writer, kind| writer.put(&(*kind == Self::PreVote)),
+        |reader| Ok(if reader.get()? { Self::PreVote } else { Self::Vote });
+}
+
+fn write_hint(writer: &mut Writer, hint: &Option<(u64, u64)>) {
+    writer.put(&(hint.is_some(), hint.unwrap_or_default()));
+}
+
+fn read_hint(reader: &mut Reader<'_>) -> Result<Option<(u64, u64)>, DecodeError> {
+    match (reader.get()?, (read_number(reader)?, read_number(reader)?)) {
+        (true, hint) => Ok(Some(hint)),
+        (false, (0, 0)) => Ok(None),
+        (false, _) => Err(DecodeError),
     }
 }

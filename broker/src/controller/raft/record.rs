@@ -12,7 +12,7 @@
 
 use super::entry::{LogEntry, Snapshot, read_number};
 use super::members::ReplicaId;
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::{self, DecodeError, fields, values, variants};
 
 /// Format version of new records.
 pub const RECORD_FORMAT: u8 = 1;
@@ -35,26 +35,7 @@ pub enum Record {
 impl Record {
     /// Encodes the body of an entry of lane 0.
     pub fn encode(&self) -> Vec<u8> {
-        match self {
-            Self::HardState(state) => {
-                let mut writer = Writer::new(RECORD_FORMAT, 1);
-                writer.u64(state.term);
-                writer.u64(state.vote.map_or(0, |id| id.0));
-                writer.u64(state.commit);
-                writer.finish()
-            }
-            Self::Entry { commit, entry } => {
-                let mut writer = Writer::new(RECORD_FORMAT, 2);
-                writer.u64(*commit);
-                entry.write(&mut writer);
-                writer.finish()
-            }
-            Self::Snapshot(snapshot) => {
-                let mut writer = Writer::new(RECORD_FORMAT, 3);
-                snapshot.write(&mut writer);
-                writer.finish()
-            }
-        }
+        codec::encode(RECORD_FORMAT, &(), self)
     }
 
     /// Size of the record for a command of so many bytes.
@@ -65,24 +46,19 @@ impl Record {
 
     /// Decodes a record. Returns an error for anything that `encode` cannot have written.
     pub fn decode(body: &[u8]) -> Result<Self, DecodeError> {
-        let (tag, mut reader) = Reader::new(body, RECORD_FORMAT)?;
-        let record = match tag {
-            1 => {
-                let term = read_number(&mut reader)?;
-                let vote = match read_number(&mut reader)? {
-                    0 => None,
-                    id => Some(ReplicaId(id)),
-                };
-                Self::HardState(HardState { term, vote, commit: read_number(&mut reader)? })
-            }
-            2 => {
-                let commit = read_number(&mut reader)?;
-                Self::Entry { commit, entry: LogEntry::read(&mut reader)? }
-            }
-            3 => Self::Snapshot(Snapshot::read(&mut reader)?),
-            _ => return Err(DecodeError),
-        };
-        reader.finish()?;
-        Ok(record)
+        codec::decode(RECORD_FORMAT, body).map(|((), record)| record)
     }
+}
+
+variants!(Record {
+    1 => HardState(state),
+    2 => Entry { commit(read_number), entry },
+    3 => Snapshot(snapshot),
+});
+
+fields!(HardState { term(read_number), vote, commit(read_number) });
+
+values! {
+    Option<ReplicaId>: |writer, vote| writer.optional(vote.map(|id| id.0)),
+        |reader| reader.optional()?.map(ReplicaId::checked).transpose();
 }

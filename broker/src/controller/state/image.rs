@@ -20,7 +20,7 @@ use std::sync::Arc;
 use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, TopicId};
 
 use super::State;
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::{DecodeError, Reader, Writer, fields};
 use crate::controller::broker::BrokerRecord;
 use crate::controller::lane::{LaneRecord, LaneReplica};
 use crate::controller::topic::{
@@ -41,18 +41,10 @@ impl State {
         writer.u64(self.version);
         writer.u32(self.next_topic);
         writer.u32(self.next_partition);
-        writer.u32(self.brokers.len() as u32);
-        self.brokers.iter().for_each(|broker| broker.write(&mut writer));
-        writer.u32(self.removed_brokers.len() as u32);
-        self.removed_brokers.iter().for_each(|id| writer.u32(id.0));
-        writer.u32(self.draining.len() as u32);
-        self.draining.iter().for_each(|id| writer.u32(id.0));
-        writer.u32(self.former_replicas.len() as u32);
-        for (lane, replica) in &self.former_replicas {
-            writer.u32(lane.0);
-            writer.u32(replica.broker.0);
-            writer.u16(replica.directory.0);
-        }
+        writer.put(&*self.brokers);
+        writer.put(&self.removed_brokers);
+        writer.put(&self.draining);
+        writer.put(&self.former_replicas);
         writer.u32(self.lanes.len() as u32);
         self.lanes.iter().for_each(|lane| lane.write(&mut writer));
         writer.u32(self.topics.size() as u32);
@@ -61,22 +53,10 @@ impl State {
             writer.text(&topic.name);
             writer.optional(topic.settings.retention_ms);
             writer.optional(topic.settings.retention_bytes);
-            writer.u32(topic.ranges.len() as u32);
-            for range in &topic.ranges {
-                writer.u32(range.first.0);
-                writer.u32(range.count);
-            }
-            writer.u32(topic.assignments.len() as u32);
-            for link in &topic.assignments {
-                writer.u32(link.lane.0);
-                writer.u64(link.first_offset.0);
-            }
+            writer.put(&topic.ranges);
+            writer.put(&topic.assignments);
         }
-        writer.u32(self.deleted.len() as u32);
-        for range in &self.deleted {
-            writer.u32(range.first.0);
-            writer.u32(range.count);
-        }
+        writer.put(&self.deleted);
         writer.finish()
     }
 
@@ -92,14 +72,10 @@ impl State {
         }
         state.next_topic = reader.u32()?;
         state.next_partition = reader.u32()?;
-        state.brokers = Arc::new(reader.list(BrokerRecord::read)?);
-        state.removed_brokers = reader.list(|reader| reader.u32().map(BrokerId))?;
-        state.draining = reader.list(|reader| reader.u32().map(BrokerId))?;
-        state.former_replicas = reader.list(|reader| {
-            let lane = LaneId(reader.u32()?);
-            let broker = BrokerId(reader.u32()?);
-            Ok((lane, LaneReplica { broker, directory: DirectoryId(reader.u16()?) }))
-        })?;
+        state.brokers = Arc::new(reader.get()?);
+        state.removed_brokers = reader.get()?;
+        state.draining = reader.get()?;
+        state.former_replicas = reader.get()?;
         let mut ids = (1..).map(LaneId);
         state.lanes = Arc::new(reader.list(|reader| {
             let id = ids.next().ok_or(DecodeError)?;
@@ -142,7 +118,7 @@ impl State {
             state.topic_by_name.insert_mut(topic.name.clone(), topic.id);
             state.topics.insert_mut(topic.id, Arc::new(topic));
         }
-        state.deleted = reader.list(read_range)?;
+        state.deleted = reader.get()?;
         if !state.are_deleted_ranges_valid() || !state.are_ranges_disjoint() {
             return Err(DecodeError);
         }
@@ -173,19 +149,16 @@ impl State {
     }
 }
 
-fn read_range(reader: &mut Reader<'_>) -> Result<PartitionRange, DecodeError> {
-    Ok(PartitionRange { first: PartitionId(reader.u32()?), count: reader.u32()? })
-}
+fields!(PartitionRange { first, count });
+fields!(LaneAssignment { lane, first_offset });
 
 fn read_topic(reader: &mut Reader<'_>) -> Result<Topic, DecodeError> {
     let id = TopicId(reader.u32()?);
     let name: Box<str> = reader.text()?.into();
     let retention_ms = reader.optional()?;
     let retention_bytes = reader.optional()?;
-    let ranges = reader.list(read_range)?;
-    let links = reader.list(|reader| {
-        Ok(LaneAssignment { lane: LaneId(reader.u32()?), first_offset: Offset(reader.u64()?) })
-    })?;
+    let ranges: Vec<PartitionRange> = reader.get()?;
+    let links: Vec<LaneAssignment> = reader.get()?;
     let partitions = u32::try_from(links.len()).map_err(|_| DecodeError)?;
     let settings = TopicSettings { partitions, retention_ms, retention_bytes };
     let count = ranges.iter().map(|range| u64::from(range.count)).sum::<u64>();
