@@ -6,9 +6,10 @@
 //! the prefix are ignored: the command line client has one, and container platforms create some (`CORELOG_PORT`,
 //! `CORELOG_SERVICE_HOST`) from the name of a service.
 
+use strsim::levenshtein;
 use toml::{Table, Value};
 
-use super::suggest::{distance, is_near};
+use super::suggest::is_near;
 use super::{Config, ConfigError};
 
 /// Prefix of all variables.
@@ -136,7 +137,7 @@ fn refuse_near(
     });
     let nearest = settings
         .iter()
-        .map(|setting| (distance(variable, &setting.variable), &setting.variable))
+        .map(|setting| (levenshtein(variable, &setting.variable), &setting.variable))
         .min();
     let nearest = nearest.filter(|(letters, _)| begins_so || is_near(*letters, name));
     // The variable has the name of a setting without its section. `CORELOG_BROKER` belongs to the command line client.

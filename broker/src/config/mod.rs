@@ -9,7 +9,6 @@ mod cluster;
 pub mod environment;
 mod suggest;
 
-use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
@@ -157,16 +156,9 @@ impl Default for RuntimeSettings {
 }
 
 /// Why a configuration is invalid: one sentence that includes the fix.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct ConfigError(pub String);
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for ConfigError {}
 
 impl Config {
     /// Settings for tests and demos: a broker on loopback with one data directory and a port chosen by the kernel.
@@ -243,49 +235,26 @@ impl Config {
                 )));
             }
         }
-        within(
-            "log.segment_bytes",
-            self.log.segment_bytes,
-            SEGMENT_BYTES_MIN as u64,
-            SEGMENT_BYTES_MAX as u64,
-        )?;
-        within("log.scrub_bytes_per_second", self.log.scrub_bytes_per_second, 0, 1 << 30)?;
-        within(
-            "log.lanes_per_shard",
-            u64::from(self.log.lanes_per_shard),
-            1,
-            u64::from(LANES_PER_SHARD_MAX),
-        )?;
-        within("memory.io_bytes", self.memory.io_bytes, 64 << 10, 1 << 30)?;
-        within(
-            "memory.shard_bytes",
-            self.memory.shard_bytes,
-            SHARD_MEMORY_BYTES_MIN as u64,
-            1 << 40,
-        )?;
-        within(
-            "network.frame_bytes_max",
-            self.network.frame_bytes_max,
-            64 << 10,
-            FRAME_BYTES_HARD as u64,
-        )?;
-        within("network.connections_max", u64::from(self.network.connections_max), 1, 1 << 20)?;
-        within(
-            "network.connections_per_address_max",
-            u64::from(self.network.connections_per_address_max),
-            1,
-            1 << 20,
-        )?;
-        within(
-            "network.preambles_per_address_max",
-            u64::from(self.network.preambles_per_address_max),
-            1,
-            1 << 20,
-        )?;
-        within("network.preamble_ms_max", self.network.preamble_ms_max, 10, 60_000)?;
-        within("runtime.spin_us", self.runtime.spin_us, 0, 1_000_000)?;
-        within("runtime.watchdog_ms", self.runtime.watchdog_ms, 1_000, 3_600_000)?;
-        within("runtime.stop_ms_max", self.runtime.stop_ms_max, 100, 3_600_000)?;
+        // The key of a setting is the path of its field.
+        macro_rules! within {
+            ($section:ident.$key:ident, $low:expr, $high:expr) => {
+                let key = concat!(stringify!($section), ".", stringify!($key));
+                within(key, self.$section.$key.into(), $low, $high)?;
+            };
+        }
+        within!(log.segment_bytes, SEGMENT_BYTES_MIN as u64, SEGMENT_BYTES_MAX as u64);
+        within!(log.scrub_bytes_per_second, 0, 1 << 30);
+        within!(log.lanes_per_shard, 1, u64::from(LANES_PER_SHARD_MAX));
+        within!(memory.io_bytes, 64 << 10, 1 << 30);
+        within!(memory.shard_bytes, SHARD_MEMORY_BYTES_MIN as u64, 1 << 40);
+        within!(network.frame_bytes_max, 64 << 10, FRAME_BYTES_HARD as u64);
+        within!(network.connections_max, 1, 1 << 20);
+        within!(network.connections_per_address_max, 1, 1 << 20);
+        within!(network.preambles_per_address_max, 1, 1 << 20);
+        within!(network.preamble_ms_max, 10, 60_000);
+        within!(runtime.spin_us, 0, 1_000_000);
+        within!(runtime.watchdog_ms, 1_000, 3_600_000);
+        within!(runtime.stop_ms_max, 100, 3_600_000);
         Ok(())
     }
 }

@@ -1,5 +1,6 @@
 //! Suggests the nearest valid key for a misspelled one.
 
+use strsim::levenshtein;
 use toml::{Table, Value};
 
 /// Returns an error message for the first key of `given` that is not in `known`, or `None` if all keys are valid.
@@ -12,8 +13,8 @@ pub fn unknown_key(given: &Table, known: &Table) -> Option<String> {
     let nearest = candidates
         .into_iter()
         .map(|path| {
-            let by_path = distance(&unknown, &path);
-            let by_last = distance(&last(&unknown), &last(&path)) + 1;
+            let by_path = levenshtein(&unknown, &path);
+            let by_last = levenshtein(&last(&unknown), &last(&path)) + 1;
             (by_path.min(by_last), path)
         })
         .min()?;
@@ -31,19 +32,13 @@ pub fn is_near(letters: usize, name: &str) -> bool {
 }
 
 fn first_unknown(given: &Table, known: &Table, prefix: &str) -> Option<String> {
-    for (key, value) in given {
-        match (value, known.get(key)) {
-            (_, None) => return Some(format!("{prefix}{key}")),
-            (Value::Table(inner), Some(Value::Table(known))) => {
-                let found = first_unknown(inner, known, &format!("{prefix}{key}."));
-                if found.is_some() {
-                    return found;
-                }
-            }
-            _ => {}
+    given.iter().find_map(|(key, value)| match (value, known.get(key)) {
+        (_, None) => Some(format!("{prefix}{key}")),
+        (Value::Table(inner), Some(Value::Table(known))) => {
+            first_unknown(inner, known, &format!("{prefix}{key}."))
         }
-    }
-    None
+        _ => None,
+    })
 }
 
 fn paths(known: &Table, prefix: &str, into: &mut Vec<String>) {
@@ -53,33 +48,5 @@ fn paths(known: &Table, prefix: &str, into: &mut Vec<String>) {
             paths(inner, &format!("{path}."), into);
         }
         into.push(path);
-    }
-}
-
-/// Levenshtein distance: number of letters to insert, remove or replace.
-pub fn distance(left: &str, right: &str) -> usize {
-    let right: Vec<char> = right.chars().collect();
-    let mut row: Vec<usize> = (0..=right.len()).collect();
-    for (i, a) in left.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, b) in right.iter().enumerate() {
-            let replace = diagonal + usize::from(a != *b);
-            diagonal = row[j + 1];
-            row[j + 1] = replace.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[right.len()]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::distance;
-
-    #[test]
-    fn distance_counts_changed_letters() {
-        assert_eq!(distance("", "abc"), 3);
-        assert_eq!(distance("kitten", "sitting"), 3);
-        assert_eq!(distance("same", "same"), 0);
     }
 }

@@ -150,13 +150,14 @@ async fn read_preamble(
     let mut bytes = [0; PREAMBLE_BYTES];
     let mut have = 0;
     let mut deadline = Timer::new(time_max);
+    let refused = |reason: &str| Err(PreambleFailure::Refused(reason.into()));
     poll_fn(|cx| {
         let dead = core.with(|inner| {
             inner.preambles.set_task(number, cx.waker());
             inner.life() == Life::Dead
         });
         if dead {
-            return Poll::Ready(Err("the broker is stopping".to_owned().into()));
+            return Poll::Ready(refused("the broker is stopping"));
         }
         while have < PREAMBLE_BYTES {
             match Pin::new(&mut stream).poll_read(cx, &mut bytes[have..]) {
@@ -164,16 +165,14 @@ async fn read_preamble(
                     return Poll::Ready(Err(PreambleFailure::Silent));
                 }
                 Poll::Ready(Ok(0)) => {
-                    return Poll::Ready(Err("closed before the end of the preamble"
-                        .to_owned()
-                        .into()));
+                    return Poll::Ready(refused("closed before the end of the preamble"));
                 }
                 Poll::Ready(Ok(count)) => have += count,
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error.to_string().into())),
                 Poll::Pending => {
                     return Pin::new(&mut deadline)
                         .poll(cx)
-                        .map(|_| Err("no preamble in time".to_owned().into()));
+                        .map(|_| refused("no preamble in time"));
                 }
             }
             // A wrong first byte identifies another protocol, which may never send 16 bytes.

@@ -23,11 +23,10 @@ use crate::driver::machine::Machine;
 use crate::driver::mail::ShardChannels;
 use crate::driver::name_resolution::{self, BrokerAddresses};
 use crate::driver::periodic_thread::PeriodicThread;
-use crate::driver::port;
 use crate::driver::shard_thread::{End, ShardThread};
 use crate::driver::start::{self, Prepared, Resources};
 use crate::driver::start_error::StartError;
-use crate::driver::watchdog::Watchdog;
+use crate::driver::{port, watchdog};
 use crate::io::random::Random;
 use crate::io::time::Nanos;
 use crate::shard::{Shard, ShardConfig};
@@ -50,7 +49,7 @@ pub struct Broker {
     shards: Vec<ShardThread>,
     reports: Mutex<Receiver<(usize, ShardReport)>>,
     stop_time_max: Duration,
-    watchdog: Option<Watchdog>,
+    watchdog: Option<PeriodicThread>,
     names: Option<PeriodicThread>,
     age_thread: Option<PeriodicThread>,
     /// The locks on the data directories, held until the last shard has ended.
@@ -146,7 +145,7 @@ impl Broker {
         }
         drop(report_sender);
         let patience = Duration::from_millis(config.runtime.watchdog_ms);
-        let watchdog = Watchdog::start(heartbeats, patience).map_err(StartError::thread)?;
+        let watchdog = watchdog::start(heartbeats, patience).map_err(StartError::thread)?;
         broker.watchdog = Some(watchdog);
         broker.wait_until_ready()?;
         port::check(address)?;
@@ -260,10 +259,8 @@ impl Broker {
         let mut shards = Vec::new();
         while shards.len() < self.shards.len() {
             let left = deadline.saturating_duration_since(Instant::now());
-            match receiver.recv_timeout(left) {
-                Ok(counters) => shards.push(counters),
-                Err(_) => break,
-            }
+            let Ok(counters) = receiver.recv_timeout(left) else { break };
+            shards.push(counters);
         }
         shards.sort_by_key(|counters| counters.shard);
         Counters { shards }

@@ -123,16 +123,6 @@ impl LocalCluster {
         }
     }
 
-    /// Stops all running brokers at the same moment, as a power failure would.
-    pub fn kill_all(&mut self) {
-        let running: Vec<Broker> = self.brokers.iter_mut().filter_map(Option::take).collect();
-        std::thread::scope(|scope| {
-            for broker in running {
-                scope.spawn(move || broker.abort());
-            }
-        });
-    }
-
     /// Stops one broker gracefully.
     pub fn stop_one(&mut self, at: usize) {
         if let Some(broker) = self.brokers[at].take() {

@@ -25,6 +25,8 @@ const IO_BYTES_MAX: usize = 1 << 20;
 /// Disk orders executed at the same time. Further ones are queued: a device is saturated with far fewer.
 pub const WORKERS_MAX: usize = 64;
 
+type Outcome = Result<DiskDone, DiskError>;
+
 /// One worker: executes orders until the shard ends.
 pub async fn work(core: Rc<Core>) {
     while let Some((op, order)) =
@@ -32,15 +34,12 @@ pub async fn work(core: Rc<Core>) {
     {
         #[cfg(feature = "delays")]
         super::delays::before(&order).await;
-        let done = match carry_out(&core, order).await {
-            Ok(done) => done,
-            Err(error) => DiskDone::Failed(error),
-        };
+        let done = carry_out(&core, order).await.unwrap_or_else(DiskDone::Failed);
         core.with(|inner| inner.on_disk_done(op, done));
     }
 }
 
-async fn carry_out(core: &Core, order: DiskOrder) -> Result<DiskDone, DiskError> {
+async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
     match order {
         // The two orders of the commit path come first.
         DiskOrder::Write { file, position, slot, len } => {
@@ -59,25 +58,14 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Result<DiskDone, DiskError>
         DiskOrder::Zero { file, position, len } => zero(core, file, position, len as usize).await,
         DiskOrder::Open { file, place } => {
             let path = core.with(|inner| inner.disks.path(&place));
-            let dma = OpenOptions::new()
-                .read(true)
-                .write(true)
-                .dma_open(&path)
-                .await
-                .map_err(disk_error)?;
+            let dma = open(&path, false).await?;
             let bytes = dma.file_size().await.map_err(disk_error)?;
             insert_file(core, file, OpenFile { dma, path });
             Ok(DiskDone::Opened { bytes })
         }
         DiskOrder::Create { file, place, bytes } => {
             let path = core.with(|inner| inner.disks.path(&place));
-            let dma = OpenOptions::new()
-                .read(true)
-                .write(true)
-                .create_new(true)
-                .dma_open(&path)
-                .await
-                .map_err(disk_error)?;
+            let dma = open(&path, true).await?;
             if let Err(error) = dma.pre_allocate(bytes, false).await {
                 let error = disk_error(error);
                 _ = dma.close().await;
@@ -135,22 +123,20 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Result<DiskDone, DiskError>
     }
 }
 
-async fn write(
-    core: &Core,
-    file: FileId,
-    position: u64,
-    slot: Slot,
-    len: usize,
-) -> Result<DiskDone, DiskError> {
-    check_aligned(position, len)?;
+async fn open(path: &Path, is_new: bool) -> Result<DmaFile, DiskError> {
+    let opened = OpenOptions::new().read(true).write(true).create_new(is_new).dma_open(path).await;
+    opened.map_err(disk_error)
+}
+
+async fn write(core: &Core, file: FileId, position: u64, slot: Slot, len: usize) -> Outcome {
+    assert_aligned(position, len);
     let file = file_of(core, file)?;
     let first_len = len.min(IO_BYTES_MAX);
     let loan = Loan::new(core, slot);
     let buffer = core.with(|inner| inner.memory.prefix(slot, first_len));
     let written = file.dma.write_rc_at(buffer, position).await.map_err(disk_error)?;
     check_full_length(written, first_len)?;
-    let mut done = first_len;
-    while done < len {
+    for done in (first_len..len).step_by(IO_BYTES_MAX) {
         // Only commits above 1 MiB get here. Each further part is copied.
         let part = (len - done).min(IO_BYTES_MAX);
         let mut buffer = glommio::allocate_dma_buffer(part);
@@ -160,23 +146,15 @@ async fn write(
         let written =
             file.dma.write_at(buffer, position + done as u64).await.map_err(disk_error)?;
         check_full_length(written, part)?;
-        done += part;
     }
     drop(loan);
     Ok(DiskDone::Done)
 }
 
-async fn read(
-    core: &Core,
-    file: FileId,
-    position: u64,
-    slot: Slot,
-    len: usize,
-) -> Result<DiskDone, DiskError> {
-    check_aligned(position, len)?;
+async fn read(core: &Core, file: FileId, position: u64, slot: Slot, len: usize) -> Outcome {
+    assert_aligned(position, len);
     let file = file_of(core, file)?;
-    let mut done = 0;
-    while done < len {
+    for done in (0..len).step_by(IO_BYTES_MAX) {
         let part = (len - done).min(IO_BYTES_MAX);
         let result =
             file.dma.read_at_aligned(position + done as u64, part).await.map_err(disk_error)?;
@@ -186,22 +164,19 @@ async fn read(
         core.with(|inner| {
             inner.memory.bytes_mut(slot)[done..done + part].copy_from_slice(&result);
         });
-        done += part;
     }
     Ok(DiskDone::Done)
 }
 
-async fn zero(core: &Core, file: FileId, position: u64, len: usize) -> Result<DiskDone, DiskError> {
-    check_aligned(position, len)?;
+async fn zero(core: &Core, file: FileId, position: u64, len: usize) -> Outcome {
+    assert_aligned(position, len);
     let file = file_of(core, file)?;
-    let mut done = 0;
-    while done < len {
+    for done in (0..len).step_by(IO_BYTES_MAX) {
         let part = (len - done).min(IO_BYTES_MAX);
         let zeros = zeros(core, part);
         let written =
             file.dma.write_rc_at(zeros, position + done as u64).await.map_err(disk_error)?;
         check_full_length(written, part)?;
-        done += part;
     }
     Ok(DiskDone::Done)
 }
@@ -264,10 +239,9 @@ fn file_of(core: &Core, file: FileId) -> Result<Rc<OpenFile>, DiskError> {
     core.with(|inner| inner.disks.files.get(&file).cloned()).ok_or(DiskError::Missing)
 }
 
-fn check_aligned(position: u64, len: usize) -> Result<(), DiskError> {
+fn assert_aligned(position: u64, len: usize) {
     let block = BLOCK_BYTES as u64;
     assert!(position.is_multiple_of(block) && len.is_multiple_of(BLOCK_BYTES) && len > 0);
-    Ok(())
 }
 
 fn check_full_length(count: usize, expected: usize) -> Result<(), DiskError> {

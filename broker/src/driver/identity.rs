@@ -122,11 +122,7 @@ fn read(directory: &Path) -> Result<Option<Identity>, StartError> {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => {
-            return Err(StartError::Directory {
-                path: directory.to_owned(),
-                action: "read the identity of",
-                error,
-            });
+            return Err(StartError::directory(directory, "read the identity of", error));
         }
     };
     let copies = COPIES.map(|at| read_copy(&file, at));
@@ -167,11 +163,7 @@ fn write(directory: &Path, known: Option<Identity>, identity: &Identity) -> Resu
         }
         Ok(())
     })();
-    outcome.map_err(|error| StartError::Directory {
-        path: directory.to_owned(),
-        action: "write the identity of",
-        error,
-    })
+    outcome.map_err(|error| StartError::directory(directory, "write the identity of", error))
 }
 
 /// Overwrites both copies in turn. A damaged copy is written first, so that one copy is valid at any time.
@@ -345,6 +337,16 @@ mod tests {
     use super::*;
     use crate::fatal::FatalReason;
 
+    const SAMPLE: Identity = Identity {
+        cluster: ClusterId(7),
+        broker: 8,
+        incarnation: Incarnation(9),
+        directory_index: 0,
+        directory_count: 1,
+        age: 5,
+        number: 3,
+    };
+
     fn numbers() -> impl FnMut() -> u128 {
         let mut last = 0;
         move || {
@@ -365,7 +367,7 @@ mod tests {
     #[test]
     fn identity_is_created_at_first_start_and_kept() {
         let (_root, paths) = folders(2);
-        let given = establish(&paths, Expected::default(), numbers()).expect("new");
+        let given = start_as(&paths, 0).expect("new");
         let mut later = numbers();
         later();
         let known = establish(&paths, Expected::default(), later).expect("known");
@@ -433,31 +435,22 @@ mod tests {
     #[test]
     fn one_damaged_copy_is_tolerated_and_two_are_refused() {
         let (_root, paths) = folders(1);
-        let given = establish(&paths, Expected::default(), numbers()).expect("new");
+        let given = start_as(&paths, 0).expect("new");
         let file = paths[0].join(FILE);
         let mut bytes = fs::read(&file).expect("written");
         bytes[20] ^= 1;
         fs::write(&file, &bytes).expect("damaged");
-        let known = establish(&paths, Expected::default(), numbers()).expect("second copy");
+        let known = start_as(&paths, 0).expect("second copy");
         assert_eq!(known, given);
         bytes[BLOCK_BYTES + 20] ^= 1;
         fs::write(&file, &bytes).expect("damaged");
-        let error = establish(&paths, Expected::default(), numbers()).expect_err("both damaged");
+        let error = start_as(&paths, 0).expect_err("both damaged");
         assert_eq!(error.reason(), FatalReason::IdentityDamaged);
     }
 
     #[test]
     fn checksum_detects_every_single_bit_flip() {
-        let identity = Identity {
-            cluster: ClusterId(7),
-            broker: 8,
-            incarnation: Incarnation(9),
-            directory_index: 0,
-            directory_count: 1,
-            age: 5,
-            number: 3,
-        };
-        let block = identity.encode();
+        let block = SAMPLE.encode();
         for bit in 0..BLOCK_BYTES * 8 {
             let mut flipped = block;
             flipped[bit / 8] ^= 1 << (bit % 8);
@@ -468,68 +461,43 @@ mod tests {
     #[test]
     fn foreign_swapped_missing_and_unsupported_directories_are_refused() {
         let (_root, paths) = folders(2);
-        establish(&paths, Expected::default(), numbers()).expect("new");
+        start_as(&paths, 0).expect("new");
 
         let swapped = vec![paths[1].clone(), paths[0].clone()];
         let reason = |result: Result<Identity, StartError>| result.expect_err("refused").reason();
-        assert_eq!(
-            reason(establish(&swapped, Expected::default(), numbers())),
-            FatalReason::ForeignDirectory
-        );
-        assert_eq!(
-            reason(establish(&paths[..1], Expected::default(), numbers())),
-            FatalReason::ForeignDirectory
-        );
+        assert_eq!(reason(start_as(&swapped, 0)), FatalReason::ForeignDirectory);
+        assert_eq!(reason(start_as(&paths[..1], 0)), FatalReason::ForeignDirectory);
         let in_99 = Expected { cluster: Some(ClusterId(99)), ..Expected::default() };
         assert_eq!(reason(establish(&paths, in_99, numbers())), FatalReason::ForeignDirectory);
 
         let (_other_root, others) = folders(1);
         establish(&others, in_99, numbers()).expect("new");
         let mixed = vec![paths[0].clone(), others[0].clone()];
-        assert_eq!(
-            reason(establish(&mixed, Expected::default(), numbers())),
-            FatalReason::ForeignDirectory
-        );
+        assert_eq!(reason(start_as(&mixed, 0)), FatalReason::ForeignDirectory);
 
         fs::remove_file(paths[1].join(FILE)).expect("lost");
-        assert_eq!(
-            reason(establish(&paths, Expected::default(), numbers())),
-            FatalReason::ForeignDirectory
-        );
+        assert_eq!(reason(start_as(&paths, 0)), FatalReason::ForeignDirectory);
 
-        let mut block = Identity {
-            cluster: ClusterId(1),
-            broker: 1,
-            incarnation: Incarnation(1),
-            directory_index: 0,
-            directory_count: 1,
-            age: 5,
-            number: 3,
-        }
-        .encode();
+        let mut block = SAMPLE.encode();
         for format in [FORMAT - 1, FORMAT + 1] {
             block[8..12].copy_from_slice(&format.to_le_bytes());
             block[12..16].fill(0);
             let crc = crc32c::crc32c(&block);
             block[12..16].copy_from_slice(&crc.to_le_bytes());
             fs::write(others[0].join(FILE), block).expect("written");
-            assert_eq!(
-                reason(establish(&others, Expected::default(), numbers())),
-                FatalReason::UnsupportedFormat
-            );
+            assert_eq!(reason(start_as(&others, 0)), FatalReason::UnsupportedFormat);
         }
     }
 
     #[test]
     fn interrupted_first_start_is_repeated() {
         let (_root, paths) = folders(2);
-        let given = establish(&paths, Expected::default(), numbers()).expect("new");
+        let given = start_as(&paths, 0).expect("new");
         fs::remove_file(paths[0].join(FILE)).expect("not yet written");
-        assert_eq!(establish(&paths, Expected::default(), numbers()).expect("anew"), given);
+        assert_eq!(start_as(&paths, 0).expect("anew"), given);
         fs::remove_file(paths[0].join(FILE)).expect("lost");
         fs::create_dir_all(paths[1].join("lanes/1")).expect("a lane");
-        let error = establish(&paths, Expected::default(), numbers())
-            .expect_err("not without the metadata");
+        let error = start_as(&paths, 0).expect_err("not without the metadata");
         assert_eq!(error.reason(), FatalReason::ForeignDirectory);
     }
 
@@ -537,7 +505,7 @@ mod tests {
     fn directory_with_data_but_no_identity_is_refused() {
         let (_root, paths) = folders(1);
         fs::create_dir_all(paths[0].join("lanes/1")).expect("a lane");
-        let error = establish(&paths, Expected::default(), numbers()).expect_err("refused");
+        let error = start_as(&paths, 0).expect_err("refused");
         assert_eq!(error.reason(), FatalReason::ForeignDirectory);
     }
 }

@@ -1,13 +1,14 @@
 //! A thread that repeats a task, for work that would block an executor.
 
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// Dropping it ends the thread after its current run, without waiting for it.
 #[derive(Debug)]
 pub struct PeriodicThread {
-    stop: Arc<(Mutex<bool>, Condvar)>,
+    /// Never sends: the thread ends when this is dropped.
+    stop: Sender<()>,
     thread: JoinHandle<()>,
 }
 
@@ -18,10 +19,9 @@ impl PeriodicThread {
         mut pause: Duration,
         mut work: impl FnMut() -> Duration + Send + 'static,
     ) -> std::io::Result<Self> {
-        let stop = Arc::new((Mutex::new(false), Condvar::new()));
-        let stopped = Arc::clone(&stop);
+        let (stop, stopped) = mpsc::channel();
         let run = move || {
-            while !wait_for_stop(&stopped, pause) {
+            while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
                 pause = work();
             }
         };
@@ -30,14 +30,9 @@ impl PeriodicThread {
     }
 
     /// Stops the thread and waits for its end. Returns false if it has not ended by `deadline`.
-    pub fn end(&self, deadline: Instant) -> bool {
-        self.ask_to_stop();
+    pub fn end(self, deadline: Instant) -> bool {
+        drop(self.stop);
         wait_finished(&self.thread, deadline)
-    }
-
-    fn ask_to_stop(&self) {
-        *self.stop.0.lock().unwrap_or_else(PoisonError::into_inner) = true;
-        self.stop.1.notify_all();
     }
 }
 
@@ -49,23 +44,9 @@ pub fn wait_finished(thread: &JoinHandle<()>, deadline: Instant) -> bool {
     thread.is_finished()
 }
 
-/// Returns true if the thread was stopped, false after `pause`.
-fn wait_for_stop((stopped, wake): &(Mutex<bool>, Condvar), pause: Duration) -> bool {
-    let stopped = stopped.lock().unwrap_or_else(PoisonError::into_inner);
-    let waited = wake.wait_timeout_while(stopped, pause, |stopped| !*stopped);
-    *waited.unwrap_or_else(PoisonError::into_inner).0
-}
-
-impl Drop for PeriodicThread {
-    fn drop(&mut self) {
-        self.ask_to_stop();
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::mpsc;
 
     #[test]
     fn work_is_repeated_until_the_thread_is_stopped() {

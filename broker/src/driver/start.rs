@@ -106,16 +106,15 @@ fn reason_of(topic: Topic) -> FatalReason {
 
 /// Creates a data directory if it does not exist, and returns its absolute path.
 fn make_directory(path: &PathBuf) -> Result<PathBuf, StartError> {
-    fs::create_dir_all(path).and_then(|()| path.canonicalize()).map_err(|error| {
-        StartError::Directory { path: path.clone(), action: "make data directory", error }
-    })
+    fs::create_dir_all(path)
+        .and_then(|()| path.canonicalize())
+        .map_err(|error| StartError::directory(path, "make data directory", error))
 }
 
 /// Locks a data directory until the returned file is dropped. The kernel releases the lock when the process ends, also
 /// when it is killed.
 fn lock(path: &PathBuf) -> Result<File, StartError> {
-    let fail =
-        |error| StartError::Directory { path: path.clone(), action: "lock data directory", error };
+    let fail = |error| StartError::directory(path, "lock data directory", error);
     let directory = File::open(path).map_err(fail)?;
     match directory.try_lock() {
         Ok(()) => Ok(directory),

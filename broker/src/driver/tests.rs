@@ -167,20 +167,18 @@ impl TestMachine {
         let tour = self.tour.as_mut().expect("a tour is on");
         let path = "lanes/1/a.seg";
         let whole = WRITE_BYTES as u32;
+        // These stages check a result of their own.
+        if ![2, 4, 5, 10, 13, 14, 16, 20].contains(&tour.stage) {
+            assert_eq!(done, DiskDone::Done, "before stage {}", tour.stage);
+        }
         let order = match tour.stage {
             0 => DiskOrder::MakeFolder { place: place("lanes/1") },
-            1 => {
-                assert_eq!(done, DiskDone::Done);
-                DiskOrder::Open { file: FILE, place: place("lanes/1/none") }
-            }
+            1 => DiskOrder::Open { file: FILE, place: place("lanes/1/none") },
             2 => {
                 assert_eq!(done, DiskDone::Failed(DiskError::Missing));
                 DiskOrder::Create { file: FILE, place: place(path), bytes: FILE_BYTES }
             }
-            3 => {
-                assert_eq!(done, DiskDone::Done);
-                DiskOrder::Create { file: FileId(8), place: place(path), bytes: FILE_BYTES }
-            }
+            3 => DiskOrder::Create { file: FileId(8), place: place(path), bytes: FILE_BYTES },
             4 => {
                 assert_eq!(done, DiskDone::Failed(DiskError::Exists));
                 let bytes = 1 << 60;
@@ -192,7 +190,6 @@ impl TestMachine {
                 DiskOrder::Zero { file: FILE, position: 0, len: FILE_BYTES as u32 }
             }
             6 => {
-                assert_eq!(done, DiskDone::Done);
                 let slot = memory.allocate(WRITE_BYTES);
                 for (index, word) in memory.bytes_mut(slot).chunks_exact_mut(8).enumerate() {
                     word.copy_from_slice(&(index as u64).to_le_bytes());
@@ -203,17 +200,14 @@ impl TestMachine {
                 DiskOrder::Write { file: FILE, position: 4096, slot, len: whole }
             }
             7 => {
-                assert_eq!(done, DiskDone::Done);
                 memory.bytes_mut(tour.slot.expect("written")).fill(0xee);
                 DiskOrder::Flush { file: FILE }
             }
             8 => {
-                assert_eq!(done, DiskDone::Done);
                 let slot = tour.slot.expect("written");
                 DiskOrder::Read { file: FILE, position: 4096, slot, len: whole }
             }
             9 => {
-                assert_eq!(done, DiskDone::Done);
                 let slot = tour.slot.expect("read");
                 for (index, word) in memory.bytes(slot)[..WRITE_BYTES].chunks_exact(8).enumerate() {
                     assert_eq!(word, (index as u64).to_le_bytes());
@@ -226,14 +220,8 @@ impl TestMachine {
                 memory.release(tour.slot.take().expect("read"));
                 DiskOrder::Rename { file: FILE, to: place("lanes/1/b.seg") }
             }
-            11 => {
-                assert_eq!(done, DiskDone::Done);
-                DiskOrder::SyncFolder { place: place("lanes/1") }
-            }
-            12 => {
-                assert_eq!(done, DiskDone::Done);
-                DiskOrder::List { place: place("lanes/1") }
-            }
+            11 => DiskOrder::SyncFolder { place: place("lanes/1") },
+            12 => DiskOrder::List { place: place("lanes/1") },
             13 => {
                 let DiskDone::Listed { files } = done else { panic!("{done:?}") };
                 let names: Vec<_> = files.iter().map(|file| (&*file.name, file.bytes)).collect();
@@ -244,26 +232,15 @@ impl TestMachine {
                 assert_eq!(done, DiskDone::Listed { files: Vec::new() });
                 DiskOrder::Close { file: FILE }
             }
-            15 => {
-                assert_eq!(done, DiskDone::Done);
-                DiskOrder::Open { file: FILE, place: place("lanes/1/b.seg") }
-            }
+            15 => DiskOrder::Open { file: FILE, place: place("lanes/1/b.seg") },
             16 => {
                 assert_eq!(done, DiskDone::Opened { bytes: FILE_BYTES });
                 DiskOrder::Close { file: FILE }
             }
-            17 => {
-                assert_eq!(done, DiskDone::Done);
-                DiskOrder::Remove { place: place("lanes/1/b.seg") }
-            }
-            18 => {
-                assert_eq!(done, DiskDone::Done);
-                DiskOrder::Remove { place: place("lanes/1/b.seg") }
-            }
-            19 => {
-                assert_eq!(done, DiskDone::Done, "removing what is not there is no error");
-                DiskOrder::Space { directory: DirectoryId(0) }
-            }
+            17 => DiskOrder::Remove { place: place("lanes/1/b.seg") },
+            // Removing a missing file is no error.
+            18 => DiskOrder::Remove { place: place("lanes/1/b.seg") },
+            19 => DiskOrder::Space { directory: DirectoryId(0) },
             20 => {
                 let DiskDone::Space { free_bytes } = done else { panic!("{done:?}") };
                 assert!(free_bytes > 0);

@@ -4,10 +4,11 @@
 //! A gap in the watchdog's own ticks (a paused process, a stolen core) resets all deadlines, so that only a truly
 //! hanging shard is detected.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+
+use crate::driver::periodic_thread::PeriodicThread;
 
 const TICK: Duration = Duration::from_millis(500);
 /// Time for writing the last log lines before the abort.
@@ -51,39 +52,10 @@ impl Watch {
     }
 }
 
-/// The running thread. Stops when dropped.
-#[derive(Debug)]
-pub struct Watchdog {
-    stop: Arc<(Mutex<bool>, Condvar)>,
-    thread: Option<JoinHandle<()>>,
-}
-
-impl Watchdog {
-    pub fn start(beats: Vec<Arc<AtomicU64>>, patience: Duration) -> std::io::Result<Self> {
-        let stop = Arc::new((Mutex::new(false), Condvar::new()));
-        let stopped = Arc::clone(&stop);
-        let thread = std::thread::Builder::new()
-            .name("corelog-watchdog".into())
-            .spawn(move || watch(&stopped, &beats, patience))?;
-        Ok(Self { stop, thread: Some(thread) })
-    }
-}
-
-impl Drop for Watchdog {
-    fn drop(&mut self) {
-        *self.stop.0.lock().unwrap_or_else(PoisonError::into_inner) = true;
-        self.stop.1.notify_all();
-        if let Some(thread) = self.thread.take() {
-            _ = thread.join();
-        }
-    }
-}
-
-fn watch(stop: &(Mutex<bool>, Condvar), beats: &[Arc<AtomicU64>], patience: Duration) {
+/// Starts the watchdog. It stops when the result is dropped.
+pub fn start(beats: Vec<Arc<AtomicU64>>, patience: Duration) -> std::io::Result<PeriodicThread> {
     let mut watch = Watch::new(beats.len(), patience, Instant::now());
-    let mut stopped = stop.0.lock().unwrap_or_else(PoisonError::into_inner);
-    while !*stopped {
-        stopped = stop.1.wait_timeout(stopped, TICK).unwrap_or_else(PoisonError::into_inner).0;
+    PeriodicThread::start("corelog-watchdog", TICK, move || {
         let now = Instant::now();
         let stuck = watch.tick(now, beats.iter().map(|beat| beat.load(Ordering::Relaxed)));
         if let Some(shard) = stuck {
@@ -96,7 +68,8 @@ fn watch(stop: &(Mutex<bool>, Condvar), beats: &[Arc<AtomicU64>], patience: Dura
             std::thread::sleep(LOG_WRITE_TIME);
             std::process::abort();
         }
-    }
+        TICK
+    })
 }
 
 #[cfg(test)]

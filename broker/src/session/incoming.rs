@@ -46,10 +46,6 @@ impl Incoming {
         self.end - self.start
     }
 
-    pub fn has_slot(&self) -> bool {
-        self.own.is_some()
-    }
-
     /// Whether the driver read these bytes directly into the own buffer.
     pub fn is_own(&self, piece: Piece) -> bool {
         self.own == Some(piece.slot)

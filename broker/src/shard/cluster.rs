@@ -47,16 +47,12 @@ impl AdminHandler<'_> {
         correlation: u64,
         answer: Answer,
     ) {
-        match answer {
-            Answer::Operated(result) => {
-                self.connections.send_message(cx, conn, correlation, &OperateReply { result });
-            }
-            Answer::Refused(refusal) => {
-                let kind = FrameKind::Operate.to_wire();
-                self.connections.refuse_conn(cx, conn, correlation, kind, refusal);
-            }
+        let reply = match answer {
+            Answer::Operated(result) => Ok(OperateReply { result }),
+            Answer::Refused(refusal) => Err(refusal),
             answer => unreachable!("an operation was answered with {answer:?}"),
-        }
+        };
+        self.connections.reply(cx, conn, correlation, FrameKind::Operate, reply);
     }
 
     pub(super) fn on_cluster_status_answer<M: Memory>(
@@ -80,13 +76,8 @@ impl AdminHandler<'_> {
             _ if !cx.can_hold(bytes) => Some(OVERLOADED),
             _ => None,
         };
-        match refusal {
-            None => self.connections.send_message(cx, conn, correlation, &*reply),
-            Some(refusal) => {
-                let kind = FrameKind::ClusterStatus.to_wire();
-                self.connections.refuse_conn(cx, conn, correlation, kind, refusal);
-            }
-        }
+        let reply = refusal.map_or(Ok(*reply), Err);
+        self.connections.reply(cx, conn, correlation, FrameKind::ClusterStatus, reply);
     }
 
     /// Handles a request for the cluster status. On shard 0 it returns where the controller's answer goes.

@@ -1,7 +1,7 @@
 //! Replies to a connection, or answers to another shard.
 
 use corelog_protocol::ErrorCode;
-use corelog_protocol::frame::FrameHeader;
+use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::message::{ErrorReply, Message, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN};
 use corelog_protocol::produce::ProduceAck;
 
@@ -142,6 +142,21 @@ impl Connections {
     ) {
         cx.counters.errors_out += 1;
         self.send_message(cx, conn, correlation, error);
+    }
+
+    /// Answers a request of this kind with its reply or its refusal.
+    pub(super) fn reply<M: Memory>(
+        &mut self,
+        cx: &mut Cx<'_, M>,
+        conn: Conn,
+        correlation: u64,
+        kind: FrameKind,
+        result: Result<impl Message, Refusal>,
+    ) {
+        match result {
+            Ok(reply) => self.send_message(cx, conn, correlation, &reply),
+            Err(refusal) => self.refuse_conn(cx, conn, correlation, kind.to_wire(), refusal),
+        }
     }
 
     /// Sends a message without a payload.

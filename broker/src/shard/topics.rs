@@ -152,20 +152,10 @@ impl AdminHandler<'_> {
         name: &str,
         answer: Answer,
     ) {
-        match self.changed_topic(
-            cx,
-            name,
-            answer,
-            "the topic was created, but deleted before the reply",
-        ) {
-            Ok(topic) => {
-                self.connections.send_message(cx, conn, correlation, &TopicCreateReply { topic })
-            }
-            Err(refusal) => {
-                let kind = FrameKind::TopicCreate.to_wire();
-                self.connections.refuse_conn(cx, conn, correlation, kind, refusal);
-            }
-        }
+        let deleted = "the topic was created, but deleted before the reply";
+        let topic = self.changed_topic(cx, name, answer, deleted);
+        let reply = topic.map(|topic| TopicCreateReply { topic });
+        self.connections.reply(cx, conn, correlation, FrameKind::TopicCreate, reply);
     }
 
     pub(super) fn on_altered<M: Memory>(
@@ -176,20 +166,10 @@ impl AdminHandler<'_> {
         name: &str,
         answer: Answer,
     ) {
-        match self.changed_topic(
-            cx,
-            name,
-            answer,
-            "the topic was altered, but deleted before the reply",
-        ) {
-            Ok(topic) => {
-                self.connections.send_message(cx, conn, correlation, &TopicAlterReply { topic })
-            }
-            Err(refusal) => {
-                let kind = FrameKind::TopicAlter.to_wire();
-                self.connections.refuse_conn(cx, conn, correlation, kind, refusal);
-            }
-        }
+        let deleted = "the topic was altered, but deleted before the reply";
+        let topic = self.changed_topic(cx, name, answer, deleted);
+        let reply = topic.map(|topic| TopicAlterReply { topic });
+        self.connections.reply(cx, conn, correlation, FrameKind::TopicAlter, reply);
     }
 
     /// The topic after a change. Fails if it was deleted before the answer.

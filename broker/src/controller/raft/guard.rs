@@ -1,50 +1,36 @@
 //! Checks messages against the state of this member before they reach the crate `raft`, which panics on some messages
 //! that no correct member sends.
 
-use std::fmt;
-
 use super::members::ReplicaId;
 use super::message::{PeerBody, PeerMessage};
 
 /// Why a message was refused. Nothing has changed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refused {
     /// Addressed to another member, which the sender expects here.
+    #[error("the message is for member {}", to.0)]
     WrongRecipient { to: ReplicaId },
     /// Reply from a broker that is not a member, or not any more.
+    #[error("{} is not a member", from.0)]
     UnknownSender { from: ReplicaId },
     /// The sender claims entries that this leader never had.
+    #[error("member {} claims entry {index}, which this leader never had", from.0)]
     AheadOfLeader { from: ReplicaId, index: u64 },
     /// The leader knows that this member once had entries which are missing now: its disk was lost, or is an old
     /// copy. Its votes may be lost as well, so it must not take part until it is removed and joins again under a new
     /// id.
+    #[error(
+        "this replica had entry {known} and now ends at {last}: its disk was lost or is an old \
+         one; remove it from the group and add it under a new id"
+    )]
     LostLog { known: u64, last: u64 },
     /// Snapshot of a group without this member.
+    #[error("a snapshot of a group without this member")]
     NotAMember,
     /// Not ready for an election: a record that it needs is not durable yet.
+    #[error("not ready for an election yet")]
     NotReady,
 }
-
-impl fmt::Display for Refused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::WrongRecipient { to } => write!(f, "the message is for member {}", to.0),
-            Self::UnknownSender { from } => write!(f, "{} is not a member", from.0),
-            Self::AheadOfLeader { from, index } => {
-                write!(f, "member {} claims entry {index}, which this leader never had", from.0)
-            }
-            Self::LostLog { known, last } => write!(
-                f,
-                "this replica had entry {known} and now ends at {last}: its disk was lost or is an old \
-                 one; remove it from the group and add it under a new id"
-            ),
-            Self::NotAMember => write!(f, "a snapshot of a group without this member"),
-            Self::NotReady => write!(f, "not ready for an election yet"),
-        }
-    }
-}
-
-impl std::error::Error for Refused {}
 
 /// The state of this member that decides about messages.
 #[derive(Clone, Copy, Debug)]

@@ -13,7 +13,6 @@
 //! complete checkpoint always follows.
 
 use std::collections::VecDeque;
-use std::fmt;
 
 use super::entry::{LogEntry, Snapshot};
 use super::record::{HardState, Record};
@@ -30,32 +29,21 @@ pub struct Recovered {
 }
 
 /// Why the records cannot have been written by this member.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReplayError {
     /// Not a record, or one of a newer version.
+    #[error("corrupt record, or one of a newer version")]
     BadRecord,
     /// The predecessor of an entry is missing.
+    #[error("entry {expected} is missing before entry {found}")]
     Gap { expected: u64, found: u64 },
     /// An entry has a lower term than its predecessor.
+    #[error("the term decreases at entry {index}")]
     TermDecreased { index: u64 },
     /// There are entries, but no snapshot before them.
+    #[error("entries without a preceding snapshot")]
     NoSnapshot,
 }
-
-impl fmt::Display for ReplayError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::BadRecord => write!(f, "corrupt record, or one of a newer version"),
-            Self::Gap { expected, found } => {
-                write!(f, "entry {expected} is missing before entry {found}")
-            }
-            Self::TermDecreased { index } => write!(f, "the term decreases at entry {index}"),
-            Self::NoSnapshot => write!(f, "entries without a preceding snapshot"),
-        }
-    }
-}
-
-impl std::error::Error for ReplayError {}
 
 /// Replays records in the order in which they were written.
 #[derive(Clone, Debug, Default)]

@@ -108,21 +108,16 @@ impl State {
                 broker: id,
             });
         }
-        match (self.broker_at(id), self.draining.binary_search(&id), is_draining) {
-            (Err(_), ..) => {
-                Outcome::PreconditionFailed(FailedPrecondition::UnknownBroker { broker: id })
-            }
-            (Ok(_), Err(at), true) => {
-                self.draining.insert(at, id);
-                Outcome::Applied
-            }
-            (Ok(_), Ok(at), false) => {
-                self.draining.remove(at);
-                Outcome::Applied
-            }
-            // Already in the requested state.
-            (Ok(_), ..) => Outcome::Applied,
+        if self.broker_at(id).is_err() {
+            return Outcome::PreconditionFailed(FailedPrecondition::UnknownBroker { broker: id });
         }
+        match self.draining.binary_search(&id) {
+            Err(at) if is_draining => self.draining.insert(at, id),
+            Ok(at) if !is_draining => _ = self.draining.remove(at),
+            // Already in the requested state.
+            _ => {}
+        }
+        Outcome::Applied
     }
 
     /// True if the lists are sorted, no broker is both registered and removed, and every replicated lane is on known
@@ -135,12 +130,8 @@ impl State {
         let are_few = self.brokers.len() <= BROKERS_MAX;
         let mut replicated = self.lanes.iter().filter(|lane| lane.is_replicated());
         let are_placed = replicated.all(|lane| {
-            self.are_on_known_disks(&lane.replicas)
-                && lane
-                    .previous_replicas
-                    .as_deref()
-                    .is_none_or(|before| self.are_on_known_disks(before))
-                && lane.target_replicas.as_deref().is_none_or(|next| self.are_on_known_disks(next))
+            let others = [&lane.previous_replicas, &lane.target_replicas].into_iter().flatten();
+            others.chain([&lane.replicas]).all(|set| self.are_on_known_disks(set))
         });
         let are_draining = self.draining.is_sorted_by(|one, next| one < next)
             && self.draining.iter().all(|id| self.broker_at(*id).is_ok());

@@ -17,16 +17,14 @@
 
 use std::sync::Arc;
 
-use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, TopicId};
+use corelog_protocol::ids::{LaneId, TopicId};
 
 use super::State;
 use crate::codec::{DecodeError, Reader, Writer, fields};
-use crate::controller::broker::BrokerRecord;
 use crate::controller::lane::{LaneRecord, LaneReplica};
 use crate::controller::topic::{
     LaneAssignment, PartitionRange, Topic, TopicSettings, is_valid_name,
 };
-use crate::io::disk::DirectoryId;
 
 const IMAGE_FORMAT: u8 = 6;
 const IMAGE_TAG: u8 = 0x49;
