@@ -5,7 +5,7 @@
 mod support;
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use corelog::{Client, Record};
@@ -13,10 +13,8 @@ use corelog_broker::config::Config;
 use corelog_broker::driver::Broker;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
-use corelog_protocol::ids::ShardId;
-use corelog_protocol::message::{ErrorReply, Hello};
-use corelog_protocol::preamble::Preamble;
-use support::{PATIENCE, real_directory, small_config};
+use corelog_protocol::message::ErrorReply;
+use support::{PATIENCE, connect, greet, preamble, read_frame, real_directory, small_config};
 
 /// Starts a broker with one shard. Without direct I/O it prints why the test is skipped, and returns `None`.
 fn start(change: impl Fn(&mut Config)) -> Option<(tempfile::TempDir, Broker)> {
@@ -24,39 +22,6 @@ fn start(change: impl Fn(&mut Config)) -> Option<(tempfile::TempDir, Broker)> {
     let mut config = small_config(directory.path());
     change(&mut config);
     Some((directory, Broker::start(config).expect("it starts")))
-}
-
-fn connect(address: SocketAddr) -> TcpStream {
-    let stream = TcpStream::connect(address).expect("it listens");
-    stream.set_nodelay(true).expect("a socket");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a socket");
-    stream
-}
-
-fn preamble() -> Vec<u8> {
-    Preamble { shard: ShardId::ANY }.encode().to_vec()
-}
-
-/// Connects and completes the preamble and the greeting.
-fn greet(address: SocketAddr) -> TcpStream {
-    let mut stream = connect(address);
-    let mut bytes = preamble();
-    Hello::new("stranger").encode(1, &mut bytes);
-    stream.write_all(&bytes).expect("sent");
-    let reply = read_frame(&mut stream).expect("an answer");
-    assert_eq!(reply.0.kind, FrameKind::HelloReply);
-    stream
-}
-
-/// Reads one frame, or returns `None` if the connection has ended. A reset counts as the end.
-fn read_frame(stream: &mut TcpStream) -> Option<(FrameHeader, Vec<u8>)> {
-    let mut bytes = vec![0; 32];
-    stream.read_exact(&mut bytes).ok()?;
-    let header = FrameHeader::decode(&bytes, 1 << 20).expect("a sound frame");
-    bytes.resize(header.frame_bytes(), 0);
-    stream.read_exact(&mut bytes[32..]).ok()?;
-    let control = header.control(&bytes).expect("a sound frame").to_vec();
-    Some((header, control))
 }
 
 fn is_ended(stream: &mut TcpStream) -> bool {
@@ -126,10 +91,9 @@ fn connections_per_address_are_limited_and_slots_are_freed() {
     }
     assert_eq!(broker.counters().total("connections_refused"), 5);
     drop(welcome.pop());
-    let given_up = Instant::now() + PATIENCE;
-    while broker.counters().total("connections_closed") < 1 && Instant::now() < given_up {
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    support::eventually(PATIENCE, || {
+        (broker.counters().total("connections_closed") > 0).then_some(()).ok_or("open")
+    });
     drop(greet(address));
     broker.stop();
 }

@@ -4,8 +4,7 @@
 mod support;
 
 use std::future::poll_fn;
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::Write;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,14 +18,13 @@ use corelog::{
 };
 use corelog_broker::config::Config;
 use corelog_broker::driver::Broker;
+use corelog_broker::sim::scene::produce_head;
 use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchBuilder, BatchView, NewRecord};
-use corelog_protocol::frame::{FrameHeader, FrameKind};
-use corelog_protocol::ids::{PartitionId, ShardId};
-use corelog_protocol::message::Hello;
-use corelog_protocol::preamble::Preamble;
+use corelog_protocol::frame::FrameKind;
+use corelog_protocol::ids::PartitionId;
 use corelog_protocol::produce::Produce;
 use futures_core::Stream;
-use support::{PATIENCE, real_directory, shards, small_config};
+use support::{PATIENCE, greet, read_frame, real_directory, shards, small_config};
 
 /// A broker with a topic `t`.
 struct Host {
@@ -123,35 +121,14 @@ fn compressed_batches_round_trip() {
     assert_eq!(headers, [Header { name: "unit", value: Some(b"apple") }]);
 }
 
-/// Reads one frame and checks its kind.
-fn await_frame(stream: &mut TcpStream, kind: FrameKind) {
-    let mut bytes = vec![0; 32];
-    stream.read_exact(&mut bytes).expect("an answer");
-    let header = FrameHeader::decode(&bytes, 1 << 20).expect("a sound frame");
-    bytes.resize(header.frame_bytes(), 0);
-    stream.read_exact(&mut bytes[32..]).expect("whole");
-    assert_eq!(header.kind, kind);
-}
-
 /// Sends unchecked bytes as a batch, which the client crate would never do, and waits for the acknowledgment.
 fn send_raw(host: &Host, partition: PartitionId, batch: &[u8]) {
-    let mut stream = TcpStream::connect(host.broker().address()).expect("it listens");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a socket");
-    let mut bytes = Preamble { shard: ShardId::ANY }.encode().to_vec();
-    Hello::new("stranger").encode(1, &mut bytes);
-    stream.write_all(&bytes).expect("sent");
-    await_frame(&mut stream, FrameKind::HelloReply);
-    let produce = Produce {
-        partition,
-        timeout_ms: 30_000,
-        durability: Durability::LeaderDurable,
-        want_stages: false,
-        sent_before: false,
-        former: None,
-    };
+    let mut stream = greet(host.broker().address());
+    let produce =
+        Produce { timeout_ms: 30_000, ..produce_head(partition, Durability::LeaderDurable) };
     stream.write_all(&produce.encode_head(2, batch.len())).expect("sent");
     stream.write_all(batch).expect("sent");
-    await_frame(&mut stream, FrameKind::ProduceAck);
+    assert_eq!(read_frame(&mut stream).expect("an answer").0.kind, FrameKind::ProduceAck);
 }
 
 #[test]

@@ -5,7 +5,6 @@ mod support;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use corelog::Client;
 use corelog_broker::driver::Broker;
@@ -30,16 +29,11 @@ fn start(directory: &Path, number: u32, addresses: &[SocketAddr]) -> Broker {
 /// Waits until the broker counts this many links to other brokers.
 fn wait_for_links(broker: &Broker, wanted: u64) {
     let client = Client::builder().address(broker.address()).connect().expect("a client");
-    let limit = Instant::now() + PATIENCE;
-    loop {
+    support::eventually(PATIENCE, || {
         let status = client.admin().status("peer_links_up").expect("answered");
         assert_eq!(status.names, ["peer_links_up"]);
-        if status.shards[0].values == [wanted] {
-            return;
-        }
-        assert!(Instant::now() < limit, "{status:?} instead of {wanted}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+        if status.shards[0].values == [wanted] { Ok(()) } else { Err((wanted, status)) }
+    });
 }
 
 #[test]

@@ -50,13 +50,7 @@ fn records_of_every_durability_level_are_acked_and_read_in_order() {
     let topic = client.admin().create_topic("orders", 4).expect("created");
     assert_eq!(topic.places.len(), 4);
     let producer = client.producer();
-    let levels = [
-        Durability::None,
-        Durability::LeaderMemory,
-        Durability::LeaderDurable,
-        Durability::QuorumMemory,
-        Durability::QuorumDurable,
-    ];
+    let levels = Durability::ALL;
     let mut sent: BTreeMap<u32, Vec<String>> = BTreeMap::new();
     for (round, level) in (0..200).flat_map(|round| levels.map(|level| (round, level))) {
         let partition = round % 4;

@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 use corelog::cluster::Operation;
 use corelog::engine::Counters;
-use corelog::{Client, Durability, Position, Record};
+use corelog::{Client, Durability, Position};
 use corelog_broker::config::Config;
 use corelog_broker::driver::LocalCluster;
-use support::{PATIENCE, real_directory, small_config};
+use support::{PATIENCE, builder, produce_steadily, real_directory, small_config};
 
 const PARTITIONS: u32 = 6;
 const RACKS: [&str; 3] = ["a", "b", "c"];
@@ -29,33 +29,11 @@ fn start() -> Option<(LocalCluster, tempfile::TempDir)> {
 }
 
 fn client(addresses: &[SocketAddr], rack: &str) -> Client {
-    let builder = Client::builder().durability(Durability::QuorumDurable).rack(rack);
-    let builder = addresses.iter().fold(builder, |builder, address| builder.address(*address));
-    builder.connect().expect("a client")
+    builder(addresses, Durability::QuorumDurable).rack(rack).connect().expect("a client")
 }
 
 fn eventually<T, E: std::fmt::Debug>(attempt: impl FnMut() -> Result<T, E>) -> T {
     support::eventually(PATIENCE, attempt)
-}
-
-/// Produces until `is_over`. Returns the number of records, all of them acknowledged.
-fn produce(addresses: &[SocketAddr], is_over: &AtomicBool) -> u64 {
-    let client = client(addresses, "");
-    let producer = client.producer();
-    let mut sent = 0u64;
-    while !is_over.load(Ordering::Relaxed) {
-        let mut send = |_| {
-            sent += 1;
-            let value = sent.to_string().into_bytes();
-            producer.send(&Record::to("t").key(&value).value(&value)).expect("room")
-        };
-        let handles: Vec<_> = (0..10).map(&mut send).collect();
-        for handle in handles {
-            handle.wait().expect("acknowledged");
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    sent
 }
 
 /// Reads all records from a rack until `wanted` are seen. Checks that each comes once and in order.
@@ -121,7 +99,7 @@ fn consumers_read_from_their_own_rack_while_leaders_change() {
             let (addresses, wanted) = (&addresses, &wanted);
             scope.spawn(move || consume(addresses, rack, wanted))
         });
-        let producer = scope.spawn(|| produce(&addresses, &is_over));
+        let producer = scope.spawn(|| produce_steadily(&client(&addresses, ""), "t", &is_over));
         std::thread::sleep(Duration::from_secs(3));
         move_leaders(&admin);
         std::thread::sleep(Duration::from_secs(6));

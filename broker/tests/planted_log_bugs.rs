@@ -23,58 +23,13 @@ fn found_by_a_flip(bug: Bug) -> String {
 }
 
 #[test]
-fn an_ack_before_the_flush_is_found() {
-    found_by_the_sweep(Bug::AckBeforeFlush, workloads::appends);
-}
-
-#[test]
 fn a_flush_that_covers_a_later_write_is_found() {
     assert!(found_by_the_sweep(Bug::FlushCoversLaterWrite, workloads::appends).contains("I1"));
 }
 
 #[test]
-fn acks_out_of_order_are_found() {
-    found_by_the_sweep(Bug::AckOutOfOrder, workloads::appends);
-}
-
-#[test]
-fn stale_bytes_of_a_recycled_file_are_found() {
-    found_by_the_sweep(Bug::StaleBytesAccepted, workloads::retention);
-}
-
-#[test]
-fn padding_that_is_not_zeroed_is_found() {
-    found_by_the_sweep(Bug::PaddingNotZeroed, workloads::appends);
-}
-
-#[test]
-fn a_segment_whose_directory_entry_is_not_durable_is_found() {
-    found_by_the_sweep(Bug::DirectoryNotSynced, workloads::rolls);
-}
-
-#[test]
-fn reused_offset_is_found() {
-    found_by_the_sweep(Bug::OffsetReusedAfterCrash, workloads::appends);
-}
-
-#[test]
-fn truncated_entries_that_reappear_are_found() {
-    found_by_the_sweep(Bug::SupersededResurrected, workloads::truncation);
-}
-
-#[test]
-fn a_write_error_that_is_ignored_is_found() {
-    found_by_the_sweep(Bug::WriteErrorIgnored, workloads::write_refused);
-}
-
-#[test]
 fn retention_that_deletes_needed_segments_is_found() {
     assert!(found_by_the_sweep(Bug::RetentionTooEager, workloads::retention).contains("I1"));
-}
-
-#[test]
-fn uncommitted_records_that_are_served_are_found() {
-    found_by_the_sweep(Bug::UncommittedServed, workloads::appends);
 }
 
 #[test]
@@ -87,22 +42,27 @@ fn corruption_that_is_truncated_is_found() {
     found_by_a_flip(Bug::CorruptionTruncated);
 }
 
-#[test]
-fn commit_header_with_too_high_durable_end_is_found() {
-    found_by_the_sweep(Bug::DurableEndTooHigh, workloads::appends);
+macro_rules! found_by_the_sweep {
+    ($($test:ident: $bug:ident in $workload:ident,)*) => {$(
+        #[test]
+        fn $test() {
+            found_by_the_sweep(Bug::$bug, workloads::$workload);
+        }
+    )*};
 }
 
-#[test]
-fn a_torn_tail_that_is_kept_is_found() {
-    found_by_the_sweep(Bug::TornTailKept, workloads::appends);
-}
-
-#[test]
-fn log_starts_lost_in_recovery_are_found() {
-    found_by_the_sweep(Bug::LogStartForgotten, workloads::retention);
-}
-
-#[test]
-fn a_full_disk_that_is_never_tried_again_is_found() {
-    found_by_the_sweep(Bug::FullDiskNeverRetried, workloads::full_disk);
+found_by_the_sweep! {
+    an_ack_before_the_flush_is_found: AckBeforeFlush in appends,
+    acks_out_of_order_are_found: AckOutOfOrder in appends,
+    stale_bytes_of_a_recycled_file_are_found: StaleBytesAccepted in retention,
+    padding_that_is_not_zeroed_is_found: PaddingNotZeroed in appends,
+    a_segment_whose_directory_entry_is_not_durable_is_found: DirectoryNotSynced in rolls,
+    reused_offset_is_found: OffsetReusedAfterCrash in appends,
+    truncated_entries_that_reappear_are_found: SupersededResurrected in truncation,
+    a_write_error_that_is_ignored_is_found: WriteErrorIgnored in write_refused,
+    uncommitted_records_that_are_served_are_found: UncommittedServed in appends,
+    commit_header_with_too_high_durable_end_is_found: DurableEndTooHigh in appends,
+    a_torn_tail_that_is_kept_is_found: TornTailKept in appends,
+    log_starts_lost_in_recovery_are_found: LogStartForgotten in retention,
+    a_full_disk_that_is_never_tried_again_is_found: FullDiskNeverRetried in full_disk,
 }

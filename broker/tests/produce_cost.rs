@@ -15,10 +15,10 @@ use corelog_broker::io::time::{Monotonic, Now, Wall};
 use corelog_broker::shard::effect::{Effect, Effects};
 use corelog_broker::shard::event::Event;
 use corelog_broker::shard::{Shard, ShardConfig};
+use corelog_broker::sim::scene::{batch, produce_head, produce_with, topic_create};
 use corelog_protocol::Durability;
-use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::ids::{ClusterId, Incarnation, PartitionId, ShardId};
-use corelog_protocol::message::{Encoder, Hello, TopicCreate, TopicSettings};
+use corelog_protocol::message::{Encoder, Hello};
 use corelog_protocol::produce::Produce;
 
 /// An allocator that counts the allocations of each thread.
@@ -112,7 +112,6 @@ struct Rig {
     in_step: Duration,
     allocated_in_step: u64,
     sends: u64,
-    sent_bytes: u64,
     writes: u64,
 }
 
@@ -136,7 +135,6 @@ impl Rig {
             in_step: Duration::ZERO,
             allocated_in_step: 0,
             sends: 0,
-            sent_bytes: 0,
             writes: 0,
         };
         rig.run();
@@ -167,7 +165,6 @@ impl Rig {
                 Effect::Send { conn, pieces } => {
                     self.sends += 1;
                     for piece in &self.effects.pieces[pieces.start as usize..pieces.end as usize] {
-                        self.sent_bytes += u64::from(piece.len);
                         self.pool.release(piece.slot);
                     }
                     self.events.push_back(Event::Sent { conn });
@@ -212,33 +209,14 @@ impl Rig {
 fn measure(level: Durability, connections: u32, in_flight: usize, warm: u64, rounds: u64) {
     let mut rig = Rig::new();
     let conns: Vec<Conn> = (0..connections).map(|index| rig.connect(index)).collect();
-    let settings =
-        TopicSettings { partitions: 2, replicas: 1, retention_ms: None, retention_bytes: None };
-    let create = TopicCreate { name: "cost".into(), settings, timeout_ms: 0 };
-    let create = Encoder::new().encode(&create, 2).to_vec();
+    let create = Encoder::new().encode(&topic_create("cost", 2), 2).to_vec();
     rig.receive(conns[0], &create);
     rig.run();
-    let mut builder = BatchBuilder::new(4 << 10, 10);
-    let value = [7u8; 100];
-    let record = NewRecord { timestamp: 1, key: None, value: Some(&value), headers: &[] };
-    builder.push(&record).expect("fits");
-    let batch = builder.finish().to_vec();
+    let batch = batch(&"x".repeat(100), 1);
     let frames = |conn: &Conn| -> Vec<u8> {
         let partition = PartitionId(1 + conn.index % 2);
-        let produce = Produce {
-            partition,
-            timeout_ms: 1_000,
-            durability: level,
-            want_stages: false,
-            sent_before: false,
-            former: None,
-        };
-        let mut bytes = Vec::new();
-        for correlation in 0..in_flight as u64 {
-            bytes.extend(produce.encode_head(correlation, batch.len()));
-            bytes.extend(&batch);
-        }
-        bytes
+        let produce = Produce { timeout_ms: 1_000, ..produce_head(partition, level) };
+        (0..in_flight as u64).flat_map(|at| produce_with(produce, at, &batch)).collect()
     };
     let inputs: Vec<Vec<u8>> = conns.iter().map(frames).collect();
     let round = |rig: &mut Rig| {

@@ -18,18 +18,14 @@ use corelog::cluster::{
 use corelog::{BrokerId, Client, Durability, Error, Position, Record};
 use corelog_broker::config::Config;
 use corelog_broker::driver::{Broker, LocalCluster};
-use support::{real_directory, small_config};
+use support::{builder, produce_steadily, real_directory, send_numbered, small_config};
 
 const PARTITIONS: u32 = 6;
 /// A leadership transfer that was canceled on a busy machine is retried after half a minute.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Starts three brokers. Without direct I/O it prints why the test is skipped, and returns `None`.
-fn start() -> Option<(LocalCluster, tempfile::TempDir)> {
-    start_of(3)
-}
-
-fn start_of(brokers: usize) -> Option<(LocalCluster, tempfile::TempDir)> {
+/// Starts the brokers. Without direct I/O it prints why the test is skipped, and returns `None`.
+fn start(brokers: usize) -> Option<(LocalCluster, tempfile::TempDir)> {
     let directory = real_directory()?;
     let mut settings = small_config(directory.path());
     // A broker on a machine that is busy with other tests may not respond for a while. With a short limit it would be
@@ -43,12 +39,7 @@ fn start_of(brokers: usize) -> Option<(LocalCluster, tempfile::TempDir)> {
 }
 
 fn client(cluster: &LocalCluster) -> Client {
-    let mut builder = Client::builder();
-    for address in cluster.addresses() {
-        builder = builder.address(address);
-    }
-    let builder = builder.durability(Durability::QuorumDurable);
-    builder.connect().expect("a client")
+    builder(&cluster.addresses(), Durability::QuorumDurable).connect().expect("a client")
 }
 
 fn eventually<T, E: std::fmt::Debug>(attempt: impl FnMut() -> Result<T, E>) -> T {
@@ -60,7 +51,7 @@ fn three_brokers_survive_the_failure_of_any_one() {
     if std::env::var_os("CORELOG_LOG").is_some() {
         tracing_subscriber::fmt().with_max_level(tracing::Level::INFO).init();
     }
-    let Some((mut cluster, _directory)) = start() else { return };
+    let Some((mut cluster, _directory)) = start(3) else { return };
     let client = client(&cluster);
     eventually(|| client.admin().create_topic("t", PARTITIONS));
     let mut sent = 0;
@@ -71,29 +62,8 @@ fn three_brokers_survive_the_failure_of_any_one() {
         cluster.restart(killed).expect("it starts again");
         produce(&client, &mut sent, 300);
     }
-    assert_eq!(consume(&client, sent), sent);
+    assert_eq!(consume_topic(&client, "t", sent), sent);
     cluster.stop();
-}
-
-/// Produces until `is_over`. Returns the number of records, all of them acknowledged.
-fn produce_steadily(client: &Client, topic: &str, is_over: &AtomicBool) -> u64 {
-    let producer = client.producer();
-    let mut sent = 0;
-    while !is_over.load(Ordering::Relaxed) {
-        let handles: Vec<_> = (0..20)
-            .map(|_| {
-                sent += 1;
-                let value = format!("record {sent}").into_bytes();
-                let record = Record::to(topic).key(&value).value(&value);
-                producer.send(&record).expect("room")
-            })
-            .collect();
-        for handle in handles {
-            handle.wait().expect("acknowledged, whatever is restarted");
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    sent
 }
 
 /// Waits until the broker with index `at` leads a partition of the topic. It then has all records.
@@ -114,13 +84,6 @@ const LEVELS: [Durability; 4] = [
 
 /// Runs `act` while one producer per durability level sends to its own topic. No record may be lost, and no producer
 /// may get an error.
-fn under_load_at_every_level(
-    cluster: &mut LocalCluster,
-    act: impl FnOnce(&mut LocalCluster, &Client),
-) {
-    under_load(cluster, &LEVELS, act);
-}
-
 fn under_load(
     cluster: &mut LocalCluster,
     levels: &[Durability],
@@ -138,9 +101,7 @@ fn under_load(
         .map(|(at, &level)| {
             let (addresses, is_over) = (addresses.clone(), Arc::clone(&is_over));
             std::thread::spawn(move || {
-                let builder = Client::builder().durability(level);
-                let builder = addresses.iter().fold(builder, |builder, it| builder.address(*it));
-                let client = builder.connect().expect("a client");
+                let client = builder(&addresses, level).connect().expect("a client");
                 produce_steadily(&client, &format!("level-{at}"), &is_over)
             })
         })
@@ -157,8 +118,8 @@ fn under_load(
 
 #[test]
 fn rolling_restart_loses_no_records_and_causes_no_errors() {
-    let Some((mut cluster, _directory)) = start() else { return };
-    under_load_at_every_level(&mut cluster, |cluster, client| {
+    let Some((mut cluster, _directory)) = start(3) else { return };
+    under_load(&mut cluster, &LEVELS, |cluster, client| {
         for at in 0..3 {
             wait_until_it_leads(client, "level-0", at);
             cluster.stop_one(at);
@@ -180,8 +141,8 @@ fn carry_out(client: &Client, operation: &Operation) -> ClusterStatusReply {
 
 #[test]
 fn transfers_and_drains_lose_no_records_and_cause_no_errors() {
-    let Some((mut cluster, _directory)) = start() else { return };
-    under_load_at_every_level(&mut cluster, |_, client| {
+    let Some((mut cluster, _directory)) = start(3) else { return };
+    under_load(&mut cluster, &LEVELS, |_, client| {
         (0..3).for_each(|at| wait_until_it_leads(client, "level-0", at));
         for _ in 0..2 {
             for lane in eventually(|| client.admin().cluster()).lanes {
@@ -221,8 +182,8 @@ fn transfers_and_drains_lose_no_records_and_cause_no_errors() {
 
 #[test]
 fn reassignment_loses_no_records_and_causes_no_errors() {
-    let Some((mut cluster, _directory)) = start_of(4) else { return };
-    under_load_at_every_level(&mut cluster, |cluster, client| {
+    let Some((mut cluster, _directory)) = start(4) else { return };
+    under_load(&mut cluster, &LEVELS, |cluster, client| {
         (0..4).for_each(|at| wait_until_it_leads(client, "level-0", at));
         let mut changed = Vec::new();
         for lane in eventually(|| client.admin().cluster()).lanes {
@@ -286,8 +247,8 @@ fn leads(status: &ClusterStatusReply) -> Vec<usize> {
 
 #[test]
 fn adding_and_removing_brokers_loses_no_records_and_causes_no_errors() {
-    let Some((mut cluster, _directory)) = start() else { return };
-    under_load_at_every_level(&mut cluster, |cluster, client| {
+    let Some((mut cluster, _directory)) = start(3) else { return };
+    under_load(&mut cluster, &LEVELS, |cluster, client| {
         (0..3).for_each(|at| wait_until_it_leads(client, "level-0", at));
         assert_eq!(cluster.join().expect("it starts"), 3);
         let (first, fourth) = (BrokerId(1), BrokerId(4));
@@ -323,7 +284,7 @@ fn adding_and_removing_brokers_loses_no_records_and_causes_no_errors() {
 
 #[test]
 fn balancing_separates_two_busy_lanes_of_one_leader() {
-    let Some((cluster, _directory)) = start() else { return };
+    let Some((cluster, _directory)) = start(3) else { return };
     let client = client(&cluster);
     eventually(|| client.admin().create_topic("t", PARTITIONS));
     (0..3).for_each(|at| wait_until_it_leads(&client, "t", at));
@@ -371,13 +332,13 @@ fn balancing_separates_two_busy_lanes_of_one_leader() {
     assert_eq!(eventually(|| client.admin().cluster().and_then(plan)), []);
     is_over.store(true, Ordering::Relaxed);
     let sent = producers.into_iter().map(|producer| producer.join().expect("no error")).sum();
-    assert_eq!(consume(&client, sent), sent);
+    assert_eq!(consume_topic(&client, "t", sent), sent);
     cluster.stop();
 }
 
 #[test]
 fn permanently_lost_broker_is_replaced_without_loss_of_quorum_durable_records() {
-    let Some((mut cluster, _directory)) = start() else { return };
+    let Some((mut cluster, _directory)) = start(3) else { return };
     let levels = [Durability::QuorumDurable];
     under_load(&mut cluster, &levels, |cluster, client| {
         (0..3).for_each(|at| wait_until_it_leads(client, "level-0", at));
@@ -406,23 +367,8 @@ fn permanently_lost_broker_is_replaced_without_loss_of_quorum_durable_records() 
 
 fn produce(client: &Client, sent: &mut u64, count: u64) {
     let started = Instant::now();
-    let producer = client.producer();
-    let handles: Vec<_> = (0..count)
-        .map(|_| {
-            *sent += 1;
-            let value = format!("record {sent}").into_bytes();
-            let record = Record::to("t").key(&value).value(&value);
-            producer.send(&record).expect("room")
-        })
-        .collect();
-    for handle in handles {
-        handle.wait().expect("acknowledged");
-    }
+    send_numbered(&client.producer(), "t", sent, count);
     println!("{count} records in {:?}", started.elapsed());
-}
-
-fn consume(client: &Client, wanted: u64) -> u64 {
-    consume_topic(client, "t", wanted)
 }
 
 fn consume_topic(client: &Client, topic: &str, wanted: u64) -> u64 {
@@ -462,7 +408,7 @@ fn wait_for_age(cluster: &LocalCluster, age: u64) {
 
 #[test]
 fn disk_from_a_backup_is_rejected_until_the_operator_accepts_it() {
-    let Some((mut cluster, directory)) = start() else { return };
+    let Some((mut cluster, directory)) = start(3) else { return };
     let client = client(&cluster);
     eventually(|| client.admin().create_topic("t", PARTITIONS));
     let mut sent = 0;

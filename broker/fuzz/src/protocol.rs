@@ -1,6 +1,7 @@
 //! Fuzzes the decoders of frames, messages, batches and entries. The input is the encoded data itself. Checksums are
 //! corrected where random bytes would rarely pass.
 
+use corelog_broker::sim::scene::produce_head;
 use corelog_protocol::batch::{BatchBuilder, BatchError, BatchView, NewRecord, RecordCheck};
 use corelog_protocol::checksum::Crc;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, Entries, EntryHeader, EntryKind};
@@ -9,11 +10,11 @@ use corelog_protocol::ids::{
     BrokerId, Epoch, Incarnation, LaneId, Lsn, Offset, PartitionId, ShardId,
 };
 use corelog_protocol::message::{
-    BrokerStatus, ClusterStatus, ClusterStatusReply, ErrorReply, FailedPrecondition, Fetch,
-    FetchPartition, FetchReply, FetchedPartition, Hello, HelloReply, LaneLoad, LaneStatus, Message,
-    Offsets, OffsetsReply, Operate, OperateReply, Operation, ReplicaStatus, Status, StatusReply,
-    TopicAlter, TopicAlterReply, TopicCreate, TopicCreateReply, TopicDelete, TopicDeleteReply,
-    TopicDescribe, TopicDescribeReply, TopicList, TopicListReply, TopicSettings,
+    BrokerStatus, ClusterStatus, ClusterStatusReply, Encoder, ErrorReply, FailedPrecondition,
+    Fetch, FetchPartition, FetchReply, FetchedPartition, Hello, HelloReply, LaneLoad, LaneStatus,
+    Message, Offsets, OffsetsReply, Operate, OperateReply, Operation, ReplicaStatus, Status,
+    StatusReply, TopicAlter, TopicAlterReply, TopicCreate, TopicCreateReply, TopicDelete,
+    TopicDeleteReply, TopicDescribe, TopicDescribeReply, TopicList, TopicListReply, TopicSettings,
 };
 use corelog_protocol::peer::{PeerHello, PeerHelloReply};
 use corelog_protocol::preamble::{PREAMBLE_BYTES, Preamble};
@@ -47,16 +48,8 @@ pub fn frame(input: &[u8]) {
 }
 
 pub fn frame_seeds() -> Vec<Vec<u8>> {
-    let mut two = Produce {
-        partition: PartitionId(7),
-        timeout_ms: 0,
-        durability: Durability::QuorumDurable,
-        want_stages: true,
-        sent_before: false,
-        former: None,
-    }
-    .encode_head(1, 0)
-    .to_vec();
+    let plain = produce_head(PartitionId(7), Durability::QuorumDurable);
+    let mut two = Produce { want_stages: true, ..plain }.encode_head(1, 0).to_vec();
     Hello::new("me").encode(2, &mut two);
     let preamble = Preamble { shard: ShardId(3) }.encode();
     let seeds = [two.as_slice(), &two[..50], &preamble, b"GET / HTTP/1.1\r\n"];
@@ -67,6 +60,9 @@ pub fn frame_seeds() -> Vec<Vec<u8>> {
 pub fn message(input: &[u8]) {
     let Some((kind, control)) = input.split_first() else { return };
     macro_rules! decode {
+        (fixed $message:ident) => {
+            assert!($message::decode(control).ok().is_none_or(|value| value.encode() == control))
+        };
         ($message:ident) => {
             if let Ok(value) = $message::decode(control) {
                 let mut frame = Vec::new();
@@ -79,16 +75,8 @@ pub fn message(input: &[u8]) {
         };
     }
     match FrameKind::from_wire(*kind) {
-        Some(FrameKind::Produce) => {
-            if let Ok(value) = Produce::decode(control) {
-                assert!(value.encode() == control);
-            }
-        }
-        Some(FrameKind::ProduceAck) => {
-            if let Ok(value) = ProduceAck::decode(control) {
-                assert!(value.encode() == control);
-            }
-        }
+        Some(FrameKind::Produce) => decode!(fixed Produce),
+        Some(FrameKind::ProduceAck) => decode!(fixed ProduceAck),
         Some(FrameKind::FetchReply) => {
             decode!(FetchReply);
             if let Ok(reply) = FetchReply::decode(control)
@@ -119,16 +107,8 @@ pub fn message(input: &[u8]) {
         Some(FrameKind::ClusterStatusReply) => decode!(ClusterStatusReply),
         Some(FrameKind::Operate) => decode!(Operate),
         Some(FrameKind::OperateReply) => decode!(OperateReply),
-        Some(FrameKind::PeerHello) => {
-            if let Ok(value) = PeerHello::decode(control) {
-                assert!(value.encode() == control);
-            }
-        }
-        Some(FrameKind::PeerHelloReply) => {
-            if let Ok(value) = PeerHelloReply::decode(control) {
-                assert!(value.encode() == control);
-            }
-        }
+        Some(FrameKind::PeerHello) => decode!(fixed PeerHello),
+        Some(FrameKind::PeerHelloReply) => decode!(fixed PeerHelloReply),
         // These use the broker's own codecs.
         Some(
             FrameKind::PeerMetadata
@@ -144,16 +124,10 @@ pub fn message(input: &[u8]) {
 }
 
 pub fn message_seeds() -> Vec<Vec<u8>> {
-    fn seed<M: Message>(message: &M, encode: impl Fn(&M, &mut Vec<u8>)) -> Vec<u8> {
-        let mut frame = Vec::new();
-        encode(message, &mut frame);
+    fn seed<M: Message>(message: M) -> Vec<u8> {
+        let frame = Encoder::new().encode(&message, 1).to_vec();
         let header = FrameHeader::decode(&frame, u32::MAX).expect("just encoded");
         [&[M::KIND.to_wire()], header.control(&frame).expect("just encoded")].concat()
-    }
-    macro_rules! seed {
-        ($message:expr) => {
-            seed(&$message, |message, frame| message.encode(1, frame))
-        };
     }
     let partition = PartitionId(1);
     let settings =
@@ -168,24 +142,24 @@ pub fn message_seeds() -> Vec<Vec<u8>> {
         corrupt: None,
     };
     vec![
-        seed!(Hello::new("me")),
-        seed!(ErrorReply::new(ErrorCode::Overloaded, 16, "later")),
-        seed!(Fetch {
+        seed(Hello::new("me")),
+        seed(ErrorReply::new(ErrorCode::Overloaded, 16, "later")),
+        seed(Fetch {
             wait_max_ms: 5,
             bytes_min: 1,
             bytes_max: 9,
             partitions: vec![wanted; 2],
             any_replica: true,
         }),
-        seed!(FetchReply { partitions: vec![fetched; 2] }),
-        seed!(TopicCreate { name: "orders".into(), settings, timeout_ms: 7 }),
-        seed!(TopicList { after: "a".into(), count_max: 5 }),
-        seed!(TopicDescribe { name: "orders".into() }),
-        seed!(TopicDelete { name: "orders".into(), timeout_ms: 0 }),
-        seed!(Status { prefix: "log".into() }),
-        seed!(StatusReply { uptime_ms: 4, names: vec!["steps".into()], shards: Vec::new() }),
-        seed!(ClusterStatus),
-        seed!(ClusterStatusReply {
+        seed(FetchReply { partitions: vec![fetched; 2] }),
+        seed(TopicCreate { name: "orders".into(), settings, timeout_ms: 7 }),
+        seed(TopicList { after: "a".into(), count_max: 5 }),
+        seed(TopicDescribe { name: "orders".into() }),
+        seed(TopicDelete { name: "orders".into(), timeout_ms: 0 }),
+        seed(Status { prefix: "log".into() }),
+        seed(StatusReply { uptime_ms: 4, names: vec!["steps".into()], shards: Vec::new() }),
+        seed(ClusterStatus),
+        seed(ClusterStatusReply {
             version: 9,
             me: BrokerId(1),
             metadata_leader: Some(BrokerId(2)),
@@ -221,12 +195,12 @@ pub fn message_seeds() -> Vec<Vec<u8>> {
             voters: vec![BrokerId(1), BrokerId(2)],
             learners: vec![BrokerId(3)],
         }),
-        seed!(Operate {
+        seed(Operate {
             operation: Operation::Transfer { lane: LaneId(1), to: BrokerId(1) },
             check_only: true,
             timeout_ms: 7,
         }),
-        seed!(OperateReply { result: Err(FailedPrecondition::MoveInProgress { lane: LaneId(1) }) }),
+        seed(OperateReply { result: Err(FailedPrecondition::MoveInProgress { lane: LaneId(1) }) }),
     ]
 }
 

@@ -7,10 +7,10 @@
 use corelog_broker::io::time::Nanos;
 use corelog_broker::limits::{SEGMENT_BYTES_MIN, SHARD_MEMORY_BYTES_MIN};
 use corelog_broker::shard::event::Event;
-use corelog_broker::sim::scene::{Client, World};
+use corelog_broker::sim::scene::{Client, World, frame, produce_head};
 use corelog_protocol::Durability;
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
-use corelog_protocol::frame::{FrameHeader, FrameKind};
+use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId};
 use corelog_protocol::message::{
     ClusterStatus, Encoder, Fetch, FetchPartition, Hello, Message, Offsets, OffsetsQuery, Operate,
@@ -188,28 +188,19 @@ impl Play {
         let client = self.client(tape);
         let (kind, version, flags) = (tape.u8(), tape.u8(), tape.u16());
         let (control, payload) = (tape.bytes(), tape.bytes());
-        let header = FrameHeader::new(FrameKind::Status, tape.u64(), control, payload.len());
-        let mut frame = header.encode().to_vec();
+        let mut frame = frame(FrameKind::Status, tape.u64(), control, payload);
         frame[4] ^= version;
         frame[5] = kind;
         frame[6..8].copy_from_slice(&flags.to_le_bytes());
-        frame.extend_from_slice(control);
-        frame.resize(frame.len().next_multiple_of(8), 0);
-        frame.extend_from_slice(payload);
         mend_frame(&mut frame);
         self.send(client, &frame);
     }
 
     fn produce(&mut self, tape: &mut Tape<'_>) {
         let client = self.client(tape);
-        let mut produce = Produce {
-            partition: self.partition(tape),
-            timeout_ms: u32::from(tape.u16()),
-            durability: Durability::ALL[tape.below(Durability::ALL.len())],
-            want_stages: false,
-            sent_before: false,
-            former: None,
-        };
+        let (partition, timeout_ms) = (self.partition(tape), u32::from(tape.u16()));
+        let level = Durability::ALL[tape.below(Durability::ALL.len())];
+        let mut produce = Produce { timeout_ms, ..produce_head(partition, level) };
         let flags = tape.u8();
         (produce.want_stages, produce.sent_before) = (flags & 1 != 0, flags & 2 != 0);
         let mut builder = BatchBuilder::new(1 << 20, 1 << 10);

@@ -71,20 +71,12 @@ pub(super) fn directory_for(broker: &BrokerRecord, lane: u32) -> DirectoryId {
 mod tests {
     use super::*;
     use crate::controller::view::lane_shard;
-    use corelog_protocol::ids::{BrokerId, Incarnation, LaneId};
+    use corelog_protocol::ids::{BrokerId, LaneId};
     use std::collections::BTreeMap;
 
     fn broker(id: u32, shards: u16, directories: u16, rack: &str) -> BrokerRecord {
-        BrokerRecord {
-            id: BrokerId(id),
-            incarnation: Incarnation(1),
-            life: 1,
-            address: ([127, 0, 0, 1], 7421).into(),
-            rack: rack.into(),
-            shards,
-            directories,
-            age: 0,
-        }
+        let plain = BrokerRecord::for_test(BrokerId(id), shards);
+        BrokerRecord { rack: rack.into(), directories, ..plain }
     }
 
     fn lanes(brokers: &[BrokerRecord], per_shard: u16, replicas: usize) -> Vec<Arc<[LaneReplica]>> {

@@ -29,13 +29,12 @@
 
 use std::sync::Arc;
 
-use corelog_protocol::ids::{BrokerId, Epoch, LaneId, TopicId};
+use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Position, TopicId};
 
 use super::broker::BrokerRecord;
 use super::lane::{LaneReplica, is_valid_replica_set};
 use super::topic::{TopicChanges, TopicSettings, is_valid_name};
 use crate::codec::{self, DecodeError, Reader, Writer, variants};
-use corelog_protocol::ids::Position;
 
 pub const FORMAT: u8 = 2;
 
@@ -248,6 +247,8 @@ mod tests {
     fn samples() -> Vec<Command> {
         let settings =
             TopicSettings { partitions: 2, retention_ms: Some(60_000), retention_bytes: None };
+        let (lane, epoch) = (LaneId(3), Epoch(9));
+        let position = Position { epoch: Epoch(8), end: Lsn(1_000) };
         vec![
             Command::Boot { lanes: vec![set(&[(1, 0)]), set(&[(3, 1), (1, 0), (2, 7)])] },
             Command::TopicCreate {
@@ -269,29 +270,16 @@ mod tests {
             Command::BrokerRegister { record: broker("10.0.0.7:7421") },
             Command::BrokerRegister { record: broker("[fe80::1%3]:7421") },
             Command::BrokerRemove { id: BrokerId(2) },
-            Command::LaneFence { lane: LaneId(3), epoch: Epoch(9) },
-            Command::LaneLeader {
-                lane: LaneId(3),
-                epoch: Epoch(9),
-                broker: BrokerId(2),
-                position: Position { epoch: Epoch(8), end: Lsn(1_000) },
-            },
-            Command::LaneReassigned { lane: LaneId(3), epoch: Epoch(9) },
-            Command::LaneForceReplicas {
-                lane: LaneId(3),
-                epoch: Epoch(10),
-                replicas: set(&[(2, 0), (4, 1)]),
-            },
-            Command::LaneSetTransfer { lane: LaneId(3), epoch: Epoch(9), to: Some(BrokerId(1)) },
-            Command::LaneSetTransfer { lane: LaneId(3), epoch: Epoch(9), to: None },
-            Command::LaneFinishTransfer { lane: LaneId(3), epoch: Epoch(9), number: 77 },
+            Command::LaneFence { lane, epoch },
+            Command::LaneLeader { lane, epoch, broker: BrokerId(2), position },
+            Command::LaneReassigned { lane, epoch },
+            Command::LaneForceReplicas { lane, epoch, replicas: set(&[(2, 0), (4, 1)]) },
+            Command::LaneSetTransfer { lane, epoch, to: Some(BrokerId(1)) },
+            Command::LaneSetTransfer { lane, epoch, to: None },
+            Command::LaneFinishTransfer { lane, epoch, number: 77 },
             Command::BrokerDrain { id: BrokerId(2), is_draining: true },
-            Command::LanePreferLeader { lane: LaneId(3), epoch: Epoch(9), to: BrokerId(1) },
-            Command::LaneReassign {
-                lane: LaneId(3),
-                epoch: Epoch(9),
-                replicas: set(&[(2, 0), (4, 1)]),
-            },
+            Command::LanePreferLeader { lane, epoch, to: BrokerId(1) },
+            Command::LaneReassign { lane, epoch, replicas: set(&[(2, 0), (4, 1)]) },
             Command::LanesAdd { first: LaneId(7), lanes: vec![set(&[(3, 1), (1, 0), (2, 7)])] },
         ]
     }

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use corelog_protocol::ids::{BrokerId, Epoch, LaneId};
+use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Position};
 
 use crate::codec::{DecodeError, Field, Reader, Writer, fields, values};
 use crate::io::disk::DirectoryId;
 use crate::limits;
-use corelog_protocol::ids::Position;
 
 /// Upper limit of replicas per lane.
 pub const REPLICAS_MAX: usize = limits::REPLICAS_MAX as usize;

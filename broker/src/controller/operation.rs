@@ -7,14 +7,13 @@
 use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_protocol::message::{FailedPrecondition, LANES_MAX, Operation};
 
-use super::add_lanes;
 use super::broker::BrokerRecord;
 use super::command::Command;
 use super::failover::Failover;
 use super::lane::{LaneRecord, LaneReplica};
-use super::membership;
 use super::raft::Members;
 use super::state::State;
+use super::{add_lanes, membership};
 use crate::io::time::Monotonic;
 
 /// Facts beside the state that only the controller leader has.
@@ -26,13 +25,16 @@ pub struct LiveCluster<'a> {
     pub members: &'a Members,
 }
 
+/// The command that carries out an operation, or the precondition that fails.
+type Decision = Result<Command, FailedPrecondition>;
+
 /// Returns the command for this operation, or the precondition that fails. A broker without a cluster has no `live`
 /// facts.
 pub(super) fn command(
     operation: &Operation,
     state: &State,
     live: Option<LiveCluster<'_>>,
-) -> Result<Command, FailedPrecondition> {
+) -> Decision {
     let live = live.ok_or(FailedPrecondition::NoCluster)?;
     let LiveCluster { failover, now, .. } = live;
     match operation {
@@ -56,10 +58,8 @@ fn add_lanes(
     broker: BrokerId,
     up_to: LaneId,
     is_reachable: impl Fn(BrokerId) -> bool,
-) -> Result<Command, FailedPrecondition> {
-    let Some(leader) = state.broker(broker) else {
-        return Err(FailedPrecondition::UnknownBroker { broker });
-    };
+) -> Decision {
+    let leader = state.broker(broker).ok_or(FailedPrecondition::UnknownBroker { broker })?;
     if state.is_draining(broker) {
         return Err(FailedPrecondition::Draining { broker });
     }
@@ -90,7 +90,7 @@ fn remove(
     state: &State,
     broker: BrokerId,
     LiveCluster { failover, now, members }: LiveCluster<'_>,
-) -> Result<Command, FailedPrecondition> {
+) -> Decision {
     state.check_removal(broker)?;
     let is_reachable = |id: BrokerId| failover.brokers.is_reachable(id, now);
     if !state.brokers().any(|other| other.id != broker && is_reachable(other.id)) {
@@ -111,7 +111,7 @@ pub(super) fn transfer(
     to: BrokerId,
     failover: &Failover,
     now: Monotonic,
-) -> Result<Command, FailedPrecondition> {
+) -> Decision {
     state.check_transfer(lane, to)?;
     if state.is_draining(to) {
         return Err(FailedPrecondition::Draining { broker: to });
@@ -143,7 +143,7 @@ fn replace(
     brokers: &[BrokerId],
     failover: &Failover,
     now: Monotonic,
-) -> Result<Command, FailedPrecondition> {
+) -> Decision {
     let is_as_now = |record: &&LaneRecord| {
         let has_it = |it: &LaneReplica| brokers.contains(&it.broker);
         record.replicas.len() == brokers.len() && record.replicas.iter().all(has_it)
@@ -191,15 +191,8 @@ fn replace(
 }
 
 /// Drains a broker. Each of its lanes needs another replica that could lead, or the drain would never end.
-fn drain(
-    state: &State,
-    broker: BrokerId,
-    failover: &Failover,
-    now: Monotonic,
-) -> Result<Command, FailedPrecondition> {
-    if state.broker(broker).is_none() {
-        return Err(FailedPrecondition::UnknownBroker { broker });
-    }
+fn drain(state: &State, broker: BrokerId, failover: &Failover, now: Monotonic) -> Decision {
+    state.broker(broker).ok_or(FailedPrecondition::UnknownBroker { broker })?;
     let could_lead = |other: BrokerId| {
         other != broker && !state.is_draining(other) && failover.brokers.is_reachable(other, now)
     };
@@ -228,11 +221,7 @@ mod tests {
 
     /// Three brokers with two lanes. Broker 3 leads lane 1 in epoch 1.
     fn state() -> State {
-        let mut state = State::default();
-        for id in 1..=3 {
-            let record = BrokerRecord::for_test(BrokerId(id), 1);
-            state.apply(&Command::BrokerRegister { record });
-        }
+        let mut state = State::with_brokers(3);
         let replica = |id| LaneReplica { broker: BrokerId(id), directory: DirectoryId(0) };
         let set = || [replica(1), replica(2), replica(3)].into();
         state.apply(&Command::Boot { lanes: vec![set(), set()] });
@@ -263,11 +252,7 @@ mod tests {
         failover.on_report(BrokerId(3), LaneReport::Progress(progress), NOW);
     }
 
-    fn ask(
-        state: &State,
-        failover: &Failover,
-        operation: &Operation,
-    ) -> Result<Command, FailedPrecondition> {
+    fn ask(state: &State, failover: &Failover, operation: &Operation) -> Decision {
         command_at(state, failover, operation, NOW)
     }
 
@@ -345,7 +330,7 @@ mod tests {
         failover: &Failover,
         operation: &Operation,
         at: Monotonic,
-    ) -> Result<Command, FailedPrecondition> {
+    ) -> Decision {
         let members = Members::of_voters(&[1, 2, 3].map(ReplicaId));
         let heard = LiveCluster { failover, now: at, members: &members };
         command(operation, state, Some(heard))

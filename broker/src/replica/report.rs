@@ -92,21 +92,18 @@ mod tests {
         let readable_end = Position { epoch: Epoch(3), end: Lsn(70) };
         let (lane, epoch) = (LaneId(5), Epoch(6));
         let answer = FenceAnswer { lane, epoch, readable_end, acked_bound, is_repairing: false };
+        let rates = Rates { bytes_in: 1 << 30, records_in: 9, bytes_out: 1 << 40, requests: 3 };
+        let candidates = vec![BrokerId(3), BrokerId(1)];
         let reports = [
             LaneReport::FenceAnswered(answer),
             LaneReport::FenceAnswered(FenceAnswer { is_repairing: true, ..answer }),
-            LaneReport::SteppedDown { lane: LaneId(5), epoch: Epoch(6) },
-            LaneReport::Reassigned { lane: LaneId(7), epoch: Epoch(8) },
-            LaneReport::TransferOffered {
-                lane: LaneId(7),
-                epoch: Epoch(8),
-                candidates: vec![BrokerId(3), BrokerId(1)],
-                is_draining: true,
-            },
-            LaneReport::TransferReady { lane: LaneId(7), epoch: Epoch(8), number: 90 },
+            LaneReport::SteppedDown { lane, epoch },
+            LaneReport::Reassigned { lane, epoch },
+            LaneReport::TransferOffered { lane, epoch, candidates, is_draining: true },
+            LaneReport::TransferReady { lane, epoch, number: 90 },
             LaneReport::Progress(LaneProgress {
-                lane: LaneId(7),
-                epoch: Epoch(8),
+                lane,
+                epoch,
                 end: Lsn(1_000),
                 followers: vec![FollowerProgress {
                     broker: BrokerId(3),
@@ -114,11 +111,7 @@ mod tests {
                     is_caught_up: true,
                 }],
             }),
-            LaneReport::Load(LaneLoad {
-                lane: LaneId(7),
-                epoch: Epoch(8),
-                rates: Rates { bytes_in: 1 << 30, records_in: 9, bytes_out: 1 << 40, requests: 3 },
-            }),
+            LaneReport::Load(LaneLoad { lane, epoch, rates }),
         ];
         for report in reports {
             let bytes = report.encode();

@@ -10,12 +10,13 @@ use std::rc::Rc;
 
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, Incarnation};
+use corelog_protocol::message::{Message, TopicCreateReply, TopicInfo};
 
-use super::scene::{Client, Dial, World};
+use super::scene::{Client, Dial, Frame, World, topic_create};
 use super::wiretap::Wiretap;
 use crate::io::time::{Monotonic, Nanos};
-use crate::shard::ShardConfig;
 use crate::shard::event::Event;
+use crate::shard::{Shard, ShardConfig};
 
 /// Brokers are named by their place here: broker 0 has the number 1.
 pub struct Cluster {
@@ -139,6 +140,61 @@ impl Cluster {
 
     pub fn world(&mut self, broker: usize) -> &mut World {
         &mut self.brokers[broker].world
+    }
+
+    /// Shard 0 of a broker.
+    pub fn shard(&self, broker: usize) -> &Shard {
+        &self.brokers[broker].world.nodes[0].shard
+    }
+
+    /// The first live broker that considers itself leader of the metadata group.
+    pub fn metadata_leader(&self) -> Option<usize> {
+        (0..self.brokers.len())
+            .find(|&at| self.brokers[at].is_alive && self.shard(at).is_leading_metadata())
+    }
+
+    /// Sends a request over a new connection, without waiting for the reply.
+    pub fn ask(&mut self, broker: usize, message: &impl Message) -> Client {
+        let client = self.world(broker).client(0);
+        self.world(broker).ask(client, 7, message);
+        self.run();
+        client
+    }
+
+    /// Sends a request over a connection of its own, and returns the reply that has come after `wait`.
+    pub fn call(&mut self, broker: usize, message: &impl Message, wait: Nanos) -> Frame {
+        let client = self.ask(broker, message);
+        if wait > Nanos(0) {
+            self.pass(wait);
+        }
+        let frame = self.world(broker).take_one(client);
+        self.world(broker).hang_up(client);
+        frame
+    }
+
+    /// Creates a topic through broker 0, within `wait`.
+    pub fn create_topic(
+        &mut self,
+        name: &str,
+        partitions: u32,
+        retention_bytes: Option<u64>,
+        wait: Nanos,
+    ) -> TopicInfo {
+        let mut create = topic_create(name, partitions);
+        create.settings.retention_bytes = retention_bytes;
+        let frame = self.call(0, &create, wait);
+        assert_eq!(frame.kind, FrameKind::TopicCreateReply, "{:?}", frame.error());
+        TopicCreateReply::decode(&frame.control).expect("a reply").topic
+    }
+
+    /// Cuts a broker off from every other broker.
+    pub fn isolate(&mut self, broker: usize) {
+        (0..self.brokers.len()).filter(|at| *at != broker).for_each(|at| self.cut(broker, at));
+    }
+
+    /// Ends [`Self::isolate`].
+    pub fn reconnect(&mut self, broker: usize) {
+        (0..self.brokers.len()).filter(|at| *at != broker).for_each(|at| self.mend(broker, at));
     }
 
     /// A counter of a shard, by its name.
@@ -343,16 +399,12 @@ impl Cluster {
 
     /// Where one side has closed, the other hears of it.
     fn end_wires(&mut self) -> bool {
-        let open: Vec<bool> = self
-            .wires
-            .iter()
-            .map(|wire| {
+        let (kept, over): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut self.wires).into_iter().partition(|wire| {
                 let is_silent = self.is_cut(wire.dialed.broker, wire.accepted.broker);
                 is_silent || self.is_open(wire.dialed) && self.is_open(wire.accepted)
-            })
-            .collect();
-        let mut open = open.into_iter();
-        let over = self.take_wires(|_| !open.next().expect("one for each"));
+            });
+        self.wires = kept;
         for wire in &over {
             self.hang_up(wire.dialed);
             self.hang_up(wire.accepted);

@@ -7,12 +7,12 @@
 
 use std::collections::BTreeMap;
 
-use corelog::engine::{Config, Effect, Engine, Event, LinkId, Now};
+use corelog::engine::{Config, Effect, Engine, Event, LinkId};
 use corelog::{Durability, Record};
 use corelog_protocol::message::{TopicInfo, TopicSettings};
 use corelog_protocol::preamble::PREAMBLE_BYTES;
 
-use super::scene::{Client, World};
+use super::scene::{Client, World, topic_create};
 use super::sweep::{Checked, guarded};
 use super::threads::add_up;
 use crate::io::random::Random;
@@ -119,10 +119,8 @@ impl Run {
         let mut world = World::with(1, |_| {});
         let admin = world.client(0);
         let settings = TopicSettings {
-            partitions: PARTITIONS,
-            replicas: 0,
-            retention_ms: None,
             retention_bytes: Some(KEPT_BYTES),
+            ..topic_create(TOPIC, PARTITIONS).settings
         };
         world.create_topic_with(admin, TOPIC, settings);
         world.hang_up(admin);
@@ -146,12 +144,8 @@ impl Run {
         }
     }
 
-    fn now(&self) -> Now {
-        self.world.now
-    }
-
     fn hand_over(&mut self, count: u64) {
-        let now = self.now();
+        let now = self.world.now;
         let mut value = vec![0; self.value_bytes];
         for number in 0..count {
             let partition = (number % u64::from(PARTITIONS)) as usize;
@@ -169,7 +163,7 @@ impl Run {
     }
 
     /// Runs until every record is acknowledged.
-    fn settle(&mut self) -> Result<(), String> {
+    fn settle(&mut self) -> Checked<()> {
         for _ in 0..1_000_000 {
             self.carry_out()?;
             self.world.run();
@@ -184,12 +178,12 @@ impl Run {
             };
             let now = self.world.now.monotonic.0;
             self.world.pass(Nanos(wake.0.saturating_sub(now)));
-            self.engine.on_event(self.now(), Event::Timer, &mut self.effects);
+            self.engine.on_event(self.world.now, Event::Timer, &mut self.effects);
         }
         Err(format!("liveness: {:?} of {:?} are acknowledged", self.acknowledged, self.produced))
     }
 
-    fn carry_out(&mut self) -> Result<(), String> {
+    fn carry_out(&mut self) -> Checked<()> {
         while !self.effects.is_empty() {
             for effect in std::mem::take(&mut self.effects) {
                 match effect {
@@ -221,7 +215,7 @@ impl Run {
     }
 
     fn event(&mut self, event: Event<'_>) {
-        self.engine.on_event(self.now(), event, &mut self.effects);
+        self.engine.on_event(self.world.now, event, &mut self.effects);
     }
 
     fn send(&mut self, id: LinkId, pieces: &[&[u8]]) {
@@ -231,7 +225,6 @@ impl Run {
         link.preamble_left -= preamble;
         bytes.drain(..preamble);
         let client = link.client;
-        let whole = preamble + bytes.len();
         // One in fifty requests is cut.
         let is_cut = bytes.len() > 1_000 && self.random.chance(1, 50);
         if is_cut {
@@ -239,7 +232,7 @@ impl Run {
         }
         self.world.queue(client, &bytes);
         let sent = (preamble + bytes.len()) as u64;
-        self.event(Event::Sent { link: id, bytes: if is_cut { sent } else { whole as u64 } });
+        self.event(Event::Sent { link: id, bytes: sent });
         if is_cut {
             self.outcome.requests_cut += 1;
             self.world.run();
@@ -291,12 +284,7 @@ impl Run {
         }
     }
 
-    fn on_delivered(
-        &mut self,
-        partition: u32,
-        base: Option<u64>,
-        tokens: &[u64],
-    ) -> Result<(), String> {
+    fn on_delivered(&mut self, partition: u32, base: Option<u64>, tokens: &[u64]) -> Checked<()> {
         let at = partition as usize;
         for (offset, &token) in (base.unwrap_or(u64::MAX)..).zip(tokens) {
             if token != offset || token != self.acknowledged[at] {
@@ -311,7 +299,7 @@ impl Run {
     }
 
     /// No partition holds more than was sent.
-    fn check_ends(&mut self) -> Result<(), String> {
+    fn check_ends(&mut self) -> Checked<()> {
         self.outcome.recognised += self.world.counter(0, "batches_duplicate");
         self.outcome.batches += self.world.counter(0, "batches_in");
         let client = self.world.client(0);

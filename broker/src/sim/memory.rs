@@ -4,7 +4,7 @@
 //! read after the last release, shows as wrong bytes. A stale generation, a release too many, or a
 //! write to a slot that is in flight panics.
 
-use crate::io::memory::{Memory, Slot, slot_bytes};
+use crate::io::memory::{Memory, Piece, Slot, slot_bytes};
 use crate::io::random::Random;
 
 #[derive(Debug)]
@@ -97,6 +97,16 @@ impl SimMemory {
         assert_eq!(buffer.generation, slot.generation, "{slot:?} is stale");
         assert!(buffer.references > 0, "{slot:?} was freed");
         buffer
+    }
+
+    /// Returns the bytes of these pieces, and releases them.
+    pub fn take_pieces(&mut self, pieces: Vec<Piece>) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for piece in pieces {
+            bytes.extend_from_slice(self.piece(piece));
+            self.release(piece.slot);
+        }
+        bytes
     }
 }
 

@@ -1,14 +1,19 @@
 //! Small named scenarios for bugs that seeds meet too rarely. Each returns the first wrong answer.
 
-use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::produce::{PreviousSequence, Produce};
 use corelog_protocol::{Durability, ErrorCode};
 
-use super::scene::{Client, World, batch_of, produce_with};
+use super::scene::{Client, World, batch_of, produce_head, produce_with};
+use super::sweep::Checked;
 use crate::planted::{self, Bug};
 
 const DURABLE: Durability = Durability::QuorumDurable;
+
+/// Producer id, epoch and sequence of a batch.
+type Stamp = (u64, u16, u32);
+/// The base offset of a batch, or its refusal.
+type Answer = Result<u64, ErrorCode>;
 
 /// One client of a broker that has one topic.
 struct Story {
@@ -29,41 +34,28 @@ impl Story {
     fn send(
         &mut self,
         correlation: u64,
-        producer: (u64, u16, u32),
+        producer: Stamp,
         text: &str,
         before: Option<Option<PreviousSequence>>,
     ) {
         let batch = batch_of(producer, text, 1);
         let partition = self.partition;
         let head = Produce {
-            partition,
-            timeout_ms: 0,
-            durability: DURABLE,
-            want_stages: false,
             sent_before: before.is_some(),
             former: before.flatten(),
+            ..produce_head(partition, DURABLE)
         };
         self.world.send(self.client, &produce_with(head, correlation, &batch));
     }
 
     /// Sends a batch and compares the answer: an offset or a refusal.
-    fn expect(
-        &mut self,
-        producer: (u64, u16, u32),
-        text: &str,
-        expected: Result<u64, ErrorCode>,
-    ) -> Result<(), String> {
+    fn expect(&mut self, producer: Stamp, text: &str, expected: Answer) -> Checked<()> {
         self.send(7, producer, text, None);
         self.expect_answer(producer, expected)
     }
 
     /// The same of one that was sent before.
-    fn expect_again(
-        &mut self,
-        producer: (u64, u16, u32),
-        text: &str,
-        expected: Result<u64, ErrorCode>,
-    ) -> Result<(), String> {
+    fn expect_again(&mut self, producer: Stamp, text: &str, expected: Answer) -> Checked<()> {
         self.send(7, producer, text, Some(None));
         self.expect_answer(producer, expected)
     }
@@ -71,29 +63,20 @@ impl Story {
     /// The same of one that was sent before under a stamp of the epoch before.
     fn expect_renewed(
         &mut self,
-        producer: (u64, u16, u32),
+        producer: Stamp,
         sequence: u32,
         text: &str,
-        expected: Result<u64, ErrorCode>,
-    ) -> Result<(), String> {
+        expected: Answer,
+    ) -> Checked<()> {
         let former = PreviousSequence { epoch: producer.1 - 1, sequence };
         self.send(7, producer, text, Some(Some(former)));
         self.expect_answer(producer, expected)
     }
 
-    fn expect_answer(
-        &mut self,
-        producer: (u64, u16, u32),
-        expected: Result<u64, ErrorCode>,
-    ) -> Result<(), String> {
+    fn expect_answer(&mut self, producer: Stamp, expected: Answer) -> Checked<()> {
         let answers = self.world.take(self.client);
-        let told: Vec<_> = answers
-            .iter()
-            .map(|frame| match frame.kind {
-                FrameKind::Error => Err(frame.error().code),
-                _ => Ok(frame.ack().base_offset.0),
-            })
-            .collect();
+        let told: Vec<_> =
+            answers.iter().map(|frame| frame.offset().map(|offset| offset.0)).collect();
         if told == [expected] {
             return Ok(());
         }
@@ -102,7 +85,7 @@ impl Story {
 }
 
 /// Retries, gaps, epochs, and a retry before its first copy is durable; then all of it after a restart.
-pub fn retries() -> Result<(), String> {
+pub fn retries() -> Checked<()> {
     let mut story = Story::begin();
     story.expect((1, 0, 0), "a", Ok(0))?;
     story.expect((1, 0, 1), "b", Ok(1))?;
@@ -137,7 +120,7 @@ pub fn retries() -> Result<(), String> {
 }
 
 /// Retries a producer's first batch after so many other producers that its state is forgotten.
-pub fn forgotten() -> Result<(), String> {
+pub fn forgotten() -> Checked<()> {
     /// More than a segment of 64 KiB has room for in its checkpoint.
     const OTHERS: u64 = 64;
     let mut story = Story::begin();
@@ -157,6 +140,6 @@ pub fn forgotten() -> Result<(), String> {
 }
 
 /// All that is wrong in them with a bug planted.
-pub fn told_with(bug: Bug) -> Result<(), String> {
+pub fn told_with(bug: Bug) -> Checked<()> {
     planted::with(bug, || retries().and_then(|()| forgotten()))
 }

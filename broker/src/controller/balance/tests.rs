@@ -6,8 +6,7 @@ use crate::controller::{BrokerRecord, LaneReplica};
 use crate::io::disk::DirectoryId;
 use crate::io::random::Random;
 use crate::replica::{FollowerProgress, LaneLoad, LaneProgress, LaneReport, Rates};
-use corelog_protocol::ids::Position;
-use corelog_protocol::ids::{Epoch, Lsn};
+use corelog_protocol::ids::{Epoch, Lsn, Position};
 
 const EVERY: Nanos = Nanos::from_secs(60);
 const NOISE: u64 = 1_000;
@@ -105,6 +104,11 @@ impl TestCluster {
         }
     }
 
+    /// None of the next checks may transfer a lane.
+    fn assert_quiet(&mut self, checks: u32) {
+        (0..checks).for_each(|_| assert_eq!(self.look(), None));
+    }
+
     /// Transfers a lane to another broker, which becomes its preferred leader.
     fn transfer(&mut self, (lane, to): (u32, u32)) {
         let (lane, to) = (LaneId(lane), BrokerId(to));
@@ -135,9 +139,7 @@ fn one_lane_is_transferred_after_two_equal_checks_and_then_none() {
     assert_eq!(town.look(), Some((2, 2)));
     town.transfer((2, 2));
     assert_eq!(town.totals(), [60_000, 50_000, 10_000]);
-    for _ in 0..100 {
-        assert_eq!(town.look(), None);
-    }
+    town.assert_quiet(100);
 }
 
 #[test]
@@ -158,9 +160,7 @@ fn small_load_differences_cause_no_transfer() {
     }
     // A nearly idle cluster, however uneven its load.
     let mut idle = TestCluster::new(3, &[("123", 600), ("123", 400), ("231", 0)]);
-    for _ in 0..10 {
-        assert_eq!(idle.look(), None);
-    }
+    idle.assert_quiet(10);
 }
 
 #[test]
@@ -181,23 +181,17 @@ fn short_or_moving_load_peak_causes_no_transfer() {
 fn no_transfer_unless_the_highest_load_decreases() {
     // The busiest lane would bring the same load to any broker.
     let mut town = TestCluster::new(3, &[("123", 90_000), ("231", 20_000), ("312", 0)]);
-    for _ in 0..10 {
-        assert_eq!(town.look(), None);
-    }
+    town.assert_quiet(10);
     // A reduction from 100 to 95 is too small.
     let mut town = TestCluster::new(2, &[("12", 95_000), ("12", 5_000), ("21", 60_000)]);
-    for _ in 0..10 {
-        assert_eq!(town.look(), None);
-    }
+    town.assert_quiet(10);
 }
 
 #[test]
 fn broker_with_more_cores_gets_more_load() {
     let lanes = [("123", 60_000), ("132", 40_000), ("231", 10_000), ("312", 10_000)];
     let mut town = TestCluster::with_cores(&[4, 1, 1], &lanes);
-    for _ in 0..10 {
-        assert_eq!(town.look(), None);
-    }
+    town.assert_quiet(10);
     let lanes = [("123", 30_000), ("123", 30_000), ("231", 60_000), ("312", 60_000)];
     let mut town = TestCluster::with_cores(&[1, 4, 1], &lanes);
     assert_eq!((town.look(), town.look()), (None, Some((4, 2))));

@@ -16,6 +16,19 @@ fn ms(millis: u64) -> Monotonic {
     Monotonic(0) + Nanos::from_millis(millis)
 }
 
+fn stepped_down(lane: LaneId, epoch: u64) -> LaneReport {
+    LaneReport::SteppedDown { lane, epoch: Epoch(epoch) }
+}
+
+fn offered(lane: LaneId, candidates: Vec<BrokerId>, is_draining: bool) -> LaneReport {
+    LaneReport::TransferOffered { lane, epoch: Epoch(1), candidates, is_draining }
+}
+
+/// The transfer of lane 2 with this number is ready.
+fn ready(number: u64) -> LaneReport {
+    LaneReport::TransferReady { lane: LaneId(2), epoch: Epoch(1), number }
+}
+
 /// Three brokers, each the preferred leader of one lane. Broker 1 is the controller leader.
 struct Cluster {
     state: State,
@@ -24,11 +37,7 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Self {
-        let mut state = State::default();
-        for id in 1..=3 {
-            let record = BrokerRecord::for_test(BrokerId(id), 1);
-            state.apply(&Command::BrokerRegister { record });
-        }
+        let mut state = State::with_brokers(3);
         let command = boot_command(&state.brokers().collect::<Vec<_>>(), 1, 3);
         state.apply(&command);
         let mut failover = Failover::new(ME, DETECT);
@@ -51,18 +60,16 @@ impl Cluster {
         cluster
     }
 
+    fn report(&mut self, from: u32, report: LaneReport, at: u64) {
+        self.failover.on_report(BrokerId(from), report, ms(at));
+    }
+
     fn answer(&mut self, from: u32, lane: u32, epoch: u64, end: u64, at: u64) {
         let position = Position { epoch: Epoch(u64::from(end > 0)), end: Lsn(end) };
-        let (has, perhaps) = (position, position);
+        let (readable_end, acked_bound) = (position, position);
         let (lane, epoch) = (LaneId(lane), Epoch(epoch));
-        let answer = FenceAnswer {
-            lane,
-            epoch,
-            readable_end: has,
-            acked_bound: perhaps,
-            is_repairing: false,
-        };
-        self.failover.on_report(BrokerId(from), LaneReport::FenceAnswered(answer), ms(at));
+        let answer = FenceAnswer { lane, epoch, readable_end, acked_bound, is_repairing: false };
+        self.report(from, LaneReport::FenceAnswered(answer), at);
     }
 
     /// The leader of a lane reports that it serves.
@@ -71,7 +78,7 @@ impl Cluster {
         let (Some(leader), epoch) = (record.leader_id(), record.epoch) else { return };
         let (lane, end) = (LaneId(lane), Lsn(0));
         let progress = LaneProgress { lane, epoch, end, followers: Vec::new() };
-        self.failover.on_report(leader, LaneReport::Progress(progress), ms(at));
+        self.report(leader.0, LaneReport::Progress(progress), at);
     }
 
     fn hear(&mut self, brokers: &[u32], at: u64) {
@@ -185,7 +192,7 @@ fn late_report_of_a_former_leader_is_ignored() {
     }
     let (lane, epoch, end) = (LaneId(2), Epoch(1), Lsn(0));
     let late = LaneProgress { lane, epoch, end, followers: Vec::new() };
-    cluster.failover.on_report(BrokerId(2), LaneReport::Progress(late), ms(5_000));
+    cluster.report(2, LaneReport::Progress(late), 5_000);
     assert_eq!(cluster.run(5_000), 0);
     assert_eq!(cluster.leaders(), [(1, 1), (2, 3), (1, 3)]);
 }
@@ -265,11 +272,7 @@ fn exited_predecessor_loses_its_lanes_at_once() {
 fn step_down_counts_only_from_the_current_leader_and_epoch() {
     let mut cluster = Cluster::led();
     let resign = |cluster: &mut Cluster, from, epoch| {
-        cluster.failover.on_report(
-            BrokerId(from),
-            LaneReport::SteppedDown { lane: LaneId(2), epoch: Epoch(epoch) },
-            ms(10),
-        );
+        cluster.report(from, stepped_down(LaneId(2), epoch), 10);
         cluster.run(10)
     };
     assert_eq!(resign(&mut cluster, 3, 1), 0, "it does not lead");
@@ -291,11 +294,7 @@ fn failed_leader_is_elected_again_only_after_all_others() {
     let mut fail = |epoch: u64, at: u64| {
         cluster.hear(&[2, 3], at);
         let leader = BrokerId(cluster.leaders()[1].1);
-        cluster.failover.on_report(
-            leader,
-            LaneReport::SteppedDown { lane: LaneId(2), epoch: Epoch(epoch - 1) },
-            ms(at),
-        );
+        cluster.report(leader.0, stepped_down(LaneId(2), epoch - 1), at);
         assert_eq!(cluster.run(at), 1);
         for (broker, end) in [(2, 4 + epoch), (1, 4), (3, 4)] {
             cluster.answer(broker, 2, epoch, end, at);
@@ -360,17 +359,12 @@ fn fence_without_a_candidate_is_repeated_with_backoff() {
     let mut now = 0;
     for (epoch, wait) in (2..).zip([1_000, 2_000, 4_000, 8_000, 16_000, 16_000]) {
         for from in [2, 3] {
-            let has = Position { epoch: Epoch(1), end: Lsn(4) };
-            let perhaps = Position { epoch: Epoch(1), end: Lsn(9) };
+            let readable_end = Position { epoch: Epoch(1), end: Lsn(4) };
+            let acked_bound = Position { epoch: Epoch(1), end: Lsn(9) };
             let epoch = Epoch(epoch);
-            let answer = FenceAnswer {
-                lane,
-                epoch,
-                readable_end: has,
-                acked_bound: perhaps,
-                is_repairing: false,
-            };
-            cluster.failover.on_report(BrokerId(from), LaneReport::FenceAnswered(answer), ms(now));
+            let answer =
+                FenceAnswer { lane, epoch, readable_end, acked_bound, is_repairing: false };
+            cluster.report(from, LaneReport::FenceAnswered(answer), now);
         }
         cluster.run(now);
         assert_eq!(cluster.leaders()[1], (epoch, 0));
@@ -388,11 +382,7 @@ fn reports_about_unknown_lanes_do_not_accumulate() {
     let mut cluster = Cluster::led();
     for lane in 4..1_000 {
         cluster.answer(2, lane, 1, 0, 1);
-        cluster.failover.on_report(
-            BrokerId(2),
-            LaneReport::SteppedDown { lane: LaneId(lane), epoch: Epoch(1) },
-            ms(1),
-        );
+        cluster.report(2, stepped_down(LaneId(lane), 1), 1);
     }
     cluster.run(1);
     assert_eq!(cluster.failover.lanes.len(), 3);
@@ -402,48 +392,17 @@ fn reports_about_unknown_lanes_do_not_accumulate() {
 fn transfer_to_an_offered_candidate_ends_with_a_new_epoch() {
     let mut cluster = Cluster::led();
     let lane = LaneId(2);
-    let of = (lane, Epoch(1));
     let moving = |cluster: &Cluster| cluster.state.lane(lane).unwrap().transfer;
-    cluster.failover.on_report(
-        BrokerId(3),
-        LaneReport::TransferOffered {
-            lane: of.0,
-            epoch: of.1,
-            candidates: vec![ME],
-            is_draining: false,
-        },
-        ms(10),
-    );
+    cluster.report(3, offered(lane, vec![ME], false), 10);
     assert_eq!(cluster.run(10), 0, "it does not lead");
-    cluster.failover.on_report(
-        BrokerId(2),
-        LaneReport::TransferOffered {
-            lane: of.0,
-            epoch: of.1,
-            candidates: vec![BrokerId(3), ME],
-            is_draining: true,
-        },
-        ms(11),
-    );
+    cluster.report(2, offered(lane, vec![BrokerId(3), ME], true), 11);
     assert_eq!(cluster.run(11), 1);
     let first = moving(&cluster).expect("it moves");
     assert_eq!(first.to, BrokerId(3));
-    cluster.failover.on_report(
-        BrokerId(2),
-        LaneReport::TransferReady { lane: of.0, epoch: of.1, number: first.number + 1 },
-        ms(12),
-    );
-    cluster.failover.on_report(
-        BrokerId(3),
-        LaneReport::TransferReady { lane: of.0, epoch: of.1, number: first.number },
-        ms(12),
-    );
+    cluster.report(2, ready(first.number + 1), 12);
+    cluster.report(3, ready(first.number), 12);
     assert_eq!(cluster.run(12), 0);
-    cluster.failover.on_report(
-        BrokerId(2),
-        LaneReport::TransferReady { lane: of.0, epoch: of.1, number: first.number },
-        ms(13),
-    );
+    cluster.report(2, ready(first.number), 13);
     assert_eq!(cluster.run(13), 1);
     assert_eq!(cluster.leaders()[1], (2, 0));
     // The preferred leader answers too.
@@ -456,7 +415,7 @@ fn transfer_to_an_offered_candidate_ends_with_a_new_epoch() {
 
 #[test]
 fn reassignment_is_cancelled_if_the_new_replica_is_unreachable_or_the_leader_drains() {
-    let (lane, of) = (LaneId(2), (LaneId(2), Epoch(1)));
+    let lane = LaneId(2);
     let begun = || {
         let mut cluster = Cluster::led();
         let record = BrokerRecord::for_test(BrokerId(4), 1);
@@ -483,16 +442,7 @@ fn reassignment_is_cancelled_if_the_new_replica_is_unreachable_or_the_leader_dra
 
     let mut cluster = begun();
     let offer = |cluster: &mut Cluster, at| {
-        cluster.failover.on_report(
-            BrokerId(2),
-            LaneReport::TransferOffered {
-                lane: of.0,
-                epoch: of.1,
-                candidates: vec![BrokerId(3)],
-                is_draining: true,
-            },
-            ms(at),
-        );
+        cluster.report(2, offered(lane, vec![BrokerId(3)], true), at);
         cluster.run(at);
         moving(cluster).map(|moving| moving.to)
     };
@@ -503,16 +453,7 @@ fn reassignment_is_cancelled_if_the_new_replica_is_unreachable_or_the_leader_dra
 fn transfer_is_cancelled_after_a_timeout_or_if_its_target_fails() {
     for (is_gone, at) in [(false, 2_010), (true, 510)] {
         let mut cluster = Cluster::led();
-        cluster.failover.on_report(
-            BrokerId(2),
-            LaneReport::TransferOffered {
-                lane: LaneId(2),
-                epoch: Epoch(1),
-                candidates: vec![BrokerId(3)],
-                is_draining: true,
-            },
-            ms(10),
-        );
+        cluster.report(2, offered(LaneId(2), vec![BrokerId(3)], true), 10);
         assert_eq!(cluster.run(10), 1);
         let first = cluster.state.lane(LaneId(2)).unwrap().transfer.expect("it moves");
         cluster.hear(&[3], 10);
@@ -525,12 +466,7 @@ fn transfer_is_cancelled_after_a_timeout_or_if_its_target_fails() {
         cluster.run(at);
         assert_eq!(cluster.state.lane(LaneId(2)).unwrap().transfer, None, "{is_gone}");
         assert_eq!(cluster.leaders()[1], (1, 2), "it leads on");
-        let of = (LaneId(2), Epoch(1));
-        cluster.failover.on_report(
-            BrokerId(2),
-            LaneReport::TransferReady { lane: of.0, epoch: of.1, number: first.number },
-            ms(at + 1),
-        );
+        cluster.report(2, ready(first.number), at + 1);
         assert_eq!(cluster.run(at + 1), 0);
         assert_eq!(cluster.leaders()[1], (1, 2));
     }
@@ -542,16 +478,7 @@ fn only_draining_brokers_transfer_several_lanes_at_once() {
     cluster.hear(&[2, 3], 10);
     let offer = |cluster: &mut Cluster, from: u32, lane: u32, to: u32, is_draining| {
         let (from, candidates) = (BrokerId(from), vec![BrokerId(to)]);
-        cluster.failover.on_report(
-            from,
-            LaneReport::TransferOffered {
-                lane: LaneId(lane),
-                epoch: Epoch(1),
-                candidates,
-                is_draining,
-            },
-            ms(10),
-        );
+        cluster.report(from.0, offered(LaneId(lane), candidates, is_draining), 10);
         cluster.run(10)
     };
     assert_eq!(offer(&mut cluster, 2, 2, 3, false), 1);
@@ -598,11 +525,7 @@ fn all_lanes_get_leaders_after_random_failures() {
                         cluster.answer(id, lane, epoch, random.below(5), now);
                     } else if leads == Some(BrokerId(id)) && !is_calm && random.chance(1, 40) {
                         let (from, lane) = (BrokerId(id), LaneId(lane));
-                        cluster.failover.on_report(
-                            from,
-                            LaneReport::SteppedDown { lane, epoch: Epoch(epoch) },
-                            ms(now),
-                        );
+                        cluster.report(from.0, stepped_down(lane, epoch), now);
                     } else if leads == Some(BrokerId(id)) && (is_calm || random.chance(1, 30)) {
                         cluster.serve(lane, now);
                     }
@@ -641,14 +564,10 @@ fn load_of_a_lane_is_kept_until_its_next_leader_has_measured() {
         LaneLoad { lane, epoch: Epoch(epoch), rates }
     };
     assert_eq!(cluster.failover.load(lane), None);
-    cluster.failover.on_report(BrokerId(2), LaneReport::Load(load(1, 500)), ms(10));
+    cluster.report(2, LaneReport::Load(load(1, 500)), 10);
     cluster.serve(2, 10);
     assert_eq!(cluster.failover.replication_status(&cluster.state, ms(10)).loads, [load(1, 500)]);
-    cluster.failover.on_report(
-        BrokerId(2),
-        LaneReport::SteppedDown { lane, epoch: Epoch(1) },
-        ms(20),
-    );
+    cluster.report(2, stepped_down(lane, 1), 20);
     assert_eq!(cluster.run(20), 1);
     cluster.answer(1, 2, 2, 5, 30);
     cluster.answer(2, 2, 2, 5, 30);
@@ -659,13 +578,13 @@ fn load_of_a_lane_is_kept_until_its_next_leader_has_measured() {
     cluster.serve(2, 40);
     let survey = cluster.failover.replication_status(&cluster.state, ms(40));
     assert_eq!(survey.rates(lane), Some(load(1, 500).rates));
-    cluster.failover.on_report(BrokerId(2), LaneReport::Load(load(2, 700)), ms(50));
+    cluster.report(2, LaneReport::Load(load(2, 700)), 50);
     // A late report from the previous epoch is ignored.
-    cluster.failover.on_report(BrokerId(2), LaneReport::Load(load(1, 900)), ms(60));
+    cluster.report(2, LaneReport::Load(load(1, 900)), 60);
     assert_eq!(cluster.failover.load(lane), Some(load(2, 700)));
     // Reports of unknown lanes are ignored. A new controller leader starts without reports.
     let nowhere = LaneLoad { lane: LaneId(99), ..load(9, 1) };
-    cluster.failover.on_report(BrokerId(2), LaneReport::Load(nowhere), ms(60));
+    cluster.report(2, LaneReport::Load(nowhere), 60);
     assert_eq!(cluster.failover.load(LaneId(99)), None);
     cluster.failover.reset(ms(70), None);
     assert_eq!(cluster.failover.load(lane), None);

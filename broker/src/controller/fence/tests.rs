@@ -21,14 +21,8 @@ fn lane(brokers: &[u32]) -> LaneRecord {
     LaneRecord { epoch: Epoch(9), ..LaneRecord::new(LANE, set(brokers)) }
 }
 
-fn answer(has: Position, perhaps: Position) -> FenceAnswer {
-    FenceAnswer {
-        lane: LANE,
-        epoch: Epoch(9),
-        readable_end: has,
-        acked_bound: perhaps,
-        is_repairing: false,
-    }
+fn answer(readable_end: Position, acked_bound: Position) -> FenceAnswer {
+    FenceAnswer { lane: LANE, epoch: Epoch(9), readable_end, acked_bound, is_repairing: false }
 }
 
 /// A fence with these answers: broker, readable end, acked bound.

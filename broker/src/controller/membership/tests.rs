@@ -91,11 +91,7 @@ fn registered_broker_becomes_learner_and_is_promoted_when_caught_up_and_needed()
 
 #[test]
 fn no_step_before_lanes_exist_or_during_a_joint_majority() {
-    let mut early = State::default();
-    for id in 1..=2 {
-        let record = BrokerRecord::for_test(BrokerId(id), 1);
-        early.apply(&Command::BrokerRegister { record });
-    }
+    let early = State::with_brokers(2);
     // The third broker is configured, but has not registered yet.
     assert_eq!(next(&early, &members(&[1, 2, 3], &[]), &[], &[]), None);
     assert_eq!(next(&state(2, &[]), &members(&[1, 2, 3], &[]), &[3], &[]), None, "it may come");

@@ -1,15 +1,33 @@
 use super::*;
+use crate::codec::{DecodeError, assert_rejects_damage};
+use crate::sim::sweep::images::sealed;
 use corelog_protocol::message::LANES_MAX;
 
-use crate::codec::DecodeError;
 use crate::controller::LaneReplica;
 use crate::controller::state::lanes::tests::cluster;
 use crate::io::disk::DirectoryId;
 use crate::limits::{METADATA_BODY_BYTES_MAX, PARTITIONS_PER_TOPIC_MAX, TOPIC_NAME_BYTES_MAX};
 
+impl State {
+    /// Brokers 1 to `count` with one shard each, and no lanes.
+    pub fn with_brokers(count: u32) -> Self {
+        let mut state = Self::default();
+        for id in (1..=count).map(BrokerId) {
+            state.apply(&Command::BrokerRegister { record: BrokerRecord::for_test(id, 1) });
+        }
+        state
+    }
+}
+
 fn lanes(count: u32) -> Command {
     let alone = || [LaneReplica { broker: BrokerId(1), directory: DirectoryId(0) }].into();
     Command::Boot { lanes: (0..count).map(|_| alone()).collect() }
+}
+
+fn booted(count: u32) -> State {
+    let mut state = State::default();
+    state.apply(&lanes(count));
+    state
 }
 
 fn settings(partitions: u32) -> TopicSettings {
@@ -17,10 +35,9 @@ fn settings(partitions: u32) -> TopicSettings {
 }
 
 fn create(state: &mut State, name: &str, partitions: u32) -> Outcome {
-    match state.topic_create(name, settings(partitions)) {
-        Ok(command) => state.apply(&command),
-        Err(outcome) => outcome,
-    }
+    state
+        .topic_create(name, settings(partitions))
+        .map_or_else(|no| no, |command| state.apply(&command))
 }
 
 fn delete(state: &mut State, name: &str) -> Outcome {
@@ -47,8 +64,7 @@ fn new_topic_is_spread_over_lanes_and_found_by_name_and_partition() {
 
 #[test]
 fn second_creation_of_the_same_topic_name_is_refused() {
-    let mut state = State::default();
-    state.apply(&lanes(1));
+    let mut state = booted(1);
     let first = state.topic_create("a", settings(1)).unwrap();
     let second = state.topic_create("a", settings(2)).unwrap();
     assert_eq!(state.apply(&first), Outcome::Done(TopicId(1)));
@@ -58,8 +74,7 @@ fn second_creation_of_the_same_topic_name_is_refused() {
 
 #[test]
 fn ids_of_deleted_topics_are_never_reused() {
-    let mut state = State::default();
-    state.apply(&lanes(1));
+    let mut state = booted(1);
     create(&mut state, "a", 2);
     assert_eq!(delete(&mut state, "a"), Outcome::Done(TopicId(1)));
     assert_eq!(delete(&mut state, "a"), Outcome::UnknownTopic);
@@ -71,8 +86,7 @@ fn ids_of_deleted_topics_are_never_reused() {
 
 #[test]
 fn deleted_ranges_merge_in_any_order() {
-    let mut state = State::default();
-    state.apply(&lanes(1));
+    let mut state = booted(1);
     for name in ["a", "b", "c", "d"] {
         create(&mut state, name, 2);
     }
@@ -84,8 +98,7 @@ fn deleted_ranges_merge_in_any_order() {
 
 #[test]
 fn topic_is_found_by_partition_despite_deleted_topics() {
-    let mut state = State::default();
-    state.apply(&lanes(3));
+    let mut state = booted(3);
     for n in 0..100 {
         create(&mut state, &format!("t{n}"), 1 + n % 4);
     }
@@ -103,10 +116,7 @@ fn topic_is_found_by_partition_despite_deleted_topics() {
 }
 
 fn alter(state: &mut State, name: &str, changes: TopicChanges) -> Outcome {
-    match state.topic_alter(name, changes) {
-        Ok(command) => state.apply(&command),
-        Err(outcome) => outcome,
-    }
+    state.topic_alter(name, changes).map_or_else(|no| no, |command| state.apply(&command))
 }
 
 fn grow(partitions: u32) -> TopicChanges {
@@ -115,8 +125,7 @@ fn grow(partitions: u32) -> TopicChanges {
 
 #[test]
 fn topic_alteration_changes_only_the_given_settings() {
-    let mut state = State::default();
-    state.apply(&lanes(1));
+    let mut state = booted(1);
     create(&mut state, "a", 2);
     let keep = TopicChanges { retention_bytes: Some(7), ..TopicChanges::default() };
     assert_eq!(alter(&mut state, "a", keep), Outcome::Done(TopicId(1)));
@@ -136,8 +145,7 @@ fn topic_alteration_changes_only_the_given_settings() {
 
 #[test]
 fn added_partitions_leave_existing_ids_and_lanes_unchanged() {
-    let mut state = State::default();
-    state.apply(&lanes(2));
+    let mut state = booted(2);
     create(&mut state, "a", 2);
     create(&mut state, "b", 1);
     let before: Vec<_> = state.topic("a").unwrap().partitions().collect();
@@ -162,8 +170,7 @@ fn added_partitions_leave_existing_ids_and_lanes_unchanged() {
 
 #[test]
 fn concurrent_alterations_do_not_add_partitions_twice() {
-    let mut state = State::default();
-    state.apply(&lanes(2));
+    let mut state = booted(2);
     create(&mut state, "a", 1);
     let first = state.topic_alter("a", grow(3)).unwrap();
     let second = state.topic_alter("a", grow(4)).unwrap();
@@ -179,8 +186,7 @@ fn concurrent_alterations_do_not_add_partitions_twice() {
 
 #[test]
 fn late_alteration_does_not_hit_a_recreated_topic() {
-    let mut state = State::default();
-    state.apply(&lanes(1));
+    let mut state = booted(1);
     create(&mut state, "a", 1);
     let late = state.topic_alter("a", grow(2)).unwrap();
     delete(&mut state, "a");
@@ -224,17 +230,12 @@ fn image_of_a_cluster_round_trips_and_flipped_bits_are_refused() {
 fn refuse_flipped_bits(state: &State) {
     let image = state.image();
     assert_eq!(State::from_image(&image), Ok(state.clone()));
-    for bit in 0..image.len() * 8 {
-        let mut bad = image.clone();
-        bad[bit / 8] ^= 1 << (bit % 8);
-        assert_eq!(State::from_image(&bad), Err(DecodeError), "bit {bit}");
-    }
+    assert_rejects_damage(&image, State::from_image);
 }
 
 #[test]
 fn contradictory_image_is_refused_without_a_panic() {
-    let mut state = State::default();
-    state.apply(&lanes(2));
+    let mut state = booted(2);
     create(&mut state, "a", 3);
     delete(&mut state, "a");
     create(&mut state, "b", 2);
@@ -250,11 +251,7 @@ fn refused_forgeries(state: &State) -> u32 {
     // Changes each byte and corrects the checksum.
     for at in 4..image.len() {
         for value in [0, 1, 0x7f, 0xff] {
-            let mut bad = image.clone();
-            bad[at] = value;
-            let crc = crc32c::crc32c(&bad[4..]);
-            bad[..4].copy_from_slice(&crc.to_le_bytes());
-            match State::from_image(&bad) {
+            match State::from_image(&forged(state, |image| image[at] = value)) {
                 Err(DecodeError) => refused += 1,
                 // If it is accepted, it must be a complete other state.
                 Ok(other) => assert_eq!(State::from_image(&other.image()), Ok(other)),
@@ -268,15 +265,12 @@ fn refused_forgeries(state: &State) -> u32 {
 fn forged(state: &State, change: impl Fn(&mut [u8])) -> Vec<u8> {
     let mut image = state.image();
     change(&mut image);
-    let crc = crc32c::crc32c(&image[4..]);
-    image[..4].copy_from_slice(&crc.to_le_bytes());
-    image
+    sealed(&image)
 }
 
 #[test]
 fn image_with_invalid_deleted_ranges_is_refused() {
-    let mut state = State::default();
-    state.apply(&lanes(1));
+    let mut state = booted(1);
     for name in ["a", "b", "c"] {
         create(&mut state, name, 2);
     }
@@ -299,8 +293,7 @@ fn image_with_invalid_deleted_ranges_is_refused() {
 /// Every partition was added separately, with a deleted one between each two.
 #[test]
 fn image_of_the_largest_state_fits_into_one_entry() {
-    let mut state = State::default();
-    state.apply(&lanes(LANES_MAX as u32));
+    let mut state = booted(LANES_MAX as u32);
     let link = LaneAssignment { lane: LaneId(1), first_offset: Offset(u64::MAX) };
     let range = |number: u32| PartitionRange { first: PartitionId(number), count: 1 };
     let each = PARTITIONS_MAX / TOPICS_MAX as u32;

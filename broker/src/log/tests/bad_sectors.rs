@@ -27,9 +27,7 @@ fn next_block(disk: &Disk, name: &str) -> u64 {
 #[test]
 fn replica_starts_with_any_unreadable_sector_and_reports_its_acked_bound() {
     let mut first = leader(1);
-    for tag in 0..60 {
-        first.commit(P, &body(tag, 3_000));
-    }
+    first.commit_each(P, 0..60, 3_000);
     let whole = first.disk.after_power_cut(|_, _| false);
     let all = position(1, 61);
     let (mut untouched, mut unbounded) = (0, 0);
@@ -37,7 +35,7 @@ fn replica_starts_with_any_unreadable_sector_and_reports_its_acked_bound() {
         let mut disk = whole.clone();
         disk.unreadable = Some((name.clone(), at + 700));
         let mut rig = dormant(disk);
-        let (readable, bound) = (rig.log.readable_end(), rig.log.acked_bound());
+        let (readable, bound) = rig.ends();
         assert!(readable <= all && bound >= all, "{name} {at}: {readable:?} {bound:?}");
         untouched += usize::from((readable, bound) == (all, all));
         if bound.end == Lsn(u64::MAX) {
@@ -48,17 +46,15 @@ fn replica_starts_with_any_unreadable_sector_and_reports_its_acked_bound() {
             );
             unbounded += 1;
         }
-        rig.stop();
         // The replica continues in a new epoch. The sector stays unreadable, and disturbs no later start.
-        let disk = rig.disk.after_power_cut(|_, _| false);
+        let disk = rig.shut_down();
         assert!(disk.unreadable.is_some() || readable < all);
         let mut rig = started_at(disk, resume(readable.end.0, 2, None));
         rig.call(|log, io| log.begin_epoch(io, Epoch(2))).unwrap();
         rig.run();
-        rig.stop();
-        let mut rig = dormant(rig.disk.after_power_cut(|_, _| false));
+        let mut rig = dormant(rig.shut_down());
         let now = position(2, readable.end.0 + 1);
-        assert_eq!((rig.log.readable_end(), rig.log.acked_bound()), (now, now), "{name} {at}");
+        assert_eq!(rig.ends(), (now, now), "{name} {at}");
         rig.stop();
     }
     // Two blocks of the active segment, and the first one of the prepared segment.
@@ -69,9 +65,7 @@ fn replica_starts_with_any_unreadable_sector_and_reports_its_acked_bound() {
 #[test]
 fn lane_with_one_copy_refuses_to_start_only_if_acked_entries_may_be_lost() {
     let mut first = Rig::fresh();
-    for tag in 0..3 {
-        first.commit(P, &body(tag, 500));
-    }
+    first.commit_each(P, 0..3, 500);
     let whole = first.disk.after_power_cut(|_, _| false);
     let (mut started, mut refused) = (0, 0);
     for (name, at) in blocks(&whole) {
@@ -88,8 +82,7 @@ fn lane_with_one_copy_refuses_to_start_only_if_acked_entries_may_be_lost() {
         }
         assert_eq!(rig.log.partition(P).unwrap().next_offset, Offset(3), "{name} {at}");
         assert_eq!(rig.commit(P, &body(3, 500)), Offset(3));
-        rig.stop();
-        let mut rig = Rig::started(config(), rig.disk.after_power_cut(|_, _| false));
+        let mut rig = Rig::started(config(), rig.shut_down());
         assert_eq!(rig.read_all(P, 0).0.len(), 4, "{name} {at}");
         rig.stop();
         started += 1;
@@ -116,6 +109,6 @@ fn sector_that_is_readable_at_the_second_attempt_costs_nothing() {
             rig.disk.unreadable = None;
         }
     }
-    assert_eq!((rig.log.readable_end(), rig.log.acked_bound()), (position(1, 2), position(1, 2)));
+    assert_eq!(rig.ends(), (position(1, 2), position(1, 2)));
     rig.stop();
 }

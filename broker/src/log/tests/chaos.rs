@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use corelog_protocol::ids::{Offset, PartitionId};
 
+use super::durability::is_write;
 use super::rig::{Disk, P, Q, Rig, body, config};
-use crate::io::disk::DiskOrder;
 use crate::io::random::Random;
 use crate::log::{LogEvent, Retention};
 
@@ -24,14 +24,10 @@ fn settle(rig: &mut Rig, expected: &mut Expected) {
     for event in events {
         match event {
             LogEvent::Durable { through, .. } => {
-                let pending = std::mem::take(&mut expected.pending);
-                for entry in pending {
-                    let (lsn, partition, offset, tag, len) = entry;
-                    if lsn <= through.0 {
-                        expected.acknowledged.insert((partition, offset), (tag, len));
-                    } else {
-                        expected.pending.push(entry);
-                    }
+                for (_, partition, offset, tag, len) in
+                    expected.pending.extract_if(.., |entry| entry.0 <= through.0)
+                {
+                    expected.acknowledged.insert((partition, offset), (tag, len));
                 }
             }
             LogEvent::Failed(failure) => panic!("{failure:?}"),
@@ -56,6 +52,16 @@ pub fn power_cut(disk: &Disk, random: &mut Random) -> Disk {
     let mut dice = random.clone();
     random.next_u64();
     torn.after_power_cut(|_, _| dice.chance(odds, 16))
+}
+
+/// Ends a log by a kill or a power cut, and returns its disk.
+pub fn crash(rig: &mut Rig, random: &mut Random) -> Disk {
+    // Writes that were ordered but not completed may have reached the medium too.
+    for (_, order) in rig.orders.drain(..).filter(|(_, order)| is_write(order)) {
+        rig.disk.carry_out(&mut rig.memory, &order);
+    }
+    rig.disk.forget_handles();
+    if random.chance(1, 4) { rig.disk.clone() } else { power_cut(&rig.disk, random) }
 }
 
 fn verify(rig: &mut Rig, expected: &Expected, seed: u64) {
@@ -132,22 +138,9 @@ fn run(seed: u64) {
             recovered |= rig.events.iter().any(|event| matches!(event, LogEvent::Recovered(_)));
             settle(&mut rig, &mut expected);
         }
-        // Writes that were ordered but not completed may have reached the medium too.
-        for (_, order) in std::mem::take(&mut rig.orders) {
-            if let DiskOrder::Write { .. } = order {
-                rig.disk.carry_out(&mut rig.memory, &order);
-            }
-        }
         // A power cut may keep more than the acknowledged entries, but never less.
         expected.pending.clear();
-        let kill = random.chance(1, 4);
-        disk = if kill {
-            let mut killed = rig.disk.clone();
-            killed.forget_handles();
-            killed
-        } else {
-            power_cut(&rig.disk, &mut random)
-        };
+        disk = crash(&mut rig, &mut random);
     }
     expected.pending.clear();
     let mut rig = Rig::started(config, disk);

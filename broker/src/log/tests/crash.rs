@@ -3,24 +3,15 @@
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::ids::{Lsn, Offset};
 
+use super::replica::report;
 use super::rig::{Disk, P, Q, Rig, body, config};
 use crate::io::disk::DiskOrder;
 use crate::io::random::Random;
 use crate::log::format::commit_header::CommitHeader;
-use crate::log::{
-    Body, LogEvent, LogFailure, Lookup, NO_PARTITION, NewEntry, Read, RecoveryReport,
-};
-
-fn report(rig: &Rig) -> RecoveryReport {
-    let report = |event: &LogEvent| match event {
-        LogEvent::Recovered(report) => Some(report.clone()),
-        _ => None,
-    };
-    rig.events.iter().find_map(report).expect("recovered")
-}
+use crate::log::{Body, LogConfig, LogEvent, LogFailure, Lookup, NO_PARTITION, NewEntry, Read};
 
 /// Headers of all commits in a segment.
-fn commits(disk: &Disk, name: &str) -> Vec<CommitHeader> {
+pub fn commits(disk: &Disk, name: &str) -> Vec<CommitHeader> {
     let bytes = &disk.files[name].live;
     let mut found = Vec::new();
     let mut at = 8192;
@@ -38,8 +29,7 @@ fn commits(disk: &Disk, name: &str) -> Vec<CommitHeader> {
 
 /// A log with three commits that are written but not flushed. All commits before them are durable.
 fn in_flight() -> (Rig, Vec<u64>) {
-    let mut config = config();
-    config.gather_bytes = 1;
+    let config = LogConfig { gather_bytes: 1, ..config() };
     let mut rig = Rig::started(config, Disk::new());
     rig.commit(P, &body(0, 500));
     let mut positions = Vec::new();
@@ -121,9 +111,7 @@ fn torn_commit_is_dropped_as_a_whole() {
 #[test]
 fn damage_below_the_durable_end_is_a_gap_and_all_other_entries_are_served() {
     let mut rig = Rig::fresh();
-    for tag in 0..6 {
-        rig.commit(P, &body(tag, 500));
-    }
+    rig.commit_each(P, 0..6, 500);
     let name = rig.disk.segments()[0].to_owned();
     let third = commits(&rig.disk, &name)[3];
     for damaged in [third.position + 64 + 64 + 100, third.position + 64 + 20, third.position + 9] {
@@ -289,9 +277,7 @@ fn segment_of_another_cluster_or_with_two_damaged_headers_is_rejected() {
 #[test]
 fn any_garbage_in_the_files_neither_panics_nor_hangs() {
     let mut rig = Rig::fresh();
-    for tag in 0..30 {
-        rig.commit(P, &body(tag, 3_000));
-    }
+    rig.commit_each(P, 0..30, 3_000);
     let clean = rig.disk.after_power_cut(|_, _| false);
     let names: Vec<String> = clean.segments().into_iter().map(str::to_owned).collect();
     for seed in 0..300 {
@@ -332,9 +318,7 @@ fn any_garbage_in_the_files_neither_panics_nor_hangs() {
 #[test]
 fn no_flipped_byte_leads_to_a_wrong_record() {
     let mut rig = Rig::fresh();
-    for tag in 0..3 {
-        rig.commit(P, &body(tag, 100));
-    }
+    rig.commit_each(P, 0..3, 100);
     rig.pass(60);
     let clean = rig.disk.after_power_cut(|_, _| false);
     let name = clean.segments()[0].to_owned();

@@ -4,28 +4,17 @@ use corelog_protocol::checksum::crc32c;
 use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{Epoch, Lsn, Offset};
 
+use super::replica::report;
 use super::rig::{Disk, P, Q, Rig, body, config};
-use crate::log::LogEvent;
+use crate::log::LogConfig;
 use crate::log::format::commit_header::CommitHeader;
 use crate::log::format::segment_header::SegmentHeader;
 
-fn entries_corrupt(rig: &Rig) -> u64 {
-    let corrupt = |event: &LogEvent| match event {
-        LogEvent::Recovered(report) => Some(report.entries_corrupt),
-        _ => None,
-    };
-    rig.events.iter().find_map(corrupt).expect("recovered")
-}
-
 #[test]
 fn unreadable_sector_in_an_old_segment_costs_only_nearby_entries() {
-    let mut config = config();
-    config.segment_bytes = 1 << 20;
-    config.segment_bytes_first = 1 << 20;
+    let config = LogConfig { segment_bytes: 1 << 20, segment_bytes_first: 1 << 20, ..config() };
     let mut rig = Rig::started(config.clone(), Disk::new());
-    for tag in 0..160 {
-        rig.commit(P, &body(tag, 3_000));
-    }
+    rig.commit_each(P, 0..160, 3_000);
     let name = rig.disk.segments()[0].to_owned();
     // The next start attests the durability of all entries. Its footer is destroyed afterwards.
     let mut rig = Rig::started(config.clone(), rig.disk.after_power_cut(|_, _| false));
@@ -34,7 +23,7 @@ fn unreadable_sector_in_an_old_segment_costs_only_nearby_entries() {
     disk.flip(&name, (1 << 20) - 1);
     disk.unreadable = Some((name, 300 << 10));
     let mut rig = Rig::started(config, disk);
-    assert!(entries_corrupt(&rig) > 0);
+    assert!(report(&rig).entries_corrupt > 0);
     assert_eq!(rig.log.partition(P).unwrap().next_offset, Offset(160));
     assert_eq!(rig.read(P, 5, 100).unwrap(), [(5, body(5, 3_000))]);
     assert_eq!(rig.read(P, 159, 100).unwrap(), [(159, body(159, 3_000))]);
@@ -45,9 +34,7 @@ fn unreadable_sector_in_an_old_segment_costs_only_nearby_entries() {
 #[test]
 fn segments_truncated_within_a_block_are_read_up_to_the_last_complete_block() {
     let mut rig = Rig::fresh();
-    for tag in 0..40 {
-        rig.commit(P, &body(tag, 3_000));
-    }
+    rig.commit_each(P, 0..40, 3_000);
     let mut disk = rig.disk.after_power_cut(|_, _| false);
     for file in disk.files.values_mut() {
         file.live.truncate(file.live.len() - 100);
@@ -64,12 +51,8 @@ fn segments_truncated_within_a_block_are_read_up_to_the_last_complete_block() {
 #[test]
 fn offsets_known_only_to_a_lost_checkpoint_are_never_reused() {
     let mut rig = Rig::fresh();
-    for tag in 0..3 {
-        rig.commit(Q, &body(tag, 100));
-    }
-    for tag in 0..60 {
-        rig.commit(P, &body(tag, 3_000));
-    }
+    rig.commit_each(Q, 0..3, 100);
+    rig.commit_each(P, 0..60, 3_000);
     // Only the active and the prepared segment are left, as if all older ones had expired.
     let mut disk = rig.disk.after_power_cut(|_, _| false);
     let names: Vec<String> = disk.segments().into_iter().map(str::to_owned).collect();
@@ -79,7 +62,7 @@ fn offsets_known_only_to_a_lost_checkpoint_are_never_reused() {
     }
     let rig = Rig::started(config(), disk.clone());
     assert_eq!(rig.log.partition(Q).unwrap().next_offset, Offset(3));
-    assert_eq!(entries_corrupt(&rig), 0);
+    assert_eq!(report(&rig).entries_corrupt, 0);
     for whole_commit in [false, true] {
         let mut disk = disk.clone();
         // Damages the body of the checkpoint, or the whole first commit.
@@ -90,7 +73,7 @@ fn offsets_known_only_to_a_lost_checkpoint_are_never_reused() {
             file.durable.clone_from(&file.live);
         }
         let mut rig = Rig::started(config(), disk);
-        assert!(entries_corrupt(&rig) > 0);
+        assert!(report(&rig).entries_corrupt > 0);
         assert_eq!(rig.log.partition(P).unwrap().next_offset, Offset(60));
         let next = rig.log.partition(Q).unwrap().next_offset;
         assert!(next >= Offset(3), "{next:?}");
@@ -103,9 +86,7 @@ fn offsets_known_only_to_a_lost_checkpoint_are_never_reused() {
 #[test]
 fn forged_positions_with_valid_checksums_are_rejected_without_panic() {
     let mut rig = Rig::fresh();
-    for tag in 0..3 {
-        rig.commit(P, &body(tag, 100));
-    }
+    rig.commit_each(P, 0..3, 100);
     let clean = rig.disk.after_power_cut(|_, _| false);
     let name = clean.segments()[0].to_owned();
     for huge in [u64::MAX, u64::MAX - 1, (1 << 63) + 1, (1 << 62) + 1] {

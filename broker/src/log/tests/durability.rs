@@ -2,12 +2,12 @@
 
 use corelog_protocol::ids::{Lsn, Offset};
 
-use super::rig::{P, Q, Rig, body};
+use super::rig::{Disk, P, Q, Rig, body, config};
 use crate::io::disk::DiskOrder;
 use crate::io::time::Monotonic;
-use crate::log::{AppendError, LogEvent, LogFailure};
+use crate::log::{AppendError, LogConfig, LogEvent, LogFailure};
 
-fn is_write(order: &DiskOrder) -> bool {
+pub fn is_write(order: &DiskOrder) -> bool {
     matches!(order, DiskOrder::Write { .. })
 }
 
@@ -62,10 +62,9 @@ fn appends_gather_in_one_commit_while_another_is_in_flight() {
 
 #[test]
 fn unawaited_entries_linger_until_their_size_or_time_limit() {
-    let mut config = super::rig::config();
-    config.linger_bytes = 16 << 10;
+    let config = LogConfig { linger_bytes: 16 << 10, ..config() };
     let (bytes, wait) = (config.linger_bytes, config.linger);
-    let mut rig = Rig::started(config, super::rig::Disk::new());
+    let mut rig = Rig::started(config, Disk::new());
     let commits = rig.log.counters().commits;
     rig.append_unawaited(P, &body(1, 100)).unwrap();
     assert!(!rig.log.wants_turn());
@@ -99,9 +98,8 @@ fn unawaited_entries_linger_until_their_size_or_time_limit() {
 
 #[test]
 fn writes_that_complete_out_of_order_are_acknowledged_in_order() {
-    let mut config = super::rig::config();
-    config.gather_bytes = 1;
-    let mut rig = Rig::started(config, super::rig::Disk::new());
+    let config = LogConfig { gather_bytes: 1, ..config() };
+    let mut rig = Rig::started(config, Disk::new());
     rig.events.clear();
     let first = rig.append(P, &body(1, 100)).unwrap().lsn;
     rig.call(|log, io| log.on_turn(io));
@@ -118,13 +116,13 @@ fn writes_that_complete_out_of_order_are_acknowledged_in_order() {
 
 #[test]
 fn full_pipeline_refuses_appends_and_reports_room_later() {
-    let mut config = super::rig::config();
+    let mut config = config();
     config.gather_bytes = 1;
     config.commits_in_flight_max = 2;
     config.segment_bytes = 4 << 20;
     config.segment_bytes_first = 4 << 20;
     config.body_bytes_max = 600 << 10;
-    let mut rig = Rig::started(config, super::rig::Disk::new());
+    let mut rig = Rig::started(config, Disk::new());
     for tag in 0..2 {
         rig.append(P, &body(tag, 100)).unwrap();
         rig.call(|log, io| log.on_turn(io));
@@ -149,9 +147,7 @@ fn idle_lane_writes_exactly_one_padding_commit() {
     assert_eq!(rig.log.counters().commits_idle_padding, rested);
     rig.pass(2);
     assert_eq!(rig.log.counters().commits_idle_padding, rested + 1);
-    for _ in 0..5 {
-        rig.pass(1_000);
-    }
+    rig.pass_times(5, 1_000);
     assert_eq!(rig.log.counters().commits_idle_padding, rested + 1);
     let name = rig.disk.segments()[0].to_owned();
     let commit = &rig.disk.files[&name].durable;

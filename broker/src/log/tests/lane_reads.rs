@@ -2,8 +2,10 @@
 
 use corelog_protocol::ids::{Epoch, Lsn, Offset};
 
-use super::replica::{dormant, follow, leader, position, replica, resume, resumed, started_at};
-use super::rig::{Disk, P, Q, Rig, body};
+use super::replica::{
+    dormant, follow, follower_of, leader, leader_of, position, replica, resume, started_at,
+};
+use super::rig::{P, Q, Rig, body};
 use crate::log::{LaneRead, LogConfig, Retention};
 
 /// A small tail cache and large segments, so that most reads go to the disk.
@@ -17,17 +19,9 @@ fn cold() -> LogConfig {
     }
 }
 
-fn cold_leader(config: LogConfig) -> Rig {
-    let mut rig = Rig::started(config, Disk::new());
-    resumed(&mut rig, resume(0, 1, None));
-    rig.call(|log, io| log.begin_epoch(io, Epoch(1))).unwrap();
-    rig.run();
-    rig
-}
-
 #[test]
 fn follower_far_behind_is_served_from_disk_without_repeated_reads() {
-    let mut leader = cold_leader(cold());
+    let mut leader = leader_of(cold(), 1);
     for tag in 0..1_500 {
         let partition = if tag % 3 == 0 { P } else { Q };
         leader.commit(partition, &body(tag, 3_000));
@@ -38,8 +32,7 @@ fn follower_far_behind_is_served_from_disk_without_repeated_reads() {
     leader.commit(P, &body(1_502, 10));
     let stored = leader.log.counters().bytes_data;
     for footers in [true, false] {
-        let mut follower = Rig::started(cold(), Disk::new());
-        resumed(&mut follower, resume(0, 1, None));
+        let mut follower = follower_of(cold());
         let before = leader.log.counters().reads_cold_bytes;
         follow(&mut follower, &mut leader, 256 << 10);
         assert_eq!(follower.log.readable_end(), leader.log.readable_end());
@@ -77,13 +70,10 @@ fn commit_is_sent_to_followers_before_it_is_durable() {
 #[test]
 fn expired_entries_are_dropped_on_leader_and_follower() {
     let config = LogConfig { tail_cache_bytes: 1, ..replica() };
-    let mut leader = cold_leader(config.clone());
+    let mut leader = leader_of(config.clone(), 1);
     leader.log.open_partition(P, Retention { age_ms: None, bytes: Some(60_000) });
-    for tag in 0..100 {
-        leader.commit(P, &body(tag, 3_000));
-    }
-    let mut follower = Rig::started(config, Disk::new());
-    resumed(&mut follower, resume(0, 1, None));
+    leader.commit_each(P, 0..100, 3_000);
+    let mut follower = follower_of(config);
     follow(&mut follower, &mut leader, 50_000);
     leader.pass(2_000);
     assert_eq!(leader.log.partition(P).unwrap().log_start, Offset(0), "nothing is committed");
@@ -107,9 +97,8 @@ fn expired_entries_are_dropped_on_leader_and_follower() {
         assert_eq!(found.len() as u64, rig.log.next_lsn().0 - first.0);
     }
     let has = follower.log.readable_end();
-    follower.stop();
-    let mut follower = dormant(follower.disk.after_power_cut(|_, _| false));
-    assert_eq!((follower.log.readable_end(), follower.log.acked_bound()), (has, has));
+    let mut follower = dormant(follower.shut_down());
+    assert_eq!(follower.ends(), (has, has));
     assert_eq!(follower.log.partition(P).unwrap().log_start, start);
     follower.stop();
     leader.stop();
@@ -117,13 +106,10 @@ fn expired_entries_are_dropped_on_leader_and_follower() {
 
 #[test]
 fn corrupt_entry_in_a_segment_with_footer_is_reported_when_read() {
-    let mut leader = cold_leader(LogConfig { tail_cache_bytes: 1, ..replica() });
-    for tag in 0..60 {
-        leader.commit(P, &body(tag, 3_000));
-    }
+    let mut leader = leader_of(LogConfig { tail_cache_bytes: 1, ..replica() }, 1);
+    leader.commit_each(P, 0..60, 3_000);
     assert!(leader.log.counters().footers_written > 1);
-    leader.stop();
-    let mut disk = leader.disk.after_power_cut(|_, _| false);
+    let mut disk = leader.shut_down();
     let name = disk.segments()[0].to_owned();
     let place = disk.find(&name, &body(5, 3_000));
     disk.flip(&name, place + 500);
@@ -132,11 +118,10 @@ fn corrupt_entry_in_a_segment_with_footer_is_reported_when_read() {
     assert_eq!(rig.log.acked_bound(), whole);
     let (found, answer) = rig.all_copies(Lsn(0));
     assert_eq!((found.len(), answer), (6, LaneRead::Unreadable { lsn: Lsn(6) }));
-    assert_eq!((rig.log.readable_end(), rig.log.acked_bound()), (position(1, 6), whole));
+    assert_eq!(rig.ends(), (position(1, 6), whole));
     // All entries behind the corrupt one are readable.
     assert_eq!(rig.all_copies(Lsn(7)).1, LaneRead::AtEnd);
-    rig.stop();
-    let mut rig = started_at(rig.disk.after_power_cut(|_, _| false), resume(6, 1, Some(whole)));
-    assert_eq!((rig.log.readable_end(), rig.log.acked_bound()), (position(1, 6), whole));
+    let mut rig = started_at(rig.shut_down(), resume(6, 1, Some(whole)));
+    assert_eq!(rig.ends(), (position(1, 6), whole));
     rig.stop();
 }

@@ -61,8 +61,7 @@ fn producer_state_after_a_power_cut_matches_the_log() {
 
 #[test]
 fn producer_state_survives_dropped_segments_and_restarts() {
-    let mut config = config();
-    config.producers_max = 8;
+    let config = LogConfig { producers_max: 8, ..config() };
     let mut rig = Rig::started(config.clone(), Disk::new());
     rig.call(|log, _| {
         log.open_partition(Q, Retention { bytes: Some(20_000), ..Retention::default() });

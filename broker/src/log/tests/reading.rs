@@ -5,12 +5,11 @@ use corelog_protocol::ids::Offset;
 use super::rig::{Disk, P, Q, Rig, body, config};
 use crate::io::disk::DiskOrder;
 use crate::io::memory::Memory;
-use crate::log::{LogEvent, Lookup, Read};
+use crate::log::{LogConfig, LogEvent, Lookup, Read};
 
 /// 60 entries of 3 KB in each of two partitions: several segments of 64 KiB.
 fn filled(tail_cache_bytes: usize) -> Rig {
-    let mut config = config();
-    config.tail_cache_bytes = tail_cache_bytes;
+    let config = LogConfig { tail_cache_bytes: tail_cache_bytes, ..config() };
     let mut rig = Rig::started(config, Disk::new());
     for tag in 0..60 {
         rig.now.wall.0 = 1_000 + i64::from(tag) * 10;
@@ -191,17 +190,13 @@ fn refused_reader_is_notified_when_a_canceled_read_ends() {
 
 #[test]
 fn entry_still_in_flight_when_its_segment_was_sealed_is_not_served() {
-    let mut config = config();
-    config.gather_bytes = 1;
-    config.tail_cache_bytes = 0;
+    let config = LogConfig { gather_bytes: 1, tail_cache_bytes: 0, ..config() };
     let is_write = |order: &DiskOrder| matches!(order, DiskOrder::Write { .. });
     let is_read = |order: &DiskOrder| matches!(order, DiskOrder::Read { .. });
     let mut is_met = false;
     for durable in 1..16 {
         let mut rig = Rig::started(config.clone(), Disk::new());
-        for tag in 0..durable {
-            rig.commit(P, &body(tag, 3_000));
-        }
+        rig.commit_each(P, 0..durable, 3_000);
         let mut rolls = Vec::new();
         for tag in durable..durable + 3 {
             rig.append(P, &body(tag, 3_000)).unwrap();
@@ -236,13 +231,9 @@ fn entry_still_in_flight_when_its_segment_was_sealed_is_not_served() {
 
 #[test]
 fn disk_reads_above_the_memory_limit_are_refused_until_one_ends() {
-    let mut config = config();
-    config.tail_cache_bytes = 0;
-    config.read_bytes_max = 600 << 10;
+    let config = LogConfig { tail_cache_bytes: 0, read_bytes_max: 600 << 10, ..config() };
     let mut rig = Rig::started(config, Disk::new());
-    for tag in 0..60 {
-        rig.commit(P, &body(tag, 3_000));
-    }
+    rig.commit_each(P, 0..60, 3_000);
     rig.events.clear();
     let mut pieces = Vec::new();
     let mut ask = |rig: &mut Rig, offset: u64| {

@@ -3,39 +3,24 @@
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
 use corelog_protocol::ids::{Epoch, Lsn};
 
-use super::replica::{dormant, follow, leader, position, replica, resume, resumed};
+use super::replica::{dormant, follow, follower_of, position, replica, resume};
 use super::rig::{Disk, P, Rig, body};
-use crate::io::memory::{Memory, Piece};
-use crate::log::{LaneRead, LogConfig, LogEvent, Read};
+use super::scrub::followed_with;
+use crate::log::{LaneRead, Log, LogEvent, Read};
 
 /// Body sizes: several entries fit a block, or one takes a block and a half.
 const SIZES: [usize; 2] = [500, 6_000];
 
 /// A leader with 60 batches of this size, and a follower with the same entries.
 fn followed(size: usize) -> (Rig, Rig) {
-    let mut leader = leader(1);
-    for tag in 0..60 {
-        leader.commit(P, &body(tag, size));
-    }
-    let scrub_bytes_per_second = 1 << 20;
-    let config = LogConfig { scrub_bytes_per_second, tail_cache_bytes: 1, ..replica() };
-    let mut rig = Rig::started(config, Disk::new());
-    resumed(&mut rig, resume(0, 1, None));
-    follow(&mut rig, &mut leader, 20_000);
+    let (leader, mut rig) = followed_with(size, 1 << 20);
     rig.log.set_committed(Lsn(1 << 40));
     (leader, rig)
 }
 
 /// The segment that holds the batch with this tag, and the position of its entry.
 fn place_of(rig: &Rig, tag: u32, size: usize) -> (String, usize) {
-    let wanted = body(tag, size);
-    let segments = rig.disk.segments();
-    let place = |name: &&str| {
-        let bytes = &rig.disk.files[*name].durable;
-        bytes.windows(wanted.len()).position(|bytes| bytes == wanted)
-    };
-    let found = segments.iter().find_map(|name| Some(((*name).to_owned(), place(name)?)));
-    let (name, at) = found.expect("durable");
+    let (name, at) = rig.disk.locate(&body(tag, size));
     (name, at - ENTRY_HEADER_BYTES)
 }
 
@@ -51,11 +36,7 @@ fn repair_from(rig: &mut Rig, other: &mut Rig) -> Vec<u64> {
     let mut filled = Vec::new();
     while let Some((lsn, _)) = rig.log.missing_entry() {
         let (_, entry) = other.copies(lsn, 1).expect("it has it");
-        let slot = rig.memory.allocate(entry.len());
-        rig.memory.bytes_mut(slot)[..entry.len()].copy_from_slice(&entry);
-        let piece = Piece::new(slot, 0, entry.len());
-        assert!(rig.call(|log, io| log.fill_missing(io, piece)), "{lsn} is refused");
-        rig.memory.release(slot);
+        assert!(rig.lend(&entry, Log::fill_missing), "{lsn} is refused");
         rig.run();
         filled.push(lsn.0);
     }
@@ -71,9 +52,7 @@ fn scrub(rig: &mut Rig) {
     for offset in 0..60 {
         let _ = rig.read(P, offset, 1);
     }
-    for _ in 0..10 {
-        rig.pass(61_000);
-    }
+    rig.pass_times(10, 61_000);
 }
 
 #[test]
@@ -113,13 +92,9 @@ fn destroyed_block_is_restored_with_all_its_entries() {
             scrub(&mut rig);
             assert!(!rig.log.is_damaged(), "{size} {tag}: {:?} {filled:?}", rig.log.damage.corrupt);
             assert_eq!(rig.log.readable_end(), leader.log.readable_end());
-            rig.stop();
             // The next start finds no damage either.
-            let mut rig = dormant(rig.disk.after_power_cut(|_, _| false));
-            assert_eq!(
-                (rig.log.readable_end(), rig.log.acked_bound()),
-                (leader.log.readable_end(), leader.log.readable_end())
-            );
+            let mut rig = dormant(rig.shut_down());
+            assert_eq!(rig.ends(), (leader.log.readable_end(), leader.log.readable_end()));
             let (found, why) = rig.all_copies(Lsn(0));
             assert_eq!((found.len(), why), (61, LaneRead::AtEnd), "{size} {tag}");
             assert!(found == leader.all_copies(Lsn(0)).0);
@@ -140,8 +115,7 @@ fn several_destroyed_blocks_in_a_row_are_restored() {
         assert!(repair_from(&mut rig, &mut leader).len() > 2);
         assert!(is_repair_done(&rig) && !rig.log.is_damaged());
         assert_eq!(rig.read_all(P, 0).0.len(), 60);
-        rig.stop();
-        let mut rig = dormant(rig.disk.after_power_cut(|_, _| false));
+        let mut rig = dormant(rig.shut_down());
         rig.log.set_committed(Lsn(1 << 40));
         assert_eq!(rig.read_all(P, 0).0.len(), 60, "also by an index that was made before");
         assert_eq!(rig.all_copies(Lsn(0)).0.len(), 61);
@@ -168,12 +142,8 @@ fn dormant_log_repairs_durable_entries_and_finds_them_after_reopening() {
             );
             assert!(repair_from(&mut rig, &mut leader).contains(&60));
             assert!(is_repair_done(&rig) && rig.log.is_repairing(), "until it is read again");
-            rig.stop();
-            let mut rig = dormant(rig.disk.after_power_cut(|_, _| false));
-            assert_eq!(
-                (rig.log.readable_end(), rig.log.acked_bound()),
-                (leader.log.readable_end(), leader.log.readable_end())
-            );
+            let mut rig = dormant(rig.shut_down());
+            assert_eq!(rig.ends(), (leader.log.readable_end(), leader.log.readable_end()));
             assert!(!rig.log.is_repairing());
             rig.stop();
             leader.stop();
@@ -202,21 +172,16 @@ fn entry_lost_on_all_replicas_costs_only_its_own_offsets() {
         scrub(&mut rig);
         assert!(!rig.log.is_damaged(), "it is no damage any more");
         // The mark is copied like any other entry, and has the same meaning at the follower.
-        let mut other = dormant(Disk::new());
-        resumed(&mut other, resume(0, 1, None));
+        let mut other = follower_of(replica());
         follow(&mut other, &mut rig, 20_000);
         other.log.set_committed(Lsn(1 << 40));
         assert_eq!(other.log.readable_end(), leader.log.readable_end());
         let read = other.read(P, 7, 100);
         assert!(matches!(read, Err(Read::MarkedLost { .. })), "{read:?}");
         for rig in [&mut rig, &mut other] {
-            rig.stop();
-            let mut rig = dormant(rig.disk.after_power_cut(|_, _| false));
+            let mut rig = dormant(rig.shut_down());
             rig.log.set_committed(Lsn(1 << 40));
-            assert_eq!(
-                (rig.log.readable_end(), rig.log.acked_bound()),
-                (leader.log.readable_end(), leader.log.readable_end())
-            );
+            assert_eq!(rig.ends(), (leader.log.readable_end(), leader.log.readable_end()));
             let read = rig.read(P, 7, 100);
             assert!(matches!(read, Err(Read::MarkedLost { .. })), "{read:?}");
             rig.stop();
@@ -239,11 +204,7 @@ fn wrong_entry_is_rejected_by_a_repair() {
     let epoch = Epoch(2);
     other_epoch[..ENTRY_HEADER_BYTES].copy_from_slice(&EntryHeader { epoch, ..header }.encode());
     for wrong in [&other_body[..], &other_lsn, &other_epoch, &right[..300], &[]] {
-        let slot = rig.memory.allocate(wrong.len().max(1));
-        rig.memory.bytes_mut(slot)[..wrong.len()].copy_from_slice(wrong);
-        let piece = Piece::new(slot, 0, wrong.len());
-        assert!(!rig.call(|log, io| log.fill_missing(io, piece)));
-        rig.memory.release(slot);
+        assert!(!rig.lend(wrong, Log::fill_missing));
     }
     assert_eq!(repair_from(&mut rig, &mut leader), [8]);
     rig.stop();
@@ -263,16 +224,12 @@ fn power_cut_during_a_repair_loses_nothing() {
             let mut rig = dormant(rig.disk.after_power_cut(|_, _| false));
             let lsn = rig.log.missing_entry().unwrap().0;
             let (_, entry) = leader.copies(lsn, 1).unwrap();
-            let slot = rig.memory.allocate(entry.len());
-            rig.memory.bytes_mut(slot)[..entry.len()].copy_from_slice(&entry);
-            let piece = Piece::new(slot, 0, entry.len());
-            rig.call(|log, io| log.fill_missing(io, piece));
+            rig.lend(&entry, Log::fill_missing);
             rig.complete(|order| matches!(order, crate::io::disk::DiskOrder::Write { .. }));
             let mut again = dormant(rig.disk.after_power_cut(|_, _| kept));
             assert_eq!(again.log.is_repairing(), !kept);
             repair_from(&mut again, &mut leader);
-            again.stop();
-            let mut again = dormant(again.disk.after_power_cut(|_, _| false));
+            let mut again = dormant(again.shut_down());
             assert_eq!(again.log.readable_end(), leader.log.readable_end());
             again.stop();
             leader.stop();
@@ -309,7 +266,7 @@ fn entry_that_may_be_uncommitted_is_given_up_and_stays_in_the_acked_bound() {
     rig.call(|log, io| log.give_up_missing(io));
     rig.run();
     assert!(!rig.log.is_repairing() && rig.log.missing_entry().is_none());
-    assert_eq!((rig.log.readable_end(), rig.log.acked_bound()), (position(1, 60), position(1, 61)));
+    assert_eq!(rig.ends(), (position(1, 60), position(1, 61)));
     rig.stop();
     leader.stop();
 }

@@ -1,12 +1,11 @@
 //! The log of a replica: how it starts, continues, and copies entries, and what it reports about its end.
 
-use corelog_protocol::ids::{Epoch, Lsn, Offset};
+use corelog_protocol::ids::{Epoch, Lsn, Offset, Position};
 
 use super::rig::{Disk, P, Rig, body, config};
 use crate::log::format::commit_header::CommitHeader;
 use crate::log::{AppendError, CopyError, LogConfig, LogEvent, RecoveryReport, Resume};
 use crate::planted::{self, Bug};
-use corelog_protocol::ids::Position;
 
 pub fn replica() -> LogConfig {
     LogConfig { replicated: true, ..config() }
@@ -48,6 +47,14 @@ pub fn started_at(disk: Disk, resume: Resume) -> Rig {
     rig
 }
 
+/// A follower in epoch 1, whose log is empty.
+pub fn follower_of(config: LogConfig) -> Rig {
+    let mut rig = Rig::started(config, Disk::new());
+    assert!(!report(&rig).resumed);
+    resumed(&mut rig, resume(0, 1, None));
+    rig
+}
+
 /// A leader of this epoch, whose log was empty.
 pub fn leader(epoch: u64) -> Rig {
     leader_of(replica(), epoch)
@@ -66,16 +73,9 @@ fn commits(disk: &Disk) -> Vec<(Lsn, Vec<u8>)> {
     let mut found = Vec::new();
     for name in disk.segments() {
         let bytes = &disk.files[name].live;
-        let mut at = 8192;
-        while at < bytes.len() {
-            match CommitHeader::decode(&bytes[at..]) {
-                Some(header) if header.position == at as u64 => {
-                    let end = at + header.length as usize;
-                    found.push((header.first_lsn, bytes[at + 64..end].to_vec()));
-                    at = end.next_multiple_of(4096);
-                }
-                _ => at += 4096,
-            }
+        for header in super::crash::commits(disk, name) {
+            let commit = &bytes[header.position as usize..][..header.length as usize];
+            found.push((header.first_lsn, commit[64..].to_vec()));
         }
     }
     found
@@ -102,7 +102,7 @@ fn dormant_log_writes_nothing_until_it_is_resumed() {
     let mut rig = dormant(Disk::new());
     rig.pass(10_000);
     assert_eq!(rig.disk.segments(), [""; 0]);
-    assert_eq!((rig.log.readable_end(), rig.log.acked_bound()), Default::default());
+    assert_eq!(rig.ends(), Default::default());
     assert_eq!(rig.append(P, &body(1, 10)), Err(AppendError::Recovering));
     assert!(matches!(rig.copy(&[0; 64]), Err(CopyError::Refused(AppendError::Recovering))));
     resumed(&mut rig, resume(0, 3, None));
@@ -114,11 +114,10 @@ fn dormant_log_writes_nothing_until_it_is_resumed() {
     assert_eq!(rig.log.epoch_history(), [(Epoch(3), Lsn(0))]);
     assert_eq!(rig.log.readable_end(), position(3, 2));
     assert!(matches!(rig.copy(&[0; 64]), Err(CopyError::Leading)));
-    rig.stop();
     // The accepted epoch survives the restart, but the log is no longer a leader's.
-    let mut rig = dormant(rig.disk.after_power_cut(|_, _| false));
+    let mut rig = dormant(rig.shut_down());
     assert_eq!((report(&rig).accepted, rig.log.accepted()), (Epoch(3), Epoch(3)));
-    assert_eq!((rig.log.readable_end(), rig.log.acked_bound()), (position(3, 2), position(3, 2)));
+    assert_eq!(rig.ends(), (position(3, 2), position(3, 2)));
     assert_eq!(rig.log.epoch_of(Lsn(1)), Some(Epoch(3)));
     assert_eq!(rig.log.epoch_of(Lsn(2)), None);
     rig.stop();
@@ -127,12 +126,9 @@ fn dormant_log_writes_nothing_until_it_is_resumed() {
 #[test]
 fn followers_log_holds_its_leaders_entries_byte_for_byte() {
     let mut leader = leader(1);
-    for tag in 0..60 {
-        leader.commit(P, &body(tag, 3_000));
-    }
+    leader.commit_each(P, 0..60, 3_000);
     assert!(leader.log.counters().rolls > 2);
-    let mut follower = dormant(Disk::new());
-    resumed(&mut follower, resume(0, 1, None));
+    let mut follower = follower_of(replica());
     follow(&mut follower, &mut leader, 20_000);
     assert_eq!(follower.log.readable_end(), leader.log.readable_end());
     assert_eq!(follower.log.epoch_history(), leader.log.epoch_history());
@@ -147,8 +143,7 @@ fn followers_log_holds_its_leaders_entries_byte_for_byte() {
         assert!(found.iter().all(|(offset, bytes)| *bytes == body(*offset as u32, 3_000)));
         assert_eq!(rig.log.committed_end(), rig.log.durable_end());
     }
-    follower.stop();
-    let mut follower = dormant(follower.disk.after_power_cut(|_, _| false));
+    let mut follower = dormant(follower.shut_down());
     assert_eq!(follower.log.readable_end(), leader.log.readable_end());
     assert_eq!(follower.log.partition(P).unwrap().committed_end, Offset(0));
     follower.log.set_committed(Lsn(60));
@@ -167,12 +162,10 @@ fn copied_entries_out_of_sequence_are_rejected() {
     let all = commits(&leader.disk);
     let entries: Vec<&[u8]> = all.iter().map(|(_, bytes)| &bytes[..]).collect();
     let (local, start, first, second) = (entries[0], entries[1], entries[2], entries[3]);
-    let mut rig = dormant(Disk::new());
-    resumed(&mut rig, resume(0, 1, None));
+    let mut rig = follower_of(replica());
     let refused = rig.copy(start);
     assert!(matches!(refused, Err(CopyError::Epoch { found: Epoch(2), .. })), "{refused:?}");
-    rig.stop();
-    let mut rig = started_at(rig.disk.after_power_cut(|_, _| false), resume(0, 2, None));
+    let mut rig = started_at(rig.shut_down(), resume(0, 2, None));
     assert!(report(&rig).resumed);
     assert_eq!(rig.copy(local), Ok(local.len() as u32));
     assert_eq!(rig.log.next_lsn(), Lsn(0), "local entries are skipped");
@@ -194,37 +187,28 @@ fn copied_entries_out_of_sequence_are_rejected() {
 #[test]
 fn truncation_removes_void_entries_and_their_epochs() {
     let mut first = leader(1);
-    for tag in 0..9 {
-        first.commit(P, &body(tag, 500));
-    }
-    first.stop();
-    let mut rig = started_at(first.disk.after_power_cut(|_, _| false), resume(4, 3, None));
+    first.commit_each(P, 0..9, 500);
+    let mut rig = started_at(first.shut_down(), resume(4, 3, None));
     assert!(report(&rig).resumed);
-    assert_eq!((rig.log.readable_end(), rig.log.acked_bound()), (position(1, 4), position(1, 4)));
+    assert_eq!(rig.ends(), (position(1, 4), position(1, 4)));
     rig.call(|log, io| log.begin_epoch(io, Epoch(3))).unwrap();
     assert_eq!(rig.commit(P, &body(50, 500)), Offset(3));
     for _ in 0..3 {
         assert_eq!(rig.log.epoch_history(), [(Epoch(1), Lsn(0)), (Epoch(3), Lsn(4))]);
-        assert_eq!(
-            (rig.log.readable_end(), rig.log.acked_bound()),
-            (position(3, 6), position(3, 6))
-        );
+        assert_eq!(rig.ends(), (position(3, 6), position(3, 6)));
         rig.log.set_committed(Lsn(6));
         let (found, lost) = rig.read_all(P, 0);
         let tags = [0, 1, 2, 50];
         let expected: Vec<_> = (0..).zip(tags).map(|(at, tag)| (at, body(tag, 500))).collect();
         assert_eq!((found, lost), (expected, vec![]));
-        rig.stop();
-        rig = dormant(rig.disk.after_power_cut(|_, _| false));
+        rig = dormant(rig.shut_down());
     }
 }
 
 /// A log with six entries of epoch 1, each in a commit of its own.
 fn six() -> Disk {
     let mut rig = leader(1);
-    for tag in 0..5 {
-        rig.commit(P, &body(tag, 500));
-    }
+    rig.commit_each(P, 0..5, 500);
     rig.disk.after_power_cut(|_, _| false)
 }
 
@@ -246,7 +230,7 @@ fn damaged_entry_ends_the_log_and_is_covered_by_the_acked_bound() {
     let place = at(&disk, 2);
     disk.flip(&name, place + 200);
     let mut rig = dormant(disk);
-    assert_eq!((rig.log.readable_end(), rig.log.acked_bound()), (position(1, 2), position(1, 6)));
+    assert_eq!(rig.ends(), (position(1, 2), position(1, 6)));
     assert_eq!(rig.log.next_lsn(), Lsn(2));
     rig.stop();
     // Damages the last commit, which may look torn.
@@ -254,26 +238,21 @@ fn damaged_entry_ends_the_log_and_is_covered_by_the_acked_bound() {
     let place = at(&disk, 5);
     disk.flip(&name, place + 200);
     let mut rig = dormant(disk.clone());
-    assert_eq!((rig.log.readable_end(), rig.log.acked_bound()), (position(1, 5), position(1, 6)));
+    assert_eq!(rig.ends(), (position(1, 5), position(1, 6)));
     rig.stop();
     // Destroys the commit's header as well. Now its end is unknown.
     let bytes = disk.files.get_mut(&name).unwrap();
     bytes.live[place + 32..place + 56].fill(0xff);
     bytes.durable[place + 32..place + 56].fill(0xff);
     let mut rig = dormant(disk);
-    assert_eq!(
-        (rig.log.readable_end(), rig.log.acked_bound()),
-        (position(1, 5), position(1, u64::MAX))
-    );
+    assert_eq!(rig.ends(), (position(1, 5), position(1, u64::MAX)));
     rig.stop();
 }
 
 #[test]
 fn acked_bound_is_reported_until_the_replacement_is_durable() {
     let mut leader = leader(1);
-    for tag in 0..5 {
-        leader.commit(P, &body(tag, 500));
-    }
+    leader.commit_each(P, 0..5, 500);
     let mut disk = six();
     let name = disk.segments()[0].to_owned();
     let place = at(&disk, 2);
@@ -281,9 +260,8 @@ fn acked_bound_is_reported_until_the_replacement_is_durable() {
     let mark = position(1, 6);
     let mut rig = started_at(disk, resume(2, 1, Some(mark)));
     for _ in 0..3 {
-        assert_eq!((rig.log.readable_end(), rig.log.acked_bound()), (position(1, 2), mark));
-        rig.stop();
-        rig = dormant(rig.disk.after_power_cut(|_, _| false));
+        assert_eq!(rig.ends(), (position(1, 2), mark));
+        rig = dormant(rig.shut_down());
     }
     resumed(&mut rig, resume(2, 1, Some(mark)));
     let entries: Vec<Vec<u8>> = commits(&leader.disk)
@@ -296,21 +274,19 @@ fn acked_bound_is_reported_until_the_replacement_is_durable() {
     assert_eq!(rig.log.acked_bound(), mark, "not durable yet");
     let torn = rig.disk.after_power_cut(|_, _| true);
     let mut early = dormant(torn);
-    assert_eq!((early.log.readable_end(), early.log.acked_bound()), (position(1, 2), mark));
+    assert_eq!(early.ends(), (position(1, 2), mark));
     early.stop();
     rig.run();
-    assert_eq!((rig.log.readable_end(), rig.log.acked_bound()), (mark, mark));
+    assert_eq!(rig.ends(), (mark, mark));
     let mut rig = dormant(rig.disk.after_power_cut(|_, _| false));
-    assert_eq!((rig.log.readable_end(), rig.log.acked_bound()), (mark, mark));
+    assert_eq!(rig.ends(), (mark, mark));
     rig.stop();
 }
 
 #[test]
 fn truncation_is_atomic_across_a_crash() {
     let mut first = leader(1);
-    for tag in 0..9 {
-        first.commit(P, &body(tag, 500));
-    }
+    first.commit_each(P, 0..9, 500);
     first.stop();
     let before = (Epoch(1), position(1, 10));
     let after = (Epoch(3), position(1, 4));
@@ -341,27 +317,24 @@ fn truncation_is_atomic_across_a_crash() {
 #[test]
 fn follower_drops_segments_only_after_its_leader_moves_the_log_start() {
     let mut leader = leader(1);
-    let mut rig = dormant(Disk::new());
-    resumed(&mut rig, resume(0, 1, None));
-    for tag in 0..60 {
-        leader.commit(P, &body(tag, 3_000));
-    }
+    let mut rig = follower_of(replica());
+    leader.commit_each(P, 0..60, 3_000);
     follow(&mut rig, &mut leader, 1 << 16);
     let (end, segments) = (rig.log.next_lsn(), rig.disk.segments().len());
     for log in [&mut rig, &mut leader] {
         log.log.set_committed(end);
         log.log.delete_partition(P);
     }
-    (0..5).for_each(|_| rig.pass(10_000));
+    rig.pass_times(5, 10_000);
     assert_eq!((rig.log.next_lsn(), rig.disk.segments().len()), (end, segments));
-    (0..5).for_each(|_| leader.pass(10_000));
+    leader.pass_times(5, 10_000);
     assert_eq!(leader.log.next_lsn(), end.next(), "it says so once, and waits for a quorum");
     // The follower's segments end elsewhere than the leader's. One may have to wait for the next log start.
     for _ in 0..4 {
         follow(&mut rig, &mut leader, 1 << 16);
         for log in [&mut rig, &mut leader] {
             log.log.set_committed(log.log.next_lsn());
-            (0..5).for_each(|_| log.pass(10_000));
+            log.pass_times(5, 10_000);
         }
     }
     for log in [&rig, &leader] {
@@ -395,12 +368,8 @@ fn planted_bugs_of_a_replicas_log_are_caught() {
 fn entry_larger_than_a_followers_segments_gets_its_own_segment() {
     let mut large = replica();
     (large.segment_bytes, large.body_bytes_max) = (4 << 20, 2 << 20);
-    let mut leader = Rig::started(large, Disk::new());
-    resumed(&mut leader, resume(0, 1, None));
-    leader.call(|log, io| log.begin_epoch(io, Epoch(1))).unwrap();
-    leader.run();
-    let mut follower = dormant(Disk::new());
-    resumed(&mut follower, resume(0, 1, None));
+    let mut leader = leader_of(large, 1);
+    let mut follower = follower_of(replica());
     for (tag, bytes) in [(0, 500), (1, 2 << 20), (2, 500), (3, 70_000), (4, 60_000), (5, 2 << 20)] {
         leader.commit(P, &body(tag, bytes));
         follow(&mut follower, &mut leader, 1 << 20);
@@ -408,8 +377,7 @@ fn entry_larger_than_a_followers_segments_gets_its_own_segment() {
     }
     follower.log.set_committed(Lsn(7));
     assert_eq!(follower.read_all(P, 0).0.len(), 6);
-    follower.stop();
-    let mut again = dormant(follower.disk.after_power_cut(|_, _| false));
+    let mut again = dormant(follower.shut_down());
     assert_eq!(again.log.readable_end(), leader.log.readable_end());
     again.stop();
     leader.stop();

@@ -3,14 +3,13 @@
 //! byte for byte.
 
 use corelog_protocol::entry::{EntryHeader, EntryKind};
-use corelog_protocol::ids::{Epoch, Lsn, Offset};
+use corelog_protocol::ids::{Epoch, Lsn, Offset, Position};
 
-use super::chaos::power_cut;
+use super::chaos::crash;
 use super::replica::{replica, resume};
 use super::rig::{Disk, P, Q, Rig, body};
 use crate::io::random::Random;
 use crate::log::{LaneRead, LogConfig, LogEvent, Resume};
-use corelog_protocol::ids::Position;
 
 const COUNT: usize = 3;
 const QUORUM: usize = 2;
@@ -72,20 +71,7 @@ impl World {
 
     /// Crashes a replica, and starts it again. Its log is then dormant.
     fn crash(&mut self, at: usize) {
-        let rig = &mut self.rigs[at];
-        // Writes that were ordered but not completed may have reached the medium too.
-        for (_, order) in std::mem::take(&mut rig.orders) {
-            if matches!(order, crate::io::disk::DiskOrder::Write { .. }) {
-                rig.disk.carry_out(&mut rig.memory, &order);
-            }
-        }
-        let disk = if self.random.chance(1, 4) {
-            let mut killed = rig.disk.clone();
-            killed.forget_handles();
-            killed
-        } else {
-            power_cut(&rig.disk, &mut self.random)
-        };
+        let disk = crash(&mut self.rigs[at], &mut self.random);
         self.rigs[at] = Rig::started(self.config.clone(), disk);
         let log = &self.rigs[at].log;
         assert!(log.readable_end() <= log.acked_bound());
@@ -107,7 +93,7 @@ impl World {
     fn join(&mut self, at: usize, leader: usize, epoch: u64, start: Lsn) {
         let (ours, theirs) = (&self.rigs[at], &self.rigs[leader]);
         let end = divergence(ours, theirs);
-        let (readable, bound) = (ours.log.readable_end(), ours.log.acked_bound());
+        let (readable, bound) = ours.ends();
         // The leader has all entries that this replica may have acknowledged in the current epoch. Of earlier epochs it
         // has those below the epoch's start.
         let is_new = ours.log.accepted() < Epoch(epoch);
@@ -250,7 +236,6 @@ impl World {
         for _ in 0..self.random.below(1_500) {
             self.step(leader, epoch, start);
         }
-        self.seen.committed = self.committed.len() as u64;
         let (whole, _) = self.rigs[leader].all_copies(Lsn(0));
         for at in 0..COUNT {
             if at != leader && self.follows[at] && is_running(&self.rigs[at]) {
@@ -262,14 +247,16 @@ impl World {
     }
 }
 
-fn run(seed: u64) -> Seen {
-    let mut world = World::new(seed);
+/// Runs one seed, and adds its events to `seen`.
+fn run(seed: u64, seen: Seen) -> Seen {
+    let mut world = World { seen, ..World::new(seed) };
     for epoch in 1..2 + world.random.below(6) {
         world.lead(epoch);
         for at in 0..COUNT {
             world.crash(at);
         }
     }
+    world.seen.committed += world.committed.len() as u64;
     world.seen
 }
 
@@ -278,13 +265,7 @@ fn committed_entries_are_in_every_later_leaders_log() {
     let mut all = Seen::default();
     for seed in 0..100 {
         println!("seed {seed}");
-        let seen = run(seed);
-        all.committed += seen.committed;
-        all.truncations += seen.truncations;
-        all.torn += seen.torn;
-        all.crashes += seen.crashes;
-        all.led += seen.led;
-        all.read += seen.read;
+        all = run(seed, all);
     }
     let Seen { committed, truncations, torn, crashes, led, read } = all;
     println!(

@@ -1,11 +1,12 @@
 //! A log with a memory pool and a minimal disk that loses unflushed writes in a power cut.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use corelog_protocol::checksum::crc32c;
-use corelog_protocol::entry::{Entries, EntryHeader, EntryKind};
+use corelog_protocol::entry::{Entries, EntryKind};
 pub use corelog_protocol::ids::PartitionId;
-use corelog_protocol::ids::{ClusterId, Incarnation, LaneId, Lsn, Offset};
+use corelog_protocol::ids::{ClusterId, Incarnation, LaneId, Lsn, Offset, Position};
 
 use crate::io::disk::{DirectoryId, DiskDone, DiskError, DiskOrder, FileId, ListedFile, OpId};
 use crate::io::memory::{Memory, Piece};
@@ -14,7 +15,7 @@ use crate::io::time::{Monotonic, Nanos, Now, Wall};
 use crate::limits::BLOCK_BYTES;
 use crate::log::{
     AppendError, Appended, Body, CopyError, Io, LaneRead, Log, LogConfig, LogEvent, NewEntry,
-    OpIds, ProducerInfo, Read, Retention,
+    OpIds, ProducerInfo, Read, ReadId, Retention,
 };
 use crate::shard::effect::{Effect, Effects};
 use crate::sim::memory::SimMemory;
@@ -101,6 +102,16 @@ impl Disk {
     pub fn find(&self, name: &str, bytes: &[u8]) -> usize {
         let mut windows = self.files[name].durable.windows(bytes.len());
         windows.position(|window| window == bytes).expect("they are durable")
+    }
+
+    /// The first segment that holds these bytes, and their position in it.
+    pub fn locate(&self, bytes: &[u8]) -> (String, usize) {
+        let at =
+            |name: &str| self.files[name].durable.windows(bytes.len()).position(|it| it == bytes);
+        self.segments()
+            .into_iter()
+            .find_map(|name| Some((name.to_owned(), at(name)?)))
+            .expect("durable")
     }
 
     /// Flips four bits of a byte, durably. A single wrong bit in a header would be corrected.
@@ -315,6 +326,11 @@ impl Rig {
         self.run();
     }
 
+    /// Lets `millis` pass so many times.
+    pub fn pass_times(&mut self, times: u32, millis: u64) {
+        (0..times).for_each(|_| self.pass(millis));
+    }
+
     pub fn append(&mut self, partition: PartitionId, body: &[u8]) -> Result<Appended, AppendError> {
         self.append_entry(partition, body, true, None)
     }
@@ -373,6 +389,16 @@ impl Rig {
         panic!("no room, ever");
     }
 
+    /// Commits one batch of `len` bytes for each tag.
+    pub fn commit_each(&mut self, partition: PartitionId, tags: Range<u32>, len: usize) {
+        tags.for_each(|tag| _ = self.commit(partition, &body(tag, len)));
+    }
+
+    /// The log's readable end, and the upper bound of its acknowledged entries.
+    pub fn ends(&self) -> (Position, Position) {
+        (self.log.readable_end(), self.log.acked_bound())
+    }
+
     /// All LSNs reported as durable, in the order of the reports.
     pub fn durable(&self) -> Vec<u64> {
         let through = |event: &LogEvent| match event {
@@ -410,21 +436,13 @@ impl Rig {
             assert!(pieces.is_empty());
             return Err(answer);
         };
-        let mut all = Vec::new();
-        for piece in pieces {
-            all.extend_from_slice(self.memory.piece(piece));
-            self.memory.release(piece.slot);
-        }
+        let all = self.memory.take_pieces(pieces);
         assert_eq!(bytes as usize, all.len());
         let mut found = Vec::new();
-        let mut rest = all.as_slice();
-        while !rest.is_empty() {
-            let header = EntryHeader::decode(rest).expect("only intact entries are served");
+        for entry in Entries::new(&all) {
+            let (header, body) = entry.expect("only intact entries are served");
             assert_eq!(header.partition, partition);
-            let body = &rest[64..64 + header.body_len as usize];
-            header.check_body(body).expect("only intact bodies are served");
             found.push((header.base_offset.0, body.to_vec()));
-            rest = &rest[header.entry_bytes()..];
         }
         Ok(found)
     }
@@ -443,6 +461,16 @@ impl Rig {
         self.copied(lsn, answer, pieces).map(|(_, entry)| entry)
     }
 
+    /// Waits for a read of the lane's entries. Returns its first LSN, its answer and its pieces.
+    pub fn lane_read_done(&mut self, id: ReadId) -> (Lsn, LaneRead, Vec<Piece>) {
+        self.run();
+        let done = |it: &mut _| matches!(it, LogEvent::LaneReadDone { read, .. } if *read == id);
+        match self.events.extract_if(.., done).next() {
+            Some(LogEvent::LaneReadDone { from, answer, pieces, .. }) => (from, answer, pieces),
+            _ => panic!("the read is not answered"),
+        }
+    }
+
     fn copied(
         &mut self,
         from: Lsn,
@@ -450,14 +478,7 @@ impl Rig {
         mut pieces: Vec<Piece>,
     ) -> Result<(Lsn, Vec<u8>), LaneRead> {
         if let LaneRead::Waiting(id) = answer {
-            self.run();
-            let done = |event: &LogEvent| matches!(event, LogEvent::LaneReadDone { read, .. } if *read == id);
-            let at = self.events.iter().position(done).expect("the read is answered");
-            let LogEvent::LaneReadDone { answer: found, pieces: of, from: asked, .. } =
-                self.events.remove(at)
-            else {
-                unreachable!()
-            };
+            let (asked, found, of) = self.lane_read_done(id);
             assert_eq!(asked, from);
             (answer, pieces) = (found, of);
         }
@@ -465,11 +486,7 @@ impl Rig {
             assert!(pieces.is_empty());
             return Err(answer);
         };
-        let mut all = Vec::new();
-        for piece in pieces {
-            all.extend_from_slice(self.memory.piece(piece));
-            self.memory.release(piece.slot);
-        }
+        let all = self.memory.take_pieces(pieces);
         assert_eq!(bytes as usize, all.len());
         Ok((end, all))
     }
@@ -505,12 +522,20 @@ impl Rig {
 
     /// As [`Self::copy`]. `may_use_reserve`: the entries may use reserved disk space.
     pub fn copy_for(&mut self, bytes: &[u8], frees_space: bool) -> Result<u32, CopyError> {
+        self.lend(bytes, |log, io, piece| log.append_copy(io, piece, frees_space))
+    }
+
+    /// Calls the log with these bytes in a buffer of the pool.
+    pub fn lend<T>(
+        &mut self,
+        bytes: &[u8],
+        f: impl FnOnce(&mut Log, &mut Io<'_, SimMemory>, Piece) -> T,
+    ) -> T {
         let slot = self.memory.allocate(bytes.len());
         self.memory.bytes_mut(slot)[..bytes.len()].copy_from_slice(bytes);
-        let piece = Piece::new(slot, 0, bytes.len());
-        let copied = self.call(|log, io| log.append_copy(io, piece, frees_space));
+        let result = self.call(|log, io| f(log, io, Piece::new(slot, 0, bytes.len())));
         self.memory.release(slot);
-        copied
+        result
     }
 
     /// Reads a partition from an offset on. Damaged ranges are skipped, and returned as well.
@@ -546,6 +571,12 @@ impl Rig {
         assert!(matches!(self.events.last(), Some(LogEvent::Stopped)), "{:?}", self.events);
         self.drop_events();
         assert_eq!(self.memory.leaks(), []);
+    }
+
+    /// Stops the log and cuts the power. Returns the disk, without any unflushed write.
+    pub fn shut_down(&mut self) -> Disk {
+        self.stop();
+        self.disk.after_power_cut(|_, _| false)
     }
 
     pub fn drop_events(&mut self) {

@@ -2,9 +2,10 @@
 
 use corelog_protocol::ids::{Epoch, LaneId, Lsn};
 
-use super::replica::{dormant, follow, position, replica, report, resume, resumed, started_at};
-use super::rig::{Disk, P, Rig, body};
-use crate::io::memory::Memory;
+use super::replica::{
+    dormant, follow, follower_of, leader_of, position, replica, report, resume, started_at,
+};
+use super::rig::{Disk, P, Rig};
 use crate::log::{
     DedupResult, LaneRead, LaneSnapshot, LogConfig, LogEvent, ProducerInfo, Retention,
 };
@@ -20,23 +21,15 @@ fn batch_with_producer() -> (ProducerInfo, Vec<u8>) {
 /// A leader whose log begins above the end of this follower's log.
 fn far_apart() -> (Rig, Rig) {
     let config = LogConfig { tail_cache_bytes: 1, ..replica() };
-    let mut leader = Rig::started(config, Disk::new());
-    resumed(&mut leader, resume(0, 1, None));
-    leader.call(|log, io| log.begin_epoch(io, Epoch(1))).unwrap();
-    leader.run();
+    let mut leader = leader_of(config, 1);
     leader.log.open_partition(P, KEPT);
     let (info, batch) = batch_with_producer();
     leader.append_of(info, &batch).unwrap();
     leader.run();
-    for tag in 0..10 {
-        leader.commit(P, &body(tag, 3_000));
-    }
-    let mut follower = dormant(Disk::new());
-    resumed(&mut follower, resume(0, 1, None));
+    leader.commit_each(P, 0..10, 3_000);
+    let mut follower = follower_of(replica());
     follow(&mut follower, &mut leader, 50_000);
-    for tag in 10..100 {
-        leader.commit(P, &body(tag, 3_000));
-    }
+    leader.commit_each(P, 10..100, 3_000);
     for _ in 0..20 {
         let end = leader.log.next_lsn();
         leader.log.set_committed(end);
@@ -50,20 +43,9 @@ fn far_apart() -> (Rig, Rig) {
 fn base_entry(leader: &mut Rig) -> Vec<u8> {
     let answer = leader.call(|log, io| log.read_snapshot(io));
     let LaneRead::Waiting(id) = answer else { panic!("{answer:?}") };
-    leader.run();
-    let done =
-        |event: &LogEvent| matches!(event, LogEvent::LaneReadDone { read, .. } if *read == id);
-    let at = leader.events.iter().position(done).expect("the read is answered");
-    let LogEvent::LaneReadDone { from, answer, pieces, .. } = leader.events.remove(at) else {
-        unreachable!()
-    };
+    let (from, answer, pieces) = leader.lane_read_done(id);
     assert!(matches!(answer, LaneRead::Ready { end, .. } if end == from), "{answer:?}");
-    let mut bytes = Vec::new();
-    for piece in pieces {
-        bytes.extend_from_slice(leader.memory.piece(piece));
-        leader.memory.release(piece.slot);
-    }
-    bytes
+    leader.memory.take_pieces(pieces)
 }
 
 fn base(leader: &mut Rig) -> LaneSnapshot {
@@ -86,23 +68,17 @@ fn started_anew(disk: Disk, base: &LaneSnapshot) -> Rig {
 fn follower_rebuilt_from_a_snapshot_equals_its_leader() {
     let (mut leader, mut follower) = far_apart();
     let base = base(&mut leader);
-    follower.stop();
-    let mut rig = started_anew(follower.disk.after_power_cut(|_, _| false), &base);
+    let mut rig = started_anew(follower.shut_down(), &base);
     let first = position(1, base.first().0);
-    assert_eq!((rig.log.readable_end(), rig.log.acked_bound()), (first, first));
-    for _ in 0..20 {
-        rig.pass(2_000);
-    }
+    assert_eq!(rig.ends(), (first, first));
+    rig.pass_times(20, 2_000);
     assert_eq!(rig.log.segment_count(), 1, "what was there is gone");
     follow(&mut rig, &mut leader, 50_000);
     let end = leader.log.next_lsn();
     let (info, _) = batch_with_producer();
     for _ in 0..3 {
         rig.log.set_committed(end);
-        assert_eq!(
-            (rig.log.readable_end(), rig.log.acked_bound()),
-            (leader.log.readable_end(), leader.log.readable_end())
-        );
+        assert_eq!(rig.ends(), (leader.log.readable_end(), leader.log.readable_end()));
         assert_eq!(rig.log.epoch_history(), leader.log.epoch_history());
         assert_eq!(rig.log.partition(P), leader.log.partition(P));
         assert!(matches!(rig.log.deduplicate(&info, true), DedupResult::Duplicate(_)));
@@ -110,8 +86,7 @@ fn follower_rebuilt_from_a_snapshot_equals_its_leader() {
         let start = leader.log.partition(P).unwrap().log_start.0;
         assert!(start > 20);
         assert_eq!(rig.read_all(P, start), leader.read_all(P, start));
-        rig.stop();
-        rig = dormant(rig.disk.after_power_cut(|_, _| false));
+        rig = dormant(rig.shut_down());
     }
     rig.stop();
     leader.stop();
@@ -147,21 +122,19 @@ fn crash_during_a_rebuild_leaves_the_old_log_an_empty_one_or_the_new_one() {
                 other => panic!("{crash_at}: {other:?}"),
             };
             seen[at] += 1;
-            rig.stop();
-            let mut disk = rig.disk.after_power_cut(|_, _| false);
+            let mut disk = rig.shut_down();
             if at == 1 {
                 // The log follows from the beginning, and keeps reporting which entries it may have acknowledged.
                 let bound = position(1, base.first().0);
                 for _ in 0..2 {
                     let mut rig = started_at(disk, resume(0, 1, Some(bound)));
                     assert!(report(&rig).resumed);
-                    assert_eq!((rig.log.readable_end(), rig.log.acked_bound()), (empty, bound));
-                    rig.stop();
-                    disk = rig.disk.after_power_cut(|_, _| false);
+                    assert_eq!(rig.ends(), (empty, bound));
+                    disk = rig.shut_down();
                 }
             }
             let mut rig = started_anew(disk, &base);
-            assert_eq!((rig.log.readable_end(), rig.log.acked_bound()), (new, new));
+            assert_eq!(rig.ends(), (new, new));
             rig.stop();
         }
     }

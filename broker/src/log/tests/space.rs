@@ -2,8 +2,11 @@
 
 use corelog_protocol::ids::{Epoch, Offset, PartitionId};
 
+use super::durability::is_write;
 use super::producers::batch;
-use super::replica::{dormant, follow, leader, leader_of, replica, resume, resumed};
+use super::replica::{
+    dormant, follow, follower_of, leader, leader_of, replica, report, resume, resumed,
+};
 use super::rig::{Disk, P, Q, Rig, body, config};
 use crate::io::disk::DiskOrder;
 use crate::io::time::{Monotonic, Nanos};
@@ -49,11 +52,7 @@ fn roll_orders_only_commits_and_flushes() {
         let rolls = rig.log.counters().rolls;
         rig.append(P, &body(1, 6_000)).unwrap();
         if rig.log.counters().rolls > rolls {
-            let writes = rig
-                .orders
-                .iter()
-                .filter(|(_, order)| matches!(order, DiskOrder::Write { .. }))
-                .count();
+            let writes = rig.orders.iter().filter(|(_, order)| is_write(order)).count();
             assert!(writes <= 1, "the last commit of the old segment at most: {:?}", rig.orders);
         }
         rig.run();
@@ -68,9 +67,7 @@ fn roll_orders_only_commits_and_flushes() {
 fn expired_segments_are_dropped_oldest_first_and_their_files_reused() {
     let mut rig = Rig::fresh();
     rig.log.open_partition(P, Retention { age_ms: Some(WEEK_MS), bytes: None });
-    for tag in 0..60 {
-        rig.commit(P, &body(tag, 3_000));
-    }
+    rig.commit_each(P, 0..60, 3_000);
     let before = rig.disk.segments().len();
     rig.pass(2_000);
     assert_eq!(rig.disk.segments().len(), before, "nothing is a week old");
@@ -83,9 +80,7 @@ fn expired_segments_are_dropped_oldest_first_and_their_files_reused() {
     let (found, lost) = rig.read_all(P, bounds.log_start.0);
     assert!(rig.log.counters().segments_dropped >= 4);
     assert_eq!((found.len() as u64, lost), (60 - bounds.log_start.0, vec![]));
-    for tag in 60..90 {
-        rig.commit(P, &body(tag, 3_000));
-    }
+    rig.commit_each(P, 60..90, 3_000);
     assert!(rig.log.counters().segments_recycled > 0);
     // The log start survives a restart, and stale bytes of reused files are not mistaken for entries.
     let mut rig = Rig::started(config(), rig.disk.after_power_cut(|_, _| true));
@@ -119,17 +114,11 @@ fn segment_is_kept_until_it_has_expired_for_every_partition() {
     let mut rig = Rig::fresh();
     rig.log.open_partition(P, Retention { age_ms: Some(1), bytes: None });
     rig.commit(Q, &body(1, 100));
-    for tag in 0..60 {
-        rig.commit(P, &body(tag, 3_000));
-    }
-    for _ in 0..5 {
-        rig.pass(10_000);
-    }
+    rig.commit_each(P, 0..60, 3_000);
+    rig.pass_times(5, 10_000);
     assert_eq!(rig.log.partition(P).unwrap().log_start, Offset(0));
     rig.log.delete_partition(Q);
-    for _ in 0..5 {
-        rig.pass(10_000);
-    }
+    rig.pass_times(5, 10_000);
     assert!(rig.log.partition(P).unwrap().log_start > Offset(0));
     assert_eq!(rig.log.partition(Q), None);
     rig.stop();
@@ -162,12 +151,9 @@ fn deleted_partitions_do_not_enlarge_later_segments() {
 
 #[test]
 fn segment_is_not_dropped_while_a_reader_uses_it() {
-    let mut config = config();
-    config.tail_cache_bytes = 0;
+    let config = LogConfig { tail_cache_bytes: 0, ..config() };
     let mut rig = Rig::started(config, Disk::new());
-    for tag in 0..40 {
-        rig.commit(P, &body(tag, 3_000));
-    }
+    rig.commit_each(P, 0..40, 3_000);
     rig.log.open_partition(P, Retention { age_ms: Some(1), bytes: None });
     let mut pieces = Vec::new();
     let answer = rig.call(|log, io| log.read(io, (P, 0), Offset(0), 5_000, &mut pieces));
@@ -182,11 +168,23 @@ fn segment_is_not_dropped_while_a_reader_uses_it() {
         .iter()
         .any(|event| matches!(event, LogEvent::ReadDone { answer: Read::Ready { .. }, .. }));
     assert!(served);
-    for _ in 0..5 {
-        rig.pass(2_000);
-    }
+    rig.pass_times(5, 2_000);
     assert!(rig.log.partition(P).unwrap().log_start > Offset(0));
     rig.stop();
+}
+
+/// Appends batches until the disk is full. Returns their number.
+fn fill_disk(rig: &mut Rig) -> u32 {
+    let mut tag = 0;
+    loop {
+        match rig.append(P, &body(tag, 3_000)) {
+            Ok(_) => tag += 1,
+            Err(AppendError::Full) => return tag,
+            Err(error) => assert_eq!(error, AppendError::Busy),
+        }
+        rig.run();
+        assert!(tag < 1_000);
+    }
 }
 
 #[test]
@@ -194,17 +192,7 @@ fn full_disk_refuses_appends_serves_reads_and_recovers_when_space_returns() {
     let mut disk = Disk::new();
     disk.free_bytes = 3 * 65_536;
     let mut rig = Rig::started(config(), disk);
-    let mut tag = 0;
-    let refused = loop {
-        match rig.append(P, &body(tag, 3_000)) {
-            Ok(_) => tag += 1,
-            Err(AppendError::Busy) => {}
-            Err(error) => break error,
-        }
-        rig.run();
-        assert!(tag < 1_000);
-    };
-    assert_eq!(refused, AppendError::Full);
+    let tag = fill_disk(&mut rig);
     assert!(rig.log.counters().disk_full > 0);
     assert_eq!(rig.read_all(P, 0).0.len() as u32, tag);
     rig.events.clear();
@@ -223,19 +211,9 @@ fn full_disk_frees_itself_by_retention_alone() {
     let mut disk = Disk::new();
     disk.free_bytes = 4 * 65_536;
     let mut rig = Rig::started(config(), disk);
-    let mut tag = 0;
-    loop {
-        match rig.append(P, &body(tag, 3_000)) {
-            Ok(_) => tag += 1,
-            Err(AppendError::Full) => break,
-            Err(_) => {}
-        }
-        rig.run();
-    }
+    let tag = fill_disk(&mut rig);
     rig.log.open_partition(P, Retention { age_ms: Some(1), bytes: None });
-    for _ in 0..5 {
-        rig.pass(10_000);
-    }
+    rig.pass_times(5, 10_000);
     for more in 0..100 {
         rig.commit(P, &body(tag + more, 3_000));
         rig.pass(2_000);
@@ -260,17 +238,7 @@ fn epoch_starts_and_log_starts_may_use_reserved_disk_space() {
     let mut disk = Disk::new();
     disk.free_bytes = 12 * 65_536;
     let mut rig = Rig::started(config, disk);
-    let fill = |rig: &mut Rig, from: u32| {
-        for tag in from.. {
-            match rig.append(P, &body(tag, 3_000)) {
-                Err(AppendError::Full) => return tag,
-                appended => assert!(appended.is_ok() || appended == Err(AppendError::Busy)),
-            }
-            rig.run();
-        }
-        unreachable!("a disk has an end");
-    };
-    let end = fill(&mut rig, 0);
+    let end = fill_disk(&mut rig);
     // Each new leader appends an epoch start.
     for epoch in 1..40 {
         begin_epoch(&mut rig, epoch);
@@ -302,13 +270,10 @@ fn leader_and_full_follower(free_bytes: u64) -> (Rig, Rig) {
     }
     let (reserve_bytes, reserve_least_bytes) = (64 * MIB, 8 * MIB);
     let config = LogConfig { segment_bytes, reserve_bytes, reserve_least_bytes, ..replica() };
-    let mut rig = Rig::started(config, Disk::new());
-    resumed(&mut rig, resume(0, 1, None));
+    let mut rig = follower_of(config);
     follow(&mut rig, &mut lead, FRAME);
     rig.disk.free_bytes = free_bytes;
-    for tag in 0..600 {
-        lead.commit(P, &body(tag, 7_000));
-    }
+    lead.commit_each(P, 0..600, 7_000);
     (lead, rig)
 }
 
@@ -364,22 +329,14 @@ fn copied_batches_leave_a_quarter_of_the_reserved_disk_space() {
 #[test]
 fn start_on_a_full_disk_serves_reads_and_takes_appends_when_space_returns() {
     let mut rig = Rig::fresh();
-    for tag in 0..5 {
-        rig.commit(P, &body(tag, 3_000));
-    }
+    rig.commit_each(P, 0..5, 3_000);
     let mut disk = rig.disk.after_power_cut(|_, _| false);
     // The prepared segment is gone as well.
     let last = (*disk.segments().last().unwrap()).to_owned();
     disk.files.remove(&last);
     disk.free_bytes = 0;
     let mut rig = Rig::started(config(), disk);
-    let writable = |rig: &Rig| {
-        rig.events.iter().find_map(|event| match event {
-            LogEvent::Recovered(report) => Some(report.writable),
-            _ => None,
-        })
-    };
-    assert_eq!(writable(&rig), Some(false));
+    assert!(!report(&rig).writable);
     assert_eq!(rig.read_all(P, 0).0.len(), 5);
     assert_eq!(rig.append(P, &body(5, 100)), Err(AppendError::Full));
     rig.disk.free_bytes = 1 << 30;
@@ -397,13 +354,9 @@ fn next_segment_is_zeroed_ahead_only_for_small_commits() {
         config.body_bytes_max = 256 << 10;
         let mut rig = Rig::started(config, Disk::new());
         // These commits set the moving average.
-        for tag in 0..40 {
-            rig.commit(P, &body(tag, len));
-        }
+        rig.commit_each(P, 0..40, len);
         let before = rig.log.counters().clone();
-        for tag in 0..60 {
-            rig.commit(P, &body(tag, len));
-        }
+        rig.commit_each(P, 0..60, len);
         let after = rig.log.counters();
         if !fills {
             assert_eq!(after.bytes_fill, before.bytes_fill);
@@ -425,9 +378,7 @@ fn rooms(rig: &Rig) -> usize {
 
 #[test]
 fn append_refused_as_busy_on_a_full_disk_is_then_refused_as_full() {
-    let mut config = config();
-    config.gather_bytes = 1;
-    config.commits_in_flight_max = 4;
+    let config = LogConfig { gather_bytes: 1, commits_in_flight_max: 4, ..config() };
     let mut is_met = false;
     for durable in 1..60 {
         let mut disk = Disk::new();
@@ -503,13 +454,10 @@ fn room_is_not_reported_while_the_next_segment_is_being_zeroed() {
 /// Appends a log start while the last commits are in flight, and seals its segment before it is durable. Returns false
 /// if that did not happen with `fill` commits in front of it.
 fn log_start_told_before_a_roll(fill: u32) -> bool {
-    let mut config = config();
-    config.gather_bytes = 1;
+    let config = LogConfig { gather_bytes: 1, ..config() };
     let mut rig = Rig::started(config.clone(), Disk::new());
     rig.log.open_partition(P, Retention { bytes: Some(20 << 10), ..Retention::default() });
-    for tag in 0..fill {
-        rig.commit(P, &body(tag, 3_000));
-    }
+    rig.commit_each(P, 0..fill, 3_000);
     // Retention is due. Its orders stay in flight.
     let (rolls, next) = (rig.log.counters().rolls, rig.log.next_lsn());
     rig.now.monotonic = rig.now.monotonic + Nanos::from_secs(2);
@@ -546,8 +494,7 @@ fn log_start_appended_before_a_roll_survives_a_restart() {
 #[test]
 fn replica_restarted_before_its_first_batch_still_drops_segments() {
     let mut rig = leader(1);
-    rig.stop();
-    let mut rig = dormant(rig.disk.after_power_cut(|_, _| false));
+    let mut rig = dormant(rig.shut_down());
     resumed(&mut rig, resume(1, 2, None));
     rig.call(|log, io| log.begin_epoch(io, Epoch(2))).unwrap();
     rig.run();

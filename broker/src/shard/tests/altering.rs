@@ -1,20 +1,19 @@
 //! Changes of a topic's retention and partition count while the broker runs.
 
+use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
-    Offsets, OffsetsQuery, OffsetsReply, TopicAlter, TopicAlterReply, TopicChanges, TopicDescribe,
-    TopicDescribeReply, TopicInfo,
+    Offsets, OffsetsQuery, OffsetsReply, TopicAlter, TopicAlterReply, TopicChanges, TopicInfo,
 };
-use corelog_protocol::{Durability, ErrorCode};
 
 use super::data::{fetch_of, records};
-use super::world::{Client, World, batch, codes, produce};
+use super::world::{Client, World, batch, codes};
 use crate::io::time::Nanos;
 
 fn alter(world: &mut World, client: Client, changes: TopicChanges) -> TopicInfo {
-    world.ask(client, 9, &TopicAlter { name: "orders".into(), changes, timeout_ms: 0 });
-    let frame = world.take_one(client);
+    let frame =
+        world.call(client, 9, &TopicAlter { name: "orders".into(), changes, timeout_ms: 0 });
     assert_eq!(frame.kind, FrameKind::TopicAlterReply, "{:?}", frame.error());
     TopicAlterReply::decode(&frame.control).unwrap().topic
 }
@@ -36,11 +35,7 @@ fn altered_retention_applies_to_existing_data_on_every_shard() {
     let text = "x".repeat(8_000);
     for place in &topic.places {
         for _ in 0..40 {
-            world.send(
-                client,
-                &produce(place.partition, Durability::QuorumDurable, 1, &batch(&text, 1)),
-            );
-            world.take_one(client).ack();
+            world.commit(client, place.partition, &batch(&text, 1));
         }
     }
     world.pass(Nanos::from_secs(10));
@@ -62,8 +57,7 @@ fn altered_retention_applies_to_existing_data_on_every_shard() {
     assert_eq!(alter(&mut world, client, changes).settings.retention_bytes, None);
     world.crash_and_restart(2);
     let client = world.client(0);
-    world.ask(client, 1, &TopicDescribe { name: "orders".into() });
-    let told = TopicDescribeReply::decode(&world.take_one(client).control).unwrap().topic;
+    let told = world.describe(client, "orders");
     assert_eq!(told.settings.retention_bytes, None);
     for (place, start) in topic.places.iter().zip(starts) {
         assert_eq!(log_start(&mut world, client, place.partition), start);
@@ -77,24 +71,18 @@ fn added_partitions_and_existing_records_survive_a_restart() {
     let before = world.create_topic(client, "orders", 2);
     world.create_topic(client, "between", 3);
     let old = before.places[1].partition;
-    world.send(client, &produce(old, Durability::QuorumDurable, 1, &batch("old", 1)));
-    world.take_one(client).ack();
+    world.commit(client, old, &batch("old", 1));
     let changes = TopicChanges { partitions: Some(5), ..TopicChanges::default() };
     let after = alter(&mut world, client, changes);
     assert_eq!(after.settings.partitions, 5);
     assert_eq!(after.places[..2], before.places[..]);
     for (at, place) in after.places.iter().enumerate().skip(2) {
         let text = format!("new {at}");
-        world.send(
-            client,
-            &produce(place.partition, Durability::QuorumDurable, 1, &batch(&text, 1)),
-        );
-        assert_eq!(world.take_one(client).ack().base_offset.0, 0);
+        assert_eq!(world.commit(client, place.partition, &batch(&text, 1)).base_offset.0, 0);
     }
     world.crash_and_restart(1);
     let client = world.client(0);
-    world.ask(client, 1, &TopicDescribe { name: "orders".into() });
-    let told = TopicDescribeReply::decode(&world.take_one(client).control).unwrap().topic;
+    let told = world.describe(client, "orders");
     let ids = |topic: &TopicInfo| -> Vec<u32> {
         topic.places.iter().map(|place| place.partition.0).collect()
     };

@@ -2,36 +2,20 @@
 //! hello are in `conversation`.
 
 use corelog_protocol::checksum::crc32c;
-use corelog_protocol::frame::{FrameHeader, FrameKind};
+use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
     FETCH_PARTITIONS_MAX, Fetch, FetchPartition, Hello, Offsets, OffsetsQuery, TopicDescribe,
     TopicList, TopicListReply,
 };
-use corelog_protocol::produce::Produce;
 use corelog_protocol::{Durability, ErrorCode};
 
+use super::conversation::forged;
 use super::data::{fetch_of, records};
-use super::world::{Client, World, batch, codes, produce};
+use super::world::{Client, World, batch, codes, frame, produce, produce_head};
 use crate::io::memory::Memory;
 use crate::io::time::Nanos;
 use crate::limits::{FETCH_BYTES_MAX, FRAME_TICKS_MAX, HELLO_TICKS_MAX, TICK_MS};
-
-fn frame(kind: FrameKind, control: &[u8], payload: &[u8]) -> Vec<u8> {
-    let mut bytes = FrameHeader::new(kind, 5, control, payload.len()).encode().to_vec();
-    bytes.extend_from_slice(control);
-    bytes.resize(bytes.len().next_multiple_of(8), 0);
-    bytes.extend_from_slice(payload);
-    bytes
-}
-
-/// Changes a frame header, and corrects its checksum.
-fn forged(mut bytes: Vec<u8>, change: impl Fn(&mut [u8])) -> Vec<u8> {
-    change(&mut bytes);
-    let crc = crc32c(&bytes[..28]);
-    bytes[28..32].copy_from_slice(&crc.to_le_bytes());
-    bytes
-}
 
 /// Changes a batch, and corrects its checksum.
 fn forged_batch(mut bytes: Vec<u8>, change: impl Fn(&mut [u8])) -> Vec<u8> {
@@ -43,9 +27,8 @@ fn forged_batch(mut bytes: Vec<u8>, change: impl Fn(&mut [u8])) -> Vec<u8> {
 
 fn world_with_topic() -> (World, Client, PartitionId) {
     let mut world = World::new(1);
-    let client = world.client(0);
-    let topic = world.create_topic(client, "orders", 1);
-    (world, client, topic.places[0].partition)
+    let (client, partitions) = world.orders(1);
+    (world, client, partitions[0])
 }
 
 fn is_served(world: &mut World, client: Client) -> bool {
@@ -56,7 +39,7 @@ fn is_served(world: &mut World, client: Client) -> bool {
 
 #[test]
 fn connection_with_an_invalid_frame_header_is_closed_without_a_reply() {
-    let good = frame(FrameKind::Status, &[0; 24], &[]);
+    let good = frame(FrameKind::Status, 5, &[0; 24], &[]);
     let mut flipped = good.clone();
     flipped[20] ^= 1;
     let table: [(&str, Vec<u8>); 5] = [
@@ -91,7 +74,7 @@ fn frame_above_the_size_limit_is_refused_without_allocating_memory() {
         let mut world = World::unstarted(1, |_| {});
         let client = world.client(0);
         let used = world.nodes[0].memory.used_bytes_max();
-        let bytes = forged(frame(FrameKind::Status, &[], &[]), |bytes| {
+        let bytes = forged(frame(FrameKind::Status, 5, &[], &[]), |bytes| {
             bytes[8..12].copy_from_slice(&u32::to_le_bytes(control));
             bytes[12..16].copy_from_slice(&u32::to_le_bytes(payload));
         });
@@ -109,7 +92,7 @@ fn empty_or_one_byte_control_part_is_malformed_for_every_frame_kind() {
         for control in [&[][..], &[1]] {
             let mut world = World::unstarted(1, |_| {});
             let client = world.client(0);
-            world.send(client, &frame(kind, control, &[]));
+            world.send(client, &frame(kind, 5, control, &[]));
             let expected = match kind.is_between_brokers() {
                 true => ErrorCode::Unsupported,
                 false => ErrorCode::Malformed,
@@ -162,7 +145,8 @@ fn silent_or_trickling_connection_before_hello_is_closed_at_the_deadline() {
 fn skipped_frame_below_the_minimum_rate_is_cut_off() {
     let mut world = World::unstarted(1, |_| {});
     let client = world.client(0);
-    let unknown = forged(frame(FrameKind::Status, &[0; 24], &[1; 4_000]), |bytes| bytes[5] = 200);
+    let unknown =
+        forged(frame(FrameKind::Status, 5, &[0; 24], &[1; 4_000]), |bytes| bytes[5] = 200);
     let mut sent = 100;
     world.send(client, &unknown[..sent]);
     assert_eq!(codes(&world.take(client)), [(5, ErrorCode::Unsupported)]);
@@ -179,7 +163,7 @@ fn skipped_frame_below_the_minimum_rate_is_cut_off() {
 
 #[test]
 fn unknown_version_or_flag_is_skipped_and_answered_with_the_supported_versions() {
-    let good = || frame(FrameKind::Status, &[0; 24], &[1; 100]);
+    let good = || frame(FrameKind::Status, 5, &[0; 24], &[1; 100]);
     let changes: [fn(&mut [u8]); 3] =
         [|bytes| bytes[4] = 9, |bytes| bytes[6] = 1, |bytes| bytes[7] = 0x80];
     let mut world = World::unstarted(1, |_| {});
@@ -199,7 +183,7 @@ fn malformed_hello_is_refused_and_the_connection_closed() {
     let mut world = World::unstarted(1, |_| {});
     for control in [&[0xff; 40][..], &[0; 64], &[8, 0, 0, 0, 4]] {
         let stranger = world.connect(0);
-        world.send(stranger, &frame(FrameKind::Hello, control, &[]));
+        world.send(stranger, &frame(FrameKind::Hello, 5, control, &[]));
         assert_eq!(codes(&world.take(stranger)), [(5, ErrorCode::Malformed)]);
         assert!(world.is_closed(stranger));
     }
@@ -238,25 +222,21 @@ fn corrupt_and_invalid_batches_get_different_errors() {
         assert!(!world.is_closed(client), "{what}");
     }
     assert_eq!(world.counter(0, "batches_invalid"), count);
-    world.send(client, &produce(partition, Durability::QuorumDurable, 2, &good()));
-    assert_eq!(world.take_one(client).ack().base_offset.0, 0, "nothing was appended before");
+    assert_eq!(
+        world.commit(client, partition, &good()).base_offset.0,
+        0,
+        "nothing was appended before"
+    );
 }
 
 #[test]
 fn produce_with_an_out_of_range_enum_is_malformed() {
     let (mut world, client, partition) = world_with_topic();
-    let produce = Produce {
-        partition,
-        timeout_ms: 0,
-        durability: Durability::QuorumDurable,
-        want_stages: false,
-        sent_before: false,
-        former: None,
-    };
+    let produce = produce_head(partition, Durability::QuorumDurable);
     for (at, value) in [(8, 5), (8, 255), (9, 4), (15, 1)] {
         let mut control = produce.encode();
         control[at] = value;
-        world.send(client, &frame(FrameKind::Produce, &control, &batch("x", 1)));
+        world.send(client, &frame(FrameKind::Produce, 5, &control, &batch("x", 1)));
         assert_eq!(codes(&world.take(client)), [(5, ErrorCode::Malformed)], "{value} at {at}");
     }
     world.ask(client, 1, &fetch_of(&[(partition, 0)], 0, 0));
@@ -274,8 +254,7 @@ fn request_for_an_unknown_topic_or_partition_fails_and_creates_nothing() {
             assert_eq!(codes(&world.take(client)), [(2, ErrorCode::UnknownPartition)]);
         }
         let query = OffsetsQuery { partition, timestamp: Some(i64::MIN) };
-        world.ask(client, 3, &Offsets { partitions: vec![query] });
-        let reply = world.take_one(client);
+        let reply = world.call(client, 3, &Offsets { partitions: vec![query] });
         let reply = corelog_protocol::message::OffsetsReply::decode(&reply.control).unwrap();
         assert_eq!(reply.partitions[0].error, Some(ErrorCode::UnknownPartition));
     }
@@ -294,8 +273,7 @@ fn fetch_of_4_gib_is_clamped_and_fetch_of_too_many_partitions_is_refused() {
     let partition = world.create_topic(client, "orders", 1).places[0].partition;
     for _ in 0..8 {
         let bytes = batch(&"z".repeat(900 << 10), 1);
-        world.send(client, &produce(partition, Durability::QuorumDurable, 1, &bytes));
-        world.take_one(client).ack();
+        world.commit(client, partition, &bytes);
     }
     let greedy = |count: usize| {
         let wanted = |number: usize| FetchPartition {

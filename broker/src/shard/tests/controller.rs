@@ -3,31 +3,20 @@
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId};
-use corelog_protocol::message::{
-    ErrorReply, Message, TopicCreate, TopicCreateReply, TopicDelete, TopicSettings,
-};
+use corelog_protocol::message::{ErrorReply, TopicCreateReply, TopicDelete};
 
-use super::world::Client;
+use super::world::{Client, topic_create};
 use crate::controller::State;
 use crate::io::time::Nanos;
 use crate::shard::event::Event;
 use crate::sim::cluster::{Cluster, number};
 
 fn state(cluster: &Cluster, broker: usize) -> State {
-    cluster.brokers[broker].world.nodes[0].shard.view().state().clone()
-}
-
-/// The live broker that considers itself leader of the metadata group.
-fn leader(cluster: &Cluster) -> Option<usize> {
-    let leads = |at: &usize| {
-        let member = &cluster.brokers[*at];
-        member.is_alive && member.world.nodes[0].shard.is_leading_metadata()
-    };
-    (0..cluster.brokers.len()).find(leads)
+    cluster.shard(broker).view().state().clone()
 }
 
 fn follower(cluster: &Cluster) -> usize {
-    let leader = leader(cluster).expect("somebody leads");
+    let leader = cluster.metadata_leader().expect("somebody leads");
     (0..cluster.brokers.len()).find(|&at| at != leader && cluster.brokers[at].is_alive).unwrap()
 }
 
@@ -35,28 +24,13 @@ fn follower(cluster: &Cluster) -> usize {
 fn begun() -> Cluster {
     let mut cluster = Cluster::new(3);
     cluster.pass(Nanos::from_secs(3));
-    assert!(leader(&cluster).is_some());
+    assert!(cluster.metadata_leader().is_some());
     cluster
-}
-
-fn create(name: &str) -> TopicCreate {
-    let settings =
-        TopicSettings { partitions: 3, replicas: 0, retention_ms: None, retention_bytes: None };
-    TopicCreate { name: name.into(), settings, timeout_ms: 0 }
-}
-
-fn ask(cluster: &mut Cluster, broker: usize, message: &impl Message) -> Client {
-    let client = cluster.world(broker).client(0);
-    cluster.world(broker).ask(client, 7, message);
-    cluster.run();
-    client
 }
 
 /// Creates a topic through a broker. The broker knows the topic when it replies.
 fn create_at(cluster: &mut Cluster, broker: usize, name: &str) {
-    let client = ask(cluster, broker, &create(name));
-    cluster.pass(Nanos::from_millis(500));
-    let frame = cluster.world(broker).take_one(client);
+    let frame = cluster.call(broker, &topic_create(name, 3), Nanos::from_millis(500));
     assert_eq!(frame.kind, FrameKind::TopicCreateReply, "{:?}", ErrorReply::decode(&frame.control));
     let topic = TopicCreateReply::decode(&frame.control).unwrap().topic;
     assert_eq!((&*topic.name, topic.places.len()), (name, 3));
@@ -95,10 +69,10 @@ fn lanes_are_created_only_after_all_founders_have_registered() {
     let mut cluster = Cluster::new(3);
     cluster.kill(2);
     cluster.pass(Nanos::from_secs(3));
-    assert!(leader(&cluster).is_some(), "two are a quorum");
+    assert!(cluster.metadata_leader().is_some(), "two are a quorum");
     assert!(agreed(&cluster).lanes().is_empty());
     let broker = follower(&cluster);
-    let client = ask(&mut cluster, broker, &create("early"));
+    let client = cluster.ask(broker, &topic_create("early", 3));
     assert_eq!(refusal(&mut cluster, broker, client), ErrorCode::Recovering);
     cluster.restart(2);
     cluster.pass(Nanos::from_secs(3));
@@ -121,20 +95,20 @@ fn any_broker_creates_a_topic_and_applies_the_change_before_replying() {
     assert_eq!(led.collect::<Vec<_>>(), [BrokerId(1), BrokerId(2), BrokerId(3)]);
 
     let broker = follower(&cluster);
-    let client = ask(&mut cluster, broker, &create("by-0"));
+    let client = cluster.ask(broker, &topic_create("by-0", 3));
     assert_eq!(refusal(&mut cluster, broker, client), ErrorCode::TopicExists);
-    let client = ask(&mut cluster, broker, &TopicDelete { name: "nobody".into(), timeout_ms: 0 });
+    let client = cluster.ask(broker, &TopicDelete { name: "nobody".into(), timeout_ms: 0 });
     assert_eq!(refusal(&mut cluster, broker, client), ErrorCode::UnknownTopic);
 }
 
 #[test]
 fn metadata_stays_available_without_its_leader_which_later_catches_up() {
     let mut cluster = begun();
-    let first = leader(&cluster).unwrap();
+    let first = cluster.metadata_leader().unwrap();
     create_at(&mut cluster, first, "before");
     cluster.kill(first);
     cluster.pass(Nanos::from_secs(2));
-    let second = leader(&cluster).expect("another leads");
+    let second = cluster.metadata_leader().expect("another leads");
     assert_ne!(first, second);
     let broker = follower(&cluster);
     create_at(&mut cluster, broker, "meanwhile");
@@ -149,16 +123,15 @@ fn metadata_stays_available_without_its_leader_which_later_catches_up() {
 #[test]
 fn change_at_an_isolated_metadata_leader_is_not_acknowledged_and_not_applied() {
     let mut cluster = begun();
-    let broker = leader(&cluster).unwrap();
-    let others: Vec<usize> = (0..3).filter(|&at| at != broker).collect();
-    others.iter().for_each(|&other| cluster.cut(broker, other));
-    let client = ask(&mut cluster, broker, &create("alone"));
+    let broker = cluster.metadata_leader().unwrap();
+    cluster.isolate(broker);
+    let client = cluster.ask(broker, &topic_create("alone", 3));
     cluster.pass(Nanos::from_secs(3));
     assert!(cluster.world(broker).take(client).is_empty(), "nobody knows what becomes of it");
-    assert!(leader(&cluster).is_some_and(|leader| leader != broker));
-    let late = ask(&mut cluster, broker, &create("later"));
+    assert!(cluster.metadata_leader().is_some_and(|leader| leader != broker));
+    let late = cluster.ask(broker, &topic_create("later", 3));
     assert_eq!(refusal(&mut cluster, broker, late), ErrorCode::NotLeader);
-    others.iter().for_each(|&other| cluster.mend(broker, other));
+    cluster.reconnect(broker);
     cluster.pass(Nanos::from_secs(5));
     let frame = cluster.world(broker).take_one(client);
     assert!(
@@ -171,13 +144,13 @@ fn change_at_an_isolated_metadata_leader_is_not_acknowledged_and_not_applied() {
 #[test]
 fn change_with_a_lost_metadata_leader_has_an_unknown_outcome() {
     let mut cluster = begun();
-    let (first, broker) = (leader(&cluster).unwrap(), follower(&cluster));
+    let (first, broker) = (cluster.metadata_leader().unwrap(), follower(&cluster));
     let other = (0..3).find(|&at| at != first && at != broker).unwrap();
     // The metadata leader receives the change, but can neither commit it nor reply.
     cluster.cut(first, other);
     let client = cluster.world(broker).client(0);
     cluster.world(first).is_disk_held = true;
-    cluster.world(broker).ask(client, 7, &create("perhaps"));
+    cluster.world(broker).ask(client, 7, &topic_create("perhaps", 3));
     cluster.run();
     cluster.kill(first);
     cluster.world(first).is_disk_held = false;
@@ -188,10 +161,10 @@ fn change_with_a_lost_metadata_leader_has_an_unknown_outcome() {
 #[test]
 fn metadata_leader_without_a_quorum_stops_at_once() {
     let mut cluster = begun();
-    let first = leader(&cluster).unwrap();
+    let first = cluster.metadata_leader().unwrap();
     let others = (0..3).filter(|&at| at != first).collect::<Vec<_>>();
     others.iter().for_each(|&other| cluster.kill(other));
-    let client = ask(&mut cluster, first, &create("perhaps"));
+    let client = cluster.ask(first, &topic_create("perhaps", 3));
     cluster.world(first).tell(0, Event::Stop);
     cluster.pass(Nanos::from_millis(200));
     assert!(cluster.brokers[first].world.nodes[0].is_stopped);
@@ -222,11 +195,11 @@ fn lane_keeps_its_leader_until_the_broker_dies_and_then_fails_over() {
 #[test]
 fn quickly_restarted_metadata_leader_is_replaced_at_once() {
     let mut cluster = begun();
-    let before = leader(&cluster).unwrap();
+    let before = cluster.metadata_leader().unwrap();
     cluster.kill(before);
     cluster.restart(before);
     cluster.pass(Nanos::from_millis(100));
-    let now = leader(&cluster);
+    let now = cluster.metadata_leader();
     assert!(now.is_some_and(|now| now != before), "{now:?} after {before}");
 }
 
@@ -237,11 +210,11 @@ fn broker_far_behind_catches_up_from_a_metadata_snapshot() {
     create_at(&mut cluster, broker, "first");
     cluster.kill(broker);
     // More entries than a leader retains for followers that are behind.
-    let leader = leader(&cluster).unwrap();
+    let leader = cluster.metadata_leader().unwrap();
     let client = cluster.world(leader).client(0);
     for n in 0..400 {
         let name = format!("t{n}");
-        cluster.world(leader).ask(client, 1, &create(&name));
+        cluster.world(leader).ask(client, 1, &topic_create(&name, 3));
         cluster.run();
         cluster.world(leader).ask(client, 2, &TopicDelete { name, timeout_ms: 0 });
         cluster.run();
@@ -259,9 +232,9 @@ fn pending_change_is_answered_when_the_local_metadata_log_fails() {
     let mut cluster = begun();
     let broker = follower(&cluster);
     cluster.world(broker).is_disk_held = true;
-    let client = ask(&mut cluster, broker, &create("made"));
+    let client = cluster.ask(broker, &topic_create("made", 3));
     cluster.pass(Nanos::from_millis(500));
-    let leader = leader(&cluster).expect("somebody leads");
+    let leader = cluster.metadata_leader().expect("somebody leads");
     assert!(state(&cluster, leader).topic("made").is_some());
     assert!(cluster.world(broker).take(client).is_empty(), "it is not in force here");
     cluster.world(broker).fail_writes = true;
@@ -273,11 +246,11 @@ fn pending_change_is_answered_when_the_local_metadata_log_fails() {
 #[test]
 fn metadata_leader_with_a_stalled_disk_steps_down() {
     let mut cluster = begun();
-    let first = leader(&cluster).expect("somebody leads");
+    let first = cluster.metadata_leader().expect("somebody leads");
     cluster.world(first).is_disk_held = true;
-    ask(&mut cluster, first, &create("meanwhile"));
+    cluster.ask(first, &topic_create("meanwhile", 3));
     cluster.pass(Nanos::from_secs(5));
-    let next = leader(&cluster).expect("somebody leads");
+    let next = cluster.metadata_leader().expect("somebody leads");
     assert_ne!(next, first);
     create_at(&mut cluster, next, "afterwards");
     let made = ["meanwhile", "afterwards"];

@@ -1,27 +1,18 @@
 //! Hello, framing, invalid input before hello, and limits of connections.
 
 use corelog_protocol::ErrorCode;
-use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind};
+use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameKind};
 use corelog_protocol::ids::{ClusterId, PartitionId};
 use corelog_protocol::message::{Hello, HelloReply, Status, TopicDescribe, TopicList};
 
-use super::world::{CLUSTER, INCARNATION, World, batch, codes, produce};
+use super::world::{CLUSTER, INCARNATION, World, batch, codes, frame, produce};
 use crate::io::memory::Memory;
 use crate::io::random::Random;
 use crate::io::time::Nanos;
 use crate::limits::{FRAME_BYTES_HARD, TICK_MS};
 
-fn frame(kind: FrameKind, correlation: u64, control: &[u8], payload: &[u8]) -> Vec<u8> {
-    let header = FrameHeader::new(kind, correlation, control, payload.len());
-    let mut bytes = header.encode().to_vec();
-    bytes.extend_from_slice(control);
-    bytes.resize(bytes.len().next_multiple_of(8), 0);
-    bytes.extend_from_slice(payload);
-    bytes
-}
-
 /// Changes a frame header, and corrects its checksum.
-fn forged(mut bytes: Vec<u8>, change: impl Fn(&mut [u8])) -> Vec<u8> {
+pub fn forged(mut bytes: Vec<u8>, change: impl Fn(&mut [u8])) -> Vec<u8> {
     change(&mut bytes);
     let crc = corelog_protocol::checksum::crc32c(&bytes[..28]);
     bytes[28..32].copy_from_slice(&crc.to_le_bytes());
@@ -32,8 +23,7 @@ fn forged(mut bytes: Vec<u8>, change: impl Fn(&mut [u8])) -> Vec<u8> {
 fn hello_reply_identifies_cluster_incarnation_and_shard() {
     let mut world = World::unstarted(1, |_| {});
     let client = world.connect(0);
-    world.ask(client, 9, &Hello::new("me"));
-    let reply = world.take_one(client);
+    let reply = world.call(client, 9, &Hello::new("me"));
     assert_eq!((reply.kind, reply.correlation), (FrameKind::HelloReply, 9));
     let reply = HelloReply::decode(&reply.control).unwrap();
     assert_eq!((reply.version, reply.cluster, reply.incarnation), (1, CLUSTER, INCARNATION));
@@ -260,8 +250,7 @@ fn connection_limit_per_address_is_enforced() {
 fn status_reply_lists_the_counters_of_every_shard() {
     let mut world = World::unstarted(3, |_| {});
     let client = world.client(1);
-    world.ask(client, 3, &Status { prefix: "connections".into() });
-    let reply = world.take_one(client);
+    let reply = world.call(client, 3, &Status { prefix: "connections".into() });
     let status = corelog_protocol::message::StatusReply::decode(&reply.control).unwrap();
     let shards: Vec<u16> = status.shards.iter().map(|shard| shard.shard.0).collect();
     assert_eq!(shards, [0, 1, 2]);

@@ -1,7 +1,7 @@
 //! Produce, fetch and offsets requests, and the durability levels of acknowledgments.
 
 use corelog_protocol::batch::BatchView;
-use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
+use corelog_protocol::entry::Entries;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
@@ -11,17 +11,18 @@ use corelog_protocol::message::{
 use corelog_protocol::produce::Produce;
 use corelog_protocol::{Durability, ErrorCode};
 
-use super::world::{Client, Frame, World, batch, codes, produce, produce_with};
+use super::world::{
+    Client, Frame, World, batch, codes, produce, produce_head, produce_with, topic_create,
+};
 use crate::io::memory::Memory;
 use crate::io::time::Nanos;
 use crate::limits::{COMMIT_LINGER_NS, FETCH_WAIT_MS_MAX};
 
 /// Creates a topic on one shard, and a client of that shard.
-fn world_with_topic(partitions: u32) -> (World, Client, Vec<PartitionId>) {
+pub fn world_with_topic(partitions: u32) -> (World, Client, Vec<PartitionId>) {
     let mut world = World::new(1);
-    let client = world.client(0);
-    let topic = world.create_topic(client, "orders", partitions);
-    (world, client, topic.places.iter().map(|place| place.partition).collect())
+    let (client, partitions) = world.orders(partitions);
+    (world, client, partitions)
 }
 
 pub fn fetch_of(wanted: &[(PartitionId, u64)], wait_max_ms: u32, bytes_min: u32) -> Fetch {
@@ -42,18 +43,14 @@ pub fn records(frame: &Frame) -> Vec<(FetchedPartition, Vec<(u64, String)>)> {
     let reply = FetchReply::decode(&frame.control).unwrap();
     let parts = reply.split(&frame.payload).unwrap();
     parts
-        .map(|(fetched, mut entries)| {
+        .map(|(fetched, entries)| {
             let mut records = Vec::new();
-            while !entries.is_empty() {
-                let header = EntryHeader::decode(entries).unwrap();
-                let body = &entries[ENTRY_HEADER_BYTES..][..header.body_len as usize];
-                header.check_body(body).unwrap();
+            for (header, body) in Entries::new(entries).map(Result::unwrap) {
                 for record in BatchView::parse(body).unwrap().records() {
                     let record = record.unwrap();
                     let value = String::from_utf8(record.value.unwrap().to_vec()).unwrap();
                     records.push((header.base_offset.0 + u64::from(record.index), value));
                 }
-                entries = &entries[header.entry_bytes()..];
             }
             (fetched.clone(), records)
         })
@@ -83,14 +80,8 @@ fn batch_is_acknowledged_exactly_at_its_durability_level() {
 #[test]
 fn ack_contains_stage_times_on_request() {
     let (mut world, client, partitions) = world_with_topic(1);
-    let wish = Produce {
-        partition: partitions[0],
-        timeout_ms: 0,
-        durability: Durability::LeaderDurable,
-        want_stages: true,
-        sent_before: false,
-        former: None,
-    };
+    let wish =
+        Produce { want_stages: true, ..produce_head(partitions[0], Durability::LeaderDurable) };
     world.is_disk_held = true;
     world.send(client, &produce_with(wish, 1, &batch("x", 1)));
     world.pass(Nanos::from_millis(5));
@@ -127,8 +118,7 @@ fn fetch_returns_produced_records_of_several_partitions() {
         world.send(client, &produce(partition, Durability::QuorumDurable, n as u64, &bytes));
     }
     assert_eq!(world.take(client).len(), 10);
-    world.ask(client, 50, &fetch_of(&[(partitions[0], 0), (partitions[1], 3)], 0, 1));
-    let frame = world.take_one(client);
+    let frame = world.call(client, 50, &fetch_of(&[(partitions[0], 0), (partitions[1], 3)], 0, 1));
     let found = records(&frame);
     let evens = [0, 2, 4, 6, 8].map(|n| (n / 2, format!("record {n}")));
     assert_eq!(found[0].1, evens);
@@ -144,8 +134,7 @@ fn records_are_invisible_until_they_are_committed() {
     world.is_disk_held = true;
     world.send(client, &produce(partitions[0], Durability::LeaderMemory, 1, &batch("early", 1)));
     assert_eq!(world.take_one(client).ack().base_offset, Offset(0));
-    world.ask(client, 2, &fetch_of(&[(partitions[0], 0)], 0, 1));
-    let found = records(&world.take_one(client));
+    let found = records(&world.call(client, 2, &fetch_of(&[(partitions[0], 0)], 0, 1)));
     assert_eq!((found[0].0.committed_end, found[0].1.len()), (Offset(0), 0));
     world.release_disk();
     world.pass(Nanos(COMMIT_LINGER_NS));
@@ -249,8 +238,7 @@ fn fetch_reports_out_of_range_offsets_and_unknown_partitions() {
         (unknown, 0, ErrorCode::UnknownPartition),
         (PartitionId(u32::MAX), 0, ErrorCode::UnknownPartition),
     ] {
-        world.ask(client, 2, &fetch_of(&[(partition, offset)], 30_000, 1));
-        let found = records(&world.take_one(client));
+        let found = records(&world.call(client, 2, &fetch_of(&[(partition, offset)], 30_000, 1)));
         assert_eq!(found[0].0.error, Some(code), "{partition:?} {offset}");
     }
     world.send(client, &produce(unknown, Durability::None, 3, &batch("x", 1)));
@@ -279,8 +267,11 @@ fn invalid_batch_is_refused_and_the_connection_stays_open() {
         assert_eq!(codes(&world.take(client)), [(1, code)]);
     }
     assert_eq!(world.counter(0, "batches_invalid"), 5);
-    world.send(client, &produce(partitions[0], Durability::QuorumDurable, 2, &good));
-    assert_eq!(world.take_one(client).ack().base_offset, Offset(0), "nothing was appended before");
+    assert_eq!(
+        world.commit(client, partitions[0], &good).base_offset,
+        Offset(0),
+        "nothing was appended before"
+    );
 }
 
 #[test]
@@ -288,8 +279,7 @@ fn batch_of_the_maximum_frame_size_is_stored_and_fetched() {
     let (mut world, client, partitions) = world_with_topic(1);
     let used = world.nodes[0].memory.used_bytes();
     let value = "y".repeat((256 << 10) - 200);
-    world.send(client, &produce(partitions[0], Durability::QuorumDurable, 1, &batch(&value, 1)));
-    assert_eq!(world.take_one(client).ack().base_offset, Offset(0));
+    assert_eq!(world.commit(client, partitions[0], &batch(&value, 1)).base_offset, Offset(0));
     let mut fetch = fetch_of(&[(partitions[0], 0)], 0, 1);
     (fetch.bytes_max, fetch.partitions[0].bytes_max) = (100, 100);
     world.ask(client, 2, &fetch);
@@ -378,12 +368,8 @@ fn topics_can_be_created_listed_described_and_deleted() {
 fn invalid_topic_settings_are_refused_with_a_specific_error() {
     use corelog_protocol::message::{TopicCreate, TopicSettings};
     let (mut world, client, _) = world_with_topic(1);
-    let good = TopicSettings {
-        partitions: 1,
-        replicas: 1,
-        retention_ms: Some(1_000),
-        retention_bytes: None,
-    };
+    let good =
+        TopicSettings { replicas: 1, retention_ms: Some(1_000), ..topic_create("x", 1).settings };
     let table = [
         ("", good, ErrorCode::InvalidTopic),
         ("..", good, ErrorCode::InvalidTopic),
@@ -404,12 +390,8 @@ fn invalid_topic_settings_are_refused_with_a_specific_error() {
 fn deadline_before_the_flush_is_reported_once_as_unknown_outcome() {
     let (mut world, client, partitions) = world_with_topic(1);
     let wish = |timeout_ms| Produce {
-        partition: partitions[0],
         timeout_ms,
-        durability: Durability::QuorumDurable,
-        want_stages: false,
-        sent_before: false,
-        former: None,
+        ..produce_head(partitions[0], Durability::QuorumDurable)
     };
     world.is_disk_held = true;
     world.send(client, &produce_with(wish(500), 1, &batch("x", 1)));

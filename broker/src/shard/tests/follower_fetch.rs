@@ -1,8 +1,7 @@
 //! Follower fetch: what a follower serves, when it redirects the reader to the leader, and when it stops serving.
 
-use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{LaneId, PartitionId};
-use corelog_protocol::message::{Fetch, FetchedPartition, TopicCreate, TopicSettings};
+use corelog_protocol::message::{Fetch, FetchedPartition};
 use corelog_protocol::{Durability, ErrorCode};
 
 use super::data::{fetch_of, records};
@@ -22,17 +21,10 @@ fn begun_with(shards: u16, retention_bytes: Option<u64>) -> (Cluster, PartitionI
         config.memory_bytes = 8 << 20;
     });
     cluster.pass(Nanos::from_secs(3));
-    let client = cluster.world(0).client(0);
-    let partitions = 3 * u32::from(shards);
-    let settings = TopicSettings { partitions, replicas: 0, retention_ms: None, retention_bytes };
-    let create = TopicCreate { name: "t".into(), settings, timeout_ms: 0 };
-    cluster.world(0).ask(client, 1, &create);
-    cluster.run();
-    cluster.pass(Nanos::from_secs(1));
-    assert_eq!(cluster.world(0).take_one(client).kind, FrameKind::TopicCreateReply);
-    let state = cluster.brokers[0].world.nodes[0].shard.view().state();
-    let topic = state.topic("t").expect("made");
-    let partition = topic.partitions().find(|(_, link)| link.lane == LANE).expect("one each").0;
+    let topic =
+        cluster.create_topic("t", 3 * u32::from(shards), retention_bytes, Nanos::from_secs(1));
+    let partition =
+        topic.places.iter().find(|place| place.lane == LANE).expect("one each").partition;
     assert_eq!(leader(&cluster, 1), Some(0));
     (cluster, partition)
 }
@@ -43,21 +35,13 @@ fn begun() -> (Cluster, PartitionId) {
 
 /// Leader of lane 1 in the view of a broker.
 fn leader(cluster: &Cluster, seen_by: usize) -> Option<usize> {
-    let view = cluster.brokers[seen_by].world.nodes[0].shard.view();
+    let view = cluster.shard(seen_by).view();
     let leader = view.lane(LANE).and_then(|lane| lane.leader_id())?;
     (0..3).find(|&broker| number(broker) == leader)
 }
 
 fn near(partition: PartitionId, offset: u64, wait_ms: u32) -> Fetch {
     Fetch { any_replica: true, ..fetch_of(&[(partition, offset)], wait_ms, 1) }
-}
-
-/// Sends a fetch to a broker, without waiting for the reply.
-fn ask(cluster: &mut Cluster, broker: usize, fetch: &Fetch) -> Client {
-    let client = cluster.world(broker).client(0);
-    cluster.world(broker).ask(client, 5, fetch);
-    cluster.run();
-    client
 }
 
 /// The reply, if it has arrived.
@@ -77,7 +61,7 @@ fn read(
     broker: usize,
     (partition, offset): (PartitionId, u64),
 ) -> Result<Vec<u64>, ErrorCode> {
-    let client = ask(cluster, broker, &near(partition, offset, 0));
+    let client = cluster.ask(broker, &near(partition, offset, 0));
     cluster.pass(Nanos::from_millis(20));
     let (fetched, found) = answer(cluster, broker, client).expect("it waits for nothing");
     cluster.world(broker).hang_up(client);
@@ -109,7 +93,7 @@ fn follower_serves_committed_records_only_to_readers_that_accept_any_replica() {
         assert_eq!(read(&mut cluster, follower, (partition, 2)), Ok(vec![2]));
         assert_eq!(read(&mut cluster, follower, (partition, 3)), Ok(vec![]));
         assert_eq!(cluster.counter(follower, 0, "follower_reads"), 2);
-        let client = ask(&mut cluster, follower, &fetch_of(&[(partition, 0)], 0, 1));
+        let client = cluster.ask(follower, &fetch_of(&[(partition, 0)], 0, 1));
         let (refused, found) = answer(&mut cluster, follower, client).expect("at once");
         assert_eq!((refused.error, found), (Some(ErrorCode::NotLeader), vec![]));
     }
@@ -123,7 +107,7 @@ fn an_uncommitted_record_waits() -> Result<(), String> {
     commit(&mut cluster, 0, partition, "first");
     cluster.cut(0, 2);
     cluster.world(0).is_disk_held = true;
-    let reader = ask(&mut cluster, 1, &near(partition, 1, 5_000));
+    let reader = cluster.ask(1, &near(partition, 1, 5_000));
     let writer = write(&mut cluster, 0, partition, "second");
     cluster.pass(Nanos::from_millis(400));
     assert!(cluster.world(0).take(writer).is_empty());
@@ -151,10 +135,10 @@ fn long_polls_at_a_follower_are_woken_by_new_commits() {
     commit(&mut cluster, 0, partition, "first");
     let mut clients = Vec::new();
     for _ in 0..3 {
-        clients.push(ask(&mut cluster, 2, &near(partition, 1, 20_000)));
+        clients.push(cluster.ask(2, &near(partition, 1, 20_000)));
     }
     let many = Fetch { bytes_min: 300, ..near(partition, 1, 20_000) };
-    let patient = ask(&mut cluster, 2, &many);
+    let patient = cluster.ask(2, &many);
     cluster.pass(Nanos::from_secs(5));
     assert!(clients.iter().all(|&client| cluster.world(2).take(client).is_empty()));
     commit(&mut cluster, 0, partition, "second");
@@ -166,7 +150,7 @@ fn long_polls_at_a_follower_are_woken_by_new_commits() {
     (0..3).for_each(|_| _ = commit(&mut cluster, 0, partition, "more"));
     let (_, found) = answer(&mut cluster, 2, patient).expect("that is enough");
     assert!(found.starts_with(&[1, 2, 3]), "{found:?}");
-    assert!(cluster.brokers[2].world.nodes[0].shard.is_idle());
+    assert!(cluster.shard(2).is_idle());
 }
 
 #[test]
@@ -174,7 +158,7 @@ fn follower_does_not_report_an_offset_beyond_its_end_as_out_of_range() {
     let (mut cluster, partition) = begun();
     commit(&mut cluster, 0, partition, "first");
     // Beyond the follower's end: the reader may have read that far at another replica.
-    let client = ask(&mut cluster, 1, &near(partition, 7, 300));
+    let client = cluster.ask(1, &near(partition, 7, 300));
     assert!(answer(&mut cluster, 1, client).is_none(), "it waits");
     cluster.pass(Nanos::from_millis(400));
     let (fetched, found) = answer(&mut cluster, 1, client).expect("its time is up");
@@ -190,7 +174,7 @@ fn reader_ahead_of_the_leaders_flush_waits_instead_of_getting_out_of_range() {
     let writer = write(&mut cluster, 0, partition, "second");
     cluster.pass(Nanos::from_millis(400));
     assert_eq!(read(&mut cluster, 1, (partition, 1)), Ok(vec![1]), "two disks have it");
-    let reader = ask(&mut cluster, 0, &near(partition, 2, 5_000));
+    let reader = cluster.ask(0, &near(partition, 2, 5_000));
     cluster.pass(Nanos::from_millis(400));
     assert_eq!(answer(&mut cluster, 0, reader), None, "it is not beyond the end");
     assert!(cluster.world(0).take(writer).is_empty());
@@ -228,9 +212,8 @@ fn follower_of_an_idle_lane_keeps_serving() {
 fn a_follower_that_is_cut_off_stops() -> Result<(), String> {
     let (mut cluster, partition) = begun();
     commit(&mut cluster, 0, partition, "first");
-    let waiting = ask(&mut cluster, 2, &near(partition, 1, 20_000));
-    cluster.cut(0, 2);
-    cluster.cut(1, 2);
+    let waiting = cluster.ask(2, &near(partition, 1, 20_000));
+    cluster.isolate(2);
     cluster.pass(Nanos::from_millis(500));
     assert_eq!(read(&mut cluster, 2, (partition, 0)), Ok(vec![0]), "it is not old yet");
     cluster.pass(Nanos::from_secs(3));
@@ -241,8 +224,7 @@ fn a_follower_that_is_cut_off_stops() -> Result<(), String> {
     }
     let (sent_away, _) = answer(&mut cluster, 2, waiting).ok_or("who waits is not told")?;
     assert_eq!(sent_away.error, Some(ErrorCode::NotLeader));
-    cluster.mend(0, 2);
-    cluster.mend(1, 2);
+    cluster.reconnect(2);
     cluster.pass(Nanos::from_secs(3));
     assert_eq!(read(&mut cluster, 2, (partition, 0)), Ok(vec![0, 1]));
     Ok(())
@@ -274,7 +256,7 @@ fn follower_with_a_stalled_disk_stops_serving_until_caught_up() {
 fn leader_change_ends_long_polls_at_followers_which_then_serve_the_new_epoch() {
     let (mut cluster, partition) = begun();
     commit(&mut cluster, 0, partition, "first");
-    let waiting = ask(&mut cluster, 2, &near(partition, 1, 20_000));
+    let waiting = cluster.ask(2, &near(partition, 1, 20_000));
     cluster.kill(0);
     cluster.pass(Nanos::from_secs(4));
     let (sent_away, _) = answer(&mut cluster, 2, waiting).expect("it need not wait any longer");

@@ -48,8 +48,7 @@ fn produce_at_the_wrong_shard_is_served_in_order_at_every_level() {
     acks.sort_by_key(|(correlation, _)| *correlation);
     let told: Vec<_> = acks.iter().map(|(c, ack)| (*c, ack.base_offset.0)).collect();
     assert_eq!(told, [(1, 1), (2, 2), (3, 3), (4, 4)]);
-    world.ask(client, 9, &fetch_of(&[(elsewhere, 0)], 0, 1));
-    let found = records(&world.take_one(client));
+    let found = records(&world.call(client, 9, &fetch_of(&[(elsewhere, 0)], 0, 1)));
     let values: Vec<_> = found[0].1.iter().map(|(_, value)| value.as_str()).collect();
     assert_eq!(values, ["r0", "r1", "r2", "r3", "r4"]);
     assert_eq!(world.counter(0, "requests_forwarded"), 6);
@@ -66,8 +65,7 @@ fn fetch_across_shards_returns_the_records_of_each() {
     }
     world.take(clients[0]);
     let wanted: Vec<_> = topic.places.iter().map(|place| (place.partition, 0)).collect();
-    world.ask(clients[2], 5, &fetch_of(&wanted, 0, 1));
-    let mut found = records(&world.take_one(clients[2]));
+    let mut found = records(&world.call(clients[2], 5, &fetch_of(&wanted, 0, 1)));
     found.sort_by_key(|(fetched, _)| fetched.partition);
     for (n, (fetched, records)) in found.iter().enumerate() {
         assert_eq!((fetched.partition, fetched.error), (topic.places[n].partition, None));
@@ -108,8 +106,8 @@ fn forwarded_requests_return_specific_errors() {
     world.send(clients[0], &produce(elsewhere, Durability::None, 1, &corrupt));
     assert_eq!(codes(&world.take(clients[0])), [(1, ErrorCode::CorruptBatch)]);
     let unknown = PartitionId(500);
-    world.ask(clients[0], 2, &fetch_of(&[(elsewhere, 7), (unknown, 0)], 30_000, 1));
-    let mut found = records(&world.take_one(clients[0]));
+    let mut found =
+        records(&world.call(clients[0], 2, &fetch_of(&[(elsewhere, 7), (unknown, 0)], 30_000, 1)));
     found.sort_by_key(|(fetched, _)| fetched.partition);
     let errors: Vec<_> = found.iter().map(|(fetched, _)| fetched.error.unwrap()).collect();
     assert_eq!(errors, [ErrorCode::OffsetOutOfRange, ErrorCode::UnknownPartition]);

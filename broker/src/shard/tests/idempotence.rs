@@ -15,9 +15,8 @@ const DURABLE: Durability = Durability::QuorumDurable;
 
 fn world() -> (World, Client, PartitionId) {
     let mut world = World::with(1, |config| config.segment_bytes = 64 << 10);
-    let client = world.client(0);
-    let topic = world.create_topic(client, "orders", 1);
-    (world, client, topic.places[0].partition)
+    let (client, partitions) = world.orders(1);
+    (world, client, partitions[0])
 }
 
 /// Produces a batch, and returns the offset in its acknowledgment.
@@ -29,11 +28,7 @@ fn offset(
     text: &str,
 ) -> Result<Offset, ErrorCode> {
     world.send(client, &produce(partition, DURABLE, 9, &batch_of(producer, text, 2)));
-    let frame = world.take_one(client);
-    match frame.kind {
-        FrameKind::Error => Err(frame.error().code),
-        _ => Ok(frame.ack().base_offset),
-    }
+    world.take_one(client).offset()
 }
 
 #[test]
@@ -132,8 +127,7 @@ fn forwarded_retry_is_acknowledged_with_its_first_offset() {
         world.send(client, &produce(place.partition, DURABLE, correlation, &batch));
         assert_eq!(world.take_one(client).ack().base_offset, Offset(0));
     }
-    world.ask(client, 9, &fetch_of(&[(place.partition, 0)], 0, 1));
-    let frame = world.take_one(client);
+    let frame = world.call(client, 9, &fetch_of(&[(place.partition, 0)], 0, 1));
     let reply = FetchReply::decode(&frame.control).expect("a reply");
     assert_eq!(reply.partitions[0].committed_end, Offset(1));
 }

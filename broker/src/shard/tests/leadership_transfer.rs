@@ -5,7 +5,6 @@ use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId};
 use corelog_protocol::message::{
     ClusterStatus, ClusterStatusReply, FailedPrecondition, Operate, OperateReply, Operation,
-    TopicCreate, TopicCreateReply, TopicSettings,
 };
 use corelog_protocol::{Durability, ErrorCode};
 
@@ -49,15 +48,7 @@ impl Story {
 
     /// Creates another topic, to which `load` produces as well. Returns its partitions and their lanes.
     pub(super) fn create(&mut self, name: &str, partitions: u32) -> Vec<(PartitionId, LaneId)> {
-        let client = self.cluster.world(0).client(0);
-        let settings =
-            TopicSettings { partitions, replicas: 0, retention_ms: None, retention_bytes: None };
-        let create = TopicCreate { name: name.into(), settings, timeout_ms: 0 };
-        self.cluster.world(0).ask(client, 2, &create);
-        self.cluster.pass(Nanos::from_millis(500));
-        let frame = self.cluster.world(0).take_one(client);
-        assert_eq!(frame.kind, FrameKind::TopicCreateReply);
-        let topic = TopicCreateReply::decode(&frame.control).unwrap().topic;
+        let topic = self.cluster.create_topic(name, partitions, None, Nanos::from_millis(500));
         let places: Vec<_> =
             topic.places.iter().map(|place| (place.partition, place.lane)).collect();
         self.partitions.extend(&places);
@@ -82,11 +73,7 @@ impl Story {
 
     /// The broker that leads the metadata.
     pub(super) fn metadata_leader(&self) -> usize {
-        let leads = |at: &usize| {
-            let member = &self.cluster.brokers[*at];
-            member.is_alive && member.world.nodes[0].shard.is_leading_metadata()
-        };
-        (0..self.cluster.brokers.len()).find(leads).expect("somebody leads")
+        self.cluster.metadata_leader().expect("somebody leads")
     }
 
     /// Requests an operation from this broker, as an operator does.
@@ -96,13 +83,9 @@ impl Story {
         operation: Operation,
         check_only: bool,
     ) -> Result<u64, FailedPrecondition> {
-        let client = self.cluster.world(broker).client(0);
-        let operate = Operate { operation, check_only, timeout_ms: 0 };
-        self.cluster.world(broker).ask(client, 3, &operate);
-        self.cluster.run();
-        let frame = self.cluster.world(broker).take_one(client);
+        let frame =
+            self.cluster.call(broker, &Operate { operation, check_only, timeout_ms: 0 }, Nanos(0));
         assert_eq!(frame.kind, FrameKind::OperateReply, "{frame:?}");
-        self.cluster.world(broker).hang_up(client);
         OperateReply::decode(&frame.control).unwrap().result
     }
 
@@ -114,12 +97,8 @@ impl Story {
 
     /// Cluster status as reported by this broker.
     pub(super) fn status(&mut self, broker: usize) -> ClusterStatusReply {
-        let client = self.cluster.world(broker).client(0);
-        self.cluster.world(broker).ask(client, 4, &ClusterStatus);
-        self.cluster.run();
-        let frame = self.cluster.world(broker).take_one(client);
+        let frame = self.cluster.call(broker, &ClusterStatus, Nanos(0));
         assert_eq!(frame.kind, FrameKind::ClusterStatusReply, "{frame:?}");
-        self.cluster.world(broker).hang_up(client);
         ClusterStatusReply::decode(&frame.control).unwrap()
     }
 
@@ -510,8 +489,8 @@ fn any_broker_reports_the_cluster_status_even_without_a_metadata_leader() {
     assert_eq!(status.brokers.len(), 3);
 }
 
-#[test]
-fn lane_is_reassigned_under_load_and_back_again() {
+/// Returns a lane under load with its leader, its two followers, and the broker without a replica.
+fn lane_on_three_of_four() -> (Story, LaneId, [BrokerId; 4]) {
     let mut story = Story::of(4);
     story.run_under_load(25);
     let (_, lane) = story.partitions[0];
@@ -522,9 +501,17 @@ fn lane_is_reassigned_under_load_and_back_again() {
     let joins = (0..4).map(number).find(|id| !old.contains(id)).expect("it is on three of four");
     let leaves = *old.iter().find(|id| **id != leader).unwrap();
     let stays = *old.iter().find(|id| **id != leader && **id != leaves).unwrap();
-    let at = |id: BrokerId| id.0 as usize - 1;
-    let position =
-        |story: &Story, id| story.cluster.brokers[at(id)].world.nodes[0].shard.lane_position(lane);
+    (story, lane, [leader, stays, leaves, joins])
+}
+
+fn at(id: BrokerId) -> usize {
+    id.0 as usize - 1
+}
+
+#[test]
+fn lane_is_reassigned_under_load_and_back_again() {
+    let (mut story, lane, [leader, stays, leaves, joins]) = lane_on_three_of_four();
+    let position = |story: &Story, id| story.cluster.shard(at(id)).lane_position(lane);
     let replace = |replicas: [BrokerId; 3]| Operation::Replace { lane, replicas: replicas.into() };
     let keeper = story.metadata_leader();
     for (replicas, obstacle) in [
@@ -576,17 +563,7 @@ fn lane_is_reassigned_under_load_and_back_again() {
 
 #[test]
 fn reassignment_survives_restarts_of_the_old_and_the_new_replica() {
-    let mut story = Story::of(4);
-    story.run_under_load(25);
-    let (_, lane) = story.partitions[0];
-    story.only(lane);
-    let before = story.lane(lane);
-    let old: Vec<BrokerId> = before.replicas.iter().map(|replica| replica.broker).collect();
-    let leader = before.leader_id().expect("it is led");
-    let joins = (0..4).map(number).find(|id| !old.contains(id)).expect("it is on three of four");
-    let leaves = *old.iter().find(|id| **id != leader).unwrap();
-    let stays = *old.iter().find(|id| **id != leader && **id != leaves).unwrap();
-    let at = |id: BrokerId| id.0 as usize - 1;
+    let (mut story, lane, [leader, stays, leaves, joins]) = lane_on_three_of_four();
     // The new replica is running but cannot reach the leader, so the reassignment waits.
     story.cluster.cut(at(leader), at(joins));
     story.run_under_load(5);
@@ -607,9 +584,7 @@ fn reassignment_survives_restarts_of_the_old_and_the_new_replica() {
     }
     story.cluster.mend(at(leader), at(joins));
     story.run_under_load(60);
-    let shard = |story: &Story, id: BrokerId| {
-        story.cluster.brokers[at(id)].world.nodes[0].shard.lane_position(lane)
-    };
+    let shard = |story: &Story, id: BrokerId| story.cluster.shard(at(id)).lane_position(lane);
     assert_eq!(shard(&story, leaves), None);
     assert_eq!(shard(&story, joins), shard(&story, leader));
     story.cluster.kill(at(leader));

@@ -2,19 +2,17 @@
 
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::Offset;
-use corelog_protocol::message::{TopicCreate, TopicDescribe, TopicDescribeReply, TopicSettings};
+use corelog_protocol::message::TopicDescribe;
 use corelog_protocol::{Durability, ErrorCode};
 
 use super::data::{fetch_of, records};
-use super::world::{World, batch, codes, produce};
+use super::world::{World, batch, codes, produce, topic_create};
 use crate::io::time::Nanos;
 use crate::shard::event::Event;
 
 fn places(world: &mut World, shard: usize) -> Vec<(u32, u32, u16)> {
     let client = world.client(shard);
-    world.ask(client, 1, &TopicDescribe { name: "orders".into() });
-    let reply = TopicDescribeReply::decode(&world.take_one(client).control).unwrap();
-    let places = reply.topic.places.iter();
+    let places = world.describe(client, "orders").places.into_iter();
     places.map(|place| (place.partition.0, place.lane.0, place.shard.0)).collect()
 }
 
@@ -63,8 +61,7 @@ fn restart_with_another_shard_count_serves_the_same_data() {
     let topic = world.create_topic(client, "orders", 6);
     for (n, place) in topic.places.iter().enumerate() {
         let bytes = batch(&format!("of {n}"), 1);
-        world.send(client, &produce(place.partition, Durability::QuorumDurable, 1, &bytes));
-        world.take_one(client).ack();
+        world.commit(client, place.partition, &bytes);
     }
     let lanes: Vec<u32> = places(&mut world, 0).iter().map(|place| place.1).collect();
     for shards in [1, 2, 5] {
@@ -75,8 +72,7 @@ fn restart_with_another_shard_count_serves_the_same_data() {
         assert!(now.iter().all(|place| u32::from(place.2) == (place.1 - 1) % u32::from(shards)));
         let client = world.client(0);
         for (n, place) in topic.places.iter().enumerate() {
-            world.ask(client, 2, &fetch_of(&[(place.partition, 0)], 0, 1));
-            let found = records(&world.take_one(client));
+            let found = records(&world.call(client, 2, &fetch_of(&[(place.partition, 0)], 0, 1)));
             assert_eq!(found[0].1, [(0, format!("of {n}"))], "{shards} shards");
         }
     }
@@ -204,8 +200,7 @@ fn produce_before_recovery_completes_is_refused_as_recovering() {
     assert_eq!(codes(&world.take(client)), [(1, ErrorCode::Recovering)]);
     world.release_disk();
     assert!(world.nodes[0].is_ready);
-    world.send(client, &produce(partition, Durability::QuorumDurable, 2, &batch("x", 1)));
-    assert_eq!(world.take_one(client).ack().base_offset, Offset(0));
+    assert_eq!(world.commit(client, partition, &batch("x", 1)).base_offset, Offset(0));
 }
 
 #[test]
@@ -215,10 +210,7 @@ fn stop_does_not_wait_for_a_stopped_shard_to_apply_a_change() {
     world.tell(1, Event::Stop);
     world.run();
     assert!(world.nodes[1].is_stopped);
-    let settings =
-        TopicSettings { partitions: 1, replicas: 0, retention_ms: None, retention_bytes: None };
-    let create = TopicCreate { name: "late".into(), settings, timeout_ms: 0 };
-    world.ask(client, 7, &create);
+    world.ask(client, 7, &topic_create("late", 1));
     world.run();
     assert!(world.take(client).is_empty(), "nobody says that it is in force on the other shard");
     world.tell(0, Event::Stop);

@@ -1,17 +1,16 @@
 //! A replica whose vote file is damaged or missing.
 
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::LaneId;
+use corelog_protocol::ids::{LaneId, Position};
 
 use crate::io::time::Nanos;
 use crate::limits::BLOCK_BYTES;
 use crate::replica::LaneMessage;
 use crate::sim::cluster::{Cluster, number};
-use corelog_protocol::ids::Position;
 
 /// Returns the metadata leader, another broker, and a lane that the latter leads.
 fn roles(cluster: &Cluster) -> (usize, usize, LaneId) {
-    let shard = |at: usize| &cluster.brokers[at].world.nodes[0].shard;
+    let shard = |at: usize| cluster.shard(at);
     let keeper = (0..3).find(|at| shard(*at).is_leading_metadata()).expect("somebody leads");
     let leader = (keeper + 1) % 3;
     let lanes = shard(keeper).view().state().lanes();
@@ -20,7 +19,7 @@ fn roles(cluster: &Cluster) -> (usize, usize, LaneId) {
 }
 
 fn has(cluster: &Cluster, broker: usize, lane: LaneId) -> Option<Position> {
-    cluster.brokers[broker].world.nodes[0].shard.lane_position(lane)
+    cluster.shard(broker).lane_position(lane)
 }
 
 /// Number of messages about the lane that this broker sent.

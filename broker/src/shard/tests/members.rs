@@ -3,9 +3,10 @@
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, LaneId};
-use corelog_protocol::message::{FailedPrecondition, Hello, Operation, TopicCreate, TopicSettings};
+use corelog_protocol::message::{FailedPrecondition, Hello, Operation};
 
 use super::leadership_transfer::Story;
+use super::world::topic_create;
 use crate::io::time::Nanos;
 use crate::sim::cluster::number;
 
@@ -30,7 +31,7 @@ impl Story {
 
     /// Version of the metadata on this broker.
     fn version(&self, broker: usize) -> u64 {
-        self.cluster.brokers[broker].world.nodes[0].shard.view().version()
+        self.cluster.shard(broker).view().version()
     }
 
     /// Moves all lanes of this broker to the broker that does not have them. First transfers their leadership.
@@ -72,7 +73,7 @@ impl Story {
     }
 
     fn is_out(&self, broker: usize) -> bool {
-        self.cluster.brokers[broker].world.nodes[0].shard.view().is_self_removed()
+        self.cluster.shard(broker).view().is_self_removed()
     }
 }
 
@@ -184,15 +185,9 @@ fn draining_voter_can_lead_the_metadata_although_a_learner_is_not_draining() {
     }
     assert_eq!(story.metadata_leader(), first);
     story.cluster.world(first).is_disk_held = true;
-    let client = story.cluster.world(first).client(0);
-    let settings =
-        TopicSettings { partitions: 1, replicas: 0, retention_ms: None, retention_bytes: None };
-    let create = TopicCreate { name: "meanwhile".into(), settings, timeout_ms: 0 };
-    story.cluster.world(first).ask(client, 2, &create);
+    story.cluster.ask(first, &topic_create("meanwhile", 1));
     story.cluster.pass(Nanos::from_secs(5));
-    let leads = |at: &usize| {
-        story.cluster.brokers[*at].world.nodes[0].shard.is_leading_metadata() && *at != first
-    };
+    let leads = |at: &usize| story.cluster.shard(*at).is_leading_metadata() && *at != first;
     assert!((0..3).any(|at| leads(&at)), "somebody whose disk goes");
     story.cluster.world(first).release_disk();
     story.cluster.pass(Nanos::from_secs(3));
@@ -205,7 +200,7 @@ fn founders_create_lanes_without_a_broker_that_joins_at_the_same_time() {
     cluster.join(&[0, 1, 2]);
     cluster.pass(Nanos::from_secs(5));
     for broker in 0..4 {
-        let view = std::sync::Arc::clone(cluster.brokers[broker].world.nodes[0].shard.view());
+        let view = std::sync::Arc::clone(cluster.shard(broker).view());
         assert_eq!(view.state().brokers().count(), 4);
         assert!(!view.state().lanes().is_empty());
         let all = view.state().lanes().iter().flat_map(|lane| lane.replicas.iter());
@@ -348,8 +343,7 @@ fn wiped_broker_with_an_old_id_is_not_accepted() {
             let other = (0..3).find(|at| *at != keeper && *at != wiped).unwrap();
             story.cluster.kill(other);
             story.cluster.pass(Nanos::from_secs(3));
-            let leads =
-                |at: usize| story.cluster.brokers[at].world.nodes[0].shard.is_leading_metadata();
+            let leads = |at: usize| story.cluster.shard(at).is_leading_metadata();
             assert!(!leads(keeper) && !leads(wiped) && !leads(3));
             story.cluster.restart(other);
         }
@@ -362,9 +356,7 @@ fn wiped_broker_with_an_old_id_is_not_accepted() {
 fn removed_voter_returning_unaware_of_its_removal_cannot_lead() {
     let mut story = Story::with_a_fourth(&[0, 1]);
     let old = story.metadata_leader();
-    for other in (0..4).filter(|at| *at != old) {
-        story.cluster.cut(old, other);
-    }
+    story.cluster.isolate(old);
     story.cluster.pass(Nanos::from_secs(3));
     // The isolated broker is running, but learns nothing of the following changes.
     story.empty(old);
@@ -375,12 +367,10 @@ fn removed_voter_returning_unaware_of_its_removal_cannot_lead() {
     assert!(!story.status(keeper).is_member(number(old)));
     let version = story.version(old);
     assert!(version < story.version(keeper) && !story.is_out(old));
-    for other in (0..4).filter(|at| *at != old) {
-        story.cluster.mend(old, other);
-    }
+    story.cluster.reconnect(old);
     for _ in 0..60 {
         story.run_under_load(1);
-        assert!(!story.cluster.brokers[old].world.nodes[0].shard.is_leading_metadata());
+        assert!(!story.cluster.shard(old).is_leading_metadata());
     }
     assert_eq!(story.metadata_leader(), keeper, "it disturbed nobody");
     assert!(story.is_out(old));
@@ -471,14 +461,12 @@ fn broker_with_failed_metadata_does_not_reject_a_removed_voter() {
 fn broker_cut_off_from_the_metadata_still_links_to_a_joining_broker() {
     let mut cluster = crate::sim::cluster::Cluster::new(3);
     cluster.pass(Nanos::from_secs(5));
-    let leads = |at: &usize| cluster.brokers[*at].world.nodes[0].shard.is_leading_metadata();
-    let first = (0..3).find(leads).expect("a leader");
+    let first = cluster.metadata_leader().expect("a leader");
     let behind = (first + 1) % 3;
-    cluster.cut(behind, first);
-    cluster.cut(behind, (first + 2) % 3);
+    cluster.isolate(behind);
     let new = cluster.join(&[first]);
     cluster.pass(Nanos::from_secs(5));
-    let shard = &cluster.brokers[behind].world.nodes[0].shard;
+    let shard = cluster.shard(behind);
     assert!(shard.view().broker(number(new)).is_none(), "it has not heard of it");
     assert!(shard.parts.connections.links.brokers_up().contains(&number(new)));
 }

@@ -1,12 +1,12 @@
 //! Links between brokers: dialing, handshake, send queues, and rejected brokers.
 
 use corelog_protocol::ErrorCode;
-use corelog_protocol::frame::{FrameHeader, FrameKind};
+use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, ClusterId, Incarnation, ShardId};
 use corelog_protocol::message::{ErrorReply, Hello, Status, StatusReply};
 use corelog_protocol::peer::{PEER_VERSION, PeerHello, PeerHelloReply, PeerIdentity};
 
-use super::world::{CLUSTER, Client, World, codes};
+use super::world::{CLUSTER, Client, World, codes, frame};
 use crate::io::memory::{Memory, Piece};
 use crate::io::time::Nanos;
 use crate::limits::{FRAME_BYTES_HARD, PEER_SEND_BYTES_MAX, REDIAL_MS_MAX, TICK_MS};
@@ -81,7 +81,7 @@ fn broker_missing_at_its_registered_address_is_found_at_its_configured_address()
         }
     });
     cluster.pass(Nanos::from_secs(3));
-    let view = cluster.brokers[0].world.nodes[0].shard.view();
+    let view = cluster.shard(0).view();
     assert_eq!(view.broker(number(1)).map(|record| record.address), Some(address(9)));
     for _ in 0..3 {
         cluster.kill(1);
@@ -212,15 +212,6 @@ fn hello(broker: u32) -> PeerHello {
     PeerHello { version: PEER_VERSION, from }
 }
 
-fn frame(kind: FrameKind, control: &[u8], payload: &[u8]) -> Vec<u8> {
-    let header = FrameHeader::new(kind, 5, control, payload.len());
-    let mut bytes = header.encode().to_vec();
-    bytes.extend_from_slice(control);
-    bytes.resize(header.payload_range().start, 0);
-    bytes.extend_from_slice(payload);
-    bytes
-}
-
 fn lone_member() -> World {
     let mut world = World::unstarted(1, clustered);
     world.start();
@@ -251,12 +242,12 @@ fn invalid_broker_handshakes_are_refused() {
         (bad(|hello| hello.from.cluster = ClusterId(1)), ErrorCode::WrongCluster),
         (bad(|hello| hello.from.incarnation = Incarnation(51)), ErrorCode::WrongCluster),
         (bad(|hello| hello.from.broker = BrokerId(1)), ErrorCode::WrongCluster),
-        (frame(FrameKind::PeerHello, b"garbage", b""), ErrorCode::Malformed),
-        (frame(FrameKind::PeerHello, &[0; 48], b""), ErrorCode::Malformed),
-        (frame(FrameKind::PeerHello, &hello(2).encode(), b"more"), ErrorCode::HelloRequired),
-        (frame(FrameKind::PeerHelloReply, &hello(2).encode(), b""), ErrorCode::HelloRequired),
-        (frame(FrameKind::PeerLane, b"c", b"entries"), ErrorCode::HelloRequired),
-        (frame(FrameKind::PeerMetadata, b"c", b""), ErrorCode::HelloRequired),
+        (frame(FrameKind::PeerHello, 5, b"garbage", b""), ErrorCode::Malformed),
+        (frame(FrameKind::PeerHello, 5, &[0; 48], b""), ErrorCode::Malformed),
+        (frame(FrameKind::PeerHello, 5, &hello(2).encode(), b"more"), ErrorCode::HelloRequired),
+        (frame(FrameKind::PeerHelloReply, 5, &hello(2).encode(), b""), ErrorCode::HelloRequired),
+        (frame(FrameKind::PeerLane, 5, b"c", b"entries"), ErrorCode::HelloRequired),
+        (frame(FrameKind::PeerMetadata, 5, b"c", b""), ErrorCode::HelloRequired),
     ] {
         let stranger = world.connect(0);
         world.send(stranger, &bytes);
@@ -281,7 +272,7 @@ fn client_requests_on_broker_links_and_broker_messages_from_clients_are_refused(
     let mut world = lone_member();
     let broker = peer(&mut world, 2);
     for kind in [FrameKind::PeerMetadata, FrameKind::PeerFence, FrameKind::PeerChange] {
-        world.send(broker, &frame(kind, b"control", b""));
+        world.send(broker, &frame(kind, 5, b"control", b""));
     }
     assert_eq!(world.counter(0, "peer_frames_in"), 3);
     assert!(world.take_bytes(broker).is_empty());
@@ -291,7 +282,7 @@ fn client_requests_on_broker_links_and_broker_messages_from_clients_are_refused(
 
     let client = world.client(0);
     for kind in [FrameKind::PeerHello, FrameKind::PeerLane, FrameKind::PeerChangeReply] {
-        world.send(client, &frame(kind, &hello(2).encode(), b"payload"));
+        world.send(client, &frame(kind, 5, &hello(2).encode(), b"payload"));
         assert_eq!(codes(&world.take(client)), [(5, ErrorCode::Unsupported)], "{kind}");
     }
     assert!(!world.is_closed(client));
@@ -332,7 +323,7 @@ fn broker_with_an_outdated_disk_copy_is_rejected_until_the_operator_accepts_it()
     let mut cluster = Cluster::new(3);
     cluster.pass(Nanos::from_secs(5));
     let known = |cluster: &Cluster| {
-        let view = cluster.brokers[0].world.nodes[0].shard.view();
+        let view = cluster.shard(0).view();
         view.broker(number(1)).map(|record| record.age)
     };
     assert_eq!(known(&cluster), Some(1));

@@ -5,16 +5,10 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{Offsets, OffsetsQuery, OffsetsReply, TopicDescribe};
 use corelog_protocol::{Durability, ErrorCode};
 
-use super::data::{fetch_of, records};
+use super::data::{fetch_of, records, world_with_topic};
+use super::pressure::fill_pipeline;
 use super::world::{Client, World, batch, codes, produce};
 use crate::io::time::Nanos;
-
-fn world_with_topic(partitions: u32) -> (World, Client, Vec<PartitionId>) {
-    let mut world = World::new(1);
-    let client = world.client(0);
-    let topic = world.create_topic(client, "orders", partitions);
-    (world, client, topic.places.iter().map(|place| place.partition).collect())
-}
 
 #[test]
 fn fetch_with_a_duplicate_partition_is_refused() {
@@ -67,16 +61,14 @@ fn closed_connection_ends_all_its_long_polls() {
 #[test]
 fn lane_that_failed_during_recovery_reports_an_error_instead_of_empty_partitions() {
     let (mut world, client, partitions) = world_with_topic(1);
-    world.send(client, &produce(partitions[0], Durability::QuorumDurable, 1, &batch("kept", 1)));
-    world.take_one(client).ack();
+    world.commit(client, partitions[0], &batch("kept", 1));
     world.crash_and_restart(1);
     let client = world.client(0);
     let lane = world.nodes[0].shard.parts.partitions.get(partitions[0]).unwrap().lane;
     let lane = &mut world.nodes[0].shard.parts.lanes[usize::from(lane)];
     lane.is_recovered = false;
     lane.state = crate::shard::lane::LaneState::Failed;
-    world.ask(client, 1, &fetch_of(&[(partitions[0], 0)], 30_000, 1));
-    let found = records(&world.take_one(client));
+    let found = records(&world.call(client, 1, &fetch_of(&[(partitions[0], 0)], 30_000, 1)));
     assert_eq!(found[0].0.error, Some(ErrorCode::StorageUnavailable));
     let query = OffsetsQuery { partition: partitions[0], timestamp: None };
     world.ask(client, 2, &Offsets { partitions: vec![query] });
@@ -90,9 +82,8 @@ fn cold_world() -> (World, PartitionId) {
     let client = world.client(0);
     let partition = world.create_topic(client, "orders", 1).places[0].partition;
     let bytes = batch(&"z".repeat(200 << 10), 1);
-    for n in 0..10 {
-        world.send(client, &produce(partition, Durability::QuorumDurable, n, &bytes));
-        world.take_one(client).ack();
+    for _ in 0..10 {
+        world.commit(client, partition, &bytes);
     }
     world.crash_and_restart(1);
     (world, partition)
@@ -139,8 +130,7 @@ fn fetch_across_shards_ends_with_its_connection() {
     assert!(world.nodes.iter().all(|node| node.shard.is_idle()), "on both shards");
     // A payload counts against the sender's budget until the other shard has received it.
     let there = topic.places.iter().find(|place| place.shard.0 == 0).unwrap().partition;
-    world.send(clients[1], &produce(there, Durability::QuorumDurable, 6, &batch("x", 1)));
-    world.take_one(clients[1]).ack();
+    world.commit(clients[1], there, &batch("x", 1));
     world.ask(clients[1], 7, &fetch_of(&[(there, 0)], 0, 1));
     assert_eq!(records(&world.take_one(clients[1]))[0].1.len(), 1);
     assert!(world.nodes.iter().all(|node| node.shard.is_idle()));
@@ -176,13 +166,8 @@ fn client_that_does_not_read_gets_no_large_replies_when_memory_is_short() {
 fn first_connection_waiting_for_a_lane_keeps_its_position_after_a_failed_retry() {
     let (mut world, first, partitions) = world_with_topic(1);
     let others: Vec<Client> = (0..5).map(|_| world.client(0)).collect();
-    world.is_disk_held = true;
+    let sent = fill_pipeline(&mut world, first, partitions[0]);
     let large = batch(&"z".repeat(200 << 10), 1);
-    let mut sent = 0;
-    while world.counter(0, "lane_busy") == 0 {
-        world.send(first, &produce(partitions[0], Durability::QuorumDurable, sent, &large));
-        sent += 1;
-    }
     for &client in &others {
         world.send(client, &produce(partitions[0], Durability::QuorumDurable, 7, &large));
     }

@@ -6,7 +6,7 @@ use corelog_protocol::produce::Produce;
 use corelog_protocol::{Durability, ErrorCode};
 
 use super::data::fetch_of;
-use super::world::{Client, World, batch, produce, produce_with};
+use super::world::{Client, World, batch, produce, produce_head, produce_with};
 use crate::io::memory::Memory;
 use crate::io::time::Nanos;
 use crate::limits::SEND_TICKS_MAX;
@@ -31,6 +31,19 @@ fn tally(world: &mut World, client: Client) -> (usize, usize) {
         assert!(error.retry_after_ms > 0, "a refusal has a hint");
     }
     (acks, frames.len() - acks)
+}
+
+/// Holds the disk and sends batches until the lane is busy. Returns their number.
+pub fn fill_pipeline(world: &mut World, client: Client, partition: PartitionId) -> u64 {
+    world.is_disk_held = true;
+    let large = batch(&"z".repeat(200 << 10), 1);
+    let mut sent = 0;
+    while world.counter(0, "lane_busy") == 0 {
+        world.send(client, &produce(partition, Durability::QuorumDurable, sent, &large));
+        sent += 1;
+        assert!(sent < 1_000, "the pipeline has a bound");
+    }
+    sent
 }
 
 #[test]
@@ -63,14 +76,7 @@ fn stalled_disk_leaves_no_request_unanswered_and_stays_within_the_memory_budget(
 #[test]
 fn connections_waiting_for_a_lane_are_served_in_order() {
     let (mut world, clients, partition) = world(256 << 20, 8);
-    world.is_disk_held = true;
-    let large = batch(&"z".repeat(200 << 10), 1);
-    let mut sent = 0;
-    while world.counter(0, "lane_busy") == 0 {
-        world.send(clients[0], &produce(partition, Durability::QuorumDurable, sent, &large));
-        sent += 1;
-        assert!(sent < 1_000, "the pipeline has a bound");
-    }
+    let sent = fill_pipeline(&mut world, clients[0], partition);
     for &client in &clients[1..] {
         world.send(client, &produce(partition, Durability::QuorumDurable, 7, &batch("small", 1)));
     }
@@ -88,21 +94,9 @@ fn connections_waiting_for_a_lane_are_served_in_order() {
 #[test]
 fn batch_waiting_for_space_expires_at_its_deadline() {
     let (mut world, clients, partition) = world(256 << 20, 3);
-    world.is_disk_held = true;
-    let large = batch(&"z".repeat(200 << 10), 1);
-    let mut sent = 0;
-    while world.counter(0, "lane_busy") == 0 {
-        world.send(clients[0], &produce(partition, Durability::QuorumDurable, sent, &large));
-        sent += 1;
-    }
-    let wish = |timeout_ms| Produce {
-        partition,
-        timeout_ms,
-        durability: Durability::QuorumDurable,
-        want_stages: false,
-        sent_before: false,
-        former: None,
-    };
+    fill_pipeline(&mut world, clients[0], partition);
+    let wish =
+        |timeout_ms| Produce { timeout_ms, ..produce_head(partition, Durability::QuorumDurable) };
     world.send(clients[1], &produce_with(wish(3_000), 1, &batch("in vain", 1)));
     world.send(clients[2], &produce_with(wish(60_000), 2, &batch("patient", 1)));
     world.pass(Nanos::from_secs(2));

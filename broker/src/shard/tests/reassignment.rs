@@ -128,9 +128,8 @@ fn new_replica_becomes_leader_if_the_remaining_old_one_lacks_entries() {
     story.cluster.world(stays).is_disk_held = true;
     story.run_under_load(60);
     // The old replica has left, and the remaining follower lacks the latest entries.
-    let position = |story: &Story, at: usize| {
-        story.cluster.brokers[at].world.nodes[0].shard.lane_position(lane).expect("a replica")
-    };
+    let position =
+        |story: &Story, at: usize| story.cluster.shard(at).lane_position(lane).expect("a replica");
     assert_eq!(position(&story, joins), position(&story, leader));
     assert!(position(&story, stays) < position(&story, leader));
     story.cluster.kill(leader);

@@ -2,7 +2,6 @@
 
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
-use corelog_protocol::message::{TopicCreate, TopicCreateReply, TopicSettings};
 use corelog_protocol::{Durability, ErrorCode};
 
 use super::data::{fetch_of, records};
@@ -22,14 +21,7 @@ pub fn begun_with(retention_bytes: Option<u64>, scrub: u64) -> (Cluster, Vec<Par
         config.memory_bytes = 8 << 20;
     });
     cluster.pass(Nanos::from_secs(3));
-    let settings =
-        TopicSettings { partitions: 3, replicas: 0, retention_ms: None, retention_bytes };
-    let client = cluster.world(0).client(0);
-    let create = TopicCreate { name: "t".into(), settings, timeout_ms: 0 };
-    cluster.world(0).ask(client, 7, &create);
-    cluster.pass(Nanos::from_secs(2));
-    let frame = cluster.world(0).take_one(client);
-    let topic = TopicCreateReply::decode(&frame.control).expect("it is made").topic;
+    let topic = cluster.create_topic("t", 3, retention_bytes, Nanos::from_secs(2));
     (cluster, topic.places.iter().map(|place| place.partition).collect())
 }
 
@@ -167,10 +159,7 @@ fn leader_with_a_corrupt_entry_transfers_leadership_and_is_repaired() {
     fill(&mut cluster, partition, 0..60);
     cluster.pass(Nanos::from_secs(1));
     assert!(cluster.world(2).rot(name(5).as_bytes()) > 0);
-    let client = cluster.world(2).client(0);
-    cluster.world(2).ask(client, 5, &fetch_of(&[(partition, 5)], 0, 0));
-    cluster.pass(Nanos::from_millis(10));
-    let frame = cluster.world(2).take_one(client);
+    let frame = cluster.call(2, &fetch_of(&[(partition, 5)], 0, 0), Nanos::from_millis(10));
     let (fetched, found) = records(&frame).remove(0);
     assert_eq!((fetched.error, found), (Some(ErrorCode::NotLeader), vec![]), "others have it");
     cluster.pass(Nanos::from_secs(5));

@@ -23,10 +23,7 @@ fn read(cluster: &mut Cluster, partition: PartitionId, end: u64) -> Vec<(u64, Fo
             return found;
         }
         let at = leader(cluster, partition);
-        let client = cluster.world(at).client(0);
-        cluster.world(at).ask(client, 5, &fetch_of(&[(partition, next)], 0, 0));
-        cluster.pass(Nanos::from_millis(50));
-        let frame = cluster.world(at).take_one(client);
+        let frame = cluster.call(at, &fetch_of(&[(partition, next)], 0, 0), Nanos::from_millis(50));
         assert_eq!(frame.kind, FrameKind::FetchReply);
         let (fetched, records) = records(&frame).remove(0);
         match (fetched.error, fetched.corrupt) {
@@ -73,12 +70,17 @@ fn restart_all(cluster: &mut Cluster) {
     cluster.pass(Nanos::from_secs(8));
 }
 
+/// A partition with so many values on all replicas. `scrub`: bytes per second.
+fn filled(values: u64, scrub: u64) -> (Cluster, PartitionId) {
+    let (mut cluster, partitions) = begun_with(None, scrub);
+    fill(&mut cluster, partitions[0], 0..values);
+    cluster.pass(Nanos::from_secs(1));
+    (cluster, partitions[0])
+}
+
 #[test]
 fn entry_corrupt_on_all_replicas_loses_only_its_own_offsets() {
-    let (mut cluster, partitions) = begun_with(None, 1 << 20);
-    let partition = partitions[0];
-    fill(&mut cluster, partition, 0..60);
-    cluster.pass(Nanos::from_secs(1));
+    let (mut cluster, partition) = filled(60, 1 << 20);
     for at in 0..3 {
         rot(&mut cluster, at, 5);
     }
@@ -91,10 +93,7 @@ fn entry_corrupt_on_all_replicas_loses_only_its_own_offsets() {
 
 #[test]
 fn entry_corrupt_on_all_replicas_loses_only_its_own_offsets_after_a_full_restart() {
-    let (mut cluster, partitions) = begun_with(None, 0);
-    let partition = partitions[0];
-    fill(&mut cluster, partition, 0..62);
-    cluster.pass(Nanos::from_secs(1));
+    let (mut cluster, partition) = filled(62, 0);
     for at in 0..3 {
         cluster.kill(at);
         // In segments that recovery reads.
@@ -113,10 +112,7 @@ fn entry_corrupt_on_all_replicas_loses_only_its_own_offsets_after_a_full_restart
 #[test]
 fn different_corrupt_entries_on_each_replica_are_all_repaired() {
     for restarts in [false, true] {
-        let (mut cluster, partitions) = begun_with(None, 1 << 20);
-        let partition = partitions[0];
-        fill(&mut cluster, partition, 0..62);
-        cluster.pass(Nanos::from_secs(1));
+        let (mut cluster, partition) = filled(62, 1 << 20);
         for at in 0..3 {
             if restarts {
                 cluster.kill(at);
@@ -144,10 +140,7 @@ fn different_corrupt_entries_on_each_replica_are_all_repaired() {
 
 #[test]
 fn entry_corrupt_on_two_replicas_is_repaired_when_the_third_returns() {
-    let (mut cluster, partitions) = begun_with(None, 1 << 20);
-    let partition = partitions[0];
-    fill(&mut cluster, partition, 0..60);
-    cluster.pass(Nanos::from_secs(1));
+    let (mut cluster, partition) = filled(60, 1 << 20);
     let at = leader(&mut cluster, partition);
     let others: Vec<usize> = (0..3).filter(|other| *other != at).collect();
     cluster.kill(others[0]);
@@ -165,10 +158,7 @@ fn entry_corrupt_on_two_replicas_is_repaired_when_the_third_returns() {
 /// Only the leader had the entry, and it was never acknowledged at a quorum level.
 #[test]
 fn uncommitted_corrupt_entry_is_dropped_and_not_marked_as_lost() {
-    let (mut cluster, partitions) = begun_with(None, 0);
-    let partition = partitions[0];
-    fill(&mut cluster, partition, 0..62);
-    cluster.pass(Nanos::from_secs(1));
+    let (mut cluster, partition) = filled(62, 0);
     let at = leader(&mut cluster, partition);
     (0..3).filter(|other| *other != at).for_each(|other| cluster.kill(other));
     let client = cluster.world(at).client(0);
@@ -186,10 +176,7 @@ fn uncommitted_corrupt_entry_is_dropped_and_not_marked_as_lost() {
 /// The entry is from the current epoch, so the follower repairs it in place. It copies none of the later entries again.
 #[test]
 fn restarted_follower_repairs_a_corrupt_entry_without_truncating_its_log() {
-    let (mut cluster, partitions) = begun_with(None, 0);
-    let partition = partitions[0];
-    fill(&mut cluster, partition, 0..62);
-    cluster.pass(Nanos::from_secs(1));
+    let (mut cluster, partition) = filled(62, 0);
     let at = leader(&mut cluster, partition);
     let follower = (at + 1) % 3;
     cluster.kill(follower);

@@ -1,8 +1,7 @@
 //! A lane with three replicas: acknowledgments, failover, and leaders that are isolated or stalled.
 
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::{BrokerId, LaneId, PartitionId};
-use corelog_protocol::message::{TopicCreate, TopicSettings};
+use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, Position};
 use corelog_protocol::produce::ProduceAck;
 use corelog_protocol::{Durability, ErrorCode};
 
@@ -15,7 +14,6 @@ use crate::limits::{
 };
 use crate::shard::event::Event;
 use crate::sim::cluster::{Cluster, number};
-use corelog_protocol::ids::Position;
 
 const LANE: LaneId = LaneId(1);
 
@@ -31,28 +29,20 @@ fn begun_with(memory_bytes: usize) -> (Cluster, PartitionId) {
     });
     cluster.pass(Nanos::from_secs(3));
     assert_eq!(leader(&cluster, 1), Some(number(0)));
-    let client = cluster.world(0).client(0);
-    let settings =
-        TopicSettings { partitions: 3, replicas: 0, retention_ms: None, retention_bytes: None };
-    let create = TopicCreate { name: "t".into(), settings, timeout_ms: 0 };
-    cluster.world(0).ask(client, 1, &create);
-    cluster.run();
-    cluster.pass(Nanos::from_secs(1));
-    assert_eq!(cluster.world(0).take_one(client).kind, FrameKind::TopicCreateReply);
-    let state = cluster.brokers[0].world.nodes[0].shard.view().state();
-    let topic = state.topic("t").expect("made");
-    let partition = topic.partitions().find(|(_, link)| link.lane == LANE).expect("one each").0;
+    let topic = cluster.create_topic("t", 3, None, Nanos::from_secs(1));
+    let partition =
+        topic.places.iter().find(|place| place.lane == LANE).expect("one each").partition;
     (cluster, partition)
 }
 
 /// Leader of lane 1 in the view of a broker.
 fn leader(cluster: &Cluster, seen_by: usize) -> Option<BrokerId> {
-    let view = cluster.brokers[seen_by].world.nodes[0].shard.view();
+    let view = cluster.shard(seen_by).view();
     view.lane(LANE).and_then(|lane| lane.leader_id())
 }
 
 fn has(cluster: &Cluster, broker: usize) -> Position {
-    cluster.brokers[broker].world.nodes[0].shard.lane_position(LANE).expect("a replica")
+    cluster.shard(broker).lane_position(LANE).expect("a replica")
 }
 
 fn send(cluster: &mut Cluster, to: usize, partition: PartitionId, level: Durability) -> Client {
@@ -71,8 +61,7 @@ fn level_of(cluster: &mut Cluster, broker: usize, client: Client) -> Durability 
 fn replicated_batch_is_acknowledged_at_its_durability_level() {
     let (mut cluster, partition) = begun();
     // Without followers, only the levels that need just the leader are acknowledged.
-    cluster.cut(0, 1);
-    cluster.cut(0, 2);
+    cluster.isolate(0);
     let memory = send(&mut cluster, 0, partition, Durability::LeaderMemory);
     assert_eq!(level_of(&mut cluster, 0, memory), Durability::LeaderMemory);
     let durable = send(&mut cluster, 0, partition, Durability::LeaderDurable);
@@ -82,8 +71,7 @@ fn replicated_batch_is_acknowledged_at_its_durability_level() {
     cluster.pass(Nanos::from_millis(50));
     assert!(cluster.world(0).take(received).is_empty());
     assert!(cluster.world(0).take(committed).is_empty());
-    cluster.mend(0, 1);
-    cluster.mend(0, 2);
+    cluster.reconnect(0);
     cluster.pass(Nanos::from_secs(1));
     let received = level_of(&mut cluster, 0, received);
     assert!(received.is_quorum(), "{received}");
@@ -102,8 +90,7 @@ fn quorum_memory_level_waits_for_no_disk() {
 #[test]
 fn duplicate_is_acknowledged_at_once_if_its_level_is_already_reached() {
     let (mut cluster, partition) = begun();
-    cluster.cut(0, 1);
-    cluster.cut(0, 2);
+    cluster.isolate(0);
     let client = cluster.world(0).client(0);
     let batch = batch_of((1, 0, 0), "record", 3);
     for turn in 0..2 {
@@ -166,8 +153,7 @@ fn isolated_leader_truncates_its_uncommitted_entries_and_can_lead_again() {
     let first = send(&mut cluster, 0, partition, Durability::QuorumDurable);
     cluster.pass(Nanos::from_millis(100));
     assert_eq!(level_of(&mut cluster, 0, first), Durability::QuorumDurable);
-    cluster.cut(0, 1);
-    cluster.cut(0, 2);
+    cluster.isolate(0);
     let lonely = send(&mut cluster, 0, partition, Durability::QuorumDurable);
     cluster.pass(Nanos::from_secs(3));
     let error = cluster.world(0).take_one(lonely).error();
@@ -179,15 +165,12 @@ fn isolated_leader_truncates_its_uncommitted_entries_and_can_lead_again() {
     cluster.pass(Nanos::from_millis(500));
     let ack: ProduceAck = cluster.world(heir).take_one(second).ack();
     assert_eq!((ack.base_offset.0, ack.level), (3, Durability::QuorumDurable));
-    cluster.mend(0, 1);
-    cluster.mend(0, 2);
+    cluster.reconnect(0);
     cluster.pass(Nanos::from_secs(3));
     assert_eq!(has(&cluster, 0), has(&cluster, heir), "what nobody had is gone");
     assert!(cluster.counter(0, 0, "lane_truncations") > 0);
     // Isolates the new leader. The next leader continues a log in which it may have led an earlier epoch.
-    let other = 3 - heir;
-    cluster.cut(heir, 0);
-    cluster.cut(heir, other);
+    cluster.isolate(heir);
     cluster.pass(Nanos::from_secs(4));
     let next = leader(&cluster, 0).expect("one of two leads").0 as usize - 1;
     assert_ne!(next, heir);
@@ -195,8 +178,7 @@ fn isolated_leader_truncates_its_uncommitted_entries_and_can_lead_again() {
     cluster.pass(Nanos::from_millis(500));
     let ack = cluster.world(next).take_one(third).ack();
     assert_eq!((ack.base_offset.0, ack.level), (6, Durability::QuorumDurable));
-    cluster.mend(heir, 0);
-    cluster.mend(heir, other);
+    cluster.reconnect(heir);
     cluster.pass(Nanos::from_secs(3));
     assert!((1..3).all(|broker| has(&cluster, broker) == has(&cluster, 0)));
 }
@@ -207,7 +189,7 @@ fn lanes_of_a_killed_broker_fail_over_before_the_detection_timeout() {
         let (mut cluster, _) = begun();
         let witness = (victim + 1) % 3;
         let led_by_victim = |cluster: &Cluster| {
-            let view = cluster.brokers[witness].world.nodes[0].shard.view();
+            let view = cluster.shard(witness).view();
             let led = |lane: &LaneRecord| lane.leader_id().is_none_or(|it| it == number(victim));
             view.state().lanes().iter().filter(|lane| lane.is_replicated() && led(lane)).count()
         };
@@ -224,13 +206,8 @@ fn lanes_of_a_killed_broker_fail_over_before_the_detection_timeout() {
 fn stop_completes_when_a_stopped_log_has_entries_to_truncate() {
     let mut cluster = Cluster::with(&[1, 1, 1], |config| config.lanes_per_shard = 2);
     cluster.pass(Nanos::from_secs(3));
-    let client = cluster.world(0).client(0);
-    let settings =
-        TopicSettings { partitions: 6, replicas: 0, retention_ms: None, retention_bytes: None };
-    let create = TopicCreate { name: "t".into(), settings, timeout_ms: 0 };
-    cluster.world(0).ask(client, 1, &create);
-    cluster.pass(Nanos::from_secs(1));
-    let view = cluster.brokers[0].world.nodes[0].shard.view();
+    cluster.create_topic("t", 6, None, Nanos::from_secs(1));
+    let view = cluster.shard(0).view();
     let topic = view.state().topic("t").expect("made");
     let is_led = |lane| view.lane(lane).is_some_and(|lane| lane.leader_id() == Some(number(0)));
     let led: Vec<_> = (topic.partitions())
@@ -239,22 +216,20 @@ fn stop_completes_when_a_stopped_log_has_entries_to_truncate() {
         .collect();
     let [(void, lane), (slow, other)] = led[..] else { panic!("{led:?}") };
 
-    cluster.cut(0, 1);
-    cluster.cut(0, 2);
+    cluster.isolate(0);
     cluster.world(0).held_lane = Some(other);
     cluster.world(0).is_disk_held = true;
     send(&mut cluster, 0, void, Durability::QuorumDurable);
     send(&mut cluster, 0, slow, Durability::LeaderDurable);
     cluster.pass(Nanos::from_secs(3));
-    let view = cluster.brokers[1].world.nodes[0].shard.view();
+    let view = cluster.shard(1).view();
     let heir = view.lane(lane).and_then(|lane| lane.leader_id()).expect("another leads");
     assert_ne!(heir, number(0));
     let heir = heir.0 as usize - 1;
     cluster.world(0).tell(0, Event::Stop);
     // The isolated broker does not learn that it no longer leads.
     cluster.pass(Nanos::from_millis(STOP_DRAIN_MS + 100));
-    cluster.mend(0, 1);
-    cluster.mend(0, 2);
+    cluster.reconnect(0);
     cluster.pass(Nanos::from_secs(1));
     assert!(!cluster.brokers[0].world.nodes[0].is_stopped, "its disk still has something to do");
     cluster.world(0).release_disk();
@@ -264,9 +239,7 @@ fn stop_completes_when_a_stopped_log_has_entries_to_truncate() {
     cluster.kill(0);
     cluster.restart(0);
     cluster.pass(Nanos::from_secs(5));
-    let position = |cluster: &Cluster, broker: usize| {
-        cluster.brokers[broker].world.nodes[0].shard.lane_position(lane)
-    };
+    let position = |cluster: &Cluster, broker: usize| cluster.shard(broker).lane_position(lane);
     assert_eq!(position(&cluster, 0), position(&cluster, heir));
 }
 
@@ -322,10 +295,10 @@ fn former_leader_with_an_identical_log_follows_without_truncation() {
         assert_eq!(ack.base_offset.0, 3 * turn, "turn {turn}, broker {led_by}");
         // Isolates the leader while no batch is in flight.
         let others: Vec<usize> = (0..3).filter(|other| *other != led_by).collect();
-        others.iter().for_each(|&other| cluster.cut(led_by, other));
+        cluster.isolate(led_by);
         cluster.pass(Nanos::from_secs(3));
         assert_ne!(leader(&cluster, others[0]), Some(number(led_by)));
-        others.iter().for_each(|&other| cluster.mend(led_by, other));
+        cluster.reconnect(led_by);
         cluster.pass(Nanos::from_secs(3));
         assert!((1..3).all(|broker| has(&cluster, broker) == has(&cluster, 0)), "turn {turn}");
     }

@@ -68,19 +68,6 @@ impl SimDisk {
         self.trace.as_deref().unwrap_or_default()
     }
 
-    /// The image after the first `prefix` steps of the trace and a crash, if the disk was loaded from
-    /// `first`. To walk over many prefixes, keep a [`Files`] and apply one step at a time.
-    pub fn crash_image(
-        &self,
-        first: &Image,
-        prefix: usize,
-        keep: impl FnMut(&Loose) -> bool,
-    ) -> Image {
-        let mut files = Files::load(first);
-        self.trace()[..prefix].iter().for_each(|step| files.apply(step));
-        files.crash(keep)
-    }
-
     pub fn files(&self) -> &Files {
         &self.files
     }
@@ -420,6 +407,12 @@ mod tests {
             rig
         }
 
+        fn durable() -> Self {
+            let mut rig = Self::new();
+            rig.durable_file();
+            rig
+        }
+
         fn done(&mut self, order: DiskOrder) {
             assert_eq!(self.disk.apply(0, order, &mut self.memory), DiskDone::Done);
         }
@@ -459,8 +452,7 @@ mod tests {
 
     #[test]
     fn flush_covers_only_writes_that_completed_before_it() {
-        let mut rig = Rig::new();
-        rig.durable_file();
+        let mut rig = Rig::durable();
         let write = rig.write(0, 7);
         rig.done(write);
         let late_write = rig.write(4096, 8);
@@ -477,8 +469,7 @@ mod tests {
 
     #[test]
     fn write_in_flight_survives_in_any_subset_of_its_sectors() {
-        let mut rig = Rig::new();
-        rig.durable_file();
+        let mut rig = Rig::durable();
         let write = rig.write(4096, 9);
         rig.start(write);
         assert_eq!(rig.disk.files().loose().len(), 8);
@@ -497,8 +488,7 @@ mod tests {
 
     #[test]
     fn after_a_failed_flush_a_later_one_that_succeeds_makes_nothing_durable() {
-        let mut rig = Rig::new();
-        rig.durable_file();
+        let mut rig = Rig::durable();
         let write = rig.write(0, 7);
         rig.done(write);
         let flush = rig.start(DiskOrder::Flush { file: FILE });
@@ -513,8 +503,7 @@ mod tests {
 
     #[test]
     fn names_survive_in_order_or_not_at_all() {
-        let mut rig = Rig::new();
-        rig.durable_file();
+        let mut rig = Rig::durable();
         rig.done(DiskOrder::Rename { file: FILE, to: at("lanes/b") });
         rig.done(DiskOrder::Create { file: FileId(2), place: at("lanes/a"), bytes: 4096 });
         rig.done(DiskOrder::Remove { place: at("lanes/b") });
@@ -540,14 +529,14 @@ mod tests {
 
     #[test]
     fn a_replayed_trace_crashes_like_the_disk_itself() {
-        let mut rig = Rig::new();
-        rig.durable_file();
+        let mut rig = Rig::durable();
         let write = rig.write(8192, 3);
         rig.start(write);
-        let prefix = rig.disk.trace().len();
         let keep = |loose: &Loose| matches!(loose, Loose::Sector { position, .. } if *position < 8192 + 1024);
-        assert_eq!(rig.disk.crash_image(&Image::default(), prefix, keep), rig.disk.crash(keep));
-        assert!(rig.disk.crash_image(&Image::default(), 0, keep).files.is_empty());
+        let mut files = Files::load(&Image::default());
+        assert!(files.crash(keep).files.is_empty());
+        rig.disk.trace().iter().for_each(|step| files.apply(step));
+        assert_eq!(files.crash(keep), rig.disk.crash(keep));
     }
 
     #[test]
@@ -563,8 +552,7 @@ mod tests {
 
     #[test]
     fn bad_block_stays_unreadable_over_power_cuts_until_written_again() {
-        let mut rig = Rig::new();
-        rig.durable_file();
+        let mut rig = Rig::durable();
         rig.disk.files_mut().spoil_block(InodeId(0), 4096);
         rig.disk = SimDisk::load(&rig.disk.crash(|_| true));
         rig.disk.apply(0, DiskOrder::Open { file: FILE, place: at("lanes/a") }, &mut rig.memory);
@@ -584,8 +572,7 @@ mod tests {
 
     #[test]
     fn a_misdirected_write_damages_another_place_and_leaves_its_own() {
-        let mut rig = Rig::new();
-        rig.durable_file();
+        let mut rig = Rig::durable();
         let write = rig.write(0, 5);
         let op = rig.start(write);
         rig.disk.finish(0, op, Some(Fault::Misdirect { blocks: 2 }), &mut rig.memory);

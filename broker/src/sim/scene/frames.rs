@@ -2,7 +2,7 @@
 
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::frame::{FrameHeader, FrameKind};
-use corelog_protocol::ids::{PartitionId, ProducerId};
+use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 use corelog_protocol::message::{
     Encoder, ErrorReply, Hello, Message, Offsets, OffsetsQuery, OffsetsReply, TopicCreate,
     TopicCreateReply, TopicDescribe, TopicDescribeReply, TopicInfo, TopicSettings,
@@ -28,6 +28,14 @@ impl Frame {
         assert_eq!(self.kind, FrameKind::Error, "{self:?}");
         ErrorReply::decode(&self.control).unwrap()
     }
+    /// The base offset of an acknowledgment, or the code of a refusal.
+    pub fn offset(&self) -> Result<Offset, ErrorCode> {
+        match self.kind {
+            FrameKind::Error => Err(self.error().code),
+            _ => Ok(self.ack().base_offset),
+        }
+    }
+
     pub fn ack(&self) -> ProduceAck {
         if self.kind == FrameKind::Error {
             panic!("{:?}", self.error());
@@ -78,9 +86,27 @@ impl World {
         frames.remove(0)
     }
 
+    /// Sends a request and returns its reply, which must come at once and alone.
+    pub fn call(&mut self, client: Client, correlation: u64, message: &impl Message) -> Frame {
+        self.ask(client, correlation, message);
+        self.take_one(client)
+    }
+
+    /// Sends a batch at level `quorum_durable` and returns its acknowledgment.
+    pub fn commit(&mut self, client: Client, partition: PartitionId, batch: &[u8]) -> ProduceAck {
+        self.send(client, &produce(partition, Durability::QuorumDurable, 1, batch));
+        self.take_one(client).ack()
+    }
+
+    /// Creates the topic "orders". Returns a client of shard 0 and the partitions.
+    pub fn orders(&mut self, partitions: u32) -> (Client, Vec<PartitionId>) {
+        let client = self.client(0);
+        let topic = self.create_topic(client, "orders", partitions);
+        (client, topic.places.iter().map(|place| place.partition).collect())
+    }
+
     pub fn describe(&mut self, client: Client, name: &str) -> TopicInfo {
-        self.ask(client, 3, &TopicDescribe { name: name.into() });
-        let frame = self.take_one(client);
+        let frame = self.call(client, 3, &TopicDescribe { name: name.into() });
         assert_eq!(frame.kind, FrameKind::TopicDescribeReply, "{:?}", frame.error());
         TopicDescribeReply::decode(&frame.control).expect("a reply").topic
     }
@@ -94,9 +120,7 @@ impl World {
     }
 
     pub fn create_topic(&mut self, client: Client, name: &str, partitions: u32) -> TopicInfo {
-        let settings =
-            TopicSettings { partitions, replicas: 0, retention_ms: None, retention_bytes: None };
-        self.create_topic_with(client, name, settings)
+        self.create_topic_with(client, name, topic_create(name, partitions).settings)
     }
 
     pub fn create_topic_with(
@@ -105,8 +129,8 @@ impl World {
         name: &str,
         settings: TopicSettings,
     ) -> TopicInfo {
-        self.ask(client, 2, &TopicCreate { name: name.into(), settings, timeout_ms: 0 });
-        let frame = self.take_one(client);
+        let frame =
+            self.call(client, 2, &TopicCreate { name: name.into(), settings, timeout_ms: 0 });
         if frame.kind == FrameKind::Error {
             panic!("{:?}", frame.error());
         }
@@ -141,6 +165,34 @@ pub fn batch_of(producer: (u64, u16, u32), text: &str, count: u32) -> Vec<u8> {
     builder.finish().to_vec()
 }
 
+/// A request for a topic with default settings.
+pub fn topic_create(name: &str, partitions: u32) -> TopicCreate {
+    let settings =
+        TopicSettings { partitions, replicas: 0, retention_ms: None, retention_bytes: None };
+    TopicCreate { name: name.into(), settings, timeout_ms: 0 }
+}
+
+/// A frame with any content under a valid header.
+pub fn frame(kind: FrameKind, correlation: u64, control: &[u8], payload: &[u8]) -> Vec<u8> {
+    let header = FrameHeader::new(kind, correlation, control, payload.len());
+    let mut bytes = [&header.encode(), control].concat();
+    bytes.resize(header.payload_range().start, 0);
+    bytes.extend_from_slice(payload);
+    bytes
+}
+
+/// A first attempt to produce, without a time limit or stage times.
+pub fn produce_head(partition: PartitionId, durability: Durability) -> Produce {
+    Produce {
+        partition,
+        timeout_ms: 0,
+        durability,
+        want_stages: false,
+        sent_before: false,
+        former: None,
+    }
+}
+
 /// A produce frame.
 pub fn produce(
     partition: PartitionId,
@@ -148,15 +200,7 @@ pub fn produce(
     correlation: u64,
     batch: &[u8],
 ) -> Vec<u8> {
-    let produce = Produce {
-        partition,
-        timeout_ms: 0,
-        durability,
-        want_stages: false,
-        sent_before: false,
-        former: None,
-    };
-    produce_with(produce, correlation, batch)
+    produce_with(produce_head(partition, durability), correlation, batch)
 }
 
 pub fn produce_with(produce: Produce, correlation: u64, batch: &[u8]) -> Vec<u8> {

@@ -161,11 +161,8 @@ impl World {
         link.is_stalled = false;
         let conn = Conn { index: client.link as u32, generation: link.generation };
         for pieces in link.stalled.drain(..) {
-            for piece in pieces {
-                link.inbox.extend_from_slice(node.memory.piece(piece));
-                node.memory.unpin(piece.slot);
-                node.memory.release(piece.slot);
-            }
+            pieces.iter().for_each(|piece| node.memory.unpin(piece.slot));
+            link.inbox.extend(node.memory.take_pieces(pieces));
             self.events.push_back((client.shard, Event::Sent { conn }));
         }
         self.run();

@@ -18,7 +18,9 @@ use crate::shard::effect::{Effect, Effects};
 use crate::shard::event::Event;
 use crate::shard::{Shard, ShardConfig};
 use crate::sim::memory::SimMemory;
-pub use frames::{Frame, batch, batch_of, codes, produce, produce_with};
+pub use frames::{
+    Frame, batch, batch_of, codes, frame, produce, produce_head, produce_with, topic_create,
+};
 pub use links::{Client, Dial, Link};
 
 pub const CLUSTER: ClusterId = ClusterId(0xc0de);
@@ -236,10 +238,7 @@ impl World {
                     pieces.iter().for_each(|piece| node.memory.pin(piece.slot));
                     link.stalled.push_back(pieces);
                 } else {
-                    for piece in pieces {
-                        link.inbox.extend_from_slice(node.memory.piece(piece));
-                        node.memory.release(piece.slot);
-                    }
+                    link.inbox.extend(node.memory.take_pieces(pieces));
                     self.events.push_back((shard, Event::Sent { conn }));
                 }
             }

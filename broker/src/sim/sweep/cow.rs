@@ -27,39 +27,23 @@ struct CowFile {
     bytes: u64,
     /// May be shorter than the file: the rest is zeros.
     base: Arc<Vec<u8>>,
-    /// Sorted by block number. A handful, so that a list beats a tree.
-    blocks: Vec<(u32, Block)>,
+    /// Changed blocks by number.
+    blocks: BTreeMap<u32, Block>,
 }
 
 impl CowFile {
     fn block(&self, number: u32, target: &mut [u8]) {
-        match self.blocks.binary_search_by_key(&number, |(number, _)| *number) {
-            Ok(index) => match &self.blocks[index].1 {
-                Block::Zeros => target.fill(0),
-                Block::Bytes(bytes) => target.copy_from_slice(&bytes[..]),
-            },
-            Err(_) => {
-                let start = number as usize * BLOCK_BYTES;
-                let base = self.base.get(start..start + BLOCK_BYTES);
-                match base {
-                    Some(base) => target.copy_from_slice(base),
-                    None => target.fill(0),
-                }
-            }
-        }
-    }
-
-    fn set(&mut self, number: u32, block: Block) {
-        match self.blocks.binary_search_by_key(&number, |(number, _)| *number) {
-            Ok(index) => self.blocks[index].1 = block,
-            Err(index) => self.blocks.insert(index, (number, block)),
+        let start = number as usize * BLOCK_BYTES;
+        match (self.blocks.get(&number), self.base.get(start..start + BLOCK_BYTES)) {
+            (Some(Block::Bytes(bytes)), _) => target.copy_from_slice(&bytes[..]),
+            (None, Some(base)) => target.copy_from_slice(base),
+            (Some(Block::Zeros), _) | (None, None) => target.fill(0),
         }
     }
 
     fn zero(&mut self, number: u32) {
-        let known = self.blocks.binary_search_by_key(&number, |(number, _)| *number).is_ok();
-        if known || number as usize * BLOCK_BYTES < self.base.len() {
-            self.set(number, Block::Zeros);
+        if self.blocks.contains_key(&number) || number as usize * BLOCK_BYTES < self.base.len() {
+            self.blocks.insert(number, Block::Zeros);
         }
     }
 }
@@ -76,7 +60,7 @@ impl From<Image> for CowImage {
         let share = |bytes: Arc<Vec<u8>>| CowFile {
             bytes: bytes.len() as u64,
             base: bytes,
-            blocks: Vec::new(),
+            blocks: BTreeMap::new(),
         };
         let files = image.files.into_iter().map(|(place, bytes)| (place, share(bytes)));
         Self { folders: Arc::new(image.folders), files: files.collect() }
@@ -95,7 +79,7 @@ impl CowImage {
         let mut block = Box::new([0; BLOCK_BYTES]);
         file.block(number as u32, &mut block[..]);
         block[at] ^= 1 << (bit % 8);
-        file.set(number as u32, Block::Bytes(block));
+        file.blocks.insert(number as u32, Block::Bytes(block));
     }
 
     /// Returns a plain image with the same bytes.
@@ -157,7 +141,7 @@ impl CowDisk {
         if !folder.path.is_empty() && !self.folders.contains(&folder) {
             return DiskDone::Failed(DiskError::Missing);
         }
-        self.files.push(CowFile { bytes, base: Arc::default(), blocks: Vec::new() });
+        self.files.push(CowFile { bytes, base: Arc::default(), blocks: BTreeMap::new() });
         let index = self.files.len() - 1;
         self.names.insert(place, index);
         self.handles.push((file, index));
@@ -206,7 +190,7 @@ impl CowDisk {
                 let sources = memory.bytes(slot)[..len as usize].chunks_exact(BLOCK_BYTES);
                 for (number, source) in blocks.zip(sources) {
                     let bytes = Box::new(source.try_into().expect("a whole block"));
-                    self.files[index].set(number, Block::Bytes(bytes));
+                    self.files[index].blocks.insert(number, Block::Bytes(bytes));
                 }
                 memory.unpin(slot);
                 memory.release(slot);

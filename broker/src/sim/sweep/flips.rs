@@ -207,13 +207,7 @@ impl Target {
             if bounds != intact_bounds && !(may_skip && skips(*intact_bounds, *bounds)) {
                 return Err(format!("I4: {id:?}: {bounds:?} instead of {intact_bounds:?}"));
             }
-            let mut intact = intact
-                .iter()
-                .filter_map(|found| match found {
-                    Found::Entry(seen) => Some(seen),
-                    Found::Corrupt(..) => None,
-                })
-                .peekable();
+            let mut intact = intact.iter().filter_map(Found::entry).peekable();
             for found in found {
                 match found {
                     Found::Entry(seen) => {

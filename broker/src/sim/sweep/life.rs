@@ -13,6 +13,8 @@ use crate::sim::sweep::ledger::Ledger;
 use crate::sim::sweep::rig::{Rig, Seen};
 use crate::sim::sweep::survey::{Survey, Surveyor, batch};
 
+type Attempt = Result<Appended, AppendError>;
+
 /// A life that can be cut off after each of its steps.
 pub struct Trial {
     pub name: String,
@@ -84,22 +86,13 @@ impl Life {
     }
 
     /// One attempt; the ledger learns how it ended.
-    pub fn append(
-        &mut self,
-        partition: PartitionId,
-        records: u32,
-        value_bytes: usize,
-    ) -> Result<Appended, AppendError> {
+    pub fn append(&mut self, partition: PartitionId, records: u32, value_bytes: usize) -> Attempt {
         let body = self.body(records, value_bytes);
         self.append_body(EntryKind::Batch, partition, records, body)
     }
 
     /// An entry for the shard's fold.
-    pub fn append_state(
-        &mut self,
-        partition: PartitionId,
-        bytes: usize,
-    ) -> Result<Appended, AppendError> {
+    pub fn append_state(&mut self, partition: PartitionId, bytes: usize) -> Attempt {
         let body = self.body(1, bytes);
         self.append_body(EntryKind::ProducerState, partition, 0, body)
     }
@@ -110,7 +103,7 @@ impl Life {
         partition: PartitionId,
         record_count: u32,
         body: Vec<u8>,
-    ) -> Result<Appended, AppendError> {
+    ) -> Attempt {
         let steps = self.rig.disk.trace().len();
         let appended = self.rig.append(kind, partition, record_count, &body);
         match &appended {

@@ -3,7 +3,7 @@
 //! Carries out the log's orders, in the order given or in one that a seed chose, and writes down what the log
 //! says. Decides nothing for it.
 
-use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
+use corelog_protocol::entry::{Entries, EntryKind};
 use corelog_protocol::ids::{ClusterId, Incarnation, LaneId, Lsn, Offset, PartitionId};
 
 use crate::io::disk::{DirectoryId, DiskDone, DiskError, DiskOrder, OpId};
@@ -81,6 +81,12 @@ pub enum Found {
     Entry(Seen),
     /// Start inclusive, end exclusive.
     Corrupt(Offset, Offset),
+}
+
+impl Found {
+    pub fn entry(&self) -> Option<&Seen> {
+        if let Self::Entry(seen) = self { Some(seen) } else { None }
+    }
 }
 
 pub struct Rig<D> {
@@ -405,11 +411,7 @@ impl<D: Device> Rig<D> {
             let index = self.heard.reads.iter().position(|(read, ..)| *read == id);
             (_, answer, pieces) = self.heard.reads.remove(index.expect("heard just now"));
         }
-        let mut bytes = Vec::new();
-        for piece in pieces {
-            bytes.extend_from_slice(self.memory.piece(piece));
-            self.memory.release(piece.slot);
-        }
+        let bytes = self.memory.take_pieces(pieces);
         Ok((answer, bytes))
     }
 }
@@ -425,16 +427,13 @@ fn check_padding(bytes: &[u8]) {
 }
 
 /// Takes the answer of a read apart, and believes nothing.
-fn entries(mut bytes: &[u8]) -> Checked<Vec<Seen>> {
+fn entries(bytes: &[u8]) -> Checked<Vec<Seen>> {
     let mut seen = Vec::new();
     if bytes.is_empty() {
         return Err("a read is ready with no bytes".into());
     }
-    while !bytes.is_empty() {
-        let header = EntryHeader::decode(bytes).map_err(|error| format!("served: {error}"))?;
-        let end = ENTRY_HEADER_BYTES + header.body_len as usize;
-        let body = bytes.get(ENTRY_HEADER_BYTES..end).ok_or("served: half an entry")?;
-        header.check_body(body).map_err(|error| format!("served: {error}"))?;
+    for entry in Entries::new(bytes) {
+        let (header, body) = entry.map_err(|error| format!("served: {error}"))?;
         seen.push(Seen {
             lsn: header.lsn,
             epoch: header.epoch.0,
@@ -444,7 +443,6 @@ fn entries(mut bytes: &[u8]) -> Checked<Vec<Seen>> {
             record_count: header.record_count,
             body: body.to_vec(),
         });
-        bytes = bytes.get(header.entry_bytes()..).ok_or("served: half an entry")?;
     }
     Ok(seen)
 }

@@ -27,10 +27,7 @@ impl Survey {
     /// The entries that can be read or were replayed, in LSN order.
     pub fn entries(&self) -> Vec<&Seen> {
         let found = self.partitions.iter().flat_map(|(_, _, found)| found);
-        let read = found.filter_map(|found| match found {
-            Found::Entry(seen) => Some(seen),
-            Found::Corrupt(..) => None,
-        });
+        let read = found.filter_map(Found::entry);
         let mut entries: Vec<&Seen> = read.chain(&self.replayed).collect();
         entries.sort_by_key(|seen| seen.lsn);
         entries

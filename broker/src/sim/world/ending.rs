@@ -3,11 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use corelog::Durability;
-use corelog::Error;
 use corelog::engine::{
     AdminReply, AdminRequest, AssignmentId, ConsumerConfig, Fetched, Position, RequestId,
 };
+use corelog::{Durability, Error};
 use corelog_protocol::ids::Offset;
 
 use super::clients::{Role, topic_name};

@@ -1,10 +1,9 @@
 //! Carries out the planned faults.
 
-use super::Action;
-use super::World;
 use super::machine::DueCut;
 use super::plan::{CutWay, FaultKind};
 use super::streams::{Owner, Stream};
+use super::{Action, World};
 
 impl World {
     pub(super) fn on_fault(&mut self, fault: FaultKind) {

@@ -2,14 +2,12 @@
 
 use bytes::Bytes;
 
-use crate::codec::{DecodeError, Writer};
+use super::rig::id;
+use crate::codec::{DecodeError, Writer, assert_rejects_damage};
 use crate::controller::raft::members::ReplicaId;
 use crate::controller::raft::*;
 use crate::io::random::Random;
-
-fn id(id: u64) -> ReplicaId {
-    ReplicaId(id)
-}
+use crate::sim::sweep::images::sealed;
 
 fn members() -> Members {
     Members {
@@ -51,27 +49,21 @@ fn records() -> Vec<Record> {
 }
 
 fn messages() -> Vec<PeerMessage> {
+    let request = |ballot, is_transfer| PeerBody::VoteRequest {
+        ballot,
+        is_transfer,
+        last_index: 9,
+        last_term: 3,
+        commit: 8,
+        commit_term: 2,
+    };
     let bodies = vec![
         PeerBody::Append { previous_index: 7, previous_term: 2, commit: 9, entries: entries() },
         PeerBody::Append { previous_index: 0, previous_term: 0, commit: 0, entries: vec![] },
         PeerBody::AppendReply { index: 9, commit: 8, hint: None },
         PeerBody::AppendReply { index: 9, commit: 8, hint: Some((4, 2)) },
-        PeerBody::VoteRequest {
-            ballot: VoteKind::PreVote,
-            is_transfer: false,
-            last_index: 9,
-            last_term: 3,
-            commit: 8,
-            commit_term: 2,
-        },
-        PeerBody::VoteRequest {
-            ballot: VoteKind::Vote,
-            is_transfer: true,
-            last_index: 9,
-            last_term: 3,
-            commit: 8,
-            commit_term: 2,
-        },
+        request(VoteKind::PreVote, false),
+        request(VoteKind::Vote, true),
         PeerBody::VoteReply { ballot: VoteKind::Vote, is_granted: true, commit: 0, commit_term: 0 },
         PeerBody::VoteReply {
             ballot: VoteKind::PreVote,
@@ -110,32 +102,13 @@ fn records_and_messages_round_trip_and_corrupt_ones_are_refused() {
     for record in records() {
         let bytes = record.encode();
         assert_eq!(Record::decode(&bytes), Ok(record));
-        refuses_damage(&bytes, |bytes| Record::decode(bytes).map(|_| ()));
+        assert_rejects_damage(&bytes, Record::decode);
     }
     for message in messages() {
         let bytes = message.encode();
         assert_eq!(PeerMessage::decode(&bytes), Ok(message));
-        refuses_damage(&bytes, |bytes| PeerMessage::decode(bytes).map(|_| ()));
+        assert_rejects_damage(&bytes, PeerMessage::decode);
     }
-}
-
-fn refuses_damage(bytes: &[u8], decode: fn(&[u8]) -> Result<(), DecodeError>) {
-    for bit in 0..bytes.len() * 8 {
-        let mut bad = bytes.to_vec();
-        bad[bit / 8] ^= 1 << (bit % 8);
-        assert_eq!(decode(&bad), Err(DecodeError), "bit {bit}");
-    }
-    for len in 0..bytes.len() {
-        assert_eq!(decode(&bytes[..len]), Err(DecodeError), "cut at {len}");
-    }
-}
-
-/// Corrects the checksum.
-fn mended(body: &[u8]) -> Vec<u8> {
-    let mut body = body.to_vec();
-    let crc = crc32c::crc32c(&body[4..]);
-    body[..4].copy_from_slice(&crc.to_le_bytes());
-    body
 }
 
 #[test]
@@ -155,7 +128,7 @@ fn corrupt_fields_with_valid_checksum_never_panic() {
                 _ => random.next_u64() as u8,
             };
         }
-        let body = mended(&body);
+        let body = sealed(&body);
         if let Ok(record) = Record::decode(&body) {
             assert_eq!(record.encode(), body);
             read += 1;

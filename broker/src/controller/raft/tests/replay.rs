@@ -36,33 +36,21 @@ fn state(term: u64, vote: u64, commit: u64) -> HardState {
     HardState { term, vote: ReplicaId::checked(vote).ok(), commit }
 }
 
+/// Entries 2 to 4 of term 1, and then these records.
+fn after_entry_4(more: &[Record]) -> Vec<Record> {
+    [&[snapshot(1, 1), hard(1, 1, 1), entry(2, 1), entry(3, 1), entry(4, 1)], more].concat()
+}
+
 #[test]
 fn later_entry_with_another_term_replaces_the_tail() {
-    let records = [
-        snapshot(1, 1),
-        hard(1, 1, 1),
-        entry(2, 1),
-        entry(3, 1),
-        entry(4, 1),
-        hard(2, 2, 2),
-        entry(3, 2),
-    ];
+    let records = after_entry_4(&[hard(2, 2, 2), entry(3, 2)]);
     assert_eq!(fold(&records), Ok((1, vec![(2, 1), (3, 2)], state(2, 2, 2))));
 }
 
 #[test]
 fn repeated_entry_does_not_truncate_the_log() {
     // A checkpoint at 2, interrupted by a crash before it repeated entry 4.
-    let records = [
-        snapshot(1, 1),
-        hard(1, 1, 1),
-        entry(2, 1),
-        entry(3, 1),
-        entry(4, 1),
-        snapshot(2, 1),
-        hard(1, 1, 2),
-        entry(3, 1),
-    ];
+    let records = after_entry_4(&[snapshot(2, 1), hard(1, 1, 2), entry(3, 1)]);
     assert_eq!(fold(&records), Ok((2, vec![(3, 1), (4, 1)], state(1, 1, 2))));
 }
 

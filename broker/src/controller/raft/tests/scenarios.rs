@@ -14,6 +14,30 @@ fn all(voters: &[u64]) -> Vec<ReplicaId> {
     voters.iter().copied().map(id).collect()
 }
 
+/// Elects a leader, which commits a command.
+fn led(mut rig: Rig) -> (Rig, u64) {
+    let leader = rig.elect();
+    committed(&mut rig, leader);
+    (rig, leader)
+}
+
+fn isolate(rig: &mut Rig, node: u64) {
+    rig.cut.extend(rig.nodes.keys().flat_map(|&other| [(node, other), (other, node)]));
+}
+
+/// `last`: index and term of the candidate's last entry.
+fn vote_request(from: u64, to: u64, term: u64, last: u64) -> PeerMessage {
+    let body = PeerBody::VoteRequest {
+        ballot: VoteKind::Vote,
+        is_transfer: false,
+        last_index: last,
+        last_term: last,
+        commit: 1,
+        commit_term: 1,
+    };
+    PeerMessage { from: id(from), to: id(to), term, body }
+}
+
 #[test]
 fn only_member_elects_itself_and_commits_once_durable() {
     let mut rig = Rig::new(1, 1, 1);
@@ -57,9 +81,7 @@ fn three_members_elect_a_leader_and_apply_its_commands() {
 
 #[test]
 fn follower_with_stalled_disk_keeps_only_the_latest_heartbeat_reply() {
-    let mut rig = Rig::new(5, 3, 3);
-    let leader = rig.elect();
-    committed(&mut rig, leader);
+    let (mut rig, leader) = led(Rig::new(5, 3, 3));
     let others: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
     rig.is_disk_instant = false;
     let command = rig.propose(leader).expect("it leads");
@@ -83,9 +105,7 @@ fn follower_with_stalled_disk_keeps_only_the_latest_heartbeat_reply() {
 
 #[test]
 fn leader_in_a_minority_commits_nothing_and_steps_down() {
-    let mut rig = Rig::new(4, 5, 5);
-    let old = rig.elect();
-    committed(&mut rig, old);
+    let (mut rig, old) = led(Rig::new(4, 5, 5));
     let friend = (1..=5).find(|node| *node != old).unwrap();
     for a in 1..=5 {
         for b in 1..=5 {
@@ -113,10 +133,7 @@ fn reconnected_member_does_not_cause_an_election() {
     let mut rig = Rig::new(5, 3, 3);
     let leader = rig.elect();
     let other = (1..=3).find(|node| *node != leader).unwrap();
-    for node in 1..=3 {
-        rig.cut.insert((other, node));
-        rig.cut.insert((node, other));
-    }
+    isolate(&mut rig, other);
     rig.run(200);
     let term = rig.group(leader).status().term;
     rig.cut.clear();
@@ -132,19 +149,7 @@ fn vote_is_sent_only_once_durable_and_not_given_twice_per_term() {
     rig.is_disk_instant = false;
     // The bootstrap records are durable on all nodes.
     (1..=3).for_each(|node| rig.make_durable(node, usize::MAX));
-    let request = |from: u64| PeerMessage {
-        from: id(from),
-        to: id(1),
-        term: 9,
-        body: PeerBody::VoteRequest {
-            ballot: VoteKind::Vote,
-            is_transfer: false,
-            last_index: 1,
-            last_term: 1,
-            commit: 1,
-            commit_term: 1,
-        },
-    };
+    let request = |from: u64| vote_request(from, 1, 9, 1);
     let replies = |rig: &mut Rig| -> Vec<Output> {
         let mut replies = Vec::new();
         while let Some(output) = rig.group(1).poll() {
@@ -266,9 +271,7 @@ fn leader_must_transfer_leadership_before_its_removal() {
 #[test]
 fn first_remaining_voter_leads_at_once_when_the_leader_exits() {
     for seed in 20..26 {
-        let mut rig = Rig::new(seed, 3, 3);
-        let leader = rig.elect();
-        committed(&mut rig, leader);
+        let (mut rig, leader) = led(Rig::new(seed, 3, 3));
         let others: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
         rig.crash(leader);
         // The second voter keeps waiting, and so do both when a follower exits.
@@ -284,9 +287,7 @@ fn first_remaining_voter_leads_at_once_when_the_leader_exits() {
 
 #[test]
 fn member_with_a_lost_disk_does_not_vote() {
-    let mut rig = Rig::new(11, 3, 3);
-    let leader = rig.elect();
-    committed(&mut rig, leader);
+    let (mut rig, leader) = led(Rig::new(11, 3, 3));
     let other = (1..=3).find(|node| *node != leader).unwrap();
     rig.crash(other);
     rig.nodes.get_mut(&other).unwrap().disk.clear();
@@ -299,19 +300,7 @@ fn member_with_a_lost_disk_does_not_vote() {
     };
     let refused = rig.group(other).on_message(&heartbeat);
     assert_eq!(refused, Err(Refused::LostLog { known: 3, last: 1 }));
-    let vote = PeerMessage {
-        from: id(leader),
-        to: id(other),
-        term: 50,
-        body: PeerBody::VoteRequest {
-            ballot: VoteKind::Vote,
-            is_transfer: false,
-            last_index: 9,
-            last_term: 9,
-            commit: 1,
-            commit_term: 1,
-        },
-    };
+    let vote = vote_request(leader, other, 50, 9);
     assert_eq!(rig.group(other).on_message(&vote), refused, "no vote, whoever asks");
     for _ in 0..50 {
         rig.group(other).tick();
@@ -347,13 +336,8 @@ fn invalid_messages_are_refused() {
 
 /// An isolated leader, two nodes that continue without it, and a fourth one that can be added.
 fn cut_off_leader(seed: u64) -> (Rig, u64, u64) {
-    let mut rig = Rig::new(seed, 4, 3);
-    let old = rig.elect();
-    committed(&mut rig, old);
-    for node in 1..=4 {
-        rig.cut.insert((old, node));
-        rig.cut.insert((node, old));
-    }
+    let (mut rig, old) = led(Rig::new(seed, 4, 3));
+    isolate(&mut rig, old);
     let new = loop {
         rig.run(10);
         let leads = |node: &u64| {
@@ -368,13 +352,8 @@ fn cut_off_leader(seed: u64) -> (Rig, u64, u64) {
 
 #[test]
 fn isolated_leader_removed_from_the_group_can_neither_commit_nor_win() {
-    let mut rig = Rig::new(13, 4, 3);
-    let old = rig.elect();
-    committed(&mut rig, old);
-    for node in 1..=4 {
-        rig.cut.insert((old, node));
-        rig.cut.insert((node, old));
-    }
+    let (mut rig, old) = led(Rig::new(13, 4, 3));
+    isolate(&mut rig, old);
     // The isolated leader still accepts proposals, also to change the members.
     let lost = rig.propose(old).expect("it leads, as far as it knows");
     rig.change(old, &[MemberChange::AddVoter(id(4))]).expect("it leads, as far as it knows");
@@ -485,13 +464,8 @@ fn only_voter_sends_nothing_before_its_term_is_durable() {
 
 #[test]
 fn reelected_leader_reports_its_overwritten_proposals_as_lost() {
-    let mut rig = Rig::new(17, 3, 3);
-    let old = rig.elect();
-    committed(&mut rig, old);
-    for node in 1..=3 {
-        rig.cut.insert((old, node));
-        rig.cut.insert((node, old));
-    }
+    let (mut rig, old) = led(Rig::new(17, 3, 3));
+    isolate(&mut rig, old);
     let lost: Vec<u64> = (0..5).map(|_| rig.propose(old).expect("it leads")).collect();
     rig.run(60);
     // The five entries are replaced by the first entries of two leaders.
