@@ -1,4 +1,5 @@
-//! Little-endian encoding of commands, snapshots and messages between brokers.
+//! Little-endian encoding of commands, snapshots and messages between brokers. Only the checksum is big-endian, as in
+//! every body of an entry.
 //!
 //! A type states its layout once, with `fields!` or `variants!`, and gets both directions from that.
 //!
@@ -76,8 +77,7 @@ impl Writer {
     }
     /// Returns the body with its checksum.
     pub fn finish(mut self) -> Vec<u8> {
-        let crc = crc32c::crc32c(&self.bytes[4..]);
-        self.bytes[..4].copy_from_slice(&crc.to_le_bytes());
+        corelog_protocol::checksum::seal_body(&mut self.bytes);
         self.bytes
     }
 }
@@ -92,7 +92,7 @@ impl<'a> Reader<'a> {
     /// Checks checksum and format. Returns the tag and a reader of the fields.
     pub fn new(body: &'a [u8], format: u8) -> Result<(u8, Self), DecodeError> {
         let (crc, rest) = body.split_first_chunk::<4>().ok_or(DecodeError)?;
-        if crc32c::crc32c(rest) != u32::from_le_bytes(*crc) {
+        if crc32c::crc32c(rest) != u32::from_be_bytes(*crc) {
             return Err(DecodeError);
         }
         let ([found, tag, 0, 0], rest) = rest.split_first_chunk::<4>().ok_or(DecodeError)? else {

@@ -4,7 +4,6 @@
 mod support;
 
 use std::future::poll_fn;
-use std::io::Write;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,13 +17,11 @@ use corelog::{
 };
 use corelog_broker::config::Config;
 use corelog_broker::driver::Broker;
-use corelog_broker::sim::scene::produce_head;
+
 use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchBuilder, BatchView, NewRecord};
-use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::PartitionId;
-use corelog_protocol::produce::Produce;
 use futures_core::Stream;
-use support::{PATIENCE, greet, read_frame, real_directory, shards, small_config};
+use support::raw::RawClient;
+use support::{PATIENCE, real_directory, shards, small_config};
 
 /// A broker with a topic `t`.
 struct Host {
@@ -121,16 +118,6 @@ fn compressed_batches_round_trip() {
     assert_eq!(headers, [Header { name: "unit", value: Some(b"apple") }]);
 }
 
-/// Sends unchecked bytes as a batch, which the client crate would never do, and waits for the acknowledgment.
-fn send_raw(host: &Host, partition: PartitionId, batch: &[u8]) {
-    let mut stream = greet(host.broker().address());
-    let produce =
-        Produce { timeout_ms: 30_000, ..produce_head(partition, Durability::LeaderDurable) };
-    stream.write_all(&produce.encode_head(2, batch.len())).expect("sent");
-    stream.write_all(batch).expect("sent");
-    assert_eq!(read_frame(&mut stream).expect("an answer").0.kind, FrameKind::ProduceAck);
-}
-
 #[test]
 fn invalid_compressed_batches_give_typed_errors_and_can_be_skipped() {
     let Some(host) = Host::start(1) else { return };
@@ -157,10 +144,11 @@ fn invalid_compressed_batches_give_typed_errors_and_can_be_skipped() {
         bomb.extend_from_slice(&word.to_le_bytes()[..3]);
         bomb.push(0);
     }
-    send_raw(&host, partition, &plain);
-    send_raw(&host, partition, &forge(&bomb));
-    send_raw(&host, partition, &forge(b"no frame of any codec"));
-    send_raw(&host, partition, &pack_batch(Compression::Lz4, plain));
+    let mut raw = RawClient::connect(host.broker().address());
+    raw.produce(partition, &plain);
+    raw.produce(partition, &forge(&bomb));
+    raw.produce(partition, &forge(b"no frame of any codec"));
+    raw.produce(partition, &pack_batch(Compression::Lz4, plain));
 
     let mut consumer = client.consumer();
     consumer.assign("t", 0, Position::Beginning);

@@ -209,17 +209,21 @@ fn start_fails_with_unusable_directories_and_signals_stop_gracefully() {
 
     let meta = directory.path().join("data/corelog.meta");
     let good = std::fs::read(&meta).expect("an identity");
-    let mut newer = good.clone();
-    for block in newer.chunks_exact_mut(4096) {
-        block[8] += 1;
-        block[12..16].fill(0);
-        let crc = crc32c::crc32c(block);
-        block[12..16].copy_from_slice(&crc.to_le_bytes());
+    // Format 3 is the last one with another batch format.
+    for format in [3, good[8] + 1] {
+        let mut other = good.clone();
+        for block in other.chunks_exact_mut(4096) {
+            block[8] = format;
+            block[12..16].fill(0);
+            let crc = crc32c::crc32c(block);
+            block[12..16].copy_from_slice(&crc.to_le_bytes());
+        }
+        std::fs::write(&meta, &other).expect("written");
+        let output = corelogd(&config).output().expect("it runs");
+        let sentence = refusal(&output, FatalReason::UnsupportedFormat);
+        assert!(sentence.contains("start the version that wrote it"), "{sentence}");
+        assert_eq!(output.status.code(), Some(71));
     }
-    std::fs::write(&meta, &newer).expect("written");
-    let output = corelogd(&config).output().expect("it runs");
-    let sentence = refusal(&output, FatalReason::UnsupportedFormat);
-    assert!(sentence.contains("start the version that wrote it"), "{sentence}");
 
     std::fs::write(&meta, vec![0; 8192]).expect("written");
     let output = corelogd(&config).output().expect("it runs");

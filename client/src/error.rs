@@ -1,8 +1,8 @@
 //! Errors of the client, and the conclusions that a caller may draw from them.
 
 use crate::cluster::NoPlan;
-use crate::compression::PackFault;
 use corelog_protocol::ErrorCode;
+use corelog_protocol::compression::PackFault;
 use corelog_protocol::ids::{LaneId, Offset};
 use corelog_protocol::message::FailedPrecondition;
 use std::fmt;

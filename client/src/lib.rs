@@ -13,7 +13,6 @@
 //! refreshes this metadata.
 
 pub mod cluster;
-mod compression;
 pub mod engine;
 mod error;
 #[cfg(feature = "glommio")]
@@ -26,10 +25,10 @@ mod seed;
 #[cfg(feature = "thread")]
 mod thread;
 
-pub use compression::{PackFault, UNPACKED_BYTES_MAX, pack_batch, unpack_batch};
 pub use corelog_protocol::Durability;
 pub use corelog_protocol::ErrorCode;
 pub use corelog_protocol::batch::{BatchError, Compression, Header};
+pub use corelog_protocol::compression::{PackFault, UNPACKED_BYTES_MAX, pack_batch, unpack_batch};
 pub use corelog_protocol::ids::{BrokerId, LaneId, Offset, ShardId};
 pub use corelog_protocol::message::{
     BrokerPlace, Brokers, PARTITIONS_PER_TOPIC_MAX, PartitionPlace, ReplicaPlace, ShardCounters,

@@ -73,7 +73,7 @@ fn main() {
     let entry = EntryHeader {
         kind: EntryKind::Batch,
         body_len: 155,
-        record_count: 1,
+        offsets: 1,
         partition: PartitionId(7),
         body_crc: 1,
         lsn: Lsn(1),

@@ -39,6 +39,23 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
     crc32c::crc32c(bytes)
 }
 
+/// Writes the checksum that starts every body of an entry: the CRC32C of the remaining bytes, big-endian.
+///
+/// # Panics
+/// If `body` has fewer than 4 bytes.
+#[inline]
+pub fn seal_body(body: &mut [u8]) {
+    let (crc, rest) = body.split_at_mut(4);
+    crc.copy_from_slice(&crc32c(rest).to_be_bytes());
+}
+
+/// Whether `body` starts with the checksum that [`seal_body`] writes.
+#[inline]
+#[must_use]
+pub fn is_body_intact(body: &[u8]) -> bool {
+    body.split_first_chunk().is_some_and(|(crc, rest)| u32::from_be_bytes(*crc) == crc32c(rest))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

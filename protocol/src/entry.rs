@@ -3,14 +3,24 @@
 //! The broker writes the header. The body after it is exactly what the producer sent, and is never re-encoded. Each
 //! body starts with the CRC32C of its remaining bytes, and the header repeats this value, so header and body cannot be
 //! mixed up. Entries are aligned to 8 bytes: the next one starts after [`entry_bytes`]`(body_len)`.
+//!
+//! The header ends with the first 17 bytes of Kafka's record batch, and the body of a batch is the rest of it:
+//!
+//! ```text
+//! 0                   47                                          64
+//! │ little-endian     │ base offset, length, leader epoch, magic  │ body │ padding
+//!                     └────── a Kafka record batch, big-endian ──────────┘
+//! ```
 
 use std::error::Error;
 use std::fmt;
 use std::iter::FusedIterator;
+use std::ops::Range;
 
+use crate::batch::BATCH_FORMAT;
 use crate::checksum::{Crc, crc32c};
 use crate::ids::{Epoch, LaneId, Lsn, Offset, PartitionId};
-use crate::layout::{i64_at, pad8, put, u16_at, u32_at, u64_at};
+use crate::layout::{field, i64_at, pad8, put, u16_at, u32_at, u64_at};
 
 /// Length of an entry header.
 pub const ENTRY_HEADER_BYTES: usize = 64;
@@ -28,7 +38,16 @@ pub const LOCAL_PARTITION: PartitionId = PartitionId(u32::MAX);
 pub const ENTRY_MAGIC: u16 = u16::from_le_bytes(*b"CE");
 
 /// The version of entry headers that this crate writes and reads.
-pub const ENTRY_VERSION: u8 = 1;
+pub const ENTRY_VERSION: u8 = 2;
+
+/// Position in the header at which Kafka's record batch starts.
+const KAFKA_START: usize = 47;
+
+/// Kafka's length field counts the leader epoch and the magic byte besides the body.
+const KAFKA_LENGTH_EXTRA: u32 = 5;
+
+/// Kafka's leader epoch is a signed 32-bit number, so it holds this many low bits of an epoch.
+const KAFKA_EPOCH_BITS: u32 = 31;
 
 /// Returns the length of an entry with a body of `body_len` bytes, including header and padding to 8 bytes.
 #[inline]
@@ -114,19 +133,20 @@ impl EntryKind {
 pub struct EntryHeader {
     /// Type of the body.
     pub kind: EntryKind,
-    /// Length of the body without padding, bytes. At least 4.
+    /// Length of the body without padding, bytes. At least 4, and below 2 GiB.
     pub body_len: u32,
-    /// Number of records in the body: 0 for all kinds but [`EntryKind::Batch`].
-    pub record_count: u32,
+    /// Number of offsets that the entry covers: 0 for all kinds but [`EntryKind::Batch`]. A compacted batch holds fewer
+    /// records, or none.
+    pub offsets: u32,
     /// The partition. 0 for entries that concern the whole lane.
     pub partition: PartitionId,
     /// The first four bytes of the body: the CRC32C of its remaining bytes.
     pub body_crc: u32,
     /// Position in the lane.
     pub lsn: Lsn,
-    /// The epoch in which it was appended.
+    /// The epoch in which it was appended. Below 2^63.
     pub epoch: Epoch,
-    /// Offset of the first record.
+    /// The first offset that the entry covers.
     pub base_offset: Offset,
     /// Append time, ms since 1970.
     pub append_time: i64,
@@ -150,7 +170,7 @@ pub enum EntryError {
     Kind { kind: u8 },
     /// A reserved field is not zero.
     Reserved,
-    /// The body is shorter than its checksum, or the record count does not fit the kind.
+    /// The body is shorter than its checksum or too long, or the number of offsets does not fit the kind.
     Counts,
     /// The padding after the body is not zero.
     Padding,
@@ -166,15 +186,20 @@ impl EntryHeader {
         put(&mut bytes, 0, ENTRY_MAGIC.to_le_bytes());
         bytes[2] = ENTRY_VERSION;
         bytes[3] = self.kind.to_wire();
-        put(&mut bytes, 8, self.body_len.to_le_bytes());
-        put(&mut bytes, 12, self.record_count.to_le_bytes());
-        put(&mut bytes, 16, self.partition.0.to_le_bytes());
-        put(&mut bytes, 20, self.body_crc.to_le_bytes());
-        put(&mut bytes, 24, self.lsn.0.to_le_bytes());
-        put(&mut bytes, 32, self.epoch.0.to_le_bytes());
-        put(&mut bytes, 40, self.base_offset.0.to_le_bytes());
-        put(&mut bytes, 48, self.append_time.to_le_bytes());
-        put(&mut bytes, 56, self.lane.0.to_le_bytes());
+        put(&mut bytes, 8, self.offsets.to_le_bytes());
+        put(&mut bytes, 12, self.partition.0.to_le_bytes());
+        put(&mut bytes, 16, self.body_crc.to_le_bytes());
+        put(&mut bytes, 20, self.lsn.0.to_le_bytes());
+        put(&mut bytes, 28, self.append_time.to_le_bytes());
+        put(&mut bytes, 36, self.lane.0.to_le_bytes());
+        // An epoch or a length beyond its range saturates, so that it cannot be read as a small one.
+        let epoch_high = u32::try_from(self.epoch.0 >> KAFKA_EPOCH_BITS).unwrap_or(u32::MAX);
+        let epoch_low = (self.epoch.0 % (1 << KAFKA_EPOCH_BITS)) as u32;
+        put(&mut bytes, 40, epoch_high.to_le_bytes());
+        put(&mut bytes, KAFKA_START, self.base_offset.0.to_be_bytes());
+        put(&mut bytes, 55, self.body_len.saturating_add(KAFKA_LENGTH_EXTRA).to_be_bytes());
+        put(&mut bytes, 59, epoch_low.to_be_bytes());
+        bytes[63] = BATCH_FORMAT;
         let crc = header_crc(&bytes);
         put(&mut bytes, 4, crc.to_le_bytes());
         bytes
@@ -199,25 +224,32 @@ impl EntryHeader {
         let Some(kind) = EntryKind::from_wire(bytes[3]) else {
             return Err(EntryError::Kind { kind: bytes[3] });
         };
-        if u32_at(bytes, 60) != 0 {
+        if bytes[63] != BATCH_FORMAT {
+            return Err(EntryError::Magic);
+        }
+        let epoch_low = u32::from_be_bytes(field(bytes, 59));
+        if field(bytes, 44) != [0; 3] || epoch_low >> KAFKA_EPOCH_BITS != 0 {
             return Err(EntryError::Reserved);
         }
+        let Ok(length) = u32::try_from(i32::from_be_bytes(field(bytes, 55))) else {
+            return Err(EntryError::Counts);
+        };
         let header = Self {
             kind,
-            body_len: u32_at(bytes, 8),
-            record_count: u32_at(bytes, 12),
-            partition: PartitionId(u32_at(bytes, 16)),
-            body_crc: u32_at(bytes, 20),
-            lsn: Lsn(u64_at(bytes, 24)),
-            epoch: Epoch(u64_at(bytes, 32)),
-            base_offset: Offset(u64_at(bytes, 40)),
-            append_time: i64_at(bytes, 48),
-            lane: LaneId(u32_at(bytes, 56)),
+            body_len: length.saturating_sub(KAFKA_LENGTH_EXTRA),
+            offsets: u32_at(bytes, 8),
+            partition: PartitionId(u32_at(bytes, 12)),
+            body_crc: u32_at(bytes, 16),
+            lsn: Lsn(u64_at(bytes, 20)),
+            epoch: Epoch(u64::from(u32_at(bytes, 40)) << KAFKA_EPOCH_BITS | u64::from(epoch_low)),
+            base_offset: Offset(u64::from_be_bytes(field(bytes, KAFKA_START))),
+            append_time: i64_at(bytes, 28),
+            lane: LaneId(u32_at(bytes, 36)),
         };
         let is_batch = kind == EntryKind::Batch;
         if (header.body_len as usize) < ENTRY_BODY_BYTES_MIN
-            || is_batch != (header.record_count > 0)
-            || header.base_offset.0.checked_add(u64::from(header.record_count)).is_none()
+            || is_batch != (header.offsets > 0)
+            || header.base_offset.0.checked_add(u64::from(header.offsets)).is_none()
             || header.lsn.0 == u64::MAX
         {
             return Err(EntryError::Counts);
@@ -236,7 +268,7 @@ impl EntryHeader {
         if body.len() != need {
             return Err(EntryError::Incomplete { have: body.len(), need });
         }
-        let stored = u32::from_le_bytes(*stored);
+        let stored = u32::from_be_bytes(*stored);
         let computed = crc32c(rest);
         if stored != computed || stored != self.body_crc {
             return Err(EntryError::BodyCrc { stored: self.body_crc, computed });
@@ -248,6 +280,12 @@ impl EntryHeader {
     #[inline]
     pub const fn entry_bytes(&self) -> usize {
         entry_bytes(self.body_len as usize)
+    }
+
+    /// The bytes of a batch's entry that are a complete Kafka record batch, counted from the start of the entry.
+    #[must_use]
+    pub const fn kafka_range(&self) -> Range<usize> {
+        KAFKA_START..ENTRY_HEADER_BYTES + self.body_len as usize
     }
 
     /// Whether one replica wrote this entry for itself. A local entry has the LSN of the entry after it and does not
@@ -269,10 +307,10 @@ impl EntryHeader {
         if self.is_local() { self.lsn } else { self.lsn.next() }
     }
 
-    /// Returns the offset after the last record.
+    /// Returns the offset after the last one that the entry covers.
     #[inline]
     pub const fn next_offset(&self) -> Offset {
-        self.base_offset.advance(self.record_count as u64)
+        self.base_offset.advance(self.offsets as u64)
     }
 }
 
@@ -366,16 +404,16 @@ mod tests {
 
     /// Returns a body that starts with the checksum of `rest`.
     fn body_of(rest: &[u8]) -> Vec<u8> {
-        [&crc32c(rest).to_le_bytes(), rest].concat()
+        [&crc32c(rest).to_be_bytes(), rest].concat()
     }
 
     fn header_of(body: &[u8], lsn: u64) -> EntryHeader {
         EntryHeader {
             kind: EntryKind::Batch,
             body_len: body.len() as u32,
-            record_count: 2,
+            offsets: 2,
             partition: PartitionId(7),
-            body_crc: u32::from_le_bytes(*body.first_chunk().unwrap()),
+            body_crc: u32::from_be_bytes(*body.first_chunk().unwrap()),
             lsn: Lsn(lsn),
             epoch: Epoch(3),
             base_offset: Offset(2 * lsn),
@@ -418,18 +456,31 @@ mod tests {
     fn unsupported_headers_are_distinguished_from_damaged_ones() {
         assert!(decode_with(3, EntryKind::Batch.to_wire()).is_ok());
         assert_eq!(decode_with(0, b'X'), Err(EntryError::Magic));
-        assert_eq!(decode_with(2, 2), Err(EntryError::Version { version: 2 }));
+        assert_eq!(decode_with(2, 1), Err(EntryError::Version { version: 1 }));
         assert_eq!(decode_with(3, 0), Err(EntryError::Kind { kind: 0 }));
         assert_eq!(decode_with(3, 13), Err(EntryError::Kind { kind: 13 }));
-        assert_eq!(decode_with(60, 1), Err(EntryError::Reserved));
-        // A record count in an entry that is not a batch, and a batch without records.
+        assert_eq!(decode_with(44, 1), Err(EntryError::Reserved));
+        // Kafka's fields: a negative length, a negative epoch, another magic byte.
+        assert_eq!(decode_with(55, 0x80), Err(EntryError::Counts));
+        assert_eq!(decode_with(59, 0x80), Err(EntryError::Reserved));
+        assert_eq!(decode_with(63, 1), Err(EntryError::Magic));
+        // Offsets in an entry that is not a batch, and a batch without offsets.
         assert_eq!(decode_with(3, EntryKind::Seal.to_wire()), Err(EntryError::Counts));
-        assert_eq!(decode_with(12, 0), Err(EntryError::Counts));
+        assert_eq!(decode_with(8, 0), Err(EntryError::Counts));
         let mut header = header_of(&body_of(b"some"), 9);
         header.base_offset = Offset(u64::MAX - 1);
         assert_eq!(EntryHeader::decode(&header.encode()), Err(EntryError::Counts));
         for kind in EntryKind::ALL {
             assert_eq!(EntryKind::from_wire(kind.to_wire()), Some(kind));
+        }
+    }
+
+    #[test]
+    fn epoch_above_31_bits_round_trips_and_stays_positive_for_kafka() {
+        for (epoch, low) in [((1 << 31) - 1, i32::MAX), (1 << 31, 0), ((1 << 62) + 5, 5)] {
+            let header = EntryHeader { epoch: Epoch(epoch), ..header_of(&body_of(b"some"), 9) };
+            assert_eq!(EntryHeader::decode(&header.encode()), Ok(header));
+            assert_eq!(header.encode()[59..63], low.to_be_bytes());
         }
     }
 

@@ -88,13 +88,21 @@ identifier! {
     Incarnation(u64)
 }
 identifier! {
-    /// A producer's identity for deduplication. 0 means "none".
+    /// A producer's identity for deduplication. Below 2^63, or [`ProducerId::NONE`].
     ProducerId(u64)
 }
 
 position!(Offset);
 position!(Lsn);
 position!(Epoch);
+
+impl ProducerId {
+    /// In a batch that is not deduplicated. Kafka's -1.
+    pub const NONE: Self = Self(u64::MAX);
+
+    /// The greatest id of a producer.
+    pub const MAX: Self = Self(i64::MAX as u64);
+}
 
 impl ShardId {
     /// In a preamble: the shard that accepts the connection also serves it.

@@ -21,6 +21,14 @@ pub(crate) fn i64_at<const N: usize>(bytes: &[u8; N], at: usize) -> i64 {
     u64_at(bytes, at).cast_signed()
 }
 
+/// The bytes of a field, for the big-endian numbers of Kafka's format.
+#[inline]
+pub(crate) fn field<const N: usize, const M: usize>(bytes: &[u8; N], at: usize) -> [u8; M] {
+    let mut field = [0; M];
+    field.copy_from_slice(&bytes[at..at + M]);
+    field
+}
+
 #[inline]
 pub(crate) fn put<const N: usize, const M: usize>(bytes: &mut [u8; N], at: usize, field: [u8; M]) {
     bytes[at..at + M].copy_from_slice(&field);

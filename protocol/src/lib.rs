@@ -5,18 +5,20 @@
 //!   structs of [`produce`]. Brokers greet each other with those of [`peer`]. All other controls are the tables of
 //!   [`message`].
 //! - The producer builds a [`batch`] of records once; it is stored and fetched unchanged. An [`entry`] header in front
-//!   of it holds its position in the log.
+//!   of it holds its position in the log. Batches have Kafka's format, and Kafka's codecs for [`compression`].
 //!
 //! Broker and client also share the types of [`time`] and the generator of [`random`] numbers.
 //!
-//! Invariant: this crate does no I/O, reads no clock, and never allocates by a length that it received. Every decoder
-//! accepts arbitrary bytes and returns a typed error. `protocol/WIRE.md` defines the exact bytes.
+//! Invariant: this crate does no I/O, reads no clock, and never allocates by a length that it received, except within
+//! the limits of [`compression`]. Every decoder accepts arbitrary bytes and returns a typed error.
+//! `protocol/WIRE.md` defines the exact bytes.
 
 #![deny(unsafe_code)]
 #![warn(missing_docs)]
 
 pub mod batch;
 pub mod checksum;
+pub mod compression;
 pub mod durability;
 pub mod entry;
 pub mod error_code;

@@ -9,7 +9,7 @@
 //! The marker's own checksum is valid but differs from the one in the entry header, so it cannot be mistaken for
 //! another body. It depends on the header alone: every replica writes the same bytes.
 
-use crate::checksum::crc32c;
+use crate::checksum::{crc32c, seal_body};
 use crate::entry::EntryHeader;
 
 /// Marks a lost body, directly after its checksum.
@@ -28,8 +28,7 @@ impl EntryHeader {
         }
         body.fill(0);
         body[4..8].copy_from_slice(&LOST_MARK);
-        let crc = crc32c(&body[4..]);
-        body[..4].copy_from_slice(&crc.to_le_bytes());
+        seal_body(body);
         true
     }
 
@@ -37,7 +36,7 @@ impl EntryHeader {
     #[must_use]
     pub fn is_lost(&self, body: &[u8]) -> bool {
         let Some((stored, rest)) = body.split_first_chunk::<4>() else { return false };
-        let stored = u32::from_le_bytes(*stored);
+        let stored = u32::from_be_bytes(*stored);
         body.len() == self.body_len as usize
             && rest.starts_with(&LOST_MARK)
             && rest[LOST_MARK.len()..].iter().all(|byte| *byte == 0)
@@ -56,7 +55,7 @@ mod tests {
         EntryHeader {
             kind: EntryKind::Batch,
             body_len,
-            record_count: 1,
+            offsets: 1,
             partition: PartitionId(7),
             body_crc,
             lsn: Lsn(9),
@@ -82,7 +81,7 @@ mod tests {
         assert!(!header.is_lost(&body[..99]));
         // The same bytes are not a lost body if the header's checksum names them as the original.
         let named =
-            EntryHeader { body_crc: u32::from_le_bytes(*body.first_chunk().unwrap()), ..header };
+            EntryHeader { body_crc: u32::from_be_bytes(*body.first_chunk().unwrap()), ..header };
         assert!(!named.is_lost(&body) && named.check_body(&body).is_ok());
     }
 

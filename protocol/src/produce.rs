@@ -4,6 +4,7 @@
 //! compares this code with the generated one. The payload of a `Produce` is exactly one [batch](crate::batch); a
 //! `ProduceAck` has none.
 
+use crate::batch::{PRODUCER_EPOCH_MAX, SEQUENCE_MAX};
 use crate::durability::Durability;
 use crate::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind};
 use crate::ids::{Epoch, Offset, PartitionId};
@@ -93,6 +94,9 @@ impl Produce {
         let former = PreviousSequence { epoch: u16_at(bytes, 10), sequence: u32_at(bytes, 12) };
         if !has_former && (former.epoch != 0 || former.sequence != 0) {
             return Err(MalformedError::new("produce: a former stamp without its flag"));
+        }
+        if former.epoch > PRODUCER_EPOCH_MAX || former.sequence > SEQUENCE_MAX {
+            return Err(MalformedError::new("produce: previous epoch or sequence out of range"));
         }
         Ok(Self {
             partition: PartitionId(u32_at(bytes, 0)),

@@ -3,7 +3,7 @@
 
 mod support;
 
-use corelog_protocol::batch::{BatchError, BatchView, RecordCheck};
+use corelog_protocol::batch::{BatchError, BatchView, RecordCheck, RecordFault};
 use corelog_protocol::checksum::{Crc, crc32c};
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, Entries, EntryHeader};
 use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader};
@@ -110,7 +110,7 @@ fn walk_batch(bytes: &[u8], step_bytes: usize, seen: &mut Seen) {
     for record in &mut records {
         match record {
             Ok(record) => {
-                assert_eq!(record.index, count);
+                assert!(record.offset_delta == count || checked.is_err());
                 assert_eq!(record.headers().len(), record.headers().count());
                 count += 1;
             }
@@ -122,7 +122,14 @@ fn walk_batch(bytes: &[u8], step_bytes: usize, seen: &mut Seen) {
         None => assert_eq!(count, view.header().record_count),
         Some(error) => {
             assert!(checked.is_err());
-            if checked != Err(BatchError::Timestamps) {
+            // The check may stop earlier, at a rule that holds for producers only.
+            let is_stricter = matches!(
+                checked,
+                Err(BatchError::Timestamps
+                    | BatchError::Offsets { .. }
+                    | BatchError::Record { fault: RecordFault::OffsetDelta, .. })
+            );
+            if !is_stricter {
                 assert_eq!(checked, Err(error));
             }
         }
@@ -264,7 +271,7 @@ fn damaged_headers_do_not_panic_even_with_a_valid_checksum() {
     let body = support::batch();
     let mut header = support::entry_header();
     header.body_len = body.len() as u32;
-    header.body_crc = u32::from_le_bytes(*body.first_chunk().unwrap());
+    header.body_crc = u32::from_be_bytes(*body.first_chunk().unwrap());
     let mut entry = header.encode().to_vec();
     entry.extend_from_slice(&body);
     entry.resize(header.entry_bytes(), 0);
@@ -316,7 +323,7 @@ fn every_single_bit_flip_in_frame_entry_and_batch_is_detected() {
     let batch = support::batch();
     let mut header = support::entry_header();
     header.body_len = batch.len() as u32;
-    header.body_crc = u32::from_le_bytes(*batch.first_chunk().unwrap());
+    header.body_crc = u32::from_be_bytes(*batch.first_chunk().unwrap());
     let mut entry = header.encode().to_vec();
     entry.extend_from_slice(&batch);
     entry.resize(header.entry_bytes(), 0);

@@ -153,19 +153,19 @@ fn control_padding_must_be_zero() {
 fn batch_lengths_and_counts_must_match_the_bytes() {
     let batch = support::batch();
     let records_len = (batch.len() - BATCH_HEADER_BYTES) as u32;
-    for length in LENGTHS {
+    let with_count = |count: u32| {
         let mut bytes = batch.clone();
-        bytes[8..12].copy_from_slice(&length.to_le_bytes());
-        let checked = frugal(|| BatchView::check_header(&bytes).map(|_| ()));
-        let declared = u64::from(length) + BATCH_HEADER_BYTES as u64;
-        assert_eq!(checked, Err(BatchError::Length { declared, actual: batch.len() as u64 }));
-    }
-    for count in LENGTHS.into_iter().chain([records_len / 5, records_len / 5 + 1]) {
-        let mut bytes = batch.clone();
-        bytes[12..16].copy_from_slice(&count.to_le_bytes());
+        bytes[6..10].copy_from_slice(&count.wrapping_sub(1).to_be_bytes());
+        bytes[40..44].copy_from_slice(&count.to_be_bytes());
+        bytes
+    };
+    for count in LENGTHS.into_iter().chain([records_len / 7, records_len / 7 + 1]) {
+        let bytes = with_count(count);
         let parsed =
             frugal(|| BatchView::check_header(&bytes).and_then(|view| view.check_records()));
-        if count == 0 || count > records_len / 5 {
+        if count == 0 || count > RECORDS_PER_BATCH_MAX {
+            assert_eq!(parsed, Err(BatchError::Offsets { count, offsets: count }));
+        } else if count > records_len / 7 {
             assert_eq!(parsed, Err(BatchError::RecordCount { count, records_len }));
         } else if count < 3 {
             assert!(matches!(parsed, Err(BatchError::TrailingBytes { .. })));
@@ -180,21 +180,20 @@ fn batch_lengths_and_counts_must_match_the_bytes() {
     }
     // The limits also hold for a compressed batch.
     for (count, sound) in [(1, true), (RECORDS_PER_BATCH_MAX, true), (u32::MAX, false)] {
-        let mut bytes = batch.clone();
+        let mut bytes = with_count(count);
         bytes[5] = 2;
-        bytes[12..16].copy_from_slice(&count.to_le_bytes());
         assert_eq!(frugal(|| BatchView::check_header(&bytes).is_ok()), sound);
     }
 }
 
 #[test]
 fn record_lengths_must_match_the_bytes() {
-    // One record of one value byte: length 7 (of 6 bytes), delta, key, value length + 1, …
+    // Length 8, attributes, both deltas, no key, a value of 2 bytes, no headers.
     let mut builder = BatchBuilder::new(1000, 1);
     builder.push(&NewRecord { value: Some(b"xy"), ..NewRecord::default() }).unwrap();
     let batch = builder.finish().to_vec();
     let records = BATCH_HEADER_BYTES;
-    assert_eq!(batch[records..], [6, 0, 0, 3, b'x', b'y', 0]);
+    assert_eq!(batch[records..], [16, 0, 0, 0, 1, 4, b'x', b'y', 0]);
     let fault_of = |at: usize, value: u8| {
         let mut bytes = batch.clone();
         bytes[records + at] = value;
@@ -205,15 +204,21 @@ fn record_lengths_must_match_the_bytes() {
         }
     };
     assert_eq!(fault_of(0, 0), RecordFault::Length);
-    assert_eq!(fault_of(0, 5), RecordFault::Length);
-    assert_eq!(fault_of(0, 7), RecordFault::Truncated);
-    assert_eq!(fault_of(1, 2), RecordFault::Timestamp);
-    assert_eq!(fault_of(2, 5), RecordFault::Length);
-    assert_eq!(fault_of(3, 0x7f), RecordFault::Length);
-    assert_eq!(fault_of(6, 1), RecordFault::Length);
-    assert_eq!(fault_of(6, 0x7f), RecordFault::Length);
-    // 0x83 begins a longer number that runs into the value: 3 + 0x78 << 7.
-    assert_eq!(fault_of(3, 0x83), RecordFault::Length);
+    assert_eq!(fault_of(0, 14), RecordFault::Length);
+    assert_eq!(fault_of(0, 18), RecordFault::Truncated);
+    assert_eq!(fault_of(1, 1), RecordFault::Attributes);
+    assert_eq!(fault_of(2, 2), RecordFault::Timestamp);
+    assert_eq!(fault_of(3, 2), RecordFault::OffsetDelta);
+    assert_eq!(fault_of(4, 10), RecordFault::Length);
+    assert_eq!(fault_of(5, 0x7e), RecordFault::Length);
+    assert_eq!(fault_of(8, 2), RecordFault::Length);
+    // Odd numbers are negative.
+    assert_eq!(fault_of(0, 17), RecordFault::Truncated);
+    assert_eq!(fault_of(3, 1), RecordFault::OffsetDelta);
+    assert_eq!(fault_of(5, 5), RecordFault::Length);
+    assert_eq!(fault_of(8, 1), RecordFault::HeaderCount);
+    // 0x84 begins a longer number that runs into the value.
+    assert_eq!(fault_of(5, 0x84), RecordFault::Length);
 }
 
 #[test]
@@ -223,7 +228,7 @@ fn entry_lengths_must_match_the_bytes() {
         header.body_len = body_len;
         let bytes = header.encode();
         let decoded = frugal(|| EntryHeader::decode(&bytes));
-        if (body_len as usize) < ENTRY_BODY_BYTES_MIN {
+        if (body_len as usize) < ENTRY_BODY_BYTES_MIN || body_len > i32::MAX as u32 - 5 {
             assert_eq!(decoded, Err(EntryError::Counts));
         } else {
             assert_eq!(decoded, Ok(header));

@@ -3,7 +3,8 @@
 
 use corelog_broker::io::random::Random;
 use corelog_protocol::Durability;
-use corelog_protocol::checksum::crc32c;
+use corelog_protocol::batch::BATCH_HEADER_BYTES;
+use corelog_protocol::checksum::{crc32c, seal_body};
 use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind};
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{Encoder, Fetch, FetchPartition, TopicDescribe};
@@ -120,15 +121,15 @@ impl Generator {
             }
             Defect::BatchBit => {
                 let mut batch = self.batch.clone();
-                self.flip(&mut batch[48..]);
+                self.flip(&mut batch[BATCH_HEADER_BYTES..]);
                 wire::produce(PartitionId(1), Durability::QuorumDurable, &batch)
             }
             Defect::Batch => {
                 let mut batch = self.batch.clone();
-                let at = [8, 12, 16, 24, 40][self.below(5) as usize];
+                // The lowest byte of: last offset delta, both timestamps, sequence, record count.
+                let at = [9, 17, 25, 39, 43][self.below(5) as usize];
                 batch[at] ^= 1 + self.below(255) as u8;
-                let crc = crc32c(&batch[4..]);
-                batch[..4].copy_from_slice(&crc.to_le_bytes());
+                seal_body(&mut batch);
                 wire::produce(PartitionId(1), Durability::QuorumDurable, &batch)
             }
             Defect::Answer => framed(FrameKind::FetchReply, &self.noise(8, 60), &[]),

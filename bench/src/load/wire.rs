@@ -157,7 +157,7 @@ pub fn ack(out: &mut Vec<u8>, correlation: u64, level: Durability, offset: u64) 
 pub fn batch_is_intact(payload: &[u8]) -> bool {
     payload
         .split_first_chunk::<4>()
-        .is_some_and(|(crc, rest)| u32::from_le_bytes(*crc) == crc32c(rest))
+        .is_some_and(|(crc, rest)| u32::from_be_bytes(*crc) == crc32c(rest))
 }
 
 #[cfg(test)]

@@ -176,10 +176,11 @@ impl Play {
     fn take(&mut self) {
         while let Some(fetched) = self.engine.take(self.now, self.consumer, &mut self.effects) {
             if let corelog::engine::Fetched::Batch(batch) = fetched {
-                let first = batch.first_offset;
+                let mut next = batch.first_offset;
                 let mut count = 0;
                 for record in batch.records() {
-                    assert!(record.offset == first.advance(count));
+                    assert!((next..batch.end_offset).contains(&record.offset));
+                    next = record.offset.next();
                     count += 1;
                 }
                 assert!(count == batch.record_count());

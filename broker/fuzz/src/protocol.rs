@@ -226,13 +226,16 @@ pub fn batch(input: &[u8]) {
     for record in view.records() {
         match record {
             Ok(record) => {
-                assert!(record.index == count);
+                assert!((count..view.header().offsets).contains(&record.offset_delta));
+                assert!(record.offset_delta == count || checked.is_err());
                 assert!(record.headers().count() == record.headers().len());
                 count += 1;
             }
             Err(fault) => error = Some(fault),
         }
     }
+    let is_readable = matches!(error, None | Some(BatchError::Compressed { .. }));
+    assert!(BatchView::parse_stored(&bytes).is_ok() == is_readable);
     match error {
         None => assert!(count == view.header().record_count),
         Some(BatchError::Compressed { .. }) => {}
@@ -281,16 +284,21 @@ pub fn entries(input: &[u8]) {
     assert!(walk.next().is_none());
 }
 
+/// Reads the length of the body from an entry header, without any check.
+pub(crate) fn declared_body_len(header: &[u8]) -> usize {
+    u32::from_be_bytes([header[55], header[56], header[57], header[58]]).saturating_sub(5) as usize
+}
+
 /// Corrects the checksums of consecutive entries, as far as their lengths are plausible.
 pub fn mend_entries(bytes: &mut [u8]) {
     let mut rest = bytes;
     while rest.len() >= ENTRY_HEADER_BYTES {
-        let body_len = u32::from_le_bytes([rest[8], rest[9], rest[10], rest[11]]) as usize;
+        let body_len = declared_body_len(rest);
         let (header, behind) = rest.split_at_mut(ENTRY_HEADER_BYTES);
         if let Some(body) = behind.get_mut(..body_len) {
             mend_body(body);
             if let Some(crc) = body.first_chunk::<4>() {
-                header[20..24].copy_from_slice(crc);
+                header[16..20].copy_from_slice(&u32::from_be_bytes(*crc).to_le_bytes());
             }
         }
         let mut crc = Crc::new();
@@ -310,9 +318,9 @@ pub fn sample_entry(partition: u32, base: u64, values: &[&str]) -> Vec<u8> {
     let header = EntryHeader {
         kind: EntryKind::Batch,
         body_len: body.len() as u32,
-        record_count: values.len() as u32,
+        offsets: values.len() as u32,
         partition: PartitionId(partition),
-        body_crc: body.first_chunk().map_or(0, |crc| u32::from_le_bytes(*crc)),
+        body_crc: body.first_chunk().map_or(0, |crc| u32::from_be_bytes(*crc)),
         lsn: Lsn(base + 10),
         epoch: Epoch(1),
         base_offset: Offset(base),

@@ -15,7 +15,7 @@ use corelog_broker::sim::sweep::survey::Surveyor;
 use corelog_protocol::checksum::{Crc, crc32c};
 use corelog_protocol::ids::PartitionId;
 
-use crate::protocol::mend_entries;
+use crate::protocol::{declared_body_len, mend_entries};
 use crate::tape::{Script, Tape};
 
 const BLOCK: usize = 4096;
@@ -161,7 +161,7 @@ fn mend_commit(rest: &mut [u8]) {
     for _ in 0..count {
         let Some(header) = rest.get(at..at.saturating_add(64)) else { break };
         digest.update(&header[4..8]);
-        let body = u32::from_le_bytes([header[8], header[9], header[10], header[11]]) as usize;
+        let body = declared_body_len(header);
         at = at.saturating_add(64 + body.next_multiple_of(8));
     }
     rest[56..60].copy_from_slice(&digest.value().to_le_bytes());

@@ -112,6 +112,6 @@ pub fn mend_frame(bytes: &mut [u8]) {
 /// Sets the first four bytes to the CRC32C of the remaining ones, as in a batch.
 pub fn mend_body(bytes: &mut [u8]) {
     if let Some((crc, rest)) = bytes.split_first_chunk_mut::<4>() {
-        *crc = crc32c(rest).to_le_bytes();
+        *crc = crc32c(rest).to_be_bytes();
     }
 }

@@ -14,11 +14,11 @@ pub fn run(input: &[u8]) {
     match unpack_batch(&batch) {
         Ok(plain) => {
             assert!(plain.len() <= BATCH_HEADER_BYTES + UNPACKED_BYTES_MAX);
-            let view = BatchView::parse(&plain).expect("what is unpacked is sound");
+            let view = BatchView::parse_stored(&plain).expect("what is unpacked is sound");
             let packed = BatchView::check_header(&batch).expect("it was unpacked");
             assert!(view.records().count() == packed.header().record_count as usize);
-            // Compresses and decompresses again with both codecs.
-            for compression in [Compression::Lz4, Compression::Zstd] {
+            // Compresses and decompresses again with every codec.
+            for compression in Compression::ALL {
                 let again = pack_batch(compression, plain.clone());
                 assert!(again.len() <= plain.len());
                 assert!(unpack_batch(&again).as_ref() == Ok(&plain));
@@ -32,7 +32,5 @@ pub fn run(input: &[u8]) {
 pub fn seeds() -> Vec<Vec<u8>> {
     let long = "a value that repeats, ".repeat(20);
     let values = [&long[..], "short", &long];
-    [Compression::None, Compression::Lz4, Compression::Zstd]
-        .map(|compression| pack_batch(compression, sample_batch(&values)))
-        .to_vec()
+    Compression::ALL.map(|compression| pack_batch(compression, sample_batch(&values))).to_vec()
 }

@@ -319,8 +319,7 @@ mod tests {
         let mut bytes = Command::BrokerRegister { record: good }.encode();
         let end = bytes.len();
         bytes[end - 4..].fill(0);
-        let crc = crc32c::crc32c(&bytes[4..]);
-        bytes[..4].copy_from_slice(&crc.to_le_bytes());
+        corelog_protocol::checksum::seal_body(&mut bytes);
         assert_eq!(Command::decode(&bytes), Err(DecodeError));
     }
 

@@ -25,8 +25,8 @@ use corelog_protocol::ids::{ClusterId, Incarnation};
 use crate::driver::start_error::StartError;
 
 /// The format of data directories that this version supports. Since 2, local entries of a log have no LSN. Since 3,
-/// segments contain epochs.
-pub const FORMAT: u32 = 3;
+/// segments contain epochs. Since 4, batches have Kafka's format.
+pub const FORMAT: u32 = 4;
 
 pub const FILE: &str = "corelog.meta";
 

@@ -188,7 +188,7 @@ impl Log {
         let header = EntryHeader {
             kind,
             body_len: body_len as u32,
-            record_count,
+            offsets: record_count,
             partition,
             body_crc,
             lsn: self.tail.next_lsn,
@@ -317,7 +317,7 @@ impl Log {
 
     /// Writes a commit without entries for readers. Only the durable end in its header matters.
     pub(super) fn write_padding<M: Memory>(&mut self, io: &mut Io<'_, M>) {
-        let body = crc32c(&[]).to_le_bytes();
+        let body = crc32c(&[]).to_be_bytes();
         let entry = EntrySpec::own(EntryKind::Padding, NO_PARTITION, &body);
         // One attempt is enough. If there is no room, the next commit records the same.
         self.writer.unattested = false;

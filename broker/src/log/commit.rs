@@ -107,7 +107,7 @@ impl OpenCommit {
                 (target, source.len())
             }
         };
-        let crc = u32::from_le_bytes(*target[..len].first_chunk()?);
+        let crc = u32::from_be_bytes(*target[..len].first_chunk()?);
         if !crc_checked
             && crc != crc32c(&target[4..len])
             && !is_planted(Bug::BodyChecksumNotChecked)

@@ -19,7 +19,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use corelog_protocol::batch::BatchHeader;
+use corelog_protocol::batch::{BatchHeader, SEQUENCE_MAX, advance_sequence};
 use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId, ProducerId};
 use corelog_protocol::produce::PreviousSequence;
 
@@ -37,6 +37,7 @@ pub struct ProducerInfo {
     pub epoch: u16,
     /// Sequence of the first record.
     pub sequence: u32,
+    /// Number of records that the producer sent. Compaction does not change it.
     pub record_count: u32,
     /// Checksum of the whole batch. Tells a retry from a different batch with the same sequence.
     pub crc: u32,
@@ -45,22 +46,20 @@ pub struct ProducerInfo {
 impl ProducerInfo {
     /// Reads a batch header and its checksum. `None` if the batch names no producer.
     pub fn of(partition: PartitionId, header: &BatchHeader, crc: u32) -> Option<Self> {
-        (header.producer_id != ProducerId(0)).then_some(Self {
+        (header.producer_id != ProducerId::NONE).then_some(Self {
             partition,
             producer: header.producer_id,
             epoch: header.producer_epoch,
             sequence: header.base_sequence,
-            record_count: header.record_count,
+            record_count: header.offsets,
             crc,
         })
     }
 
     /// Reads the beginning of a stored batch. `None` if it names no producer.
     pub fn read(partition: PartitionId, batch: &[u8]) -> Option<Self> {
-        let crc = u32::from_le_bytes(*batch.first_chunk()?);
-        let records_len = u32::from_le_bytes(*batch.get(8..)?.first_chunk()?);
-        let len = corelog_protocol::batch::BATCH_HEADER_BYTES + records_len as usize;
-        Self::of(partition, &BatchHeader::check(batch, len).ok()?, crc)
+        let crc = u32::from_be_bytes(*batch.first_chunk()?);
+        Self::of(partition, &BatchHeader::decode(batch).ok()?, crc)
     }
 }
 
@@ -92,7 +91,7 @@ impl KnownBatch {
 
     /// The sequence that the producer's next batch has.
     fn next(&self) -> u32 {
-        self.sequence.wrapping_add(self.record_count)
+        advance_sequence(self.sequence, self.record_count)
     }
 }
 
@@ -460,7 +459,7 @@ fn deduplicate_previous(
 
 /// Compares sequences that wrap around: the nearer half of the range counts as behind, the rest as ahead.
 fn is_behind(sequence: u32, mark: u32) -> bool {
-    mark.wrapping_sub(sequence) < 1 << 31
+    mark.wrapping_sub(sequence) & SEQUENCE_MAX <= SEQUENCE_MAX / 2
 }
 
 #[cfg(test)]

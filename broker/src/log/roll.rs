@@ -1,7 +1,7 @@
 //! Changes segments: the active one is sealed, the prepared one becomes active, and its first entry is a checkpoint.
 //! This needs no disk order, and delays no acknowledgment. Old segments are dropped when retention says so.
 
-use corelog_protocol::checksum::crc32c;
+use corelog_protocol::checksum::seal_body;
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::ids::{Epoch, Offset};
 
@@ -102,8 +102,7 @@ impl Log {
     ) -> Result<Appended, AppendError> {
         let mut body = [0; 16];
         body[8..].copy_from_slice(&before.0.to_le_bytes());
-        let crc = crc32c(&body[4..]);
-        body[..4].copy_from_slice(&crc.to_le_bytes());
+        seal_body(&mut body);
         let entry = EntrySpec::own(EntryKind::EpochStart, NO_PARTITION, &body);
         let appended = self.append_entry(io, entry)?;
         self.tail.epochs.note(appended.epoch, appended.lsn);

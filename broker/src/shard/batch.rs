@@ -3,7 +3,7 @@
 //! The result of the check travels with the batch. So no later step reads the batch header again, even if the batch
 //! waits for space or is forwarded.
 
-use corelog_protocol::batch::{BatchError, BatchView, Compression};
+use corelog_protocol::batch::{BatchError, BatchView};
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::produce::Produce;
 
@@ -31,10 +31,8 @@ impl CheckedBatch {
         if !is_planted(Bug::BodyChecksumNotChecked) {
             batch.check_crc()?;
         }
+        batch.check_produced()?;
         let header = batch.header();
-        if header.compression == Compression::None {
-            batch.check_records()?;
-        }
         let producer = ProducerInfo::of(partition, header, batch.stored_crc());
         Ok(Self { record_count: header.record_count, producer })
     }

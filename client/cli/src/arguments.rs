@@ -252,7 +252,7 @@ pub struct Produce {
     /// quorum_durable.
     #[arg(long, default_value_t = Durability::QuorumDurable, value_name = "LEVEL")]
     pub durability: Durability,
-    /// Compression of record batches: none, lz4 or zstd.
+    /// Compression of record batches: none, gzip, snappy, lz4 or zstd.
     #[arg(long, default_value_t = Compression::None, value_name = "CODEC")]
     pub compression: Compression,
     /// Latency goal for 99 of 100 records, as in 5ms. The client adapts linger and batch size, and reports on stderr if

@@ -6,8 +6,8 @@
 
 use super::assignment::AssignmentId;
 use crate::Error;
-use crate::compression::Codec;
 use corelog_protocol::batch::{BatchView, Compression, Headers, Record};
+use corelog_protocol::compression::Codec;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind, entry_bytes};
 use corelog_protocol::ids::{Epoch, Offset, PartitionId};
 use corelog_protocol::message::FetchedPartition;
@@ -16,16 +16,18 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// A validated batch. Cheap to clone: all batches of a fetch share one buffer, which is freed with the last of them.
+///
+/// After compaction some offsets of a batch have no record, or none has. Reading continues at `end_offset` all the same.
 #[derive(Clone)]
 pub struct FetchedBatch {
     pub assignment: AssignmentId,
     pub topic: Arc<str>,
     pub partition: u32,
-    /// Offset of the first requested record. Earlier records in the batch are skipped.
+    /// The first requested offset. Earlier records in the batch are skipped.
     pub first_offset: Offset,
-    /// Offset of the first record in the batch.
+    /// The first offset that the batch covers.
     pub base_offset: Offset,
-    /// Offset after the last record.
+    /// Offset after the last one that the batch covers.
     pub end_offset: Offset,
     /// Leader epoch in which the batch was appended.
     pub epoch: Epoch,
@@ -101,21 +103,29 @@ impl FetchedBatch {
     /// Number of records from [`first_offset`](Self::first_offset) on.
     #[must_use]
     pub fn record_count(&self) -> u64 {
-        self.end_offset.0 - self.first_offset.0
+        let Ok(view) = BatchView::check_header(self.as_bytes()) else { return 0 };
+        let header = view.header();
+        let is_dense = header.record_count == header.offsets;
+        // Only the engine's counters see a batch that is still compressed. An upper bound is enough for them.
+        if is_dense || self.first_offset == self.base_offset || self.is_packed {
+            return u64::from(header.record_count).min(self.end_offset.0 - self.first_offset.0);
+        }
+        self.records().count() as u64
     }
 
     /// Records from [`first_offset`](Self::first_offset) on, without copying.
     pub fn records(&self) -> impl Iterator<Item = FetchedRecord<'_>> {
         // Validated when fetched or decompressed, so neither the view nor a record fails here.
         let records = BatchView::check_header(self.as_bytes()).ok().map(|view| view.records());
-        let base = self.base_offset;
-        let skip = (self.first_offset.0 - base.0) as usize;
+        let (base, first) = (self.base_offset, self.first_offset);
         records
             .into_iter()
             .flatten()
             .map_while(Result::ok)
-            .skip(skip)
-            .map(move |record| FetchedRecord::new(base.advance(u64::from(record.index)), &record))
+            .map(move |record| {
+                FetchedRecord::new(base.advance(u64::from(record.offset_delta)), &record)
+            })
+            .skip_while(move |record| record.offset < first)
     }
 }
 
@@ -173,16 +183,16 @@ pub(super) fn accept_entries(
         }
         let view = buffer
             .get(body.clone())
-            .and_then(|batch| BatchView::parse(batch).ok())
+            .and_then(|batch| BatchView::parse_stored(batch).ok())
             .ok_or(corrupt("batch"))?;
         if view.stored_crc() != header.body_crc {
             return Err(corrupt("body of another header"));
         }
-        if view.header().record_count != header.record_count {
-            return Err(corrupt("record count"));
+        if view.header().offsets != header.offsets {
+            return Err(corrupt("number of offsets"));
         }
         let base = header.base_offset;
-        let count = u64::from(header.record_count);
+        let count = u64::from(header.offsets);
         let Some(after) = base.0.checked_add(count).map(Offset) else {
             return Err(corrupt("offset overflow"));
         };

@@ -22,6 +22,7 @@ pub struct BatchRecords {
     batch: Arc<FetchedBatch>,
     next: RecordCursor,
     offset: Offset,
+    remaining: usize,
 }
 
 impl ConsumedRecord {
@@ -87,7 +88,7 @@ impl ConsumedRecord {
 }
 
 impl BatchRecords {
-    /// Offset of the next record.
+    /// Offset at which reading continues. After compaction the next record may have a higher one.
     #[must_use]
     pub const fn offset(&self) -> Offset {
         self.offset
@@ -113,12 +114,9 @@ impl IntoIterator for FetchedBatch {
     type IntoIter = BatchRecords;
 
     fn into_iter(self) -> BatchRecords {
-        let wanted = self.first_offset;
-        let offset = self.base_offset;
-        let batch = Arc::new(self);
-        let mut records = BatchRecords { batch, next: RecordCursor::default(), offset };
-        while records.offset < wanted && records.next().is_some() {}
-        records
+        let remaining = self.record_count() as usize;
+        let offset = if remaining == 0 { self.end_offset } else { self.first_offset };
+        BatchRecords { batch: Arc::new(self), next: RecordCursor::default(), offset, remaining }
     }
 }
 
@@ -126,17 +124,22 @@ impl Iterator for BatchRecords {
     type Item = ConsumedRecord;
 
     fn next(&mut self) -> Option<ConsumedRecord> {
-        let place = self.next;
         let view = BatchView::check_header(self.batch.as_bytes()).ok()?;
-        view.next_record(&mut self.next).ok().flatten()?;
-        let offset = self.offset;
-        self.offset = offset.advance(1);
-        Some(ConsumedRecord { batch: Arc::clone(&self.batch), place, offset })
+        loop {
+            let place = self.next;
+            let record = view.next_record(&mut self.next).ok().flatten()?;
+            let offset = self.batch.base_offset.advance(record.offset_delta.into());
+            if offset >= self.offset {
+                self.remaining -= 1;
+                self.offset =
+                    if self.remaining == 0 { self.batch.end_offset } else { offset.next() };
+                return Some(ConsumedRecord { batch: Arc::clone(&self.batch), place, offset });
+            }
+        }
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        let left = self.batch.end_offset.0.saturating_sub(self.offset.0) as usize;
-        (left, Some(left))
+        (self.remaining, Some(self.remaining))
     }
 }
 

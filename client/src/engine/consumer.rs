@@ -7,7 +7,7 @@ use super::connections::ShardConnection;
 use super::context::Context;
 use super::{ConsumerConfig, Effect, Effects};
 use crate::Error;
-use crate::compression::Codec;
+use corelog_protocol::compression::Codec;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;

@@ -414,9 +414,9 @@ impl<T> Engine<T> {
     }
 }
 
-/// Returns a new producer id. Never 0, which means "no producer".
+/// Returns a new producer id, below 2^63 as in Kafka.
 fn new_producer_id(random: &mut Random) -> ProducerId {
-    ProducerId(random.next_u64().max(1))
+    ProducerId(random.next_u64() & ProducerId::MAX.0)
 }
 
 #[cfg(test)]

@@ -11,11 +11,12 @@
 //! as well, and the leader checks both at once. That works only once: a batch whose outcome is unknown under two
 //! sequences gets no third one and fails with an unknown outcome.
 //!
-//! After the last epoch (65,535) the partition continues with a new producer id, for which the previous sequences mean
+//! After the last epoch (32,767) the partition continues with a new producer id, for which the previous sequences mean
 //! nothing.
 
 use super::batch::Batch;
 use super::new_producer_id;
+use corelog_protocol::batch::{PRODUCER_EPOCH_MAX, advance_sequence};
 use corelog_protocol::ids::ProducerId;
 use corelog_protocol::random::Random;
 
@@ -86,7 +87,7 @@ impl Sequencer {
             let previous = old.filter(|_| batch.outcome_unknown);
             batch.sequence = Some(BatchSequence { current, previous, ordinal: self.count });
             self.count += 1;
-            self.next = current.sequence.wrapping_add(batch.record_count);
+            self.next = advance_sequence(current.sequence, batch.record_count);
         }
     }
 
@@ -98,9 +99,10 @@ impl Sequencer {
     /// Begins a new epoch, since the sequence has a gap that no batch will fill.
     pub(super) fn begin_epoch(&mut self, random: &mut Random) {
         self.next = 0;
-        match self.epoch.checked_add(1) {
-            Some(epoch) => self.epoch = epoch,
-            None => (self.producer, self.epoch) = (new_producer_id(random), 0),
+        if self.epoch < PRODUCER_EPOCH_MAX {
+            self.epoch += 1;
+        } else {
+            (self.producer, self.epoch) = (new_producer_id(random), 0);
         }
     }
 }

@@ -100,7 +100,7 @@ impl Peer {
                 let entry = EntryHeader {
                     kind: EntryKind::Batch,
                     body_len: payload.len() as u32,
-                    record_count: batch.header().record_count,
+                    offsets: batch.header().record_count,
                     partition: produce.partition,
                     body_crc: batch.stored_crc(),
                     lsn: Lsn(base),
@@ -169,7 +169,7 @@ fn entries_from(log: &[u8], offset: Offset) -> &[u8] {
     let (mut start, mut at) = (log.len(), 0);
     while at < log.len() {
         let header = EntryHeader::decode(&log[at..]).unwrap();
-        if header.base_offset.advance(u64::from(header.record_count)) > offset {
+        if header.base_offset.advance(u64::from(header.offsets)) > offset {
             start = start.min(at);
             if at - start > 64 << 10 {
                 break;

@@ -3,7 +3,9 @@
 use std::error::Error;
 use std::fmt;
 
-use super::header::{BATCH_HEADER_BYTES, BatchHeader, Compression, RECORDS_PER_BATCH_MAX};
+use super::header::{
+    BATCH_HEADER_BYTES, BatchHeader, Compression, RECORDS_PER_BATCH_MAX, is_producer_in_range,
+};
 use super::record::NewRecord;
 use crate::ids::ProducerId;
 
@@ -26,12 +28,8 @@ pub struct BatchBuilder {
     buffer: Vec<u8>,
     bytes_max: usize,
     records_max: u32,
-    record_count: u32,
-    base_timestamp: i64,
-    max_timestamp: i64,
-    producer_id: ProducerId,
-    producer_epoch: u16,
-    base_sequence: u32,
+    /// Its `offsets` are set when the batch is finished.
+    header: BatchHeader,
 }
 
 /// Why a record was not added. The batch is unchanged.
@@ -66,22 +64,20 @@ impl BatchBuilder {
             buffer: vec![0; BATCH_HEADER_BYTES],
             bytes_max,
             records_max,
-            record_count: 0,
-            base_timestamp: 0,
-            max_timestamp: 0,
-            producer_id: ProducerId(0),
-            producer_epoch: 0,
-            base_sequence: 0,
+            header: BatchHeader::BLANK,
         }
     }
 
     /// Sets the producer of this batch and the sequence of its first record. [`clear`](Self::clear) removes the
     /// producer.
+    ///
+    /// # Panics
+    /// If id, epoch or sequence exceeds its maximum: see [`BatchHeader`].
     pub fn set_producer(&mut self, id: ProducerId, epoch: u16, base_sequence: u32) {
-        assert!(id != ProducerId(0), "producer id 0 means none");
-        self.producer_id = id;
-        self.producer_epoch = epoch;
-        self.base_sequence = base_sequence;
+        assert!(is_producer_in_range(id, epoch, base_sequence));
+        self.header.producer_id = id;
+        self.header.producer_epoch = epoch;
+        self.header.base_sequence = base_sequence;
     }
 
     /// Adds a record. After an error the batch is unchanged.
@@ -89,39 +85,41 @@ impl BatchBuilder {
         if !record.headers_are_in_bounds() {
             return Err(PushError::Headers);
         }
-        let first = self.record_count == 0;
-        let base_timestamp = if first { record.timestamp } else { self.base_timestamp };
+        let first = self.header.record_count == 0;
+        let base_timestamp = if first { record.timestamp } else { self.header.base_timestamp };
         let Some(delta) = record.timestamp.checked_sub(base_timestamp) else {
             return Err(PushError::TimestampSpread);
         };
-        let (inner, bytes) = record.encoded_bytes(delta);
-        let alone = BATCH_HEADER_BYTES + bytes;
-        if alone > self.bytes_max {
-            return Err(PushError::TooLarge { bytes: alone, bytes_max: self.bytes_max });
-        }
-        if self.record_count == self.records_max || self.buffer.len() + bytes > self.bytes_max {
+        let offset_delta = self.header.record_count;
+        let (inner, bytes) = record.encoded_bytes(delta, offset_delta);
+        if offset_delta == self.records_max || self.buffer.len() + bytes > self.bytes_max {
+            // As the first record of a batch, the record has the shortest deltas.
+            let alone = BATCH_HEADER_BYTES + record.encoded_bytes(0, 0).1;
+            if alone > self.bytes_max {
+                return Err(PushError::TooLarge { bytes: alone, bytes_max: self.bytes_max });
+            }
             return Err(PushError::Full);
         }
         let before = self.buffer.len();
-        record.put(&mut self.buffer, inner, delta);
+        record.put(&mut self.buffer, inner, delta, offset_delta);
         assert!(self.buffer.len() == before + bytes);
-        self.base_timestamp = base_timestamp;
-        self.max_timestamp =
-            if first { record.timestamp } else { self.max_timestamp.max(record.timestamp) };
-        self.record_count += 1;
+        self.header.base_timestamp = base_timestamp;
+        self.header.max_timestamp =
+            if first { record.timestamp } else { self.header.max_timestamp.max(record.timestamp) };
+        self.header.record_count += 1;
         Ok(())
     }
 
     /// Number of records so far.
     #[must_use]
     pub const fn record_count(&self) -> u32 {
-        self.record_count
+        self.header.record_count
     }
 
     /// Whether the batch has no record yet.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.record_count == 0
+        self.header.record_count == 0
     }
 
     /// Current length of the batch, header included.
@@ -136,20 +134,9 @@ impl BatchBuilder {
     /// # Panics
     /// If there is no record: a batch cannot be empty.
     pub fn finish(&mut self) -> &[u8] {
-        assert!(self.record_count > 0, "an empty batch does not exist");
-        let records = self.buffer.len() - BATCH_HEADER_BYTES;
-        let header = BatchHeader {
-            compression: Compression::None,
-            records_len: u32::try_from(records).expect("batches are at most 1 GiB"),
-            record_count: self.record_count,
-            base_timestamp: self.base_timestamp,
-            max_timestamp: self.max_timestamp,
-            producer_id: self.producer_id,
-            base_sequence: self.base_sequence,
-            producer_epoch: self.producer_epoch,
-        };
-        let header = header.encode(&self.buffer[BATCH_HEADER_BYTES..]);
-        self.buffer[..BATCH_HEADER_BYTES].copy_from_slice(&header);
+        assert!(self.header.record_count > 0, "an empty batch does not exist");
+        self.header.offsets = self.header.record_count;
+        self.header.seal(Compression::None, &mut self.buffer);
         &self.buffer
     }
 
@@ -166,10 +153,7 @@ impl BatchBuilder {
     pub fn clear(&mut self) {
         self.buffer.clear();
         self.buffer.resize(BATCH_HEADER_BYTES, 0);
-        self.record_count = 0;
-        self.producer_id = ProducerId(0);
-        self.producer_epoch = 0;
-        self.base_sequence = 0;
+        self.header = BatchHeader::BLANK;
     }
 }
 

@@ -1,6 +1,6 @@
-//! Checks a batch's records incrementally, since one step of a shard processes 64 KiB at most.
+//! Checks the records of a producer's batch incrementally, since one step of a shard processes 64 KiB at most.
 
-use super::error::BatchError;
+use super::error::{BatchError, RecordFault};
 use super::header::Compression;
 use super::record::Record;
 use super::view::BatchView;
@@ -17,6 +17,7 @@ pub struct RecordCheck {
 impl RecordCheck {
     /// Starts at the first record. A compressed batch cannot be checked.
     pub fn new(batch: &BatchView<'_>) -> Result<Self, BatchError> {
+        batch.header().check_dense()?;
         match batch.header().compression {
             Compression::None => Ok(Self { position: 0, index: 0, max_timestamp: i64::MIN }),
             compression => Err(BatchError::Compressed { compression }),
@@ -31,11 +32,16 @@ impl RecordCheck {
         let stop = self.position.saturating_add(bytes_max);
         let mut rest = all.get(self.position..).unwrap_or_default();
         while self.index < header.record_count {
-            let (base, max) = (header.base_timestamp, header.max_timestamp);
-            let record = Record::take(&mut rest, self.index, base, max)
+            let record = Record::take(&mut rest, header, self.index)
                 .map_err(|fault| BatchError::Record { index: self.index, fault })?;
+            if record.offset_delta != self.index {
+                return Err(BatchError::Record {
+                    index: self.index,
+                    fault: RecordFault::OffsetDelta,
+                });
+            }
             // The base must be the first record's timestamp, so that each batch has only one encoding.
-            if self.index == 0 && record.timestamp != base {
+            if self.index == 0 && record.timestamp != header.base_timestamp {
                 return Err(BatchError::Timestamps);
             }
             self.max_timestamp = self.max_timestamp.max(record.timestamp);

@@ -12,15 +12,13 @@ use crate::error_code::ErrorCode;
 pub enum BatchError {
     /// Shorter than a batch header.
     TooShort { have: usize },
-    /// A format that is unknown to this crate.
-    Format { format: u8 },
-    /// An unknown attribute bit or compression.
-    Attributes { attributes: u8 },
-    /// A reserved field is not zero, or a batch without a producer has a sequence.
-    Reserved,
-    /// The declared length differs from the length of the given bytes.
-    Length { declared: u64, actual: u64 },
-    /// No records, more than allowed, or more than `records_len` bytes can hold.
+    /// An unknown compression, or an attribute bit that is not supported.
+    Attributes { attributes: u16 },
+    /// Producer id, epoch or sequence is out of range, or a batch without a producer has an epoch or a sequence.
+    Producer,
+    /// No offsets, more than allowed, or fewer than records. In a producer's batch also: more offsets than records.
+    Offsets { count: u32, offsets: u32 },
+    /// More records than `records_len` bytes can hold.
     RecordCount { count: u32, records_len: u32 },
     /// The timestamps in the header do not match the records.
     Timestamps,
@@ -41,13 +39,17 @@ pub enum RecordFault {
     Truncated,
     /// A number is too large for its field, or is not in its shortest form.
     Varint,
+    /// The attribute byte is not zero.
+    Attributes,
+    /// The offset delta does not ascend, or exceeds the batch's last one.
+    OffsetDelta,
     /// The timestamp overflows, or exceeds the batch's maximum.
     Timestamp,
     /// A header's name is not UTF-8, or is too long.
     HeaderName,
     /// Too many headers.
     HeaderCount,
-    /// The parts of the record do not add up to its length.
+    /// A length is negative, or the parts of the record do not add up to its length.
     Length,
 }
 
@@ -56,9 +58,7 @@ impl BatchError {
     pub const fn code(&self) -> ErrorCode {
         match self {
             Self::Crc { .. } => ErrorCode::CorruptBatch,
-            Self::Format { .. } | Self::Attributes { .. } | Self::Compressed { .. } => {
-                ErrorCode::Unsupported
-            }
+            Self::Attributes { .. } | Self::Compressed { .. } => ErrorCode::Unsupported,
             _ => ErrorCode::InvalidBatch,
         }
     }
@@ -68,13 +68,12 @@ impl fmt::Display for BatchError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TooShort { have } => write!(f, "a batch of {have} bytes has no header"),
-            Self::Format { format } => write!(f, "batch format {format} is not known"),
             Self::Attributes { attributes } => {
-                write!(f, "batch attributes {attributes:#04x} are not known")
+                write!(f, "batch attributes {attributes:#06x} are not supported")
             }
-            Self::Reserved => f.write_str("a reserved batch field is not zero"),
-            Self::Length { declared, actual } => {
-                write!(f, "batch declares {declared} bytes and has {actual}")
+            Self::Producer => f.write_str("producer id, epoch or sequence is out of range"),
+            Self::Offsets { count, offsets } => {
+                write!(f, "batch declares {count} records for {offsets} offsets")
             }
             Self::RecordCount { count, records_len } => {
                 write!(f, "batch declares {count} records in {records_len} bytes")
@@ -97,6 +96,8 @@ impl fmt::Display for RecordFault {
         f.write_str(match self {
             Self::Truncated => "ends before it is complete",
             Self::Varint => "a number is too large or not in its shortest form",
+            Self::Attributes => "its attributes are not zero",
+            Self::OffsetDelta => "offset delta out of order or out of bounds",
             Self::Timestamp => "timestamp out of bounds",
             Self::HeaderName => "a header name is not UTF-8 or too long",
             Self::HeaderCount => "too many headers",

@@ -4,24 +4,34 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::error::BatchError;
-use crate::checksum::crc32c;
+use crate::checksum::seal_body;
 use crate::ids::ProducerId;
-use crate::layout::{i64_at, put, u16_at, u32_at, u64_at};
+use crate::layout::{field, put};
 
-/// Length of a batch header.
-pub const BATCH_HEADER_BYTES: usize = 48;
+/// Length of a batch header: Kafka's 61 bytes without the first 17, which are part of the entry header.
+pub const BATCH_HEADER_BYTES: usize = 44;
 
-/// The format of batches that this crate writes and reads.
-pub const BATCH_FORMAT: u8 = 1;
+/// The format of batches that this crate writes and reads: Kafka's magic byte.
+pub const BATCH_FORMAT: u8 = 2;
 
-/// The shortest record: length, timestamp delta, no key, no value and no headers take one byte each.
-pub const RECORD_BYTES_MIN: usize = 5;
+/// The shortest record: length, attributes, both deltas, no key, no value and no headers take one byte each.
+pub const RECORD_BYTES_MIN: usize = 7;
 
 /// Maximum number of records in a batch. Limits the offsets that a few compressed bytes can claim.
 pub const RECORDS_PER_BATCH_MAX: u32 = 1 << 20;
 
-/// Bits 0 and 1 of the attributes.
-const COMPRESSION_MASK: u8 = 0b11;
+/// The last epoch of a producer id.
+pub const PRODUCER_EPOCH_MAX: u16 = i16::MAX as u16;
+
+/// The greatest sequence of a record. The next record has sequence 0.
+pub const SEQUENCE_MAX: u32 = i32::MAX as u32;
+
+/// Returns the sequence that is `count` records after `sequence`.
+#[inline]
+#[must_use]
+pub const fn advance_sequence(sequence: u32, count: u32) -> u32 {
+    sequence.wrapping_add(count) & SEQUENCE_MAX
+}
 
 /// Compression of the records. All records of a batch are compressed as one block.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
@@ -30,19 +40,28 @@ pub enum Compression {
     /// Not compressed.
     #[default]
     None = 0,
+    /// Gzip.
+    Gzip = 1,
+    /// Snappy.
+    Snappy = 2,
     /// LZ4.
-    Lz4 = 1,
+    Lz4 = 3,
     /// Zstandard.
-    Zstd = 2,
+    Zstd = 4,
 }
 
 impl Compression {
+    /// All codecs, ordered by number.
+    pub const ALL: [Self; 5] = [Self::None, Self::Gzip, Self::Snappy, Self::Lz4, Self::Zstd];
+
     /// Returns the codec with this number, or `None` if it is unknown to this version.
     pub const fn from_wire(value: u8) -> Option<Self> {
         match value {
             0 => Some(Self::None),
-            1 => Some(Self::Lz4),
-            2 => Some(Self::Zstd),
+            1 => Some(Self::Gzip),
+            2 => Some(Self::Snappy),
+            3 => Some(Self::Lz4),
+            4 => Some(Self::Zstd),
             _ => None,
         }
     }
@@ -56,6 +75,8 @@ impl Compression {
     pub const fn name(self) -> &'static str {
         match self {
             Self::None => "none",
+            Self::Gzip => "gzip",
+            Self::Snappy => "snappy",
             Self::Lz4 => "lz4",
             Self::Zstd => "zstd",
         }
@@ -74,7 +95,7 @@ pub struct UnknownCompression;
 
 impl fmt::Display for UnknownCompression {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("not a compression: expected none, lz4 or zstd")
+        f.write_str("not a compression: expected none, gzip, snappy, lz4 or zstd")
     }
 }
 
@@ -84,8 +105,7 @@ impl FromStr for Compression {
     type Err = UnknownCompression;
 
     fn from_str(name: &str) -> Result<Self, UnknownCompression> {
-        let all = [Self::None, Self::Lz4, Self::Zstd];
-        all.into_iter().find(|known| known.name() == name).ok_or(UnknownCompression)
+        Self::ALL.into_iter().find(|known| known.name() == name).ok_or(UnknownCompression)
     }
 }
 
@@ -94,119 +114,141 @@ impl FromStr for Compression {
 pub struct BatchHeader {
     /// Compression of the records.
     pub compression: Compression,
-    /// Length of the records as stored, compressed or not.
+    /// Length of the records as stored, compressed or not. Follows from the length of the frame or entry.
     pub records_len: u32,
-    /// Number of records: 1 to [`RECORDS_PER_BATCH_MAX`].
+    /// Number of offsets that the batch covers, Kafka's last offset delta + 1: 1 to [`RECORDS_PER_BATCH_MAX`].
+    pub offsets: u32,
+    /// Number of records. Equals `offsets` in a producer's batch; compaction may lower it, down to 0.
     pub record_count: u32,
-    /// Timestamp of the first record, ms since 1970. The records store their difference to it.
+    /// Timestamp of the first record that was produced, ms since 1970. The records store their difference to it.
     pub base_timestamp: i64,
-    /// The greatest timestamp of the records, ms since 1970.
+    /// The greatest timestamp of the records that were produced, ms since 1970.
     pub max_timestamp: i64,
-    /// The producer, for deduplication. 0: none; then `base_sequence` and `producer_epoch` are 0 as well.
+    /// The producer, for deduplication. With [`ProducerId::NONE`], sequence and epoch have no meaning.
     pub producer_id: ProducerId,
-    /// Producer's sequence of the first record, counted per partition.
+    /// Producer's sequence of the first offset, counted per partition. At most [`SEQUENCE_MAX`].
     pub base_sequence: u32,
-    /// Epoch of the producer id.
+    /// Epoch of the producer id. At most [`PRODUCER_EPOCH_MAX`].
     pub producer_epoch: u16,
 }
 
 /// Replaces the producer of a finished batch, and updates its checksum.
 ///
 /// # Panics
-/// If `batch` is shorter than a header, or the id is 0, which means "none".
+/// If `batch` is shorter than a header, or id, epoch or sequence exceeds its maximum.
 pub fn set_producer(batch: &mut [u8], id: ProducerId, epoch: u16, base_sequence: u32) {
-    assert!(id != ProducerId(0), "producer id 0 means none");
-    batch[32..40].copy_from_slice(&id.0.to_le_bytes());
-    batch[40..44].copy_from_slice(&base_sequence.to_le_bytes());
-    batch[44..46].copy_from_slice(&epoch.to_le_bytes());
-    let crc = crc32c(&batch[4..]);
-    batch[..4].copy_from_slice(&crc.to_le_bytes());
+    assert!(is_producer_in_range(id, epoch, base_sequence));
+    batch[26..34].copy_from_slice(&id.0.to_be_bytes());
+    batch[34..36].copy_from_slice(&epoch.to_be_bytes());
+    batch[36..40].copy_from_slice(&base_sequence.to_be_bytes());
+    seal_body(batch);
+}
+
+#[inline]
+pub(super) fn is_producer_in_range(id: ProducerId, epoch: u16, sequence: u32) -> bool {
+    id <= ProducerId::MAX && epoch <= PRODUCER_EPOCH_MAX && sequence <= SEQUENCE_MAX
 }
 
 impl BatchHeader {
-    /// Returns the encoded header, with a checksum over it and `records`.
-    pub(crate) fn encode(&self, records: &[u8]) -> [u8; BATCH_HEADER_BYTES] {
-        let mut bytes = [0; BATCH_HEADER_BYTES];
-        bytes[4] = BATCH_FORMAT;
-        bytes[5] = self.compression.to_wire();
-        put(&mut bytes, 8, self.records_len.to_le_bytes());
-        put(&mut bytes, 12, self.record_count.to_le_bytes());
-        put(&mut bytes, 16, self.base_timestamp.to_le_bytes());
-        put(&mut bytes, 24, self.max_timestamp.to_le_bytes());
-        put(&mut bytes, 32, self.producer_id.0.to_le_bytes());
-        put(&mut bytes, 40, self.base_sequence.to_le_bytes());
-        put(&mut bytes, 44, self.producer_epoch.to_le_bytes());
-        let crc = crc32c::crc32c_append(crc32c(&bytes[4..]), records);
-        put(&mut bytes, 0, crc.to_le_bytes());
-        bytes
-    }
+    /// The header of a batch before its first record. Kafka writes -1 into all three fields of an absent producer.
+    pub(crate) const BLANK: Self = Self {
+        compression: Compression::None,
+        records_len: 0,
+        offsets: 0,
+        record_count: 0,
+        base_timestamp: 0,
+        max_timestamp: 0,
+        producer_id: ProducerId::NONE,
+        base_sequence: u32::MAX,
+        producer_epoch: u16::MAX,
+    };
 
-    /// Writes this header into `batch`, whose records now have the encoding `compression`. The records start at
-    /// [`BATCH_HEADER_BYTES`]. Only their length, the compression and the checksum change.
+    /// Writes this header and the checksum into `batch`, whose records now have the encoding `compression`. The records
+    /// start at [`BATCH_HEADER_BYTES`].
     ///
     /// # Panics
-    /// If `batch` has no room for the header, or 4 GiB or more.
+    /// If `batch` has no room for the header.
     pub fn seal(&self, compression: Compression, batch: &mut [u8]) {
-        let (head, records) = batch.split_at_mut(BATCH_HEADER_BYTES);
-        let records_len = u32::try_from(records.len()).expect("batches are at most 1 GiB");
-        head.copy_from_slice(&Self { compression, records_len, ..*self }.encode(records));
+        let bytes = batch.first_chunk_mut::<BATCH_HEADER_BYTES>().expect("room for a header");
+        put(bytes, 4, u16::from(compression.to_wire()).to_be_bytes());
+        put(bytes, 6, self.offsets.wrapping_sub(1).to_be_bytes());
+        put(bytes, 10, self.base_timestamp.to_be_bytes());
+        put(bytes, 18, self.max_timestamp.to_be_bytes());
+        put(bytes, 26, self.producer_id.0.to_be_bytes());
+        put(bytes, 34, self.producer_epoch.to_be_bytes());
+        put(bytes, 36, self.base_sequence.to_be_bytes());
+        put(bytes, 40, self.record_count.to_be_bytes());
+        seal_body(batch);
     }
 
-    /// Reads and checks the header at the start of `bytes`, of a batch with `batch_len` bytes in total. Only the header
-    /// need have arrived. Does not check the checksum.
+    /// Reads the header at the start of `bytes`, and checks the rules that need no length. `records_len` counts the
+    /// given bytes after the header.
     #[inline]
-    pub fn check(bytes: &[u8], batch_len: usize) -> Result<Self, BatchError> {
-        let Some(bytes) = bytes.first_chunk::<BATCH_HEADER_BYTES>() else {
+    pub fn decode(bytes: &[u8]) -> Result<Self, BatchError> {
+        let Some((bytes, records)) = bytes.split_first_chunk::<BATCH_HEADER_BYTES>() else {
             return Err(BatchError::TooShort { have: bytes.len() });
         };
-        if bytes[4] != BATCH_FORMAT {
-            return Err(BatchError::Format { format: bytes[4] });
-        }
-        let attributes = bytes[5];
-        let compression = match Compression::from_wire(attributes & COMPRESSION_MASK) {
-            Some(compression) if attributes & !COMPRESSION_MASK == 0 => compression,
-            _ => return Err(BatchError::Attributes { attributes }),
+        // The bits above the codec stand for append times and transactions, which are not supported.
+        let attributes = u16::from_be_bytes(field(bytes, 4));
+        let Some(compression) = u8::try_from(attributes).ok().and_then(Compression::from_wire)
+        else {
+            return Err(BatchError::Attributes { attributes });
         };
         let header = Self {
             compression,
-            records_len: u32_at(bytes, 8),
-            record_count: u32_at(bytes, 12),
-            base_timestamp: i64_at(bytes, 16),
-            max_timestamp: i64_at(bytes, 24),
-            producer_id: ProducerId(u64_at(bytes, 32)),
-            base_sequence: u32_at(bytes, 40),
-            producer_epoch: u16_at(bytes, 44),
+            records_len: u32::try_from(records.len()).unwrap_or(u32::MAX),
+            offsets: u32::from_be_bytes(field(bytes, 6)).wrapping_add(1),
+            base_timestamp: i64::from_be_bytes(field(bytes, 10)),
+            max_timestamp: i64::from_be_bytes(field(bytes, 18)),
+            producer_id: ProducerId(u64::from_be_bytes(field(bytes, 26))),
+            producer_epoch: u16::from_be_bytes(field(bytes, 34)),
+            base_sequence: u32::from_be_bytes(field(bytes, 36)),
+            record_count: u32::from_be_bytes(field(bytes, 40)),
         };
-        let anonymous = header.producer_id == ProducerId(0);
-        if u16_at(bytes, 6) != 0
-            || u16_at(bytes, 46) != 0
-            || anonymous && (header.base_sequence != 0 || header.producer_epoch != 0)
-        {
-            return Err(BatchError::Reserved);
+        let Self { offsets, record_count: count, producer_epoch, base_sequence, .. } = header;
+        let is_producer_valid = match header.producer_id {
+            // Some Kafka clients write 0 instead of -1.
+            ProducerId::NONE => {
+                matches!((producer_epoch, base_sequence), (0 | u16::MAX, 0 | u32::MAX))
+            }
+            id => is_producer_in_range(id, producer_epoch, base_sequence),
+        };
+        if !is_producer_valid {
+            return Err(BatchError::Producer);
         }
-        let declared = BATCH_HEADER_BYTES as u64 + u64::from(header.records_len);
-        if declared != batch_len as u64 {
-            return Err(BatchError::Length { declared, actual: batch_len as u64 });
+        if offsets == 0 || offsets > RECORDS_PER_BATCH_MAX || count > offsets {
+            return Err(BatchError::Offsets { count, offsets });
         }
-        header.check_counts()?;
         if header.max_timestamp < header.base_timestamp {
             return Err(BatchError::Timestamps);
         }
         Ok(header)
     }
 
-    fn check_counts(&self) -> Result<(), BatchError> {
-        let Self { record_count: count, records_len, .. } = *self;
-        let fits = match self.compression {
-            Compression::None => {
-                u64::from(count) * RECORD_BYTES_MIN as u64 <= u64::from(records_len)
-            }
-            Compression::Lz4 | Compression::Zstd => records_len > 0,
+    /// Reads and checks the header at the start of `bytes`, of a batch with `batch_len` bytes in total. Only the header
+    /// need have arrived. Accepts a compacted batch. Does not check the checksum.
+    #[inline]
+    pub fn check(bytes: &[u8], batch_len: usize) -> Result<Self, BatchError> {
+        let header = Self::decode(bytes)?;
+        let Some(records_len) = batch_len.checked_sub(BATCH_HEADER_BYTES) else {
+            return Err(BatchError::TooShort { have: batch_len });
         };
-        if count == 0 || count > RECORDS_PER_BATCH_MAX || !fits {
-            return Err(BatchError::RecordCount { count, records_len });
+        let count = header.record_count;
+        let fits = match header.compression {
+            Compression::None => count as usize * RECORD_BYTES_MIN <= records_len,
+            _ => records_len > 0,
+        };
+        match u32::try_from(records_len) {
+            Ok(records_len) if fits => Ok(Self { records_len, ..header }),
+            len => Err(BatchError::RecordCount { count, records_len: len.unwrap_or(u32::MAX) }),
         }
-        Ok(())
+    }
+
+    /// Checks that every offset has a record, as in a producer's batch.
+    #[inline]
+    pub(super) fn check_dense(&self) -> Result<(), BatchError> {
+        let Self { offsets, record_count: count, .. } = *self;
+        if count == offsets { Ok(()) } else { Err(BatchError::Offsets { count, offsets }) }
     }
 
     /// Length of the whole batch, bytes.

@@ -1,16 +1,20 @@
 //! Batches: the unit in which records are sent and stored. Built once, by the producer.
 //!
+//! A batch is Kafka's record batch v2 from its checksum on. The broker writes the 17 bytes before the checksum, as the
+//! end of the [entry header](crate::entry).
+//!
 //! ```text
 //! ┌──────────────┬────────┬────────┬───
-//! │ header, 48 B │ record │ record │ …       the same bytes on the wire, on disk and in a fetch
+//! │ header, 44 B │ record │ record │ …       the same bytes on the wire, on disk and in a fetch
 //! └──────────────┴────────┴────────┴───
 //! ```
 //! - [`BatchBuilder`] writes a batch into a buffer that it reuses.
 //! - [`BatchView`] reads a batch without copying. Its checks are separate calls, so that the broker does each exactly
 //!   once: [`BatchView::check_header`] when the header has arrived, [`BatchView::check_crc`] and
-//!   [`BatchView::check_records`] when the whole batch has.
+//!   [`BatchView::check_produced`] when the whole batch has.
 //!
-//! Offsets are not stored. The offset of a record is the entry's base offset plus the record's index.
+//! The offset of a record is the entry's base offset plus the record's offset delta. A producer's batch has a record for
+//! every offset. Compaction leaves gaps, so readers of a log use [`BatchView::parse_stored`].
 
 mod builder;
 mod check;
@@ -26,8 +30,9 @@ pub use builder::{BatchBuilder, PushError};
 pub use check::RecordCheck;
 pub use error::{BatchError, RecordFault};
 pub use header::{
-    BATCH_FORMAT, BATCH_HEADER_BYTES, BatchHeader, Compression, RECORD_BYTES_MIN,
-    RECORDS_PER_BATCH_MAX, UnknownCompression, set_producer,
+    BATCH_FORMAT, BATCH_HEADER_BYTES, BatchHeader, Compression, PRODUCER_EPOCH_MAX,
+    RECORD_BYTES_MIN, RECORDS_PER_BATCH_MAX, SEQUENCE_MAX, UnknownCompression, advance_sequence,
+    set_producer,
 };
 pub use record::{
     HEADER_NAME_BYTES_MAX, HEADERS_PER_RECORD_MAX, Header, Headers, NewRecord, Record,

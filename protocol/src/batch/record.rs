@@ -1,14 +1,15 @@
 //! Encoding and decoding of a single record.
 //!
 //! ```text
-//! length │ timestamp delta │ key length + 1 │ key │ value length + 1 │ value │ headers │ header …
-//!                                                    header: name length │ name │ value length + 1 │ value
+//! record: length │ attributes │ timestamp delta │ offset delta │ key length │ key │ value length │ value │ headers
+//! headers: count │ name length │ name │ value length │ value │ …
 //! ```
-//! All numbers are varints; the timestamp delta is zigzag-encoded. A length + 1 of 0 means null.
+//! The attributes are one byte, 0. All numbers are zigzag-encoded varints. A length of -1 means null.
 
 use std::iter::FusedIterator;
 
 use super::error::RecordFault;
+use super::header::BatchHeader;
 use super::varint::{VARINT_BYTES_MAX, put_varint, take_varint, unzigzag, varint_bytes, zigzag};
 
 /// Maximum number of headers of a record.
@@ -17,6 +18,9 @@ pub const HEADERS_PER_RECORD_MAX: usize = 256;
 /// Maximum length of a header's name. 256 names of 255 bytes are just below 64 KiB, so that checking a single record
 /// stays within the limit of one step.
 pub const HEADER_NAME_BYTES_MAX: usize = 255;
+
+/// The length -1, zigzag-encoded.
+const NULL: u8 = 1;
 
 /// A header of a record: a name and an optional value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -43,8 +47,8 @@ pub struct NewRecord<'a> {
 /// A record of a batch. Borrows the batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Record<'a> {
-    /// Index in the batch. The record's offset is the entry's base offset plus this index.
-    pub index: u32,
+    /// The record's offset minus the entry's base offset. Ascends within a batch, with gaps after compaction.
+    pub offset_delta: u32,
     /// Timestamp, ms since 1970.
     pub timestamp: i64,
     /// `None` is null, which differs from an empty value.
@@ -70,7 +74,20 @@ pub fn record_bytes_max(record: &NewRecord<'_>) -> usize {
         .iter()
         .map(|header| header.name.len() + nullable_len(header.value) + 2 * VARINT_BYTES_MAX)
         .sum();
+    // Attributes 1, timestamp delta 10, and five numbers of at most 5 bytes.
     nullable_len(record.key) + nullable_len(record.value) + headers + 5 * VARINT_BYTES_MAX
+}
+
+/// Zigzag encoding of a length or count.
+#[inline]
+const fn encode_length(len: usize) -> u64 {
+    (len as u64) << 1
+}
+
+/// Inverse of [`encode_length`]. A negative number becomes 2^63 or more, which exceeds every limit.
+#[inline]
+const fn decode_length(encoded: u64) -> u64 {
+    encoded.rotate_right(1)
 }
 
 fn nullable_len(bytes: Option<&[u8]>) -> usize {
@@ -79,7 +96,7 @@ fn nullable_len(bytes: Option<&[u8]>) -> usize {
 
 fn nullable_bytes(bytes: Option<&[u8]>) -> usize {
     match bytes {
-        Some(bytes) => varint_bytes(bytes.len() as u64 + 1) + bytes.len(),
+        Some(bytes) => varint_bytes(encode_length(bytes.len())) + bytes.len(),
         None => 1,
     }
 }
@@ -91,44 +108,57 @@ impl NewRecord<'_> {
     }
 
     /// Returns the encoded length without and with the length field.
-    pub(crate) fn encoded_bytes(&self, timestamp_delta: i64) -> (usize, usize) {
+    #[inline]
+    pub(crate) fn encoded_bytes(&self, timestamp_delta: i64, offset_delta: u32) -> (usize, usize) {
         let headers: usize = self
             .headers
             .iter()
             .map(|header| {
                 let len = header.name.len();
-                varint_bytes(len as u64) + len + nullable_bytes(header.value)
+                varint_bytes(encode_length(len)) + len + nullable_bytes(header.value)
             })
             .sum();
-        let inner = varint_bytes(zigzag(timestamp_delta))
+        let inner = 1
+            + varint_bytes(zigzag(timestamp_delta))
+            + varint_bytes(zigzag(offset_delta.into()))
             + nullable_bytes(self.key)
             + nullable_bytes(self.value)
-            + varint_bytes(self.headers.len() as u64)
+            + varint_bytes(encode_length(self.headers.len()))
             + headers;
-        (inner, varint_bytes(inner as u64) + inner)
+        (inner, varint_bytes(encode_length(inner)) + inner)
     }
 
-    pub(crate) fn put(&self, out: &mut Vec<u8>, inner: usize, timestamp_delta: i64) {
-        put_varint(out, inner as u64);
+    #[inline]
+    pub(crate) fn put(
+        &self,
+        out: &mut Vec<u8>,
+        inner: usize,
+        timestamp_delta: i64,
+        offset_delta: u32,
+    ) {
+        put_varint(out, encode_length(inner));
+        out.push(0);
         put_varint(out, zigzag(timestamp_delta));
+        put_varint(out, zigzag(offset_delta.into()));
         put_nullable(out, self.key);
         put_nullable(out, self.value);
-        put_varint(out, self.headers.len() as u64);
+        put_varint(out, encode_length(self.headers.len()));
         for header in self.headers {
-            put_varint(out, header.name.len() as u64);
+            put_varint(out, encode_length(header.name.len()));
             out.extend_from_slice(header.name.as_bytes());
             put_nullable(out, header.value);
         }
     }
 }
 
+#[inline]
 fn put_nullable(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
     match bytes {
         Some(bytes) => {
-            put_varint(out, bytes.len() as u64 + 1);
+            put_varint(out, encode_length(bytes.len()));
             out.extend_from_slice(bytes);
         }
-        None => out.push(0),
+        None => out.push(NULL),
     }
 }
 
@@ -139,22 +169,29 @@ impl<'a> Record<'a> {
     }
 
     /// Reads the next record from the front of `bytes`. Checks every part of it, including its headers.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn take(
         bytes: &mut &'a [u8],
-        index: u32,
-        base_timestamp: i64,
-        max_timestamp: i64,
+        header: &BatchHeader,
+        offset_delta_min: u32,
     ) -> Result<Self, RecordFault> {
-        let mut inner = take_bytes_of_length(bytes)?;
+        let mut inner = match take_bytes_of_length(bytes)? {
+            [0, inner @ ..] => inner,
+            [] => return Err(RecordFault::Length),
+            _ => return Err(RecordFault::Attributes),
+        };
         let delta = unzigzag(take_part(&mut inner)?);
-        let timestamp = match base_timestamp.checked_add(delta) {
-            Some(timestamp) if timestamp <= max_timestamp => timestamp,
+        let timestamp = match header.base_timestamp.checked_add(delta) {
+            Some(timestamp) if timestamp <= header.max_timestamp => timestamp,
             _ => return Err(RecordFault::Timestamp),
         };
+        let offset_delta = decode_length(take_part(&mut inner)?);
+        if offset_delta < offset_delta_min.into() || offset_delta >= header.offsets.into() {
+            return Err(RecordFault::OffsetDelta);
+        }
         let key = take_nullable(&mut inner)?;
         let value = take_nullable(&mut inner)?;
-        let count = take_part(&mut inner)?;
+        let count = decode_length(take_part(&mut inner)?);
         if count > HEADERS_PER_RECORD_MAX as u64 {
             return Err(RecordFault::HeaderCount);
         }
@@ -165,7 +202,7 @@ impl<'a> Record<'a> {
         if !inner.is_empty() {
             return Err(RecordFault::Length);
         }
-        Ok(Self { index, timestamp, key, value, headers })
+        Ok(Self { offset_delta: offset_delta as u32, timestamp, key, value, headers })
     }
 }
 
@@ -180,21 +217,21 @@ fn take_part(inner: &mut &[u8]) -> Result<u64, RecordFault> {
 
 #[inline]
 fn take_bytes_of_length<'a>(bytes: &mut &'a [u8]) -> Result<&'a [u8], RecordFault> {
-    let len = take_varint(bytes)?;
+    let len = decode_length(take_varint(bytes)?);
     split(bytes, len).ok_or(RecordFault::Truncated)
 }
 
 #[inline]
 fn take_nullable<'a>(inner: &mut &'a [u8]) -> Result<Option<&'a [u8]>, RecordFault> {
     match take_part(inner)? {
-        0 => Ok(None),
-        len_and_one => split(inner, len_and_one - 1).map(Some).ok_or(RecordFault::Length),
+        len if len == u64::from(NULL) => Ok(None),
+        len => split(inner, decode_length(len)).map(Some).ok_or(RecordFault::Length),
     }
 }
 
 #[inline]
 fn take_header<'a>(inner: &mut &'a [u8]) -> Result<Header<'a>, RecordFault> {
-    let len = take_part(inner)?;
+    let len = decode_length(take_part(inner)?);
     if len > HEADER_NAME_BYTES_MAX as u64 {
         return Err(RecordFault::HeaderName);
     }

@@ -10,7 +10,7 @@ fn record(timestamp: i64, value: &[u8]) -> NewRecord<'_> {
 }
 
 #[test]
-fn record_overhead_is_at_most_20_bytes() {
+fn record_overhead_is_at_most_24_bytes() {
     let mut worst = 0;
     let key = vec![b'k'; 1 << 20];
     let value = vec![b'v'; 16 << 20];
@@ -35,14 +35,14 @@ fn record_overhead_is_at_most_20_bytes() {
         }
     }
     println!("worst overhead: {worst} B per record");
-    assert!(worst <= 20, "{worst}");
+    assert!(worst <= 24, "{worst}");
     // A typical batch: values of 100 bytes without keys, within 8 s of the first record.
     let mut builder = BatchBuilder::new(1 << 20, 1000);
     for ms in 0..1000 {
         builder.push(&record(1_800_000_000_000 + 8 * ms, &[b'v'; 100])).unwrap();
     }
     let overhead = builder.len_bytes() - BATCH_HEADER_BYTES - 100_000;
-    assert!(overhead <= 7 * 1000, "{overhead}");
+    assert!(overhead <= 11 * 1000, "{overhead}");
 }
 
 #[test]
@@ -83,12 +83,12 @@ fn records_round_trip_without_copying() {
 
 #[test]
 fn rejected_record_leaves_the_batch_unchanged() {
-    let mut builder = BatchBuilder::new(BATCH_HEADER_BYTES + 20, 2);
+    let mut builder = BatchBuilder::new(BATCH_HEADER_BYTES + 24, 2);
     builder.push(&record(0, &[1; 5])).unwrap();
     let before = builder.finish().to_vec();
 
     let refusals = [
-        (record(0, &[1; 20]), PushError::TooLarge { bytes: 73, bytes_max: 68 }),
+        (record(0, &[1; 20]), PushError::TooLarge { bytes: 71, bytes_max: 68 }),
         (record(0, &[1; 6]), PushError::Full),
         (record(i64::MAX, b""), PushError::Full),
     ];
@@ -106,7 +106,7 @@ fn rejected_record_leaves_the_batch_unchanged() {
 
     // Five more bytes just fit. Then the batch has the maximum number of records.
     builder.push(&record(0, &[1; 5])).unwrap();
-    assert_eq!(builder.len_bytes(), BATCH_HEADER_BYTES + 20);
+    assert_eq!(builder.len_bytes(), BATCH_HEADER_BYTES + 24);
     assert_eq!(builder.push(&NewRecord::default()), Err(PushError::Full));
     assert_eq!(BatchView::parse(builder.finish()).unwrap().header().record_count, 2);
 
@@ -133,7 +133,7 @@ fn reused_builder_starts_without_a_producer() {
     builder.push(&record(3, b"second")).unwrap();
     let second = builder.finish();
     let view = BatchView::parse(second).unwrap();
-    assert_eq!(view.header().producer_id, ProducerId(0));
+    assert_eq!(view.header().producer_id, ProducerId::NONE);
     assert_eq!((view.header().base_timestamp, view.header().max_timestamp), (3, 3));
     assert_eq!(view.records().next().unwrap().unwrap().value, Some(&b"second"[..]));
 }
@@ -166,7 +166,7 @@ fn header_can_be_checked_before_the_records_arrive() {
     let bytes = builder.finish();
     let header = BatchHeader::check(&bytes[..BATCH_HEADER_BYTES], bytes.len()).unwrap();
     assert_eq!(header.batch_bytes(), bytes.len());
-    assert!(BatchHeader::check(&bytes[..BATCH_HEADER_BYTES], bytes.len() + 1).is_err());
+    assert!(BatchHeader::check(&bytes[..BATCH_HEADER_BYTES], BATCH_HEADER_BYTES + 6).is_err());
 }
 
 /// Returns a valid batch of two records with some header bytes replaced and a corrected checksum.
@@ -176,40 +176,58 @@ fn doctored(at: usize, field: &[u8]) -> Vec<u8> {
     builder.push(&record(50, b"b")).unwrap();
     let mut bytes = builder.finish().to_vec();
     bytes[at..at + field.len()].copy_from_slice(field);
-    let crc = crate::checksum::crc32c(&bytes[4..]);
-    bytes[..4].copy_from_slice(&crc.to_le_bytes());
+    crate::checksum::seal_body(&mut bytes);
     bytes
 }
 
 #[test]
 fn inconsistent_header_is_rejected_despite_valid_checksum() {
     let verdict = |at, field: &[u8]| BatchView::parse(&doctored(at, field)).map(|_| ());
-    assert_eq!(verdict(4, &[1]), Ok(()));
-    assert_eq!(verdict(4, &[2]), Err(BatchError::Format { format: 2 }));
-    // Unknown codec, offset deltas, unknown bit.
-    for attributes in [3, 0x80, 4] {
-        assert_eq!(verdict(5, &[attributes]), Err(BatchError::Attributes { attributes }));
+    assert_eq!(verdict(4, &[0]), Ok(()));
+    // Unknown codec, append time, transactional, control, delete horizon, unknown bit.
+    for attributes in [5u16, 8, 0x10, 0x20, 0x40, 0x100] {
+        assert_eq!(
+            verdict(4, &attributes.to_be_bytes()),
+            Err(BatchError::Attributes { attributes })
+        );
     }
-    assert_eq!(verdict(6, &[1]), Err(BatchError::Reserved));
-    assert_eq!(verdict(46, &[1]), Err(BatchError::Reserved));
-    // A sequence or an epoch without a producer.
-    assert_eq!(verdict(40, &[1]), Err(BatchError::Reserved));
-    assert_eq!(verdict(44, &[1]), Err(BatchError::Reserved));
-    assert_eq!(verdict(12, &[1]), Err(BatchError::TrailingBytes { bytes: 6 }));
-    let records_len = 12;
-    assert_eq!(verdict(12, &[3]), Err(BatchError::RecordCount { count: 3, records_len }));
+    // Without a producer, epoch and sequence are -1 or 0. With one, no field is negative.
+    for (id, epoch, sequence, is_valid) in [
+        (-1, 0, 0, true),
+        (-1, 1, -1, false),
+        (-1, -1, 1, false),
+        (0, 0, 0, true),
+        (i64::MAX, i16::MAX, i32::MAX, true),
+        (-2, 0, 0, false),
+        (1, -1, 0, false),
+        (1, 0, -1, false),
+    ] {
+        let fields = [&id.to_be_bytes()[..], &epoch.to_be_bytes(), &sequence.to_be_bytes()];
+        assert_eq!(
+            verdict(26, &fields.concat()),
+            is_valid.then_some(()).ok_or(BatchError::Producer)
+        );
+    }
+    for count in [0u32, 1, 3] {
+        assert_eq!(
+            verdict(40, &count.to_be_bytes()),
+            Err(BatchError::Offsets { count, offsets: 2 })
+        );
+    }
+    // A compressed batch that claims more offsets than records.
+    assert_eq!(verdict(5, &[4, 0, 0, 0, 2]), Err(BatchError::Offsets { count: 2, offsets: 3 }));
     // A maximum timestamp that no record has: retention would keep the batch too long.
-    assert_eq!(verdict(24, &101i64.to_le_bytes()), Err(BatchError::Timestamps));
-    assert_eq!(verdict(24, &i64::MAX.to_le_bytes()), Err(BatchError::Timestamps));
-    assert_eq!(verdict(24, &99i64.to_le_bytes()), Err(BatchError::Timestamps));
+    assert_eq!(verdict(18, &101i64.to_be_bytes()), Err(BatchError::Timestamps));
+    assert_eq!(verdict(18, &i64::MAX.to_be_bytes()), Err(BatchError::Timestamps));
+    assert_eq!(verdict(18, &99i64.to_be_bytes()), Err(BatchError::Timestamps));
     // A base from which a delta of -50 overflows.
     let fault = RecordFault::Timestamp;
-    let overflow = verdict(16, &(i64::MIN + 49).to_le_bytes());
+    let overflow = verdict(10, &(i64::MIN + 49).to_be_bytes());
     assert_eq!(overflow, Err(BatchError::Record { index: 1, fault }));
     // A base that is not the first record's timestamp.
-    let first_delta = verdict(BATCH_HEADER_BYTES + 1, &[1]);
+    let first_delta = verdict(BATCH_HEADER_BYTES + 2, &[1]);
     assert_eq!(first_delta, Err(BatchError::Timestamps));
-    for error in [BatchError::Reserved, BatchError::Timestamps] {
+    for error in [BatchError::Producer, BatchError::Timestamps] {
         assert_eq!(error.code(), ErrorCode::InvalidBatch);
     }
 }
@@ -232,8 +250,8 @@ fn record_headers_need_utf8_names_and_are_limited() {
     builder.push(&NewRecord { headers: &headers, ..NewRecord::default() }).unwrap();
     let mut bytes = builder.finish().to_vec();
     BatchView::parse(&bytes).unwrap();
-    let count = bytes.windows(2).position(|window| window == [0x80, 2]).unwrap();
-    bytes[count] = 0x81;
+    let count = bytes.windows(2).position(|window| window == [0x80, 4]).unwrap();
+    bytes[count] = 0x82;
     let fault = RecordFault::HeaderCount;
     let checked = BatchView::check_header(&bytes).unwrap().check_records();
     assert_eq!(checked, Err(BatchError::Record { index: 0, fault }));
@@ -252,13 +270,13 @@ fn compressed_batch_is_valid_but_its_records_cannot_be_read() {
 
 #[test]
 fn compression_names_and_numbers_round_trip() {
-    for (number, name) in [(0, "none"), (1, "lz4"), (2, "zstd")] {
+    for (number, name) in [(0, "none"), (1, "gzip"), (2, "snappy"), (3, "lz4"), (4, "zstd")] {
         let compression: Compression = name.parse().unwrap();
         assert_eq!(compression.to_string(), name);
         assert_eq!(compression.to_wire(), number);
         assert_eq!(Compression::from_wire(number), Some(compression));
     }
-    assert_eq!("gzip".parse::<Compression>(), Err(UnknownCompression));
+    assert_eq!("brotli".parse::<Compression>(), Err(UnknownCompression));
 }
 
 #[test]
@@ -323,6 +341,41 @@ fn record_check_can_be_split_into_steps() {
     while !check.advance(&view, 1000).unwrap() {
         steps += 1;
     }
-    // 57 to 58 bytes each: at least 18 a step, and never more than 1000 bytes and one record.
-    assert!((56..=58).contains(&steps), "{steps}");
+    // 57 to 59 bytes each: at least 17 a step, and never more than 1000 bytes and one record.
+    assert!((58..=59).contains(&steps), "{steps}");
+}
+
+#[test]
+fn stored_batch_may_have_gaps_but_its_offset_deltas_must_ascend() {
+    let with_deltas = |offsets: u8, first: u8, second: u8| {
+        let mut bytes = doctored(9, &[offsets - 1]);
+        bytes[BATCH_HEADER_BYTES + 3] = 2 * first;
+        bytes[BATCH_HEADER_BYTES + 8 + 3] = 2 * second;
+        crate::checksum::seal_body(&mut bytes);
+        bytes
+    };
+    let sparse = with_deltas(9, 2, 7);
+    assert_eq!(BatchView::parse(&sparse), Err(BatchError::Offsets { count: 2, offsets: 9 }));
+    let records = BatchView::parse_stored(&sparse).unwrap().records();
+    assert!(records.map(|record| record.unwrap().offset_delta).eq([2, 7]));
+    let error = |index| BatchError::Record { index, fault: RecordFault::OffsetDelta };
+    for second in [1, 2, 9] {
+        assert_eq!(BatchView::parse_stored(&with_deltas(9, 2, second)), Err(error(1)));
+    }
+    assert_eq!(BatchView::parse(&with_deltas(2, 1, 1)), Err(error(0)));
+    assert_eq!(BatchView::parse(&with_deltas(2, 0, 0)), Err(error(1)));
+}
+
+#[test]
+fn typical_batches_have_the_documented_bytes_per_record() {
+    for (count, value_len, expected) in
+        [(1, 100, "153.0"), (1, 1024, "1077.0"), (150, 100, "109.9"), (1000, 16, "24.7")]
+    {
+        let mut builder = BatchBuilder::new(1 << 20, 1000);
+        // Four records per millisecond.
+        for index in 0..count {
+            builder.push(&record(index / 4, &vec![7; value_len])).unwrap();
+        }
+        assert_eq!(format!("{:.1}", builder.len_bytes() as f64 / count as f64), expected);
+    }
 }

@@ -25,17 +25,19 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
 /// Reads a number from the front of `bytes`.
 #[inline]
 pub(crate) fn take_varint(bytes: &mut &[u8]) -> Result<u64, RecordFault> {
-    let Some((&first, rest)) = bytes.split_first() else {
-        return Err(RecordFault::Truncated);
+    // Two bytes cover lengths and deltas below 8,192.
+    let (value, rest) = match **bytes {
+        [low @ ..0x80, ref rest @ ..] => (u64::from(low), rest),
+        [low, high @ 1..0x80, ref rest @ ..] => {
+            (u64::from(low & 0x7f) | u64::from(high) << 7, rest)
+        }
+        _ => split_long_varint(bytes)?,
     };
-    if first < 0x80 {
-        *bytes = rest;
-        return Ok(u64::from(first));
-    }
-    take_long_varint(bytes)
+    *bytes = rest;
+    Ok(value)
 }
 
-fn take_long_varint(bytes: &mut &[u8]) -> Result<u64, RecordFault> {
+fn split_long_varint(bytes: &[u8]) -> Result<(u64, &[u8]), RecordFault> {
     let mut value = 0;
     for (index, &byte) in bytes.iter().take(VARINT_BYTES_MAX).enumerate() {
         // The tenth byte has room for one bit.
@@ -47,8 +49,7 @@ fn take_long_varint(bytes: &mut &[u8]) -> Result<u64, RecordFault> {
             if byte == 0 {
                 return Err(RecordFault::Varint);
             }
-            *bytes = &bytes[index + 1..];
-            return Ok(value);
+            return Ok((value, &bytes[index + 1..]));
         }
     }
     Err(RecordFault::Truncated)

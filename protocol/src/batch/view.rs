@@ -7,7 +7,6 @@ use super::error::BatchError;
 use super::header::{BATCH_HEADER_BYTES, BatchHeader, Compression};
 use super::record::Record;
 use crate::checksum::crc32c;
-use crate::layout::u32_at;
 
 /// A batch with a valid header. Borrows its bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -18,22 +17,31 @@ pub struct BatchView<'a> {
 }
 
 impl<'a> BatchView<'a> {
-    /// Runs all checks. The records of a compressed batch are not checked.
+    /// Runs all checks of a producer's batch. The records of a compressed batch are not checked.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, BatchError> {
         let view = Self::check_header(bytes)?;
         view.check_crc()?;
+        view.check_produced()?;
+        Ok(view)
+    }
+
+    /// Runs all checks of a batch from a log, which compaction may have left with gaps or without records. The records
+    /// of a compressed batch are not checked.
+    pub fn parse_stored(bytes: &'a [u8]) -> Result<Self, BatchError> {
+        let view = Self::check_header(bytes)?;
+        view.check_crc()?;
         if view.header.compression == Compression::None {
-            view.check_records()?;
+            view.check_stored_records()?;
         }
         Ok(view)
     }
 
-    /// Checks the header, and that the declared length equals that of `bytes`. Takes a few nanoseconds.
+    /// Checks the header, and that `bytes` can hold its records. Accepts a compacted batch. Takes a few nanoseconds.
     #[inline]
     pub fn check_header(bytes: &'a [u8]) -> Result<Self, BatchError> {
         let header = BatchHeader::check(bytes, bytes.len())?;
         // The header was checked just now, so its first bytes exist.
-        let stored_crc = bytes.first_chunk::<4>().map_or(0, |crc| u32_at(crc, 0));
+        let stored_crc = bytes.first_chunk::<4>().map_or(0, |crc| u32::from_be_bytes(*crc));
         Ok(Self { header, stored_crc, bytes })
     }
 
@@ -54,8 +62,25 @@ impl<'a> BatchView<'a> {
         }
     }
 
-    /// Checks the structure, number, timestamps and header names of all records. Reads lengths and names, but not keys
-    /// and values. [`RecordCheck`] does the same in steps.
+    /// Checks the rules for a producer's batch: a record for every offset, and valid records unless they are compressed.
+    #[inline]
+    pub fn check_produced(&self) -> Result<(), BatchError> {
+        match self.header.compression {
+            Compression::None => self.check_records(),
+            _ => self.header.check_dense(),
+        }
+    }
+
+    /// Checks that all records can be read. Accepts a compacted batch.
+    pub(crate) fn check_stored_records(&self) -> Result<(), BatchError> {
+        for record in self.records() {
+            record?;
+        }
+        Ok(())
+    }
+
+    /// Checks the structure, number, offset deltas, timestamps and header names of a producer's records. Reads lengths
+    /// and names, but not keys and values. [`RecordCheck`] does the same in steps.
     pub fn check_records(&self) -> Result<(), BatchError> {
         let mut check = RecordCheck::new(self)?;
         while !check.advance(self, usize::MAX)? {}
@@ -98,17 +123,26 @@ impl<'a> BatchView<'a> {
         }
         let all = self.record_bytes();
         let mut rest = all.get(cursor.position..).unwrap_or_default();
-        let (base, max) = (header.base_timestamp, header.max_timestamp);
-        let record = Record::take(&mut rest, cursor.index, base, max)
+        let record = Record::take(&mut rest, header, cursor.offset_delta_min)
             .map_err(|fault| BatchError::Record { index: cursor.index, fault })?;
-        *cursor = RecordCursor { position: all.len() - rest.len(), index: cursor.index + 1 };
+        *cursor = RecordCursor {
+            position: all.len() - rest.len(),
+            index: cursor.index + 1,
+            offset_delta_min: record.offset_delta + 1,
+        };
         Ok(Some(record))
     }
 
     /// Iterates over the records without copying. Checks each record, and ends after the first error. The only item of
     /// a compressed batch is [`BatchError::Compressed`].
     pub fn records(&self) -> Records<'a> {
-        Records { bytes: self.record_bytes(), header: self.header, index: 0, failed: false }
+        Records {
+            bytes: self.record_bytes(),
+            header: self.header,
+            index: 0,
+            offset_delta_min: 0,
+            failed: false,
+        }
     }
 }
 
@@ -119,6 +153,7 @@ pub struct RecordCursor {
     /// Position in the record bytes.
     position: usize,
     index: u32,
+    offset_delta_min: u32,
 }
 
 /// The records of a batch.
@@ -127,6 +162,7 @@ pub struct Records<'a> {
     bytes: &'a [u8],
     header: BatchHeader,
     index: u32,
+    offset_delta_min: u32,
     failed: bool,
 }
 
@@ -149,10 +185,12 @@ impl<'a> Iterator for Records<'a> {
             self.failed = true;
             return Some(Err(BatchError::TrailingBytes { bytes: self.bytes.len() as u64 }));
         }
-        let (base, max) = (self.header.base_timestamp, self.header.max_timestamp);
-        let record = Record::take(&mut self.bytes, self.index, base, max)
+        let record = Record::take(&mut self.bytes, &self.header, self.offset_delta_min)
             .map_err(|fault| BatchError::Record { index: self.index, fault });
-        self.failed = record.is_err();
+        match &record {
+            Ok(record) => self.offset_delta_min = record.offset_delta + 1,
+            Err(_) => self.failed = true,
+        }
         self.index += 1;
         Some(record)
     }

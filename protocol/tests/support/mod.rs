@@ -89,7 +89,7 @@ pub fn entry_header() -> EntryHeader {
     EntryHeader {
         kind: EntryKind::Batch,
         body_len: 4_097,
-        record_count: 10,
+        offsets: 10,
         partition: PartitionId(7),
         body_crc: 0xdead_beef,
         lsn: Lsn(1_000_000),

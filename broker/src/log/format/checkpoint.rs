@@ -3,7 +3,8 @@
 //!
 //! `crc u32 | version u32 | rkyv image`. The CRC is verified first, then bytecheck validates the image.
 
-use corelog_protocol::checksum::crc32c;
+use corelog_protocol::checksum::{is_body_intact, seal_body};
+use corelog_protocol::ids::ProducerId;
 use rkyv::{Archive, Deserialize, Serialize, rancor, util::AlignedVec};
 
 use super::{POSITION_MAX, u32_at};
@@ -62,7 +63,7 @@ impl ProducerImage {
     fn is_possible(&self) -> bool {
         let batches = self.batches.get(..usize::from(self.count)).unwrap_or_default();
         !batches.is_empty()
-            && self.producer != 0
+            && self.producer <= ProducerId::MAX.0
             && batches.iter().all(|batch| {
                 batch.record_count > 0
                     && batch.base_offset <= POSITION_MAX
@@ -112,14 +113,13 @@ pub fn encode(image: &CheckpointImage) -> Vec<u8> {
     body.extend_from_slice(&[0; 4]);
     body.extend_from_slice(&VERSION.to_le_bytes());
     body.extend_from_slice(&bytes);
-    let crc = crc32c(&body[4..]);
-    body[..4].copy_from_slice(&crc.to_le_bytes());
+    seal_body(&mut body);
     body
 }
 
 /// `None` if the body is damaged, or of another version.
 pub fn decode(body: &[u8]) -> Option<CheckpointImage> {
-    if body.len() < 8 || u32_at(body, 0) != crc32c(&body[4..]) {
+    if body.len() < 8 || !is_body_intact(body) {
         return None;
     }
     let mut bytes = AlignedVec::<16>::with_capacity(body.len());
@@ -167,8 +167,7 @@ mod tests {
         for start in 8..body.len() {
             let mut hostile = body.clone();
             hostile[start..].fill(0xff);
-            let crc = crc32c(&hostile[4..]);
-            hostile[..4].copy_from_slice(&crc.to_le_bytes());
+            seal_body(&mut hostile);
             let _ = decode(&hostile);
         }
     }

@@ -4,6 +4,7 @@
 //! The CRC32C of 60 bytes has a Hamming distance of 6, so no two valid headers are two bits apart, and a corrected
 //! header is the original. Only bytes that already match the expected values, except for one bit, are tried.
 
+use corelog_protocol::batch::BATCH_FORMAT;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, ENTRY_MAGIC, ENTRY_VERSION, EntryHeader};
 use corelog_protocol::ids::{LaneId, Lsn};
 
@@ -15,9 +16,10 @@ pub fn entry_header(bytes: &[u8], lane: LaneId, lsn: Lsn) -> Option<EntryHeader>
     let mut bytes: [u8; ENTRY_HEADER_BYTES] = *bytes.first_chunk()?;
     let wrong = wrong_bits(&bytes[..2], &ENTRY_MAGIC.to_le_bytes())
         + wrong_bits(&bytes[2..3], &[ENTRY_VERSION])
-        + wrong_bits(&bytes[24..32], &lsn.0.to_le_bytes())
-        + wrong_bits(&bytes[56..60], &lane.0.to_le_bytes())
-        + wrong_bits(&bytes[60..], &[0; 4]);
+        + wrong_bits(&bytes[20..28], &lsn.0.to_le_bytes())
+        + wrong_bits(&bytes[36..40], &lane.0.to_le_bytes())
+        + wrong_bits(&bytes[44..47], &[0; 3])
+        + wrong_bits(&bytes[63..], &[BATCH_FORMAT]);
     if wrong > 1 {
         return None;
     }
@@ -78,7 +80,7 @@ mod tests {
         EntryHeader {
             kind: EntryKind::Batch,
             body_len: 99,
-            record_count: 3,
+            offsets: 3,
             partition: PartitionId(7),
             body_crc: 0xfeed_beef,
             lsn: Lsn(41),

@@ -1,6 +1,6 @@
 //! The body of a log start entry: the new log starts of partitions.
 
-use corelog_protocol::checksum::crc32c;
+use corelog_protocol::checksum::{is_body_intact, seal_body};
 use corelog_protocol::ids::{Offset, PartitionId};
 
 use super::{POSITION_MAX, u32_at, u64_at};
@@ -21,14 +21,13 @@ pub fn encode(starts: impl Iterator<Item = (PartitionId, Offset)>) -> Vec<u8> {
         count += 1;
     }
     body[4..8].copy_from_slice(&count.to_le_bytes());
-    let crc = crc32c(&body[4..]);
-    body[..4].copy_from_slice(&crc.to_le_bytes());
+    seal_body(&mut body);
     body
 }
 
 /// `None` if the checksum, the count or an offset is wrong.
 pub fn decode(body: &[u8]) -> Option<impl Iterator<Item = (PartitionId, Offset)>> {
-    if body.len() < 8 || u32_at(body, 0) != crc32c(&body[4..]) {
+    if body.len() < 8 || !is_body_intact(body) {
         return None;
     }
     let pairs = &body[8..];
@@ -53,10 +52,9 @@ mod tests {
         let body = encode(starts.into_iter());
         assert_eq!(body.len(), body_bytes(2));
         assert!(decode(&body).unwrap().eq(starts));
-        let mut more = body[4..].to_vec();
-        more[0] = 3;
-        let mut wrong = crc32c(&more).to_le_bytes().to_vec();
-        wrong.extend_from_slice(&more);
+        let mut wrong = body.clone();
+        wrong[4] = 3;
+        seal_body(&mut wrong);
         assert!(decode(&wrong).is_none());
         assert!(decode(&body[..body.len() - 1]).is_none());
         assert!(decode(&[]).is_none());

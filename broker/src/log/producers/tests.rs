@@ -57,24 +57,24 @@ fn batch_is_compared_with_earlier_batches_of_its_producer() {
 }
 
 #[test]
-fn sequence_after_u32_max_continues_at_zero() {
+fn sequence_after_the_maximum_continues_at_zero() {
     let mut producers = Producers::new(10, 1_000);
-    // The producer is about to wrap around: its last batch ends at 2^32 - 3.
+    // The producer is about to wrap around: its last batch ends at 2^31 - 3.
     let images = [ProducerImage {
         producer: 1,
         partition: P.0,
         epoch: 0,
         count: 1,
-        batches: [BatchImage { sequence: u32::MAX - 4, record_count: 2, ..Default::default() };
+        batches: [BatchImage { sequence: SEQUENCE_MAX - 4, record_count: 2, ..Default::default() };
             REMEMBERED],
     }];
     producers.load(&images, None);
-    record(&mut producers, &batch(1, 0, u32::MAX - 2, 5), 1, 0);
+    record(&mut producers, &batch(1, 0, SEQUENCE_MAX - 2, 5), 1, 0);
     record(&mut producers, &batch(1, 0, 2, 1), 2, 0);
     assert_eq!(deduplicate(&producers, &batch(1, 0, 0, 1)), DedupResult::Mismatch);
     assert_eq!(deduplicate(&producers, &batch(1, 0, 4, 1)), DedupResult::Gap);
     assert_eq!(
-        deduplicate(&producers, &batch(1, 0, u32::MAX - 9, 2)),
+        deduplicate(&producers, &batch(1, 0, SEQUENCE_MAX - 9, 2)),
         DedupResult::DuplicateForgotten
     );
 }
@@ -223,7 +223,7 @@ fn producer_info_is_read_from_the_batch_header_alone() {
     assert_eq!(ProducerInfo::read(P, builder.finish()), None);
     builder.set_producer(ProducerId(9), 3, 77);
     let batch = builder.finish().to_vec();
-    let crc = u32::from_le_bytes(*batch.first_chunk().unwrap());
+    let crc = u32::from_be_bytes(*batch.first_chunk().unwrap());
     let expected = ProducerInfo {
         partition: P,
         producer: ProducerId(9),
@@ -233,6 +233,6 @@ fn producer_info_is_read_from_the_batch_header_alone() {
         crc,
     };
     assert_eq!(ProducerInfo::read(P, &batch), Some(expected));
-    assert_eq!(ProducerInfo::read(P, &batch[..48]), Some(expected));
-    assert_eq!(ProducerInfo::read(P, &batch[..47]), None);
+    assert_eq!(ProducerInfo::read(P, &batch[..44]), Some(expected));
+    assert_eq!(ProducerInfo::read(P, &batch[..43]), None);
 }

@@ -334,7 +334,7 @@ impl Walker {
         if body.left == 0
             && let Some(body) = self.body.take()
         {
-            let stored = u32::from_le_bytes(body.stored);
+            let stored = u32::from_be_bytes(body.stored);
             let is_sound = stored == body.crc.value();
             let intact = is_sound && stored == body.header.body_crc;
             let is_lost = is_sound && !intact && body.is_marked;

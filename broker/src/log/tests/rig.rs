@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use corelog_protocol::checksum::crc32c;
+use corelog_protocol::checksum::seal_body;
 use corelog_protocol::entry::{Entries, EntryKind};
 pub use corelog_protocol::ids::PartitionId;
 use corelog_protocol::ids::{ClusterId, Incarnation, LaneId, Lsn, Offset, Position};
@@ -231,8 +231,7 @@ pub fn body(tag: u32, len: usize) -> Vec<u8> {
         *byte = (tag as usize * 31 + at) as u8;
     }
     body[4..8].copy_from_slice(&tag.to_le_bytes());
-    let crc = crc32c(&body[4..]);
-    body[..4].copy_from_slice(&crc.to_le_bytes());
+    seal_body(&mut body);
     body
 }
 

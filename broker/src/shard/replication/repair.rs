@@ -195,7 +195,7 @@ impl Lane {
                 file = &*file,
                 partition = header.partition.0,
                 first_offset = header.base_offset.0,
-                records = header.record_count,
+                records = header.offsets,
                 "entry lost, no replica can read it: fetches of its offsets fail with RangeCorrupt"
             ),
             None => tracing::error!(

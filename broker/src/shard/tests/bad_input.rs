@@ -1,7 +1,7 @@
 //! Invalid input after hello: one test for each row of the table at the end of `WIRE.md`. The rows for input before
 //! hello are in `conversation`.
 
-use corelog_protocol::checksum::crc32c;
+use corelog_protocol::checksum::{crc32c, seal_body};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
@@ -20,8 +20,7 @@ use crate::limits::{FETCH_BYTES_MAX, FRAME_TICKS_MAX, HELLO_TICKS_MAX, TICK_MS};
 /// Changes a batch, and corrects its checksum.
 fn forged_batch(mut bytes: Vec<u8>, change: impl Fn(&mut [u8])) -> Vec<u8> {
     change(&mut bytes);
-    let crc = crc32c(&bytes[4..]);
-    bytes[..4].copy_from_slice(&crc.to_le_bytes());
+    seal_body(&mut bytes);
     bytes
 }
 
@@ -199,20 +198,22 @@ fn corrupt_and_invalid_batches_get_different_errors() {
     let mut damaged = good();
     damaged[60] ^= 4;
     let (invalid, unsupported) = (ErrorCode::InvalidBatch, ErrorCode::Unsupported);
-    let long_record = forged_batch(good(), |batch| batch[48] = 0x7f);
+    let long_record = forged_batch(good(), |batch| batch[44] = 0x7e);
     let table = [
         ("a flipped bit", damaged, ErrorCode::CorruptBatch),
-        ("a record too few", header(12, &4u32.to_le_bytes()), invalid),
-        ("no record", header(12, &0u32.to_le_bytes()), invalid),
-        ("records beyond all measure", header(12, &u32::MAX.to_le_bytes()), invalid),
-        ("more bytes than there are", header(8, &9_999u32.to_le_bytes()), invalid),
+        ("a record too few", header(40, &4u32.to_be_bytes()), invalid),
+        ("no record", header(40, &0u32.to_be_bytes()), invalid),
+        ("records beyond all measure", header(40, &u32::MAX.to_be_bytes()), invalid),
+        ("more offsets than records", header(6, &9_999u32.to_be_bytes()), invalid),
         ("a record longer than the batch", long_record, invalid),
-        ("the last time before the first", header(24, &i64::MIN.to_le_bytes()), invalid),
-        ("times that overflow", header(16, &i64::MAX.to_le_bytes()), invalid),
-        ("a time that no record has", header(24, &i64::MAX.to_le_bytes()), invalid),
-        ("a sequence without a producer", header(40, &1u32.to_le_bytes()), invalid),
-        ("another format", header(4, &[2]), unsupported),
-        ("a compression that does not exist", header(5, &[3]), unsupported),
+        ("the last time before the first", header(18, &i64::MIN.to_be_bytes()), invalid),
+        ("times that overflow", header(10, &i64::MAX.to_be_bytes()), invalid),
+        ("a time that no record has", header(18, &i64::MAX.to_be_bytes()), invalid),
+        ("a sequence without a producer", header(36, &1u32.to_be_bytes()), invalid),
+        ("a gap in the offset deltas", header(47, &[2]), invalid),
+        ("compressed, with a gap", header(5, &[4, 0, 0, 0, 3]), invalid),
+        ("a transaction", header(5, &[0x10]), unsupported),
+        ("a compression that does not exist", header(5, &[5]), unsupported),
         ("an attribute that does not exist", header(5, &[0x80]), unsupported),
     ];
     let count = table.len() as u64;

@@ -49,7 +49,7 @@ pub fn records(frame: &Frame) -> Vec<(FetchedPartition, Vec<(u64, String)>)> {
                 for record in BatchView::parse(body).unwrap().records() {
                     let record = record.unwrap();
                     let value = String::from_utf8(record.value.unwrap().to_vec()).unwrap();
-                    records.push((header.base_offset.0 + u64::from(record.index), value));
+                    records.push((header.base_offset.0 + u64::from(record.offset_delta), value));
                 }
             }
             (fetched.clone(), records)
@@ -252,13 +252,12 @@ fn invalid_batch_is_refused_and_the_connection_stays_open() {
     let mut corrupt = good.clone();
     *corrupt.last_mut().unwrap() ^= 1;
     let mut miscounted = good.clone();
-    miscounted[12] = 2;
-    let crc = corelog_protocol::checksum::crc32c(&miscounted[4..]);
-    miscounted[..4].copy_from_slice(&crc.to_le_bytes());
+    miscounted[43] = 2;
+    corelog_protocol::checksum::seal_body(&mut miscounted);
     let refused = [
         (&corrupt[..], ErrorCode::CorruptBatch),
         (&miscounted[..], ErrorCode::InvalidBatch),
-        (&good[..good.len() - 1], ErrorCode::InvalidBatch),
+        (&good[..good.len() - 1], ErrorCode::CorruptBatch),
         (&good[..20], ErrorCode::InvalidBatch),
         (&[], ErrorCode::InvalidBatch),
     ];

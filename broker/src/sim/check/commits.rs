@@ -176,7 +176,7 @@ impl Commits {
                     format!("the next offset is {next}, and {:?} is committed", known.header);
                 return Err(Violation::new("I4", text));
             }
-            *next = base + u64::from(known.header.record_count);
+            *next = base + u64::from(known.header.offsets);
         }
         if let Some(sequence) = known.sequence {
             self.sequences_looked += 1;
@@ -200,7 +200,7 @@ impl Commits {
                 if let Some(Known { header, .. }) = entry
                     && header.kind == EntryKind::Batch
                 {
-                    let end = header.base_offset.0 + u64::from(header.record_count);
+                    let end = header.base_offset.0 + u64::from(header.offsets);
                     self.offsets.insert(header.partition.0, end);
                 }
             }
@@ -250,13 +250,13 @@ mod tests {
 
     fn entry(epoch: u64, lsn: u64) -> Vec<u8> {
         let body =
-            [&crc32c::crc32c(&lsn.to_le_bytes()).to_le_bytes()[..], &lsn.to_le_bytes()].concat();
+            [&crc32c::crc32c(&lsn.to_le_bytes()).to_be_bytes()[..], &lsn.to_le_bytes()].concat();
         let header = EntryHeader {
             kind: EntryKind::EpochStart,
             body_len: body.len() as u32,
-            record_count: 0,
+            offsets: 0,
             partition: PartitionId(0),
-            body_crc: u32::from_le_bytes(body[..4].try_into().unwrap()),
+            body_crc: u32::from_be_bytes(body[..4].try_into().unwrap()),
             lsn: Lsn(lsn),
             epoch: Epoch(epoch),
             base_offset: Offset(0),

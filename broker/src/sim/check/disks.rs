@@ -75,7 +75,7 @@ pub fn placed_of(header: &EntryHeader) -> Placed {
     Placed {
         partition: header.partition,
         base_offset: header.base_offset,
-        record_count: header.record_count,
+        record_count: header.offsets,
         body_crc: header.body_crc,
     }
 }
@@ -85,7 +85,7 @@ fn sequence_of(header: &EntryHeader, body: &[u8]) -> Option<Sequence> {
         return None;
     }
     let batch = *BatchView::check_header(body).ok()?.header();
-    (batch.producer_id != ProducerId(0)).then_some(Sequence {
+    (batch.producer_id != ProducerId::NONE).then_some(Sequence {
         partition: header.partition.0,
         producer: batch.producer_id.0,
         epoch: batch.producer_epoch,
@@ -261,7 +261,7 @@ impl Disks {
         if header.kind == EntryKind::Batch {
             self.places.entry(placed_of(header)).or_default().insert((lane, lsn, epoch));
             if let Some(records) = &mut self.records
-                && let Ok(batch) = BatchView::parse(body)
+                && let Ok(batch) = BatchView::parse_stored(body)
             {
                 records.insert((lane, epoch, lsn), record_ids(&batch).collect());
             }

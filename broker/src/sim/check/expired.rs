@@ -37,7 +37,7 @@ impl Expired {
         if self.state.is_deleted(header.partition) {
             return true;
         }
-        let end = header.base_offset.0 + u64::from(header.record_count);
+        let end = header.base_offset.0 + u64::from(header.offsets);
         self.starts.get(&header.partition).is_some_and(|start| end <= start.0)
     }
 }

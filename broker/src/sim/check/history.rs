@@ -445,7 +445,7 @@ impl History {
 }
 
 /// A record alone in its batch: entry header, batch header, record framing, key, padding.
-const OVERHEAD_BYTES_MAX: u64 = 64 + 48 + 24 + 16 + 8;
+const OVERHEAD_BYTES_MAX: u64 = 64 + 44 + 24 + 16 + 8;
 
 impl ReadBack {
     /// The offset behind all that was read or refused.

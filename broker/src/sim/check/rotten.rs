@@ -48,7 +48,7 @@ impl Rotten {
         assert!(self.is_untouched(header));
         self.forsaken.insert(key_of(header), id_of(header));
         let first = header.base_offset.0;
-        let offsets = first..first + u64::from(header.record_count);
+        let offsets = first..first + u64::from(header.offsets);
         self.offsets.entry(place).or_default().extend(offsets);
     }
 
@@ -94,7 +94,7 @@ mod tests {
         EntryHeader {
             kind: EntryKind::Batch,
             body_len: 12,
-            record_count,
+            offsets: record_count,
             partition: PartitionId(9),
             body_crc: 0xfeed,
             lsn: Lsn(lsn),

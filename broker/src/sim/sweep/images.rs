@@ -88,7 +88,7 @@ pub fn headers(bytes: &[u8]) -> bool {
 pub fn sealed(body: &[u8]) -> Vec<u8> {
     let mut body = body.to_vec();
     if let Some((crc, rest)) = body.split_first_chunk_mut::<4>() {
-        *crc = crc32c(rest).to_le_bytes();
+        *crc = crc32c(rest).to_be_bytes();
     }
     body
 }

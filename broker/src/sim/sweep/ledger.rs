@@ -176,7 +176,7 @@ impl Ledger {
 }
 
 fn crc_of(body: &[u8]) -> u32 {
-    body.first_chunk().map_or(0, |crc| u32::from_le_bytes(*crc))
+    body.first_chunk().map_or(0, |crc| u32::from_be_bytes(*crc))
 }
 
 fn told(seen: &Seen) -> String {

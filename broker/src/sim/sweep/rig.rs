@@ -440,7 +440,7 @@ fn entries(bytes: &[u8]) -> Checked<Vec<Seen>> {
             kind: header.kind,
             partition: header.partition,
             base_offset: header.base_offset,
-            record_count: header.record_count,
+            record_count: header.offsets,
             body: body.to_vec(),
         });
     }

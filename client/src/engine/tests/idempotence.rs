@@ -5,7 +5,8 @@ use crate::Durability::{LeaderDurable, None as Unanswered, QuorumDurable};
 use crate::Error;
 use crate::engine::*;
 use corelog_protocol::ErrorCode;
-use corelog_protocol::batch::BatchView;
+use corelog_protocol::batch::{BatchView, PRODUCER_EPOCH_MAX};
+use corelog_protocol::ids::ProducerId;
 
 fn three_in_flight() -> Config {
     let mut config = config();
@@ -17,7 +18,7 @@ fn three_in_flight() -> Config {
 /// Producer epoch and sequence of a produce request.
 fn sequence(request: &ClientRequest) -> (u16, u32) {
     let header = *BatchView::parse(&request.payload).unwrap().header();
-    assert_eq!(header.producer_id.0 != 0, request.produce().durability != Unanswered);
+    assert_eq!(header.producer_id != ProducerId::NONE, request.produce().durability != Unanswered);
     (header.producer_epoch, header.base_sequence)
 }
 
@@ -174,13 +175,13 @@ fn unknown_producer_starts_a_new_epoch() {
 /// Lets the broker forget the producer until the last epoch is in use.
 fn last_epoch(scene: &mut Scene) -> ClientRequest {
     scene.produce("r1", 1);
-    for epoch in 1..=u16::MAX {
+    for epoch in 1..=PRODUCER_EPOCH_MAX {
         let requests = scene.requests();
         scene.refuse(&requests[0], ErrorCode::UnknownProducer, 0);
         assert_eq!(scene.engine.counters().producer_epochs, u64::from(epoch));
     }
     let request = scene.requests().remove(0);
-    assert_eq!(sequence(&request), (u16::MAX, 0));
+    assert_eq!(sequence(&request), (PRODUCER_EPOCH_MAX, 0));
     request
 }
 
@@ -210,7 +211,7 @@ fn unknown_outcome_in_the_last_epoch_is_reported_as_unknown() {
     scene.cut();
     scene.produce("r2", 2);
     let requests = scene.resent();
-    assert_eq!(sequences(&requests), [(u16::MAX, 0), (u16::MAX, 1)]);
+    assert_eq!(sequences(&requests), [(PRODUCER_EPOCH_MAX, 0), (PRODUCER_EPOCH_MAX, 1)]);
     // The new producer id cannot refer to sequences of the previous one.
     scene.refuse(&requests[0], ErrorCode::UnknownProducer, 0);
     scene.refuse(&requests[1], ErrorCode::OutOfOrder, 0);

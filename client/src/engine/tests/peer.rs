@@ -363,9 +363,9 @@ pub fn packed_entry(
     let header = EntryHeader {
         kind: EntryKind::Batch,
         body_len: batch.len() as u32,
-        record_count: values.len() as u32,
+        offsets: values.len() as u32,
         partition: PartitionId(id),
-        body_crc: u32::from_le_bytes(batch[..4].try_into().unwrap()),
+        body_crc: u32::from_be_bytes(batch[..4].try_into().unwrap()),
         lsn: Lsn(base + 10),
         epoch: Epoch(1),
         base_offset: Offset(base),

@@ -295,7 +295,8 @@ impl ThreeBrokers {
         let sequence = (id, header.producer_epoch, header.base_sequence);
         let former = request.produce().former.map(|former| (id, former.epoch, former.sequence));
         let known = self.log.iter().find(|it| {
-            id != 0 && (it.sequence == sequence || former.is_some_and(|at| it.sequence == at))
+            header.producer_id != corelog_protocol::ids::ProducerId::NONE
+                && (it.sequence == sequence || former.is_some_and(|at| it.sequence == at))
         });
         let base = match known {
             Some(known) => {
@@ -308,11 +309,16 @@ impl ThreeBrokers {
                 let next = last.map_or(0, |last| last.sequence.2 + last.values.len() as u32);
                 let epoch = last.map_or(0, |last| last.sequence.1);
                 let is_first = sequence.1 > epoch && sequence.2 == 0;
-                if id != 0 && sequence.1 < epoch {
+                if header.producer_id != corelog_protocol::ids::ProducerId::NONE
+                    && sequence.1 < epoch
+                {
                     self.scene.refuse(request, ErrorCode::ProducerFenced, 0);
                     return;
                 }
-                if id != 0 && !is_first && (sequence.1, sequence.2) != (epoch, next) {
+                if header.producer_id != corelog_protocol::ids::ProducerId::NONE
+                    && !is_first
+                    && (sequence.1, sequence.2) != (epoch, next)
+                {
                     self.scene.refuse(request, ErrorCode::OutOfOrder, 0);
                     return;
                 }

@@ -1,0 +1,63 @@
+//! A connection that sends and receives the bytes of batches unchecked, which the client crate would never do.
+
+use std::io::{Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+
+use corelog_protocol::Durability;
+use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind};
+use corelog_protocol::ids::{Offset, PartitionId, ShardId};
+use corelog_protocol::message::{ErrorReply, Fetch, FetchPartition, Hello};
+use corelog_protocol::preamble::Preamble;
+use corelog_protocol::produce::{Produce, ProduceAck};
+
+use super::PATIENCE;
+
+pub struct RawClient(TcpStream);
+
+impl RawClient {
+    pub fn connect(address: impl ToSocketAddrs) -> Self {
+        let mut client = Self(TcpStream::connect(address).expect("it listens"));
+        client.0.set_read_timeout(Some(PATIENCE)).expect("a socket");
+        let mut request = Preamble { shard: ShardId::ANY }.encode().to_vec();
+        Hello::new("stranger").encode(1, &mut request);
+        client.call(&request, FrameKind::HelloReply);
+        client
+    }
+
+    /// Sends a batch, and waits until it is durable.
+    pub fn produce(&mut self, partition: PartitionId, batch: &[u8]) -> ProduceAck {
+        let produce = Produce {
+            partition,
+            timeout_ms: 30_000,
+            durability: Durability::QuorumDurable,
+            want_stages: false,
+            sent_before: false,
+            former: None,
+        };
+        let request = [&produce.encode_head(2, batch.len()), batch].concat();
+        ProduceAck::decode(&self.call(&request, FrameKind::ProduceAck).0).expect("valid")
+    }
+
+    /// Returns entries from `offset` on, as the broker sends them.
+    pub fn fetch(&mut self, partition: PartitionId, offset: Offset) -> Vec<u8> {
+        let bytes_max = 1 << 19;
+        let partitions = vec![FetchPartition { partition, offset, bytes_max }];
+        let mut request = Vec::new();
+        Fetch { wait_max_ms: 30_000, bytes_min: 1, bytes_max, partitions, any_replica: false }
+            .encode(3, &mut request);
+        self.call(&request, FrameKind::FetchReply).1
+    }
+
+    /// Returns control part and payload of the answer, which must have this kind.
+    fn call(&mut self, request: &[u8], kind: FrameKind) -> (Vec<u8>, Vec<u8>) {
+        self.0.write_all(request).expect("sent");
+        let mut frame = vec![0; FRAME_HEADER_BYTES];
+        self.0.read_exact(&mut frame).expect("an answer");
+        let header = FrameHeader::decode(&frame, 1 << 20).expect("a valid frame");
+        frame.resize(header.frame_bytes(), 0);
+        self.0.read_exact(&mut frame[FRAME_HEADER_BYTES..]).expect("whole");
+        let control = header.control(&frame).expect("intact");
+        assert_eq!(header.kind, kind, "{:?}", ErrorReply::decode(control));
+        (control.to_vec(), header.payload(&frame).expect("whole").to_vec())
+    }
+}

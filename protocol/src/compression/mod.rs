@@ -1,0 +1,125 @@
+//! Compression of batches, with Kafka's codecs. Producers compress and consumers decompress. The broker appends and
+//! serves a batch without reading the compressed data.
+//!
+//! Only the producer has checked the compressed content, so this module trusts nothing in it. Output ends at
+//! [`UNPACKED_BYTES_MAX`], the compressed data must end with the batch, and every record is validated.
+
+mod gzip;
+mod lz4;
+mod snappy;
+#[cfg(test)]
+mod tests;
+mod zstd;
+
+use crate::batch::{BATCH_HEADER_BYTES, BatchError, BatchView, Compression};
+use std::fmt;
+
+/// Maximum decompressed bytes of the records of one batch. The client compresses no larger one, since an uncompressed
+/// batch must fit into a frame.
+pub const UNPACKED_BYTES_MAX: usize = 16 << 20;
+
+/// Buffers that grew beyond this for one large batch are not reused.
+const SPARE_BYTES_MAX: usize = 1 << 20;
+
+/// Reason for which a compressed batch cannot be decompressed. Its checksum is correct, so the producer built it that
+/// way.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PackFault {
+    /// The records would exceed [`UNPACKED_BYTES_MAX`].
+    TooLarge,
+    /// The data is not valid for its codec, is truncated, or has trailing bytes.
+    Garbage,
+    /// The decompressed records do not match the batch header.
+    Records(BatchError),
+}
+
+/// Compresses an uncompressed batch, if that makes it smaller. For tools: producers do this themselves.
+#[must_use]
+pub fn pack_batch(compression: Compression, mut batch: Vec<u8>) -> Vec<u8> {
+    Codec::default().pack(compression, &mut batch);
+    batch
+}
+
+/// Decompresses a batch and gives it a new checksum. An uncompressed batch is copied. For tools that read stored
+/// batches: consumers do this themselves.
+///
+/// # Errors
+/// A [`PackFault`] for any invalid input. Allocates at most three times [`UNPACKED_BYTES_MAX`] on the way.
+pub fn unpack_batch(batch: &[u8]) -> Result<Vec<u8>, PackFault> {
+    let check = BatchView::check_header(batch).and_then(|view| view.check_crc());
+    check.map_err(PackFault::Records)?;
+    Codec::default().unpack(batch)
+}
+
+/// Compresses and decompresses. Reuses buffers and contexts between batches.
+#[derive(Debug, Default)]
+pub struct Codec {
+    zstd: zstd::Zstd,
+    spare: Vec<u8>,
+}
+
+impl Codec {
+    /// Compresses an uncompressed batch, if that makes it smaller. Returns the bytes saved.
+    pub fn pack(&mut self, compression: Compression, batch: &mut Vec<u8>) -> usize {
+        let Ok(view) = BatchView::check_header(batch) else { return 0 };
+        if compression == Compression::None || view.header().compression != Compression::None {
+            return 0;
+        }
+        let mut packed = std::mem::take(&mut self.spare);
+        packed.clear();
+        packed.resize(BATCH_HEADER_BYTES, 0);
+        let is_packed = match compression {
+            Compression::None => false,
+            Compression::Gzip => gzip::pack(view.record_bytes(), &mut packed),
+            Compression::Snappy => snappy::pack(view.record_bytes(), &mut packed),
+            Compression::Lz4 => lz4::pack(view.record_bytes(), &mut packed),
+            Compression::Zstd => self.zstd.pack(view.record_bytes(), &mut packed),
+        };
+        let saved = batch.len().saturating_sub(packed.len());
+        if !is_packed || saved == 0 {
+            self.spare = packed;
+            return 0;
+        }
+        view.header().seal(compression, &mut packed);
+        self.spare = std::mem::replace(batch, packed);
+        if self.spare.capacity() > SPARE_BYTES_MAX {
+            self.spare = Vec::new();
+        }
+        saved
+    }
+
+    /// Decompresses a batch whose header and checksum are valid.
+    ///
+    /// # Errors
+    /// As [`unpack_batch`].
+    pub fn unpack(&mut self, batch: &[u8]) -> Result<Vec<u8>, PackFault> {
+        let view = BatchView::check_header(batch).map_err(PackFault::Records)?;
+        // Space for the header, then the records.
+        let mut plain = vec![0; BATCH_HEADER_BYTES];
+        let bytes_max = BATCH_HEADER_BYTES + UNPACKED_BYTES_MAX;
+        match view.header().compression {
+            Compression::None => plain.extend_from_slice(view.record_bytes()),
+            Compression::Gzip => gzip::unpack(view.record_bytes(), &mut plain, bytes_max)?,
+            Compression::Snappy => snappy::unpack(view.record_bytes(), &mut plain, bytes_max)?,
+            Compression::Lz4 => lz4::unpack(view.record_bytes(), &mut plain, bytes_max)?,
+            Compression::Zstd => self.zstd.unpack(view.record_bytes(), &mut plain, bytes_max)?,
+        }
+        view.header().seal(Compression::None, &mut plain);
+        let check = BatchView::check_header(&plain).and_then(|view| view.check_stored_records());
+        check.map(|()| plain).map_err(PackFault::Records)
+    }
+}
+
+impl fmt::Display for PackFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::TooLarge => {
+                write!(f, "its records exceed {} MiB", UNPACKED_BYTES_MAX >> 20)
+            }
+            Self::Garbage => f.write_str("the compressed data is invalid"),
+            Self::Records(error) => write!(f, "its records are invalid: {error}"),
+        }
+    }
+}
+
+impl std::error::Error for PackFault {}
