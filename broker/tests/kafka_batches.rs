@@ -9,6 +9,7 @@ use std::io::Read;
 use bytes::Bytes;
 use corelog::{Client, Compression, Header, Offset, Position, Record};
 use corelog_broker::driver::Broker;
+use corelog_protocol::compression::Codec;
 use corelog_protocol::entry::EntryHeader;
 use kafka_protocol::records::{RecordBatchDecoder, RecordSet};
 use support::raw::RawClient;
@@ -153,4 +154,21 @@ fn kafka_decoder_reads_batches_of_the_native_client_in_every_codec() {
         }
     }
     broker.stop();
+}
+
+#[test]
+fn kafka_decoder_reads_compacted_batches_also_without_records() {
+    let mut codec = Codec::default();
+    let filters: [fn(i64) -> bool; 2] = [|delta| delta % 3 == 1, |_| false];
+    for batch in captured_batches() {
+        for keep in filters {
+            let (stamp, body) = batch.split_at(STAMP_BYTES);
+            let body = codec.retain(body, |it| keep(it.offset_delta.into())).expect("valid");
+            let mut compacted = [stamp, &body].concat();
+            compacted[8..12].copy_from_slice(&(body.len() as u32 + 5).to_be_bytes());
+            let mut expected = decode(batch).records;
+            expected.retain(|record| keep(record.offset));
+            assert_eq!(decode(&compacted).records, expected);
+        }
+    }
 }

@@ -3,6 +3,7 @@
 
 use corelog::{Compression, PackFault, UNPACKED_BYTES_MAX, pack_batch, unpack_batch};
 use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchView};
+use corelog_protocol::compression::Codec;
 
 use crate::protocol::sample_batch;
 use crate::tape::mend_body;
@@ -17,6 +18,10 @@ pub fn run(input: &[u8]) {
             let view = BatchView::parse_stored(&plain).expect("what is unpacked is sound");
             let packed = BatchView::check_header(&batch).expect("it was unpacked");
             assert!(view.records().count() == packed.header().record_count as usize);
+            let odd = Codec::default().retain(&batch, |record| record.offset_delta % 2 == 1);
+            let odd = unpack_batch(&odd.expect("it was unpacked")).expect("still valid");
+            let found = BatchView::parse_stored(&odd).expect("still valid").records().flatten();
+            assert!(found.eq(view.records().flatten().filter(|it| it.offset_delta % 2 == 1)));
             // Compresses and decompresses again with every codec.
             for compression in Compression::ALL {
                 let again = pack_batch(compression, plain.clone());

@@ -166,6 +166,13 @@ pub struct Records<'a> {
     failed: bool,
 }
 
+impl<'a> Records<'a> {
+    /// The encoded records that were not read yet.
+    pub(crate) const fn rest(&self) -> &'a [u8] {
+        self.bytes
+    }
+}
+
 impl<'a> Iterator for Records<'a> {
     type Item = Result<Record<'a>, BatchError>;
 

@@ -4,6 +4,7 @@
 //! Only the producer has checked the compressed content, so this module trusts nothing in it. Output ends at
 //! [`UNPACKED_BYTES_MAX`], the compressed data must end with the batch, and every record is validated.
 
+mod filter;
 mod gzip;
 mod lz4;
 mod snappy;

@@ -213,3 +213,43 @@ fn random_corruption_with_a_valid_checksum_never_panics() {
     codec.pack(Compression::Zstd, &mut packed);
     assert!(codec.unpack(&packed).unwrap() == plain, "a reused context gives the same result");
 }
+
+#[test]
+fn retained_records_keep_their_offsets_times_producer_and_codec() {
+    let mut codec = Codec::default();
+    for compression in Compression::ALL {
+        let mut stored = pack_batch(compression, batch(&[400; 6], true));
+        let original = *BatchView::parse(&stored).unwrap().header();
+        assert!(matches!(codec.retain(&stored, |_| true), Ok(std::borrow::Cow::Borrowed(_))));
+        for wanted in [&[1, 2, 4][..], &[2], &[]] {
+            stored = codec.retain(&stored, |it| wanted.contains(&it.offset_delta)).unwrap().into();
+            let mut found = Vec::new();
+            let visitor = |record: &crate::batch::Record<'_>| {
+                assert_eq!(record.key, Some(&(record.offset_delta as usize).to_le_bytes()[..]));
+                assert_eq!(record.timestamp, 1_700_000_000_000 + i64::from(record.offset_delta));
+                found.push(record.offset_delta);
+            };
+            codec.visit(&stored, visitor).unwrap();
+            assert_eq!(found, wanted);
+            let header = *BatchView::parse_stored(&stored).unwrap().header();
+            let expected = BatchHeader {
+                compression: if wanted.is_empty() { Compression::None } else { compression },
+                record_count: wanted.len() as u32,
+                records_len: header.records_len,
+                ..original
+            };
+            assert_eq!(header, expected);
+        }
+        assert_eq!(stored.len(), BATCH_HEADER_BYTES);
+    }
+}
+
+#[test]
+fn damaged_batch_is_neither_visited_nor_given_a_new_checksum() {
+    let mut flipped = batch(&[400; 6], true);
+    flipped[100] ^= 1;
+    for damaged in [flipped, forged(Compression::Gzip, 1, b"garbage")] {
+        assert!(Codec::default().visit(&damaged, |_| panic!("visited")).is_err());
+        assert!(Codec::default().retain(&damaged, |_| false).is_err());
+    }
+}

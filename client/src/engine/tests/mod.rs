@@ -2,6 +2,7 @@
 
 mod alter_topic;
 mod bad_broker;
+mod compacted;
 mod compressing;
 mod consuming;
 mod deadlines;
