@@ -2,7 +2,8 @@
 //! milliseconds, so no figure is reported without these.
 
 use std::fmt;
-use std::fs;
+
+use crate::os;
 
 /// Measures the conditions from its start to its stop.
 pub struct Watch {
@@ -47,16 +48,13 @@ impl Watch {
 
 impl fmt::Display for Conditions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "steal {:.1} %, processors busy {:.0} %, load {:.2}",
-            self.steal_percent, self.busy_percent, self.load
-        )
+        let Self { steal_percent, busy_percent, load } = self;
+        write!(f, "steal {steal_percent:.1} %, processors busy {busy_percent:.0} %, load {load:.2}")
     }
 }
 
 fn read_ticks() -> Ticks {
-    let text = fs::read_to_string("/proc/stat").unwrap_or_default();
+    let text = os::fact("/proc/stat");
     let Some(line) = text.lines().next() else { return Ticks::default() };
     // user nice system idle iowait irq softirq steal (guest times are part of user and nice)
     let numbers: Vec<u64> =
@@ -66,27 +64,22 @@ fn read_ticks() -> Ticks {
 }
 
 fn load_average() -> f64 {
-    let text = fs::read_to_string("/proc/loadavg").unwrap_or_default();
+    let text = os::fact("/proc/loadavg");
     text.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or(0.0)
 }
 
 /// The machine in one line: processors, memory, kernel.
 pub fn machine() -> String {
-    let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let info = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let model = info
-        .lines()
-        .find_map(|line| line.strip_prefix("model name")?.split_once(": "))
-        .map_or("unknown processor", |(_, name)| name);
+    let kernel = os::fact("/proc/sys/kernel/osrelease");
+    let model = os::field("/proc/cpuinfo", "model name").unwrap_or("unknown processor".into());
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    format!("{processors} x {model}, Linux {}", kernel.trim())
+    format!("{processors} x {model}, Linux {kernel}")
 }
 
 /// Bytes that were ever written to the device (partition) of a path, by any program.
 pub fn device_written_bytes(path: &std::path::Path) -> Option<u64> {
-    let (major, minor) = crate::os::device_of(path).ok()?;
-    let text = fs::read_to_string("/proc/diskstats").ok()?;
-    text.lines().find_map(|line| written_bytes(line, major, minor))
+    let (major, minor) = os::device_of(path).ok()?;
+    os::fact("/proc/diskstats").lines().find_map(|line| written_bytes(line, major, minor))
 }
 
 // major minor name reads merged sectors ms writes merged SECTORS …

@@ -1,27 +1,22 @@
 //! `forwarded`: whether clients talk to the core that owns the data. The bundled client must cause no forwarding.
 //! Clients that insist on one shard must be served too, and their requests must be counted.
 
-use std::io;
-use std::path::PathBuf;
+use std::path::Path;
 
+use anyhow::Result;
 use clap::Args;
-use corelog_broker::config::Config;
 use corelog_protocol::Durability;
 
-use crate::brokers::{Brokers, Program};
+use crate::brokers::{Brokers, Program, base_config};
 use crate::harness::drivers::corelog::Corelog;
-use crate::harness::run::{Prepared, Unwatched};
+use crate::harness::run::{Prepared, Progress};
 use crate::harness::scenario::Scenario;
 use crate::history::{History, Stream};
-use crate::place;
 use crate::rounds::counter;
 use crate::schedule::Plan;
 
 #[derive(Args, Debug)]
 pub struct Arguments {
-    /// Folder on the disk to use (default: under target/)
-    #[arg(long)]
-    dir: Option<PathBuf>,
     /// Length of each of the three runs
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
@@ -31,11 +26,9 @@ const LEVELS: [Durability; 3] =
     [Durability::QuorumDurable, Durability::LeaderDurable, Durability::LeaderMemory];
 
 /// Returns whether every client was served, and only those that insist were forwarded.
-pub fn run(arguments: &Arguments) -> io::Result<bool> {
-    let folder = place::temporary_folder(arguments.dir.as_deref())?;
-    let config = Config { shards: 2, free_bytes_min: 0, ..Config::default() };
-    let mut brokers = Brokers::new(Program::Linked, folder.path(), 1, &config)?;
-    brokers.start_all()?;
+pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
+    let config = base_config(2);
+    let brokers = Brokers::running(Program::Linked, folder, 1, &config)?;
     let mut scenario = Scenario::new(Plan::Constant { per_second: 3000.0 }, arguments.seconds);
     scenario.messages.producers = 6;
     scenario.topics.partitions = 8;
@@ -53,7 +46,7 @@ pub fn run(arguments: &Arguments) -> io::Result<bool> {
         driver.shard = shard;
         let history = History::new(seed, &streams).streaming();
         let ((), finished) =
-            Prepared::new(&scenario, &driver, history)?.run(&Unwatched, |_| Ok(()))?;
+            Prepared::new(&scenario, &driver, history)?.run(Progress::Hidden, |_| Ok(()))?;
         let forwarded = forwarded()? - before;
         let (failures, result) =
             (finished.results.totals.failures, finished.results.history.check(&[]));

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use serde::{Deserialize, Serialize};
 
 /// A histogram up to a minute, with three digits.
 #[derive(Clone)]
@@ -11,13 +12,24 @@ pub struct Latencies {
 }
 
 /// Nanoseconds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Summary {
-    pub count: u64,
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Quantiles {
     pub p50: u64,
     pub p99: u64,
     pub p999: u64,
     pub max: u64,
+}
+
+impl Quantiles {
+    pub fn of(histogram: &Histogram<u64>) -> Self {
+        let at = |quantile| histogram.value_at_quantile(quantile);
+        Self { p50: at(0.5), p99: at(0.99), p999: at(0.999), max: histogram.max() }
+    }
+
+    /// p50, p99, p99.9 and maximum, for a table.
+    pub fn cells(self) -> [String; 4] {
+        [self.p50, self.p99, self.p999, self.max].map(show)
+    }
 }
 
 impl Default for Latencies {
@@ -55,29 +67,18 @@ impl Latencies {
         self.histogram.mean()
     }
 
-    pub fn summary(&self) -> Summary {
-        let at = |quantile| self.histogram.value_at_quantile(quantile);
-        Summary {
-            count: self.histogram.len(),
-            p50: at(0.5),
-            p99: at(0.99),
-            p999: at(0.999),
-            max: self.histogram.max(),
-        }
+    pub fn summary(&self) -> Quantiles {
+        Quantiles::of(&self.histogram)
     }
 }
 
 /// A time with the unit that fits: `153 µs`, `4.21 ms`.
 pub fn show(nanos: u64) -> String {
-    let micros = nanos as f64 / 1e3;
-    if micros < 10.0 {
-        format!("{micros:.1} µs")
-    } else if micros < 1e3 {
-        format!("{micros:.0} µs")
-    } else if micros < 1e6 {
-        format!("{:.2} ms", micros / 1e3)
-    } else {
-        format!("{:.2} s", micros / 1e6)
+    match nanos as f64 / 1e3 {
+        micros @ ..10.0 => format!("{micros:.1} µs"),
+        micros @ ..1e3 => format!("{micros:.0} µs"),
+        micros @ ..1e6 => format!("{:.2} ms", micros / 1e3),
+        micros => format!("{:.2} s", micros / 1e6),
     }
 }
 
@@ -103,7 +104,7 @@ mod tests {
             latencies.record(Duration::from_micros(micros));
         }
         let summary = latencies.summary();
-        assert_eq!(summary.count, 1000);
+        assert_eq!(latencies.count(), 1000);
         assert!((499_000..=501_000).contains(&summary.p50), "{summary:?}");
         assert!((989_000..=991_000).contains(&summary.p99), "{summary:?}");
         assert!((999_000..=1_001_000).contains(&summary.max), "{summary:?}");

@@ -24,10 +24,12 @@ mod spike;
 mod topics;
 
 use std::io;
-use std::path::PathBuf;
 use std::process::ExitCode;
 
+use anyhow::Result;
 use clap::{Parser, Subcommand};
+
+use crate::place::OnDisk;
 
 #[global_allocator]
 static ALLOCATOR: cost::counting::Counting = cost::counting::Counting;
@@ -44,34 +46,30 @@ enum Command {
     #[command(flatten)]
     Harness(harness::Command),
     /// See three brokers work, fail and recover: real messages, real sockets, a real disk
-    Demo(demo::Arguments),
+    Demo(OnDisk<demo::Arguments>),
     /// Measure the least that such a broker could cost on this machine
-    Floor(floor::Arguments),
+    Floor(OnDisk<floor::Arguments>),
     /// Measure the broker beside the floor, in turns, and print the ratios
-    Speed(speed::Arguments),
+    Speed(OnDisk<speed::Arguments>),
     /// Count allocations per batch and system calls per commit
-    Cost {
-        /// Folder on the disk to use (default: under target/)
-        #[arg(long)]
-        dir: Option<PathBuf>,
-    },
+    Cost(OnDisk<()>),
     /// Kill a broker under load, again and again, and check everything that it had acknowledged
-    KillCycles(faults::kill::Arguments),
+    KillCycles(OnDisk<faults::kill::Arguments>),
     /// Kill, freeze and cut off the brokers of a cluster under load, one after another, and check the whole history
     ClusterFaults(faults::cluster::Arguments),
     /// Measure a healthy client beside malformed frames, then beside idle and very slow connections
-    Hostile(hostile::Arguments),
+    Hostile(OnDisk<hostile::Arguments>),
     /// Compare brokers with 1, 100, 1,000 and 10,000 topics: throughput, latency, memory, boot
-    Topics(topics::Arguments),
+    Topics(OnDisk<topics::Arguments>),
     /// Measure what a paused or slow follower costs the leader and its producers
-    SlowFollower(slow_follower::Arguments),
+    SlowFollower(OnDisk<slow_follower::Arguments>),
     /// Compare one broker and a local cluster of three: what three copies cost
-    Replicated(replicated::Arguments),
+    Replicated(OnDisk<replicated::Arguments>),
     /// Measure a broker before, during and after a load far above its capacity
-    Spike(spike::Arguments),
+    Spike(OnDisk<spike::Arguments>),
     /// Check that clients talk to the core that owns the data, and that clients which insist on another core are served
     /// too
-    Forwarded(forwarded::Arguments),
+    Forwarded(OnDisk<forwarded::Arguments>),
 }
 
 fn main() -> ExitCode {
@@ -84,28 +82,28 @@ fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            eprintln!("corelog-bench: {error}");
+            eprintln!("corelog-bench: {error:#}");
             ExitCode::FAILURE
         }
     }
 }
 
 /// Returns whether everything was as it should be.
-fn run(command: Command) -> io::Result<bool> {
+fn run(command: Command) -> Result<bool> {
     match command {
         Command::Harness(command) => harness::run(command),
-        Command::Demo(arguments) => demo::run(&arguments),
-        Command::Floor(arguments) => floor::report(&arguments).map(|()| true),
-        Command::Speed(arguments) => speed::run(&arguments),
-        Command::Cost { dir } => cost::run(dir.as_deref()),
-        Command::KillCycles(arguments) => faults::kill::run(&arguments),
+        Command::Demo(command) => command.run(demo::run),
+        Command::Floor(command) => command.run(floor::report).map(|()| true),
+        Command::Speed(command) => command.run(speed::run),
+        Command::Cost(command) => command.run(|(), folder| cost::run(folder)),
+        Command::KillCycles(command) => command.run(faults::kill::run),
         Command::ClusterFaults(arguments) => faults::cluster::run(&arguments),
-        Command::Hostile(arguments) => hostile::run(&arguments),
-        Command::Topics(arguments) => topics::run(&arguments),
-        Command::SlowFollower(arguments) => slow_follower::run(&arguments),
-        Command::Replicated(arguments) => replicated::run(&arguments),
-        Command::Spike(arguments) => spike::run(&arguments),
-        Command::Forwarded(arguments) => forwarded::run(&arguments),
+        Command::Hostile(command) => command.run(hostile::run),
+        Command::Topics(command) => command.run(topics::run),
+        Command::SlowFollower(command) => command.run(slow_follower::run),
+        Command::Replicated(command) => command.run(replicated::run),
+        Command::Spike(command) => command.run(spike::run),
+        Command::Forwarded(command) => command.run(forwarded::run),
     }
 }
 

@@ -2,25 +2,20 @@
 //! and the same cores. So the cluster does three times the work on one machine: the ratios are the cost of replication,
 //! and not the speed of three machines.
 
-use std::io;
-use std::path::PathBuf;
+use std::path::Path;
 
+use anyhow::Result;
 use clap::Args;
-use corelog_broker::config::Config;
 
-use crate::brokers::Program;
+use crate::brokers::{Brokers, Program, base_config};
 use crate::conditions::{self, Watch};
 use crate::floor::Options;
 use crate::load::Shape;
-use crate::place;
 use crate::report::{Table, thousands};
 use crate::rounds::{Sample, Samples, Subject, time};
 
 #[derive(Args, Debug)]
 pub struct Arguments {
-    /// Folder on the disk to use (default: under target/)
-    #[arg(long)]
-    dir: Option<PathBuf>,
     #[arg(long, default_value_t = 3)]
     rounds: usize,
     /// Length of each measurement
@@ -35,16 +30,19 @@ const SHAPES: [Shape; 4] = [
     Shape::BATCHES,
 ];
 
-pub fn run(arguments: &Arguments) -> io::Result<bool> {
-    let folder = place::temporary_folder(arguments.dir.as_deref())?;
+pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     println!("One broker and three, on {}", conditions::machine());
     let watch = Watch::start();
     let options = Options::seconds(arguments.seconds);
-    let mut config = Config { shards: 1, free_bytes_min: 0, ..Config::default() };
+    let mut config = base_config(1);
     config.log.lanes_per_shard = 1;
     config.memory.io_bytes = 4 << 20;
     let start = |name, count| {
-        Subject::start(Program::Linked, &folder.path().join(name), count, &config, 1, None)
+        Subject::new(
+            Brokers::running(Program::Linked, &folder.join(name), count, &config)?,
+            1,
+            None,
+        )
     };
     let subjects = [start("one", 1)?, start("three", 3)?];
     let mut samples = SHAPES.map(|_| [Samples::default(), Samples::default()]);
@@ -83,7 +81,7 @@ pub fn run(arguments: &Arguments) -> io::Result<bool> {
         let [p50, p99, rate, cpu, disk] = [0, 1, 2, 3, 4].map(ratio);
         table.row([String::new(), "ratio".into(), p50, p99, rate, cpu, disk]);
     }
-    println!("{}", table.show());
+    println!("{table}");
     println!(
         "Medians of {} rounds of {} s. CPU is that of brokers and load. {}",
         arguments.rounds,

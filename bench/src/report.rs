@@ -1,10 +1,11 @@
 //! Tables and numbers as text.
 
-use std::fmt::Write;
+use std::fmt;
 
 /// Rows of text under headings; all columns but the first are aligned to the right.
 pub struct Table {
-    rows: Vec<Vec<String>>,
+    /// The headings first.
+    pub rows: Vec<Vec<String>>,
 }
 
 impl Table {
@@ -17,29 +18,60 @@ impl Table {
         assert_eq!(N, self.rows[0].len(), "a row has as many cells as there are headings");
         self.rows.push(cells.into());
     }
+}
 
-    pub fn show(&self) -> String {
+impl fmt::Display for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let width = |column: usize| self.rows.iter().map(|row| row[column].chars().count()).max();
-        let widths: Vec<usize> =
-            (0..self.rows[0].len()).map(|column| width(column).unwrap_or(0)).collect();
-        let mut text = String::new();
+        let widths: Vec<usize> = (0..self.rows[0].len()).filter_map(width).collect();
         for (index, row) in self.rows.iter().enumerate() {
-            for (column, (cell, width)) in row.iter().zip(&widths).enumerate() {
-                let gap = " ".repeat(width - cell.chars().count());
-                let _ = match column {
-                    0 => write!(text, "{cell}{gap}"),
-                    _ => write!(text, "  {gap}{cell}"),
-                };
+            let mut line = format!("{:<1$}", row[0], widths[0]);
+            for (cell, width) in row.iter().zip(&widths).skip(1) {
+                line += &format!("  {cell:>width$}");
             }
-            text.truncate(text.trim_end().len());
-            text.push('\n');
+            writeln!(f, "{}", line.trim_end())?;
             if index == 0 {
-                let line = widths.iter().sum::<usize>() + 2 * (widths.len() - 1);
-                let _ = writeln!(text, "{}", "-".repeat(line));
+                writeln!(f, "{}", "-".repeat(line.chars().count()))?;
             }
         }
-        text
+        Ok(())
     }
+}
+
+/// Figures that a command must keep within bounds.
+pub struct Bounds {
+    table: Table,
+    are_all_met: bool,
+}
+
+impl Bounds {
+    pub fn new() -> Self {
+        Self { table: Table::new("| figure | bound | met"), are_all_met: true }
+    }
+
+    pub fn at_most<T: PartialOrd>(&mut self, name: &str, figure: T, max: T, show: fn(T) -> String) {
+        self.add(name, figure <= max, show(figure), format!("<= {}", show(max)));
+    }
+
+    pub fn at_least(&mut self, name: &str, figure: f64, min: f64, show: fn(f64) -> String) {
+        self.add(name, figure >= min, show(figure), format!(">= {}", show(min)));
+    }
+
+    fn add(&mut self, name: &str, is_met: bool, figure: String, bound: String) {
+        self.are_all_met &= is_met;
+        self.table.row([name.into(), figure, bound, if is_met { "yes" } else { "NO" }.into()]);
+    }
+
+    /// Prints all figures. Returns whether every bound is met.
+    pub fn report(&self) -> bool {
+        print!("{}", self.table);
+        self.are_all_met
+    }
+}
+
+/// `1,284 MB`, of 10^6 bytes each.
+pub fn megabytes(bytes: u64) -> String {
+    format!("{} MB", thousands(bytes as f64 / 1e6))
 }
 
 /// `1,284,000`: with a comma every three digits.
@@ -65,7 +97,7 @@ mod tests {
         table.row(["one".into(), "153 µs".into()]);
         table.row(["sixteen".into(), "9 µs".into()]);
         assert_eq!(
-            table.show(),
+            table.to_string(),
             "load        p50\n---------------\none      153 µs\nsixteen    9 µs\n"
         );
     }

@@ -1,15 +1,14 @@
 //! Brokers under the same bare load, measured in turns over several rounds. Figures are medians.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, TryRecvError};
+use std::time::Duration;
 
-use corelog_broker::config::Config;
+use anyhow::{Context, Result};
 use corelog_protocol::Durability;
-use corelog_protocol::ids::ShardId;
 
-use crate::brokers::{Brokers, Program};
+use crate::brokers::Brokers;
 use crate::conditions::{Watch, device_written_bytes};
 use crate::floor::Options;
 use crate::latency::{median, show};
@@ -24,7 +23,6 @@ pub const TOPIC: &str = "load";
 pub struct Subject {
     pub brokers: Brokers,
     pub target: Target,
-    folder: PathBuf,
 }
 
 /// One measurement.
@@ -80,41 +78,21 @@ pub fn time(nanos: f64) -> String {
 }
 
 impl Subject {
-    /// Starts `count` brokers with data in `folder`, and creates a topic. `retention_bytes`: of each partition.
-    pub fn start(
-        program: Program,
-        folder: &Path,
-        count: usize,
-        config: &Config,
-        partitions: u32,
-        retention_bytes: Option<u64>,
-    ) -> io::Result<Self> {
-        let mut brokers = Brokers::new(program, folder, count, config)?;
-        brokers.start_all()?;
-        Self::of(brokers, folder, partitions, retention_bytes)
+    /// Creates the topic on brokers that run. `retention_bytes`: of each partition.
+    pub fn new(brokers: Brokers, partitions: u32, retention_bytes: Option<u64>) -> Result<Self> {
+        let (addresses, level) = (brokers.addresses(), Durability::QuorumDurable);
+        let target = Target::create(&addresses, TOPIC, partitions, retention_bytes, level)?;
+        Ok(Self { brokers, target })
     }
 
-    /// The same with brokers that run.
-    pub fn of(
-        brokers: Brokers,
-        folder: &Path,
-        partitions: u32,
-        retention_bytes: Option<u64>,
-    ) -> io::Result<Self> {
-        let level = Durability::QuorumDurable;
-        let target =
-            Target::create(&brokers.addresses(), TOPIC, partitions, retention_bytes, level)?;
-        Ok(Self { brokers, target, folder: folder.to_owned() })
-    }
-
-    pub fn measure(&self, shape: &Shape, options: &Options) -> io::Result<Sample> {
+    pub fn measure(&self, shape: &Shape, options: &Options) -> Result<Sample> {
         let addresses = self.brokers.addresses();
-        let written = || device_written_bytes(&self.folder).unwrap_or_default();
+        let written = || device_written_bytes(&self.brokers.folder).unwrap_or_default();
         let (before, written_before) = (counters(&addresses)?, written());
-        let cpu = || Ok::<_, io::Error>(os::cpu_time()?.as_secs_f64() + self.brokers.cpu_seconds());
-        let (watch, cpu_before) = (Watch::start(), cpu()?);
+        let cpu = || os::cpu_seconds() + self.brokers.cpu_seconds();
+        let (watch, cpu_before) = (Watch::start(), cpu());
         let outcome = load::run_beside(shape, &self.target, options.span, options.cores.load)?;
-        let (steal_percent, cpu_seconds) = (watch.stop().steal_percent, cpu()? - cpu_before);
+        let (steal_percent, cpu_seconds) = (watch.stop().steal_percent, cpu() - cpu_before);
         let device_bytes = written().saturating_sub(written_before);
         let mut counters = counters(&addresses)?;
         for (name, value) in &mut counters {
@@ -124,7 +102,7 @@ impl Subject {
     }
 
     /// A counter, summed over all brokers and shards.
-    pub fn counter(&self, name: &str) -> io::Result<u64> {
+    pub fn counter(&self, name: &str) -> Result<u64> {
         counter(&self.brokers.addresses(), name)
     }
 }
@@ -133,19 +111,41 @@ impl Subject {
 ///
 /// # Errors
 /// Also if no broker has such a counter: 0 would look like a good result.
-pub fn counter(addresses: &[SocketAddr], name: &str) -> io::Result<u64> {
+pub fn counter(addresses: &[SocketAddr], name: &str) -> Result<u64> {
     let found = counters(addresses)?.remove(name);
-    found.ok_or_else(|| io::Error::other(format!("the brokers have no counter {name}")))
+    found.with_context(|| format!("the brokers have no counter {name}"))
 }
 
 /// All counters, summed over the brokers and their shards.
-pub fn counters(addresses: &[SocketAddr]) -> io::Result<BTreeMap<String, u64>> {
+pub fn counters(addresses: &[SocketAddr]) -> Result<BTreeMap<String, u64>> {
     let mut sums = BTreeMap::new();
     for &address in addresses {
-        let status = Admin::connect(address, ShardId::ANY)?.status("")?;
+        let status = Admin::connect(address)?.status("")?;
         for name in &status.names {
             *sums.entry(name.clone()).or_default() += status.total(name).unwrap_or(0);
         }
     }
     Ok(sums)
+}
+
+/// Runs `work`, while another thread calls `look` with a sleep of `period` between the calls.
+pub fn sampled<T>(
+    period: Duration,
+    mut look: impl FnMut() -> Result<()> + Send,
+    work: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    // Dropping the sender ends the thread, also after a panic.
+    let (working, ended) = mpsc::channel::<()>();
+    std::thread::scope(|scope| {
+        let looking = scope.spawn(move || {
+            while ended.try_recv() == Err(TryRecvError::Empty) {
+                look()?;
+                std::thread::sleep(period);
+            }
+            Ok(())
+        });
+        let result = work();
+        drop(working);
+        os::join(looking).and(result)
+    })
 }

@@ -5,29 +5,24 @@
 //! The reference is the absent follower: then, too, the leader needs the other follower for every acknowledgment, and
 //! it keeps nothing for the absent one. The last column shows that the slow follower really falls behind.
 
-use std::io;
-use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use corelog::cluster::Operation;
-use corelog::{BrokerId, Client, LaneId};
-use corelog_broker::config::Config;
+use corelog::{Admin, BrokerId, Client, LaneId};
 
-use crate::brokers::Program;
+use crate::brokers::{Brokers, Program, base_config};
 use crate::conditions::{self, Watch};
 use crate::floor::{self, Options};
-use crate::load::{Shape, Span};
+use crate::load::{self, Shape, Span};
+use crate::place;
 use crate::report::{Table, thousands};
-use crate::rounds::{Samples, Subject, time};
-use crate::{os, place};
+use crate::rounds::{Sample, Samples, Subject, sampled, time};
 
 #[derive(Args, Debug)]
 pub struct Arguments {
-    /// Folder on the disk to use (default: under target/)
-    #[arg(long)]
-    dir: Option<PathBuf>,
     /// Program of the brokers, built with `--features delays` (default: corelogd beside this program)
     #[arg(long)]
     broker: Option<PathBuf>,
@@ -96,7 +91,7 @@ struct Line {
 
 struct Cluster {
     subject: Subject,
-    operator: Client,
+    admin: Admin,
     lane: LaneId,
     leader: BrokerId,
     /// Delay of each write and each flush of the slow disk.
@@ -104,12 +99,11 @@ struct Cluster {
 }
 
 /// Returns whether all bounds are met.
-pub fn run(arguments: &Arguments) -> io::Result<bool> {
-    let folder = place::temporary_folder(arguments.dir.as_deref())?;
+pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     println!("A bad follower and its leader, on {}", conditions::machine());
     let watch = Watch::start();
     let options = Options::seconds(arguments.seconds);
-    let device = floor::disk::run(folder.path(), &Options::seconds(1.0))?;
+    let device = floor::disk::run(folder, &Options::seconds(1.0))?;
     let commit_us = device.commit.at(0.5) / 1_000;
     let delay_us = commit_us * u64::from(arguments.times) / 2;
     println!(
@@ -118,12 +112,15 @@ pub fn run(arguments: &Arguments) -> io::Result<bool> {
     );
     let elsewhere = arguments.follower_dir.as_deref();
     let elsewhere = elsewhere.map(|wanted| place::temporary_folder(Some(wanted))).transpose()?;
-    let mut config = Config { shards: 1, free_bytes_min: 0, ..Config::default() };
+    let mut config = base_config(1);
     config.memory.io_bytes = 1 << 20;
     config.log.segment_bytes = 4 << 20;
-    let data = elsewhere.as_ref().map(|folder| folder.path().join("data"));
     let program = Program::corelogd(arguments.broker.as_deref());
-    let mut cluster = Cluster::start(program, folder.path(), &config, data, delay_us)?;
+    let mut brokers = Brokers::new(program, folder, 3, &config)?;
+    if let Some(elsewhere) = &elsewhere {
+        brokers.config_mut(FOLLOWER).data = vec![elsewhere.path().join("data")];
+    }
+    let mut cluster = Cluster::start(brokers, delay_us)?;
     let budget = config.memory.shard_bytes + PROCESS_BYTES;
 
     let mut table = Table::new(
@@ -155,7 +152,7 @@ pub fn run(arguments: &Arguments) -> io::Result<bool> {
             ]);
         }
     }
-    println!("{}", table.show());
+    println!("{table}");
     println!(
         "Medians of {} rounds of {} s; memory and missing entries: the maximum. Bounds, for paused and slow: p99 at most \
          {P99_RATIO_MAX} of absent, memory at most {} MiB (a shard's budget and {} MiB). {}",
@@ -173,42 +170,24 @@ pub fn run(arguments: &Arguments) -> io::Result<bool> {
 }
 
 impl Cluster {
-    /// Starts three brokers, the last of which leads nothing. `data`: of that one, if not in `folder`.
-    fn start(
-        program: Program,
-        folder: &std::path::Path,
-        config: &Config,
-        data: Option<PathBuf>,
-        delay_us: u64,
-    ) -> io::Result<Self> {
-        let mut brokers = crate::brokers::Brokers::new(program, folder, 3, config)?;
-        if let Some(data) = data {
-            brokers.config_mut(FOLLOWER).data = vec![data];
-        }
+    /// Starts three brokers, the last of which leads nothing.
+    fn start(mut brokers: Brokers, delay_us: u64) -> Result<Self> {
         brokers.start_all()?;
         let addresses = brokers.addresses();
         let builder = addresses.iter().fold(Client::builder(), |builder, at| builder.address(at));
-        let operator = builder.name("slow-follower").connect()?;
+        let admin =
+            builder.name("slow-follower").connect()?.admin().timeout(Duration::from_secs(5));
         let limit = Instant::now() + CATCH_UP_MAX;
         let drain = Operation::Drain { broker: brokers.id(FOLLOWER) };
         // Refused until the brokers have formed a cluster.
-        while let Err(error) = operator.admin().timeout(Duration::from_secs(5)).carry_out(
-            &drain,
-            CATCH_UP_MAX,
-            |_, _| {},
-        ) {
-            if Instant::now() > limit {
-                return Err(io::Error::other(error));
-            }
+        while let Err(error) = admin.carry_out(&drain, CATCH_UP_MAX, |_, _| {}) {
+            ensure!(Instant::now() <= limit, error);
             std::thread::sleep(Duration::from_millis(100));
         }
-        let subject = Subject::of(brokers, folder, 1, None)?;
-        let info = operator.admin().describe_topic(crate::rounds::TOPIC);
-        let (lane, leader) = match info.map_err(io::Error::other)?.places.first() {
-            Some(place) => (place.lane, place.broker),
-            None => return Err(io::Error::other("a topic without partitions")),
-        };
-        Ok(Self { subject, operator, lane, leader, delay_us })
+        let subject = Subject::new(brokers, 1, None)?;
+        let info = admin.describe_topic(crate::rounds::TOPIC)?;
+        let place = info.places.first().context("a topic without partitions")?;
+        Ok(Self { subject, admin, lane: place.lane, leader: place.broker, delay_us })
     }
 
     fn measure(
@@ -217,31 +196,24 @@ impl Cluster {
         shape: &Shape,
         options: &Options,
         line: &mut Line,
-    ) -> io::Result<()> {
+    ) -> Result<()> {
         self.enter(state)?;
-        let mut options = options.clone();
+        let mut span = options.span;
         if state == State::CatchingUp {
-            let measured = options.span.measured.min(Duration::from_secs(10));
-            options.span = Span { warm_up: Duration::ZERO, measured };
+            let measured = span.measured.min(Duration::from_secs(10));
+            span = Span { warm_up: Duration::ZERO, measured };
         }
-        let brokers = &self.subject.brokers;
-        let leader = brokers.index_of(self.leader).and_then(|at| brokers.process(at));
-        let leader = leader.unwrap_or_default().to_string();
-        let (is_over, resident) = (AtomicBool::new(false), AtomicU64::new(0));
-        let sample = std::thread::scope(|scope| {
-            scope.spawn(|| {
-                while !is_over.load(Ordering::Relaxed) {
-                    resident.fetch_max(os::resident_bytes(&leader), Ordering::Relaxed);
-                    std::thread::sleep(Duration::from_millis(500));
-                }
-            });
-            let sample = self.subject.measure(shape, &options);
-            is_over.store(true, Ordering::Relaxed);
-            sample
-        })?;
+        let Subject { brokers, target } = &self.subject;
+        let leader = brokers.index_of(self.leader).context("the leader is no member")?;
+        let look = || {
+            line.resident = line.resident.max(brokers.resident_bytes(leader));
+            Ok(())
+        };
+        // Not `Subject::measure`: it asks all brokers for their counters, and the follower may be down.
+        let load = || load::run_beside(shape, target, span, options.cores.load);
+        let outcome = sampled(Duration::from_millis(500), look, load)?;
         self.subject.brokers.check()?;
-        line.samples.0.push(sample);
-        line.resident = line.resident.max(resident.into_inner());
+        line.samples.0.push(Sample { outcome, ..Sample::default() });
         if state != State::Absent {
             line.behind = line.behind.max(self.behind()?);
         }
@@ -254,7 +226,7 @@ impl Cluster {
     }
 
     /// Brings the follower from the state before into this one.
-    fn enter(&mut self, state: State) -> io::Result<()> {
+    fn enter(&mut self, state: State) -> Result<()> {
         match state {
             State::Healthy => self.wait_until_caught_up(),
             State::Absent => self.subject.brokers.kill(FOLLOWER),
@@ -279,22 +251,19 @@ impl Cluster {
     }
 
     /// Entries that the follower lacks, as far as the leader knows.
-    fn behind(&self) -> io::Result<Option<u64>> {
-        let admin = self.operator.admin().timeout(Duration::from_secs(5));
-        let status = admin.cluster().map_err(io::Error::other)?;
+    fn behind(&self) -> Result<Option<u64>> {
+        let status = self.admin.cluster()?;
         let lane = status.lane(self.lane).filter(|lane| lane.leader == Some(self.leader));
-        let lane = lane.ok_or_else(|| io::Error::other("the leader has changed"))?;
+        let lane = lane.context("the leader has changed")?;
         let follower = self.subject.brokers.id(FOLLOWER);
         let replica = lane.replicas.iter().find(|replica| replica.broker == follower);
         Ok(replica.and_then(|replica| replica.behind))
     }
 
-    fn wait_until_caught_up(&self) -> io::Result<()> {
+    fn wait_until_caught_up(&self) -> Result<()> {
         let limit = Instant::now() + CATCH_UP_MAX;
         while self.behind()?.is_none_or(|behind| behind > BEHIND_MAX) {
-            if Instant::now() > limit {
-                return Err(io::Error::other("the follower has not caught up within 60 s"));
-            }
+            ensure!(Instant::now() <= limit, "the follower has not caught up within 60 s");
             std::thread::sleep(Duration::from_millis(100));
         }
         // The status is up to a second old, and the follower's disk still has to write.

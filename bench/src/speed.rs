@@ -4,28 +4,23 @@
 //! its own segments, as the floor overwrites its file. A lane that only grows gets new space from the file system; the
 //! floor beside it does the same. The difference between the two floors is the cost of the file system.
 
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
+use anyhow::{Result, bail};
 use clap::Args;
-use corelog_broker::config::Config;
 use corelog_protocol::Durability;
 use serde_json::{Value, json};
 
-use crate::brokers::Program;
+use crate::brokers::{Brokers, Program, base_config};
 use crate::conditions::{self, Watch};
 use crate::floor::{self, Mode, Options};
 use crate::load::{Shape, Span};
-use crate::place;
-use crate::report::{Table, thousands};
+use crate::report::{Table, megabytes, thousands};
 use crate::rounds::{Sample, Samples, Subject, time};
 
 #[derive(Args, Debug)]
 pub struct Arguments {
-    /// Folder on the disk to measure (default: under target/)
-    #[arg(long)]
-    dir: Option<PathBuf>,
     /// Measurements of each line; their median counts
     #[arg(long, default_value_t = 5)]
     rounds: usize,
@@ -88,14 +83,13 @@ struct Line {
 }
 
 impl Line {
-    fn start(comparison: Comparison, folder: &Path, arguments: &Arguments) -> io::Result<Self> {
-        let mut config = Config { shards: 1, free_bytes_min: 0, ..Config::default() };
+    fn start(comparison: Comparison, folder: &Path, arguments: &Arguments) -> Result<Self> {
+        let mut config = base_config(1);
         config.log.lanes_per_shard = arguments.lanes;
         let written = arguments.partitions.min(comparison.shape.connections as u32).max(1);
         let retention = comparison.is_recycling.then_some(RETENTION_BYTES / u64::from(written));
-        let partitions = arguments.partitions;
-        let mut subject =
-            Subject::start(Program::Linked, folder, 1, &config, partitions, retention)?;
+        let brokers = Brokers::running(Program::Linked, folder, 1, &config)?;
+        let mut subject = Subject::new(brokers, arguments.partitions, retention)?;
         subject.target.level = comparison.level;
         let line =
             Self { comparison, subject, floor: Samples::default(), broker: Samples::default() };
@@ -106,7 +100,7 @@ impl Line {
     }
 
     /// Writes until segments are used again.
-    fn fill(&self) -> io::Result<()> {
+    fn fill(&self) -> Result<()> {
         let mut options = Options::seconds(1.0);
         options.span = Span { warm_up: Duration::ZERO, measured: Duration::from_secs(1) };
         for _ in 0..60 {
@@ -115,11 +109,11 @@ impl Line {
             }
             self.subject.measure(&Shape::BATCHES, &options)?;
         }
-        Err(io::Error::other("no segment was used again within a minute of load"))
+        bail!("no segment was used again within a minute of load")
     }
 
     /// Waits until the broker has prepared its next segments, which would disturb the floor.
-    fn wait_until_idle(&self) -> io::Result<()> {
+    fn wait_until_idle(&self) -> Result<()> {
         let limit = Instant::now() + Duration::from_secs(10);
         let mut before = None;
         while Instant::now() < limit {
@@ -133,7 +127,7 @@ impl Line {
         Ok(())
     }
 
-    fn measure(&mut self, folder: &Path, options: &Options) -> io::Result<()> {
+    fn measure(&mut self, folder: &Path, options: &Options) -> Result<()> {
         self.wait_until_idle()?;
         let Comparison { shape, level, is_recycling, .. } = &self.comparison;
         let watch = Watch::start();
@@ -149,11 +143,16 @@ impl Line {
         Ok(())
     }
 
-    fn figure(&self, samples: &Samples) -> f64 {
+    /// The figure that the bound applies to, in one round.
+    fn of_round(&self, sample: &Sample) -> f64 {
         match self.comparison.bound {
-            Bound::LatencyMax(_) => samples.p50(),
-            Bound::ThroughputMin(_) => samples.per_second(),
+            Bound::LatencyMax(_) => sample.outcome.latencies.at(0.5) as f64,
+            Bound::ThroughputMin(_) => sample.outcome.records_per_second(),
         }
+    }
+
+    fn figure(&self, samples: &Samples) -> f64 {
+        samples.median(|sample| self.of_round(sample))
     }
 
     fn ratio(&self) -> f64 {
@@ -162,10 +161,7 @@ impl Line {
 
     /// Lowest and highest ratio of a round.
     fn range(&self) -> (f64, f64) {
-        let of = |sample: &Sample| match self.comparison.bound {
-            Bound::LatencyMax(_) => sample.outcome.latencies.at(0.5) as f64,
-            Bound::ThroughputMin(_) => sample.outcome.records_per_second(),
-        };
+        let of = |sample| self.of_round(sample);
         let ratios = self.floor.0.iter().zip(&self.broker.0).map(|(floor, it)| of(it) / of(floor));
         ratios.fold((f64::INFINITY, 0.0), |(low, high), it| (it.min(low), it.max(high)))
     }
@@ -209,19 +205,18 @@ impl Line {
 }
 
 /// Returns whether every ratio is within its bound.
-pub fn run(arguments: &Arguments) -> io::Result<bool> {
-    let folder = place::temporary_folder(arguments.dir.as_deref())?;
+pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     let options = Options::seconds(arguments.seconds);
     let watch = Watch::start();
-    floor::disk::prepare(folder.path(), options.file_bytes)?;
+    floor::disk::prepare(folder, options.file_bytes)?;
     let is_wanted = |number| arguments.only.is_empty() || arguments.only.contains(&number);
     let mut lines = Vec::new();
     for (number, comparison) in (1..).zip(comparisons()).filter(|(number, _)| is_wanted(*number)) {
-        let own = folder.path().join(format!("broker-{number}"));
+        let own = folder.join(format!("broker-{number}"));
         lines.push(Line::start(comparison, &own, arguments)?);
     }
     for round in 1..=arguments.rounds {
-        lines.iter_mut().try_for_each(|line| line.measure(folder.path(), &options))?;
+        lines.iter_mut().try_for_each(|line| line.measure(folder, &options))?;
         if !arguments.json {
             eprintln!("round {round} of {}", arguments.rounds);
         }
@@ -241,7 +236,7 @@ pub fn run(arguments: &Arguments) -> io::Result<bool> {
             "medians of {} rounds of {} s; one shard, {} lane(s), {} partitions; {conditions}\n",
             arguments.rounds, arguments.seconds, arguments.lanes, arguments.partitions
         );
-        print!("{}\n{}", ratios(&lines).show(), written(&lines).show());
+        print!("{}\n{}", ratios(&lines), written(&lines));
     }
     Ok(lines.iter().all(Line::is_met))
 }
@@ -283,7 +278,6 @@ fn written(lines: &[Line]) -> Table {
             (sum(&["log_bytes_data"]), sum(&["log_bytes_padding"]), sum(&["log_bytes_fill"]));
         let headers = sum(&["log_bytes_header", "log_bytes_footer"]);
         let all = (data + padding + fill + headers).max(1);
-        let megabytes = |bytes: u64| format!("{} MB", thousands(bytes as f64 / 1e6));
         table.row([
             line.comparison.shape.name.to_owned(),
             line.lane().to_owned(),

@@ -1,30 +1,24 @@
 //! `spike`: normal load, far more than the broker can take, normal load again. Batches that the client has no room for
 //! are dropped at once and counted, as the bundled client does with `Full`.
 
-use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::Result;
 use clap::Args;
-use corelog_broker::config::Config;
-use corelog_protocol::ids::ShardId;
 
-use crate::brokers::Program;
+use crate::brokers::{Brokers, Program, base_config};
 use crate::conditions::{self, Watch};
 use crate::floor::{Cores, Options};
 use crate::latency::{Latencies, median, show};
 use crate::load::admin::Admin;
-use crate::load::{self, OpenLoop, Outcome, Pace, Second, Shape, Span, Target};
-use crate::place;
-use crate::report::{Table, thousands};
+use crate::load::{self, OpenLoop, Outcome, Second, Shape, Span};
+use crate::report::{Bounds, Table, thousands};
 use crate::rounds::Subject;
 use crate::schedule::Plan;
 
 #[derive(Args, Debug)]
 pub struct Arguments {
-    /// Folder on the disk to use (default: under target/)
-    #[arg(long)]
-    dir: Option<PathBuf>,
     /// Program of the broker (default: corelogd beside this program)
     #[arg(long)]
     broker: Option<PathBuf>,
@@ -70,30 +64,30 @@ const RECOVERY_SECONDS_MAX: usize = 10;
 const NORMAL_RATIO_MAX: f64 = 2.0;
 
 /// Returns whether every bound is met.
-pub fn run(arguments: &Arguments) -> io::Result<bool> {
-    let folder = place::temporary_folder(arguments.dir.as_deref())?;
-    let config = Config { shards: 1, free_bytes_min: 0, ..Config::default() };
+pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
+    let config = base_config(1);
     let retention = Some(arguments.kept_mib << 20);
     let program = Program::corelogd(arguments.broker.as_deref());
-    let connections = CONNECTIONS as u32;
-    let mut subject = Subject::start(program, folder.path(), 1, &config, connections, retention)?;
+    let brokers = Brokers::running(program, folder, 1, &config)?;
+    let mut subject = Subject::new(brokers, CONNECTIONS as u32, retention)?;
     let watch = Watch::start();
     let room = (ROOM_BYTES / (arguments.record_bytes + 200)).clamp(4, ROOM_BATCHES);
-    let shape = Shape {
-        name: "spike",
-        connections: CONNECTIONS,
-        pace: Pace::InFlight(room),
-        records_per_batch: 1,
-        record_bytes: arguments.record_bytes,
+    let shape =
+        Shape { record_bytes: arguments.record_bytes, ..Shape::closed("spike", CONNECTIONS, room) };
+    let target = subject.target.clone();
+    let open_loop = |plan: &Plan, seconds: usize| {
+        let schedule = plan.schedule(seconds as f64, 0, &[]);
+        let open = schedule.map(|schedule| OpenLoop { schedule, room, drops: true, tick: TICK });
+        let span = Span { warm_up: Duration::ZERO, measured: Duration::from_secs(seconds as u64) };
+        load::beside(|| load::run_open(&shape, &target, span, Some(Cores::choose().load), open))
     };
     let closed = subject.measure(&shape, &Options::seconds(2.0))?.outcome.records_per_second();
     // A closed loop sends larger bursts, which cost less. So the capacity is the best step of an open loop.
     let (from_per_second, to_per_second) = (closed * 0.2, closed * 1.4);
     let ramp = Plan::Step { from_per_second, to_per_second, steps: STEPS };
-    let ramp = open_loop(&shape, &subject.target, &ramp, STEPS as usize * STEP_SECONDS, room)?;
-    let taken = |step: &[Second]| step.iter().map(|second| second.acknowledged).sum::<u64>();
-    let best = ramp.by_second.chunks(STEP_SECONDS).map(taken).max().unwrap_or(0);
-    let capacity = best as f64 / STEP_SECONDS as f64;
+    let ramp = open_loop(&ramp, STEPS as usize * STEP_SECONDS)?;
+    let acknowledged = ramp.by_second.chunks(STEP_SECONDS).map(|step| rates(step)[1]);
+    let capacity = acknowledged.fold(0.0, f64::max);
 
     let per_second = arguments.per_second.unwrap_or(capacity * 1.5 / arguments.times);
     println!("{}", conditions::machine());
@@ -104,11 +98,8 @@ pub fn run(arguments: &Arguments) -> io::Result<bool> {
         thousands(per_second),
         arguments.times
     );
-    let ends = |subject: &Subject| {
-        let mut admin = Admin::connect(subject.target.address, ShardId::ANY)?;
-        admin.committed_end(&subject.target.partitions)
-    };
-    let before = ends(&subject)?;
+    let ends = || Admin::connect(target.address)?.committed_end(&target.partitions);
+    let before = ends()?;
     let spike = Plan::Spike {
         per_second,
         times: arguments.times,
@@ -116,26 +107,13 @@ pub fn run(arguments: &Arguments) -> io::Result<bool> {
         for_seconds: arguments.spike_seconds as f64,
     };
     let seconds = (2 * arguments.normal_seconds + arguments.spike_seconds) as usize;
-    let outcome = open_loop(&shape, &subject.target, &spike, seconds, room)?;
-    let held = ends(&subject)? - before;
+    let outcome = open_loop(&spike, seconds)?;
+    let held = ends()? - before;
     subject.brokers.kill(0)?;
     subject.brokers.start(0)?;
-    let held_after_kill = ends(&subject)? - before;
+    let held_after_kill = ends()? - before;
     println!("{}\n", watch.stop());
     Ok(report(arguments, &outcome, capacity, [held, held_after_kill]))
-}
-
-fn open_loop(
-    shape: &Shape,
-    target: &Target,
-    plan: &Plan,
-    seconds: usize,
-    room: usize,
-) -> io::Result<Outcome> {
-    let schedule = plan.schedule(seconds as f64, 0, &[]);
-    let open = schedule.map(|schedule| OpenLoop { schedule, room, drops: true, tick: TICK });
-    let span = Span { warm_up: Duration::ZERO, measured: Duration::from_secs(seconds as u64) };
-    load::beside(|| load::run_open(shape, target, span, Some(Cores::choose().load), open))
 }
 
 /// `held`: records that the broker has of this run, before and after it was killed.
@@ -150,55 +128,35 @@ fn report(arguments: &Arguments, outcome: &Outcome, capacity: f64, held: [u64; 2
     for (name, seconds) in
         [("before", before), ("spike", during), ("first 10 s after", recovery), ("later", later)]
     {
-        let each = |count: fn(&Second) -> u64| {
-            thousands(seconds.iter().map(count).sum::<u64>() as f64 / seconds.len().max(1) as f64)
-        };
         let mut latencies = Latencies::default();
         seconds.iter().for_each(|second| latencies.add(&second.latencies));
-        let summary = latencies.summary();
-        table.row([
-            name.to_string(),
-            each(|second| second.offered),
-            each(|second| second.acknowledged),
-            each(|second| second.dropped),
-            each(|second| second.refused),
-            show(summary.p50),
-            show(summary.p99),
-            show(summary.max),
-        ]);
+        let [offered, acknowledged, dropped, refused] = rates(seconds).map(thousands);
+        let [p50, p99, _, max] = latencies.summary().cells();
+        table.row([name.into(), offered, acknowledged, dropped, refused, p50, p99, max]);
     }
-    println!("{}", table.show());
+    println!("{table}");
     let p99 = |second: &Second| second.latencies.at(0.99) as f64;
     let usual = median(before.iter().map(p99).collect());
     let is_normal = |second: &Second| p99(second) <= NORMAL_RATIO_MAX * usual;
     let recovered = after.windows(2).position(|pair| pair.iter().all(is_normal));
     let recovered = recovered.unwrap_or(after.len());
-    let per_second =
-        |count: fn(&Second) -> u64| during.iter().map(count).sum::<u64>() as f64 / spike as f64;
-    let goodput =
-        per_second(|it| it.acknowledged) / capacity.min(per_second(|second| second.offered));
-    let acknowledged = outcome.batches_in_all;
-    let bounds = [
-        (
-            "goodput during the spike, of what is offered or possible",
-            format!("{goodput:.2}"),
-            goodput >= GOODPUT_MIN,
-        ),
-        (
-            "seconds until the p99 is normal again",
-            format!("{recovered} (normal: {})", show(usual as u64)),
-            recovered <= RECOVERY_SECONDS_MAX,
-        ),
-        (
-            "acknowledged; held; held after a kill -9",
-            [acknowledged, held[0], held[1]].map(|count| thousands(count as f64)).join("; "),
-            held.iter().all(|held| *held >= acknowledged),
-        ),
-    ];
-    let mut table = Table::new("bound | figure | met");
-    for (what, figure, is_met) in &bounds {
-        table.row([(*what).into(), figure.clone(), if *is_met { "yes" } else { "NO" }.into()]);
-    }
-    print!("{}", table.show());
-    bounds.iter().all(|bound| bound.2)
+    let [offered, acknowledged, ..] = rates(during);
+
+    let mut bounds = Bounds::new();
+    let name = "goodput during the spike, of what is offered or possible";
+    let goodput = acknowledged / capacity.min(offered);
+    bounds.at_least(name, goodput, GOODPUT_MIN, |it| format!("{it:.2}"));
+    let name = format!("seconds until the p99 is normal again ({})", show(usual as u64));
+    bounds.at_most(&name, recovered, RECOVERY_SECONDS_MAX, |it| it.to_string());
+    let acknowledged = outcome.batches_in_all as f64;
+    bounds.at_least("records held, of those acknowledged", held[0] as f64, acknowledged, thousands);
+    bounds.at_least("the same after a kill -9", held[1] as f64, acknowledged, thousands);
+    bounds.report()
+}
+
+/// Batches per second: offered, acknowledged, dropped and refused.
+fn rates(seconds: &[Second]) -> [f64; 4] {
+    let counts = seconds.iter().map(|it| [it.offered, it.acknowledged, it.dropped, it.refused]);
+    let sum = |at: usize| counts.clone().map(|counts| counts[at]).sum::<u64>();
+    std::array::from_fn(|at| sum(at) as f64 / seconds.len().max(1) as f64)
 }

@@ -1,29 +1,23 @@
 //! `topics`: what 10,000 topics cost. Brokers with 1, 100, 1,000 and 10,000 topics get the same load, spread over all
 //! of their topics. A log per partition would have a file to flush for each; a lane has one.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use anyhow::Result;
 use clap::Args;
-use corelog_broker::config::Config;
 use corelog_protocol::Durability;
-use corelog_protocol::ids::ShardId;
 
-use crate::brokers::Program;
+use crate::brokers::{Brokers, Program, base_config};
 use crate::conditions::{self, Watch};
 use crate::floor::Options;
 use crate::load::admin::Admin;
 use crate::load::{self, Shape, Span, Spread};
-use crate::place;
 use crate::report::{Table, thousands};
 use crate::rounds::{Samples, Subject, time};
 
 #[derive(Args, Debug)]
 pub struct Arguments {
-    /// Folder on the disk to use (default: under target/)
-    #[arg(long)]
-    dir: Option<PathBuf>,
     /// Program of the broker (default: corelogd beside this program)
     #[arg(long)]
     broker: Option<PathBuf>,
@@ -61,13 +55,13 @@ struct Line {
 }
 
 impl Line {
-    fn start(count: u32, folder: &Path, arguments: &Arguments) -> io::Result<Self> {
+    fn start(count: u32, folder: &Path, arguments: &Arguments) -> Result<Self> {
         let program = Program::corelogd(arguments.broker.as_deref());
-        let mut config = Config { shards: 1, free_bytes_min: 0, ..Config::default() };
+        let mut config = base_config(1);
         // A single topic uses one lane. With more lanes, only the brokers with many topics would split their commits.
         config.log.lanes_per_shard = 1;
-        let mut subject = Subject::start(program, folder, 1, &config, 1, None)?;
-        let mut admin = Admin::connect(subject.target.address, ShardId::ANY)?;
+        let mut subject = Subject::new(Brokers::running(program, folder, 1, &config)?, 1, None)?;
+        let mut admin = Admin::connect(subject.target.address)?;
         let before = subject.brokers.resident_bytes(0);
         let begin = Instant::now();
         let mut partitions = Vec::with_capacity(count as usize);
@@ -92,14 +86,14 @@ impl Line {
         })
     }
 
-    fn measure(&mut self, options: &Options) -> io::Result<()> {
+    fn measure(&mut self, options: &Options) -> Result<()> {
         self.full.0.push(self.subject.measure(&FULL, options)?);
         self.steady.0.push(self.subject.measure(&STEADY, options)?);
         Ok(())
     }
 
     /// Kills and starts the broker. The time ends when a batch for the last topic is durable.
-    fn boot(&mut self, options: &Options) -> io::Result<()> {
+    fn boot(&mut self, options: &Options) -> Result<()> {
         self.subject.brokers.kill(0)?;
         let begin = Instant::now();
         self.subject.brokers.start(0)?;
@@ -113,14 +107,12 @@ impl Line {
 }
 
 /// Returns whether every bound is met.
-pub fn run(arguments: &Arguments) -> io::Result<bool> {
-    let folder = place::temporary_folder(arguments.dir.as_deref())?;
+pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     let options = Options::seconds(arguments.seconds);
     let watch = Watch::start();
-    let start = |&count: &u32| {
-        Line::start(count, &folder.path().join(format!("topics-{count}")), arguments)
-    };
-    let mut lines = arguments.counts.iter().map(start).collect::<io::Result<Vec<_>>>()?;
+    let start =
+        |&count: &u32| Line::start(count, &folder.join(format!("topics-{count}")), arguments);
+    let mut lines = arguments.counts.iter().map(start).collect::<Result<Vec<_>>>()?;
     for round in 1..=arguments.rounds {
         lines.iter_mut().try_for_each(|line| line.measure(&options))?;
         eprintln!("round {round} of {}", arguments.rounds);
@@ -166,7 +158,7 @@ pub fn run(arguments: &Arguments) -> io::Result<bool> {
             if is_met { "yes" } else { "NO" }.into(),
         ]);
     }
-    print!("{}", table.show());
+    print!("{table}");
     println!(
         "\nbounds: throughput at least {THROUGHPUT_RATIO_MIN} and p99 at most {P99_RATIO_MAX} of the first line's; at most \
          {BYTES_PER_TOPIC_MAX} B per idle topic; created in {} s, booted in {} s",

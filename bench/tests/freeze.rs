@@ -1,16 +1,15 @@
 //! The brokers are frozen for a second. Every open-loop scenario must show that second in its p99.9 and its maximum. A
 //! closed loop does not show it, and its report must say that it has no latency.
 
+mod support;
+
 use std::path::Path;
-use std::process::Command;
 
 use serde_json::Value;
 
-const SECOND: f64 = 1e9;
+use support::{bench, result, succeeds};
 
-fn bench() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_corelog-bench"))
-}
+const SECOND: f64 = 1e9;
 
 /// Messages in flight in the shipped closed loop.
 const IN_FLIGHT: f64 = 64.0;
@@ -18,22 +17,13 @@ const IN_FLIGHT: f64 = 64.0;
 /// Runs a shipped scenario for three seconds, and freezes the brokers for the second one. Returns the result and the
 /// output.
 fn frozen(name: &str, folder: &Path) -> (Value, String) {
-    let text = bench().args(["scenarios", name]).output().unwrap().stdout;
-    let scenario: toml::Table = toml::from_str(&String::from_utf8(text).unwrap()).unwrap();
+    let scenario: toml::Table = succeeds(&mut bench(&["scenarios", name])).parse().unwrap();
     let seconds = scenario["seconds"].as_integer().unwrap() as f64;
     let scale = (3.0 / seconds).to_string();
     let out = folder.join(name);
-    let output = bench()
-        .args(["run", name, "--scale", &scale, "--floor-seconds", "0.05", "--freeze-at", "0.8"])
-        .arg("--out")
-        .arg(&out)
-        .output()
-        .unwrap();
-    let printed = String::from_utf8(output.stdout).unwrap();
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{name}: {printed}\n{errors}");
-    let result = std::fs::read_to_string(out.join("result.json")).unwrap();
-    (serde_json::from_str(&result).unwrap(), printed)
+    let run = ["run", name, "--scale", &scale, "--floor-seconds", "0.05", "--freeze-at", "0.8"];
+    let printed = succeeds(bench(&run).arg("--out").arg(&out));
+    (result(&out), printed)
 }
 
 /// Number of messages, and of those that took at least half a second.
@@ -50,7 +40,7 @@ fn slow(spread: &Value) -> (f64, f64) {
 #[test]
 fn a_freeze_shows_in_every_open_loop_and_in_no_closed_loop() {
     let folder = tempfile::tempdir().unwrap();
-    let names = String::from_utf8(bench().arg("scenarios").output().unwrap().stdout).unwrap();
+    let names = succeeds(&mut bench(&["scenarios"]));
     let (mut open, mut closed) = (0, 0);
     for name in names.lines().filter_map(|line| line.split_whitespace().next()) {
         let (result, printed) = frozen(name, folder.path());

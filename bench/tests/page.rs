@@ -2,18 +2,18 @@
 //! phone. The page comes from a stored result, so its curves are the same on every machine. `report.rs` tests that a
 //! run fills its page. Needs the program `chromium` (Debian: `apt-get install chromium`).
 
+mod support;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use support::{bench, succeeds};
 
 /// The page of the stored result.
 fn report(folder: &Path) -> PathBuf {
     let page = folder.join("report.html");
-    let output = Command::new(env!("CARGO_BIN_EXE_corelog-bench"))
-        .args(["page", concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/stored"), "--out"])
-        .arg(&page)
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/stored");
+    succeeds(bench(&["page", stored, "--out"]).arg(&page));
     page
 }
 

@@ -1,14 +1,8 @@
 //! A run fills its report: every curve has points, and every core has stages. `page.rs` tests the look of the page.
 
-use std::path::Path;
-use std::process::{Command, Output};
+mod support;
 
-fn bench(arguments: &[&str]) -> Output {
-    let output =
-        Command::new(env!("CARGO_BIN_EXE_corelog-bench")).args(arguments).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    output
-}
+use support::{bench, measuring, succeeds};
 
 /// Number of points of each line of a chart.
 fn points(page: &str, title: &str) -> Vec<usize> {
@@ -29,7 +23,7 @@ fn points(page: &str, title: &str) -> Vec<usize> {
 fn a_run_fills_every_chart_of_its_page() {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().to_str().unwrap();
-    bench(&["run", "single-durable", "--scale", "0.1", "--floor-seconds", "0.1", "--out", out]);
+    succeeds(&mut measuring(&["run", "single-durable", "--scale", "0.1"], folder.path()));
     let page = std::fs::read_to_string(folder.path().join("report.html")).unwrap();
     for (title, lines) in
         [("Percentiles", 4), ("Response time over time", 3), ("Throughput over time", 2)]
@@ -46,6 +40,6 @@ fn a_run_fills_every_chart_of_its_page() {
 
     // The stored result gives the same page.
     let again = folder.path().join("again.html");
-    bench(&["page", out, "--out", again.to_str().unwrap()]);
-    assert!(page == std::fs::read_to_string(Path::new(&again)).unwrap(), "the pages differ");
+    succeeds(bench(&["page", out, "--out"]).arg(&again));
+    assert!(page == std::fs::read_to_string(again).unwrap(), "the pages differ");
 }

@@ -3,19 +3,17 @@
 //!
 //! Takes some fifteen minutes. With `CORELOG_TRIES=3` there are three attempts, and all must succeed.
 
+mod support;
+
 use std::path::Path;
-use std::process::Command;
 
 use serde_json::Value;
 
+use support::{bench, succeeds};
+
 fn compare(folder: &Path, arguments: &[&str]) -> Value {
-    let output = Command::new(env!("CARGO_BIN_EXE_corelog-bench"))
-        .args(["compare", "own", "own", "--rounds", "20", "--seconds", "0.3", "--out"])
-        .arg(folder)
-        .args(arguments)
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let mut compare = bench(&["compare", "own", "own", "--rounds", "20", "--seconds", "0.3"]);
+    succeeds(compare.arg("--out").arg(folder).args(arguments));
     let text = std::fs::read_to_string(folder.join("compare.json")).unwrap();
     serde_json::from_str(&text).unwrap()
 }

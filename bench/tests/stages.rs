@@ -1,9 +1,10 @@
 //! Delays the writes or the flushes of a broker. The report must name the delayed stage as the longest one.
 
-use std::path::Path;
-use std::process::Command;
+mod support;
 
-use serde_json::Value;
+use std::path::Path;
+
+use support::{measuring, result, succeeds};
 
 /// The report of a run with a delay.
 struct Reported {
@@ -21,20 +22,11 @@ fn run(folder: &Path, stage: &str, delay_ms: u32) -> Reported {
     );
     std::fs::write(&scenario, text).unwrap();
     let out = folder.join("run");
-    let output = Command::new(env!("CARGO_BIN_EXE_corelog-bench"))
-        .arg("run")
-        .arg(&scenario)
-        .args(["--floor-seconds", "0.1", "--out"])
-        .arg(&out)
-        .env("CORELOG_DELAYS", format!("{stage}={}", delay_ms * 1000))
-        .output()
-        .unwrap();
-    let printed = String::from_utf8(output.stdout).unwrap();
-    assert!(output.status.success(), "{printed}\n{}", String::from_utf8_lossy(&output.stderr));
+    let mut run = measuring(&["run", scenario.to_str().unwrap()], &out);
+    let printed = succeeds(run.env("CORELOG_DELAYS", format!("{stage}={}", delay_ms * 1000)));
     let sentence = printed.lines().find(|line| line.contains("longest stage is")).unwrap();
     let longest = sentence.split("longest stage is ").nth(1).unwrap();
-    let result = std::fs::read_to_string(out.join("result.json")).unwrap();
-    let result: Value = serde_json::from_str(&result).unwrap();
+    let result = result(&out);
     let stages = result["stages"][0]["stages"].as_array().unwrap();
     let of = stages.iter().find(|known| known["name"] == stage).unwrap();
     Reported {

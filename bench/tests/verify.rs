@@ -1,33 +1,24 @@
 //! The command `verify`: repeats a stored run with its own settings, and reports on each figure. Whether the figures
 //! are the same depends on the machine. That the sentences, the conclusion and the exit code agree does not.
 
+mod support;
+
 use std::path::Path;
 use std::process::{Command, Output};
 
 use serde_json::Value;
 
-fn bench(arguments: &[&str], out: &Path) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_corelog-bench"))
-        .args(arguments)
-        .args(["--floor-seconds", "0.1", "--out"])
-        .arg(out)
-        .output()
-        .unwrap()
-}
+use support::{fails, measuring, result, succeeds};
 
-fn result(folder: &Path) -> Value {
-    let text = std::fs::read_to_string(folder.join("result.json")).unwrap();
-    serde_json::from_str(&text).unwrap()
+fn verify(stored: &Path, out: &Path) -> Command {
+    measuring(&["verify", stored.to_str().unwrap()], out)
 }
 
 /// Runs a scenario, verifies it, and checks what must hold on any machine. Returns the result of the second run.
 fn run_and_verify(folder: &Path, arguments: &[&str]) -> Value {
     let (first, second) = (folder.join("first"), folder.join("second"));
-    let output = bench(&[&["run"], arguments].concat(), &first);
-    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success(), "{printed}\n{}", String::from_utf8_lossy(&output.stderr));
-    let output = bench(&["verify", first.to_str().unwrap()], &second);
-    check(&output);
+    succeeds(&mut measuring(&[&["run"], arguments].concat(), &first));
+    check(&verify(&first, &second).output().unwrap());
     let (before, now) = (result(&first), result(&second));
     // The same scenario, including the times of its faults.
     assert_eq!(before["scenario"], now["scenario"]);
@@ -108,16 +99,11 @@ fn a_stored_result_that_was_much_better_differs() {
     std::fs::write(copy.join("result.json"), better.to_string()).unwrap();
     let scenario = std::fs::read_to_string(stored.join("scenario.toml")).unwrap();
     std::fs::write(copy.join("scenario.toml"), &scenario).unwrap();
-    let output = bench(&["verify", copy.to_str().unwrap()], &folder.path().join("second"));
+    let output = verify(&copy, &folder.path().join("second")).output().unwrap();
     assert!(!check(&output), "{}", String::from_utf8_lossy(&output.stdout));
 
     // Another scenario beside the result is refused.
     let other = scenario.replace("producers = ", "producers = 1");
     std::fs::write(copy.join("scenario.toml"), other).unwrap();
-    let output = bench(&["verify", copy.to_str().unwrap()], &folder.path().join("third"));
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        !output.status.success() && errors.contains("not the scenario of the result.json"),
-        "{errors}"
-    );
+    fails(verify(&copy, &folder.path().join("third")), "not the scenario of the result.json");
 }

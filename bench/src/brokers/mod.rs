@@ -7,7 +7,6 @@ pub mod network;
 mod volume;
 
 use std::fs::{self, File};
-use std::io;
 use std::net::SocketAddr;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
@@ -15,8 +14,10 @@ use std::process::{Child, ExitStatus, Stdio};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use corelog_broker::config::Config;
-use corelog_protocol::ids::{BrokerId, ShardId};
+use corelog_protocol::ids::BrokerId;
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::load::admin::Admin;
 use crate::os;
@@ -47,14 +48,14 @@ impl Program {
         Self::Binary(binary.map_or_else(own, Path::to_owned))
     }
 
-    fn path(&self) -> io::Result<PathBuf> {
+    fn path(&self) -> Result<PathBuf> {
         match self {
-            Self::Linked => std::env::current_exe(),
+            Self::Linked => Ok(std::env::current_exe()?),
             Self::Binary(path) if path.is_file() => Ok(path.clone()),
-            Self::Binary(path) => Err(io::Error::other(format!(
+            Self::Binary(path) => bail!(
                 "there is no broker at {}: build it (cargo build --release -p corelog-broker), or name it",
                 path.display()
-            ))),
+            ),
         }
     }
 }
@@ -64,7 +65,8 @@ pub struct Brokers {
     nodes: Vec<Node>,
     pub network: Network,
     program: Program,
-    folder: PathBuf,
+    /// Has a folder for each broker.
+    pub folder: PathBuf,
     /// Highest id that a broker has had: ids are not used again.
     last_id: u32,
     /// Each broker gets a file system of its own when it first starts.
@@ -88,9 +90,21 @@ pub fn all_cores() -> &'static [usize] {
     ALL.get_or_init(corelog_tuning::allowed_cores)
 }
 
+/// Default settings with this many shards, which start on a nearly full disk too.
+pub fn base_config(shards: usize) -> Config {
+    Config { shards, free_bytes_min: 0, ..Config::default() }
+}
+
 impl Brokers {
+    /// Starts a broker that is alone, or a cluster, over loopback. Returns when all answer.
+    pub fn running(program: Program, folder: &Path, count: usize, config: &Config) -> Result<Self> {
+        let mut brokers = Self::new(program, folder, count, config)?;
+        brokers.start_all()?;
+        Ok(brokers)
+    }
+
     /// Prepares a broker that is alone, or a cluster, over loopback. None is started.
-    pub fn new(program: Program, folder: &Path, count: usize, config: &Config) -> io::Result<Self> {
+    pub fn new(program: Program, folder: &Path, count: usize, config: &Config) -> Result<Self> {
         Self::in_network(program, folder, count, config, Network::loopback(count)?)
     }
 
@@ -102,7 +116,7 @@ impl Brokers {
         count: usize,
         config: &Config,
         network: Network,
-    ) -> io::Result<Self> {
+    ) -> Result<Self> {
         program.path()?;
         let named = |at: usize| format!("{}@{}", at + 1, network.address(at));
         let node = |at: usize| {
@@ -137,16 +151,16 @@ impl Brokers {
 
     /// Gives each broker a file system of its own, for [`fill_disk`](Self::fill_disk). Call it before the first start,
     /// on the thread that starts the brokers and reads their data.
-    pub fn separate_disks(&mut self) -> io::Result<()> {
+    pub fn separate_disks(&mut self) -> Result<()> {
         os::keep_mounts()?;
         self.has_volumes = true;
         Ok(())
     }
 
     /// Fills a broker's disk until only this many bytes are free; `None` removes the filling.
-    pub fn fill_disk(&self, at: usize, leaves: Option<u64>) -> io::Result<()> {
+    pub fn fill_disk(&self, at: usize, leaves: Option<u64>) -> Result<()> {
         let volume = self.nodes[at].volume.as_ref();
-        let volume = volume.ok_or_else(|| io::Error::other("the brokers share a disk"))?;
+        let volume = volume.context("the brokers share a disk")?;
         leaves.map_or_else(|| volume.free(), |leaves| volume.fill(leaves))
     }
 
@@ -189,9 +203,9 @@ impl Brokers {
     }
 
     /// Starts a new broker with a new id at a free address. It joins the cluster.
-    pub fn add(&mut self) -> io::Result<usize> {
+    pub fn add(&mut self) -> Result<usize> {
         let at = self.nodes.iter().position(|node| !node.is_member);
-        let at = at.ok_or_else(|| io::Error::other("there is no address for another broker"))?;
+        let at = at.context("there is no address for another broker")?;
         self.last_id += 1;
         let data = self.folder.join(self.last_id.to_string()).join("data");
         let node = &mut self.nodes[at];
@@ -204,19 +218,19 @@ impl Brokers {
     }
 
     /// Stops a broker that was removed from the cluster, and frees its address. Its files stay.
-    pub fn retire(&mut self, at: usize) -> io::Result<()> {
+    pub fn retire(&mut self, at: usize) -> Result<()> {
         self.stop(at)?;
         self.nodes[at].is_member = false;
         Ok(())
     }
 
-    pub fn start_all(&mut self) -> io::Result<()> {
+    pub fn start_all(&mut self) -> Result<()> {
         self.members().into_iter().try_for_each(|at| self.launch(at))?;
         self.members().into_iter().try_for_each(|at| self.wait_for_answer(at))
     }
 
     /// Starts a broker, and returns how long it took until it answered.
-    pub fn start(&mut self, at: usize) -> io::Result<Duration> {
+    pub fn start(&mut self, at: usize) -> Result<Duration> {
         let begin = Instant::now();
         self.launch(at)?;
         self.wait_for_answer(at)?;
@@ -225,7 +239,7 @@ impl Brokers {
 
     /// Starts a broker without waiting for it. Call it on a thread that lives as long as the run: the broker ends with
     /// it.
-    pub fn launch(&mut self, at: usize) -> io::Result<()> {
+    pub fn launch(&mut self, at: usize) -> Result<()> {
         let folder = self.folder(at);
         fs::create_dir_all(&folder)?;
         let node = &mut self.nodes[at];
@@ -256,13 +270,11 @@ impl Brokers {
         Ok(())
     }
 
-    fn wait_for_answer(&mut self, at: usize) -> io::Result<()> {
+    fn wait_for_answer(&mut self, at: usize) -> Result<()> {
         let begin = Instant::now();
-        while Admin::connect(self.network.address(at), ShardId::ANY).is_err() {
+        while Admin::connect(self.network.address(at)).is_err() {
             self.check()?;
-            if begin.elapsed() > START_MAX {
-                return Err(self.failure(at, "does not answer"));
-            }
+            ensure!(begin.elapsed() <= START_MAX, self.failure(at, "does not answer"));
             std::thread::sleep(Duration::from_millis(2));
         }
         Ok(())
@@ -275,7 +287,8 @@ impl Brokers {
 
     /// Memory of the broker's process that is in RAM; 0 while it does not run.
     pub fn resident_bytes(&self, at: usize) -> u64 {
-        self.process(at).map_or(0, |process| os::resident_bytes(&process.to_string()))
+        let path = self.process(at).map(|process| format!("/proc/{process}/smaps_rollup"));
+        path.map_or(0, |path| os::field_bytes(&path, "Rss"))
     }
 
     /// User and system time of all processes that run now.
@@ -284,29 +297,28 @@ impl Brokers {
     }
 
     /// Sends SIGKILL, and waits until the process is gone.
-    pub fn kill(&mut self, at: usize) -> io::Result<()> {
+    pub fn kill(&mut self, at: usize) -> Result<()> {
         if let Some(mut child) = self.nodes[at].child.take() {
             child.kill()?;
             let status = child.wait()?;
-            if status.signal() != Some(libc::SIGKILL) {
-                return Err(self.exited(at, status));
-            }
+            ensure!(status.signal() == Some(libc::SIGKILL), self.exited(at, status));
         }
         Ok(())
     }
 
     /// Sends SIGSTOP or SIGCONT.
-    pub fn freeze(&self, at: usize, is_frozen: bool) -> io::Result<()> {
-        self.signal(at, if is_frozen { libc::SIGSTOP } else { libc::SIGCONT })
+    pub fn freeze(&self, at: usize, is_frozen: bool) -> Result<()> {
+        self.signal(at, if is_frozen { Signal::STOP } else { Signal::CONT })
     }
 
-    fn signal(&self, at: usize, signal: i32) -> io::Result<()> {
-        self.nodes[at].child.as_ref().map_or(Ok(()), |child| os::signal(child, signal))
+    fn signal(&self, at: usize, signal: Signal) -> Result<()> {
+        let Some(child) = &self.nodes[at].child else { return Ok(()) };
+        Ok(kill_process(Pid::from_child(child), signal)?)
     }
 
     /// # Errors
     /// If a broker has exited that was not killed.
-    pub fn check(&mut self) -> io::Result<()> {
+    pub fn check(&mut self) -> Result<()> {
         for at in 0..self.nodes.len() {
             let status = self.nodes[at].child.as_mut().map(Child::try_wait).transpose()?.flatten();
             if let Some(status) = status {
@@ -321,19 +333,19 @@ impl Brokers {
     ///
     /// # Errors
     /// If it did not stop in good order.
-    pub fn stop(&mut self, at: usize) -> io::Result<()> {
-        self.signal(at, libc::SIGTERM)?;
+    pub fn stop(&mut self, at: usize) -> Result<()> {
+        self.signal(at, Signal::TERM)?;
         self.wait_for_stop(at)
     }
 
     /// Stops all. Returns the failures of brokers that did not stop in good order.
-    pub fn stop_all(&mut self) -> io::Result<Vec<String>> {
-        (0..self.nodes.len()).try_for_each(|at| self.signal(at, libc::SIGTERM))?;
+    pub fn stop_all(&mut self) -> Result<Vec<String>> {
+        (0..self.nodes.len()).try_for_each(|at| self.signal(at, Signal::TERM))?;
         let stopped = (0..self.nodes.len()).map(|at| self.wait_for_stop(at));
         Ok(stopped.filter_map(Result::err).map(|error| error.to_string()).collect())
     }
 
-    fn wait_for_stop(&mut self, at: usize) -> io::Result<()> {
+    fn wait_for_stop(&mut self, at: usize) -> Result<()> {
         let limit = Instant::now() + STOP_MAX;
         let Some(mut child) = self.nodes[at].child.take() else { return Ok(()) };
         let status = loop {
@@ -349,16 +361,16 @@ impl Brokers {
         if status.success() { Ok(()) } else { Err(self.exited(at, status)) }
     }
 
-    fn exited(&self, at: usize, status: ExitStatus) -> io::Error {
+    fn exited(&self, at: usize, status: ExitStatus) -> anyhow::Error {
         self.failure(at, &format!("exited by itself ({status})"))
     }
 
     /// An error with the last lines of the broker's log.
-    fn failure(&self, at: usize, what: &str) -> io::Error {
+    fn failure(&self, at: usize, what: &str) -> anyhow::Error {
         let text = fs::read_to_string(self.folder(at).join("corelogd.log")).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
         let last = lines[lines.len().saturating_sub(10)..].join("\n");
-        io::Error::other(format!("broker {} {what}; the end of its log:\n{last}", self.id(at)))
+        anyhow!("broker {} {what}; the end of its log:\n{last}", self.id(at))
     }
 }
 
@@ -372,7 +384,7 @@ impl Drop for Brokers {
 }
 
 /// Only settings that differ from their defaults: another build, which has other settings, can read the file too.
-fn settings(config: &Config) -> io::Result<String> {
+fn settings(config: &Config) -> Result<String> {
     fn remove_defaults(given: &mut toml::Table, defaults: &toml::Table) {
         given.retain(|key, value| match (value, defaults.get(key)) {
             (toml::Value::Table(inner), Some(toml::Value::Table(default))) => {
@@ -382,10 +394,9 @@ fn settings(config: &Config) -> io::Result<String> {
             (value, default) => default != Some(value),
         });
     }
-    let table = |config: &Config| toml::Table::try_from(config).map_err(io::Error::other);
-    let mut given = table(config)?;
-    remove_defaults(&mut given, &table(&Config::default())?);
-    toml::to_string(&given).map_err(io::Error::other)
+    let mut given = toml::Table::try_from(config)?;
+    remove_defaults(&mut given, &toml::Table::try_from(Config::default())?);
+    Ok(toml::to_string(&given)?)
 }
 
 #[cfg(test)]

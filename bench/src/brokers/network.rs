@@ -4,9 +4,10 @@
 //! The receiver drops them by a routing rule. The sender gets no error, as with a cut cable. Addresses in namespaces
 //! are from 198.18.0.0/15, which is reserved for benchmarks.
 
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
-use std::process::{Command, Stdio};
+use std::process::Command;
+
+use anyhow::{Context, Result, bail, ensure};
 
 const PORT: u16 = 7420;
 
@@ -25,29 +26,25 @@ pub struct Namespaces {
 }
 
 impl Network {
-    pub fn loopback(count: usize) -> io::Result<Self> {
+    pub fn loopback(count: usize) -> Result<Self> {
         // Below the ephemeral ports, so that no outgoing connection takes the port of a broker that is down.
         let first = 20_000 + (std::process::id() % 10_000) as u16;
         let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
         let ports: Vec<u16> = (first..32_768).filter(is_free).take(count).collect();
-        if ports.len() < count {
-            return Err(io::Error::other("every port from 20000 to 32767 is taken"));
-        }
+        ensure!(ports.len() >= count, "every port from 20000 to 32767 is taken");
         Ok(Self::Loopback { ports })
     }
 
     /// # Errors
     /// If namespaces, a bridge or routing rules are not permitted here.
-    pub fn namespaces(count: usize) -> io::Result<Self> {
+    pub fn namespaces(count: usize) -> Result<Self> {
         let own = std::process::id();
         let mut spaces =
             Namespaces { tag: format!("cl{own}"), subnet: (own % 250) as u8 + 1, count: 0 };
-        spaces.create(count).map_err(|error| {
-            io::Error::other(format!(
-                "partitions need network namespaces, and so root and the program `ip` ({error}); with --partitions 0 the \
-                 brokers share loopback"
-            ))
-        })?;
+        spaces.create(count).context(
+            "partitions need network namespaces, and so root and the program `ip`; with --partitions 0 the brokers \
+             share loopback",
+        )?;
         Ok(Self::Namespaces(spaces))
     }
 
@@ -80,9 +77,9 @@ impl Network {
     }
 
     /// Drops all packets of broker `from` to broker `to`, or delivers them again.
-    pub fn cut(&self, from: usize, to: usize, is_cut: bool) -> io::Result<()> {
+    pub fn cut(&self, from: usize, to: usize, is_cut: bool) -> Result<()> {
         let Self::Namespaces(spaces) = self else {
-            return Err(io::Error::other("loopback cannot be cut"));
+            bail!("loopback cannot be cut");
         };
         let what = if is_cut { "add" } else { "del" };
         let source = spaces.host(from).to_string();
@@ -100,7 +97,7 @@ impl Namespaces {
         IpAddr::from([198, 18, self.subnet, broker as u8 + 1])
     }
 
-    fn create(&mut self, count: usize) -> io::Result<()> {
+    fn create(&mut self, count: usize) -> Result<()> {
         let bridge = format!("{}br", self.tag);
         ip(&["link", "add", &bridge, "type", "bridge"])?;
         ip(&["addr", "add", &format!("198.18.{}.254/24", self.subnet), "dev", &bridge])?;
@@ -133,11 +130,6 @@ impl Drop for Namespaces {
     }
 }
 
-fn ip(arguments: &[&str]) -> io::Result<()> {
-    let output = Command::new("ip").args(arguments).stdin(Stdio::null()).output()?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let text = String::from_utf8_lossy(&output.stderr);
-    Err(io::Error::other(format!("ip {}: {}", arguments.join(" "), text.trim())))
+fn ip(arguments: &[&str]) -> Result<()> {
+    crate::os::run(Command::new("ip").args(arguments))
 }

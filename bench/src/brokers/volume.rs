@@ -3,7 +3,11 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+
+use crate::os::run;
 
 /// More than a run writes. The file is sparse.
 const BYTES: u64 = 16 << 30;
@@ -21,19 +25,16 @@ impl Volume {
     ///
     /// # Errors
     /// If mounting is not permitted here.
-    pub fn mount(folder: &Path) -> io::Result<Self> {
+    pub fn mount(folder: &Path) -> Result<Self> {
         let (image, root) = (folder.join("disk.img"), folder.join("disk"));
         File::create(&image)?.set_len(BYTES)?;
         fs::create_dir_all(&root)?;
         let formatted = run(Command::new("mkfs.ext4").args(["-q", "-m", "0"]).arg(&image));
         let mounted = formatted
             .and_then(|()| run(Command::new("mount").args(["-o", "loop"]).args([&image, &root])));
-        mounted.map_err(|error| {
-            io::Error::other(format!(
-                "disks that can be filled up need root, `mkfs.ext4` and `mount` ({error}); with --full-disks 0 the \
-                 brokers share one"
-            ))
-        })?;
+        mounted.context(
+            "disks that can be filled up need root, `mkfs.ext4` and `mount`; with --full-disks 0 the brokers share one",
+        )?;
         Ok(Self { root })
     }
 
@@ -42,7 +43,7 @@ impl Volume {
     }
 
     /// Takes all free space but about `leaves` bytes.
-    pub fn fill(&self, leaves: u64) -> io::Result<()> {
+    pub fn fill(&self, leaves: u64) -> Result<()> {
         let mut filled = Ok(());
         // Meanwhile the broker takes some of it, and the file system needs some for itself.
         for spared in (0..ATTEMPTS).map(|attempt| attempt << 20) {
@@ -62,9 +63,9 @@ impl Volume {
     }
 
     /// Frees what [`Self::fill`] has taken.
-    pub fn free(&self) -> io::Result<()> {
+    pub fn free(&self) -> Result<()> {
         match fs::remove_file(self.filling()) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
             _ => Ok(()),
         }
     }
@@ -79,15 +80,4 @@ impl Drop for Volume {
         // Lazy: works while files are open, and ends when the last one is closed.
         let _ = run(Command::new("umount").arg("--lazy").arg(&self.root));
     }
-}
-
-fn run(command: &mut Command) -> io::Result<()> {
-    let program = command.get_program().to_string_lossy().into_owned();
-    let output = command.stdin(Stdio::null()).output();
-    let output = output.map_err(|error| io::Error::other(format!("{program}: {error}")))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let text = String::from_utf8_lossy(&output.stderr);
-    Err(io::Error::other(format!("{program}: {}", text.trim())))
 }

@@ -52,8 +52,7 @@ pub fn of_this_thread() -> Allocations {
 }
 
 fn this_thread() -> u32 {
-    // SAFETY: takes no memory, and cannot fail.
-    (unsafe { libc::gettid() }) as u32
+    rustix::thread::gettid().as_raw_nonzero().get() as u32
 }
 
 fn count(bytes: usize) {

@@ -4,10 +4,10 @@ pub mod counting;
 mod step;
 mod syscalls;
 
-use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result};
 use corelog_broker::config::Config;
 use corelog_broker::driver::Broker;
 use corelog_protocol::Durability;
@@ -15,10 +15,10 @@ use corelog_protocol::Durability;
 use crate::conditions::{Conditions, Watch};
 use crate::floor::{self, Mode, Options};
 use crate::load::{self, Shape, Span, Target, wire};
-use crate::place;
+use crate::os;
 use crate::report::{Table, thousands};
 use counting::Allocations;
-use step::Solo;
+use step::{Counts, Solo};
 use syscalls::Counted;
 
 const COUNTED: Duration = Duration::from_secs(2);
@@ -28,25 +28,28 @@ const WARM_UP: Duration = Duration::from_secs(2);
 struct Subject {
     broker: Broker,
     target: Target,
+    /// Id of the shard's thread.
+    shard: u32,
+    /// Core of the load.
+    load_core: usize,
 }
 
 /// Prints all counts. Returns whether the shard's step is free of allocations.
-pub fn run(folder: Option<&Path>) -> io::Result<bool> {
-    let folder = place::temporary_folder(folder)?;
+pub fn run(folder: &Path) -> Result<bool> {
     let options = Options::seconds(1.0);
     let before = threads()?;
-    let mut config = Config::embedded(folder.path().join("broker"));
+    let mut config = Config::embedded(folder.join("broker"));
     (config.shards, config.cores) = (1, vec![options.cores.broker]);
     config.log.lanes_per_shard = 1;
-    let broker = Broker::start(config).map_err(io::Error::other)?;
+    let broker = Broker::start(config)?;
     let level = Durability::LeaderDurable;
     let target = Target::create(&[broker.address()], "cost", 4, None, level)?;
-    let subject = Subject { broker, target };
     let shard = thread_called("corelog-0", &before)?;
+    let subject = Subject { broker, target, shard, load_core: options.cores.load };
     let mut table =
         Table::new("load, durable | batches | commits | allocations per batch | bytes per batch");
     for shape in [Shape::ONE_AT_A_TIME, Shape::SINGLES, Shape::BATCHES] {
-        let (cost, batches, commits) = allocations(&subject, &shape, shard, &options)?;
+        let (cost, batches, commits) = allocations(&subject, &shape)?;
         table.row([
             shape.name.to_string(),
             thousands(batches as f64),
@@ -55,20 +58,13 @@ pub fn run(folder: Option<&Path>) -> io::Result<bool> {
             format!("{:.1}", cost.bytes as f64 / batches.max(1) as f64),
         ]);
     }
-    let step = step_alone()?;
-    println!("allocations of the shard's step alone, without an operating system:\n");
-    println!("{}", step.table.show());
+    let is_free_of_allocations = step_alone()?;
     println!("allocations on the shard's thread (step, driver and glommio together):\n");
-    println!("{}", table.show());
-    broker_calls(&subject, shard, &options)?;
+    println!("{table}");
+    broker_calls(&subject)?;
     subject.broker.stop();
-    floor_calls(folder.path(), &options)?;
-    Ok(step.is_free_of_allocations)
-}
-
-struct StepAlone {
-    table: Table,
-    is_free_of_allocations: bool,
+    floor_calls(folder, &options)?;
+    Ok(is_free_of_allocations)
 }
 
 /// Batches before counting begins: enough to fill the tail cache, which then reuses its memory. It holds 16,384 of the
@@ -80,7 +76,8 @@ const STEP_COUNTED: u64 = 20_000;
 /// batches. More than one allocation in a hundred batches has another cause.
 const BATCHES_PER_ALLOCATION_MIN: u64 = 100;
 
-fn step_alone() -> io::Result<StepAlone> {
+/// Prints the allocations of the shard's step. Returns whether it has none per batch.
+fn step_alone() -> Result<bool> {
     let mut table =
         Table::new("batches of | batches | steps | writes | segments | allocations | bytes");
     let mut is_free_of_allocations = true;
@@ -92,11 +89,11 @@ fn step_alone() -> io::Result<StepAlone> {
         for correlation in 0..STEP_WARM_UP {
             solo.produce(&mut frame, correlation)?;
         }
-        let before = solo.counts;
+        solo.counts = Counts::default();
         for correlation in 0..STEP_COUNTED {
             solo.produce(&mut frame, STEP_WARM_UP + correlation)?;
         }
-        let counts = solo.counts.since(before);
+        let counts = solo.counts;
         let is_free = counts.allocated.count * BATCHES_PER_ALLOCATION_MIN < STEP_COUNTED;
         is_free_of_allocations &= is_free;
         table.row([
@@ -109,35 +106,31 @@ fn step_alone() -> io::Result<StepAlone> {
             counts.allocated.bytes.to_string(),
         ]);
     }
-    Ok(StepAlone { table, is_free_of_allocations })
+    println!("allocations of the shard's step alone, without an operating system:\n\n{table}");
+    Ok(is_free_of_allocations)
 }
 
 /// Allocations of the shard's thread under load, and the batches and commits in the same time.
-fn allocations(
-    subject: &Subject,
-    shape: &Shape,
-    shard: u32,
-    options: &Options,
-) -> io::Result<(Allocations, u64, u64)> {
+fn allocations(subject: &Subject, shape: &Shape) -> Result<(Allocations, u64, u64)> {
     let total = |name: &str| subject.broker.counters().total(name);
-    within_load(subject, shape, options, || {
+    within_load(subject, shape, || {
         let (batches, commits) = (total("batches_in"), total("commits"));
-        let start = counting::of_thread(shard);
+        let start = counting::of_thread(subject.shard);
         std::thread::sleep(COUNTED);
-        let cost = counting::of_thread(shard).since(start);
+        let cost = counting::of_thread(subject.shard).since(start);
         Ok((cost, total("batches_in") - batches, total("commits") - commits))
     })
 }
 
 /// System calls of the shard's thread, with one message at a time.
-fn broker_calls(subject: &Subject, shard: u32, options: &Options) -> io::Result<()> {
+fn broker_calls(subject: &Subject) -> Result<()> {
     let commits = || subject.broker.counters().total("commits");
     let watch = Watch::start();
-    let (counted, commits) = within_load(subject, &Shape::ONE_AT_A_TIME, options, || {
+    let (counted, commits) = within_load(subject, &Shape::ONE_AT_A_TIME, || {
         // The tool needs time to start, so the commits are taken from their rate.
         let before = commits();
         let begin = Instant::now();
-        let counted = syscalls::of_thread(shard, COUNTED)?;
+        let counted = syscalls::of_thread(subject.shard, COUNTED)?;
         let rate = (commits() - before) as f64 / begin.elapsed().as_secs_f64();
         Ok((counted, rate * COUNTED.as_secs_f64()))
     })?;
@@ -146,7 +139,7 @@ fn broker_calls(subject: &Subject, shard: u32, options: &Options) -> io::Result<
 }
 
 /// System calls of the floor, in which each message is a commit.
-fn floor_calls(folder: &Path, options: &Options) -> io::Result<()> {
+fn floor_calls(folder: &Path, options: &Options) -> Result<()> {
     let mut options = options.clone();
     options.span = Span { warm_up: WARM_UP, measured: COUNTED * 2 + Duration::from_secs(4) };
     let before = threads()?;
@@ -157,9 +150,7 @@ fn floor_calls(folder: &Path, options: &Options) -> io::Result<()> {
         std::thread::sleep(WARM_UP + COUNTED / 2);
         let counted =
             thread_called("floor", &before).and_then(|thread| syscalls::of_thread(thread, COUNTED));
-        let outcome =
-            floor.join().unwrap_or_else(|_| Err(io::Error::other("the floor panicked")))?;
-        io::Result::Ok((outcome, counted?))
+        anyhow::Ok((os::join(floor)?, counted?))
     })?;
     let commits = outcome.records_per_second() * COUNTED.as_secs_f64();
     print_calls("the floor", &counted, commits, watch.stop());
@@ -183,31 +174,26 @@ fn print_calls(whose: &str, counted: &Counted, commits: f64, conditions: Conditi
         row(name, *count);
     }
     row("all", counted.total());
-    println!("{}", table.show());
+    println!("{table}");
 }
 
 /// Runs `work` under load, after the warm-up.
-fn within_load<T>(
-    subject: &Subject,
-    shape: &Shape,
-    options: &Options,
-    work: impl FnOnce() -> io::Result<T>,
-) -> io::Result<T> {
+fn within_load<T>(subject: &Subject, shape: &Shape, work: impl FnOnce() -> Result<T>) -> Result<T> {
     // Longer than the work: attaching to hundreds of tracepoints takes time.
     let measured = COUNTED * 2 + Duration::from_secs(6);
     let span = Span { warm_up: WARM_UP, measured };
     std::thread::scope(|scope| {
-        let cpu = Some(options.cores.load);
+        let cpu = Some(subject.load_core);
         let load = scope.spawn(move || load::run(shape, &subject.target, span, cpu));
         std::thread::sleep(WARM_UP);
         let result = work();
-        load.join().unwrap_or_else(|_| Err(io::Error::other("the load panicked")))?;
+        os::join(load)?;
         result
     })
 }
 
 /// Thread ids and names of this process.
-fn threads() -> io::Result<Vec<(u32, String)>> {
+fn threads() -> Result<Vec<(u32, String)>> {
     let mut threads = Vec::new();
     for entry in std::fs::read_dir("/proc/self/task")? {
         let entry = entry?;
@@ -221,13 +207,9 @@ fn threads() -> io::Result<Vec<(u32, String)>> {
 
 /// The executor's thread: the oldest new one with this in its name. Threads of its blocking pool inherit the name, and
 /// are younger.
-fn thread_called(part: &str, before: &[(u32, String)]) -> io::Result<u32> {
-    let now = threads()?;
-    now.iter()
-        .filter(|(thread, name)| {
-            name.contains(part) && before.iter().all(|(known, _)| known != thread)
-        })
-        .map(|(thread, _)| *thread)
-        .min()
-        .ok_or_else(|| io::Error::other(format!("no new thread has {part} in its name")))
+fn thread_called(part: &str, before: &[(u32, String)]) -> Result<u32> {
+    let is_new = |thread: &u32| before.iter().all(|(known, _)| known != thread);
+    let named = threads()?.into_iter().filter(|(_, name)| name.contains(part));
+    let oldest = named.map(|(thread, _)| thread).filter(is_new).min();
+    oldest.with_context(|| format!("no new thread has {part} in its name"))
 }

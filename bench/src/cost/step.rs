@@ -2,10 +2,10 @@
 //! nothing, and there is one connection. So the allocations of a step can be counted alone.
 
 use std::collections::VecDeque;
-use std::io;
 
+use anyhow::{Context, Result, bail, ensure};
 use corelog_broker::io::connection::{Conn, RemoteAddr};
-use corelog_broker::io::disk::{DiskDone, DiskOrder, OpId};
+use corelog_broker::io::disk::{DiskDone, DiskError, DiskOrder, OpId};
 use corelog_broker::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_broker::io::random::Random;
 use corelog_broker::io::time::{Monotonic, Now, Wall};
@@ -77,10 +77,8 @@ impl Memory for Pool {
         self.slot(source);
         self.slot(target);
         let indices = [source.index as usize, target.index as usize];
-        match self.slots.get_disjoint_mut(indices) {
-            Ok([source, target]) => (&source.bytes, &mut target.bytes),
-            Err(_) => panic!("a pair of one slot"),
-        }
+        let [source, target] = self.slots.get_disjoint_mut(indices).expect("two different slots");
+        (&source.bytes, &mut target.bytes)
     }
 
     fn retain(&mut self, slot: Slot) {
@@ -135,20 +133,9 @@ pub struct Counts {
     pub segments: u64,
 }
 
-impl Counts {
-    pub fn since(self, start: Self) -> Self {
-        Self {
-            allocated: self.allocated.since(start.allocated),
-            steps: self.steps - start.steps,
-            writes: self.writes - start.writes,
-            segments: self.segments - start.segments,
-        }
-    }
-}
-
 impl Solo {
     /// Starts a shard on an empty disk, opens a connection, and exchanges hellos.
-    pub fn start() -> io::Result<Self> {
+    pub fn start() -> Result<Self> {
         let mut config = ShardConfig::new(ShardId(0), 1, ClusterId(1), Incarnation(1));
         config.lanes_per_shard = 1;
         let mut pool = Pool::default();
@@ -170,9 +157,7 @@ impl Solo {
         };
         solo.events.push_back(Event::Start);
         solo.settle();
-        if !solo.is_ready {
-            return Err(io::Error::other("the shard did not recover from an empty disk"));
-        }
+        ensure!(solo.is_ready, "the shard did not recover from an empty disk");
         let peer = RemoteAddr { address: [0; 16], port: 1 };
         solo.events.push_back(Event::Opened { conn: CONN, peer });
         solo.settle();
@@ -181,7 +166,7 @@ impl Solo {
     }
 
     /// Creates a topic with one partition.
-    pub fn create_topic(&mut self) -> io::Result<PartitionId> {
+    pub fn create_topic(&mut self) -> Result<PartitionId> {
         self.sent.clear();
         let settings =
             TopicSettings { partitions: 1, replicas: 0, retention_ms: None, retention_bytes: None };
@@ -189,42 +174,33 @@ impl Solo {
         let mut bytes = Vec::new();
         request.encode(1, &mut bytes);
         self.deliver(&bytes)?;
-        let frame = wire::frame(&self.sent).map_err(io::Error::other)?;
-        let frame = frame.ok_or_else(|| io::Error::other("no answer to a topic's creation"))?;
-        if frame.kind != FrameKind::TopicCreateReply {
-            return Err(io::Error::other(wire::error_text(frame.control)));
-        }
-        let reply = TopicCreateReply::decode(frame.control).map_err(io::Error::other)?;
+        let control = wire::read_control(&mut &self.sent[..], FrameKind::TopicCreateReply)?;
+        let reply = TopicCreateReply::decode(&control)?;
         let place = reply.topic.places.first();
-        place.map(|place| place.partition).ok_or_else(|| io::Error::other("no partition"))
+        place.map(|place| place.partition).context("no partition")
     }
 
     /// Delivers a produce frame, and checks its acknowledgment.
-    pub fn produce(&mut self, frame: &mut [u8], correlation: u64) -> io::Result<()> {
+    pub fn produce(&mut self, frame: &mut [u8], correlation: u64) -> Result<()> {
         self.sent.clear();
         wire::set_correlation(frame, correlation);
         self.deliver(frame)?;
-        match wire::reply(&self.sent).map_err(io::Error::other)? {
+        match wire::reply(&self.sent)? {
             Some((Reply::Ack { correlation: of, .. }, _)) if of == correlation => Ok(()),
-            other => Err(io::Error::other(format!("ack expected, got {other:?}"))),
+            other => bail!("ack expected, got {other:?}"),
         }
     }
 
     /// Delivers bytes over the connection, as many at a time as the shard has room for, and runs all steps that follow.
-    fn deliver(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+    fn deliver(&mut self, mut bytes: &[u8]) -> Result<()> {
         while !bytes.is_empty() {
-            if self.is_paused {
-                return Err(io::Error::other("the shard does not read"));
-            }
-            let room = match self.target {
-                Some(target) => target,
-                None => Piece::new(self.shared, 0, self.pool.capacity(self.shared)),
-            };
+            ensure!(!self.is_paused, "the shard does not read");
+            let shared = Piece::new(self.shared, 0, self.pool.capacity(self.shared));
+            let room = self.target.take().unwrap_or(shared);
             let count = bytes.len().min(room.len as usize);
             let piece = Piece { len: count as u32, ..room };
             self.pool.bytes_mut(piece.slot)[piece.range()].copy_from_slice(&bytes[..count]);
             bytes = &bytes[count..];
-            self.target = None;
             self.events.push_back(Event::Received { conn: CONN, piece });
             self.settle();
         }
@@ -293,9 +269,7 @@ impl Solo {
     fn disk(&mut self, op: OpId, order: DiskOrder) {
         let done = match order {
             DiskOrder::List { .. } => DiskDone::Listed { files: Vec::new() },
-            DiskOrder::Open { .. } => {
-                DiskDone::Failed(corelog_broker::io::disk::DiskError::Missing)
-            }
+            DiskOrder::Open { .. } => DiskDone::Failed(DiskError::Missing),
             DiskOrder::Space { .. } => DiskDone::Space { free_bytes: 1 << 40 },
             DiskOrder::Create { .. } => {
                 self.counts.segments += 1;

@@ -2,9 +2,10 @@
 //! does.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::process::{Command, Stdio};
 use std::time::Duration;
+
+use anyhow::{Result, ensure};
 
 pub struct Counted {
     pub tool: &'static str,
@@ -18,14 +19,14 @@ impl Counted {
 }
 
 /// Counts for about this long.
-pub fn of_thread(thread: u32, time: Duration) -> io::Result<Counted> {
+pub fn of_thread(thread: u32, time: Duration) -> Result<Counted> {
     match perf(thread, time) {
         Ok(counted) if counted.total() > 0 => Ok(counted),
         _ => strace(thread, time),
     }
 }
 
-fn perf(thread: u32, time: Duration) -> io::Result<Counted> {
+fn perf(thread: u32, time: Duration) -> Result<Counted> {
     let output = Command::new("perf")
         .args(["stat", "-x", ",", "-e", "syscalls:sys_enter_*", "-t", &thread.to_string()])
         .args(["--", "sleep", &format!("{:.2}", time.as_secs_f64())])
@@ -45,16 +46,14 @@ fn parse_perf(text: &str) -> BTreeMap<String, u64> {
     text.lines().filter_map(parse).filter(|(_, count)| *count > 0).collect()
 }
 
-fn strace(thread: u32, time: Duration) -> io::Result<Counted> {
+fn strace(thread: u32, time: Duration) -> Result<Counted> {
     let output = Command::new("timeout")
         .args(["-s", "INT", &format!("{:.2}", time.as_secs_f64())])
         .args(["strace", "-c", "-p", &thread.to_string()])
         .stdin(Stdio::null())
         .output()?;
     let by_name = parse_strace(&String::from_utf8_lossy(&output.stderr));
-    if by_name.is_empty() {
-        return Err(io::Error::other("neither perf nor strace could count system calls here"));
-    }
+    ensure!(!by_name.is_empty(), "neither perf nor strace could count system calls here");
     Ok(Counted { tool: "strace -c", by_name })
 }
 

@@ -1,10 +1,10 @@
 //! The faults of the demo: one broker is killed and comes back, another one is killed, then all are.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, ensure};
 use corelog::{LaneId, PartitionPlace};
 use corelog_protocol::Durability;
 use corelog_protocol::ids::BrokerId;
@@ -53,7 +53,18 @@ fn level((topic, _): Partition) -> Durability {
     Durability::ALL[topic as usize]
 }
 
-pub struct FaultSequence<'a> {
+/// Inflicts all faults. `load`: half of the time under load.
+pub fn inflict(
+    run: &Run<'_>,
+    brokers: &mut Brokers,
+    driver: &Corelog,
+    bar: &ProgressBar,
+    load: Duration,
+) -> Result<Events> {
+    FaultSequence { run, brokers, driver, bar, events: Events::default() }.carry_out(load)
+}
+
+struct FaultSequence<'a> {
     run: &'a Run<'a>,
     brokers: &'a mut Brokers,
     driver: &'a Corelog,
@@ -61,18 +72,8 @@ pub struct FaultSequence<'a> {
     events: Events,
 }
 
-impl<'a> FaultSequence<'a> {
-    pub fn new(
-        run: &'a Run<'a>,
-        brokers: &'a mut Brokers,
-        driver: &'a Corelog,
-        bar: &'a ProgressBar,
-    ) -> Self {
-        Self { run, brokers, driver, bar, events: Events::default() }
-    }
-
-    /// `load`: half of the time under load.
-    pub fn carry_out(mut self, load: Duration) -> io::Result<Events> {
+impl FaultSequence<'_> {
+    fn carry_out(mut self, load: Duration) -> Result<Events> {
         self.wait("under load", load * 3 / 4);
         let busiest = self.leader_of_busiest_lane()?;
         self.events.first = self.kill(busiest)?;
@@ -90,7 +91,7 @@ impl<'a> FaultSequence<'a> {
         // While another broker is down, every quorum needs the restarted one.
         let members = self.brokers.members();
         let other = members.into_iter().map(|at| self.brokers.id(at)).find(|id| *id != busiest);
-        let other = other.ok_or_else(|| io::Error::other("there is no other broker"))?;
+        let other = other.context("there is no other broker")?;
         self.events.second = self.kill(other)?;
         self.wait("two others of three brokers", load / 8);
 
@@ -111,12 +112,12 @@ impl<'a> FaultSequence<'a> {
     }
 
     /// Partitions of topics with an acknowledged level.
-    fn acknowledging(&self) -> io::Result<Vec<(Partition, PartitionPlace)>> {
+    fn acknowledging(&self) -> Result<Vec<(Partition, PartitionPlace)>> {
         let partitions = self.driver.partitions()?.into_iter();
         Ok(partitions.filter(|(partition, _)| level(*partition).is_acknowledged()).collect())
     }
 
-    fn leader_of_busiest_lane(&self) -> io::Result<BrokerId> {
+    fn leader_of_busiest_lane(&self) -> Result<BrokerId> {
         let partitions = self.acknowledging()?;
         let results = self.run.results();
         let mut records: BTreeMap<(LaneId, BrokerId), usize> = BTreeMap::new();
@@ -125,13 +126,11 @@ impl<'a> FaultSequence<'a> {
             *records.entry((place.lane, place.broker)).or_default() += count;
         }
         let busiest = records.into_iter().max_by_key(|(_, count)| *count);
-        busiest
-            .map(|((_, leader), _)| leader)
-            .ok_or_else(|| io::Error::other("no lane has a leader"))
+        busiest.map(|((_, leader), _)| leader).context("no lane has a leader")
     }
 
     /// Kills a broker, and waits until all partitions that it led have other leaders.
-    fn kill(&mut self, broker: BrokerId) -> io::Result<Kill> {
+    fn kill(&mut self, broker: BrokerId) -> Result<Kill> {
         self.bar.set_message(format!("broker {broker} killed"));
         self.events.forwarded += self.forwarded()?;
         let led = self.acknowledging()?.into_iter().filter(|(_, place)| place.broker == broker);
@@ -148,9 +147,9 @@ impl<'a> FaultSequence<'a> {
     }
 
     /// Returns when all of these partitions were in service again.
-    fn wait_for_service(&mut self, partitions: &[Partition], from: u64) -> io::Result<u64> {
+    fn wait_for_service(&mut self, partitions: &[Partition], from: u64) -> Result<u64> {
         let partitions: Vec<_> = partitions.iter().map(|at| (*at, level(*at))).collect();
-        wait_for_service(self.run, self.brokers, &partitions, self.run.now())?;
+        wait_for_service(self.run, self.brokers, &partitions)?;
         let until = self.run.now();
         self.events.outages.push(from..until);
         Ok(until)
@@ -158,7 +157,7 @@ impl<'a> FaultSequence<'a> {
 
     /// Waits until the broker has copied as many bytes as its peers have since it was killed. Each lane has one leader
     /// and two followers, so all brokers copy the same amount.
-    fn wait_until_caught_up(&self, broker: BrokerId, before: u64) -> io::Result<()> {
+    fn wait_until_caught_up(&self, broker: BrokerId, before: u64) -> Result<()> {
         let limit = Instant::now() + CATCH_UP_MAX;
         loop {
             let own = self.counter(broker, "copy_bytes_in")?;
@@ -166,28 +165,27 @@ impl<'a> FaultSequence<'a> {
             if own > 0 && own + CAUGHT_UP_BYTES >= missed {
                 return Ok(());
             }
-            if Instant::now() > limit {
-                return Err(io::Error::other(format!(
-                    "broker {broker} has copied {own} of {missed} bytes that it missed in {CATCH_UP_MAX:?}"
-                )));
-            }
+            ensure!(
+                Instant::now() <= limit,
+                "broker {broker} has copied {own} of {missed} bytes that it missed in {CATCH_UP_MAX:?}"
+            );
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
-    fn copied_by_others(&self, broker: BrokerId) -> io::Result<u64> {
+    fn copied_by_others(&self, broker: BrokerId) -> Result<u64> {
         let others = self.brokers.members().into_iter().map(|at| self.brokers.id(at));
         others.filter(|id| *id != broker).map(|id| self.counter(id, "copy_bytes_in")).sum()
     }
 
     /// Requests that reached the wrong core of a broker that runs.
-    fn forwarded(&self) -> io::Result<u64> {
+    fn forwarded(&self) -> Result<u64> {
         let running = self.brokers.members().into_iter();
         let running = running.filter(|at| self.brokers.process(*at).is_some());
         running.map(|at| self.counter(self.brokers.id(at), "requests_forwarded")).sum()
     }
 
-    fn counter(&self, broker: BrokerId, name: &str) -> io::Result<u64> {
+    fn counter(&self, broker: BrokerId, name: &str) -> Result<u64> {
         let address = self.brokers.network.address(self.index_of(broker));
         counter(&[address], name)
     }

@@ -3,37 +3,30 @@
 //! end every byte, order and offset is checked.
 
 mod faults;
-mod limit;
 mod text;
 
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
+use anyhow::Result;
 use clap::Args;
-use corelog_broker::config::Config;
 use corelog_protocol::Durability;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::brokers::{Brokers, Program};
+use crate::brokers::{Brokers, Program, base_config};
 use crate::conditions::{self, Watch};
 use crate::faults::examine;
 use crate::floor::{self, Mode, Options};
 use crate::harness::drivers::corelog::Corelog;
-use crate::harness::run::{Prepared, Unwatched};
+use crate::harness::run::{Prepared, Progress};
 use crate::harness::scenario::{Messages, Scenario, Topics};
 use crate::history::{History, Stream};
 use crate::load::{Outcome, Shape, Span};
-use crate::place;
 use crate::schedule::Plan;
-use faults::FaultSequence;
-use limit::TimeLimit;
 
 #[derive(Args, Debug)]
 pub struct Arguments {
-    /// Folder on the disk to use (default: under target/)
-    #[arg(long)]
-    dir: Option<PathBuf>,
     /// Take a quarter of the time
     #[arg(long)]
     quick: bool,
@@ -62,24 +55,23 @@ impl Times {
 }
 
 /// Returns whether everything was proved.
-pub fn run(arguments: &Arguments) -> io::Result<bool> {
-    let folder = place::temporary_folder(arguments.dir.as_deref())?;
+pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     let (floor, load) = if arguments.quick { (1, 3) } else { (3, 12) };
     let times = Times { floor: Duration::from_secs(floor), load: Duration::from_secs(load) };
     println!("Corelog demo on {}", conditions::machine());
-    println!("data in {}", folder.path().display());
+    println!("data in {}", folder.display());
     let bar = ProgressBar::new(times.total().as_millis() as u64);
     if let Ok(style) = ProgressStyle::with_template("{bar:40} {percent:>3} %  {msg}") {
         bar.set_style(style);
     }
-    let limit = TimeLimit::start(times.total() + TIME_MAX, folder.path(), &bar);
-    let result = run_in(folder.path(), times, &bar);
-    limit.end();
+    let limit = time_limit(times.total() + TIME_MAX, folder, &bar);
+    let result = run_in(folder, times, &bar);
+    drop(limit);
     bar.finish_and_clear();
     result
 }
 
-fn run_in(folder: &Path, times: Times, bar: &ProgressBar) -> io::Result<bool> {
+fn run_in(folder: &Path, times: Times, bar: &ProgressBar) -> Result<bool> {
     let watch = Watch::start();
     let floors = [
         ("floor, in memory", floor(folder, Mode::Memory, times, bar)?),
@@ -88,10 +80,9 @@ fn run_in(folder: &Path, times: Times, bar: &ProgressBar) -> io::Result<bool> {
     bar.set_message("starting three brokers");
     // All brokers share the processors and the disk, so more shards would only wait for each other.
     let shards = std::thread::available_parallelism().map_or(1, usize::from).min(2);
-    let mut config = Config { shards, free_bytes_min: 0, ..Config::default() };
+    let mut config = base_config(shards);
     config.log.lanes_per_shard = 1;
-    let mut brokers = Brokers::new(Program::Linked, &folder.join("brokers"), BROKERS, &config)?;
-    brokers.start_all()?;
+    let mut brokers = Brokers::running(Program::Linked, &folder.join("brokers"), BROKERS, &config)?;
 
     let mut scenario = Scenario::new(Plan::Constant { per_second: PER_SECOND }, f64::INFINITY);
     scenario.messages =
@@ -109,8 +100,8 @@ fn run_in(folder: &Path, times: Times, bar: &ProgressBar) -> io::Result<bool> {
     let history = History::new(std::process::id().into(), &streams)
         .promising(|level| level == Durability::QuorumDurable);
     let (events, finished) = Prepared::new(&scenario, &driver, history)?
-        .run(&Unwatched, |run| {
-            FaultSequence::new(run, &mut brokers, &driver, bar).carry_out(times.load)
+        .run(Progress::Hidden, |run| {
+            faults::inflict(run, &mut brokers, &driver, bar, times.load)
         })?;
 
     bar.set_message("reading everything back");
@@ -118,7 +109,7 @@ fn run_in(folder: &Path, times: Times, bar: &ProgressBar) -> io::Result<bool> {
     let conditions = watch.stop();
     let (result, failures) = bar.suspend(|| examine(&driver, &mut brokers, finished))?;
     bar.finish_and_clear();
-    println!("\n{}", table.show());
+    println!("\n{table}");
     println!(
         "Latency is from the intended send time to the acknowledgment, open loop, {PER_SECOND}/s of {RECORD_BYTES} B over all levels, \
          without records that were in flight during an outage. The load, a consumer and {BROKERS} brokers of {shards} shard(s) share \
@@ -127,7 +118,7 @@ fn run_in(folder: &Path, times: Times, bar: &ProgressBar) -> io::Result<bool> {
     Ok(text::report(&result, &failures, &events))
 }
 
-fn floor(folder: &Path, mode: Mode, times: Times, bar: &ProgressBar) -> io::Result<Outcome> {
+fn floor(folder: &Path, mode: Mode, times: Times, bar: &ProgressBar) -> Result<Outcome> {
     bar.set_message(format!("the floor, {}", mode.name()));
     let mut options = Options::seconds(1.0);
     options.span = Span { warm_up: times.floor / 4, measured: times.floor * 3 / 4 };
@@ -136,4 +127,20 @@ fn floor(folder: &Path, mode: Mode, times: Times, bar: &ProgressBar) -> io::Resu
     let outcome = floor::run_loop(folder, mode, &shape, &options)?;
     bar.inc(times.floor.as_millis() as u64);
     Ok(outcome)
+}
+
+/// Ends the process with a message and removes `folder`, unless the returned value is dropped in time.
+fn time_limit(time: Duration, folder: &Path, bar: &ProgressBar) -> Sender<()> {
+    let (end, ended) = channel();
+    let (folder, bar) = (folder.to_owned(), bar.clone());
+    std::thread::spawn(move || {
+        if ended.recv_timeout(time) == Err(RecvTimeoutError::Timeout) {
+            let step = bar.message();
+            bar.finish_and_clear();
+            println!("FAILED: not done after {} s, during: {step}.", time.as_secs());
+            _ = std::fs::remove_dir_all(folder);
+            std::process::exit(1);
+        }
+    });
+    end
 }

@@ -7,7 +7,7 @@ use corelog_protocol::Durability;
 use super::RECORD_BYTES;
 use super::faults::{Events, Kill};
 use crate::history::{CheckResult, History};
-use crate::latency::{Latencies, show};
+use crate::latency::Latencies;
 use crate::load::Outcome;
 use crate::report::{Table, thousands};
 
@@ -20,8 +20,7 @@ pub fn table(
 ) -> Table {
     let mut table = Table::new("level | messages | MB/s | p50 | p99 | p99.9 | max");
     let mut row = |name: &str, count: u64, megabytes: f64, latencies: &Latencies| {
-        let summary = latencies.summary();
-        let [p50, p99, p999, max] = [summary.p50, summary.p99, summary.p999, summary.max].map(show);
+        let [p50, p99, p999, max] = latencies.summary().cells();
         let megabytes = format!("{megabytes:.2}");
         table.row([name.into(), thousands(count as f64), megabytes, p50, p99, p999, max]);
     };

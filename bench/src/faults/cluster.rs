@@ -1,11 +1,11 @@
 //! `cluster-faults`: the brokers of a cluster suffer one fault after another. First come planned operations, then
 //! kills, frozen processes, cut networks and full disks in random order.
 
-use std::io;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use anyhow::Result;
 use clap::Args;
-use corelog_broker::config::Config;
 use corelog_broker::io::random::Random;
 use corelog_protocol::Durability;
 use corelog_protocol::ids::BrokerId;
@@ -13,9 +13,9 @@ use corelog_protocol::ids::BrokerId;
 use super::fault::{Fault, Kind, inflict, sleep_between};
 use super::{examine, load, outage, report, wait_for_service};
 use crate::brokers::network::Network;
-use crate::brokers::{Brokers, Program};
+use crate::brokers::{Brokers, Program, base_config};
 use crate::harness::drivers::corelog::Corelog;
-use crate::harness::run::{Prepared, Run, Unwatched};
+use crate::harness::run::{Prepared, Progress, Run};
 use crate::history::{History, Partition};
 use crate::place;
 use crate::report::thousands;
@@ -62,7 +62,7 @@ pub struct Arguments {
 const BROKERS: usize = 3;
 
 /// Returns whether no rule is broken.
-pub fn run(arguments: &Arguments) -> io::Result<bool> {
+pub fn run(arguments: &Arguments) -> Result<bool> {
     let mut folder = place::temporary_folder(arguments.dir.as_deref())?;
     let outcome = run_in(arguments, folder.path());
     if arguments.keep || !matches!(outcome, Ok(true)) {
@@ -72,7 +72,7 @@ pub fn run(arguments: &Arguments) -> io::Result<bool> {
     outcome
 }
 
-fn run_in(arguments: &Arguments, folder: &Path) -> io::Result<bool> {
+fn run_in(arguments: &Arguments, folder: &Path) -> Result<bool> {
     let seed = arguments.seed.unwrap_or_else(crate::seed_from_clock);
     println!("seed {seed}, data and logs in {}", folder.display());
     // One address more, for a broker that replaces another.
@@ -80,7 +80,7 @@ fn run_in(arguments: &Arguments, folder: &Path) -> io::Result<bool> {
         0 => Network::loopback(BROKERS + 1)?,
         _ => Network::namespaces(BROKERS + 1)?,
     };
-    let mut config = Config { shards: arguments.shards, free_bytes_min: 0, ..Config::default() };
+    let mut config = base_config(arguments.shards);
     config.memory.io_bytes = 1 << 20;
     config.log.segment_bytes = 4 << 20;
     let program = Program::corelogd(arguments.broker.as_deref());
@@ -94,13 +94,14 @@ fn run_in(arguments: &Arguments, folder: &Path) -> io::Result<bool> {
     let history =
         History::new(seed, &streams).promising(|level| level == Durability::QuorumDurable);
     let mut faults = Vec::new();
-    let (ended, finished) = Prepared::new(&scenario, &driver, history)?.run(&Unwatched, |run| {
-        // An error ends the faults, and not the check.
-        Ok(inflict_all(arguments, seed, run, &mut brokers, &driver, &mut faults))
-    })?;
+    let (ended, finished) =
+        Prepared::new(&scenario, &driver, history)?.run(Progress::Hidden, |run| {
+            // An error ends the faults, and not the check.
+            Ok(inflict_all(arguments, seed, run, &mut brokers, &driver, &mut faults))
+        })?;
     print_outages(&finished.results.history, &scenario.partitions(), &faults);
     let (result, mut failures) = examine(&driver, &mut brokers, finished)?;
-    failures.extend(ended.err().map(|error| error.to_string()));
+    failures.extend(ended.err().map(|error| format!("{error:#}")));
     let is_good = report(&result, &failures) && result.disks >= BROKERS as u64;
     println!("{} faults.", faults.len());
     if is_good {
@@ -133,12 +134,12 @@ fn inflict_all(
     brokers: &mut Brokers,
     driver: &Corelog,
     faults: &mut Vec<Fault>,
-) -> io::Result<()> {
+) -> Result<()> {
     let mut random = Random::new(seed);
     let plan = plan(arguments, &mut random);
     let partitions: Vec<_> =
         run.scenario.partitions().into_iter().map(|at| (at, Durability::QuorumDurable)).collect();
-    wait_for_service(run, brokers, &partitions, run.now())?;
+    wait_for_service(run, brokers, &partitions)?;
     let (begin, total) = (run.now(), plan.len());
     for (number, kind) in (1..).zip(plan) {
         if !kind.is_planned() && faults.last().is_some_and(|last| last.kind.is_planned()) {
@@ -165,7 +166,7 @@ fn inflict_all(
         faults.push(Fault { kind, led, from, until: u64::MAX });
         inflict(kind, members[at], brokers, driver, &mut random)?;
         let over = run.now();
-        let service = wait_for_service(run, brokers, &partitions, over)?;
+        let service = wait_for_service(run, brokers, &partitions)?;
         println!(
             "              over after {} ms; all partitions serve {} ms later; {} acknowledged so far",
             (over - from) / 1_000_000,
@@ -189,7 +190,7 @@ fn end_operations(run: &Run<'_>, begin: u64) {
     std::thread::sleep(std::time::Duration::from_secs(2));
 }
 
-fn led_by(driver: &Corelog, broker: BrokerId) -> io::Result<Vec<Partition>> {
+fn led_by(driver: &Corelog, broker: BrokerId) -> Result<Vec<Partition>> {
     let led = driver.partitions()?.into_iter().filter(|(_, place)| place.broker == broker);
     Ok(led.map(|(partition, _)| partition).collect())
 }
@@ -197,15 +198,15 @@ fn led_by(driver: &Corelog, broker: BrokerId) -> io::Result<Vec<Partition>> {
 /// Prints the longest time between two acknowledgments, by kind of fault, for partitions that the broker led.
 fn print_outages(history: &History, partitions: &[Partition], faults: &[Fault]) {
     println!("\nWithout an acknowledgment, per partition that the broker led:");
-    let mut outages: Vec<Vec<outage::Outage>> = vec![Vec::new(); Kind::ALL.len()];
+    let mut outages: BTreeMap<Kind, Vec<outage::Outage>> = BTreeMap::new();
     for partition in partitions {
         let times = history.acknowledged_at(*partition, Durability::QuorumDurable);
         for (number, fault) in (1..).zip(faults).filter(|(_, it)| it.led.contains(partition)) {
             let longest = outage::longest(number, &times, fault.from, fault.until);
-            outages[fault.kind as usize].extend(longest);
+            outages.entry(fault.kind).or_default().extend(longest);
         }
     }
-    for (kind, mut outages) in Kind::ALL.into_iter().zip(outages) {
+    for (kind, mut outages) in outages {
         if !outages.is_empty() {
             println!("  {:<32}{}", kind.to_string(), outage::summary(&mut outages));
         }

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, Result};
 use corelog_protocol::batch::BatchView;
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::entry::{Entries, EntryHeader, EntryKind, LOCAL_PARTITION};
@@ -26,7 +26,7 @@ pub fn read(
     data: &Path,
     content: &Content,
     known: &BTreeMap<PartitionId, Partition>,
-) -> io::Result<Disk> {
+) -> Result<Disk> {
     let mut disk = Disk { broker, lanes: BTreeMap::new() };
     for folder in sorted(&data.join("lanes"))? {
         let name = folder.file_name().and_then(|name| name.to_str());
@@ -39,9 +39,8 @@ pub fn read(
                     let batch = batch_in(header, body, content, known);
                     Entry { epoch: header.epoch.0, checksum: checksum(header), batch }
                 };
-                read_segment(&bytes, &mut log, decode).ok_or_else(|| {
-                    io::Error::other(format!("{} has no intact header", file.display()))
-                })?;
+                read_segment(&bytes, &mut log, decode)
+                    .with_context(|| format!("{} has no intact header", file.display()))?;
             }
         }
         cut_at_gap(&mut log);
@@ -50,9 +49,9 @@ pub fn read(
     Ok(disk)
 }
 
-fn sorted(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = fs::read_dir(folder)?.map(|entry| entry.map(|entry| entry.path()));
-    let mut paths = entries.collect::<io::Result<Vec<_>>>()?;
+fn sorted(folder: &Path) -> Result<Vec<PathBuf>> {
+    let entries = fs::read_dir(folder)?.map(|entry| Ok(entry?.path()));
+    let mut paths = entries.collect::<Result<Vec<_>>>()?;
     paths.sort();
     Ok(paths)
 }

@@ -2,14 +2,14 @@
 //! acknowledgments.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::time::{Duration, Instant};
 
+use anyhow::Result;
 use corelog_protocol::Durability;
 
 use super::disk;
 use crate::brokers::Brokers;
-use crate::harness::drivers::Driver;
+use crate::harness::drivers::Record;
 use crate::harness::drivers::corelog::Corelog;
 use crate::harness::results::Results;
 use crate::harness::run::{Batches, Finished};
@@ -28,13 +28,12 @@ pub fn examine(
     driver: &Corelog,
     brokers: &mut Brokers,
     finished: Finished,
-) -> io::Result<(CheckResult, Vec<String>)> {
+) -> Result<(CheckResult, Vec<String>)> {
     let Results { mut history, totals, .. } = finished.results;
     let mut errors: BTreeMap<String, u64> = BTreeMap::new();
-    finished
-        .read_errors
-        .iter()
-        .for_each(|error| *errors.entry(error.to_string()).or_default() += 1);
+    for error in &finished.read_errors {
+        *errors.entry(error.to_string()).or_default() += 1;
+    }
     errors.iter().for_each(|(text, count)| println!("{count} times: {text}"));
     totals.failures.iter().for_each(|(text, count)| println!("{count} sends failed: {text}"));
 
@@ -68,8 +67,8 @@ fn read_everything(
     driver: &Corelog,
     partitions: &[Partition],
     content: &Content,
-) -> io::Result<Reading> {
-    let mut reader = driver.reader()?;
+) -> Result<Reading> {
+    let mut reader = driver.last_reader()?;
     let mut reading = Reading::new(Reader::Last);
     let limit = Instant::now() + READING_MAX;
     let mut quiet_since = Instant::now();
@@ -85,8 +84,7 @@ fn read_everything(
         let until = Instant::now() + Duration::from_millis(300);
         while Instant::now() < until {
             let mut batches = Batches::new(content);
-            let take =
-                &mut |record: crate::harness::drivers::Record<'_>| batches.add(&record, u64::MAX);
+            let take = &mut |record: Record<'_>| batches.add(&record, u64::MAX);
             // After an error the reader continues where it was.
             _ = reader.poll(Duration::from_millis(50), take);
             batches.list.into_iter().for_each(|(partition, batch)| reading.push(partition, batch));
@@ -108,7 +106,7 @@ pub fn report(result: &CheckResult, failures: &[String]) -> bool {
         let [sent, acknowledged, refused, unknown, found, lost] = numbers;
         table.row([level.name().into(), sent, acknowledged, refused, unknown, found, lost]);
     }
-    print!("\n{}", table.show());
+    print!("\n{table}");
     println!(
         "\n{} records held; the consumer read {} during the run; {} on {} disks, which lack {}; {} in uncommitted tails.",
         count(result.held),
@@ -123,10 +121,9 @@ pub fn report(result: &CheckResult, failures: &[String]) -> bool {
         println!("FAILED: {:?}. The first of each:", result.found);
     }
     result.anomalies.iter().for_each(|anomaly| println!("  {anomaly}"));
-    result
-        .unread
-        .iter()
-        .for_each(|reason| println!("UNKNOWN, since not everything was read: {reason}"));
+    for reason in &result.unread {
+        println!("UNKNOWN, since not everything was read: {reason}");
+    }
     let is_empty = result.counts(Durability::QuorumDurable).acknowledged == 0;
     if is_empty {
         println!("FAILED: nothing was acknowledged, so nothing is proved.");

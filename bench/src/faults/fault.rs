@@ -1,9 +1,9 @@
 //! The faults and planned operations that a broker of a cluster can suffer.
 
 use std::fmt;
-use std::io;
 use std::time::{Duration, Instant};
 
+use anyhow::{Result, anyhow, ensure};
 use corelog::BrokerId;
 use corelog::cluster::{ClusterStatusReply, Operation, plan_removal};
 use corelog_broker::io::random::Random;
@@ -14,7 +14,7 @@ use crate::history::Partition;
 
 const OPERATION_MAX: Duration = Duration::from_secs(20);
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Kind {
     /// The broker is stopped with SIGTERM, and started again.
     Restart,
@@ -38,18 +38,6 @@ pub enum Kind {
 
 impl Kind {
     pub const PLANNED: [Self; 4] = [Self::Restart, Self::Transfer, Self::Drain, Self::Replace];
-    pub const ALL: [Self; 10] = [
-        Self::Restart,
-        Self::Transfer,
-        Self::Drain,
-        Self::Replace,
-        Self::Kill,
-        Self::Pause,
-        Self::Isolate,
-        Self::BlockOutgoing,
-        Self::BlockIncoming,
-        Self::Fill,
-    ];
 
     /// Planned operations may lose nothing at any level, and no send may fail.
     pub fn is_planned(self) -> bool {
@@ -73,7 +61,7 @@ pub fn inflict(
     brokers: &mut Brokers,
     driver: &Corelog,
     random: &mut Random,
-) -> io::Result<()> {
+) -> Result<()> {
     let id = brokers.id(at);
     match kind {
         Kind::Restart => {
@@ -135,9 +123,9 @@ pub fn inflict(
 }
 
 /// Transfers one of the lanes that the broker leads, if any, to another replica.
-fn transfer(driver: &Corelog, broker: BrokerId, random: &mut Random) -> io::Result<()> {
+fn transfer(driver: &Corelog, broker: BrokerId, random: &mut Random) -> Result<()> {
     let mut pick = |count: usize| random.below(count.max(1) as u64) as usize;
-    let status = driver.admin(OPERATION_MAX).cluster().map_err(io::Error::other)?;
+    let status = driver.admin(OPERATION_MAX).cluster()?;
     let led: Vec<_> = status.led_by(broker).collect();
     let Some(lane) = led.get(pick(led.len())) else { return Ok(()) };
     let mut others: Vec<_> = lane.replicas.iter().map(|replica| replica.broker).collect();
@@ -147,26 +135,24 @@ fn transfer(driver: &Corelog, broker: BrokerId, random: &mut Random) -> io::Resu
 }
 
 /// Waits until `new` has joined, gives it all replicas of `old`, and removes `old` from the cluster.
-fn replace(driver: &Corelog, old: BrokerId, new: BrokerId) -> io::Result<()> {
+fn replace(driver: &Corelog, old: BrokerId, new: BrokerId) -> Result<()> {
     let admin = driver.admin(OPERATION_MAX);
     let limit = Instant::now() + OPERATION_MAX;
     let has_joined = |status: &ClusterStatusReply| {
         status.broker(new).is_some_and(|broker| broker.is_alive == Some(true))
     };
     while !admin.cluster().is_ok_and(|status| has_joined(&status)) {
-        if Instant::now() > limit {
-            return Err(io::Error::other(format!("broker {new} has not joined")));
-        }
+        ensure!(Instant::now() <= limit, "broker {new} has not joined");
         std::thread::sleep(Duration::from_millis(20));
     }
     let done =
         admin.carry_out_plan(|status| plan_removal(status, old, &[new]), OPERATION_MAX, |_| {});
-    done.map(drop).map_err(|error| io::Error::other(format!("replace {old} by {new}: {error}")))
+    done.map(drop).map_err(|error| anyhow!("replace {old} by {new}: {error}"))
 }
 
-fn carry_out(driver: &Corelog, operation: &Operation) -> io::Result<()> {
+fn carry_out(driver: &Corelog, operation: &Operation) -> Result<()> {
     let done = driver.admin(OPERATION_MAX).carry_out(operation, OPERATION_MAX, |_, _| {});
-    done.map(drop).map_err(|error| io::Error::other(format!("{operation:?}: {error}")))
+    done.map(drop).map_err(|error| anyhow!("{operation:?}: {error}"))
 }
 
 pub fn sleep_between(random: &mut Random, least: u64, most: u64) {

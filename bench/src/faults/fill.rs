@@ -4,38 +4,34 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use corelog_broker::config::Config;
+use anyhow::{Result, bail, ensure};
 use corelog_protocol::Durability;
 
 use super::kill::Arguments;
-use crate::brokers::Program;
+use crate::brokers::{Brokers, Program, base_config};
 use crate::conditions::Watch;
 use crate::floor::Cores;
 use crate::load::{self, Shape, Span};
-use crate::place;
 use crate::rounds::Subject;
 
 const RECOVERY_MAX: Duration = Duration::from_secs(5);
 const GIB: f64 = (1_u64 << 30) as f64;
 
 /// Fills a broker, kills it under load, and measures the time from its start to the first durable acknowledgment.
-pub fn run(arguments: &Arguments, gib: f64) -> io::Result<bool> {
-    let folder = place::temporary_folder(arguments.dir.as_deref())?;
-    let config = Config { shards: 1, free_bytes_min: 0, ..Config::default() };
+pub fn run(arguments: &Arguments, folder: &Path, gib: f64) -> Result<bool> {
+    let config = base_config(1);
     let program = Program::corelogd(arguments.broker.as_deref());
-    let mut subject = Subject::start(program, folder.path(), 1, &config, 16, None)?;
+    let mut subject = Subject::new(Brokers::running(program, folder, 1, &config)?, 16, None)?;
     subject.target.level = Durability::LeaderDurable;
     let core = Cores::choose().load;
     let begin = Instant::now();
-    while bytes_in(folder.path())? < gib * GIB {
+    while bytes_in(folder)? < gib * GIB {
         let span = Span { warm_up: Duration::ZERO, measured: Duration::from_secs(1) };
         let outcome = load::run_beside(&Shape::BATCHES, &subject.target, span, core)?;
-        if outcome.batches == 0 {
-            return Err(io::Error::other("the broker took nothing for a second"));
-        }
+        ensure!(outcome.batches != 0, "the broker took nothing for a second");
         eprintln!(
             "{:.1} of {gib} GiB after {:.0} s, {:.0} MB/s",
-            bytes_in(folder.path())? / GIB,
+            bytes_in(folder)? / GIB,
             begin.elapsed().as_secs_f64(),
             outcome.megabytes_per_second()
         );
@@ -48,11 +44,11 @@ pub fn run(arguments: &Arguments, gib: f64) -> io::Result<bool> {
         subject.brokers.kill(0)?;
         match load.join() {
             Ok(Err(_)) => Ok(()),
-            _ => Err(io::Error::other("the kill did not hit a broker under load")),
+            _ => bail!("the kill did not hit a broker under load"),
         }
     })?;
 
-    let held = bytes_in(folder.path())?;
+    let held = bytes_in(folder)?;
     let watch = Watch::start();
     let begin = Instant::now();
     let start = subject.brokers.start(0)?;
@@ -74,7 +70,7 @@ pub fn run(arguments: &Arguments, gib: f64) -> io::Result<bool> {
 }
 
 /// Size of all files in a folder and below.
-fn bytes_in(folder: &Path) -> io::Result<f64> {
+fn bytes_in(folder: &Path) -> Result<f64> {
     let mut bytes = 0.0;
     for entry in std::fs::read_dir(folder)? {
         let entry = entry?;

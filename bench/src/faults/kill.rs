@@ -1,28 +1,23 @@
 //! `kill-cycles`: `kill -9` of one broker under load, again and again. It starts with one shard and with two in turn,
 //! on the same data. This proves recovery from any instruction that the process had reached.
 
-use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::Result;
 use clap::Args;
-use corelog_broker::config::Config;
 use corelog_broker::io::random::Random;
 use corelog_protocol::Durability;
 
 use super::{examine, fill, load, report, wait_for_service};
-use crate::brokers::{Brokers, Program};
+use crate::brokers::{Brokers, Program, base_config};
 use crate::harness::drivers::corelog::Corelog;
-use crate::harness::run::{Prepared, Run, Unwatched};
+use crate::harness::run::{Prepared, Progress};
 use crate::history::History;
-use crate::place;
 use crate::report::thousands;
 
 #[derive(Args, Debug)]
 pub struct Arguments {
-    /// Folder on the disk to use (default: under target/)
-    #[arg(long)]
-    pub dir: Option<PathBuf>,
     /// Program of the broker (default: corelogd beside this program)
     #[arg(long)]
     pub broker: Option<PathBuf>,
@@ -43,32 +38,40 @@ pub struct Arguments {
 const KILL_MS: std::ops::Range<u64> = 0..600;
 
 /// Returns whether nothing was lost or changed.
-pub fn run(arguments: &Arguments) -> io::Result<bool> {
+pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     if let Some(gib) = arguments.fill_gib {
-        return fill::run(arguments, gib);
+        return fill::run(arguments, folder, gib);
     }
-    let folder = place::temporary_folder(arguments.dir.as_deref())?;
     let seed = arguments.seed.unwrap_or_else(crate::seed_from_clock);
-    println!("seed {seed}, data in {}", folder.path().display());
-    let config = Config { shards: 1, free_bytes_min: 0, ..Config::default() };
+    println!("seed {seed}, data in {}", folder.display());
+    let config = base_config(1);
     let program = Program::corelogd(arguments.broker.as_deref());
-    let mut brokers = Brokers::new(program, folder.path(), 1, &config)?;
-    brokers.start_all()?;
+    let mut brokers = Brokers::running(program, folder, 1, &config)?;
     let (scenario, streams) = load(arguments.per_second);
     let driver = Corelog::connect(&brokers.addresses(), &scenario.messages)?;
     let history = History::new(seed, &streams).promising(Durability::is_durable);
     let mut random = Random::new(seed);
     let mut longest = Duration::ZERO;
-    let ((), finished) = Prepared::new(&scenario, &driver, history)?.run(&Unwatched, |run| {
+    let ((), finished) = Prepared::new(&scenario, &driver, history)?.run(Progress::Hidden, |run| {
         for cycle in 1..=arguments.cycles {
             let delay = KILL_MS.start + random.below(KILL_MS.end - KILL_MS.start);
-            let (shards, start) = kill(run, &mut brokers, Duration::from_millis(delay), cycle)?;
+            wait_for_service(run, &mut brokers, &[((0, 0), Durability::QuorumDurable)])?;
+std::thread::sleep(Duration::from_millis(delay));
+let in_flight = run.in_flight();
+brokers.kill(0)?;
+            println!(
+                "cycle {cycle:>4}: killed {delay:>3} ms after the first acknowledgment with {in_flight} records in flight; {} acknowledged so far",
+                thousands(run.results().totals.acknowledged as f64)
+            );
+let shards = 1 + cycle as usize % 2;
+brokers.config_mut(0).shards = shards;
+let start = brokers.start(0)?;
             longest = longest.max(start);
             println!("             started with {shards} shard(s) in {} ms", start.as_millis());
         }
         let all: Vec<_> =
             scenario.partitions().into_iter().map(|at| (at, Durability::QuorumDurable)).collect();
-        wait_for_service(run, &mut brokers, &all, run.now()).map(drop)
+        wait_for_service(run, &mut brokers, &all).map(drop)
     })?;
     let (result, failures) = examine(&driver, &mut brokers, finished)?;
     let is_good = report(&result, &failures);
@@ -80,26 +83,4 @@ pub fn run(arguments: &Arguments) -> io::Result<bool> {
         );
     }
     Ok(is_good)
-}
-
-/// Kills the broker under load, and starts it with another number of shards. Returns that number, and the time of the
-/// start.
-fn kill(
-    run: &Run<'_>,
-    brokers: &mut Brokers,
-    delay: Duration,
-    cycle: u32,
-) -> io::Result<(usize, Duration)> {
-    wait_for_service(run, brokers, &[((0, 0), Durability::QuorumDurable)], run.now())?;
-    std::thread::sleep(delay);
-    let in_flight = run.in_flight();
-    brokers.kill(0)?;
-    println!(
-        "cycle {cycle:>4}: killed {:>3} ms after the first acknowledgment with {in_flight} records in flight; {} acknowledged so far",
-        delay.as_millis(),
-        thousands(run.results().totals.acknowledged as f64)
-    );
-    let shards = 1 + cycle as usize % 2;
-    brokers.config_mut(0).shards = shards;
-    Ok((shards, brokers.start(0)?))
 }

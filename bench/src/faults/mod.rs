@@ -12,9 +12,9 @@ mod fill;
 pub mod kill;
 mod outage;
 
-use std::io;
 use std::time::{Duration, Instant};
 
+use anyhow::{Result, ensure};
 use corelog_protocol::Durability;
 
 use crate::brokers::Brokers;
@@ -56,15 +56,14 @@ fn load(per_second: f64) -> (Scenario, Vec<Stream>) {
     (scenario, streams)
 }
 
-/// Waits until each partition has acknowledged a record of its level that was sent at `since` or later. Returns the
+/// Waits until each partition has acknowledged a record of its level that was sent after this call. Returns the
 /// time.
 pub fn wait_for_service(
     run: &Run<'_>,
     brokers: &mut Brokers,
     partitions: &[(Partition, Durability)],
-    since: u64,
-) -> io::Result<Duration> {
-    let begin = Instant::now();
+) -> Result<Duration> {
+    let (begin, since) = (Instant::now(), run.now());
     loop {
         brokers.check()?;
         let mut waiting = partitions.to_vec();
@@ -74,12 +73,11 @@ pub fn wait_for_service(
         if waiting.is_empty() {
             return Ok(begin.elapsed());
         }
-        if begin.elapsed() > SERVICE_MAX {
-            return Err(io::Error::other(format!(
-                "NO SERVICE within {} s, though all brokers run: (topic, partition), level: {waiting:?}",
-                SERVICE_MAX.as_secs()
-            )));
-        }
+        ensure!(
+            begin.elapsed() <= SERVICE_MAX,
+            "NO SERVICE within {} s, though all brokers run: (topic, partition), level: {waiting:?}",
+            SERVICE_MAX.as_secs()
+        );
         std::thread::sleep(Duration::from_millis(5));
     }
 }

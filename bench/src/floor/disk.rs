@@ -13,7 +13,6 @@ use glommio::io::{DmaFile, OpenOptions};
 use super::Options;
 use super::server::executor;
 use crate::latency::Latencies;
-use crate::place;
 
 /// Writes in flight when the bandwidth is measured.
 pub const DEPTH: usize = 4;
@@ -76,10 +75,13 @@ pub async fn reserve(folder: &Path, bytes: u64) -> io::Result<Rc<DmaFile>> {
     Ok(Rc::new(file))
 }
 
-/// See [`place::probe_file`].
+/// Writes and opens a file of one block. An executor must do so before it opens any other file on its device: the first
+/// one decides whether the executor polls for completions, and an empty file gives the wrong answer.
 async fn probe(folder: &Path) -> io::Result<()> {
-    DmaFile::open(place::probe_file(folder)?).await?.close().await?;
-    Ok(())
+    let path = folder.join("probe");
+    fs::write(&path, [0; BLOCK])?;
+    fs::File::open(&path)?.sync_all()?;
+    Ok(DmaFile::open(path).await?.close().await?)
 }
 
 pub fn run(folder: &Path, options: &Options) -> io::Result<Device> {

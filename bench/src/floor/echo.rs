@@ -1,7 +1,7 @@
 //! A round trip of 100 bytes over the loopback to the broker's core. No request can be faster.
 
 use std::io::{self, Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::sync::mpsc;
 use std::time::Instant;
 
@@ -11,6 +11,7 @@ use glommio::net::TcpListener;
 use super::Options;
 use super::server::executor;
 use crate::latency::Latencies;
+use crate::load::Span;
 use crate::os;
 
 const BYTES: usize = 100;
@@ -35,24 +36,29 @@ pub fn run(options: &Options) -> io::Result<Latencies> {
     let span = options.span;
     let load = std::thread::spawn(move || -> io::Result<Latencies> {
         os::pin_to(cpu)?;
-        let mut stream = TcpStream::connect(address)?;
-        stream.set_nodelay(true)?;
-        let mut bytes = [7; BYTES];
-        let mut latencies = Latencies::default();
-        let measure_from = Instant::now() + span.warm_up;
-        loop {
-            let sent = Instant::now();
-            if sent >= measure_from + span.measured {
-                return Ok(latencies);
-            }
-            stream.write_all(&bytes)?;
-            stream.read_exact(&mut bytes)?;
-            if sent >= measure_from {
-                latencies.record(sent.elapsed());
-            }
-        }
+        round_trips(address, BYTES, span)
     });
     let latencies = load.join().map_err(|_| io::Error::other("the echo's load panicked"))??;
     server.join()??;
     Ok(latencies)
+}
+
+/// Sends this many bytes to an echo server and waits for them, again and again.
+pub fn round_trips(address: SocketAddr, bytes: usize, span: Span) -> io::Result<Latencies> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_nodelay(true)?;
+    let mut bytes = vec![7; bytes];
+    let mut latencies = Latencies::default();
+    let measure_from = Instant::now() + span.warm_up;
+    loop {
+        let sent = Instant::now();
+        if sent >= measure_from + span.measured {
+            return Ok(latencies);
+        }
+        stream.write_all(&bytes)?;
+        stream.read_exact(&mut bytes)?;
+        if sent >= measure_from {
+            latencies.record(sent.elapsed());
+        }
+    }
 }

@@ -10,17 +10,16 @@ pub mod disk;
 pub mod echo;
 pub mod server;
 
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
+use anyhow::Result;
 use clap::Args;
 use serde_json::{Value, json};
 
 use crate::conditions::{self, Conditions, Watch};
-use crate::latency::{Latencies, show};
+use crate::latency::Latencies;
 use crate::load::{self, Outcome, Shape, Span};
-use crate::place;
 use crate::report::{Table, thousands};
 pub use commit::Mode;
 
@@ -81,12 +80,7 @@ impl Options {
 }
 
 /// Runs the bare loop under a load.
-pub fn run_loop(
-    folder: &Path,
-    mode: Mode,
-    shape: &Shape,
-    options: &Options,
-) -> io::Result<Outcome> {
+pub fn run_loop(folder: &Path, mode: Mode, shape: &Shape, options: &Options) -> Result<Outcome> {
     let server = server::start(folder, mode, shape.connections, options)?;
     let target = server.target();
     let outcome = load::run_beside(shape, &target, options.span, options.cores.load)?;
@@ -96,9 +90,6 @@ pub fn run_loop(
 
 #[derive(Args, Debug)]
 pub struct Arguments {
-    /// Folder on the disk to measure (default: under target/)
-    #[arg(long)]
-    dir: Option<PathBuf>,
     /// Length of each measurement
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
@@ -108,9 +99,7 @@ pub struct Arguments {
 }
 
 /// Measures everything once, and prints a table or JSON.
-pub fn report(arguments: &Arguments) -> io::Result<()> {
-    let folder = place::temporary_folder(arguments.dir.as_deref())?;
-    let folder = folder.path();
+pub fn report(arguments: &Arguments, folder: &Path) -> Result<()> {
     let options = Options::seconds(arguments.seconds);
     let all = Watch::start();
     if !arguments.json {
@@ -118,11 +107,11 @@ pub fn report(arguments: &Arguments) -> io::Result<()> {
         println!("data in {}, {} MiB zero-filled", folder.display(), options.file_bytes >> 20);
     }
     let mut lines = Vec::new();
-    let mut measure = |load, mode, work: &mut dyn FnMut() -> io::Result<Outcome>| {
+    let mut measure = |load, mode, work: &mut dyn FnMut() -> Result<Outcome>| {
         let watch = Watch::start();
         let outcome = work()?;
         lines.push(Line { load, mode, outcome, conditions: watch.stop() });
-        io::Result::Ok(())
+        anyhow::Ok(())
     };
     measure("echo of 100 B", "", &mut || Ok(one_at_a_time(&echo::run(&options)?, 100, &options)))?;
     let mut bandwidth = Vec::new();
@@ -141,7 +130,7 @@ pub fn report(arguments: &Arguments) -> io::Result<()> {
     if arguments.json {
         println!("{}", to_json(&lines, &bandwidth, conditions));
     } else {
-        print!("\n{}", to_table(&lines).show());
+        print!("\n{}", to_table(&lines));
         println!("\nsequential writes at depth {}:", disk::DEPTH);
         for (bytes, rate) in &bandwidth {
             println!("  {:>5} KiB  {:>6.0} MB/s", bytes >> 10, rate / 1e6);
@@ -159,7 +148,7 @@ struct Line {
 }
 
 fn one_at_a_time(latencies: &Latencies, bytes: u64, options: &Options) -> Outcome {
-    let batches = latencies.summary().count;
+    let batches = latencies.count();
     Outcome {
         batches,
         records: batches,
@@ -173,18 +162,12 @@ fn one_at_a_time(latencies: &Latencies, bytes: u64, options: &Options) -> Outcom
 fn to_table(lines: &[Line]) -> Table {
     let mut table = Table::new("load | mode | records/s | MB/s | p50 | p99 | p99.9 | max | steal");
     for Line { load, mode, outcome, conditions } in lines {
-        let summary = outcome.latencies.summary();
-        table.row([
-            load.to_string(),
-            mode.to_string(),
-            thousands(outcome.records_per_second()),
-            format!("{:.1}", outcome.megabytes_per_second()),
-            show(summary.p50),
-            show(summary.p99),
-            show(summary.p999),
-            show(summary.max),
-            format!("{:.1} %", conditions.steal_percent),
-        ]);
+        let [p50, p99, p999, max] = outcome.latencies.summary().cells();
+        let rate = thousands(outcome.records_per_second());
+        let megabytes = format!("{:.1}", outcome.megabytes_per_second());
+        let steal = format!("{:.1} %", conditions.steal_percent);
+        let (load, mode) = (load.to_string(), mode.to_string());
+        table.row([load, mode, rate, megabytes, p50, p99, p999, max, steal]);
     }
     table
 }
@@ -201,7 +184,7 @@ fn to_json(lines: &[Line], bandwidth: &[(usize, f64)], conditions: Conditions) -
             "p99_ns": summary.p99,
             "p999_ns": summary.p999,
             "max_ns": summary.max,
-            "count": summary.count,
+            "count": outcome.latencies.count(),
             "steal_percent": conditions.steal_percent,
         })
     };
@@ -220,6 +203,7 @@ fn to_json(lines: &[Line], bandwidth: &[(usize, f64)], conditions: Conditions) -
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::place;
 
     #[test]
     fn the_bare_loop_acknowledges_everything_in_every_mode_and_shape() {
@@ -232,7 +216,7 @@ mod tests {
                 let outcome = run_loop(folder.path(), mode, &shape, &options).unwrap();
                 assert!(outcome.batches_in_all > 0, "{mode:?} {shape:?}");
                 assert!(outcome.batches <= outcome.batches_in_all);
-                assert_eq!(outcome.latencies.summary().count, outcome.batches);
+                assert_eq!(outcome.latencies.count(), outcome.batches);
             }
         }
     }
@@ -243,8 +227,8 @@ mod tests {
         let mut options = Options::seconds(0.1);
         options.file_bytes = 8 << 20;
         let device = disk::run(folder.path(), &options).unwrap();
-        assert!(device.commit.summary().count > 0);
+        assert!(device.commit.count() > 0);
         assert!(device.bandwidth.iter().all(|(_, rate)| *rate > 0.0));
-        assert!(echo::run(&options).unwrap().summary().count > 0);
+        assert!(echo::run(&options).unwrap().count() > 0);
     }
 }

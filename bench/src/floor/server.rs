@@ -83,12 +83,9 @@ pub fn start(
         let file = Rc::try_unwrap(file).map_err(|_| io::Error::other("a write is lost"))?;
         Ok(file.close().await?)
     })?;
-    let address = match address.recv() {
-        Ok(address) => address,
-        Err(_) => {
-            thread.join()??;
-            return Err(io::Error::other("the floor's server ended at its start"));
-        }
+    let Ok(address) = address.recv() else {
+        thread.join()??;
+        return Err(io::Error::other("the floor's server ended at its start"));
     };
     Ok(Server { address, thread })
 }

@@ -15,11 +15,7 @@ impl Clock {
 
     /// 0 before the start.
     pub fn now(&self) -> u64 {
-        self.at(Instant::now())
-    }
-
-    pub fn at(&self, instant: Instant) -> u64 {
-        instant.saturating_duration_since(self.start).as_nanos() as u64
+        self.start.elapsed().as_nanos() as u64
     }
 
     pub fn until(&self, time: u64) -> Duration {
@@ -28,9 +24,6 @@ impl Clock {
     }
 
     pub fn sleep_until(&self, time: u64) {
-        let wait = self.until(time);
-        if !wait.is_zero() {
-            std::thread::sleep(wait);
-        }
+        std::thread::sleep(self.until(time));
     }
 }

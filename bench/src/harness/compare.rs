@@ -1,20 +1,19 @@
 //! Compares two brokers, or one broker with two settings. Both run all the time and are measured in turns, in
 //! alternating order, so that every disturbance by the machine affects both.
 
-use std::io;
 use std::path::PathBuf;
 
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use serde::Serialize;
 
 use super::host::Host;
 use super::outcome::is_disturbed;
 use super::ratio::Ratio;
-use super::run::{Measured, Unwatched};
+use super::run::{Measured, Progress};
 use super::scenario::{self, Scenario};
 use super::target::{Kind, Session, Target};
 use super::{folder, page, results_folder, stem, unix_seconds};
-use crate::brokers::Program;
 use crate::conditions::Watch;
 use crate::latency::{median, show};
 use crate::report::{Table, thousands};
@@ -49,8 +48,7 @@ pub struct Arguments {
 
 struct Side {
     name: String,
-    program: Program,
-    variables: Vec<(String, String)>,
+    target: Target,
     scenario: Scenario,
 }
 
@@ -89,30 +87,25 @@ struct Report<'a> {
 }
 
 /// Returns whether both sides lost nothing. A difference is reported, and is no failure.
-pub fn run(arguments: &Arguments) -> io::Result<bool> {
+pub fn run(arguments: &Arguments) -> Result<bool> {
     let &Arguments { rounds, seconds, driver, .. } = arguments;
-    let target = Target { dir: arguments.dir.clone(), driver, ..Target::default() };
-    if driver != Kind::Corelog {
-        return Err(io::Error::other(format!(
-            "`compare` starts both sides, which it can do with Corelog only: for {} use `run` on each server, and compare the \
+    ensure!(
+        driver == Kind::Corelog,
+        "`compare` starts both sides, which it can do with Corelog only: for {} use `run` on each server, and compare the \
              ratios to the floor",
-            driver.name()
-        )));
-    }
+        driver.name()
+    );
     let sides =
         [side(arguments, &arguments.a, &[])?, side(arguments, &arguments.b, &arguments.b_env)?];
     let [a, b] = &sides;
     let is_open = a.scenario.schedule.is_open();
-    if is_open != b.scenario.schedule.is_open() {
-        return Err(io::Error::other(
-            "one side is an open loop and the other a closed one: they have no figure in common",
-        ));
-    }
+    ensure!(
+        is_open == b.scenario.schedule.is_open(),
+        "one side is an open loop and the other a closed one: they have no figure in common"
+    );
     println!("A: {}\nB: {}", a.name, b.name);
     let began_unix_seconds = unix_seconds();
-    let start = |side: &Side| {
-        Session::start_program(&target, &side.program, &side.variables, &side.scenario)
-    };
+    let start = |side: &Side| Session::start(&side.target, &side.scenario);
     let mut sessions = [start(a)?, start(b)?];
     let watch = Watch::start();
     let figures = figures(is_open);
@@ -125,11 +118,9 @@ pub fn run(arguments: &Arguments) -> io::Result<bool> {
         let mut values = [vec![], vec![]];
         for at in [first, 1 - first] {
             let scenario = &sides[at].scenario;
-            let measured = sessions[at].measure(scenario, &Unwatched)?;
+            let measured = sessions[at].measure(scenario, Progress::Hidden)?;
             is_clean &= measured.checked.is_clean();
-            let (steal, jitter) = (measured.conditions.steal_percent, measured.jitter.p99);
-            let others = measured.others_percent;
-            disturbed += usize::from(is_disturbed(scenario, steal, others, jitter));
+            disturbed += usize::from(is_disturbed(scenario, &measured.conditions));
             values[at] = figures.iter().map(|figure| (figure.of)(scenario, &measured)).collect();
         }
         if round > 0 {
@@ -141,11 +132,11 @@ pub fn run(arguments: &Arguments) -> io::Result<bool> {
         figures.iter().zip(&pairs).filter_map(|(figure, pairs)| line(figure, pairs)).collect();
     let conditions = watch.stop();
     let conclusion = conclusion(&lines);
-    let mut table = Table::new("| A | B | B to A, and 99 % interval |");
+    let mut table = Table::new("| A | B | B to A, and 99 % interval | verdict");
     for Line { figure, a, b, ratio, verdict, .. } in &lines {
         table.row([(*figure).into(), a.clone(), b.clone(), ratio.show(), verdict.clone()]);
     }
-    println!("\n{}", table.show());
+    println!("\n{table}");
     println!("{rounds} pairs of {seconds} s in turns; {conditions}");
     let quiet = quiet(disturbed, 2 * (rounds + 1));
     println!("{quiet}\n{conclusion}");
@@ -162,7 +153,7 @@ pub fn run(arguments: &Arguments) -> io::Result<bool> {
         conclusion: &conclusion,
     };
     let out = arguments.out.clone().unwrap_or_else(|| results_folder("compare"));
-    folder::write_report(&out, "compare.json", &report, &render(&report))?;
+    folder::write_report(&out, "compare.json", &report, &render(&report, &table))?;
     if !is_clean {
         println!("FAILED: messages were lost, duplicated, reordered or changed.");
     }
@@ -178,29 +169,26 @@ fn quiet(disturbed: usize, all: usize) -> String {
     }
 }
 
-fn side(arguments: &Arguments, given: &str, variables: &[String]) -> io::Result<Side> {
+fn side(arguments: &Arguments, given: &str, variables: &[String]) -> Result<Side> {
     let variable = |text: &String| {
         let (name, value) = text.split_once('=')?;
         Some((name.to_owned(), value.to_owned()))
     };
     let variables = variables.iter().map(variable).collect::<Option<_>>();
-    let variables = variables.ok_or_else(|| io::Error::other("--b-env: write NAME=VALUE"))?;
-    let (program, name) = match given {
-        "own" => (Program::Linked, &*arguments.scenario),
-        path if path.ends_with(".toml") => (Program::Linked, path),
-        path => (Program::Binary(PathBuf::from(path)), &*arguments.scenario),
+    let variables = variables.context("--b-env: write NAME=VALUE")?;
+    let (binary, name) = match given {
+        "own" => (None, &*arguments.scenario),
+        path if path.ends_with(".toml") => (None, path),
+        path => (Some(PathBuf::from(path)), &*arguments.scenario),
     };
-    let mut scenario = scenario::read(name)?;
-    scenario.seconds = arguments.seconds;
-    scenario.warm_up_seconds = arguments.seconds * 0.2;
-    scenario.faults.clear();
-    scenario.readers.catch_up = 0;
-    scenario.check().map_err(|error| io::Error::other(format!("{name}: {error}")))?;
+    let target = Target { dir: arguments.dir.clone(), binary, variables, ..Target::default() };
+    let scenario = scenario::read(name)?.as_trial(arguments.seconds);
+    scenario.check().context(name.to_owned())?;
     let broker = match given {
         "own" => "the broker that is linked into the bench".to_owned(),
         path => stem(path),
     };
-    Ok(Side { name: format!("{broker}, {}", scenario.title), program, variables, scenario })
+    Ok(Side { name: format!("{broker}, {}", scenario.title), target, scenario })
 }
 
 fn figures(is_open: bool) -> Vec<Figure> {
@@ -249,14 +237,7 @@ fn conclusion(lines: &[Line]) -> String {
     }
 }
 
-fn render(report: &Report<'_>) -> String {
-    let row = |line: &Line| {
-        let Ratio { low, middle, high, .. } = line.ratio;
-        let (middle, interval) = (format!("{middle:.3}"), format!("{low:.3} to {high:.3}"));
-        let (a, b, verdict) = (line.a.clone(), line.b.clone(), line.verdict.clone());
-        vec![line.figure.into(), a, b, middle, interval, verdict]
-    };
-    let rows: Vec<Vec<String>> = report.lines.iter().map(row).collect();
+fn render(report: &Report<'_>, table: &Table) -> String {
     let body = format!(
         "{}<h1>A and B</h1>\n{}<p>A: {}<br>B: {}</p><p>{} pairs of {} s in turns, steal {:.1} %. {}, commit {}.</p>{}",
         page::banner(report.quiet, report.quiet.starts_with("DISTURBED")),
@@ -268,7 +249,7 @@ fn render(report: &Report<'_>) -> String {
         report.steal_percent,
         page::escape(&report.host.describe()),
         report.host.commit,
-        page::table(&["", "A", "B", "B to A", "99 % interval", "verdict"], &rows)
+        page::table(table)
     );
     page::document("A and B", &body)
 }

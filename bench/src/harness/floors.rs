@@ -1,18 +1,20 @@
 //! The floor of a run, measured just before it: the best that the machine can do, piece by piece, and the bare loop
 //! under the same load. Reports give every figure as a ratio to one of these.
 
-use std::io::{self, Read, Write};
+use std::hint::black_box;
+use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::Path;
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use anyhow::Result;
 use corelog_protocol::checksum::crc32c;
 use serde::{Deserialize, Serialize};
 
-use super::scenario::{Level, Scenario};
+use super::scenario::Scenario;
 use crate::floor::{self, Mode, Options};
-use crate::latency::Latencies;
+use crate::latency::{Latencies, Quantiles};
 use crate::load::{Pace, Shape};
 use crate::os;
 use crate::schedule::Plan;
@@ -37,14 +39,6 @@ pub struct Floor {
     pub capacity: f64,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Quantiles {
-    pub p50: u64,
-    pub p99: u64,
-    pub p999: u64,
-    pub max: u64,
-}
-
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct BareLoop {
     /// Description of the load, for the report.
@@ -55,35 +49,25 @@ pub struct BareLoop {
     pub curve: Vec<(f64, u64)>,
 }
 
-impl From<&Latencies> for Quantiles {
-    fn from(latencies: &Latencies) -> Self {
-        let summary = latencies.summary();
-        Self { p50: summary.p50, p99: summary.p99, p999: summary.p999, max: summary.max }
-    }
-}
-
 /// `seconds`: length of each measurement.
-pub fn measure(scenario: &Scenario, folder: &Path, seconds: f64) -> io::Result<Floor> {
+pub fn measure(scenario: &Scenario, folder: &Path, seconds: f64) -> Result<Floor> {
     let mut options = Options::seconds(seconds);
     options.file_bytes = 64 << 20;
     // The broker is idle meanwhile.
     let device = floor::disk::run(folder, &options)?;
     let shape = shape(scenario);
-    let mode = match scenario.messages.level {
-        Level::LeaderMemory | Level::QuorumMemory => Mode::Memory,
-        Level::LeaderDurable | Level::QuorumDurable => Mode::Durable,
-    };
+    let mode = if scenario.messages.level.is_durable() { Mode::Durable } else { Mode::Memory };
     let loaded = floor::run_loop(folder, mode, &shape, &options)?;
     let full = Shape { connections: 4, pace: Pace::InFlight(64), name: "full", ..shape.clone() };
     let full = floor::run_loop(folder, mode, &full, &options)?;
     let best = device.bandwidth.iter().map(|(_, rate)| *rate).fold(0.0, f64::max);
     let window = Duration::from_secs_f64(seconds / 4.0);
     Ok(Floor {
-        commit: (&device.commit).into(),
+        commit: device.commit.summary(),
         sequential_write: best,
-        round_trip: (&floor::echo::run(&options)?).into(),
+        round_trip: floor::echo::run(&options)?.summary(),
         stream: stream(window)?,
-        wake_up: (&wake_up(window, &options)?).into(),
+        wake_up: wake_up(window, &options)?.summary(),
         checksum: rate_of(window, |bytes, _| u64::from(crc32c(bytes))),
         copy: rate_of(window, |bytes, target| {
             target.copy_from_slice(bytes);
@@ -92,7 +76,7 @@ pub fn measure(scenario: &Scenario, folder: &Path, seconds: f64) -> io::Result<F
         same_load: BareLoop {
             load: describe(&shape, mode),
             per_second: loaded.records_per_second(),
-            latency: (&loaded.latencies).into(),
+            latency: loaded.latencies.summary(),
             curve: curve(&loaded.latencies),
         },
         capacity: full.records_per_second(),
@@ -103,11 +87,10 @@ pub fn measure(scenario: &Scenario, folder: &Path, seconds: f64) -> io::Result<F
 fn shape(scenario: &Scenario) -> Shape {
     let pace = match &scenario.schedule {
         Plan::Closed { in_flight } => Pace::InFlight((*in_flight).max(1) as usize),
-        Plan::Constant { per_second } | Plan::Poisson { per_second } => {
-            Pace::PerSecond(*per_second)
-        }
-        Plan::Step { from_per_second, .. } => Pace::PerSecond(*from_per_second),
-        Plan::Spike { per_second, .. } => Pace::PerSecond(*per_second),
+        Plan::Constant { per_second }
+        | Plan::Poisson { per_second }
+        | Plan::Spike { per_second, .. }
+        | Plan::Step { from_per_second: per_second, .. } => Pace::PerSecond(*per_second),
         Plan::Trace { .. } => Pace::PerSecond(scenario.trace.len() as f64 / scenario.seconds),
     };
     Shape {
@@ -144,13 +127,13 @@ pub fn curve(latencies: &Latencies) -> Vec<(f64, u64)> {
     points
 }
 
-fn stream(window: Duration) -> io::Result<f64> {
+fn stream(window: Duration) -> Result<f64> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let mut socket = TcpStream::connect(listener.local_addr()?)?;
     let (mut other, _) = listener.accept()?;
     let begin = Instant::now();
     std::thread::scope(|scope| {
-        let reading = scope.spawn(move || -> io::Result<u64> {
+        let reading = scope.spawn(move || -> Result<u64> {
             let (mut bytes, mut sum) = (vec![0; 256 << 10], 0);
             loop {
                 match other.read(&mut bytes)? {
@@ -164,35 +147,28 @@ fn stream(window: Duration) -> io::Result<f64> {
             socket.write_all(&bytes)?;
         }
         drop(socket);
-        let sum =
-            reading.join().map_err(|_| io::Error::other("the stream's reader panicked"))??;
-        Ok(sum as f64 / begin.elapsed().as_secs_f64())
+        Ok(os::join(reading)? as f64 / begin.elapsed().as_secs_f64())
     })
 }
 
-fn wake_up(window: Duration, options: &Options) -> io::Result<Latencies> {
+fn wake_up(window: Duration, options: &Options) -> Result<Latencies> {
     let slot: Mutex<Option<Option<Instant>>> = Mutex::new(None);
     let told = Condvar::new();
     let (sleeper, waker) = (options.cores.broker, options.cores.load);
     std::thread::scope(|scope| {
-        let sleeping = scope.spawn(|| -> io::Result<Latencies> {
+        let sleeping = scope.spawn(|| -> Result<Latencies> {
             os::pin_to(sleeper)?;
             let mut latencies = Latencies::default();
             loop {
-                let mut word = slot.lock().unwrap_or_else(PoisonError::into_inner);
-                let said = loop {
-                    match word.take() {
-                        Some(said) => break said,
-                        None => word = told.wait(word).unwrap_or_else(PoisonError::into_inner),
-                    }
-                };
-                match said {
+                let word = slot.lock().unwrap_or_else(PoisonError::into_inner);
+                let word = told.wait_while(word, |word| word.is_none());
+                match word.unwrap_or_else(PoisonError::into_inner).take().flatten() {
                     Some(at) => latencies.record(at.elapsed()),
                     None => return Ok(latencies),
                 }
             }
         });
-        let waking = scope.spawn(|| -> io::Result<()> {
+        let waking = scope.spawn(|| -> Result<()> {
             os::pin_to(waker)?;
             os::precise_timers();
             let begin = Instant::now();
@@ -206,9 +182,8 @@ fn wake_up(window: Duration, options: &Options) -> io::Result<Latencies> {
             }
             Ok(())
         });
-        let panicked = |_| io::Error::other("a thread of the wake-ups panicked");
-        waking.join().map_err(panicked)??;
-        sleeping.join().map_err(panicked)?
+        os::join(waking)?;
+        os::join(sleeping)
     })
 }
 
@@ -219,10 +194,7 @@ fn rate_of(window: Duration, work: impl Fn(&[u8], &mut [u8]) -> u64) -> f64 {
     let (begin, mut sum) = (Instant::now(), 0_u64);
     while begin.elapsed() < window {
         for _ in 0..16 {
-            std::hint::black_box(work(
-                std::hint::black_box(&bytes),
-                std::hint::black_box(&mut target),
-            ));
+            black_box(work(black_box(&bytes), black_box(&mut target)));
             sum += bytes.len() as u64;
         }
     }

@@ -1,9 +1,9 @@
 //! The folder of a result: `result.json`, `scenario.toml` with its trace, HDR logs, `report.html`.
 
 use std::fs;
-use std::io;
 use std::path::Path;
 
+use anyhow::Result;
 use serde::Serialize;
 
 use super::hlog;
@@ -14,7 +14,7 @@ use crate::schedule::Plan;
 
 const TRACE: &str = "trace.txt";
 
-pub fn write(folder: &Path, outcome: &Outcome, series: &Series) -> io::Result<()> {
+pub fn write(folder: &Path, outcome: &Outcome, series: &Series) -> Result<()> {
     let mut outcome = outcome.clone();
     fs::create_dir_all(folder)?;
     if let Plan::Trace { file } = &mut outcome.scenario.schedule {
@@ -23,7 +23,7 @@ pub fn write(folder: &Path, outcome: &Outcome, series: &Series) -> io::Result<()
             outcome.scenario.trace.iter().map(|time| format!("{:.9}\n", *time as f64 / 1e9));
         fs::write(folder.join(TRACE), times.collect::<String>())?;
     }
-    let scenario = toml::to_string(&outcome.scenario).map_err(io::Error::other)?;
+    let scenario = toml::to_string(&outcome.scenario)?;
     fs::write(folder.join("scenario.toml"), scenario)?;
     write_report(folder, "result.json", &outcome, &page::render(&outcome))?;
     let began = outcome.began_unix_seconds;
@@ -36,14 +36,9 @@ pub fn write(folder: &Path, outcome: &Outcome, series: &Series) -> io::Result<()
 }
 
 /// Writes a result as JSON, and its page.
-pub fn write_report(
-    folder: &Path,
-    name: &str,
-    json: &impl Serialize,
-    page: &str,
-) -> io::Result<()> {
+pub fn write_report(folder: &Path, name: &str, json: &impl Serialize, page: &str) -> Result<()> {
     fs::create_dir_all(folder)?;
-    let json = serde_json::to_string_pretty(json).map_err(io::Error::other)?;
+    let json = serde_json::to_string_pretty(json)?;
     fs::write(folder.join(name), json + "\n")?;
-    fs::write(folder.join("report.html"), page)
+    Ok(fs::write(folder.join("report.html"), page)?)
 }

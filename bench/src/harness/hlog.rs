@@ -1,10 +1,11 @@
 //! Interval logs for the tools of HdrHistogram: one file for each kind of time.
 
 use std::fs::File;
-use std::io::{self, BufWriter};
+use std::io::BufWriter;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
+use anyhow::Result;
 use hdrhistogram::Histogram;
 use hdrhistogram::serialization::V2DeflateSerializer;
 use hdrhistogram::serialization::interval_log::IntervalLogWriterBuilder;
@@ -18,7 +19,7 @@ pub fn write(
     series: &Series,
     began: u64,
     pick: impl Fn(&Interval) -> &Histogram<u64>,
-) -> io::Result<()> {
+) -> Result<()> {
     let mut file = BufWriter::new(File::create(folder.join(format!("{name}.hlog")))?);
     let mut serializer = V2DeflateSerializer::new();
     let start = UNIX_EPOCH + Duration::from_secs(began);
@@ -32,9 +33,7 @@ pub fn write(
     for (at, interval) in (0..).zip(series.intervals()) {
         let histogram = pick(interval);
         if !histogram.is_empty() {
-            writer
-                .write_histogram(histogram, length * at, length, None)
-                .map_err(|error| io::Error::other(format!("{name}.hlog: {error:?}")))?;
+            writer.write_histogram(histogram, length * at, length, None)?;
         }
     }
     Ok(())

@@ -29,20 +29,15 @@ pub struct Host {
 impl Host {
     /// `folder`: for the data.
     pub fn look(folder: &Path) -> Self {
-        let info = read("/proc/cpuinfo");
-        let line = |name: &str| {
-            let line = info.lines().find(|line| line.starts_with(name))?;
-            line.split_once(": ").map(|(_, value)| value.trim().to_owned())
-        };
-        let memory = read("/proc/meminfo");
-        let kib = memory.split_whitespace().nth(1).and_then(|word| word.parse::<f64>().ok());
+        let line = |name| os::field("/proc/cpuinfo", name);
+        let memory = os::field_bytes("/proc/meminfo", "MemTotal") as f64;
         let directory = DirectoryFacts::gather(folder);
-        let governor = read("/sys/devices/system/cpu/cpu0/cpufreq/scaling_governor");
+        let governor = os::fact("/sys/devices/system/cpu/cpu0/cpufreq/scaling_governor");
         Self {
-            kernel: read("/proc/sys/kernel/osrelease"),
+            kernel: os::fact("/proc/sys/kernel/osrelease"),
             processor: line("model name").unwrap_or_else(|| "unknown".into()),
             cores: os::processors(),
-            memory_gib: (kib.unwrap_or(0.0) / 1024.0 / 1024.0 * 10.0).round() / 10.0,
+            memory_gib: (memory / f64::from(1 << 30) * 10.0).round() / 10.0,
             governor: if governor.is_empty() { "none".into() } else { governor },
             mitigations: mitigations(),
             hypervisor: line("flags")
@@ -65,10 +60,6 @@ impl Host {
             self.cores, self.processor, self.memory_gib, self.kernel, self.file_system, self.disk
         )
     }
-}
-
-fn read(path: &str) -> String {
-    fs::read_to_string(path).unwrap_or_default().trim().to_owned()
 }
 
 fn mitigations() -> Vec<String> {
@@ -96,16 +87,12 @@ fn disk(folder: &Path) -> String {
     let Some(queue) = queue.iter().find(|path| Path::new(path).is_dir()) else {
         return "a device without a queue".into();
     };
-    let fact = |name: &str| read(&format!("{queue}/{name}"));
+    let fact = |name: &str| os::fact(&format!("{queue}/{name}"));
     let kind = if fact("rotational") == "1" { "rotating" } else { "solid state" };
     let driver = fs::read_link(format!("{device}/device/driver"));
     let driver = driver.ok().and_then(|path| Some(path.file_name()?.to_str()?.to_owned()));
-    format!(
-        "{} ({kind}, {}, FUA {})",
-        driver.unwrap_or_else(|| "disk".into()),
-        fact("write_cache"),
-        fact("fua")
-    )
+    let driver = driver.unwrap_or_else(|| "disk".into());
+    format!("{driver} ({kind}, {}, FUA {})", fact("write_cache"), fact("fua"))
 }
 
 fn flags() -> String {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::latency::{Latencies, Summary};
+use crate::latency::{Latencies, Quantiles};
 use crate::os;
 
 const PERIOD: Duration = Duration::from_millis(5);
@@ -33,8 +33,8 @@ impl Jitter {
         Self { is_over, thread }
     }
 
-    pub fn stop(self) -> Summary {
+    pub fn stop(self) -> Quantiles {
         self.is_over.store(true, Ordering::Relaxed);
-        self.thread.join().map_or_else(|_| Summary::default(), |latencies| latencies.summary())
+        self.thread.join().map_or_else(|_| Quantiles::default(), |latencies| latencies.summary())
     }
 }

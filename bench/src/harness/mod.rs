@@ -14,7 +14,6 @@ mod folder;
 mod hlog;
 mod host;
 mod jitter;
-mod live;
 mod mailbox;
 mod null;
 mod outcome;
@@ -28,17 +27,17 @@ mod target;
 mod text;
 mod verify;
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use corelog_broker::config::Config;
-use corelog_broker::driver::{Broker, LocalCluster, StartError, StopSignal};
+use corelog_broker::driver::{Broker, StopSignal};
 
 use crate::brokers;
-use live::Live;
 use outcome::Outcome;
+use run::Progress;
 use scenario::{Fault, FaultKind, Scenario, shipped};
 use target::{Session, Target};
 
@@ -79,9 +78,6 @@ pub enum Command {
     Broker {
         #[arg(long)]
         config: PathBuf,
-        /// Run this many in one process, as `corelogd` does with the same option
-        #[arg(long)]
-        local_cluster: Option<usize>,
     },
 }
 
@@ -106,7 +102,7 @@ pub struct RunArguments {
 }
 
 /// Returns whether everything was as it should be.
-pub fn run(command: Command) -> io::Result<bool> {
+pub fn run(command: Command) -> Result<bool> {
     match command {
         Command::Run(arguments) => run_scenario(arguments),
         Command::Sweep(arguments) => sweep::run(&arguments),
@@ -121,7 +117,7 @@ pub fn run(command: Command) -> io::Result<bool> {
         }
         Command::Scenarios { name: Some(name) } => {
             let text = shipped::text(&name);
-            print!("{}", text.ok_or_else(|| io::Error::other(format!("no scenario {name}")))?);
+            print!("{}", text.with_context(|| format!("no scenario {name}"))?);
             Ok(true)
         }
         Command::Scenarios { name: None } => {
@@ -130,18 +126,17 @@ pub fn run(command: Command) -> io::Result<bool> {
             }
             Ok(true)
         }
-        Command::Broker { config, local_cluster } => serve(&config, local_cluster).map(|()| true),
+        Command::Broker { config } => serve(&config).map(|()| true),
     }
 }
 
-fn run_scenario(arguments: RunArguments) -> io::Result<bool> {
+fn run_scenario(arguments: RunArguments) -> Result<bool> {
     let RunArguments { scenario: name, target, scale, floor_seconds, out, freeze_at } = arguments;
     let mut scenario = scenario::read(&name)?.scaled(scale);
     if let Some(at_seconds) = freeze_at {
         scenario.faults = vec![Fault { what: FaultKind::Freeze, at_seconds, for_seconds: 1.0 }];
     }
-    let failed = |error| io::Error::other(format!("{name} with --scale {scale}: {error}"));
-    scenario.check().map_err(failed)?;
+    scenario.check().with_context(|| format!("{name} with --scale {scale}"))?;
     let out = out.unwrap_or_else(|| results_folder(&stem(&name)));
     let outcome = run_once(&scenario, &target, floor_seconds, &out)?;
     print!("{}\n{}\n", text::render(&outcome), out.join("report.html").display());
@@ -164,15 +159,16 @@ fn run_once(
     target: &Target,
     floor_seconds: f64,
     out: &Path,
-) -> io::Result<Outcome> {
-    target.check(scenario)?;
+) -> Result<Outcome> {
+    if !target.broker.is_empty() && !scenario.faults.is_empty() {
+        bail!(
+            "`faults` need brokers that this command starts: those of --broker cannot be stopped"
+        );
+    }
     let mut session = Session::start(target, scenario)?;
     let floor = floors::measure(scenario, session.folder(), floor_seconds)?;
-    let began = unix_seconds();
-    let live = Live::start(scenario.seconds);
-    let measured = session.measure(scenario, &live)?;
-    drop(live);
-    let outcome = session.outcome(scenario, &measured, floor, began)?;
+    let measured = session.measure(scenario, Progress::Shown)?;
+    let outcome = Outcome::new(&session, scenario, &measured, floor)?;
     folder::write(out, &outcome, &measured.series)?;
     Ok(outcome)
 }
@@ -181,23 +177,10 @@ fn unix_seconds() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs())
 }
 
-fn serve(config: &Path, local_cluster: Option<usize>) -> io::Result<()> {
-    let config = Config::parse(&std::fs::read_to_string(config)?).map_err(io::Error::other)?;
-    let signal = StopSignal::block();
-    let failed = |error: StartError| io::Error::other(error.to_string());
-    if let Some(count) = local_cluster {
-        let folder = config.data.first().cloned().unwrap_or_default();
-        let (cluster, signal) = signal.during(|| LocalCluster::start(&folder, count, &config));
-        let cluster = cluster.map_err(failed)?;
-        for (number, address) in (1..).zip(cluster.addresses()) {
-            println!("broker {number} listens on {address}.");
-        }
-        signal.wait();
-        cluster.stop();
-        return Ok(());
-    }
-    let (broker, signal) = signal.during(|| Broker::start(config));
-    let broker = broker.map_err(failed)?;
+fn serve(config: &Path) -> Result<()> {
+    let config = Config::parse(&std::fs::read_to_string(config)?)?;
+    let (broker, signal) = StopSignal::block().during(|| Broker::start(config));
+    let broker = broker?;
     println!("the broker listens on {}.", broker.address());
     signal.wait();
     broker.stop();

@@ -1,16 +1,20 @@
 //! Measures the harness against a server that only echoes: how many messages it can send and verify, and how much time
 //! it adds to a single one.
 
-use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::time::{Duration, Instant};
+use std::io::Read;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
 
 use super::drivers::null::{Null, serve};
-use super::run::{self, Measured, Unwatched};
+use super::run::{self, Measured, Progress};
 use super::scenario::Scenario;
 use super::target::Cores;
 use crate::conditions::{self, Watch};
-use crate::latency::{Latencies, median, show};
+use crate::floor::echo::round_trips;
+use crate::latency::{median, show};
+use crate::load::Span;
 use crate::os;
 use crate::report::thousands;
 use crate::schedule::Plan;
@@ -24,7 +28,7 @@ const BYTES: usize = 100;
 const ROUNDS: usize = 5;
 
 /// Returns whether both bounds are met.
-pub fn run(seconds: f64) -> io::Result<bool> {
+pub fn run(seconds: f64) -> Result<bool> {
     let cores = Cores::divide(1, 0);
     let (server, load) = (cores.broker[0], cores.load[0]);
     let address = serve(server)?;
@@ -41,7 +45,10 @@ pub fn run(seconds: f64) -> io::Result<bool> {
     }
     let (mut added, mut bare, mut with) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
-        let alone = round_trips(address, seconds / 2.0)?.at(0.5) as f64;
+        // The same bytes, with their length in front, without a harness.
+        let measured = Duration::from_secs_f64(seconds / 2.0);
+        let span = Span { warm_up: Duration::ZERO, measured };
+        let alone = round_trips(address, BYTES + 4, span)?.at(0.5) as f64;
         let through = closed_loop(address, 1, seconds / 2.0)?.totals.service.at(0.5) as f64;
         added.push(through - alone);
         bare.push(alone);
@@ -65,30 +72,14 @@ pub fn run(seconds: f64) -> io::Result<bool> {
     Ok(rate >= RATE_MIN && added <= ADDED_MAX)
 }
 
-fn closed_loop(address: SocketAddr, in_flight: u32, seconds: f64) -> io::Result<Measured> {
+fn closed_loop(address: SocketAddr, in_flight: u32, seconds: f64) -> Result<Measured> {
     let mut scenario = Scenario::new(Plan::Closed { in_flight }, seconds);
     scenario.warm_up_seconds = seconds * 0.2;
     scenario.messages.bytes = BYTES;
-    let measured = run::measure(&scenario, &Null::connect(address), None, 1, &Unwatched)?;
+    let measured = run::measure(&scenario, &Null::connect(address), None, 1, Progress::Hidden)?;
     let (result, counts) = (&measured.checked, measured.checked.total());
     if !result.is_clean() || counts.acknowledged == 0 || counts.unknown > 0 {
-        return Err(io::Error::other(format!("the echoes differ: {result:?}")));
+        bail!("the echoes differ: {result:?}");
     }
     Ok(measured)
-}
-
-/// The same bytes without a harness.
-fn round_trips(address: SocketAddr, seconds: f64) -> io::Result<Latencies> {
-    let mut socket = TcpStream::connect(address)?;
-    socket.set_nodelay(true)?;
-    let mut bytes = [7; BYTES + 4];
-    let mut latencies = Latencies::default();
-    let begin = Instant::now();
-    while begin.elapsed() < Duration::from_secs_f64(seconds) {
-        let sent = Instant::now();
-        socket.write_all(&bytes)?;
-        socket.read_exact(&mut bytes)?;
-        latencies.record(sent.elapsed());
-    }
-    Ok(latencies)
 }

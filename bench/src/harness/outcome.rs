@@ -1,21 +1,21 @@
 //! The stored result of a run: everything that a report contains, and no name of a host or a folder.
 
 use std::fs;
-use std::io;
 use std::path::Path;
 
+use anyhow::{Context, Result, ensure};
 use corelog_protocol::checksum;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 use super::drivers::About;
-use super::floors::{self, Floor, Quantiles};
+use super::floors::{self, Floor};
 use super::host::Host;
 use super::results::ShardStages;
 use super::run::{CatchUp, Measured};
-use super::scenario::{Level, Scenario};
-use super::target::{Label, Origin};
-use crate::latency::{Latencies, show};
+use super::scenario::Scenario;
+use super::target::{Origin, Session};
+use crate::latency::{Latencies, Quantiles, show};
 use crate::report::thousands;
 use crate::schedule::Plan;
 
@@ -173,8 +173,8 @@ impl Stages {
 impl Spread {
     fn of(latencies: &Latencies) -> Option<Self> {
         let summary = latencies.summary();
-        (summary.count > 0).then(|| Self {
-            count: summary.count,
+        (latencies.count() > 0).then(|| Self {
+            count: latencies.count(),
             mean: latencies.mean(),
             p50: summary.p50,
             p90: latencies.at(0.9),
@@ -187,46 +187,32 @@ impl Spread {
 }
 
 fn quantiles(histogram: &Histogram<u64>) -> Option<Quantiles> {
-    let at = |quantile| histogram.value_at_quantile(quantile);
-    let (p50, p99, p999, max) = (at(0.5), at(0.99), at(0.999), histogram.max());
-    (!histogram.is_empty()).then_some(Quantiles { p50, p99, p999, max })
+    (!histogram.is_empty()).then(|| Quantiles::of(histogram))
 }
 
 impl Outcome {
-    /// `began`: seconds since 1970.
     pub fn new(
+        session: &Session,
         scenario: &Scenario,
-        about: About,
-        brokers: &Label,
-        host: Host,
-        floor: Floor,
-        began: u64,
         measured: &Measured,
-    ) -> Self {
-        let machine = Machine {
-            steal_percent: measured.conditions.steal_percent,
-            busy_percent: measured.conditions.busy_percent,
-            others_percent: measured.others_percent,
-            load: measured.conditions.load,
-            jitter_p99_ns: measured.jitter.p99,
-            jitter_max_ns: measured.jitter.max,
-        };
-        let (is_disturbed, first_line) = disturbance(scenario, &machine);
+        floor: Floor,
+    ) -> Result<Self> {
+        let (brokers, machine) = (&session.label, measured.conditions);
         let is_open_loop = scenario.schedule.is_open();
         let figures = figures(scenario, measured);
-        Self {
+        Ok(Self {
             format: FORMAT,
-            first_line,
-            is_disturbed,
+            first_line: first_line(scenario, &machine),
+            is_disturbed: is_disturbed(scenario, &machine),
             is_open_loop,
             scenario: scenario.clone(),
-            about,
+            about: session.driver(scenario)?.about(),
             brokers: brokers.text.clone(),
             origin: brokers.origin,
             fingerprint: fingerprint(scenario, &brokers.settings),
             client_spins: scenario.messages.spin_us > 0,
-            began_unix_seconds: began,
-            host,
+            began_unix_seconds: measured.began,
+            host: Host::look(session.folder()),
             conditions: machine,
             verdict: checked(measured),
             intervals: intervals(measured, is_open_loop),
@@ -236,7 +222,7 @@ impl Outcome {
             ratios: ratios(scenario, &figures, &floor),
             figures,
             floor: Some(floor),
-        }
+        })
     }
 
     /// Whether every message was verified, and every reader was complete.
@@ -244,29 +230,26 @@ impl Outcome {
         self.verdict.is_clean
     }
 
-    pub fn read(folder: &Path) -> io::Result<Self> {
+    pub fn read(folder: &Path) -> Result<Self> {
         let path = folder.join("result.json");
-        let named = |error: String| io::Error::other(format!("{}: {error}", path.display()));
-        let text = fs::read_to_string(&path).map_err(|error| named(error.to_string()))?;
-        let outcome: Self =
-            serde_json::from_str(&text).map_err(|error| named(error.to_string()))?;
-        match outcome.format {
-            FORMAT => Ok(outcome),
-            other => Err(named(format!("its format is {other}, and this bench reads {FORMAT}"))),
-        }
+        let name = || path.display().to_string();
+        let text = fs::read_to_string(&path).with_context(name)?;
+        let outcome @ Self { format, .. } = serde_json::from_str(&text).with_context(name)?;
+        ensure!(format == FORMAT, "{} has format {format}, and this bench reads {FORMAT}", name());
+        Ok(outcome)
     }
 }
 
 /// Whether the machine was outside of the scenario's bounds.
-pub fn is_disturbed(scenario: &Scenario, steal: f64, others: Option<f64>, jitter_ns: u64) -> bool {
+pub fn is_disturbed(scenario: &Scenario, machine: &Machine) -> bool {
     let bounds = &scenario.bounds;
-    steal > bounds.steal_percent
-        || others.is_some_and(|percent| percent > bounds.others_percent)
-        || jitter_ns > bounds.jitter_us * 1_000
+    machine.steal_percent > bounds.steal_percent
+        || machine.others_percent.is_some_and(|percent| percent > bounds.others_percent)
+        || machine.jitter_p99_ns > bounds.jitter_us * 1_000
 }
 
-/// Whether the run was disturbed, and the first line of its report.
-fn disturbance(scenario: &Scenario, machine: &Machine) -> (bool, String) {
+/// The first line of a report: whether the run was disturbed.
+fn first_line(scenario: &Scenario, machine: &Machine) -> String {
     let &Machine { steal_percent: steal, others_percent: others, jitter_p99_ns: jitter, .. } =
         machine;
     let bounds = &scenario.bounds;
@@ -279,14 +262,11 @@ fn disturbance(scenario: &Scenario, machine: &Machine) -> (bool, String) {
         jitter / 1_000,
         bounds.jitter_us
     );
-    match is_disturbed(scenario, steal, others, jitter) {
-        true => (
-            true,
-            format!(
-                "DISTURBED by the machine: {facts}. Tails say more about the machine than about the broker."
-            ),
+    match is_disturbed(scenario, machine) {
+        true => format!(
+            "DISTURBED by the machine: {facts}. Tails say more about the machine than about the broker."
         ),
-        false => (false, format!("Quiet machine: {facts}.")),
+        false => format!("Quiet machine: {facts}."),
     }
 }
 
@@ -419,11 +399,9 @@ fn ratios(scenario: &Scenario, figures: &Figures, floor: &Floor) -> Vec<Ratio> {
         ]);
     }
     let round_trip = floor.round_trip.p50;
-    let (least, of) = match scenario.messages.level {
-        Level::LeaderDurable | Level::QuorumDurable => {
-            (round_trip + floor.commit.p50, "one round trip and one flushed block, p50")
-        }
-        Level::LeaderMemory | Level::QuorumMemory => (round_trip, "one round trip, p50"),
+    let (least, of) = match scenario.messages.level.is_durable() {
+        true => (round_trip + floor.commit.p50, "one round trip and one flushed block, p50"),
+        false => (round_trip, "one round trip, p50"),
     };
     ratios.push(time("service time p50", figures.service.p50, least, of));
     if let Some(end_to_end) = &figures.end_to_end {

@@ -29,19 +29,13 @@ impl Ratio {
     pub fn of_pairs(pairs: &[(f64, f64)], seed: u64) -> Option<Self> {
         let logs: Vec<f64> =
             pairs.iter().filter(|(a, b)| *a > 0.0 && *b > 0.0).map(|(a, b)| (b / a).ln()).collect();
-        Self::of_logs(&trimmed(logs), seed)
-    }
-
-    fn of_logs(logs: &[f64], seed: u64) -> Option<Self> {
+        let logs = &trimmed(logs);
         if logs.len() < 3 {
             return None;
         }
         let mut random = Random::new(seed);
-        let draws = (0..DRAWS).map(|_| draw(logs, &mut random)).collect();
-        Some(Self::of_draws(mean(logs), draws, logs.len()))
-    }
-
-    fn of_draws(middle: f64, mut draws: Vec<f64>, pairs: usize) -> Self {
+        let (middle, pairs) = (mean(logs), logs.len());
+        let mut draws: Vec<f64> = (0..DRAWS).map(|_| draw(logs, &mut random)).collect();
         draws.sort_by(f64::total_cmp);
         let at = |share: f64| draws[((draws.len() - 1) as f64 * share) as usize];
         // Resampling few pairs underestimates their variance. So the interval is wider, by as much as Student's t is.
@@ -49,7 +43,7 @@ impl Ratio {
         let wider =
             (1.0 + 1.91 / freedom + 2.4 / freedom.powi(2)) * (pairs as f64 / freedom).sqrt();
         let end = |share: f64| (middle + (at(share) - middle) * wider).exp();
-        Self { low: end(TAIL), middle: middle.exp(), high: end(1.0 - TAIL), pairs }
+        Some(Self { low: end(TAIL), middle: middle.exp(), high: end(1.0 - TAIL), pairs })
     }
 
     /// Whether the interval excludes every ratio near 1.

@@ -1,17 +1,17 @@
 //! Finds the highest rate that meets an objective, by bisection. Each trial has a constant rate and new topics; the
 //! brokers stay the same.
 
-use std::io;
 use std::path::PathBuf;
 
+use anyhow::Result;
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
 use super::outcome::Outcome;
-use super::run::{Measured, Unwatched};
+use super::run::{Measured, Progress};
 use super::scenario::{self, Scenario};
 use super::target::{Session, Target};
-use super::{floors, folder, page, results_folder, stem, unix_seconds};
+use super::{floors, folder, page, results_folder, stem};
 use crate::latency::show;
 use crate::report::{Table, thousands};
 use crate::schedule::Plan;
@@ -23,33 +23,24 @@ pub struct Objective {
     pub nanos: u64,
 }
 
-impl std::str::FromStr for Objective {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("`{text}` is no objective: write it as \"p99 < 2ms\"");
-        let (name, bound) = text.split_once('<').ok_or_else(wrong)?;
-        let percent: f64 =
-            name.trim().strip_prefix('p').ok_or_else(wrong)?.parse().map_err(|_| wrong())?;
-        let bound = bound.trim();
-        let at =
-            bound.find(|letter: char| letter.is_alphabetic() || letter == 'µ').ok_or_else(wrong)?;
-        let (number, unit) = bound.split_at(at);
-        let unit = match unit.trim() {
-            "us" | "µs" => 1e3,
-            "ms" => 1e6,
-            "s" => 1e9,
-            _ => return Err(wrong()),
-        };
-        let number: f64 = number.trim().parse().map_err(|_| wrong())?;
-        if !(percent > 0.0 && percent < 100.0 && number > 0.0) {
-            return Err(wrong());
-        }
-        Ok(Self { quantile: percent / 100.0, nanos: (number * unit) as u64 })
-    }
-}
-
 impl Objective {
+    fn parse(text: &str) -> Result<Self, String> {
+        let parse = || {
+            let (percent, bound) = text.trim().strip_prefix('p')?.split_once('<')?;
+            let (number, unit) = bound.split_at(bound.find(char::is_alphabetic)?);
+            let unit = match unit {
+                "us" | "µs" => 1e3,
+                "ms" => 1e6,
+                "s" => 1e9,
+                _ => return None,
+            };
+            let percent: f64 = percent.trim().parse().ok().filter(|it| *it > 0.0 && *it < 100.0)?;
+            let number: f64 = number.trim().parse().ok().filter(|it| *it > 0.0)?;
+            Some(Self { quantile: percent / 100.0, nanos: (number * unit) as u64 })
+        };
+        parse().ok_or_else(|| format!("`{text}` is no objective: write it as \"p99 < 2ms\""))
+    }
+
     fn show(&self) -> String {
         format!("p{} < {}", (self.quantile * 1e5).round() / 1e3, show(self.nanos))
     }
@@ -60,7 +51,7 @@ pub struct Arguments {
     /// TOML file, or name of a shipped scenario: everything but its schedule is used
     scenario: String,
     /// Bound of response times, such as "p99 < 2ms"
-    #[arg(long)]
+    #[arg(long, value_parser = Objective::parse)]
     objective: Objective,
     /// Lowest rate, per second
     #[arg(long, default_value_t = 1_000.0)]
@@ -108,7 +99,7 @@ struct Report<'a> {
 }
 
 /// Returns whether a rate meets the objective, and nothing was lost at any rate.
-pub fn run(arguments: &Arguments) -> io::Result<bool> {
+pub fn run(arguments: &Arguments) -> Result<bool> {
     let scenario = &scenario::read(&arguments.scenario)?;
     let out = arguments.out.clone();
     let out =
@@ -117,12 +108,11 @@ pub fn run(arguments: &Arguments) -> io::Result<bool> {
     let floor = floors::measure(scenario, session.folder(), arguments.floor_seconds)?;
     println!("{}: the highest rate with {}", scenario.title, arguments.objective.show());
     let mut trials = Vec::new();
-    let mut best: Option<(Scenario, Measured, u64)> = None;
+    let mut best: Option<(Scenario, Measured)> = None;
     let mut is_clean = true;
-    let mut attempt = |rate: f64| -> io::Result<bool> {
+    let mut attempt = |rate: f64| -> Result<bool> {
         let scenario = at_rate(scenario, rate, arguments.seconds);
-        let began = unix_seconds();
-        let measured = session.measure(&scenario, &Unwatched)?;
+        let measured = session.measure(&scenario, Progress::Hidden)?;
         is_clean &= measured.checked.is_clean();
         let trial = judge(&scenario, &measured, rate, arguments.objective);
         eprintln!(
@@ -135,7 +125,7 @@ pub fn run(arguments: &Arguments) -> io::Result<bool> {
         let meets = trial.meets;
         trials.push(trial);
         if meets {
-            best = Some((scenario, measured, began));
+            best = Some((scenario, measured));
         }
         Ok(meets)
     };
@@ -143,7 +133,7 @@ pub fn run(arguments: &Arguments) -> io::Result<bool> {
     let found = bisect(arguments.from, arguments.to, within, &mut attempt)?;
     trials.sort_by(|a, b| a.offered.total_cmp(&b.offered));
     let outcome =
-        best.map(|(scenario, measured, began)| session.outcome(&scenario, &measured, floor, began));
+        best.map(|(scenario, measured)| Outcome::new(&session, &scenario, &measured, floor));
     let outcome = outcome.transpose()?;
     let report = Report {
         objective: arguments.objective.show(),
@@ -152,11 +142,12 @@ pub fn run(arguments: &Arguments) -> io::Result<bool> {
         at_the_best: outcome.as_ref(),
     };
     let conclusion = conclusion(arguments, found);
-    let page = render(&scenario.title, &conclusion, &report, arguments.objective);
-    folder::write_report(&out, "sweep.json", &report, &page)?;
-    let mut table = Table::new(&HEADINGS.join("|"));
+    let mut table =
+        Table::new("offered/s | acknowledged/s | p50 | p99 | objective's | meets it | steal");
     trials.iter().for_each(|trial| table.row(row(trial, arguments.objective)));
-    print!("{}", table.show());
+    let page = render(&scenario.title, &conclusion, &report, &table);
+    folder::write_report(&out, "sweep.json", &report, &page)?;
+    print!("{table}");
     if let Some(outcome) = &outcome {
         println!("At the best rate: {}", outcome.first_line);
     }
@@ -173,25 +164,17 @@ fn bisect(
     from: f64,
     to: f64,
     within: f64,
-    attempt: &mut dyn FnMut(f64) -> io::Result<bool>,
-) -> io::Result<Option<f64>> {
+    attempt: &mut dyn FnMut(f64) -> Result<bool>,
+) -> Result<Option<f64>> {
     if !attempt(from)? {
         return Ok(None);
     }
-    let (mut good, mut bad) = (from, None);
-    while bad.is_none() && good < to {
-        let next = (good * 2.0).min(to);
+    let (mut good, mut bad) = (from, f64::INFINITY);
+    while good < to && bad / good > 1.0 + within {
+        let next = if bad.is_finite() { f64::midpoint(good, bad) } else { (good * 2.0).min(to) };
         match attempt(next)? {
             true => good = next,
-            false => bad = Some(next),
-        }
-    }
-    let Some(mut bad) = bad else { return Ok(Some(good)) };
-    while bad / good > 1.0 + within {
-        let middle = f64::midpoint(good, bad);
-        match attempt(middle)? {
-            true => good = middle,
-            false => bad = middle,
+            false => bad = next,
         }
     }
     Ok(Some(good))
@@ -202,11 +185,7 @@ fn at_rate(scenario: &Scenario, per_second: f64, seconds: f64) -> Scenario {
         Plan::Poisson { .. } => Plan::Poisson { per_second },
         _ => Plan::Constant { per_second },
     };
-    let mut scenario =
-        Scenario { schedule, seconds, warm_up_seconds: seconds * 0.2, ..scenario.clone() };
-    scenario.faults.clear();
-    scenario.readers.catch_up = 0;
-    scenario
+    Scenario { schedule, ..scenario.as_trial(seconds) }
 }
 
 fn judge(scenario: &Scenario, measured: &Measured, offered: f64, objective: Objective) -> Trial {
@@ -225,9 +204,6 @@ fn judge(scenario: &Scenario, measured: &Measured, offered: f64, objective: Obje
         steal_percent: measured.conditions.steal_percent,
     }
 }
-
-const HEADINGS: [&str; 7] =
-    ["offered/s", "acknowledged/s", "p50", "p99", "objective's", "meets it", "steal"];
 
 fn row(trial: &Trial, objective: Objective) -> [String; 7] {
     let meets = match (trial.meets, trial.fell_behind) {
@@ -258,7 +234,7 @@ fn conclusion(arguments: &Arguments, found: Option<f64>) -> String {
     }
 }
 
-fn render(title: &str, conclusion: &str, report: &Report<'_>, objective: Objective) -> String {
+fn render(title: &str, conclusion: &str, report: &Report<'_>, table: &Table) -> String {
     let trials = report.trials;
     let points =
         |pick: fn(&Trial) -> f64| trials.iter().map(|trial| (trial.offered, pick(trial))).collect();
@@ -270,8 +246,7 @@ fn render(title: &str, conclusion: &str, report: &Report<'_>, objective: Objecti
         page::latency_by_load(points(|trial| trial.p50 as f64), points(|trial| trial.p99 as f64))
             .render()
     );
-    let rows: Vec<_> = trials.iter().map(|trial| row(trial, objective).into()).collect();
-    body += &page::table(&HEADINGS, &rows);
+    body += &page::table(table);
     if let Some(outcome) = report.at_the_best {
         body += "<h2>The run at that rate</h2>\n";
         body += &page::body(outcome);
@@ -285,11 +260,11 @@ mod tests {
 
     #[test]
     fn an_objective_is_parsed_and_shown() {
-        let objective: Objective = "p99 < 2ms".parse().unwrap();
+        let objective = Objective::parse("p99 < 2ms").unwrap();
         assert_eq!(objective, Objective { quantile: 0.99, nanos: 2_000_000 });
-        assert_eq!("p99.9<250 µs".parse::<Objective>().unwrap().show(), "p99.9 < 250 µs");
+        assert_eq!(Objective::parse("p99.9<250 µs").unwrap().show(), "p99.9 < 250 µs");
         for wrong in ["p99", "99 < 2ms", "p99 < 2", "p100 < 1s", "p50 < 3 hours"] {
-            assert!(wrong.parse::<Objective>().unwrap_err().contains("p99 < 2ms"), "{wrong}");
+            assert!(Objective::parse(wrong).unwrap_err().contains("p99 < 2ms"), "{wrong}");
         }
     }
 

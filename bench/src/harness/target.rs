@@ -1,9 +1,9 @@
 //! The brokers to measure, from the command line: started for the run, or already running.
 
-use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, Result, bail};
 use clap::Args;
 use corelog_broker::config::Config;
 use corelog_protocol::checksum::crc32c;
@@ -11,10 +11,7 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
 use super::drivers::{self, Driver};
-use super::floors::Floor;
-use super::host::Host;
-use super::outcome::Outcome;
-use super::run::{self, Measured, Watcher};
+use super::run::{self, Measured, Progress};
 use super::scenario::Scenario;
 use crate::brokers::{Brokers, Program, all_cores};
 use crate::{os, place};
@@ -33,6 +30,9 @@ pub struct Target {
     /// Kind of broker
     #[arg(long, value_enum, default_value_t)]
     pub driver: Kind,
+    /// Environment variables of the brokers that are started.
+    #[arg(skip)]
+    pub variables: Vec<(String, String)>,
 }
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,31 +57,15 @@ impl Kind {
 
     /// # Errors
     /// If this build does not include the driver.
-    fn check(self) -> io::Result<()> {
+    fn check(self) -> Result<()> {
         let feature = match self {
             Self::Nats if !cfg!(feature = "nats") => "nats",
             Self::Redis if !cfg!(feature = "redis") => "redis",
             _ => return Ok(()),
         };
-        Err(io::Error::other(format!(
+        bail!(
             "--driver {feature}: this bench was built without it; build it with --features {feature}"
-        )))
-    }
-}
-
-impl Target {
-    /// Whether the scenario can run against these brokers.
-    pub fn check(&self, scenario: &Scenario) -> io::Result<()> {
-        if !self.broker.is_empty() && !scenario.faults.is_empty() {
-            return Err(io::Error::other(
-                "`faults` need brokers that this command starts: those of --broker cannot be stopped",
-            ));
-        }
-        Ok(())
-    }
-
-    fn program(&self) -> Program {
-        self.binary.clone().map_or(Program::Linked, Program::Binary)
+        )
     }
 }
 
@@ -134,7 +118,7 @@ pub struct Session {
     /// `None`: they were already running.
     brokers: Option<Brokers>,
     addresses: Vec<SocketAddr>,
-    label: Label,
+    pub label: Label,
     /// Seed of the next run, also part of its topic names.
     seed: u64,
     // Last: the brokers end before their folder is removed.
@@ -142,74 +126,44 @@ pub struct Session {
 }
 
 impl Session {
-    pub fn start(target: &Target, scenario: &Scenario) -> io::Result<Self> {
-        Self::start_program(target, &target.program(), &[], scenario)
-    }
-
-    /// `program`: instead of the target's, with these environment variables.
-    pub fn start_program(
-        target: &Target,
-        program: &Program,
-        variables: &[(String, String)],
-        scenario: &Scenario,
-    ) -> io::Result<Self> {
+    pub fn start(target: &Target, scenario: &Scenario) -> Result<Self> {
         target.driver.check()?;
         let folder = place::temporary_folder(target.dir.as_deref())?;
         if target.driver != Kind::Corelog && target.broker.is_empty() {
-            return Err(io::Error::other(
-                "--driver needs a broker that runs already: --broker HOST:PORT",
-            ));
+            bail!("--driver needs a broker that runs already: --broker HOST:PORT");
         }
         let (brokers, addresses, label) = if target.broker.is_empty() {
-            let (brokers, label) = start_brokers(program, variables, scenario, folder.path())?;
+            let (brokers, label) = start_brokers(target, scenario, folder.path())?;
             let addresses = brokers.addresses();
             (Some(brokers), addresses, label)
         } else {
-            let addresses = resolve(&target.broker)?;
+            let addresses =
+                target.broker.iter().map(|name| resolve(name)).collect::<Result<Vec<_>>>()?;
             let text = format!("{} address(es) that were given", addresses.len());
             let label = Label { origin: Origin::Given, text, settings: String::new() };
             (None, addresses, label)
         };
         // Brokers that were already running may have topics of other runs.
-        let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-        let seed = now.map_or(1, |time| time.as_nanos() as u64) & 0xffff_ffff_ffff;
+        let seed = crate::seed_from_clock() & 0xffff_ffff_ffff;
         Ok(Self { kind: target.driver, brokers, addresses, label, seed, folder })
     }
 
-    pub fn measure(&mut self, scenario: &Scenario, watcher: &dyn Watcher) -> io::Result<Measured> {
+    pub fn measure(&mut self, scenario: &Scenario, progress: Progress) -> Result<Measured> {
         self.seed += 1;
         let driver = self.driver(scenario)?;
-        run::measure(scenario, &*driver, self.brokers.as_mut(), self.seed, watcher)
-    }
-
-    /// The result to store. `began`: seconds since 1970.
-    pub fn outcome(
-        &self,
-        scenario: &Scenario,
-        measured: &Measured,
-        floor: Floor,
-        began: u64,
-    ) -> io::Result<Outcome> {
-        let about = self.driver(scenario)?.about();
-        let host = Host::look(self.folder());
-        Ok(Outcome::new(scenario, about, &self.label, host, floor, began, measured))
+        run::measure(scenario, &*driver, self.brokers.as_mut(), self.seed, progress)
     }
 
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    fn driver(&self, scenario: &Scenario) -> io::Result<Box<dyn Driver>> {
-        #[cfg(any(feature = "nats", feature = "redis"))]
-        let first = || {
-            let first = self.addresses.first().copied();
-            first.ok_or_else(|| io::Error::other("--broker has no address"))
-        };
+    pub fn driver(&self, scenario: &Scenario) -> Result<Box<dyn Driver>> {
         Ok(match self.kind {
             #[cfg(feature = "nats")]
-            Kind::Nats => Box::new(drivers::nats::Nats::connect(first()?)?),
+            Kind::Nats => Box::new(drivers::nats::Nats::connect(self.addresses[0])?),
             #[cfg(feature = "redis")]
-            Kind::Redis => Box::new(drivers::redis::Redis::connect(first()?)?),
+            Kind::Redis => Box::new(drivers::redis::Redis::connect(self.addresses[0])?),
             // `Kind::check` has refused the drivers that this build lacks.
             _ => Box::new(drivers::corelog::Corelog::connect(&self.addresses, &scenario.messages)?),
         })
@@ -217,21 +171,16 @@ impl Session {
 }
 
 /// Starts the brokers of a scenario, and pins this thread, which starts the load, to the remaining cores.
-fn start_brokers(
-    program: &Program,
-    variables: &[(String, String)],
-    scenario: &Scenario,
-    folder: &Path,
-) -> io::Result<(Brokers, Label)> {
+fn start_brokers(target: &Target, scenario: &Scenario, folder: &Path) -> Result<(Brokers, Label)> {
+    let program = target.binary.clone().map_or(Program::Linked, Program::Binary);
     let wanted = &scenario.broker;
     let cores = Cores::divide(wanted.count, wanted.shards);
-    let failed = |error: String| io::Error::other(format!("`broker.settings`: {error}"));
-    let text = toml::to_string(&wanted.settings).map_err(|error| failed(error.to_string()))?;
-    let mut config = Config::parse(&text).map_err(|error| failed(error.to_string()))?;
+    let mut config =
+        Config::parse(&toml::to_string(&wanted.settings)?).context("`broker.settings`")?;
     if !wanted.settings.contains_key("free_bytes_min") {
         config.free_bytes_min = 0;
     }
-    let settings = toml::to_string(&config).map_err(io::Error::other)?;
+    let settings = toml::to_string(&config)?;
     config.shards = match wanted.shards {
         0 if wanted.count > 1 => 1,
         0 => cores.broker.len(),
@@ -239,11 +188,11 @@ fn start_brokers(
     };
     let mut brokers = Brokers::new(program.clone(), folder, wanted.count, &config)?;
     for at in brokers.members() {
-        brokers.set_variables(at, variables);
+        brokers.set_variables(at, &target.variables);
     }
     brokers.start_all()?;
     os::pin_to_any(&cores.load)?;
-    let (origin, name) = match program {
+    let (origin, name) = match &program {
         Program::Linked => (Origin::Linked, "the broker that is linked into the bench".to_owned()),
         Program::Binary(path) => {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -258,13 +207,7 @@ fn start_brokers(
     Ok((brokers, Label { origin, text, settings }))
 }
 
-fn resolve(names: &[String]) -> io::Result<Vec<SocketAddr>> {
-    let mut addresses = Vec::new();
-    for name in names {
-        let found = name
-            .to_socket_addrs()
-            .map_err(|error| io::Error::other(format!("--broker {name}: {error}")))?;
-        addresses.extend(found.take(1));
-    }
-    Ok(addresses)
+fn resolve(name: &str) -> Result<SocketAddr> {
+    let mut found = name.to_socket_addrs().with_context(|| format!("--broker {name}"))?;
+    found.next().with_context(|| format!("--broker {name} has no address"))
 }

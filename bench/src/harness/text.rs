@@ -1,6 +1,6 @@
 //! A result in the terminal: first whether the machine was quiet, last whether every message was verified.
 
-use super::outcome::{Outcome, Spread, Stages};
+use super::outcome::{Outcome, Ratio, Spread, Stages};
 use crate::latency::show;
 use crate::report::{Table, thousands};
 
@@ -13,25 +13,13 @@ pub fn render(outcome: &Outcome) -> String {
     let mut text = format!("{}\n\n{} ({kind})\n", outcome.first_line, outcome.scenario.title);
     text += &format!("{} {}, {}\n", outcome.about.name, outcome.about.version, outcome.brokers);
     text += &format!("an acknowledgment means {}\n", outcome.about.ack);
-    text +=
-        &format!("{}\n\n{}\n{}\n", outcome.host.describe(), times(outcome).show(), rates(outcome));
+    text += &format!("{}\n\n{}\n{}\n", outcome.host.describe(), times(outcome), rates(outcome));
     unsent(outcome).iter().for_each(|sentence| text += &format!("{sentence}\n"));
     if !outcome.is_open_loop {
         text += &format!("\n{CLOSED}\n");
     }
     if !outcome.ratios.is_empty() {
-        let mut table =
-            Table::new("beside the floor of the same run | result | floor | ratio | floor is");
-        for ratio in &outcome.ratios {
-            table.row([
-                ratio.what.clone(),
-                ratio.value.clone(),
-                ratio.floor.clone(),
-                format!("{:.2}", ratio.ratio),
-                ratio.of.clone(),
-            ]);
-        }
-        text += &format!("\n{}", table.show());
+        text += &format!("\n{}", ratios(outcome));
     }
     for of in &outcome.stages {
         let mut table = Table::new("stage | mean | p50 | p99 | share");
@@ -44,15 +32,15 @@ pub fn render(outcome: &Outcome) -> String {
                 format!("{:.0} %", stage.mean_ns * 100.0 / of.service_mean_ns.max(1.0)),
             ]);
         }
-        text += &format!("\n{}", table.show());
+        text += &format!("\n{table}");
     }
     longest_stages(outcome).iter().for_each(|sentence| text += &format!("{sentence}\n"));
     catch_up(outcome).iter().for_each(|sentence| text += &format!("\n{sentence}"));
     text + &format!("\n{}\n", verification(outcome))
 }
 
-/// Rows of the table of times: name and distribution.
-pub fn spreads(outcome: &Outcome) -> Vec<(&'static str, &Spread)> {
+/// The distributions of all times that the run has.
+pub fn times(outcome: &Outcome) -> Table {
     let figures = &outcome.figures;
     let rows = [
         ("response, from the intended time", figures.response.as_ref()),
@@ -60,20 +48,21 @@ pub fn spreads(outcome: &Outcome) -> Vec<(&'static str, &Spread)> {
         ("producer to reader, from the intended time", figures.end_to_end.as_ref()),
         ("part of the response: the sender was late", figures.lag.as_ref()),
     ];
-    rows.into_iter().filter_map(|(name, spread)| Some((name, spread?))).collect()
-}
-
-/// Count, p50, p90, p99, p99.9 and maximum.
-pub fn cells(spread: &Spread) -> [String; 6] {
-    let Spread { count, p50, p90, p99, p999, max, .. } = *spread;
-    [thousands(count as f64), show(p50), show(p90), show(p99), show(p999), show(max)]
-}
-
-fn times(outcome: &Outcome) -> Table {
     let mut table = Table::new("time | count | p50 | p90 | p99 | p99.9 | max");
-    for (name, spread) in spreads(outcome) {
-        let [count, p50, p90, p99, p999, max] = cells(spread);
-        table.row([name.into(), count, p50, p90, p99, p999, max]);
+    for (name, spread) in rows {
+        let Some(&Spread { count, p50, p90, p99, p999, max, .. }) = spread else { continue };
+        let [p50, p90, p99, p999, max] = [p50, p90, p99, p999, max].map(show);
+        table.row([name.into(), thousands(count as f64), p50, p90, p99, p999, max]);
+    }
+    table
+}
+
+/// The figures of the run beside those of the floor.
+pub fn ratios(outcome: &Outcome) -> Table {
+    let mut table =
+        Table::new("beside the floor of the same run | result | floor | ratio | floor is");
+    for Ratio { what, value, floor, of, ratio } in outcome.ratios.iter().cloned() {
+        table.row([what, value, floor, format!("{ratio:.2}"), of]);
     }
     table
 }

@@ -5,17 +5,17 @@
 //! differ by more than two sides that are measured in turns, for example by where their files are on the disk. Such
 //! differences count as noise ([`figures`]).
 
-use std::io;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Result, bail, ensure};
 use clap::Args;
 
-use super::outcome::{Interval, Outcome};
+use super::outcome::{Interval, Outcome, Spread};
 use super::ratio::Ratio;
 use super::scenario::{self, Scenario};
 use super::target::{Origin, Target};
 use super::{results_folder, run_once, text};
-use crate::latency::show;
+use crate::latency::{Quantiles, show};
 use crate::report::thousands;
 
 #[derive(Args, Debug)]
@@ -33,11 +33,11 @@ pub struct Arguments {
 }
 
 /// Returns whether every message was verified, and no figure differs.
-pub fn run(arguments: &Arguments) -> io::Result<bool> {
+pub fn run(arguments: &Arguments) -> Result<bool> {
     let Arguments { result, target, floor_seconds, out } = arguments;
     let before = Outcome::read(result)?;
     let scenario = scenario_of(result, &before)?;
-    check_target(&before, target).map_err(io::Error::other)?;
+    check_target(&before, target)?;
     let out = out.clone().unwrap_or_else(|| results_folder("verify"));
     let now = run_once(&scenario, target, *floor_seconds, &out)?;
     print!("{}", text::render(&now));
@@ -60,40 +60,37 @@ pub fn run(arguments: &Arguments) -> io::Result<bool> {
 }
 
 /// The scenario of a stored result, with its trace.
-fn scenario_of(stored: &Path, before: &Outcome) -> io::Result<Scenario> {
+fn scenario_of(stored: &Path, before: &Outcome) -> Result<Scenario> {
     let path = stored.join("scenario.toml");
     let scenario = scenario::read(&path.to_string_lossy())?;
     // The trace is in a file of its own, and not in the result.
     let of_result = Scenario { trace: scenario.trace.clone(), ..before.scenario.clone() };
-    if of_result != scenario {
-        return Err(io::Error::other(format!(
-            "{}: this is not the scenario of the result.json beside it",
-            path.display()
-        )));
-    }
+    ensure!(
+        of_result == scenario,
+        "{}: this is not the scenario of the result.json beside it",
+        path.display()
+    );
     Ok(scenario)
 }
 
 /// The target must have the same kind of brokers. Those that this program cannot start must be named again.
-fn check_target(before: &Outcome, target: &Target) -> Result<(), String> {
+fn check_target(before: &Outcome, target: &Target) -> Result<()> {
     let driver = target.driver.name();
-    if before.about.name != driver {
-        return Err(format!(
-            "the stored run measured {}, and this one would measure {driver}: choose it with --driver",
-            before.about.name
-        ));
-    }
+    ensure!(
+        before.about.name == driver,
+        "the stored run measured {}, and this one would measure {driver}: choose it with --driver",
+        before.about.name
+    );
     if before.origin == Origin::Given && target.broker.is_empty() {
-        return Err(
+        bail!(
             "the brokers of the stored run were already running: name them with --broker HOST:PORT"
-                .into(),
         );
     }
     if before.origin == Origin::Binary && target.binary.is_none() && target.broker.is_empty() {
-        return Err(format!(
+        bail!(
             "the stored run measured another program ({}): name it with --binary PATH",
             before.brokers
-        ));
+        );
     }
     Ok(())
 }
@@ -110,51 +107,40 @@ struct Figure {
     name: &'static str,
     /// Share by which two quiet runs of the same broker may differ.
     noise: f64,
-    of_interval: fn(&Interval) -> Option<f64>,
-    of_run: fn(&Outcome) -> Option<f64>,
+    of: fn(&Interval) -> Option<f64>,
     show: fn(f64) -> String,
 }
 
 fn figures(is_open: bool) -> Vec<Figure> {
-    let nanos: fn(f64) -> String = |value| show(value as u64);
-    let mut list = vec![Figure {
+    let rate = Figure {
         name: "Acknowledged per second",
         // In an open loop the schedule determines it.
         noise: if is_open { 0.03 } else { 0.15 },
-        of_interval: |it| Some(it.acknowledged_per_second),
-        of_run: |outcome| Some(outcome.figures.per_second),
-        show: |value| thousands(value),
-    }];
-    let time =
-        |name, noise, of_interval, of_run| Figure { name, noise, of_interval, of_run, show: nanos };
-    if !is_open {
-        list.push(time(
-            "Service time p50",
-            0.2,
-            |it| Some(it.service?.p50 as f64),
-            |outcome| Some(outcome.figures.service.p50 as f64),
-        ));
-        return list;
+        of: |it| Some(it.acknowledged_per_second),
+        show: thousands,
+    };
+    let time = |name, noise, of| Figure { name, noise, of, show: |nanos| show(nanos as u64) };
+    match is_open {
+        true => vec![
+            rate,
+            time("Response time p50", 0.2, |it| Some(it.response?.p50 as f64)),
+            time("Response time p99", 0.5, |it| Some(it.response?.p99 as f64)),
+            time("Producer to reader p50", 0.2, |it| Some(it.end_to_end?.p50 as f64)),
+        ],
+        false => vec![rate, time("Service time p50", 0.2, |it| Some(it.service?.p50 as f64))],
     }
-    list.push(time(
-        "Response time p50",
-        0.2,
-        |it| Some(it.response?.p50 as f64),
-        |outcome| Some(outcome.figures.response.as_ref()?.p50 as f64),
-    ));
-    list.push(time(
-        "Response time p99",
-        0.5,
-        |it| Some(it.response?.p99 as f64),
-        |outcome| Some(outcome.figures.response.as_ref()?.p99 as f64),
-    ));
-    list.push(time(
-        "Producer to reader p50",
-        0.2,
-        |it| Some(it.end_to_end?.p50 as f64),
-        |outcome| Some(outcome.figures.end_to_end.as_ref()?.p50 as f64),
-    ));
-    list
+}
+
+/// The figures of a whole run, as if it were one interval.
+fn whole(Outcome { figures, .. }: &Outcome) -> Interval {
+    let quantiles = |&Spread { p50, p99, p999, max, .. }| Quantiles { p50, p99, p999, max };
+    Interval {
+        acknowledged_per_second: figures.per_second,
+        response: figures.response.as_ref().map(quantiles),
+        service: Some(quantiles(&figures.service)),
+        end_to_end: figures.end_to_end.as_ref().map(quantiles),
+        ..Interval::default()
+    }
 }
 
 fn compare(before: &Outcome, now: &Outcome) -> Vec<Finding> {
@@ -176,7 +162,7 @@ fn compare(before: &Outcome, now: &Outcome) -> Vec<Finding> {
 
 fn compare_figure(figure: &Figure, before: &Outcome, now: &Outcome) -> Finding {
     let name = figure.name;
-    let [then, is] = [before, now].map(|outcome| (figure.of_run)(outcome));
+    let [then, is] = [before, now].map(|outcome| (figure.of)(&whole(outcome)));
     let shown = |value: Option<f64>| value.map_or("nothing".into(), figure.show);
     let values = format!("{} then, {} now", shown(then), shown(is));
     let Some(ratio) = ratio(figure, before, now) else {
@@ -209,12 +195,9 @@ fn compare_figure(figure: &Figure, before: &Outcome, now: &Outcome) -> Finding {
 /// Ratio of now to then, over the intervals after the warm-up that both runs have.
 fn ratio(figure: &Figure, before: &Outcome, now: &Outcome) -> Option<Ratio> {
     let measured = before.scenario.warm_up_seconds..before.scenario.seconds;
-    let pairs: Vec<(f64, f64)> = before
-        .intervals
-        .iter()
-        .zip(&now.intervals)
+    let pairs: Vec<(f64, f64)> = std::iter::zip(&before.intervals, &now.intervals)
         .filter(|(then, _)| measured.contains(&then.at_seconds))
-        .filter_map(|(then, now)| Some(((figure.of_interval)(then)?, (figure.of_interval)(now)?)))
+        .filter_map(|(then, now)| Some(((figure.of)(then)?, (figure.of)(now)?)))
         .collect();
     Ratio::of_pairs(&pairs, before.began_unix_seconds)
 }
@@ -263,7 +246,6 @@ fn differences(before: &Outcome, now: &Outcome) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::harness::floors::Quantiles;
 
     /// A stored run on a quiet machine.
     fn stored() -> Outcome {
@@ -346,15 +328,15 @@ mod tests {
     fn brokers_that_the_bench_cannot_start_must_be_named() {
         let mut before = stored();
         before.origin = Origin::Given;
-        let error = check_target(&before, &Target::default()).unwrap_err();
+        let error = check_target(&before, &Target::default()).unwrap_err().to_string();
         assert!(error.contains("--broker HOST:PORT"), "{error}");
         let target = Target { broker: vec!["127.0.0.1:1".into()], ..Target::default() };
-        assert_eq!(check_target(&before, &target), Ok(()));
+        check_target(&before, &target).unwrap();
         before.origin = Origin::Binary;
-        let error = check_target(&before, &Target::default()).unwrap_err();
+        let error = check_target(&before, &Target::default()).unwrap_err().to_string();
         assert!(error.contains("--binary PATH"), "{error}");
         before.about.name = "nats jetstream".into();
-        let error = check_target(&before, &target).unwrap_err();
+        let error = check_target(&before, &target).unwrap_err().to_string();
         assert!(error.contains("nats jetstream") && error.contains("--driver"), "{error}");
     }
 }

@@ -8,6 +8,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use corelog_protocol::random::Random;
+
 /// Bytes in front of the pseudorandom ones: the least length of a value.
 pub const HEAD_BYTES: usize = 24;
 
@@ -16,6 +18,15 @@ pub const HEAD_BYTES: usize = 24;
 pub struct RecordId {
     pub stream: u32,
     pub sequence: u64,
+}
+
+impl RecordId {
+    /// The id that the head of a value names. No other byte is checked.
+    pub fn in_head(value: &[u8]) -> Option<Self> {
+        let head = value.first_chunk::<HEAD_BYTES>()?;
+        let stream = u32::from_le_bytes(*head[8..].first_chunk()?);
+        Some(Self { stream, sequence: u64::from_le_bytes(*head[16..].first_chunk()?) })
+    }
 }
 
 impl fmt::Display for RecordId {
@@ -46,10 +57,10 @@ impl Content {
         head[8..12].copy_from_slice(&id.stream.to_le_bytes());
         head[12..16].copy_from_slice(&(bytes as u32).to_le_bytes());
         head[16..].copy_from_slice(&id.sequence.to_le_bytes());
-        let mut filler = Filler::new(self.seed, id);
+        let mut filler = filler(self.seed, id);
         let (words, rest) = body.as_chunks_mut();
-        words.iter_mut().for_each(|word| *word = filler.next());
-        rest.copy_from_slice(&filler.next()[..rest.len()]);
+        words.iter_mut().for_each(|word| *word = filler());
+        rest.copy_from_slice(&filler()[..rest.len()]);
         self.key(id)
     }
 
@@ -58,14 +69,14 @@ impl Content {
         let value = value?;
         let (head, body) = value.split_at_checked(HEAD_BYTES)?;
         let word = |at: usize| u64::from_le_bytes(std::array::from_fn(|index| head[at + index]));
-        let id = RecordId { stream: word(8) as u32, sequence: word(16) };
+        let id = RecordId::in_head(value)?;
         if word(0) != self.seed || (word(8) >> 32) as usize != value.len() {
             return None;
         }
-        let mut filler = Filler::new(self.seed, id);
+        let mut filler = filler(self.seed, id);
         let (words, rest) = body.as_chunks();
         let is_intact =
-            words.iter().all(|word| *word == filler.next()) && *rest == filler.next()[..rest.len()];
+            words.iter().all(|word| *word == filler()) && *rest == filler()[..rest.len()];
         (is_intact && self.key(id).as_ref().map(|key| &key[..]) == key).then_some(id)
     }
 
@@ -80,26 +91,15 @@ impl Content {
     }
 }
 
-struct Filler {
-    state: u64,
+/// The pseudorandom bytes of a record, eight with each call.
+fn filler(seed: u64, id: RecordId) -> impl FnMut() -> [u8; 8] {
+    let mut random = Random::new(mix(seed ^ mix(u64::from(id.stream)) ^ id.sequence));
+    move || random.next_u64().to_le_bytes()
 }
 
-impl Filler {
-    fn new(seed: u64, id: RecordId) -> Self {
-        Self { state: mix(seed ^ mix(u64::from(id.stream)) ^ id.sequence) }
-    }
-
-    fn next(&mut self) -> [u8; 8] {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        mix(self.state).to_le_bytes()
-    }
-}
-
-/// The finalizer of SplitMix64.
-fn mix(mut z: u64) -> u64 {
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
+/// Scatters the bits of a number.
+fn mix(number: u64) -> u64 {
+    Random::new(number).next_u64()
 }
 
 #[cfg(test)]

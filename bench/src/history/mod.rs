@@ -54,7 +54,7 @@ pub struct History {
     key_homes: BTreeMap<(u32, [u8; 16]), u32>,
     /// Records sent in this time met nothing but planned operations.
     planned: Range<u64>,
-    /// Records from all readers but the streaming consumer.
+    /// Records from all readers. The first reading is the consumer's, and stays empty when streaming.
     readings: Vec<Reading>,
     result: CheckResult,
 }
@@ -177,7 +177,7 @@ impl History {
             progress: BTreeMap::new(),
             key_homes: BTreeMap::new(),
             planned: 0..0,
-            readings: Vec::new(),
+            readings: vec![Reading::new(Reader::Consumer)],
             result: CheckResult::default(),
         }
     }
@@ -225,15 +225,7 @@ impl History {
         if self.is_streaming {
             return self.check_batch(partition, &batch, first_read);
         }
-        let is_consumer = |reading: &&mut Reading| reading.reader == Reader::Consumer;
-        match self.readings.iter_mut().find(is_consumer) {
-            Some(reading) => reading.push(partition, batch),
-            None => {
-                let mut reading = Reading::new(Reader::Consumer);
-                reading.push(partition, batch);
-                self.readings.push(reading);
-            }
-        }
+        self.readings[0].push(partition, batch);
     }
 
     pub fn add_reading(&mut self, reading: Reading) {

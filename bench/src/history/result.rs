@@ -48,7 +48,7 @@ const EXAMPLES_MAX: u64 = 5;
 
 impl CheckResult {
     pub(super) fn note(&mut self, anomaly: Anomaly) {
-        let count = self.found.entry(anomaly.name()).or_default();
+        let count = self.found.entry((&anomaly).into()).or_default();
         *count += 1;
         if *count <= EXAMPLES_MAX {
             self.anomalies.push(anomaly);

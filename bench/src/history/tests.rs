@@ -194,7 +194,7 @@ fn a_record_read_before_its_send_is_a_phantom() {
 fn a_refused_record_must_not_be_stored() {
     let mut clean = Clean::new();
     (0..2).for_each(|sequence| _ = clean.history.on_reply(id(1, sequence), 1050, Reply::Refused));
-    assert_eq!(clean.anomalies(), ["refused, yet there"]);
+    assert_eq!(clean.anomalies(), ["refused"]);
 }
 
 #[test]
@@ -219,18 +219,18 @@ fn an_offset_is_acknowledged_for_one_record_only() {
     let mut clean = Clean::new();
     let id = clean.history.on_send(0, 3000, 3000);
     clean.history.on_reply(id, 3001, at(3));
-    assert_eq!(clean.anomalies(), ["lost", "offset acknowledged twice"]);
+    assert_eq!(clean.anomalies(), ["lost", "offset-conflict"]);
 }
 
 #[test]
 fn records_of_a_batch_have_one_outcome() {
     let mut clean = Clean::new();
     clean.history.on_reply(id(1, 1), 1050, Reply::Unknown);
-    assert_eq!(clean.anomalies(), ["split batch"]);
+    assert_eq!(clean.anomalies(), ["split-batch"]);
     // A disk with a part of a batch.
     let mut clean = Clean::new();
     clean.disks[1].partitions.get_mut(&P).unwrap()[3].records.pop();
-    assert_eq!(clean.anomalies(), ["split batch"]);
+    assert_eq!(clean.anomalies(), ["split-batch"]);
 }
 
 #[test]
@@ -267,7 +267,7 @@ fn one_replica_may_be_behind_and_two_may_not() {
     for disk in &mut clean.disks[..2] {
         disk.partitions.get_mut(&P).unwrap().truncate(1);
     }
-    assert_eq!(clean.anomalies(), ["too few copies"]);
+    assert_eq!(clean.anomalies(), ["too-few-copies"]);
 }
 
 #[test]
@@ -329,7 +329,7 @@ fn a_record_in_a_tail_does_not_count_as_a_copy() {
         let behind = leader.clone().into_iter().take(1).collect();
         [leader, behind, log]
     });
-    assert_eq!(result.found.into_keys().collect::<Vec<_>>(), ["too few copies"]);
+    assert_eq!(result.found.into_keys().collect::<Vec<_>>(), ["too-few-copies"]);
 }
 
 #[test]
@@ -410,5 +410,5 @@ fn all_records_with_a_key_are_in_one_partition() {
     history.on_reply(id(0, 9), 20, Reply::Acknowledged { partition: 1, offset: Some(0) });
     history.on_read(Q, ReadBatch { base: 0, ..last }, |_| ());
     let found = history.check(&[]).found;
-    assert_eq!(found.into_keys().collect::<Vec<_>>(), ["key in two partitions"]);
+    assert_eq!(found.into_keys().collect::<Vec<_>>(), ["key-split"]);
 }

@@ -2,13 +2,11 @@
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, anyhow};
 use corelog_protocol::Durability;
-use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::ids::{PartitionId, ShardId};
 use socket2::{Domain, Socket, Type};
 
@@ -27,7 +25,7 @@ pub fn source(number: usize) -> Ipv4Addr {
 }
 
 /// Connects from the address `source`.
-pub fn connect(source: Ipv4Addr, address: SocketAddr) -> io::Result<TcpStream> {
+pub fn connect(source: Ipv4Addr, address: SocketAddr) -> Result<TcpStream> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     // Allows a port whose last connection has just ended.
     socket.set_reuse_address(true)?;
@@ -37,23 +35,6 @@ pub fn connect(source: Ipv4Addr, address: SocketAddr) -> io::Result<TcpStream> {
     Ok(socket.into())
 }
 
-/// Connects, and exchanges hellos.
-fn greet(source: Ipv4Addr, address: SocketAddr) -> io::Result<TcpStream> {
-    let mut stream = connect(source, address)?;
-    stream.set_read_timeout(Some(Duration::from_secs(10)))?;
-    stream.write_all(&wire::opening(ShardId::ANY))?;
-    let mut bytes = vec![0; 32];
-    stream.read_exact(&mut bytes)?;
-    let header = FrameHeader::decode(&bytes, wire::FRAME_BYTES_MAX).map_err(io::Error::other)?;
-    if header.kind != FrameKind::HelloReply {
-        return Err(io::Error::other(format!("hello expected, got {}", header.kind)));
-    }
-    bytes.resize(header.frame_bytes(), 0);
-    stream.read_exact(&mut bytes[32..])?;
-    stream.set_nonblocking(true)?;
-    Ok(stream)
-}
-
 pub struct QuietConnections {
     address: SocketAddr,
     idle: Vec<TcpStream>,
@@ -61,30 +42,23 @@ pub struct QuietConnections {
     count: usize,
     /// Returns the number of slow connections that were never closed.
     slow: Option<JoinHandle<usize>>,
-    is_over: Arc<AtomicBool>,
-    slow_since: Instant,
 }
 
 impl QuietConnections {
     pub fn new(address: SocketAddr) -> Self {
-        Self {
-            address,
-            idle: Vec::new(),
-            count: 0,
-            slow: None,
-            is_over: Arc::default(),
-            slow_since: Instant::now(),
-        }
+        Self { address, idle: Vec::new(), count: 0, slow: None }
     }
 
-    fn greet(&mut self) -> io::Result<TcpStream> {
-        let failed = |error| io::Error::other(format!("connection {}: {error}", self.count + 1));
-        let stream = greet(source(self.count / PER_ADDRESS), self.address).map_err(failed)?;
+    fn greet(&mut self) -> Result<TcpStream> {
+        let stream = connect(source(self.count / PER_ADDRESS), self.address);
+        let stream = stream.and_then(|stream| wire::greet(stream, ShardId::ANY));
         self.count += 1;
+        let stream = stream.with_context(|| format!("connection {}", self.count))?;
+        stream.set_nonblocking(true)?;
         Ok(stream)
     }
 
-    pub fn add_idle(&mut self, count: usize) -> io::Result<()> {
+    pub fn add_idle(&mut self, count: usize) -> Result<()> {
         for _ in 0..count {
             let stream = self.greet()?;
             self.idle.push(stream);
@@ -93,7 +67,7 @@ impl QuietConnections {
     }
 
     /// Sends the first byte of a frame on each connection. Then a thread sends one more byte per second.
-    pub fn add_slow(&mut self, count: usize) -> io::Result<()> {
+    pub fn add_slow(&mut self, count: usize) -> Result<()> {
         let batch = wire::batch(64, 1024);
         let frame = wire::produce(PartitionId(1), Durability::QuorumDurable, &batch);
         let mut slow = Vec::with_capacity(count);
@@ -102,9 +76,7 @@ impl QuietConnections {
             stream.write_all(&frame[..1])?;
             slow.push(stream);
         }
-        self.slow_since = Instant::now();
-        let is_over = Arc::clone(&self.is_over);
-        self.slow = Some(std::thread::spawn(move || trickle(slow, &frame, &is_over)));
+        self.slow = Some(std::thread::spawn(move || trickle(slow, &frame)));
         // The broker allocates a connection's buffer after a few bytes.
         std::thread::sleep(Duration::from_millis(2_500));
         Ok(())
@@ -116,13 +88,9 @@ impl QuietConnections {
     }
 
     /// Waits until the broker has closed the slow connections. Returns the number of those that it has not.
-    pub fn wait_for_slow(&mut self) -> io::Result<usize> {
+    pub fn wait_for_slow(&mut self) -> Result<usize> {
         let Some(slow) = self.slow.take() else { return Ok(0) };
-        while !slow.is_finished() && self.slow_since.elapsed().as_secs() < SLOW_SECONDS_MAX {
-            std::thread::sleep(Duration::from_millis(50));
-        }
-        self.is_over.store(true, Ordering::SeqCst);
-        slow.join().map_err(|_| io::Error::other("the thread of the slow connections panicked"))
+        slow.join().map_err(|_| anyhow!("the thread of the slow connections panicked"))
     }
 
     /// Closes all connections, and gives the broker time to notice.
@@ -140,16 +108,11 @@ fn is_closed(stream: &TcpStream) -> bool {
     }
 }
 
-/// Returns the number of connections that are open at the end.
-fn trickle(mut slow: Vec<TcpStream>, frame: &[u8], is_over: &AtomicBool) -> usize {
+/// Returns the number of connections that are still open after [`SLOW_SECONDS_MAX`].
+fn trickle(mut slow: Vec<TcpStream>, frame: &[u8]) -> usize {
     let start = Instant::now();
-    for (second, byte) in (1..).zip(&frame[1..]) {
-        while start.elapsed() < Duration::from_secs(second) {
-            if is_over.load(Ordering::SeqCst) {
-                return slow.len();
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
+    for (second, byte) in (1..=SLOW_SECONDS_MAX).zip(&frame[1..]) {
+        std::thread::sleep(Duration::from_secs(second).saturating_sub(start.elapsed()));
         slow.retain_mut(|stream| !is_closed(stream) && stream.write_all(&[*byte]).is_ok());
         if slow.is_empty() {
             break;

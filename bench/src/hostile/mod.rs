@@ -9,31 +9,25 @@ mod connections;
 mod frames;
 mod senders;
 
-use std::io;
-use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::path::Path;
 use std::time::Duration;
 
+use anyhow::Result;
 use clap::Args;
-use corelog_broker::config::Config;
-use corelog_protocol::ids::ShardId;
 
-use crate::brokers::Program;
+use crate::brokers::{Brokers, Program, base_config};
 use crate::conditions::{self, Watch};
 use crate::floor::Options;
-use crate::latency::{Latencies, show};
+use crate::latency::Latencies;
 use crate::load::Shape;
 use crate::load::admin::Admin;
-use crate::report::{Table, thousands};
-use crate::rounds::{Sample, Subject, counters};
-use crate::{os, place};
+use crate::os;
+use crate::report::{Bounds, Table, megabytes, thousands};
+use crate::rounds::{Sample, Subject, counters, sampled};
 use connections::{QuietConnections, SLOW_SECONDS_MAX};
 
 #[derive(Args, Debug)]
 pub struct Arguments {
-    /// Folder on the disk to use (default: under target/)
-    #[arg(long)]
-    dir: Option<PathBuf>,
     /// Malformed frames to send
     #[arg(long, default_value_t = 1_000_000)]
     frames: u64,
@@ -79,84 +73,64 @@ const COUNTERS: [&str; 7] = [
 struct HostileTest {
     subject: Subject,
     options: Options,
-    bounds: Table,
-    are_all_met: bool,
+    bounds: Bounds,
 }
 
 /// Returns whether every bound is met.
-pub fn run(arguments: &Arguments) -> io::Result<bool> {
-    let folder = place::temporary_folder(arguments.dir.as_deref())?;
+pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     println!("{}", conditions::machine());
-    println!("seed {}, data in {}", arguments.seed, folder.path().display());
+    println!("seed {}, data in {}", arguments.seed, folder.display());
     let connections = arguments.idle + arguments.slow;
     // One for each connection. The broker inherits the limit, and needs as many.
     os::demand_open_files(connections as u64 + 5_000)?;
     let watch = Watch::start();
-    let mut config = Config { shards: 1, free_bytes_min: 0, ..Config::default() };
+    let mut config = base_config(1);
     config.network.connections_max = config.network.connections_max.max(connections as u32 + 1_000);
+    let brokers = Brokers::running(Program::Linked, folder, 1, &config)?;
     let mut test = HostileTest {
-        subject: Subject::start(Program::Linked, folder.path(), 1, &config, 16, None)?,
+        subject: Subject::new(brokers, 16, None)?,
         options: Options::seconds(arguments.seconds),
-        bounds: Table::new("| figure | bound | met"),
-        are_all_met: true,
+        bounds: Bounds::new(),
     };
     test.malformed_frames(arguments)?;
     test.connections(arguments)?;
-    println!("\n{}\n\n{}", watch.stop(), test.bounds.show());
-    Ok(test.are_all_met)
-}
-
-fn megabytes(bytes: u64) -> String {
-    format!("{} MB", thousands(bytes as f64 / 1e6))
+    println!("\n{}\n", watch.stop());
+    Ok(test.bounds.report())
 }
 
 impl HostileTest {
-    fn measure(&self, shape: &Shape) -> io::Result<Sample> {
+    fn measure(&self, shape: &Shape) -> Result<Sample> {
         self.subject.measure(shape, &self.options)
     }
 
-    fn check(&mut self, what: &str, figure: String, bound: String, is_met: bool) {
-        self.are_all_met &= is_met;
-        self.bounds.row([what.into(), figure, bound, if is_met { "yes" } else { "NO" }.into()]);
-    }
-
-    fn malformed_frames(&mut self, arguments: &Arguments) -> io::Result<()> {
+    fn malformed_frames(&mut self, arguments: &Arguments) -> Result<()> {
         let address = self.subject.target.address;
         let mut without = self.measure(&STEADY)?.outcome.latencies;
         let before = counters(&[address])?;
         let resident = self.subject.brokers.resident_bytes(0);
         let (mut used_max, mut resident_max) = (0, 0);
         let mut beside = Latencies::default();
-        let is_over = AtomicBool::new(false);
+        let mut admin = Admin::connect(address)?;
+        let look = || {
+            // Each answer proves that the broker still works.
+            used_max = used_max.max(admin.counter("memory_used_bytes")?);
+            resident_max = resident_max.max(self.subject.brokers.resident_bytes(0));
+            Ok(())
+        };
         let sent = std::thread::scope(|scope| {
-            let sending = scope.spawn(|| {
-                let sent = senders::run(address, arguments);
-                is_over.store(true, Ordering::SeqCst);
-                sent
-            });
-            let watching = scope.spawn(|| {
-                let mut admin = Admin::connect(address, ShardId::ANY)?;
-                while !is_over.load(Ordering::SeqCst) {
-                    // Each answer proves that the broker still works.
-                    used_max = used_max.max(admin.counter("memory_used_bytes")?);
-                    resident_max = resident_max.max(self.subject.brokers.resident_bytes(0));
-                    std::thread::sleep(Duration::from_millis(100));
+            let sending = scope.spawn(|| senders::run(address, arguments));
+            sampled(Duration::from_millis(100), look, || {
+                loop {
+                    let latencies = self.measure(&STEADY)?.outcome.latencies;
+                    // The last measurement counts only if there is no other: the frames ended during it.
+                    if !sending.is_finished() || beside.count() == 0 {
+                        beside.add(&latencies);
+                    }
+                    if sending.is_finished() {
+                        return os::join(sending);
+                    }
                 }
-                io::Result::Ok(())
-            });
-            loop {
-                let latencies = self.measure(&STEADY)?.outcome.latencies;
-                // The last measurement counts only if there is no other: the frames ended during it.
-                if !is_over.load(Ordering::SeqCst) || beside.count() == 0 {
-                    beside.add(&latencies);
-                }
-                if is_over.load(Ordering::SeqCst) {
-                    break;
-                }
-            }
-            let panicked = |_| Err(io::Error::other("a thread panicked"));
-            watching.join().unwrap_or_else(panicked)?;
-            sending.join().unwrap_or_else(|_| Err(io::Error::other("a sender panicked")))
+            })
         })?;
         let after = counters(&[address])?;
         without.add(&self.measure(&STEADY)?.outcome.latencies);
@@ -177,64 +151,52 @@ impl HostileTest {
         println!("healthy client ({}):", STEADY.name);
         let mut table = Table::new("| batches | p50 | p99 | p99.9 | max");
         for (name, latencies) in [("without", &without), ("beside them", &beside)] {
-            let summary = latencies.summary();
-            let [p50, p99, p999, max] =
-                [summary.p50, summary.p99, summary.p999, summary.max].map(show);
-            table.row([name.into(), thousands(summary.count as f64), p50, p99, p999, max]);
+            let [p50, p99, p999, max] = latencies.summary().cells();
+            table.row([name.into(), thousands(latencies.count() as f64), p50, p99, p999, max]);
         }
-        print!("{}", table.show());
+        print!("{table}");
 
-        let (frames, wanted) = (sent.frames, arguments.frames);
-        let [sent_text, wanted_text] = [frames, wanted].map(|count| thousands(count as f64));
-        self.check("frames sent", sent_text, wanted_text, frames >= wanted);
-        let open = sent.left_open;
-        self.check("connections left open", open.to_string(), "0".into(), open == 0);
+        let bounds = &mut self.bounds;
+        bounds.at_least("frames sent", sent.frames as f64, arguments.frames as f64, thousands);
+        bounds.at_most("connections left open", sent.left_open as f64, 0.0, thousands);
         let budget = after["memory_budget_bytes"];
-        let bound = format!("<= {}", megabytes(budget));
-        self.check("shard memory, max", megabytes(used_max), bound.clone(), used_max <= budget);
+        bounds.at_most("shard memory, max", used_max, budget, megabytes);
         let grown = resident_max.saturating_sub(resident);
-        self.check("process memory, growth", megabytes(grown), bound, grown <= budget);
+        bounds.at_most("process memory, growth", grown, budget, megabytes);
         let ratio = beside.at(0.99) as f64 / without.at(0.99).max(1) as f64;
-        let bound = format!("<= {P99_RATIO_MAX}");
-        self.check("healthy p99, ratio", format!("{ratio:.2}"), bound, ratio <= P99_RATIO_MAX);
+        bounds.at_most("healthy p99, ratio", ratio, P99_RATIO_MAX, |it| format!("{it:.2}"));
         Ok(())
     }
 
-    fn connections(&mut self, arguments: &Arguments) -> io::Result<()> {
-        let throughput = |test: &Self| {
-            io::Result::Ok(test.measure(&Shape::SINGLES)?.outcome.records_per_second())
-        };
-        let first = throughput(self)?;
+    fn connections(&mut self, arguments: &Arguments) -> Result<()> {
+        let throughput = || anyhow::Ok(self.measure(&Shape::SINGLES)?.outcome.records_per_second());
+        let first = throughput()?;
         let mut quiet = QuietConnections::new(self.subject.target.address);
         // Memory of the process, and of that the part in the shard's budget.
         let memory = || {
             let resident = self.subject.brokers.resident_bytes(0);
-            io::Result::Ok([resident, self.subject.counter("memory_used_bytes")?])
+            anyhow::Ok([resident, self.subject.counter("memory_used_bytes")?])
         };
         let before = memory()?;
         quiet.add_idle(arguments.idle)?;
         let with_idle = memory()?;
         quiet.add_slow(arguments.slow)?;
         let with_slow = memory()?;
-        let each = |after: [u64; 2], before: [u64; 2], count: usize| {
-            [0, 1].map(|at| after[at].saturating_sub(before[at]) as f64 / count.max(1) as f64)
+        println!();
+        let each = |kind: &str, after: [u64; 2], before: [u64; 2], count: usize| {
+            let grown =
+                |at: usize| after[at].saturating_sub(before[at]) as f64 / count.max(1) as f64;
+            let [count, all, pool] = [count as f64, grown(0), grown(1)].map(thousands);
+            println!("{count} {kind} connections: {all} B each, {pool} B of them in the budget");
+            grown(0)
         };
-        let [idle, idle_pool] = each(with_idle, before, arguments.idle);
-        let [slow, slow_pool] = each(with_slow, with_idle, arguments.slow);
-        println!(
-            "\n{} idle connections: {} B each of the process, {} B of them in the budget; {} slow ones: {} B, {} B",
-            thousands(arguments.idle as f64),
-            thousands(idle),
-            thousands(idle_pool),
-            thousands(arguments.slow as f64),
-            thousands(slow),
-            thousands(slow_pool)
-        );
-        let beside = throughput(self)?;
+        let idle = each("idle", with_idle, before, arguments.idle);
+        let slow = each("slow", with_slow, with_idle, arguments.slow);
+        let beside = throughput()?;
         let idle_lost = quiet.lost_idle();
         let slow_left = quiet.wait_for_slow()?;
         quiet.close();
-        let last = throughput(self)?;
+        let last = throughput()?;
         println!(
             "healthy client ({}): {}/s and {}/s without, {}/s beside them",
             Shape::SINGLES.name,
@@ -242,19 +204,14 @@ impl HostileTest {
             thousands(last),
             thousands(beside)
         );
-        for (what, bytes) in
-            [("bytes per idle connection", idle), ("bytes per slow connection", slow)]
-        {
-            let bound = format!("<= {}", thousands(CONNECTION_BYTES_MAX));
-            self.check(what, thousands(bytes), bound, bytes <= CONNECTION_BYTES_MAX);
-        }
-        self.check("idle connections lost", idle_lost.to_string(), "0".into(), idle_lost == 0);
+        let bounds = &mut self.bounds;
+        bounds.at_most("bytes per idle connection", idle, CONNECTION_BYTES_MAX, thousands);
+        bounds.at_most("bytes per slow connection", slow, CONNECTION_BYTES_MAX, thousands);
+        bounds.at_most("idle connections lost", idle_lost as f64, 0.0, thousands);
         let left = format!("slow ones left after {SLOW_SECONDS_MAX} s");
-        self.check(&left, slow_left.to_string(), "0".into(), slow_left == 0);
-        let ratio = beside * 2.0 / (first + last);
-        let bound = format!(">= {THROUGHPUT_RATIO_MIN}");
-        let is_met = ratio >= THROUGHPUT_RATIO_MIN;
-        self.check("healthy throughput, ratio", format!("{ratio:.2}"), bound, is_met);
+        bounds.at_most(&left, slow_left as f64, 0.0, thousands);
+        let (ratio, show) = (beside * 2.0 / (first + last), |it| format!("{it:.2}"));
+        bounds.at_least("healthy throughput, ratio", ratio, THROUGHPUT_RATIO_MIN, show);
         Ok(())
     }
 }

@@ -1,9 +1,10 @@
 //! Threads that connect, send malformed frames, read until the broker closes the connection, and connect again.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::net::{Shutdown, SocketAddr};
 use std::time::{Duration, Instant};
 
+use anyhow::Result;
 use corelog_protocol::ids::ShardId;
 use corelog_protocol::preamble::Preamble;
 
@@ -48,29 +49,19 @@ impl Sent {
 }
 
 /// Sends all frames. The threads have the lowest priority, since real senders would not use the broker's processors.
-pub fn run(address: SocketAddr, arguments: &Arguments) -> io::Result<Sent> {
+pub fn run(address: SocketAddr, arguments: &Arguments) -> Result<Sent> {
     let start = Instant::now();
     let mut all = Sent::default();
     std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..THREADS)
-            .map(|number| scope.spawn(move || send(address, arguments, number, start)))
-            .collect();
-        for thread in threads {
-            let sent = thread.join().map_err(|_| io::Error::other("a sender panicked"))?;
-            all.add(&sent?);
-        }
-        io::Result::Ok(())
+        let spawn = |number| scope.spawn(move || send(address, arguments, number, start));
+        let threads: Vec<_> = (0..THREADS).map(spawn).collect();
+        threads.into_iter().try_for_each(|thread| os::join(thread).map(|sent| all.add(&sent)))
     })?;
     all.seconds = start.elapsed().as_secs_f64();
     Ok(all)
 }
 
-fn send(
-    address: SocketAddr,
-    arguments: &Arguments,
-    number: u64,
-    start: Instant,
-) -> io::Result<Sent> {
+fn send(address: SocketAddr, arguments: &Arguments, number: u64, start: Instant) -> Result<Sent> {
     os::lowest_priority()?;
     let mut generator = Generator::new(arguments.seed.wrapping_add(number));
     let frames = arguments.frames.div_ceil(THREADS);
@@ -87,16 +78,8 @@ fn send(
         // Fails if the broker closes the connection before all is sent.
         let _ = stream.write_all(&bytes);
         let _ = stream.shutdown(Shutdown::Write);
-        let mut answers = [0; 4096];
-        loop {
-            match stream.read(&mut answers) {
-                Ok(0) => break,
-                Ok(_) => {}
-                Err(error) => {
-                    sent.left_open += u64::from(error.kind() == io::ErrorKind::WouldBlock);
-                    break;
-                }
-            }
+        if let Err(error) = io::copy(&mut stream, &mut io::sink()) {
+            sent.left_open += u64::from(error.kind() == io::ErrorKind::WouldBlock);
         }
     }
     Ok(sent)

@@ -1,17 +1,17 @@
 //! One connection of the bare loop: frames to send, requests without an answer, and received bytes.
 
 use std::collections::VecDeque;
-use std::io::{self, IoSlice, Read, Write};
+use std::io::{IoSlice, Read, Write};
 use std::net::TcpStream;
 use std::time::Instant;
 
-use corelog_protocol::frame::FrameKind;
+use anyhow::{Result, bail};
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::{Durability, ErrorCode};
 
 use super::Target;
 use super::wire::{self, Reply};
-use crate::os::{Epoll, uninterrupted};
+use crate::os::{Epoll, unless_blocked};
 
 /// Frames up to this size are copied into one buffer, so that one system call sends many. Larger ones are sent without
 /// a copy.
@@ -40,16 +40,11 @@ pub struct Connection {
 
 impl Connection {
     /// Connects, and exchanges hellos. The socket is blocking.
-    pub fn open(target: &Target, partitions: &[PartitionId], batch: &[u8]) -> io::Result<Self> {
-        let mut socket = TcpStream::connect(target.address)?;
-        socket.set_nodelay(true)?;
-        socket.write_all(&wire::opening(target.shard))?;
-        let mut connection = Self {
-            socket,
-            frames: partitions
-                .iter()
-                .map(|&partition| wire::produce(partition, target.level, batch))
-                .collect(),
+    pub fn open(target: &Target, partitions: &[PartitionId], batch: &[u8]) -> Result<Self> {
+        let frame = |&partition| wire::produce(partition, target.level, batch);
+        Ok(Self {
+            socket: wire::greet(TcpStream::connect(target.address)?, target.shard)?,
+            frames: partitions.iter().map(frame).collect(),
             turn: 0,
             level: target.level,
             gathered: Vec::new(),
@@ -61,30 +56,7 @@ impl Connection {
             received: vec![0; 64 << 10],
             filled: 0,
             wants_write: false,
-        };
-        connection.await_hello()?;
-        Ok(connection)
-    }
-
-    fn await_hello(&mut self) -> io::Result<()> {
-        loop {
-            let count = uninterrupted(|| self.socket.read(&mut self.received[self.filled..]))?;
-            if count == 0 {
-                return Err(io::Error::other("the broker closed the connection at hello"));
-            }
-            self.filled += count;
-            match wire::reply(&self.received[..self.filled]).map_err(io::Error::other)? {
-                Some((Reply::Other(FrameKind::HelloReply), len)) => {
-                    self.received.copy_within(len..self.filled, 0);
-                    self.filled -= len;
-                    return Ok(());
-                }
-                Some((other, _)) => {
-                    return Err(io::Error::other(format!("no hello but {other:?}")));
-                }
-                None => {}
-            }
-        }
+        })
     }
 
     pub fn in_flight(&self) -> usize {
@@ -112,7 +84,7 @@ impl Connection {
     }
 
     /// Sends as much as the socket takes. For the rest, `epoll` reports `token` when the socket is writable.
-    pub fn flush(&mut self, epoll: &Epoll, token: usize) -> io::Result<()> {
+    pub fn flush(&mut self, epoll: &Epoll, token: usize) -> Result<()> {
         let left = self.send()?;
         if left != self.wants_write {
             self.wants_write = left;
@@ -122,12 +94,11 @@ impl Connection {
     }
 
     /// Returns whether bytes are left.
-    fn send(&mut self) -> io::Result<bool> {
+    fn send(&mut self) -> Result<bool> {
         while self.sent < self.gathered.len() {
-            match uninterrupted(|| self.socket.write(&self.gathered[self.sent..])) {
-                Ok(count) => self.sent += count,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(true),
-                Err(error) => return Err(error),
+            match unless_blocked(|| self.socket.write(&self.gathered[self.sent..]))? {
+                Some(count) => self.sent += count,
+                None => return Ok(true),
             }
         }
         self.gathered.clear();
@@ -138,10 +109,9 @@ impl Connection {
                 wire::set_correlation(frame, correlation);
             }
             let rest = [IoSlice::new(&frame[self.large_sent..])];
-            match uninterrupted(|| self.socket.write_vectored(&rest)) {
-                Ok(count) => self.large_sent += count,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(true),
-                Err(error) => return Err(error),
+            match unless_blocked(|| self.socket.write_vectored(&rest))? {
+                Some(count) => self.large_sent += count,
+                None => return Ok(true),
             }
             if self.large_sent == frame.len() {
                 self.large_sent = 0;
@@ -154,19 +124,16 @@ impl Connection {
     /// Reads once. `answered` gets for each answer when its request was due, or why it was refused.
     pub fn receive(
         &mut self,
-        mut answered: impl FnMut(Result<Instant, (ErrorCode, String)>) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let count = match uninterrupted(|| self.socket.read(&mut self.received[self.filled..])) {
-            Ok(0) => return Err(io::Error::other("the broker closed the connection")),
-            Ok(count) => count,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
-            Err(error) => return Err(error),
+        mut answered: impl FnMut(Result<Instant, (ErrorCode, String)>) -> Result<()>,
+    ) -> Result<()> {
+        let count = match unless_blocked(|| self.socket.read(&mut self.received[self.filled..]))? {
+            Some(0) => bail!("the broker closed the connection"),
+            Some(count) => count,
+            None => return Ok(()),
         };
         self.filled += count;
         let mut at = 0;
-        while let Some((reply, len)) =
-            wire::reply(&self.received[at..self.filled]).map_err(io::Error::other)?
-        {
+        while let Some((reply, len)) = wire::reply(&self.received[at..self.filled])? {
             at += len;
             let answer = self.settle(reply)?;
             answered(answer)?;
@@ -176,34 +143,27 @@ impl Connection {
         Ok(())
     }
 
-    fn settle(&mut self, reply: Reply) -> io::Result<Result<Instant, (ErrorCode, String)>> {
+    fn settle(&mut self, reply: Reply) -> Result<Result<Instant, (ErrorCode, String)>> {
         let (correlation, refused) = match reply {
             Reply::Ack { correlation, level } => {
                 if level.to_wire() < self.level.to_wire() {
                     let asked = self.level;
-                    return Err(io::Error::other(format!(
-                        "asked for level {asked}, acknowledged {level}"
-                    )));
+                    bail!("asked for level {asked}, acknowledged {level}");
                 }
                 (correlation, None)
             }
             // Refusals are sent at once, acknowledgments in order: a refusal may overtake them.
             Reply::Refused { correlation, code, text } => (correlation, Some((code, text))),
-            Reply::Other(kind) => {
-                return Err(io::Error::other(format!("ack expected, got {kind}")));
-            }
         };
         let at = correlation.wrapping_sub(self.oldest);
         let is_next = at == 0;
         let due = usize::try_from(at).ok().and_then(|at| self.waiting.get_mut(at)?.take());
         let Some(due) = due else {
-            return Err(io::Error::other(format!(
-                "an answer to {correlation}, which is not in flight"
-            )));
+            bail!("an answer to {correlation}, which is not in flight");
         };
         if refused.is_none() && !is_next {
             let expected = self.oldest;
-            return Err(io::Error::other(format!("ack of {correlation} instead of {expected}")));
+            bail!("ack of {correlation} instead of {expected}");
         }
         while self.waiting.front().is_some_and(Option::is_none) {
             self.waiting.pop_front();

@@ -1,8 +1,8 @@
 //! The loop that sends a shape of load to a target.
 
-use std::io;
 use std::time::{Duration, Instant};
 
+use anyhow::{Result, bail, ensure};
 use corelog_protocol::ErrorCode;
 
 use super::connection::Connection;
@@ -22,7 +22,7 @@ const DRAIN_MAX: Duration = Duration::from_secs(10);
 
 /// How batches are sent that do not wait for answers.
 pub struct OpenLoop {
-    pub schedule: Box<dyn Schedule>,
+    pub schedule: Schedule,
     /// Unanswered batches that a connection has room for.
     pub room: usize,
     /// Whether a batch is dropped if its connection has no room. Refusals of an overloaded broker are counted then.
@@ -32,7 +32,7 @@ pub struct OpenLoop {
 }
 
 /// Runs the load on the calling thread, after pinning it to `cpu`.
-pub fn run(shape: &Shape, target: &Target, span: Span, cpu: Option<usize>) -> io::Result<Outcome> {
+pub fn run(shape: &Shape, target: &Target, span: Span, cpu: Option<usize>) -> Result<Outcome> {
     let Pace::PerSecond(per_second) = shape.pace else {
         return run_open(shape, target, span, cpu, None);
     };
@@ -54,15 +54,13 @@ pub fn run_open(
     span: Span,
     cpu: Option<usize>,
     open: Option<OpenLoop>,
-) -> io::Result<Outcome> {
+) -> Result<Outcome> {
     cpu.map_or(Ok(()), os::pin_to)?;
     os::precise_timers();
     let batch = wire::batch(shape.records_per_batch, shape.record_bytes);
-    let connections = (0..shape.connections)
-        .map(|index| {
-            Connection::open(target, &target.of_connection(index, shape.connections), &batch)
-        })
-        .collect::<io::Result<Vec<_>>>()?;
+    let connect =
+        |index| Connection::open(target, &target.of_connection(index, shape.connections), &batch);
+    let connections = (0..shape.connections).map(connect).collect::<Result<_>>()?;
     Generator::new(shape, span, connections, open)?.run()
 }
 
@@ -89,7 +87,7 @@ impl<'a> Generator<'a> {
         span: Span,
         connections: Vec<Connection>,
         open: Option<OpenLoop>,
-    ) -> io::Result<Self> {
+    ) -> Result<Self> {
         let is_blocking = connections.len() == 1 && open.is_none();
         let epoll = Epoll::new()?;
         for (token, connection) in connections.iter().enumerate() {
@@ -121,7 +119,7 @@ impl<'a> Generator<'a> {
         Ok(generator)
     }
 
-    fn run(mut self) -> io::Result<Outcome> {
+    fn run(mut self) -> Result<Outcome> {
         let mut ready: Vec<Ready> = Vec::with_capacity(self.connections.len());
         if let (None, Pace::InFlight(depth)) = (&self.open, self.shape.pace) {
             for token in 0..self.connections.len() {
@@ -135,15 +133,16 @@ impl<'a> Generator<'a> {
             if has_ended && self.connections.iter().all(|connection| connection.in_flight() == 0) {
                 return Ok(self.outcome);
             }
-            if now >= self.measure_to + DRAIN_MAX {
-                return Err(io::Error::other("answers are missing 10 s after the end of the load"));
-            }
+            ensure!(
+                now < self.measure_to + DRAIN_MAX,
+                "answers are missing 10 s after the end of the load"
+            );
             let timeout = if has_ended { DRAIN_MAX } else { self.send_due()? };
             ready.clear();
             if self.is_blocking {
                 ready.push(Ready { token: 0, readable: true });
             } else {
-                ready.extend(self.epoll.wait(Some(timeout))?);
+                self.epoll.wait(timeout, |event| ready.push(event))?;
             }
             for event in &ready {
                 if event.readable {
@@ -155,7 +154,7 @@ impl<'a> Generator<'a> {
     }
 
     /// Reads answers. In a closed loop each one makes room for the next request.
-    fn receive(&mut self, token: usize) -> io::Result<()> {
+    fn receive(&mut self, token: usize) -> Result<()> {
         let Self { shape, connections, outcome, measure_from, measure_to, open, start, .. } = self;
         let connection = &mut connections[token];
         let mut count = 0;
@@ -184,7 +183,7 @@ impl<'a> Generator<'a> {
                     }
                 }
                 (Err((ErrorCode::Overloaded, _)), Some(second)) => second.refused += 1,
-                (Err((_, text)), _) => return Err(io::Error::other(text)),
+                (Err((_, text)), _) => bail!(text),
             }
             Ok(())
         })?;
@@ -203,7 +202,7 @@ impl<'a> Generator<'a> {
     }
 
     /// Sends all batches that are due. Returns the time until the next one.
-    fn send_due(&mut self) -> io::Result<Duration> {
+    fn send_due(&mut self) -> Result<Duration> {
         let Some(&OpenLoop { room, drops, tick, .. }) = self.open.as_ref() else {
             return Ok(DRAIN_MAX);
         };

@@ -9,10 +9,10 @@ mod connection;
 mod generator;
 pub mod wire;
 
-use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use anyhow::{Result, bail};
 use corelog_protocol::Durability;
 use corelog_protocol::ids::{PartitionId, ShardId};
 
@@ -44,29 +44,21 @@ pub enum Pace {
 }
 
 impl Shape {
-    pub const ONE_AT_A_TIME: Self = Self {
-        name: "1 connection x 1 in flight, 100 B",
-        connections: 1,
-        pace: Pace::InFlight(1),
-        records_per_batch: 1,
-        record_bytes: 100,
-    };
-    pub const SINGLES: Self = Self {
-        name: "16 connections x 16 in flight, 100 B",
-        connections: 16,
-        pace: Pace::InFlight(16),
-        records_per_batch: 1,
-        record_bytes: 100,
-    };
+    pub const ONE_AT_A_TIME: Self = Self::closed("1 connection x 1 in flight, 100 B", 1, 1);
+    pub const SINGLES: Self = Self::closed("16 connections x 16 in flight, 100 B", 16, 16);
     pub const BATCHES: Self = Self {
-        name: "4 connections x 4 in flight, 64 x 1 KiB",
-        connections: 4,
-        pace: Pace::InFlight(4),
         records_per_batch: 64,
         record_bytes: 1024,
+        ..Self::closed("4 connections x 4 in flight, 64 x 1 KiB", 4, 4)
     };
     pub const OPEN: Self = Self::open("open loop, 20,000/s over 4 connections, 100 B", 4, 20_000.0);
     pub const ALL: [Self; 4] = [Self::ONE_AT_A_TIME, Self::SINGLES, Self::BATCHES, Self::OPEN];
+
+    /// Single records of 100 B, with this many in flight on each connection.
+    pub const fn closed(name: &'static str, connections: usize, in_flight: usize) -> Self {
+        let pace = Pace::InFlight(in_flight);
+        Self { name, connections, pace, records_per_batch: 1, record_bytes: 100 }
+    }
 
     /// Single records of 100 B at a fixed rate.
     pub const fn open(name: &'static str, connections: usize, per_second: f64) -> Self {
@@ -104,12 +96,12 @@ impl Target {
         partitions: u32,
         retention_bytes: Option<u64>,
         level: Durability,
-    ) -> io::Result<Self> {
+    ) -> Result<Self> {
         let limit = Instant::now() + LEADER_TIME_MAX;
         let mut refused = None;
         loop {
             for &address in addresses {
-                let mut admin = Admin::connect(address, ShardId::ANY)?;
+                let mut admin = Admin::connect(address)?;
                 // Refused until the brokers have formed a cluster, and once the topic exists.
                 refused = admin.create_topic(topic, partitions, retention_bytes).err().or(refused);
                 let Ok(info) = admin.describe_topic(topic) else { continue };
@@ -124,8 +116,8 @@ impl Target {
                 }
             }
             if Instant::now() > limit {
-                let refused = refused.map_or(String::new(), |error| format!(": {error}"));
-                return Err(io::Error::other(format!("the topic {topic} has no leader{refused}")));
+                let refused = refused.map_or(String::new(), |error| format!(": {error:#}"));
+                bail!("the topic {topic} has no leader{refused}");
             }
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -189,14 +181,11 @@ impl Outcome {
 }
 
 /// [`run`] on a new thread that is pinned to `cpu`. Waits until it is over.
-pub fn run_beside(shape: &Shape, target: &Target, span: Span, cpu: usize) -> io::Result<Outcome> {
+pub fn run_beside(shape: &Shape, target: &Target, span: Span, cpu: usize) -> Result<Outcome> {
     beside(|| run(shape, target, span, Some(cpu)))
 }
 
 /// Runs a load on a new thread, so that the calling thread keeps its cores.
-pub fn beside<T: Send>(load: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-    std::thread::scope(|scope| {
-        let load = scope.spawn(load);
-        load.join().unwrap_or_else(|_| Err(io::Error::other("the load panicked")))
-    })
+pub fn beside<T: Send>(load: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+    std::thread::scope(|scope| crate::os::join(scope.spawn(load)))
 }

@@ -1,5 +1,10 @@
 //! The frames that the bare loop sends and reads, and those that the floor's server sends.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader, FrameKind};
@@ -13,20 +18,14 @@ use corelog_protocol::{Durability, ErrorCode};
 /// Every frame of the bare loop is smaller.
 pub const FRAME_BYTES_MAX: u32 = 1 << 20;
 
+/// How long a blocking connection waits for an answer.
+pub const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
+
 /// The broker's answer to a request.
 #[derive(Debug)]
 pub enum Reply {
-    Ack {
-        correlation: u64,
-        level: Durability,
-    },
-    Refused {
-        correlation: u64,
-        code: ErrorCode,
-        /// Includes the code.
-        text: String,
-    },
-    Other(FrameKind),
+    Ack { correlation: u64, level: Durability },
+    Refused { correlation: u64, code: ErrorCode, text: String },
 }
 
 /// A complete frame. The checksums of header and control part are valid.
@@ -44,6 +43,28 @@ pub fn opening(shard: ShardId) -> Vec<u8> {
     let mut bytes = Preamble { shard }.encode().to_vec();
     Hello::new("corelog-bench").encode(0, &mut bytes);
     bytes
+}
+
+/// Exchanges hellos on a new, blocking connection.
+pub fn greet(mut socket: TcpStream, shard: ShardId) -> Result<TcpStream> {
+    socket.set_nodelay(true)?;
+    socket.set_read_timeout(Some(ANSWER_TIME_MAX))?;
+    socket.write_all(&opening(shard))?;
+    HelloReply::decode(&read_control(&mut socket, FrameKind::HelloReply)?)?;
+    Ok(socket)
+}
+
+/// Reads exactly one frame, which must be of this kind, and returns its control part.
+pub fn read_control(source: &mut impl Read, expected: FrameKind) -> Result<Vec<u8>> {
+    let mut bytes = vec![0; FRAME_HEADER_BYTES];
+    source.read_exact(&mut bytes).with_context(|| format!("the broker sent no {expected}"))?;
+    let header = FrameHeader::decode(&bytes, FRAME_BYTES_MAX)?;
+    bytes.resize(header.frame_bytes(), 0);
+    source.read_exact(&mut bytes[FRAME_HEADER_BYTES..])?;
+    let control = header.control(&bytes)?;
+    ensure!(header.kind != FrameKind::Error, error_text(&ErrorReply::decode(control)?));
+    ensure!(header.kind == expected, "{expected} expected, got {}", header.kind);
+    Ok(control.to_vec())
 }
 
 /// A batch of equal records.
@@ -98,29 +119,26 @@ pub fn frame(bytes: &[u8]) -> Result<Option<Frame<'_>>, FrameError> {
 }
 
 /// The reply at the start of `bytes`, and its length; `None`: it is not complete.
-pub fn reply(bytes: &[u8]) -> Result<Option<(Reply, usize)>, String> {
-    let Some(frame) = frame(bytes).map_err(|error| error.to_string())? else { return Ok(None) };
+pub fn reply(bytes: &[u8]) -> Result<Option<(Reply, usize)>> {
+    let Some(frame) = frame(bytes)? else { return Ok(None) };
     let reply = match frame.kind {
         FrameKind::ProduceAck => {
-            let ack = ProduceAck::decode(frame.control).map_err(|error| error.to_string())?;
+            let ack = ProduceAck::decode(frame.control)?;
             Reply::Ack { correlation: frame.correlation, level: ack.level }
         }
         FrameKind::Error => {
-            let code = ErrorReply::decode(frame.control).map_err(|error| error.to_string())?.code;
-            let text = error_text(frame.control);
+            let error = ErrorReply::decode(frame.control)?;
+            let (code, text) = (error.code, error_text(&error));
             Reply::Refused { correlation: frame.correlation, code, text }
         }
-        kind => Reply::Other(kind),
+        kind => bail!("ack expected, got {kind}"),
     };
     Ok(Some((reply, frame.bytes)))
 }
 
 /// The text of a broker's error.
-pub fn error_text(control: &[u8]) -> String {
-    match ErrorReply::decode(control) {
-        Ok(error) => format!("the broker answered {:?}: {}", error.code, error.message),
-        Err(error) => error.to_string(),
-    }
+fn error_text(error: &ErrorReply) -> String {
+    format!("the broker answered {:?}: {}", error.code, error.message)
 }
 
 /// The floor's answer to a hello.

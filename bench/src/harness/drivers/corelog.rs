@@ -1,22 +1,21 @@
 //! Corelog, through its own client.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use corelog::{
     Admin, BrokerId, CallbackProducer, Client, Consumer, ConsumerConfig, Leader, Offset,
     PartitionPlace, Position, Record as Sending, TopicSettings,
 };
-use corelog_protocol::ids::ShardId;
 
 use super::{
     About, Acknowledged, Deliveries, Delivery, Driver, Failure, Message, Producer, Reader, Record,
     ShardWork, TopicPlan,
 };
-use crate::harness::scenario::{Level, Messages};
+use crate::harness::scenario::Messages;
 use crate::history::{Partition, RecordId};
 use crate::load;
 
@@ -38,7 +37,7 @@ pub struct Corelog {
 
 struct Topics {
     names: Vec<String>,
-    partitions: u32,
+    plan: TopicPlan,
 }
 
 /// The upper bits of a delivery tag are the stream, the lower ones the message's sequence number.
@@ -54,11 +53,11 @@ const FORMING_TIME_MAX: Duration = Duration::from_secs(30);
 const CORES_PER_BROKER: u32 = 1 << 16;
 
 impl Corelog {
-    pub fn connect(addresses: &[SocketAddr], messages: &Messages) -> io::Result<Self> {
+    pub fn connect(addresses: &[SocketAddr], messages: &Messages) -> Result<Self> {
         let client = builder(addresses).connect()?;
         let begin = Instant::now();
         let cluster = loop {
-            let cluster = client.admin().cluster().map_err(io::Error::other)?;
+            let cluster = client.admin().cluster()?;
             let is_complete = addresses.len() < 2
                 || (cluster.brokers.len() >= addresses.len() && !cluster.lanes.is_empty());
             if is_complete || begin.elapsed() > FORMING_TIME_MAX {
@@ -91,7 +90,7 @@ impl Corelog {
     }
 
     /// Where all partitions of the run are now.
-    pub fn partitions(&self) -> io::Result<BTreeMap<Partition, PartitionPlace>> {
+    pub fn partitions(&self) -> Result<BTreeMap<Partition, PartitionPlace>> {
         let mut partitions = BTreeMap::new();
         for (topic, name) in (0..).zip(&self.topics()?.names) {
             let places = (0..).zip(self.places(name)?);
@@ -100,24 +99,25 @@ impl Corelog {
         Ok(partitions)
     }
 
-    fn places(&self, topic: &str) -> io::Result<Vec<PartitionPlace>> {
+    fn places(&self, topic: &str) -> Result<Vec<PartitionPlace>> {
         let info = self.admin(Duration::from_secs(10)).describe_topic(topic);
-        info.map(|info| info.places).map_err(io::Error::other)
+        Ok(info?.places)
     }
 
     /// High watermarks, of those partitions whose leaders answer.
-    pub fn ends(&self) -> io::Result<BTreeMap<Partition, u64>> {
+    pub fn ends(&self) -> Result<BTreeMap<Partition, u64>> {
         let topics = self.topics()?;
         let admin = self.admin(Duration::from_secs(5));
-        let mut ends = BTreeMap::new();
-        for (topic, name) in (0..).zip(&topics.names) {
-            for partition in 0..topics.partitions {
-                if let Ok(offsets) = admin.offsets(name, partition, Position::End) {
-                    ends.insert((topic, partition), offsets.committed_end.0);
-                }
-            }
-        }
-        Ok(ends)
+        let end = |(topic, partition): Partition| {
+            let offsets = admin.offsets(&topics.names[topic as usize], partition, Position::End);
+            Some(((topic, partition), offsets.ok()?.committed_end.0))
+        };
+        Ok(topics.plan.partitions().filter_map(end).collect())
+    }
+
+    /// Another reader of the run's topics.
+    pub fn last_reader(&self) -> Result<Box<dyn Reader>> {
+        self.reader(&self.topics()?.plan)
     }
 
     fn builder(&self) -> corelog::Builder {
@@ -128,7 +128,7 @@ impl Corelog {
     }
 
     /// A client for a producer, which has found the topics.
-    fn sender(&self, names: &[String]) -> io::Result<Client> {
+    fn sender(&self, names: &[String]) -> Result<Client> {
         let linger = Duration::from_micros(self.messages.linger_us);
         let client = self.builder().linger(linger).connect()?;
         let mut finder = client.consumer_with(ConsumerConfig::default());
@@ -141,8 +141,8 @@ impl Corelog {
         Ok(client)
     }
 
-    fn topics(&self) -> io::Result<&Arc<Topics>> {
-        self.topics.get().ok_or_else(|| io::Error::other("there are no topics yet"))
+    fn topics(&self) -> Result<&Arc<Topics>> {
+        self.topics.get().context("there are no topics yet")
     }
 }
 
@@ -153,17 +153,16 @@ fn builder(addresses: &[SocketAddr]) -> corelog::Builder {
 
 impl Driver for Corelog {
     fn about(&self) -> About {
-        let quorum = match self.replicas {
+        let level = self.messages.level;
+        let place = match self.replicas {
+            _ if !level.is_quorum() => "the leader".to_owned(),
             0 | 1 => "the broker".to_owned(),
             count => format!("a majority of {count} brokers"),
         };
-        let ack = match self.messages.level {
-            Level::LeaderMemory => "in the memory of the leader; not flushed".to_owned(),
-            Level::LeaderDurable => "written and flushed (fdatasync) on the leader".to_owned(),
-            Level::QuorumMemory => format!("in the memory of {quorum}; not flushed"),
-            Level::QuorumDurable => format!("written and flushed (fdatasync) on {quorum}"),
+        let ack = match level.is_durable() {
+            true => format!("written and flushed (fdatasync) on {place}"),
+            false => format!("in the memory of {place}; not flushed"),
         };
-        let level = self.messages.level.to_durability();
         About {
             name: "corelog".into(),
             version: env!("CARGO_PKG_VERSION").into(),
@@ -171,7 +170,7 @@ impl Driver for Corelog {
         }
     }
 
-    fn make_topics(&self, plan: &TopicPlan) -> io::Result<()> {
+    fn make_topics(&self, plan: &TopicPlan) -> Result<()> {
         let settings = TopicSettings {
             partitions: plan.partitions,
             replicas: 0,
@@ -180,17 +179,16 @@ impl Driver for Corelog {
         };
         let names: Vec<String> = (0..plan.count).map(|topic| plan.name(topic)).collect();
         for name in &names {
-            let topic = self.client.admin().create_topic_with(name, settings);
-            topic.map_err(io::Error::other)?;
+            self.client.admin().create_topic_with(name, settings)?;
         }
         let senders = (0..self.messages.clients()).map(|_| self.sender(&names));
-        let senders = senders.collect::<io::Result<Vec<_>>>()?;
+        let senders = senders.collect::<Result<Vec<_>>>()?;
         self.senders.lock().unwrap_or_else(PoisonError::into_inner).extend(senders);
-        let topics = Topics { names, partitions: plan.partitions };
-        self.topics.set(Arc::new(topics)).map_err(|_| io::Error::other("topics are created once"))
+        let topics = Topics { names, plan: plan.clone() };
+        self.topics.set(Arc::new(topics)).map_err(|_| anyhow!("topics are created once"))
     }
 
-    fn producer(&self, deliveries: Arc<Deliveries>) -> io::Result<Box<dyn Producer>> {
+    fn producer(&self, _: &TopicPlan, deliveries: Arc<Deliveries>) -> Result<Box<dyn Producer>> {
         let topics = Arc::clone(self.topics()?);
         let prepared = self.senders.lock().unwrap_or_else(PoisonError::into_inner).pop();
         let client = prepared.map_or_else(|| self.sender(&topics.names), Ok)?;
@@ -209,12 +207,12 @@ impl Driver for Corelog {
         Ok(Box::new(Sender { producer, topics, _client: client }))
     }
 
-    fn reader(&self) -> io::Result<Box<dyn Reader>> {
+    fn reader(&self, plan: &TopicPlan) -> Result<Box<dyn Reader>> {
         let topics = self.topics()?;
         let client = self.builder().connect()?;
         let mut consumer = client.consumer_with(ConsumerConfig::default());
         for name in &topics.names {
-            for partition in 0..topics.partitions {
+            for partition in 0..plan.partitions {
                 consumer.assign(name, partition, Position::Offset(Offset(0)));
             }
         }
@@ -223,16 +221,16 @@ impl Driver for Corelog {
         Ok(Box::new(Receiver { consumer, numbers, next: BTreeMap::new(), _client: client }))
     }
 
-    fn leader(&self) -> io::Result<Option<BrokerId>> {
+    fn leader(&self) -> Result<Option<BrokerId>> {
         let places = self.places(&self.topics()?.names[0])?;
         Ok(places.first().map(|place| place.broker))
     }
 
-    fn shards(&self) -> io::Result<Vec<ShardWork>> {
+    fn shards(&self) -> Result<Vec<ShardWork>> {
         let mut shards = Vec::new();
         for &(broker, address) in &self.brokers {
-            let status = load::admin::Admin::connect(address, ShardId::ANY)
-                .and_then(|mut admin| admin.status(""));
+            let status =
+                load::admin::Admin::connect(address).and_then(|mut admin| admin.status(""));
             // A broker that was killed does not answer.
             let Ok(status) = status else { continue };
             for shard in &status.shards {
@@ -267,13 +265,11 @@ fn core_of(leader: Leader) -> u32 {
 
 /// Waits until the consumer's client knows the leaders of the topics' first partitions. A client that asked for ten
 /// thousand topics under load would be late from the start, and keep the broker busy with answers.
-fn wait_until_found(consumer: &Consumer, names: &[String]) -> io::Result<()> {
+fn wait_until_found(consumer: &Consumer, names: &[String]) -> Result<()> {
     let begin = Instant::now();
     for name in names {
         while consumer.position(name, 0).is_none() {
-            if begin.elapsed() > FINDING_TIME_MAX {
-                return Err(io::Error::other(format!("a client does not find the topic {name}")));
-            }
+            ensure!(begin.elapsed() <= FINDING_TIME_MAX, "a client does not find the topic {name}");
             std::thread::sleep(Duration::from_micros(500));
         }
     }
@@ -313,10 +309,10 @@ struct Receiver {
 }
 
 impl Reader for Receiver {
-    fn poll(&mut self, timeout: Duration, take: &mut dyn FnMut(Record<'_>)) -> io::Result<()> {
+    fn poll(&mut self, timeout: Duration, take: &mut dyn FnMut(Record<'_>)) -> Result<()> {
         let number = |topic: &str| {
             let number = self.numbers.get(topic).copied();
-            number.ok_or_else(|| io::Error::other(format!("{topic} was not assigned")))
+            number.with_context(|| format!("{topic} was not assigned"))
         };
         match self.consumer.poll(timeout) {
             Ok(None) => Ok(()),
@@ -335,7 +331,7 @@ impl Reader for Receiver {
                 let partition = (number(&error.topic)?, error.partition);
                 let next = Offset(self.next.get(&partition).copied().unwrap_or(0));
                 self.consumer.seek(&error.topic, error.partition, Position::Offset(next));
-                Err(io::Error::other(error.error))
+                bail!(error.error)
             }
         }
     }

@@ -10,41 +10,41 @@ pub mod null;
 #[cfg(feature = "redis")]
 pub mod redis;
 
-use std::io;
 use std::sync::Arc;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::Thread;
 use std::time::Duration;
 
+use anyhow::Result;
 use corelog_protocol::Durability;
 use corelog_protocol::ids::BrokerId;
 use corelog_protocol::produce::StageTimes;
 
 use super::clock::Clock;
 use super::mailbox::Mailbox;
-use crate::history::RecordId;
+use crate::history::{Partition, RecordId};
 
 /// A connection to one kind of broker.
 pub trait Driver: Send + Sync {
     fn about(&self) -> About;
 
     /// Called once, before producers and readers are asked for.
-    fn make_topics(&self, topics: &TopicPlan) -> io::Result<()>;
+    fn make_topics(&self, topics: &TopicPlan) -> Result<()>;
 
     /// A new client. The outcomes of its messages go to `deliveries`.
-    fn producer(&self, deliveries: Arc<Deliveries>) -> io::Result<Box<dyn Producer>>;
+    fn producer(&self, plan: &TopicPlan, deliveries: Arc<Deliveries>) -> Result<Box<dyn Producer>>;
 
     /// A new client that reads all topics from the beginning.
-    fn reader(&self) -> io::Result<Box<dyn Reader>>;
+    fn reader(&self, plan: &TopicPlan) -> Result<Box<dyn Reader>>;
 
     /// Leader of the first partition, if the broker has leaders.
-    fn leader(&self) -> io::Result<Option<BrokerId>> {
+    fn leader(&self) -> Result<Option<BrokerId>> {
         Ok(None)
     }
 
     /// Work of the broker's cores so far; empty if it does not report any.
-    fn shards(&self) -> io::Result<Vec<ShardWork>> {
+    fn shards(&self) -> Result<Vec<ShardWork>> {
         Ok(Vec::new())
     }
 
@@ -79,6 +79,11 @@ impl TopicPlan {
         format!("{}-{topic}", self.prefix)
     }
 
+    /// All partitions of all topics.
+    pub fn partitions(&self) -> impl Iterator<Item = Partition> {
+        (0..self.count).flat_map(|topic| (0..self.partitions).map(move |number| (topic, number)))
+    }
+
     /// Name of a partition's stream.
     #[cfg(any(feature = "nats", feature = "redis"))]
     fn stream(&self, topic: u32, partition: u32) -> String {
@@ -103,10 +108,8 @@ pub trait Producer: Send {
 
     /// Called while no message is due: sends what the client holds back, and waits until an answer comes or the time is
     /// over.
-    fn wait(&mut self, time: Duration) -> io::Result<()> {
-        if !time.is_zero() {
-            std::thread::sleep(time);
-        }
+    fn wait(&mut self, time: Duration) -> Result<()> {
+        std::thread::sleep(time);
         Ok(())
     }
 
@@ -119,7 +122,7 @@ pub trait Producer: Send {
 pub trait Reader: Send {
     /// Passes new records to `take`, and waits for them at most this long. After an error, reading continues with the
     /// next call if that is possible.
-    fn poll(&mut self, timeout: Duration, take: &mut dyn FnMut(Record<'_>)) -> io::Result<()>;
+    fn poll(&mut self, timeout: Duration, take: &mut dyn FnMut(Record<'_>)) -> Result<()>;
 }
 
 /// A record that was read.

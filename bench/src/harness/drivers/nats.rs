@@ -1,17 +1,17 @@
 //! NATS JetStream, through the crate `async-nats`. A partition is a stream with one subject. Its sequence numbers are
 //! dense, and serve as offsets. The client is async: a runtime with one thread drives it.
 
-use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Result, bail};
 use async_nats::jetstream::consumer::pull;
 use async_nats::jetstream::{self, Context, stream};
 use async_nats::{Client, HeaderMap};
+use futures_lite::StreamExt;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc::{Receiver, UnboundedReceiver, UnboundedSender, channel, unbounded_channel};
-use tokio_stream_next::next;
 
 use super::{
     About, Acknowledged, Deliveries, Delivery, Driver, Failure, Message, Order, Producer, Reader,
@@ -27,39 +27,20 @@ pub struct Nats {
     runtime: Arc<Runtime>,
     client: Client,
     address: SocketAddr,
-    topics: OnceLock<TopicPlan>,
-}
-
-mod tokio_stream_next {
-    //! The next item of a stream.
-
-    use std::future::poll_fn;
-    use std::pin::Pin;
-
-    use futures_core::Stream;
-
-    pub async fn next<S: Stream + Unpin>(stream: &mut S) -> Option<S::Item> {
-        poll_fn(|context| Pin::new(&mut *stream).poll_next(context)).await
-    }
 }
 
 impl Nats {
-    pub fn connect(address: SocketAddr) -> io::Result<Self> {
+    pub fn connect(address: SocketAddr) -> Result<Self> {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        let client =
-            runtime.block_on(async_nats::connect(address.to_string())).map_err(io::Error::other)?;
-        Ok(Self { runtime: Arc::new(runtime), client, address, topics: OnceLock::new() })
-    }
-
-    fn plan(&self) -> io::Result<TopicPlan> {
-        self.topics.get().cloned().ok_or_else(|| io::Error::other("there are no topics yet"))
+        let client = runtime.block_on(async_nats::connect(address.to_string()))?;
+        Ok(Self { runtime: Arc::new(runtime), client, address })
     }
 
     /// A new connection.
-    fn context(&self) -> io::Result<Context> {
+    fn context(&self) -> Result<Context> {
         let client = self.runtime.block_on(async_nats::connect(self.address.to_string()));
         let _within = self.runtime.enter();
-        Ok(jetstream::new(client.map_err(io::Error::other)?))
+        Ok(jetstream::new(client?))
     }
 }
 
@@ -74,63 +55,55 @@ impl Driver for Nats {
         }
     }
 
-    fn make_topics(&self, plan: &TopicPlan) -> io::Result<()> {
+    fn make_topics(&self, plan: &TopicPlan) -> Result<()> {
         let _within = self.runtime.enter();
         let context = jetstream::new(self.client.clone());
-        for topic in 0..plan.count {
-            for partition in 0..plan.partitions {
-                let name = plan.stream(topic, partition);
-                let config = stream::Config {
-                    name: name.clone(),
-                    subjects: vec![name],
-                    max_bytes: plan.retention_bytes.map_or(-1, |bytes| bytes as i64),
-                    storage: stream::StorageType::File,
-                    ..stream::Config::default()
-                };
-                self.runtime.block_on(context.create_stream(config)).map_err(io::Error::other)?;
-            }
+        for (topic, partition) in plan.partitions() {
+            let name = plan.stream(topic, partition);
+            let config = stream::Config {
+                name: name.clone(),
+                subjects: vec![name],
+                max_bytes: plan.retention_bytes.map_or(-1, |bytes| bytes as i64),
+                storage: stream::StorageType::File,
+                ..stream::Config::default()
+            };
+            self.runtime.block_on(context.create_stream(config))?;
         }
-        self.topics.set(plan.clone()).map_err(|_| io::Error::other("topics are created once"))
+        Ok(())
     }
 
-    fn producer(&self, deliveries: Arc<Deliveries>) -> io::Result<Box<dyn Producer>> {
+    fn producer(&self, plan: &TopicPlan, deliveries: Arc<Deliveries>) -> Result<Box<dyn Producer>> {
         let context = self.context()?;
         let (orders, received) = unbounded_channel();
         self.runtime.spawn(publish(context, received, deliveries));
-        Ok(Box::new(Line { plan: self.plan()?, orders, _runtime: Arc::clone(&self.runtime) }))
+        Ok(Box::new(Line { plan: plan.clone(), orders, _runtime: Arc::clone(&self.runtime) }))
     }
 
-    fn reader(&self) -> io::Result<Box<dyn Reader>> {
-        let plan = self.plan()?;
+    fn reader(&self, plan: &TopicPlan) -> Result<Box<dyn Reader>> {
         let context = self.context()?;
         let (sender, ready) = channel(READY_MAX);
-        for topic in 0..plan.count {
-            for partition in 0..plan.partitions {
-                let name = plan.stream(topic, partition);
-                let made = async {
-                    let stream = context.get_stream(name).await.map_err(io::Error::other)?;
-                    let config = pull::OrderedConfig::default();
-                    let consumer =
-                        stream.create_consumer(config).await.map_err(io::Error::other)?;
-                    consumer.messages().await.map_err(io::Error::other)
-                };
-                let mut messages = self.runtime.block_on(made)?;
-                let sender = sender.clone();
-                self.runtime.spawn(async move {
-                    while let Some(Ok(message)) = next(&mut messages).await {
-                        let Ok(sequence) = message.info().map(|info| info.stream_sequence) else {
-                            return;
-                        };
-                        let key = message.headers.as_ref().and_then(|headers| headers.get(KEY));
-                        let key = key.map(|key| unhex(key.as_str()));
-                        let value = message.payload.to_vec();
-                        let got = Got { topic, partition, offset: sequence - 1, key, value };
-                        if sender.send(got).await.is_err() {
-                            return;
-                        }
+        for (topic, partition) in plan.partitions() {
+            let name = plan.stream(topic, partition);
+            let mut messages = self.runtime.block_on(async {
+                let stream = context.get_stream(name).await?;
+                let consumer = stream.create_consumer(pull::OrderedConfig::default()).await?;
+                anyhow::Ok(consumer.messages().await?)
+            })?;
+            let sender = sender.clone();
+            self.runtime.spawn(async move {
+                while let Some(Ok(message)) = messages.next().await {
+                    let Ok(sequence) = message.info().map(|info| info.stream_sequence) else {
+                        return;
+                    };
+                    let key = message.headers.as_ref().and_then(|headers| headers.get(KEY));
+                    let key = key.map(|key| unhex(key.as_str()));
+                    let value = message.payload.to_vec();
+                    let got = Got { topic, partition, offset: sequence - 1, key, value };
+                    if sender.send(got).await.is_err() {
+                        return;
                     }
-                });
-            }
+                }
+            });
         }
         Ok(Box::new(Tail { runtime: Arc::clone(&self.runtime), ready }))
     }
@@ -195,19 +168,17 @@ struct Tail {
 }
 
 impl Reader for Tail {
-    fn poll(&mut self, timeout: Duration, take: &mut dyn FnMut(Record<'_>)) -> io::Result<()> {
+    fn poll(&mut self, timeout: Duration, take: &mut dyn FnMut(Record<'_>)) -> Result<()> {
         let ready = &mut self.ready;
         let first =
             self.runtime.block_on(async { tokio::time::timeout(timeout, ready.recv()).await });
         let mut next = match first {
-            Ok(None) => return Err(io::Error::other("all readers of streams have ended")),
+            Ok(None) => bail!("all readers of streams have ended"),
             Ok(got) => got,
             Err(_) => None,
         };
-        while let Some(got) = next {
-            let Got { topic, partition, offset, key, value } = &got;
-            let (topic, partition, offset) = (*topic, *partition, *offset);
-            take(Record { topic, partition, offset, key: key.as_deref(), value: Some(value) });
+        while let Some(Got { topic, partition, offset, key, value }) = next {
+            take(Record { topic, partition, offset, key: key.as_deref(), value: Some(&value) });
             next = self.ready.try_recv().ok();
         }
         Ok(())

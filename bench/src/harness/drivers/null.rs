@@ -4,11 +4,12 @@
 //! each message:  length u32 │ value      its echo is both the acknowledgment and the record that the reader gets
 //! ```
 
-use std::io::{self, Read, Write};
+use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context, Result, bail};
 use socket2::SockRef;
 
 use super::{
@@ -17,7 +18,6 @@ use super::{
 };
 use crate::harness::mailbox::Mailbox;
 use crate::history::RecordId;
-use crate::history::content::HEAD_BYTES;
 use crate::os::{self, Epoll};
 
 const BUFFER_BYTES: usize = 256 << 10;
@@ -26,7 +26,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 const BLOCKING_TIME_MIN: Duration = Duration::from_millis(20);
 
 /// Starts the echo server, pinned to one core.
-pub fn serve(cpu: usize) -> io::Result<SocketAddr> {
+pub fn serve(cpu: usize) -> Result<SocketAddr> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let address = listener.local_addr()?;
     std::thread::spawn(move || {
@@ -37,12 +37,12 @@ pub fn serve(cpu: usize) -> io::Result<SocketAddr> {
     Ok(address)
 }
 
-fn echo(mut socket: TcpStream, cpu: usize) -> io::Result<()> {
+fn echo(mut socket: TcpStream, cpu: usize) -> Result<()> {
     os::pin_to(cpu)?;
     socket.set_nodelay(true)?;
     let mut bytes = vec![0; BUFFER_BYTES];
     loop {
-        let count = os::uninterrupted(|| socket.read(&mut bytes))?;
+        let count = socket.read(&mut bytes)?;
         if count == 0 {
             return Ok(());
         }
@@ -71,11 +71,11 @@ impl Driver for Null {
         }
     }
 
-    fn make_topics(&self, _: &TopicPlan) -> io::Result<()> {
+    fn make_topics(&self, _: &TopicPlan) -> Result<()> {
         Ok(())
     }
 
-    fn producer(&self, deliveries: Arc<Deliveries>) -> io::Result<Box<dyn Producer>> {
+    fn producer(&self, _: &TopicPlan, deliveries: Arc<Deliveries>) -> Result<Box<dyn Producer>> {
         let socket = TcpStream::connect(self.address)?;
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(BLOCKING_TIME_MIN))?;
@@ -95,7 +95,7 @@ impl Driver for Null {
         }))
     }
 
-    fn reader(&self) -> io::Result<Box<dyn Reader>> {
+    fn reader(&self, _: &TopicPlan) -> Result<Box<dyn Reader>> {
         Ok(Box::new(Returned { returned: Arc::clone(&self.returned), offset: 0 }))
     }
 }
@@ -123,17 +123,14 @@ impl Producer for Line {
         Ok(())
     }
 
-    fn wait(&mut self, time: Duration) -> io::Result<()> {
+    fn wait(&mut self, time: Duration) -> Result<()> {
         self.flush()?;
         if time >= BLOCKING_TIME_MIN && !self.wants_write {
             return self.receive();
         }
-        let mut ready = self.epoll.wait(Some(time))?;
-        if ready.any(|event| event.readable) {
-            drop(ready);
-            self.receive()?;
-        }
-        Ok(())
+        let mut is_readable = false;
+        self.epoll.wait(time, |event| is_readable |= event.readable)?;
+        if is_readable { self.receive() } else { Ok(()) }
     }
 
     fn needs_polling(&self) -> bool {
@@ -142,15 +139,12 @@ impl Producer for Line {
 }
 
 impl Line {
-    fn flush(&mut self) -> io::Result<()> {
+    fn flush(&mut self) -> Result<()> {
         while self.written < self.waiting.len() {
-            match os::uninterrupted(|| {
-                let socket = SockRef::from(&self.socket);
-                socket.send_with_flags(&self.waiting[self.written..], libc::MSG_DONTWAIT)
-            }) {
-                Ok(count) => self.written += count,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                Err(error) => return Err(error),
+            let (socket, rest) = (SockRef::from(&self.socket), &self.waiting[self.written..]);
+            match os::unless_blocked(|| socket.send_with_flags(rest, libc::MSG_DONTWAIT))? {
+                Some(count) => self.written += count,
+                None => break,
             }
         }
         let left = self.written < self.waiting.len();
@@ -166,21 +160,19 @@ impl Line {
     }
 
     /// Reads once, and reports the complete echoes: consecutive ones of a stream as one delivery.
-    fn receive(&mut self) -> io::Result<()> {
-        let count = match os::uninterrupted(|| self.socket.read(&mut self.incoming)) {
-            Ok(0) => return Err(io::Error::other("the null server closed the connection")),
-            Ok(count) => count,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
-            Err(error) => return Err(error),
+    fn receive(&mut self) -> Result<()> {
+        let count = match os::unless_blocked(|| self.socket.read(&mut self.incoming))? {
+            Some(0) => bail!("the null server closed the connection"),
+            Some(count) => count,
+            None => return Ok(()),
         };
         let at = self.deliveries.clock.now();
         self.received.extend_from_slice(&self.incoming[..count]);
         let mut end = 0;
         let mut run: Option<Delivery> = None;
-        while let Some((value, rest)) = next_value(&self.received[end..]) {
-            let Some(id) = head(value) else {
-                return Err(io::Error::other("the null server echoed something else"));
-            };
+        for value in values(&self.received) {
+            // The reader checks every byte.
+            let id = RecordId::in_head(value).context("the null server echoed something else")?;
             match &mut run {
                 Some(Delivery { first, count, .. })
                     if first.stream == id.stream
@@ -196,7 +188,7 @@ impl Line {
                 }
             }
             self.offset += 1;
-            end = self.received.len() - rest;
+            end += size_of::<u32>() + value.len();
         }
         run.into_iter().for_each(|run| self.deliveries.push(run));
         let left = self.received.split_off(end);
@@ -205,18 +197,14 @@ impl Line {
     }
 }
 
-/// The first value, and the number of bytes after it.
-fn next_value(bytes: &[u8]) -> Option<(&[u8], usize)> {
-    let (length, rest) = bytes.split_first_chunk::<4>()?;
-    let (value, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-    Some((value, rest.len()))
-}
-
-/// The id in the value's head. The reader checks every byte.
-fn head(value: &[u8]) -> Option<RecordId> {
-    let head = value.first_chunk::<HEAD_BYTES>()?;
-    let stream = u32::from_le_bytes(*head[8..].first_chunk()?);
-    Some(RecordId { stream, sequence: u64::from_le_bytes(*head[16..].first_chunk()?) })
+/// The values of the complete messages at the start of `bytes`.
+fn values(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let (length, rest) = bytes.split_first_chunk()?;
+        let (value, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        bytes = rest;
+        Some(value)
+    })
 }
 
 struct Returned {
@@ -225,20 +213,16 @@ struct Returned {
 }
 
 impl Reader for Returned {
-    fn poll(&mut self, timeout: Duration, take: &mut dyn FnMut(Record<'_>)) -> io::Result<()> {
+    fn poll(&mut self, timeout: Duration, take: &mut dyn FnMut(Record<'_>)) -> Result<()> {
         let mut lists = Vec::new();
         self.returned.take(&mut lists);
         if lists.is_empty() {
             std::thread::sleep(timeout.min(Duration::from_millis(5)));
         }
-        for bytes in &lists {
-            let mut at = 0;
-            while let Some((value, rest)) = next_value(&bytes[at..]) {
-                let offset = self.offset;
-                take(Record { topic: 0, partition: 0, offset, key: None, value: Some(value) });
-                self.offset += 1;
-                at = bytes.len() - rest;
-            }
+        for value in lists.iter().flat_map(|bytes| values(bytes)) {
+            let offset = self.offset;
+            take(Record { topic: 0, partition: 0, offset, key: None, value: Some(value) });
+            self.offset += 1;
         }
         Ok(())
     }

@@ -1,12 +1,12 @@
 //! Redis Streams, through the crate `redis`. A partition is a stream. Commands are sent in pipelines: the next one has
 //! everything that came in while the last one was answered.
 
-use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use anyhow::{Result, ensure};
 use redis::streams::StreamReadReply;
 use redis::{Client, Connection, RedisResult, Value};
 
@@ -23,23 +23,17 @@ pub struct Redis {
     client: Client,
     version: String,
     ack: String,
-    topics: OnceLock<TopicPlan>,
 }
 
 impl Redis {
-    pub fn connect(address: SocketAddr) -> io::Result<Self> {
-        let client = Client::open(format!("redis://{address}")).map_err(io::Error::other)?;
-        let mut connection = client.get_connection().map_err(io::Error::other)?;
-        let info: String =
-            redis::cmd("INFO").arg("server").query(&mut connection).map_err(io::Error::other)?;
+    pub fn connect(address: SocketAddr) -> Result<Self> {
+        let client = Client::open(format!("redis://{address}"))?;
+        let mut connection = client.get_connection()?;
+        let info: String = redis::cmd("INFO").arg("server").query(&mut connection)?;
         let version = info.lines().find_map(|line| line.strip_prefix("redis_version:"));
         let version = version.unwrap_or("unknown").trim().to_owned();
-        let ack = durability(&mut connection).map_err(io::Error::other)?;
-        Ok(Self { client, version, ack, topics: OnceLock::new() })
-    }
-
-    fn plan(&self) -> io::Result<TopicPlan> {
-        self.topics.get().cloned().ok_or_else(|| io::Error::other("there are no topics yet"))
+        let ack = durability(&mut connection)?;
+        Ok(Self { client, version, ack })
     }
 }
 
@@ -64,39 +58,28 @@ impl Driver for Redis {
         About { name: "redis streams".into(), version: self.version.clone(), ack: self.ack.clone() }
     }
 
-    fn make_topics(&self, plan: &TopicPlan) -> io::Result<()> {
-        if plan.retention_bytes.is_some() {
-            return Err(io::Error::other(
-                "`topics.retention_mib`: Redis trims streams by entries, not by bytes",
-            ));
-        }
-        self.topics.set(plan.clone()).map_err(|_| io::Error::other("topics are created once"))
+    fn make_topics(&self, plan: &TopicPlan) -> Result<()> {
+        ensure!(
+            plan.retention_bytes.is_none(),
+            "`topics.retention_mib`: Redis trims streams by entries, not by bytes"
+        );
+        Ok(())
     }
 
-    fn producer(&self, deliveries: Arc<Deliveries>) -> io::Result<Box<dyn Producer>> {
-        let connection = self.client.get_connection().map_err(io::Error::other)?;
+    fn producer(&self, plan: &TopicPlan, deliveries: Arc<Deliveries>) -> Result<Box<dyn Producer>> {
+        let connection = self.client.get_connection()?;
         let (sender, orders) = channel();
         std::thread::spawn(move || pipelines(connection, &orders, &deliveries));
-        Ok(Box::new(Line { plan: self.plan()?, orders: sender }))
+        Ok(Box::new(Line { plan: plan.clone(), orders: sender }))
     }
 
-    fn reader(&self) -> io::Result<Box<dyn Reader>> {
-        let plan = self.plan()?;
-        let mut places = Vec::new();
-        for topic in 0..plan.count {
-            places.extend((0..plan.partitions).map(|partition| (topic, partition)));
-        }
+    fn reader(&self, plan: &TopicPlan) -> Result<Box<dyn Reader>> {
+        let places: Vec<_> = plan.partitions().collect();
         let keys =
             places.iter().map(|(topic, partition)| plan.stream(*topic, *partition)).collect();
-        let connection = self.client.get_connection().map_err(io::Error::other)?;
-        let count = places.len();
-        Ok(Box::new(Tail {
-            connection,
-            places,
-            keys,
-            last: vec!["0".into(); count],
-            offsets: vec![0; count],
-        }))
+        let connection = self.client.get_connection()?;
+        let (last, offsets) = (vec!["0".into(); places.len()], vec![0; places.len()]);
+        Ok(Box::new(Tail { connection, places, keys, last, offsets }))
     }
 }
 
@@ -159,12 +142,11 @@ struct Tail {
 }
 
 impl Reader for Tail {
-    fn poll(&mut self, timeout: Duration, take: &mut dyn FnMut(Record<'_>)) -> io::Result<()> {
+    fn poll(&mut self, timeout: Duration, take: &mut dyn FnMut(Record<'_>)) -> Result<()> {
         let mut read = redis::cmd("XREAD");
         read.arg("COUNT").arg(READ_MAX).arg("BLOCK").arg(timeout.as_millis().max(1) as u64);
         read.arg("STREAMS").arg(&self.keys).arg(&self.last);
-        let reply: Option<StreamReadReply> =
-            read.query(&mut self.connection).map_err(io::Error::other)?;
+        let reply: Option<StreamReadReply> = read.query(&mut self.connection)?;
         for stream in reply.map(|reply| reply.keys).unwrap_or_default() {
             let Some(at) = self.keys.iter().position(|key| *key == stream.key) else { continue };
             let (topic, partition) = self.places[at];

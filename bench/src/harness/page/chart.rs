@@ -6,7 +6,7 @@ use std::fmt::Write;
 use super::axis::Axis;
 use super::escape;
 
-const WIDTH: f64 = 380.0;
+pub const WIDTH: f64 = 380.0;
 const HEIGHT: f64 = 250.0;
 const LEFT: f64 = 58.0;
 const RIGHT: f64 = 12.0;
@@ -32,22 +32,14 @@ pub struct Chart {
 
 impl Chart {
     pub fn render(&self) -> String {
-        let mut svg = format!(
-            "<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" aria-label=\"{}\">",
-            escape(&self.title)
-        );
+        let mut svg = String::new();
         let x = |value: f64| LEFT + self.x.position(value) * (WIDTH - LEFT - RIGHT);
         let y = |value: f64| HEIGHT - BOTTOM - self.y.position(value) * (HEIGHT - TOP - BOTTOM);
         let (bottom, right) = (HEIGHT - BOTTOM, WIDTH - RIGHT);
         for (value, text) in &self.y.ticks {
             let at = y(*value);
             let _ = write!(svg, "<path class=\"grid\" d=\"M{LEFT} {at:.1}H{right}\"/>");
-            let _ = write!(
-                svg,
-                "<text x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"end\">{text}</text>",
-                LEFT - 6.0,
-                at + 4.0
-            );
+            svg += &label(LEFT - 6.0, at + 4.0, "end", text);
         }
         // Leaves out labels that would overlap.
         let widest = self.x.ticks.iter().map(|(_, text)| text.chars().count()).max().unwrap_or(1);
@@ -56,19 +48,9 @@ impl Chart {
         for (value, text) in self.x.ticks.iter().step_by(every) {
             let at = x(*value);
             let _ = write!(svg, "<path class=\"grid\" d=\"M{at:.1} {TOP}V{bottom}\"/>");
-            let _ = write!(
-                svg,
-                "<text x=\"{at:.1}\" y=\"{:.1}\" text-anchor=\"middle\">{text}</text>",
-                bottom + 15.0
-            );
+            svg += &label(at, bottom + 15.0, "middle", text);
         }
-        let middle = f64::midpoint(LEFT, right);
-        let _ = write!(
-            svg,
-            "<text x=\"{middle}\" y=\"{:.1}\" text-anchor=\"middle\">{}</text>",
-            HEIGHT - 6.0,
-            escape(self.x.label)
-        );
+        svg += &label(f64::midpoint(LEFT, right), HEIGHT - 6.0, "middle", self.x.label);
         for line in &self.lines {
             let mut path = String::new();
             for (index, (across, up)) in line.points.iter().enumerate() {
@@ -76,42 +58,38 @@ impl Chart {
                 let _ = write!(path, "{command}{:.1} {:.1}", x(*across), y(*up));
             }
             let dashed = if line.is_dashed { " dashed" } else { "" };
-            if line.points.len() == 1 {
-                let (across, up) = line.points[0];
-                let _ = write!(
-                    svg,
-                    "<circle cx=\"{:.1}\" cy=\"{:.1}\" r=\"4\" fill=\"var(--c{})\"/>",
-                    x(across),
-                    y(up),
-                    line.color
-                );
+            let color = format!("var(--c{})", line.color);
+            if let [(across, up)] = line.points[..] {
+                let (x, y) = (x(across), y(up));
+                svg += &format!(r#"<circle cx="{x:.1}" cy="{y:.1}" r="4" fill="{color}"/>"#);
             }
-            let _ = write!(
-                svg,
-                "<path class=\"curve{dashed}\" stroke=\"var(--c{})\" d=\"{path}\"/>",
-                line.color
-            );
+            svg += &format!(r#"<path class="curve{dashed}" stroke="{color}" d="{path}"/>"#);
         }
-        svg += "</svg>";
         let key = self.lines.iter().map(|line| (line.color, line.name.as_str()));
-        format!(
-            "<figure><figcaption>{}<small>{}</small></figcaption>{svg}{}</figure>",
-            escape(&self.title),
-            escape(&self.note),
-            key_of(key)
-        )
+        figure(&self.title, &self.note, HEIGHT, &svg, &key_of(key))
     }
+}
+
+/// A text in a drawing. `anchor`: the part of it that is at `x`.
+pub fn label(x: f64, y: f64, anchor: &str, text: &str) -> String {
+    format!(r#"<text x="{x:.1}" y="{y:.1}" text-anchor="{anchor}">{}</text>"#, escape(text))
+}
+
+/// A drawing with its caption above and its legend below.
+pub fn figure(title: &str, note: &str, height: f64, drawing: &str, key: &str) -> String {
+    let (title, note) = (escape(title), escape(note));
+    format!(
+        "<figure><figcaption>{title}<small>{note}</small></figcaption>\
+         <svg viewBox=\"0 0 {WIDTH} {height}\" role=\"img\" aria-label=\"{title}\">{drawing}</svg>{key}</figure>"
+    )
 }
 
 /// The legend: colors and names.
 pub fn key_of<'a>(entries: impl Iterator<Item = (usize, &'a str)>) -> String {
     let mut html = String::from("<div class=\"key\">");
     for (color, name) in entries {
-        let _ = write!(
-            html,
-            "<span><i style=\"background:var(--c{color})\"></i>{}</span>",
-            escape(name)
-        );
+        let name = escape(name);
+        html += &format!(r#"<span><i style="background:var(--c{color})"></i>{name}</span>"#);
     }
     html + "</div>"
 }

@@ -6,11 +6,11 @@ mod stages;
 
 use std::fmt::Write;
 
-use super::floors::Quantiles;
-use super::outcome::{Interval, Outcome, Ratio, Shard, Spread};
+use super::drivers::About;
+use super::outcome::{Interval, Outcome};
 use super::text;
-use crate::latency::show;
-use crate::report::thousands;
+use crate::latency::{Quantiles, show};
+use crate::report::{Table, thousands};
 use axis::{Axis, nines};
 pub use chart::{Chart, Line};
 
@@ -26,7 +26,8 @@ pub fn document(title: &str, body: &str) -> String {
 }
 
 /// A table. In a narrow window each row becomes a list with one value per line.
-pub fn table(headings: &[&str], rows: &[Vec<String>]) -> String {
+pub fn table(table: &Table) -> String {
+    let (headings, rows) = (&table.rows[0], &table.rows[1..]);
     let mut html = String::from("<div class=\"table\"><table class=\"stack\"><thead><tr>");
     for heading in headings {
         let _ = write!(html, "<th>{}</th>", escape(heading));
@@ -60,7 +61,8 @@ pub fn render(outcome: &Outcome) -> String {
 /// The report without header and style.
 pub fn body(outcome: &Outcome) -> String {
     let mut body = head(outcome);
-    body += &times(outcome);
+    body += &format!("<h2>Times</h2>{}", table(&text::times(outcome)));
+    body = paragraphs(body, &[text::rates(outcome)]);
     body += "<h2>Curves</h2>\n<div class=\"charts\">\n";
     body += &percentiles(outcome).render();
     body += &over_time(outcome).render();
@@ -81,20 +83,11 @@ pub fn body(outcome: &Outcome) -> String {
 fn head(outcome: &Outcome) -> String {
     let kind = if outcome.is_open_loop { "open loop" } else { "closed loop" };
     let mut html = banner(&outcome.first_line, outcome.is_disturbed);
-    let _ = write!(
-        html,
-        "<h1>{} <span class=\"soft\">({kind})</span></h1>\n<p>{}</p>\n",
-        escape(&outcome.scenario.title),
-        escape(&outcome.scenario.about)
-    );
-    let _ = writeln!(
-        html,
-        "<p class=\"soft\">{} {}, {}. An acknowledgment means {}.</p>",
-        escape(&outcome.about.name),
-        escape(&outcome.about.version),
-        escape(&outcome.brokers),
-        escape(&outcome.about.ack)
-    );
+    let Outcome { scenario, about: About { name, version, ack }, brokers, .. } = outcome;
+    let (title, purpose) = (escape(&scenario.title), escape(&scenario.about));
+    html += &format!("<h1>{title} <span class=\"soft\">({kind})</span></h1>\n<p>{purpose}</p>\n");
+    let broker = format!("{name} {version}, {brokers}. An acknowledgment means {ack}.");
+    html += &format!("<p class=\"soft\">{}</p>\n", escape(&broker));
     html += &banner(&text::verification(outcome), !outcome.is_clean());
     let closed = (!outcome.is_open_loop).then(|| text::CLOSED.to_owned());
     for warning in closed.into_iter().chain(text::unsent(outcome)) {
@@ -103,28 +96,11 @@ fn head(outcome: &Outcome) -> String {
     html
 }
 
-fn times(outcome: &Outcome) -> String {
-    let row = |(name, spread): &(&str, &Spread)| {
-        [vec![capitalized(name)], text::cells(spread).into()].concat()
-    };
-    let rows: Vec<Vec<String>> = text::spreads(outcome).iter().map(row).collect();
-    let table = table(&["", "count", "p50", "p90", "p99", "p99.9", "max"], &rows);
-    format!("<h2>Times</h2>{table}<p>{}</p>\n", escape(&text::rates(outcome)))
-}
-
-fn capitalized(text: &str) -> String {
-    let mut letters = text.chars();
-    letters.next().map_or(String::new(), |first| first.to_uppercase().chain(letters).collect())
-}
-
-fn time_axis(label: &'static str, values: impl Iterator<Item = u64>) -> Axis {
-    let (mut low, mut high) = (u64::MAX, 1);
-    values.filter(|value| *value > 0).for_each(|value| {
-        low = low.min(value);
-        high = high.max(value);
-    });
-    let low = if low == u64::MAX { 1_000 } else { low };
-    Axis::log(label, low as f64, high as f64, power)
+/// An axis that covers the times of all lines.
+fn time_axis(lines: &[Line]) -> Axis {
+    let times = lines.iter().flat_map(|line| &line.points).map(|point| point.1);
+    let low = times.clone().filter(|time| *time > 0.0).reduce(f64::min);
+    Axis::log("time", low.unwrap_or(1e3), times.fold(1.0, f64::max), power)
 }
 
 /// Label of a power of ten, in nanoseconds.
@@ -149,72 +125,49 @@ fn dashed(name: impl Into<String>, color: usize, points: Vec<(f64, f64)>) -> Lin
 fn percentiles(outcome: &Outcome) -> Chart {
     let figures = &outcome.figures;
     let floor = outcome.floor.as_ref().map(|floor| &floor.same_load.curve);
-    type Curve<'a> = (&'a str, usize, bool, &'a [(f64, u64)]);
-    let curves: Vec<Curve<'_>> = [
-        figures.response.as_ref().map(|spread| ("response", 0, false, &spread.curve[..])),
-        Some(("service", 2, false, &figures.service.curve[..])),
-        figures
-            .end_to_end
-            .as_ref()
-            .map(|spread| ("producer to reader", 3, false, &spread.curve[..])),
-        floor.map(|curve| ("floor: the bare loop", 7, true, &curve[..])),
-    ]
-    .into_iter()
-    .flatten()
-    .collect();
     let count = figures.response.as_ref().map_or(figures.service.count, |spread| spread.count);
     let most = (count.max(10) as f64).log10().ceil() as u32;
-    let lines = curves.iter().map(|&(name, color, is_dashed, curve)| Line {
-        name: name.into(),
-        color,
-        is_dashed,
-        points: curve
-            .iter()
-            .filter(|(at, _)| *at < 1.0)
-            .map(|(at, nanos)| (nines(*at), *nanos as f64))
-            // The slowest message is at the right end.
-            .chain(curve.last().map(|(_, max)| (f64::from(most), *max as f64)))
-            .collect(),
-    });
+    let points = |curve: &[(f64, u64)]| {
+        // The slowest message is at the right end.
+        let across = |at: f64| if at < 1.0 { nines(at) } else { f64::from(most) };
+        curve.iter().map(|(at, nanos)| (across(*at), *nanos as f64)).collect()
+    };
+    let lines = [
+        figures.response.as_ref().map(|it| line("response", 0, points(&it.curve))),
+        Some(line("service", 2, points(&figures.service.curve))),
+        figures.end_to_end.as_ref().map(|it| line("producer to reader", 3, points(&it.curve))),
+        floor.map(|curve| dashed("floor: the bare loop", 7, points(curve))),
+    ];
+    let lines: Vec<Line> = lines.into_iter().flatten().collect();
     Chart {
         title: "Percentiles".into(),
         note: "Time within which 90 %, 99 %, 99.9 % of the messages were answered.".into(),
         x: Axis::quantiles(most),
-        y: time_axis(
-            "time",
-            curves.iter().flat_map(|(.., curve)| curve.iter().map(|point| point.1)),
-        ),
-        lines: lines.collect(),
+        y: time_axis(&lines),
+        lines,
     }
 }
 
 fn over_time(outcome: &Outcome) -> Chart {
-    let is_open = outcome.is_open_loop;
-    let times: Vec<(f64, Quantiles)> = outcome
-        .intervals
-        .iter()
-        .filter_map(|interval| {
-            Some((interval.at_seconds, if is_open { interval.response } else { interval.service }?))
-        })
-        .collect();
-    let of = |pick: fn(&Quantiles) -> u64| {
-        times.iter().map(|(at, times)| (*at, pick(times) as f64)).collect()
+    let (title, times): (_, fn(&Interval) -> Option<Quantiles>) = match outcome.is_open_loop {
+        true => ("Response time over time", |it| it.response),
+        false => ("Service time over time (not latency)", |it| it.service),
     };
-    let values = times.iter().flat_map(|(_, times)| [times.p50, times.max]);
+    let of = |pick: fn(Quantiles) -> u64| {
+        let point = |it: &Interval| Some((it.at_seconds, pick(times(it)?) as f64));
+        outcome.intervals.iter().filter_map(point).collect()
+    };
+    let lines = vec![
+        line("max", 1, of(|times| times.max)),
+        line("p99", 4, of(|times| times.p99)),
+        line("p50", 0, of(|times| times.p50)),
+    ];
     Chart {
-        title: if is_open {
-            "Response time over time".into()
-        } else {
-            "Service time over time (not latency)".into()
-        },
+        title: title.into(),
         note: "By the time at which a message was meant to be sent.".into(),
         x: Axis::linear("seconds", last_second(&outcome.intervals), |value| format!("{value}")),
-        y: time_axis("time", values),
-        lines: vec![
-            line("max", 1, of(|times| times.max)),
-            line("p99", 4, of(|times| times.p99)),
-            line("p50", 0, of(|times| times.p50)),
-        ],
+        y: time_axis(&lines),
+        lines,
     }
 }
 
@@ -224,11 +177,7 @@ fn last_second(intervals: &[Interval]) -> f64 {
 
 fn rates(outcome: &Outcome) -> Chart {
     let of = |pick: fn(&Interval) -> f64| {
-        outcome
-            .intervals
-            .iter()
-            .map(|interval| (interval.at_seconds, pick(interval)))
-            .collect::<Vec<_>>()
+        outcome.intervals.iter().map(|it| (it.at_seconds, pick(it))).collect::<Vec<_>>()
     };
     let (due, done) = (of(|it| it.due_per_second), of(|it| it.acknowledged_per_second));
     let high = due.iter().chain(&done).map(|point| point.1).fold(1.0, f64::max);
@@ -279,13 +228,13 @@ pub fn throughput(points: Vec<(f64, f64)>) -> Chart {
 /// Response times against offered load.
 pub fn latency_by_load(p50: Vec<(f64, f64)>, p99: Vec<(f64, f64)>) -> Chart {
     let high = p99.iter().map(|point| point.0).fold(1.0, f64::max);
-    let values = p50.iter().chain(&p99).map(|point| point.1 as u64).collect::<Vec<_>>();
+    let lines = vec![line("p99", 4, p99), line("p50", 0, p50)];
     Chart {
         title: "Response time against offered load".into(),
         note: "From the intended time.".into(),
         x: Axis::linear("offered per second", high, short_number),
-        y: time_axis("time", values.into_iter()),
-        lines: vec![line("p99", 4, p99), line("p50", 0, p50)],
+        y: time_axis(&lines),
+        lines,
     }
 }
 
@@ -303,12 +252,7 @@ fn floor(outcome: &Outcome) -> String {
         "<h2>Beside the floor of the same run</h2><p>The floor is the best that the machine can do, measured just before the run. \
          Ratios can be compared between machines; figures cannot.</p>",
     );
-    let row = |ratio: &Ratio| {
-        let number = format!("{:.2}", ratio.ratio);
-        vec![ratio.what.clone(), number, ratio.value.clone(), ratio.floor.clone(), ratio.of.clone()]
-    };
-    let rows: Vec<Vec<String>> = outcome.ratios.iter().map(row).collect();
-    html += &table(&["", "ratio", "result", "floor", "the floor is"], &rows);
+    html += &table(&text::ratios(outcome));
     html += "<dl>";
     let gigabytes = |rate: f64| format!("{:.2} GB/s", rate / 1e9);
     let pair = |times: Quantiles| format!("{} p50, {} p99", show(times.p50), show(times.p99));
@@ -330,16 +274,16 @@ fn cores(outcome: &Outcome) -> String {
     let mut html = String::new();
     if !outcome.shards.is_empty() {
         html += "<h2>The broker's cores</h2>";
-        let row = |shard: &Shard| {
-            vec![
+        let mut cores = Table::new("| records/s | MB/s | records per commit");
+        for shard in &outcome.shards {
+            cores.row([
                 shard.name.clone(),
                 thousands(shard.records_per_second),
                 format!("{:.1}", shard.megabytes_per_second),
                 format!("{:.1}", shard.records_per_commit),
-            ]
-        };
-        let rows: Vec<Vec<String>> = outcome.shards.iter().map(row).collect();
-        html += &table(&["", "records/s", "MB/s", "records per commit"], &rows);
+            ]);
+        }
+        html += &table(&cores);
     }
     paragraphs(html, &text::catch_up(outcome))
 }
@@ -354,16 +298,10 @@ fn facts(outcome: &Outcome) -> String {
     let others = machine.others_percent.map(|percent| format!("{percent:.0} % of the processors"));
     let others = others.unwrap_or_else(|| "unknown".into());
     let yes = |is: bool| if is { "yes" } else { "no" };
+    let kind = if host.hypervisor { ", virtual" } else { "" };
+    let (p99, max) = (show(machine.jitter_p99_ns), show(machine.jitter_max_ns));
     for (name, value) in [
-        (
-            "processor",
-            format!(
-                "{} x {}{}",
-                host.cores,
-                host.processor,
-                if host.hypervisor { ", virtual" } else { "" }
-            ),
-        ),
+        ("processor", format!("{} x {}{kind}", host.cores, host.processor)),
         ("memory", format!("{} GiB", host.memory_gib)),
         ("kernel", host.kernel.clone()),
         ("governor", host.governor.clone()),
@@ -372,10 +310,7 @@ fn facts(outcome: &Outcome) -> String {
         ("file system", host.file_system.clone()),
         ("steal during the run", format!("{:.1} %", machine.steal_percent)),
         ("other programs during the run", others),
-        (
-            "delay of wake-ups",
-            format!("{} p99, {} max", show(machine.jitter_p99_ns), show(machine.jitter_max_ns)),
-        ),
+        ("delay of wake-ups", format!("{p99} p99, {max} max")),
         ("processors busy, load", format!("{:.0} %, {:.2}", machine.busy_percent, machine.load)),
         ("client spins", yes(outcome.client_spins).into()),
         ("commit", host.commit.clone()),

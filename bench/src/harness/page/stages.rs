@@ -2,30 +2,22 @@
 
 use std::fmt::Write;
 
-use super::chart::key_of;
-use super::escape;
+use super::chart::{WIDTH, figure, key_of, label};
 use crate::harness::outcome::Stages;
 use crate::latency::show;
+use crate::report::thousands;
 
-const WIDTH: f64 = 380.0;
 const ROW: f64 = 40.0;
 
 pub fn render(stages: &[Stages]) -> String {
     let longest = stages.iter().map(|of| of.service_mean_ns).fold(1.0, f64::max);
     let height = ROW * stages.len() as f64;
-    let mut svg = format!(
-        "<svg viewBox=\"0 0 {WIDTH} {height}\" role=\"img\" aria-label=\"stages of each core\">"
-    );
+    let mut svg = String::new();
     for (row, of) in stages.iter().enumerate() {
         let top = row as f64 * ROW;
-        let _ = write!(
-            svg,
-            "<text x=\"0\" y=\"{:.1}\">{}: mean {} of {} messages</text>",
-            top + 12.0,
-            escape(&of.core),
-            show(of.service_mean_ns as u64),
-            crate::report::thousands(of.messages as f64)
-        );
+        let (mean, count) = (show(of.service_mean_ns as u64), thousands(of.messages as f64));
+        let text = format!("{}: mean {mean} of {count} messages", of.core);
+        svg += &label(0.0, top + 12.0, "start", &text);
         let mut at = 0.0;
         for (color, stage) in of.stages.iter().enumerate() {
             let width = stage.mean_ns / longest * WIDTH;
@@ -41,15 +33,13 @@ pub fn render(stages: &[Stages]) -> String {
             at += width;
         }
     }
-    svg += "</svg>";
     let used = |color: usize| {
         stages.iter().any(|of| of.stages.get(color).is_some_and(|stage| stage.mean_ns > 0.0))
     };
     let names = stages.first().map_or(&[][..], |of| &of.stages);
     let key = names.iter().enumerate().filter(|(color, _)| used(*color));
-    format!(
-        "<figure><figcaption>Stages of service time, by core<small>Reported by the broker with each acknowledgment; outside: client, \
-         network and kernel.</small></figcaption>{svg}{}</figure>",
-        key_of(key.map(|(color, stage)| (color, &*stage.name)))
-    )
+    let key = key_of(key.map(|(color, stage)| (color, &*stage.name)));
+    let note =
+        "Reported by the broker with each acknowledgment; outside: client, network and kernel.";
+    figure("Stages of service time, by core", note, height, &svg, &key)
 }

@@ -1,28 +1,18 @@
 //! The faults of a scenario.
 
-use std::io;
 use std::time::Duration;
 
-use super::{Phase, Run};
+use anyhow::Result;
+
+use super::Run;
 use crate::brokers::Brokers;
 use crate::harness::drivers::Driver;
 use crate::harness::scenario::FaultKind;
 
 /// Inflicts all faults at their times, or as many as the run leaves time for.
-pub fn inflict(
-    run: &Run<'_>,
-    driver: &dyn Driver,
-    brokers: Option<&mut Brokers>,
-) -> io::Result<()> {
+pub fn inflict(run: &Run<'_>, driver: &dyn Driver, brokers: Option<&mut Brokers>) -> Result<()> {
     let Some(brokers) = brokers else { return Ok(()) };
-    for fault in &run.scenario.faults {
-        let at = (fault.at_seconds * 1e9) as u64;
-        while run.now() < at {
-            if run.has_reached(Phase::Over) {
-                return Ok(());
-            }
-            std::thread::sleep(run.clock.until(at).min(Duration::from_millis(50)));
-        }
+    for fault in run.scenario.faults.iter().take_while(|fault| run.lasts_until(fault.at_seconds)) {
         let length = Duration::from_secs_f64(fault.for_seconds);
         match fault.what {
             FaultKind::Freeze => {

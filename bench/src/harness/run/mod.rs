@@ -8,24 +8,25 @@ mod progress;
 mod reading;
 mod send;
 
-use std::io;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use anyhow::Result;
 
 use super::clock::Clock;
 use super::drivers::{Deliveries, Driver, Producer, Reader, ShardWork, TopicPlan};
 use super::jitter::Jitter;
 use super::mailbox::Mailbox;
+use super::outcome::Machine;
 use super::results::{Results, Sent, Series, ShardStages, Totals};
 use super::scenario::{FaultKind, Scenario};
 use crate::brokers::Brokers;
-use crate::conditions::{Conditions, Watch};
+use crate::conditions::Watch;
 use crate::history::{CheckResult, Content, History, Partition, ReadBatch, Stream};
-use crate::latency::Summary;
-use crate::os;
+use crate::os::{self, join};
 use progress::Meter;
-pub use progress::{Progress, Unwatched, Watcher};
+pub use progress::Progress;
 pub use reading::{Batches, CatchUp};
 
 /// Between the creation of the clients and the first message.
@@ -49,7 +50,7 @@ pub struct Run<'a> {
     read: Mailbox<(Partition, ReadBatch)>,
     /// Messages that were never sent: when they were due, and when the sender gave up.
     unsent: Mailbox<(u64, u64)>,
-    read_errors: Mailbox<io::Error>,
+    read_errors: Mailbox<anyhow::Error>,
     /// Messages in `sent` so far.
     sent_count: AtomicU64,
     phase: AtomicU8,
@@ -85,6 +86,15 @@ impl Run<'_> {
         self.phase.load(Ordering::SeqCst) >= phase as u8
     }
 
+    /// Sleeps until this time of the run. Returns false if the run is over before.
+    fn lasts_until(&self, seconds: f64) -> bool {
+        let at = (seconds * 1e9) as u64;
+        while self.now() < at && !self.has_reached(Phase::Over) {
+            std::thread::sleep(self.clock.until(at).min(Duration::from_millis(20)));
+        }
+        self.now() >= at
+    }
+
     fn advance(&self, phase: Phase) {
         self.phase.fetch_max(phase as u8, Ordering::SeqCst);
     }
@@ -104,31 +114,28 @@ pub struct Finished {
     pub results: Results,
     pub catch_up: Vec<CatchUp>,
     /// Errors of the consumer.
-    pub read_errors: Vec<io::Error>,
+    pub read_errors: Vec<anyhow::Error>,
 }
 
 impl<'a> Prepared<'a> {
     /// `history`: of the scenario's streams, see [`Scenario::streams`].
-    pub fn new(
-        scenario: &'a Scenario,
-        driver: &'a dyn Driver,
-        history: History,
-    ) -> io::Result<Self> {
+    pub fn new(scenario: &'a Scenario, driver: &'a dyn Driver, history: History) -> Result<Self> {
         let (topics, content) = (&scenario.topics, history.content().clone());
-        driver.make_topics(&TopicPlan {
+        let plan = TopicPlan {
             prefix: format!("bench-{:x}", content.seed),
             count: topics.count,
             partitions: topics.partitions,
             retention_bytes: (topics.retention_mib > 0).then_some(topics.retention_mib << 20),
-        })?;
-        let consumer = driver.reader()?;
-        let catch_up = (0..scenario.readers.catch_up).map(|_| driver.reader());
-        let catch_up = catch_up.collect::<io::Result<_>>()?;
+        };
+        driver.make_topics(&plan)?;
+        let consumer = driver.reader(&plan)?;
+        let catch_up = (0..scenario.readers.catch_up).map(|_| driver.reader(&plan));
+        let catch_up = catch_up.collect::<Result<_>>()?;
         let clock = Clock::starting_in(LEAD_TIME);
         let deliveries = Arc::new(Deliveries::new(clock));
         let producers = (0..scenario.messages.clients())
-            .map(|_| driver.producer(Arc::clone(&deliveries)))
-            .collect::<io::Result<_>>()?;
+            .map(|_| driver.producer(&plan, Arc::clone(&deliveries)))
+            .collect::<Result<_>>()?;
         let run = Run {
             scenario,
             clock,
@@ -150,25 +157,23 @@ impl<'a> Prepared<'a> {
     /// endless schedule ends with `meanwhile`.
     pub fn run<T>(
         self,
-        watcher: &dyn Watcher,
-        meanwhile: impl FnOnce(&Run<'_>) -> io::Result<T>,
-    ) -> io::Result<(T, Finished)> {
+        progress: Progress,
+        meanwhile: impl FnOnce(&Run<'_>) -> Result<T>,
+    ) -> Result<(T, Finished)> {
         let Self { run, driver, producers, consumer, catch_up } = self;
-        let (value, catch_up) = std::thread::scope(|scope| -> io::Result<_> {
+        let (value, catch_up) = std::thread::scope(|scope| -> Result<_> {
             let run = &run;
             // The other threads end in any case, also after a panic.
             let guard = EndOnDrop(run);
             scope.spawn(move || reading::consume(run, consumer));
-            let catch_up: Vec<_> = catch_up
-                .into_iter()
-                .map(|reader| scope.spawn(move || reading::catch_up(run, reader)))
-                .collect();
+            let spawn = |reader| scope.spawn(move || reading::catch_up(run, reader));
+            let catch_up: Vec<_> = catch_up.into_iter().map(spawn).collect();
             let sending = scope.spawn(move || {
                 let sent = send::send(run, producers);
                 run.advance(if sent.is_ok() { Phase::Draining } else { Phase::Over });
                 sent
             });
-            let collecting = scope.spawn(move || collect(run, watcher, driver));
+            let collecting = scope.spawn(move || collect(run, progress, driver));
             let value = meanwhile(run);
             if value.is_err() {
                 run.advance(Phase::Over);
@@ -178,7 +183,7 @@ impl<'a> Prepared<'a> {
             let sent = join(sending);
             let collected = join(collecting);
             drop(guard);
-            let catch_up = catch_up.into_iter().map(join).collect::<io::Result<Vec<_>>>();
+            let catch_up = catch_up.into_iter().map(join).collect::<Result<Vec<_>>>();
             sent.and(collected)?;
             Ok((value?, catch_up?))
         })?;
@@ -198,8 +203,8 @@ impl Drop for EndOnDrop<'_> {
 }
 
 /// Enters everything into the results until it is complete, or nothing has changed for [`ANSWER_TIME_MAX`].
-fn collect(run: &Run<'_>, watcher: &dyn Watcher, driver: &dyn Driver) -> io::Result<()> {
-    let mut meter = Meter::new(run.scenario, watcher);
+fn collect(run: &Run<'_>, progress: Progress, driver: &dyn Driver) -> Result<()> {
+    let mut meter = (progress == Progress::Shown).then(|| Meter::new(run.scenario));
     let mut last_change = Instant::now();
     let (mut sent, mut delivered, mut read, mut unsent) = (vec![], vec![], vec![], vec![]);
     let mut open = 0_u64;
@@ -223,7 +228,9 @@ fn collect(run: &Run<'_>, watcher: &dyn Watcher, driver: &dyn Driver) -> io::Res
             results.on_delivery(&delivery);
         }
         read.drain(..).for_each(|(partition, batch)| results.on_read(partition, batch));
-        meter.update(run.now(), &results, driver);
+        if let Some(meter) = &mut meter {
+            meter.update(run.now(), &results, driver);
+        }
         let is_complete = open == 0 && !has_changed && is_last && results.history.unread() == 0;
         drop(results);
         let is_given_up = is_last && last_change.elapsed() > ANSWER_TIME_MAX;
@@ -242,10 +249,9 @@ pub struct Measured {
     /// Stages of each core that acknowledged messages, with the name of the core.
     pub stages: Vec<(String, ShardStages)>,
     pub catch_up: Vec<CatchUp>,
-    pub conditions: Conditions,
-    pub jitter: Summary,
-    /// Processor time of other programs. Unknown for brokers that the bench did not start.
-    pub others_percent: Option<f64>,
+    pub conditions: Machine,
+    /// Start of the run, seconds since 1970.
+    pub began: u64,
     /// Work of the broker's cores during the run.
     pub shards: Vec<ShardWork>,
     pub broker_cpu_seconds: Option<f64>,
@@ -272,18 +278,19 @@ pub fn measure(
     driver: &dyn Driver,
     mut brokers: Option<&mut Brokers>,
     seed: u64,
-    watcher: &dyn Watcher,
-) -> io::Result<Measured> {
+    progress: Progress,
+) -> Result<Measured> {
+    let began = super::unix_seconds();
     let history = History::new(seed, &scenario.streams()).streaming();
     let prepared = Prepared::new(scenario, driver, history)?;
     let before = driver.shards()?;
     let cpu_before = brokers.as_ref().map(|brokers| brokers.cpu_seconds());
     let watch = Watch::start();
-    let own_cpu = os::cpu_time()?;
+    let own_cpu = os::cpu_seconds();
     let jitter = Jitter::start();
     let begin = Instant::now();
     let ((), finished) =
-        prepared.run(watcher, |run| faults::inflict(run, driver, brokers.as_deref_mut()))?;
+        prepared.run(progress, |run| faults::inflict(run, driver, brokers.as_deref_mut()))?;
     if let Some(error) = finished.read_errors.into_iter().next() {
         return Err(error);
     }
@@ -292,19 +299,26 @@ pub fn measure(
     let cpu = brokers.as_ref().map(|brokers| brokers.cpu_seconds());
     let cpu = cpu_before.zip(cpu).map(|(before, after)| (after - before).max(0.0));
     let conditions = watch.stop();
-    let own = (os::cpu_time()? - own_cpu).as_secs_f64() + cpu.unwrap_or_default();
+    let own = os::cpu_seconds() - own_cpu + cpu.unwrap_or_default();
     let own_percent = own * 100.0 / (seconds * os::processors() as f64);
     let is_killed = scenario.faults.iter().any(|fault| fault.what == FaultKind::Kill);
     let Results { history, series, totals, stages, .. } = finished.results;
+    let jitter = jitter.stop();
     Ok(Measured {
         checked: history.check(&[]),
         series,
         totals,
         stages: stages.into_iter().map(|(core, of)| (driver.core_name(core), of)).collect(),
         catch_up: finished.catch_up,
-        conditions,
-        others_percent: cpu.map(|_| (conditions.busy_percent - own_percent).max(0.0)),
-        jitter: jitter.stop(),
+        conditions: Machine {
+            steal_percent: conditions.steal_percent,
+            busy_percent: conditions.busy_percent,
+            others_percent: cpu.map(|_| (conditions.busy_percent - own_percent).max(0.0)),
+            load: conditions.load,
+            jitter_p99_ns: jitter.p99,
+            jitter_max_ns: jitter.max,
+        },
+        began,
         shards,
         // The time of a killed process is lost.
         broker_cpu_seconds: cpu.filter(|_| !is_killed),
@@ -326,8 +340,4 @@ fn since(now: &[ShardWork], before: &[ShardWork]) -> Vec<ShardWork> {
         }
     };
     now.iter().map(difference).collect()
-}
-
-fn join<T>(thread: std::thread::ScopedJoinHandle<'_, io::Result<T>>) -> io::Result<T> {
-    thread.join().unwrap_or_else(|_| Err(io::Error::other("a thread of the harness panicked")))
 }

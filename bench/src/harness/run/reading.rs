@@ -1,8 +1,9 @@
 //! The reading threads. One verifies all messages during the run, and catch-up readers start from the beginning.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow};
 
 use super::{Phase, Run};
 use crate::harness::drivers::{Reader, Record};
@@ -47,7 +48,7 @@ pub fn consume(run: &Run<'_>, mut reader: Box<dyn Reader>) {
         });
         run.read.append(&mut batches.list);
         if let Err(error) = polled {
-            run.read_errors.push(io::Error::other(format!("the consumer failed: {error}")));
+            run.read_errors.push(anyhow!("the consumer failed: {error}"));
             if run.scenario.seconds.is_finite() {
                 return run.advance(Phase::Over);
             }
@@ -69,13 +70,9 @@ pub struct CatchUp {
 }
 
 /// Reads as many records as had been acknowledged when it began, or until the run is over.
-pub fn catch_up(run: &Run<'_>, mut reader: Box<dyn Reader>) -> io::Result<CatchUp> {
-    let begin_at = (run.scenario.readers.catch_up_at_seconds * 1e9) as u64;
-    while run.now() < begin_at {
-        if run.has_reached(Phase::Over) {
-            return Ok(CatchUp::default());
-        }
-        std::thread::sleep(run.clock.until(begin_at).min(POLL));
+pub fn catch_up(run: &Run<'_>, mut reader: Box<dyn Reader>) -> Result<CatchUp> {
+    if !run.lasts_until(run.scenario.readers.catch_up_at_seconds) {
+        return Ok(CatchUp::default());
     }
     let wanted = run.deliveries.count();
     let begin = Instant::now();

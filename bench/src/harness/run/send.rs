@@ -1,9 +1,10 @@
 //! The thread that sends. In an open loop it follows the schedule and never looks at answers; in a closed loop it
 //! follows the answers.
 
-use std::io;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
+
+use anyhow::Result;
 
 use super::{ANSWER_TIME_MAX, Phase, Run, Sent};
 use crate::harness::drivers::{Delivery, Message, Producer};
@@ -17,19 +18,18 @@ const BURST_MAX: u32 = 256;
 /// How long after the end messages may still be sent that were due before. Then the broker has not kept up.
 const GRACE_MAX: Duration = Duration::from_secs(10);
 
-pub fn send(run: &Run<'_>, producers: Vec<Box<dyn Producer>>) -> io::Result<()> {
+pub fn send(run: &Run<'_>, producers: Vec<Box<dyn Producer>>) -> Result<()> {
     os::precise_timers();
     let scenario = run.scenario;
     let mut sender = Sender::new(run, producers);
     run.clock.sleep_until(0);
-    match scenario.schedule.schedule(scenario.seconds, run.content.seed, &scenario.trace) {
-        Some(schedule) => sender.open_loop(schedule)?,
-        None => {
-            let Plan::Closed { in_flight } = scenario.schedule else {
-                return Err(io::Error::other("only a closed loop has no schedule"));
-            };
-            sender.closed_loop(u64::from(in_flight))?;
-        }
+    let plan = &scenario.schedule;
+    if let Plan::Closed { in_flight } = *plan {
+        sender.closed_loop(u64::from(in_flight))?;
+    } else if let Some(schedule) =
+        plan.schedule(scenario.seconds, run.content.seed, &scenario.trace)
+    {
+        sender.open_loop(schedule)?;
     }
     sender.drain()
 }
@@ -68,7 +68,7 @@ impl<'a> Sender<'a> {
         }
     }
 
-    fn open_loop(&mut self, mut schedule: Box<dyn Schedule>) -> io::Result<()> {
+    fn open_loop(&mut self, mut schedule: Schedule) -> Result<()> {
         let clock = self.run.clock;
         let spin = self.run.scenario.messages.spin_us * 1_000;
         let end = (self.run.scenario.seconds * 1e9) as u64;
@@ -86,10 +86,7 @@ impl<'a> Sender<'a> {
                 break;
             }
             if now > give_up_at {
-                next.into_iter().for_each(|due| self.run.unsent.push((due, now)));
-                while let Some(due) = schedule.next() {
-                    self.run.unsent.push((due, now));
-                }
+                next.into_iter().chain(schedule).for_each(|due| self.run.unsent.push((due, now)));
                 break;
             }
             let due = next.unwrap_or(first);
@@ -106,7 +103,7 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
-    fn closed_loop(&mut self, in_flight: u64) -> io::Result<()> {
+    fn closed_loop(&mut self, in_flight: u64) -> Result<()> {
         let clock = self.run.clock;
         let end = (self.run.scenario.seconds * 1e9) as u64;
         loop {
@@ -119,12 +116,7 @@ impl<'a> Sender<'a> {
                 // In a closed loop a message is due when there is room for it.
                 self.send(now);
             }
-            let left = clock.until(end);
-            if self.needs_polling {
-                self.wait(left)?;
-            } else if self.run.deliveries.count() == answered {
-                self.run.deliveries.wait_for_more(answered, left);
-            }
+            self.wait_for_answers(answered, clock.until(end))?;
         }
     }
 
@@ -170,7 +162,7 @@ impl<'a> Sender<'a> {
         self.run.sent_count.fetch_add(count, Ordering::SeqCst);
     }
 
-    fn wait(&mut self, time: Duration) -> io::Result<()> {
+    fn wait(&mut self, time: Duration) -> Result<()> {
         self.report_sent();
         if let [only] = &mut self.clients[..] {
             return only.wait(time);
@@ -180,19 +172,24 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
+    /// Waits until more than `known` messages have an answer, or the time is over.
+    fn wait_for_answers(&mut self, known: u64, time: Duration) -> Result<()> {
+        if self.needs_polling {
+            return self.wait(time);
+        }
+        self.run.deliveries.wait_for_more(known, time);
+        Ok(())
+    }
+
     /// Waits until every message has an answer.
-    fn drain(&mut self) -> io::Result<()> {
+    fn drain(&mut self) -> Result<()> {
         let limit = Instant::now() + ANSWER_TIME_MAX;
         loop {
             let answered = self.run.deliveries.count();
             if answered >= self.count || Instant::now() > limit {
                 return Ok(());
             }
-            let time = Duration::from_millis(20);
-            match self.needs_polling {
-                true => self.wait(time)?,
-                false => self.run.deliveries.wait_for_more(answered, time),
-            }
+            self.wait_for_answers(answered, Duration::from_millis(20))?;
         }
     }
 }

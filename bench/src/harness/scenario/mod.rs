@@ -3,6 +3,7 @@
 mod read;
 pub mod shipped;
 
+use anyhow::{Result, bail, ensure};
 use corelog_protocol::Durability;
 use serde::{Deserialize, Serialize};
 
@@ -49,7 +50,9 @@ pub struct Messages {
     pub bytes: usize,
     /// Distinct keys of each producer; 0: messages have no key.
     pub keys: u64,
-    pub level: Level,
+    /// Not `none`, which has no acknowledgment to measure.
+    #[serde(with = "level")]
+    pub level: Durability,
     /// Number of producers. They send in turn, each in its own order.
     pub producers: u32,
     /// Clients that the producers share, each with connections and a thread of its own; 0: one per producer, at most 4.
@@ -60,14 +63,19 @@ pub struct Messages {
     pub spin_us: u64,
 }
 
-/// The durability of an acknowledgment, by its name in the client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Level {
-    LeaderMemory,
-    LeaderDurable,
-    QuorumMemory,
-    QuorumDurable,
+/// A durability level by its name in the client.
+mod level {
+    use serde::{Deserialize, Deserializer, Serializer, de::Error};
+
+    use super::Durability;
+
+    pub fn serialize<S: Serializer>(level: &Durability, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(level)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Durability, D::Error> {
+        String::deserialize(from)?.parse().map_err(D::Error::custom)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -136,7 +144,7 @@ impl Default for Messages {
         Self {
             bytes: 100,
             keys: 0,
-            level: Level::QuorumDurable,
+            level: Durability::QuorumDurable,
             producers: 1,
             connections: 0,
             linger_us: 0,
@@ -160,17 +168,6 @@ impl Default for Brokers {
 impl Default for Bounds {
     fn default() -> Self {
         Self { steal_percent: 3.0, others_percent: 10.0, jitter_us: 1_000 }
-    }
-}
-
-impl Level {
-    pub fn to_durability(self) -> Durability {
-        match self {
-            Self::LeaderMemory => Durability::LeaderMemory,
-            Self::LeaderDurable => Durability::LeaderDurable,
-            Self::QuorumMemory => Durability::QuorumMemory,
-            Self::QuorumDurable => Durability::QuorumDurable,
-        }
     }
 }
 
@@ -205,7 +202,7 @@ impl Scenario {
 
     /// The streams of all producers. Stream `p * topics + t` goes from producer `p` to topic `t`.
     pub fn streams(&self) -> Vec<Stream> {
-        let (keys, level) = (self.messages.keys, self.messages.level.to_durability());
+        let (keys, level) = (self.messages.keys, self.messages.level);
         self.streams_with(|_, topic| Stream { topic, keys, level })
     }
 
@@ -231,6 +228,13 @@ impl Scenario {
         self
     }
 
+    /// The same load for one of many short measurements: without faults and catch-up readers.
+    #[must_use]
+    pub fn as_trial(&self, seconds: f64) -> Self {
+        let (faults, readers) = (Vec::new(), Readers::default());
+        Self { seconds, warm_up_seconds: seconds * 0.2, faults, readers, ..self.clone() }
+    }
+
     /// Length of an interval of the figures over time.
     pub fn interval_seconds(&self) -> f64 {
         match self.seconds {
@@ -241,16 +245,16 @@ impl Scenario {
     }
 
     /// Checks bounds, and how settings relate. The error names the key.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<()> {
         let within = |key: &str, value: f64, low: f64, high: f64| {
-            if (low..=high).contains(&value) {
-                return Ok(());
-            }
-            Err(format!("`{key}` is {value}: choose a value from {low} to {high}"))
+            let is_within = (low..=high).contains(&value);
+            ensure!(is_within, "`{key}` is {value}: choose a value from {low} to {high}");
+            Ok(())
         };
         within("seconds", self.seconds, 0.1, 1e6)?;
         within("warm_up_seconds", self.warm_up_seconds, 0.0, self.seconds * 0.9)?;
         self.schedule.check()?;
+        ensure!(self.messages.level.is_acknowledged(), "`messages.level` must not be `none`");
         within("messages.bytes", self.messages.bytes as f64, HEAD_BYTES as f64, 900_000.0)?;
         within("messages.producers", self.messages.producers.into(), 1.0, 10_000.0)?;
         within("messages.connections", self.messages.connections.into(), 0.0, 1_000.0)?;
@@ -266,15 +270,16 @@ impl Scenario {
             within("faults.for_seconds", fault.for_seconds, 0.01, self.seconds)?;
         }
         let kills = self.faults.iter().any(|fault| fault.what == FaultKind::Kill);
-        let survives = self.messages.level == Level::QuorumDurable
-            || (self.broker.count == 1 && self.messages.level == Level::LeaderDurable);
+        let survives = self.messages.level == Durability::QuorumDurable
+            || (self.broker.count == 1 && self.messages.level == Durability::LeaderDurable);
         if kills && !survives {
-            return Err("`faults` kill a broker, and `messages.level` need not survive that: losses would prove nothing".into());
+            bail!(
+                "`faults` kill a broker, and `messages.level` need not survive that: losses would prove nothing"
+            );
         }
         if self.topics.retention_mib > 0 && self.readers.catch_up > 0 {
-            return Err(
+            bail!(
                 "`readers.catch_up` read from the beginning, which `topics.retention_mib` removes"
-                    .into(),
             );
         }
         Ok(())
@@ -299,9 +304,9 @@ mod tests {
 
     #[test]
     fn a_value_out_of_bounds_is_reported_with_its_key() {
-        let mut scenario = shipped::all().remove(0);
+        let mut scenario = read("single-durable").unwrap();
         scenario.messages.bytes = 3;
-        let error = scenario.check().unwrap_err();
+        let error = scenario.check().unwrap_err().to_string();
         assert_eq!(error, "`messages.bytes` is 3: choose a value from 24 to 900000");
     }
 }

@@ -1,38 +1,31 @@
 //! Reads a scenario from a file, or a shipped one by its name. Error messages name the file and the key.
 
-use std::io;
 use std::path::Path;
 
+use anyhow::{Context, Result};
+
 use super::{Scenario, shipped};
-use crate::schedule::{Plan, Trace};
+use crate::schedule::{Plan, parse_trace};
 
 /// `name`: of a shipped scenario, or the path of a file.
-pub fn read(name: &str) -> io::Result<Scenario> {
+pub fn read(name: &str) -> Result<Scenario> {
     if let Some(scenario) = shipped::by_name(name) {
         return Ok(scenario);
     }
     let path = Path::new(name);
-    let text = std::fs::read_to_string(path).map_err(|error| {
-        io::Error::new(
-            error.kind(),
-            format!("{name} is no shipped scenario (see `corelog-bench scenarios`) and no file that can be read: {error}"),
-        )
+    let text = std::fs::read_to_string(path).with_context(|| {
+        format!("{name} is no shipped scenario (see `corelog-bench scenarios`) and no file that can be read")
     })?;
     let folder = path.parent().unwrap_or(Path::new("."));
-    parse(&text, &mut |file| std::fs::read_to_string(folder.join(file)))
-        .map_err(|error| io::Error::other(format!("{name}: {error}")))
+    parse(&text, |file| Ok(std::fs::read_to_string(folder.join(file))?)).context(name.to_owned())
 }
 
 /// `open`: gives the text of a file that the scenario names.
-pub fn parse(
-    text: &str,
-    open: &mut dyn FnMut(&str) -> io::Result<String>,
-) -> Result<Scenario, String> {
-    let mut scenario: Scenario = toml::from_str(text).map_err(|error| error.to_string())?;
+pub fn parse(text: &str, open: impl Fn(&str) -> Result<String>) -> Result<Scenario> {
+    let mut scenario: Scenario = toml::from_str(text)?;
     if let Plan::Trace { file } = &scenario.schedule {
-        let failed = |error: String| format!("`schedule.file` {file}: {error}");
-        let text = open(file).map_err(|error| failed(error.to_string()))?;
-        scenario.trace = Trace::parse(&text).map_err(failed)?;
+        let trace = open(file).and_then(|text| parse_trace(&text));
+        scenario.trace = trace.with_context(|| format!("`schedule.file` {file}"))?;
     }
     scenario.check()?;
     Ok(scenario)
@@ -44,7 +37,7 @@ mod tests {
 
     fn error(text: &str) -> String {
         let text = format!("title = 't'\nseconds = 1\n{text}");
-        parse(&text, &mut |_| Err(io::ErrorKind::NotFound.into())).unwrap_err()
+        format!("{:#}", parse(&text, |_| Err(anyhow::Error::msg("not found"))).unwrap_err())
     }
 
     #[test]
@@ -69,7 +62,7 @@ mod tests {
         let path = folder.path().join("mine.toml");
         std::fs::write(&path, "title = 't'\nsecnds = 3\n").unwrap();
         let name = path.to_str().unwrap();
-        let text = read(name).unwrap_err().to_string();
+        let text = format!("{:#}", read(name).unwrap_err());
         assert!(text.starts_with(name) && text.contains("secnds"), "{text}");
         assert!(read("no-such-scenario").unwrap_err().to_string().contains("no shipped scenario"));
     }

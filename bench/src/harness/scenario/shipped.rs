@@ -1,5 +1,7 @@
 //! The scenarios that come with the bench, by the names of their files.
 
+use anyhow::Context;
+
 use super::Scenario;
 use super::read::parse;
 
@@ -43,14 +45,9 @@ pub fn by_name(name: &str) -> Option<Scenario> {
     let text = text(name)?;
     let trace = |file: &str| {
         let known = TRACES.iter().find(|(name, _)| *name == file);
-        known.map(|(_, text)| (*text).to_owned()).ok_or_else(|| std::io::ErrorKind::NotFound.into())
+        known.map(|(_, text)| (*text).to_owned()).context("no such trace is shipped")
     };
-    Some(parse(text, &mut { trace }).expect("a test reads every shipped scenario"))
-}
-
-#[cfg(test)]
-pub fn all() -> Vec<Scenario> {
-    names().map(|name| by_name(name).expect("it is shipped")).collect()
+    Some(parse(text, trace).expect("a test reads every shipped scenario"))
 }
 
 #[cfg(test)]

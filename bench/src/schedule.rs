@@ -1,0 +1,216 @@
+//! The times at which messages are meant to be sent, in nanoseconds since the start of a run. A schedule has no clock,
+//! and does not wait for the sender.
+
+use anyhow::{Result, bail, ensure};
+use corelog_protocol::random::Random;
+use serde::{Deserialize, Serialize};
+
+const SECOND: f64 = 1e9;
+
+/// Intended send times, ascending.
+pub type Schedule = Box<dyn Iterator<Item = u64> + Send>;
+
+/// The section `[schedule]` of a scenario.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
+pub enum Plan {
+    /// Equal intervals.
+    Constant { per_second: f64 },
+    /// Independent random arrivals.
+    Poisson { per_second: f64 },
+    /// Rises from one rate to another in equal steps.
+    Step { from_per_second: f64, to_per_second: f64, steps: u32 },
+    /// A constant rate, and for a while a multiple of it.
+    Spike { per_second: f64, times: f64, at_seconds: f64, for_seconds: f64 },
+    /// Times from a file: one per line, in seconds since the start.
+    Trace { file: String },
+    /// Closed loop: a fixed number of messages in flight, so each answer triggers the next message. A slow broker gets
+    /// less load, so no latency is reported.
+    Closed { in_flight: u32 },
+}
+
+impl Plan {
+    pub fn is_open(&self) -> bool {
+        !matches!(self, Self::Closed { .. })
+    }
+
+    /// The schedule of an open loop; `None` for a closed one. `times`: of a trace.
+    pub fn schedule(&self, seconds: f64, seed: u64, times: &[u64]) -> Option<Schedule> {
+        let end = (seconds * SECOND) as u64;
+        let schedule: Schedule = match *self {
+            Self::Constant { per_second } => piecewise(vec![(end, per_second)]),
+            Self::Poisson { per_second } => poisson(per_second, seed),
+            Self::Step { from_per_second: from, to_per_second: to, steps } => {
+                let rate =
+                    |step| from + (to - from) * f64::from(step) / f64::from(steps.max(2) - 1);
+                let until = |step| (end as f64 * f64::from(step + 1) / f64::from(steps)) as u64;
+                piecewise((0..steps).map(|step| (until(step), rate(step))).collect())
+            }
+            Self::Spike { per_second, times, at_seconds, for_seconds } => piecewise(vec![
+                ((at_seconds * SECOND) as u64, per_second),
+                (((at_seconds + for_seconds) * SECOND) as u64, per_second * times),
+                (end, per_second),
+            ]),
+            Self::Trace { .. } => Box::new(Vec::from(times).into_iter()),
+            Self::Closed { .. } => return None,
+        };
+        Some(Box::new(schedule.take_while(move |time| *time < end)))
+    }
+
+    /// The same schedule, `scale` times as long.
+    #[must_use]
+    pub fn scaled(&self, scale: f64) -> Self {
+        let mut scaled = self.clone();
+        if let Self::Spike { at_seconds, for_seconds, .. } = &mut scaled {
+            *at_seconds *= scale;
+            *for_seconds *= scale;
+        }
+        scaled
+    }
+
+    /// Checks bounds. The error names the key.
+    pub fn check(&self) -> Result<()> {
+        let positive = |field: &str, value: f64| match value > 0.0 && value.is_finite() {
+            true => Ok(()),
+            false => bail!("`schedule.{field}` is {value}: it must be above 0"),
+        };
+        match *self {
+            Self::Constant { per_second } | Self::Poisson { per_second } => {
+                positive("per_second", per_second)
+            }
+            Self::Step { from_per_second, to_per_second, steps } => {
+                positive("from_per_second", from_per_second)?;
+                positive("to_per_second", to_per_second)?;
+                positive("steps", f64::from(steps))
+            }
+            Self::Spike { per_second, times, at_seconds, for_seconds } => {
+                positive("per_second", per_second)?;
+                positive("times", times)?;
+                positive("at_seconds", at_seconds)?;
+                positive("for_seconds", for_seconds)
+            }
+            Self::Trace { .. } => Ok(()),
+            Self::Closed { in_flight } => positive("in_flight", f64::from(in_flight)),
+        }
+    }
+}
+
+/// A sequence of constant rates. `pieces`: end and rate per second of each, in order. Each time is computed from the
+/// start of its piece, so that rounding errors do not add up.
+fn piecewise(pieces: Vec<(u64, f64)>) -> Schedule {
+    let mut next_start = 0;
+    Box::new(pieces.into_iter().flat_map(move |(end, per_second)| {
+        let start = std::mem::replace(&mut next_start, end);
+        let time = move |count: u64| start + (count as f64 * SECOND / per_second) as u64;
+        (0..).map(time).take_while(move |time| *time < end)
+    }))
+}
+
+/// Independent arrivals, as of many users: the time between two of them is exponentially distributed.
+fn poisson(per_second: f64, seed: u64) -> Schedule {
+    let (mut random, mut now) = (Random::new(seed), 0.0);
+    Box::new(std::iter::repeat_with(move || {
+        // The 53 bits that an f64 holds: uniform in (0, 1].
+        let uniform = ((random.next_u64() >> 11) + 1) as f64 / (1_u64 << 53) as f64;
+        now -= uniform.ln() * SECOND / per_second;
+        now as u64
+    }))
+}
+
+/// One time per line, ascending, in seconds since the start. Empty lines and lines that begin with `#` are ignored.
+pub fn parse_trace(text: &str) -> Result<Vec<u64>> {
+    let mut times = Vec::new();
+    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
+        let Ok(seconds @ 0.0..f64::INFINITY) = line.parse::<f64>() else {
+            bail!("line {number}: `{line}` is no time in seconds");
+        };
+        // Rounded, so that a written trace is read as the same times.
+        let time = (seconds * SECOND).round() as u64;
+        let is_in_order = times.last().is_none_or(|last| *last <= time);
+        ensure!(is_in_order, "line {number}: {line} is earlier than the line before");
+        times.push(time);
+    }
+    ensure!(!times.is_empty(), "there is no time in it");
+    Ok(times)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// All times of a run, which must be ascending.
+    fn all(plan: &Plan, seconds: f64, seed: u64) -> Vec<u64> {
+        let times: Vec<u64> = plan.schedule(seconds, seed, &[]).unwrap().collect();
+        assert!(times.is_sorted());
+        times
+    }
+
+    /// Number of messages in each second of a run.
+    fn rates(plan: &Plan, seconds: f64) -> Vec<usize> {
+        let second = |time: &u64| time / SECOND as u64;
+        all(plan, seconds, 0).chunk_by(|a, b| second(a) == second(b)).map(<[u64]>::len).collect()
+    }
+
+    #[test]
+    fn constant_intervals_are_equal_and_errors_do_not_add_up() {
+        let times = all(&Plan::Constant { per_second: 3000.0 }, 1000.0, 0);
+        assert_eq!(times.len(), 3_000_000);
+        assert_eq!(times[..4], [0, 333_333, 666_666, 1_000_000]);
+        assert_eq!(times[2_999_999], 999_999_666_666);
+    }
+
+    #[test]
+    fn poisson_counts_have_a_variance_equal_to_their_mean() {
+        for seed in 0..5 {
+            let times = all(&Plan::Poisson { per_second: 1000.0 }, 100.0, seed);
+            // 100,000 expected, with a standard deviation of 316.
+            assert!((98_500..101_500).contains(&times.len()), "seed {seed}: {}", times.len());
+            let mut counts = vec![0.0; 10_000];
+            times.iter().for_each(|time| counts[(time / 10_000_000) as usize] += 1.0);
+            let mean = counts.iter().sum::<f64>() / 1e4;
+            let variance = counts.iter().map(|count| (count - mean).powi(2)).sum::<f64>() / 1e4;
+            assert!((0.9..1.1).contains(&(variance / mean)), "seed {seed}: {mean} {variance}");
+        }
+    }
+
+    #[test]
+    fn the_same_seed_gives_the_same_times() {
+        let times = |seed| all(&Plan::Poisson { per_second: 100.0 }, 1.0, seed);
+        assert_eq!(times(7), times(7));
+        assert_ne!(times(7), times(8));
+    }
+
+    #[test]
+    fn a_spike_multiplies_the_rate_unless_it_comes_after_the_end() {
+        let plan = Plan::Spike { per_second: 50.0, times: 20.0, at_seconds: 3.0, for_seconds: 2.0 };
+        assert_eq!(rates(&plan, 10.0), [50, 50, 50, 1000, 1000, 50, 50, 50, 50, 50]);
+        assert_eq!(rates(&plan, 1.0), [50]);
+    }
+
+    #[test]
+    fn each_step_has_its_rate_and_a_single_step_has_the_first() {
+        let plan = |steps| Plan::Step { from_per_second: 100.0, to_per_second: 300.0, steps };
+        assert_eq!(rates(&plan(3), 6.0), [100, 100, 200, 200, 300, 300]);
+        assert_eq!(rates(&plan(1), 1.0), [100]);
+    }
+
+    #[test]
+    fn a_replayed_trace_has_the_times_of_the_file() {
+        let times = parse_trace("# a trace\n0\n0.5\n\n0.5\n2.25\n").unwrap();
+        assert_eq!(times, [0, 500_000_000, 500_000_000, 2_250_000_000]);
+        let schedule = Plan::Trace { file: String::new() }.schedule(2.0, 0, &times).unwrap();
+        assert_eq!(schedule.collect::<Vec<_>>(), times[..3]);
+    }
+
+    #[test]
+    fn an_invalid_line_of_a_trace_is_reported_with_its_number() {
+        let error = |text| parse_trace(text).unwrap_err().to_string();
+        assert_eq!(error("0\nsoon\n"), "line 2: `soon` is no time in seconds");
+        assert_eq!(error("1\n-1"), "line 2: `-1` is no time in seconds");
+        assert_eq!(error("1\n0.5"), "line 2: 0.5 is earlier than the line before");
+        assert_eq!(error("# nothing\n"), "there is no time in it");
+    }
+}

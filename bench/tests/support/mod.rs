@@ -1,0 +1,42 @@
+//! Runs the bench as a program.
+
+#![allow(dead_code, reason = "each test uses a part")]
+
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::Value;
+
+pub const BENCH: &str = env!("CARGO_BIN_EXE_corelog-bench");
+
+pub fn bench(arguments: &[&str]) -> Command {
+    let mut command = Command::new(BENCH);
+    command.args(arguments);
+    command
+}
+
+/// A command that measures the floor briefly, and writes its result into `out`.
+pub fn measuring(arguments: &[&str], out: &Path) -> Command {
+    bench(&[arguments, &["--floor-seconds", "0.1", "--out", out.to_str().unwrap()]].concat())
+}
+
+/// Runs a command that must succeed, and returns its output.
+pub fn succeeds(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    let printed = String::from_utf8(output.stdout).unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?}: {printed}\n{errors}");
+    printed
+}
+
+/// Runs a command that must fail with this message.
+pub fn fails(mut command: Command, message: &str) {
+    let output = command.output().unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && errors.contains(message), "{command:?}: {errors}");
+}
+
+/// The stored result in a folder.
+pub fn result(folder: &Path) -> Value {
+    serde_json::from_slice(&std::fs::read(folder.join("result.json")).unwrap()).unwrap()
+}
