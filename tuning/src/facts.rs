@@ -1,21 +1,22 @@
 //! Collects facts about the host from system calls, `/proc` and `/sys`.
 
-use std::ffi::CString;
 use std::fs;
-use std::io;
-use std::mem::MaybeUninit;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
+use std::io::{self, Write};
+use std::os::fd::{FromRawFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+
+use rustix::process::{Resource, getrlimit};
+use rustix::thread::{CapabilitySet, CpuSet, capabilities, sched_getaffinity};
+use serde::{Serialize, Serializer};
 
 /// Block size with which direct I/O is tested.
 const BLOCK_BYTES: usize = 4096;
 
-const CAP_IPC_LOCK: u32 = 14;
-
-#[derive(Clone, Debug)]
+/// Facts about the kernel, and the limits of this process.
+#[derive(Clone, Debug, Serialize)]
 pub struct HostFacts {
+    /// Release of the kernel, as `uname -r` prints it.
     pub kernel: String,
     /// Why creating an io_uring fails. `None` if it works.
     pub io_uring_error: Option<String>,
@@ -30,34 +31,43 @@ pub struct HostFacts {
 }
 
 impl HostFacts {
+    /// Collects the facts for the calling thread.
     pub fn gather() -> Self {
         let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
         Self {
             kernel: kernel.trim().to_owned(),
             io_uring_error: io_uring_error(),
-            memlock_bytes: limit(libc::RLIMIT_MEMLOCK),
-            may_lock_any: has_capability(CAP_IPC_LOCK),
+            memlock_bytes: getrlimit(Resource::Memlock).current.unwrap_or(u64::MAX),
+            may_lock_any: capabilities(None)
+                .is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK)),
             cores: allowed_cores(),
-            open_files_max: limit(libc::RLIMIT_NOFILE),
+            open_files_max: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
         }
     }
 }
 
 /// Facts about a data directory.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct DirectoryFacts {
+    /// The directory, as it was given.
+    #[serde(serialize_with = "lossy")]
     pub path: PathBuf,
     /// Why the directory cannot be read or written. `None` if it can.
     pub error: Option<String>,
+    /// Name of the file system, such as `ext4`.
     pub file_system: String,
+    /// Free space for unprivileged users.
     pub free_bytes: u64,
     /// Logical block size of the device. 0: unknown.
     pub logical_block_bytes: u64,
+    /// Physical block size of the device. 0: unknown.
     pub physical_block_bytes: u64,
+    /// Why direct I/O does not work here. `None` if it works.
     pub direct_io_error: Option<String>,
 }
 
 impl DirectoryFacts {
+    /// Collects the facts, and tests direct I/O with a temporary file. A failure is reported in [`Self::error`].
     pub fn gather(path: &Path) -> Self {
         let mut facts = Self { path: path.to_owned(), ..Self::default() };
         let outcome = (|| -> io::Result<()> {
@@ -91,50 +101,23 @@ impl DirectoryFacts {
 
 /// Returns the free space for unprivileged users on the file system of `path`.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
-    let path = c_path(path)?;
-    let mut stat = MaybeUninit::<libc::statvfs>::zeroed();
-    // SAFETY: a nul-terminated path and room for the answer.
-    let result = unsafe { libc::statvfs(path.as_ptr(), stat.as_mut_ptr()) };
-    if result != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: all-zero bytes are a valid value, and the call has filled it.
-    let stat = unsafe { stat.assume_init() };
+    let stat = rustix::fs::statvfs(path)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
 /// Returns the cores that this thread may use, in ascending order.
 pub fn allowed_cores() -> Vec<usize> {
-    // SAFETY: a set of bits, for which zeros are a valid value.
-    let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
-    // SAFETY: the set is as large as said; 0 is the calling thread.
-    let result =
-        unsafe { libc::sched_getaffinity(0, std::mem::size_of::<libc::cpu_set_t>(), &mut set) };
-    if result != 0 {
-        return Vec::new();
-    }
-    (0..libc::CPU_SETSIZE as usize)
-        // SAFETY: the index is below the size of the set.
-        .filter(|core| unsafe { libc::CPU_ISSET(*core, &set) })
-        .collect()
+    let set = sched_getaffinity(None).unwrap_or_default();
+    (0..CpuSet::MAX_CPU).filter(|core| set.is_set(*core)).collect()
 }
 
 /// Formats a list of cores for people, as `0-3,8`.
 pub fn core_list(cores: &[usize]) -> String {
-    let mut text = String::new();
-    let mut rest = cores;
-    while let Some(&first) = rest.first() {
-        let run = rest.iter().zip(first..).take_while(|(core, expected)| *core == expected).count();
-        if !text.is_empty() {
-            text.push(',');
-        }
-        text.push_str(&first.to_string());
-        if run > 1 {
-            text.push_str(&format!("-{}", first + run - 1));
-        }
-        rest = &rest[run..];
-    }
-    text
+    let runs = cores.chunk_by(|core, next| core + 1 == *next).map(|run| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        _ => run[0].to_string(),
+    });
+    runs.collect::<Vec<_>>().join(",")
 }
 
 fn io_uring_error() -> Option<String> {
@@ -150,32 +133,8 @@ fn io_uring_error() -> Option<String> {
     None
 }
 
-fn limit(resource: libc::__rlimit_resource_t) -> u64 {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: room for the answer.
-    if unsafe { libc::getrlimit(resource, &mut limit) } == 0 { limit.rlim_cur } else { 0 }
-}
-
-fn has_capability(capability: u32) -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let bits = status
-        .lines()
-        .find_map(|line| line.strip_prefix("CapEff:"))
-        .and_then(|text| u64::from_str_radix(text.trim(), 16).ok());
-    bits.is_some_and(|bits| bits >> capability & 1 == 1)
-}
-
 fn file_system(path: &Path) -> io::Result<String> {
-    let path = c_path(path)?;
-    let mut stat = MaybeUninit::<libc::statfs>::zeroed();
-    // SAFETY: a nul-terminated path and room for the answer.
-    let result = unsafe { libc::statfs(path.as_ptr(), stat.as_mut_ptr()) };
-    if result != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: all-zero bytes are a valid value, and the call has filled it.
-    let magic = unsafe { stat.assume_init() }.f_type;
-    Ok(match magic {
+    Ok(match rustix::fs::statfs(path)?.f_type {
         libc::TMPFS_MAGIC => "tmpfs".into(),
         0x858458f6 => "ramfs".into(),
         libc::EXT4_SUPER_MAGIC => "ext4".into(),
@@ -204,7 +163,7 @@ fn block_sizes(device: u64) -> (u64, u64) {
 /// Writes one block with O_DIRECT into an unnamed temporary file, which is deleted when it is closed.
 fn try_direct_write(folder: &Path) -> io::Result<()> {
     let open = |flags| fs::OpenOptions::new().write(true).custom_flags(flags).open(folder);
-    let (file, named) = match open(libc::O_TMPFILE | libc::O_DIRECT) {
+    let (mut file, named) = match open(libc::O_TMPFILE | libc::O_DIRECT) {
         Ok(file) => (file, None),
         // Some file systems do not support unnamed files.
         Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
@@ -221,20 +180,17 @@ fn try_direct_write(folder: &Path) -> io::Result<()> {
     // Large enough to contain an aligned block.
     let buffer = vec![0u8; 2 * BLOCK_BYTES];
     let start = buffer.as_ptr().align_offset(BLOCK_BYTES);
-    let block = &buffer[start..start + BLOCK_BYTES];
-    // SAFETY: the block lives until the call returns, and its length is given.
-    let written = unsafe { libc::pwrite(file.as_raw_fd(), block.as_ptr().cast(), block.len(), 0) };
-    let error = io::Error::last_os_error();
+    let written = file.write_all(&buffer[start..start + BLOCK_BYTES]);
     drop(file);
     if let Some(path) = named {
         fs::remove_file(path)?;
     }
-    if written == BLOCK_BYTES as isize { Ok(()) } else { Err(error) }
+    written
 }
 
-fn c_path(path: &Path) -> io::Result<CString> {
-    CString::new(path.as_os_str().as_bytes())
-        .map_err(|_| io::Error::from_raw_os_error(libc::EINVAL))
+/// A path need not be UTF-8, but JSON must be.
+fn lossy<S: Serializer>(path: &Path, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(&path.display())
 }
 
 #[cfg(test)]

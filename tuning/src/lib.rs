@@ -3,11 +3,14 @@
 //! Start reading at [`inspect`]. It returns facts and findings, and removes every file that it creates. The broker
 //! calls it at start and does not start if a finding is a refusal. `corelog-tune inspect` prints the findings.
 
+#![warn(missing_docs)]
+
 mod facts;
-mod json;
 mod table;
 
 use std::path::PathBuf;
+
+use serde::Serialize;
 
 pub use facts::{DirectoryFacts, HostFacts, allowed_cores, free_bytes};
 
@@ -30,30 +33,52 @@ pub struct Wanted {
 }
 
 /// Subject of a finding.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub enum Topic {
+    /// The kernel's support for io_uring.
     IoUring,
+    /// The limit of locked memory.
     Memlock,
+    /// Direct I/O in a data directory.
     DirectIo,
+    /// Free space in a data directory.
     FreeSpace,
+    /// The cores that the process may use.
     Cores,
+    /// Existence and permissions of a data directory.
     Directory,
 }
 
 /// A problem of the host: one sentence that includes the fix.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Finding {
+    /// The requirement that is not met.
     pub topic: Topic,
     /// True if the broker cannot run on this host. Otherwise it runs with reduced performance.
     pub refusal: bool,
+    /// The problem and its fix, for the operator.
     pub sentence: String,
 }
 
-/// Facts about the host, and the findings that follow from them.
-#[derive(Clone, Debug)]
+impl Topic {
+    fn refusal(self, sentence: String) -> Finding {
+        Finding { topic: self, refusal: true, sentence }
+    }
+
+    fn advice(self, sentence: String) -> Finding {
+        Finding { topic: self, refusal: false, sentence }
+    }
+}
+
+/// Facts about the host, and the findings that follow from them. Serializes as one object, for programs.
+#[derive(Clone, Debug, Serialize)]
 pub struct Report {
+    /// Facts about the kernel and this process.
+    #[serde(flatten)]
     pub host: HostFacts,
+    /// Facts about each directory, in the order of [`Wanted::directories`].
     pub directories: Vec<DirectoryFacts>,
+    /// Unmet requirements. Empty if the broker can run at full speed.
     pub findings: Vec<Finding>,
 }
 
@@ -67,133 +92,98 @@ impl Report {
     pub fn to_table(&self) -> String {
         table::render(self)
     }
-
-    /// Formats the report as JSON.
-    pub fn to_json(&self) -> String {
-        json::render(self)
-    }
 }
 
 /// Inspects the host. Tests direct I/O in each directory with a temporary file.
+///
+/// ```
+/// use corelog_tuning::{Wanted, inspect};
+///
+/// let report = inspect(&Wanted { directories: vec![".".into()], ..Wanted::default() });
+/// if let Some(finding) = report.refusal() {
+///     eprintln!("{}", finding.sentence);
+/// }
+/// ```
 pub fn inspect(wanted: &Wanted) -> Report {
     let host = HostFacts::gather();
     let directories: Vec<_> =
         wanted.directories.iter().map(|path| DirectoryFacts::gather(path)).collect();
     let mut findings = Vec::new();
-    let mut find = |topic, refusal, sentence| {
-        findings.push(Finding { topic, refusal, sentence });
-    };
 
     if let Some(error) = &host.io_uring_error {
-        find(
-            Topic::IoUring,
-            true,
-            format!(
-                "io_uring is disabled or missing ({error}): run kernel 5.15 or later with `sysctl \
+        findings.push(Topic::IoUring.refusal(format!(
+            "io_uring is disabled or missing ({error}): run kernel 5.15 or later with `sysctl \
                  kernel.io_uring_disabled=0`, and allow the io_uring calls in the container's \
                  seccomp profile."
-            ),
-        );
+        )));
     }
     if host.memlock_bytes < MEMLOCK_BYTES_MIN {
-        find(
-            Topic::Memlock,
-            true,
-            format!(
-                "Only {} KiB of memory may be locked and the runtime needs at least {} KiB: set \
+        findings.push(Topic::Memlock.refusal(format!(
+            "Only {} KiB of memory may be locked and the runtime needs at least {} KiB: set \
                  `ulimit -l unlimited`, or `LimitMEMLOCK=infinity` in the service file.",
-                host.memlock_bytes >> 10,
-                MEMLOCK_BYTES_MIN >> 10
-            ),
-        );
+            host.memlock_bytes >> 10,
+            MEMLOCK_BYTES_MIN >> 10
+        )));
     }
 
     let cores = if wanted.cores.is_empty() { &host.cores } else { &wanted.cores };
     let shards = if wanted.shards == 0 { cores.len().max(1) } else { wanted.shards };
     if let Some(core) = wanted.cores.iter().find(|core| !host.cores.contains(core)) {
-        find(
-            Topic::Cores,
-            true,
-            format!(
-                "Core {core} of `cores` is not among the cores that this process may use ({}): \
+        findings.push(Topic::Cores.refusal(format!(
+            "Core {core} of `cores` is not among the cores that this process may use ({}): \
                  choose from those, or widen its affinity.",
-                facts::core_list(&host.cores)
-            ),
-        );
+            facts::core_list(&host.cores)
+        )));
     } else if shards > cores.len() {
-        find(
-            Topic::Cores,
-            true,
-            format!(
-                "{shards} shards need {shards} cores and this process may use {}: set `shards` to \
+        findings.push(Topic::Cores.refusal(format!(
+            "{shards} shards need {shards} cores and this process may use {}: set `shards` to \
                  at most {}.",
-                cores.len(),
-                cores.len()
-            ),
-        );
+            cores.len(),
+            cores.len()
+        )));
     }
 
     // Each executor has three rings, and each of them registers the I/O memory.
     let registered = wanted.io_bytes.saturating_mul(3).saturating_mul(shards as u64);
     if (MEMLOCK_BYTES_MIN..registered).contains(&host.memlock_bytes) && !host.may_lock_any {
-        find(
-            Topic::Memlock,
-            false,
-            format!(
-                "{} MiB of memory may be locked and registering the I/O memory of all shards takes \
+        findings.push(Topic::Memlock.advice(format!(
+            "{} MiB of memory may be locked and registering the I/O memory of all shards takes \
                  {} MiB: without it each I/O maps its pages anew; set `LimitMEMLOCK=infinity`.",
-                host.memlock_bytes >> 20,
-                registered >> 20
-            ),
-        );
+            host.memlock_bytes >> 20,
+            registered >> 20
+        )));
     }
 
     for directory in &directories {
         let path = directory.path.display();
         if let Some(error) = &directory.error {
-            find(
-                Topic::Directory,
-                true,
-                format!(
-                    "Cannot use directory {path} ({error}): check the path, its owner and its \
+            findings.push(Topic::Directory.refusal(format!(
+                "Cannot use directory {path} ({error}): check the path, its owner and its \
                      permissions."
-                ),
-            );
+            )));
             continue;
         }
         if let Some(error) = &directory.direct_io_error {
-            find(
-                Topic::DirectIo,
-                true,
-                format!(
-                    "Directory {path} is on {}, which has no direct I/O ({error}): put the data on \
+            findings.push(Topic::DirectIo.refusal(format!(
+                "Directory {path} is on {}, which has no direct I/O ({error}): put the data on \
                      ext4 or XFS.",
-                    directory.file_system
-                ),
-            );
+                directory.file_system
+            )));
         }
         if directory.free_bytes < wanted.free_bytes_min {
-            find(
-                Topic::FreeSpace,
-                true,
-                format!(
-                    "Directory {path} has {} MiB free and `free_bytes_min` asks for {} MiB: free \
+            findings.push(Topic::FreeSpace.refusal(format!(
+                "Directory {path} has {} MiB free and `free_bytes_min` asks for {} MiB: free \
                      space there, or lower the setting.",
-                    directory.free_bytes >> 20,
-                    wanted.free_bytes_min >> 20
-                ),
-            );
+                directory.free_bytes >> 20,
+                wanted.free_bytes_min >> 20
+            )));
         }
         if directory.logical_block_bytes > 4096 {
-            find(
-                Topic::DirectIo,
-                true,
-                format!(
-                    "Directory {path} is on a device with {}-byte logical blocks and commits are \
+            findings.push(Topic::DirectIo.refusal(format!(
+                "Directory {path} is on a device with {}-byte logical blocks and commits are \
                      aligned to 4096: use a device with blocks of at most 4096 bytes.",
-                    directory.logical_block_bytes
-                ),
-            );
+                directory.logical_block_bytes
+            )));
         }
     }
     Report { host, directories, findings }
@@ -203,15 +193,13 @@ pub fn inspect(wanted: &Wanted) -> Report {
 mod tests {
     use super::*;
 
+    fn finding(topic: Topic, wanted: Wanted) -> Finding {
+        inspect(&wanted).findings.into_iter().find(|it| it.topic == topic).expect("a finding")
+    }
+
     #[test]
     fn too_many_shards_are_rejected_with_the_possible_number() {
-        let wanted = Wanted { shards: 5000, ..Wanted::default() };
-        let report = inspect(&wanted);
-        let finding = report
-            .findings
-            .iter()
-            .find(|finding| finding.topic == Topic::Cores)
-            .expect("no host has 5000 cores");
+        let finding = finding(Topic::Cores, Wanted { shards: 5000, ..Wanted::default() });
         assert!(finding.refusal);
         assert!(finding.sentence.starts_with("5000 shards need 5000 cores"), "{finding:?}");
     }
@@ -219,16 +207,14 @@ mod tests {
     #[test]
     fn core_that_does_not_exist_is_rejected() {
         let wanted = Wanted { cores: vec![100_000], ..Wanted::default() };
-        let report = inspect(&wanted);
-        assert!(report.findings.iter().any(|finding| finding.topic == Topic::Cores));
+        assert!(finding(Topic::Cores, wanted).refusal);
     }
 
     #[test]
     fn missing_directory_is_reported_as_finding() {
         let wanted =
             Wanted { directories: vec!["/nonexistent/corelog".into()], ..Wanted::default() };
-        let report = inspect(&wanted);
-        assert!(report.findings.iter().any(|finding| finding.topic == Topic::Directory));
+        assert!(finding(Topic::Directory, wanted).refusal);
     }
 
     #[test]
@@ -239,14 +225,13 @@ mod tests {
             return;
         }
         let wanted = Wanted { directories: vec![shm.into()], ..Wanted::default() };
-        let report = inspect(&wanted);
-        assert!(report.findings.iter().any(|finding| finding.topic == Topic::DirectIo));
+        assert!(finding(Topic::DirectIo, wanted).refusal);
     }
 
     #[test]
     fn json_report_is_escaped_and_balanced() {
         let wanted = Wanted { directories: vec!["/no\"such\\dir".into()], ..Wanted::default() };
-        let json = inspect(&wanted).to_json();
+        let json = serde_json::to_string(&inspect(&wanted)).unwrap();
         assert!(json.contains(r#""path":"/no\"such\\dir""#), "{json}");
         assert_eq!(json.matches('{').count(), json.matches('}').count());
     }

@@ -41,7 +41,7 @@ fn main() -> ExitCode {
         Arguments::parse().command;
     let report =
         inspect(&Wanted { directories, shards, cores: Vec::new(), io_bytes, free_bytes_min });
-    let text = if json { format!("{}\n", report.to_json()) } else { report.to_table() };
+    let text = if json { format!("{}\n", serde_json::json!(report)) } else { report.to_table() };
     // If stdout is closed, the exit code still shows the result.
     _ = std::io::stdout().write_all(text.as_bytes());
     if report.refusal().is_some() { ExitCode::FAILURE } else { ExitCode::SUCCESS }
