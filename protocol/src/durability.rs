@@ -85,16 +85,11 @@ impl fmt::Display for Durability {
 }
 
 /// The name is not a durability level.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error(
+    "not a durability level: expected none, leader_memory, leader_durable, quorum_memory or quorum_durable"
+)]
 pub struct UnknownDurability;
-
-impl fmt::Display for UnknownDurability {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("not a durability level: expected none, leader_memory, leader_durable, quorum_memory or quorum_durable")
-    }
-}
-
-impl std::error::Error for UnknownDurability {}
 
 impl FromStr for Durability {
     type Err = UnknownDurability;

@@ -8,7 +8,6 @@
 //! The header has its own checksum, so that its lengths are used only if they arrived intact. Its layout is the same in
 //! all versions: a frame of an unknown version or kind can be skipped.
 
-use std::error::Error;
 use std::fmt;
 use std::ops::Range;
 
@@ -175,20 +174,26 @@ pub struct UnsupportedFrame {
 }
 
 /// Why bytes are not a valid frame.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the fields' names say it")]
 pub enum FrameError {
     /// Fewer bytes than needed: read more.
+    #[error("{have} of {need} frame bytes")]
     Incomplete { have: usize, need: u64 },
     /// The header is damaged, or the reader has lost the frame boundaries. Close the connection.
+    #[error("frame header checksum does not match")]
     HeaderCrc,
     /// A header with a valid checksum but another magic number. Close the connection.
+    #[error("not a Corelog frame")]
     Magic,
     /// Unknown version, kind or flags: answer `Unsupported`, and skip the frame.
+    #[error("frame version {}, kind {}, flags {:#x} is not known", .0.version, .0.kind, .0.flags)]
     Unsupported(UnsupportedFrame),
     /// Control and payload together exceed the cap. Answer, then close the connection.
+    #[error("frame of kind {kind} has {bytes} bytes, above the cap of {cap}")]
     TooLarge { kind: u8, correlation: u64, bytes: u64, cap: u32 },
     /// The control part is damaged, or its padding is not zero. Close the connection.
+    #[error("frame control checksum does not match")]
     ControlCrc { correlation: u64 },
 }
 
@@ -325,24 +330,3 @@ impl FrameError {
         }
     }
 }
-
-impl fmt::Display for FrameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Incomplete { have, need } => write!(f, "{have} of {need} frame bytes"),
-            Self::HeaderCrc => f.write_str("frame header checksum does not match"),
-            Self::Magic => f.write_str("not a Corelog frame"),
-            Self::Unsupported(frame) => write!(
-                f,
-                "frame version {}, kind {}, flags {:#x} is not known",
-                frame.version, frame.kind, frame.flags
-            ),
-            Self::TooLarge { kind, bytes, cap, .. } => {
-                write!(f, "frame of kind {kind} has {bytes} bytes, above the cap of {cap}")
-            }
-            Self::ControlCrc { .. } => f.write_str("frame control checksum does not match"),
-        }
-    }
-}
-
-impl Error for FrameError {}

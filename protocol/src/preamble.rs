@@ -4,9 +4,6 @@
 //! The accepting shard reads exactly these bytes and passes the socket to the wanted shard, before any stream or TLS
 //! wraps it.
 
-use std::error::Error;
-use std::fmt;
-
 use crate::checksum::crc32c;
 use crate::ids::ShardId;
 use crate::layout::{put, u16_at, u32_at};
@@ -31,20 +28,26 @@ pub struct Preamble {
 }
 
 /// Why bytes are not a valid preamble. The connection is closed without an answer.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the fields' names say it")]
 pub enum PreambleError {
     /// Fewer bytes than a preamble has.
+    #[error("{have} of {PREAMBLE_BYTES} preamble bytes")]
     Incomplete { have: usize },
     /// A TLS handshake without a preamble. Where TLS is served, this means "any shard".
+    #[error("a TLS hello without a preamble")]
     Tls,
     /// Another protocol.
+    #[error("not a Corelog preamble")]
     Magic,
     /// The checksum does not match.
+    #[error("preamble checksum does not match")]
     Crc,
     /// A version that is unknown to this crate.
+    #[error("preamble version {version} is not known")]
     Version { version: u16 },
     /// A reserved field is not zero.
+    #[error("a reserved preamble field is not zero")]
     Reserved,
 }
 
@@ -84,18 +87,3 @@ impl Preamble {
         Ok(Self { shard: ShardId(u16_at(bytes, 6)) })
     }
 }
-
-impl fmt::Display for PreambleError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Incomplete { have } => write!(f, "{have} of {PREAMBLE_BYTES} preamble bytes"),
-            Self::Tls => f.write_str("a TLS hello without a preamble"),
-            Self::Magic => f.write_str("not a Corelog preamble"),
-            Self::Crc => f.write_str("preamble checksum does not match"),
-            Self::Version { version } => write!(f, "preamble version {version} is not known"),
-            Self::Reserved => f.write_str("a reserved preamble field is not zero"),
-        }
-    }
-}
-
-impl Error for PreambleError {}

@@ -25,11 +25,8 @@ fn folder() -> PathBuf {
 }
 
 fn from_hex(text: &str) -> Vec<u8> {
-    let bytes_of = |line: &str| {
-        let digits: Vec<_> = line[6..56].split_whitespace().map(str::to_owned).collect();
-        digits.into_iter().map(|byte| u8::from_str_radix(&byte, 16).unwrap())
-    };
-    text.lines().flat_map(|line| bytes_of(line).collect::<Vec<_>>()).collect()
+    let digits = text.lines().flat_map(|line| line[6..56].split_whitespace());
+    digits.map(|byte| u8::from_str_radix(byte, 16).unwrap()).collect()
 }
 
 /// Returns the golden bytes of `name`. Panics if `encoded` differs from them.
@@ -51,14 +48,14 @@ fn table_messages_match_their_golden_bytes() {
     let mut encoder = Encoder::new();
     let mut kinds = BTreeSet::new();
     macro_rules! check {
-        ($name:literal, $message:ident, $sample:expr) => {
-            let sample = $sample;
+        ($message:ident: $($sample:ident),+) => {$(
+            let sample = support::$sample();
             let mut encoded = b"before".to_vec();
             sample.encode(0x0102_0304_0506_0708, &mut encoded);
             assert_eq!(&encoded[..6], b"before");
             assert_eq!(encoder.encode(&sample, 0x0102_0304_0506_0708), &encoded[6..]);
 
-            let frame = golden($name, &encoded[6..]);
+            let frame = golden(stringify!($sample), &encoded[6..]);
             let header = FrameHeader::decode(&frame, CAP).unwrap();
             assert_eq!(header.kind, <$message as Message>::KIND);
             assert_eq!(header.correlation, 0x0102_0304_0506_0708);
@@ -67,9 +64,9 @@ fn table_messages_match_their_golden_bytes() {
             let control = header.control(&frame).unwrap();
             assert_eq!($message::decode(control).unwrap(), sample);
             kinds.insert(header.kind);
-        };
+        )+};
     }
-    for_each_table!(check);
+    for_each_message!(check);
 
     // All kinds are covered, except the two with fixed controls and those between brokers.
     let fixed = [FrameKind::Produce, FrameKind::ProduceAck];
@@ -146,21 +143,18 @@ fn preamble_batch_and_entry_header_match_their_golden_bytes() {
 #[test]
 fn controls_decode_at_every_alignment() {
     macro_rules! check {
-        ($name:literal, $message:ident, $sample:expr) => {
-            let sample = $sample;
-            let mut frame = Vec::new();
-            sample.encode(1, &mut frame);
-            let header = FrameHeader::decode(&frame, CAP).unwrap();
-            let control = header.control(&frame).unwrap();
+        ($message:ident: $($sample:ident),+) => {$(
+            let sample = support::$sample();
+            let control = &support::control(&sample);
             let mut room = vec![0; control.len() + 16];
             for shift in 0..16 {
                 room[shift..shift + control.len()].copy_from_slice(control);
                 let shifted = &room[shift..shift + control.len()];
-                assert_eq!($message::decode(shifted).unwrap(), sample, "{} at {shift}", $name);
+                assert_eq!($message::decode(shifted).unwrap(), sample, "{} at {shift}", stringify!($sample));
             }
-        };
+        )+};
     }
-    for_each_table!(check);
+    for_each_message!(check);
 }
 
 #[test]
@@ -169,11 +163,11 @@ fn every_golden_file_belongs_to_a_test() {
         ["preamble", "entry_header", "batch", "produce", "produce_ack", "produce_ack_bare"].into();
     expected.extend(["peer_hello", "peer_hello_reply"]);
     macro_rules! add {
-        ($name:literal, $message:ident, $sample:expr) => {
-            expected.insert($name);
-        };
+        ($message:ident: $($sample:ident),+) => {$(
+            expected.insert(stringify!($sample));
+        )+};
     }
-    for_each_table!(add);
+    for_each_message!(add);
     let found: BTreeSet<_> = fs::read_dir(folder())
         .unwrap()
         .map(|file| file.unwrap().path().file_stem().unwrap().to_str().unwrap().to_owned())

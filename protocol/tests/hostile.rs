@@ -22,16 +22,7 @@ struct Seen {
 
 impl Seen {
     fn count<T, E>(&mut self, result: Result<T, E>) -> Option<T> {
-        match result {
-            Ok(value) => {
-                self.accepted += 1;
-                Some(value)
-            }
-            Err(_) => {
-                self.rejected += 1;
-                None
-            }
-        }
+        result.inspect(|_| self.accepted += 1).inspect_err(|_| self.rejected += 1).ok()
     }
 }
 
@@ -47,41 +38,18 @@ fn decode_controls(bytes: &[u8], seen: &mut Seen) {
         assert_eq!(value.encode(), bytes);
     }
     macro_rules! decode {
-        ($message:ident) => {
+        ($message:ident: $($sample:ident),+) => {
             if let Some(value) = seen.count($message::decode(bytes)) {
                 let mut frame = Vec::new();
                 value.encode(1, &mut frame);
                 // The announced payload may exceed any limit.
-                let header = FrameHeader::decode(&frame, u32::MAX);
-                let Ok(header) = header else { return };
-                let control = header.control(&frame).unwrap().to_vec();
-                assert_eq!($message::decode(&control).as_ref(), Ok(&value));
+                if let Ok(header) = FrameHeader::decode(&frame, u32::MAX) {
+                    assert_eq!($message::decode(header.control(&frame).unwrap()), Ok(value));
+                }
             }
         };
     }
-    decode!(Hello);
-    decode!(HelloReply);
-    decode!(ErrorReply);
-    decode!(Fetch);
-    decode!(Offsets);
-    decode!(OffsetsReply);
-    decode!(TopicCreate);
-    decode!(TopicCreateReply);
-    decode!(TopicList);
-    decode!(TopicListReply);
-    decode!(TopicDescribe);
-    decode!(TopicDescribeReply);
-    decode!(TopicDelete);
-    decode!(TopicDeleteReply);
-    decode!(TopicAlter);
-    decode!(TopicAlterReply);
-    decode!(Status);
-    decode!(StatusReply);
-    decode!(ClusterStatus);
-    decode!(ClusterStatusReply);
-    decode!(Operate);
-    decode!(OperateReply);
-    decode!(FetchReply);
+    for_each_message!(decode);
     if let Ok(reply) = FetchReply::decode(bytes)
         && let Some(pieces) = seen.count(reply.split(bytes))
     {
@@ -226,15 +194,7 @@ fn damaged_controls_do_not_panic_and_decoded_values_round_trip() {
     let mut random = seeded("damaged_controls");
     let mut samples: Vec<Vec<u8>> =
         vec![support::produce().encode().to_vec(), support::produce_ack().encode().to_vec()];
-    macro_rules! add {
-        ($name:literal, $message:ident, $sample:expr) => {
-            let mut frame = Vec::new();
-            $sample.encode(1, &mut frame);
-            let header = FrameHeader::decode(&frame, u32::MAX).unwrap();
-            samples.push(header.control(&frame).unwrap().to_vec());
-        };
-    }
-    for_each_table!(add);
+    samples.extend(support::controls());
     for sample in &samples {
         let mut seen = Seen::default();
         for _ in 0..2_000 {

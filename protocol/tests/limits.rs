@@ -251,18 +251,8 @@ fn fixed_controls_with_wrong_length_are_malformed() {
 #[test]
 fn allocation_for_a_table_is_bounded_by_its_length() {
     let mut random = seeded("allocation_bound");
-    let mut samples: Vec<Vec<u8>> = Vec::new();
-    macro_rules! add {
-        ($name:literal, $message:ident, $sample:expr) => {
-            let mut frame = Vec::new();
-            $sample.encode(1, &mut frame);
-            let header = FrameHeader::decode(&frame, u32::MAX).unwrap();
-            samples.push(header.control(&frame).unwrap().to_vec());
-        };
-    }
-    for_each_table!(add);
     let mut decoded = 0;
-    for sample in &samples {
+    for sample in &support::controls() {
         for _ in 0..1_000 {
             let mut bytes = sample.clone();
             let at = random.below(bytes.len() / 4) * 4;
@@ -272,13 +262,13 @@ fn allocation_for_a_table_is_bounded_by_its_length() {
             // Vectors of strings grow by doubling: 2 x 24 bytes in memory for 12 on the wire.
             let bound = 1024 + 8 * bytes.len() as u64;
             macro_rules! decode {
-                ($name:literal, $message:ident, $sample:expr) => {
+                ($message:ident: $($sample:ident),+) => {
                     let (allocated, result) = allocated_by(|| $message::decode(&bytes));
-                    assert!(allocated <= bound, "{}: {allocated} for {}", $name, bytes.len());
+                    assert!(allocated <= bound, "{}: {allocated} of {bound}", $message::KIND);
                     decoded += u32::from(result.is_ok());
                 };
             }
-            for_each_table!(decode);
+            for_each_message!(decode);
         }
     }
     assert!(decoded > 1_000, "{decoded}");

@@ -1,6 +1,5 @@
 //! Messages for operators: the state of brokers and lanes, and planned changes of them.
 
-use std::fmt;
 use std::net::SocketAddr;
 
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
@@ -420,53 +419,81 @@ impl sealed::Table for Operate {
 }
 
 /// A failed precondition of an operation. Nothing was changed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the fields' names say it")]
 pub enum FailedPrecondition {
     /// The broker runs without a cluster.
+    #[error("this broker is not part of a cluster")]
     NoCluster,
     /// No broker has this id.
+    #[error("broker {broker} does not exist")]
     UnknownBroker { broker: BrokerId },
     /// No lane has this number.
+    #[error("lane {lane} does not exist")]
     UnknownLane { lane: LaneId },
     /// The lane has only one replica.
+    #[error("lane {lane} has only one replica")]
     NotReplicated { lane: LaneId },
     /// The broker has no replica of the lane.
+    #[error("broker {broker} has no replica of lane {lane}")]
     NoReplica { lane: LaneId, broker: BrokerId },
     /// The broker is unreachable.
+    #[error("broker {broker} is unreachable")]
     BrokerUnreachable { broker: BrokerId },
     /// The broker is draining.
+    #[error("broker {broker} is draining and must not lead")]
     Draining { broker: BrokerId },
     /// The lane has no leader now, or the leader has not reported the progress of its followers yet.
+    #[error("lane {lane} has no leader that serves clients")]
     NoLeader { lane: LaneId },
     /// A leadership transfer or reassignment of the lane is already running.
+    #[error("lane {lane} is being transferred or reassigned")]
     MoveInProgress { lane: LaneId },
     /// The replica is not caught up: it lacks this many entries.
+    #[error("broker {broker} is {entries} entries behind in lane {lane}")]
     Behind { lane: LaneId, broker: BrokerId, entries: u64 },
     /// All other replicas of the lane are on unreachable or draining brokers.
+    #[error("only broker {broker} can lead lane {lane} now")]
     NoOtherLeader { lane: LaneId, broker: BrokerId },
     /// The replicas are invalid: the lane needs `count` replicas on different brokers.
+    #[error("lane {lane} needs {count} replicas, each on a different broker")]
     BadReplicas { lane: LaneId, count: u64 },
     /// The lane already has exactly these replicas.
+    #[error("lane {lane} has these replicas already")]
     SameReplicas { lane: LaneId },
     /// The previous reassignment of the lane is still running.
+    #[error("the previous reassignment of lane {lane} has not finished")]
     ReassignmentInProgress { lane: LaneId },
     /// The broker leads the lane but is not among the new replicas.
+    #[error(
+        "broker {broker} leads lane {lane} and is not among the new replicas: transfer the leadership first"
+    )]
     LeaderNotInNewReplicas { lane: LaneId, broker: BrokerId },
     /// Too few current replicas remain. The lane would be unavailable until the new replicas have copied it.
+    #[error(
+        "lane {lane} would stop until the new replicas are caught up: replace one replica at a time"
+    )]
     TooFewReplicasRemain { lane: LaneId },
     /// The broker still has a replica of the lane, counts for its quorum, or is about to receive a replica.
+    #[error("broker {broker} has a replica of lane {lane}: move it to another broker first")]
     HasReplicas { lane: LaneId, broker: BrokerId },
     /// No other broker is reachable.
+    #[error("no broker except {broker} is reachable")]
     NoOtherBroker { broker: BrokerId },
     /// Fewer than a majority of the metadata group's voters would be reachable without the broker.
+    #[error("without broker {broker}, the metadata would have no majority of reachable voters")]
     NoQuorumWithout { broker: BrokerId },
     /// A lane with this number exists already.
+    #[error("lane {lane} exists already")]
     LaneExists { lane: LaneId },
     /// The lane number exceeds the maximum number of lanes.
+    #[error("lane {lane} is above the limit of {LANES_MAX} lanes")]
     TooManyLanes { lane: LaneId },
     /// This broker would replace the removed one as a voter of the metadata group, but it is unreachable. Until it is
     /// back, the group could not tolerate another failure.
+    #[error(
+        "broker {broker} would become a metadata voter, but is unreachable: start it, or remove it first"
+    )]
     SuccessorUnreachable { broker: BrokerId },
 }
 
@@ -551,66 +578,6 @@ impl FailedPrecondition {
         };
         check(obstacle.to_wire() == parts, "operate: an obstacle that cannot be")?;
         Ok(obstacle)
-    }
-}
-
-impl fmt::Display for FailedPrecondition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoCluster => f.write_str("this broker is not part of a cluster"),
-            Self::UnknownBroker { broker } => write!(f, "broker {broker} does not exist"),
-            Self::UnknownLane { lane } => write!(f, "lane {lane} does not exist"),
-            Self::NotReplicated { lane } => write!(f, "lane {lane} has only one replica"),
-            Self::NoReplica { lane, broker } => {
-                write!(f, "broker {broker} has no replica of lane {lane}")
-            }
-            Self::BrokerUnreachable { broker } => write!(f, "broker {broker} is unreachable"),
-            Self::Draining { broker } => write!(f, "broker {broker} is draining and must not lead"),
-            Self::NoLeader { lane } => write!(f, "lane {lane} has no leader that serves clients"),
-            Self::MoveInProgress { lane } => {
-                write!(f, "lane {lane} is being transferred or reassigned")
-            }
-            Self::Behind { lane, broker, entries } => {
-                write!(f, "broker {broker} is {entries} entries behind in lane {lane}")
-            }
-            Self::NoOtherLeader { lane, broker } => {
-                write!(f, "only broker {broker} can lead lane {lane} now")
-            }
-            Self::BadReplicas { lane, count } => {
-                write!(f, "lane {lane} needs {count} replicas, each on a different broker")
-            }
-            Self::SameReplicas { lane } => write!(f, "lane {lane} has these replicas already"),
-            Self::ReassignmentInProgress { lane } => {
-                write!(f, "the previous reassignment of lane {lane} has not finished")
-            }
-            Self::LeaderNotInNewReplicas { lane, broker } => write!(
-                f,
-                "broker {broker} leads lane {lane} and is not among the new replicas: transfer the leadership first"
-            ),
-            Self::TooFewReplicasRemain { lane } => write!(
-                f,
-                "lane {lane} would stop until the new replicas are caught up: replace one replica at a time"
-            ),
-            Self::HasReplicas { lane, broker } => write!(
-                f,
-                "broker {broker} has a replica of lane {lane}: move it to another broker first"
-            ),
-            Self::NoOtherBroker { broker } => {
-                write!(f, "no broker except {broker} is reachable")
-            }
-            Self::NoQuorumWithout { broker } => write!(
-                f,
-                "without broker {broker}, the metadata would have no majority of reachable voters"
-            ),
-            Self::LaneExists { lane } => write!(f, "lane {lane} exists already"),
-            Self::TooManyLanes { lane } => {
-                write!(f, "lane {lane} is above the limit of {LANES_MAX} lanes")
-            }
-            Self::SuccessorUnreachable { broker } => write!(
-                f,
-                "broker {broker} would become a metadata voter, but is unreachable: start it, or remove it first"
-            ),
-        }
     }
 }
 

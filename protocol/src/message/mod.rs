@@ -78,6 +78,20 @@ pub trait Message: sealed::Table {
 }
 
 /// Encodes messages in buffers that are reused.
+///
+/// ```
+/// use corelog_protocol::frame::FrameHeader;
+/// use corelog_protocol::message::{Encoder, TopicDescribe};
+///
+/// let request = TopicDescribe { name: "orders".into() };
+/// let mut encoder = Encoder::new();
+/// let frame = encoder.encode(&request, 7);
+///
+/// let header = FrameHeader::decode(frame, 1 << 20)?;
+/// assert_eq!(header.correlation, 7);
+/// assert_eq!(TopicDescribe::decode(header.control(frame)?)?, request);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Default)]
 pub struct Encoder {
     builder: FlatBufferBuilder<'static>,
@@ -123,10 +137,7 @@ impl fmt::Debug for Encoder {
 /// Implements [`Message`] and `encode` for a message struct.
 macro_rules! message {
     ($name:ident) => {
-        impl $crate::message::Message for $name {
-            const KIND: $crate::frame::FrameKind = $crate::frame::FrameKind::$name;
-        }
-        message!(@face $name);
+        message!($name as $name);
     };
     ($name:ident as $kind:ident) => {
         impl $crate::message::Message for $name {

@@ -214,10 +214,8 @@ impl ErrorReply {
         let Some(code) = ErrorCode::from_wire(table.code()) else {
             return Err(MalformedError::new("error: code 0"));
         };
-        let topic = match table.topic() {
-            Some(topic) => Some(text(Some(topic), "error: length of topic")?),
-            None => None,
-        };
+        let topic =
+            table.topic().map(|topic| text(Some(topic), "error: length of topic")).transpose()?;
         Ok(Self {
             code,
             request_kind: table.request_kind(),

@@ -1,8 +1,5 @@
 //! Messages for creating, listing, describing, deleting and altering topics.
 
-use std::error::Error;
-use std::fmt;
-
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
 use super::brokers::{
@@ -24,16 +21,20 @@ pub const PARTITIONS_PER_TOPIC_MAX: u32 = 10_000;
 pub const TOPIC_LIST_MAX: usize = 1000;
 
 /// Why a string is not a valid topic name.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the fields' names say it")]
 pub enum TopicNameError {
     /// The name is empty.
+    #[error("a topic name is empty")]
     Empty,
     /// The name is longer than [`TOPIC_NAME_BYTES_MAX`].
+    #[error("a topic name has {bytes} bytes, above {TOPIC_NAME_BYTES_MAX}")]
     TooLong { bytes: usize },
     /// The byte at this position is not allowed. Allowed are ASCII letters and digits, `.`, `_` and `-`.
+    #[error("byte {at} of a topic name is none of: letters, digits, dot, underscore, hyphen")]
     Character { at: usize },
     /// The names `.` and `..` have a special meaning in file systems.
+    #[error("a topic name is . or ..")]
     Dots,
 }
 
@@ -51,24 +52,6 @@ pub fn check_topic_name(name: &str) -> Result<(), TopicNameError> {
     }
     if matches!(name, "." | "..") { Err(TopicNameError::Dots) } else { Ok(()) }
 }
-
-impl fmt::Display for TopicNameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Empty => f.write_str("a topic name is empty"),
-            Self::TooLong { bytes } => {
-                write!(f, "a topic name has {bytes} bytes, above {TOPIC_NAME_BYTES_MAX}")
-            }
-            Self::Character { at } => write!(
-                f,
-                "byte {at} of a topic name is none of: letters, digits, dot, underscore, hyphen"
-            ),
-            Self::Dots => f.write_str("a topic name is . or .."),
-        }
-    }
-}
-
-impl Error for TopicNameError {}
 
 /// Settings of a topic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -153,7 +136,7 @@ impl TopicInfo {
 /// Location of a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PartitionPlace {
-    /// Id of the topic.
+    /// Id of the partition.
     pub partition: PartitionId,
     /// The lane that stores the partition.
     pub lane: LaneId,
@@ -234,27 +217,36 @@ fn topic_to_wire<'b>(
     wire::TopicInfo::create(builder, &args)
 }
 
-/// The answer to a [`TopicCreate`].
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TopicCreateReply {
-    /// The topic.
-    pub topic: TopicInfo,
+/// Defines a reply that consists of the description of a topic.
+macro_rules! topic_reply {
+    ($(#[$doc:meta])* $name:ident, $args:ident) => {
+        $(#[$doc])*
+        #[derive(Clone, PartialEq, Eq, Debug)]
+        pub struct $name {
+            /// The topic.
+            pub topic: TopicInfo,
+        }
+
+        impl $name {
+            /// Reads a control part.
+            pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
+                let table = read_root::<wire::$name>(control, TOPIC_TABLES_MAX)?;
+                Ok(Self { topic: topic_from_wire(table.topic())? })
+            }
+        }
+
+        impl sealed::Table for $name {
+            fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
+                let topic = Some(topic_to_wire(&self.topic, builder));
+                wire::$name::create(builder, &wire::$args { topic }).as_union_value()
+            }
+        }
+    };
 }
 
-impl TopicCreateReply {
-    /// Reads a control part.
-    pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-        let table = read_root::<wire::TopicCreateReply>(control, TOPIC_TABLES_MAX)?;
-        Ok(Self { topic: topic_from_wire(table.topic())? })
-    }
-}
-
-impl sealed::Table for TopicCreateReply {
-    fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
-        let topic = Some(topic_to_wire(&self.topic, builder));
-        let args = wire::TopicCreateReplyArgs { topic };
-        wire::TopicCreateReply::create(builder, &args).as_union_value()
-    }
+topic_reply! {
+    /// The answer to a [`TopicCreate`].
+    TopicCreateReply, TopicCreateReplyArgs
 }
 
 /// Request for a page of topics, ordered by name.
@@ -373,27 +365,9 @@ impl sealed::Table for TopicDescribe {
     }
 }
 
-/// The answer to a [`TopicDescribe`].
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TopicDescribeReply {
-    /// The topic.
-    pub topic: TopicInfo,
-}
-
-impl TopicDescribeReply {
-    /// Reads a control part.
-    pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-        let table = read_root::<wire::TopicDescribeReply>(control, TOPIC_TABLES_MAX)?;
-        Ok(Self { topic: topic_from_wire(table.topic())? })
-    }
-}
-
-impl sealed::Table for TopicDescribeReply {
-    fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
-        let topic = Some(topic_to_wire(&self.topic, builder));
-        let args = wire::TopicDescribeReplyArgs { topic };
-        wire::TopicDescribeReply::create(builder, &args).as_union_value()
-    }
+topic_reply! {
+    /// The answer to a [`TopicDescribe`].
+    TopicDescribeReply, TopicDescribeReplyArgs
 }
 
 /// Request to delete a topic and its data.
@@ -500,27 +474,9 @@ impl sealed::Table for TopicAlter {
     }
 }
 
-/// The topic with its new settings. All shards already use them.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TopicAlterReply {
-    /// The topic.
-    pub topic: TopicInfo,
-}
-
-impl TopicAlterReply {
-    /// Reads a control part.
-    pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-        let table = read_root::<wire::TopicAlterReply>(control, TOPIC_TABLES_MAX)?;
-        Ok(Self { topic: topic_from_wire(table.topic())? })
-    }
-}
-
-impl sealed::Table for TopicAlterReply {
-    fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
-        let topic = Some(topic_to_wire(&self.topic, builder));
-        let args = wire::TopicAlterReplyArgs { topic };
-        wire::TopicAlterReply::create(builder, &args).as_union_value()
-    }
+topic_reply! {
+    /// The topic with its new settings. All shards already use them.
+    TopicAlterReply, TopicAlterReplyArgs
 }
 
 message!(TopicCreate);

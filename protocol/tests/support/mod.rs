@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 
 use corelog_protocol::batch::{BatchBuilder, Header, NewRecord};
 use corelog_protocol::entry::{EntryHeader, EntryKind};
+use corelog_protocol::frame::FrameHeader;
 use corelog_protocol::ids::*;
 use corelog_protocol::message::*;
 use corelog_protocol::peer::{PeerHello, PeerIdentity};
@@ -142,16 +143,7 @@ pub fn hello() -> Hello {
 }
 
 pub fn hello_bare() -> Hello {
-    Hello {
-        version_min: 1,
-        version_max: 1,
-        client_name: String::new(),
-        client_software: String::new(),
-        cluster: None,
-        incarnation: None,
-        mechanism: String::new(),
-        credentials: Vec::new(),
-    }
+    Hello { version_min: 1, version_max: 1, client_software: String::new(), ..Hello::new("") }
 }
 
 pub fn hello_reply() -> HelloReply {
@@ -392,6 +384,10 @@ pub fn status_reply() -> StatusReply {
     }
 }
 
+pub fn cluster_status() -> ClusterStatus {
+    ClusterStatus
+}
+
 pub fn cluster_status_reply() -> ClusterStatusReply {
     let broker = |id: u32, is_alive| BrokerStatus {
         id: BrokerId(id),
@@ -486,61 +482,48 @@ pub fn operate_reply_obstacle() -> OperateReply {
     OperateReply { result: Err(FailedPrecondition::Behind { lane, broker, entries: 1_000 }) }
 }
 
-/// Calls a macro for every table message, with golden name, type and sample.
+/// Calls a macro for every table message, with its type and the names of its samples. Each has a golden file.
 #[macro_export]
-macro_rules! for_each_table {
+macro_rules! for_each_message {
     ($call:ident) => {
-        $call!("hello", Hello, support::hello());
-        $call!("hello_bare", Hello, support::hello_bare());
-        $call!("hello_reply", HelloReply, support::hello_reply());
-        $call!("error", ErrorReply, support::error());
-        $call!("error_bare", ErrorReply, support::error_bare());
-        $call!("fetch", Fetch, support::fetch());
-        $call!("fetch_any_replica", Fetch, support::fetch_any_replica());
-        $call!("fetch_reply", FetchReply, support::fetch_reply());
-        $call!("offsets", Offsets, support::offsets());
-        $call!("offsets_reply", OffsetsReply, support::offsets_reply());
-        $call!("topic_create", TopicCreate, support::topic_create());
-        $call!("topic_create_reply", TopicCreateReply, support::topic_create_reply());
-        $call!("topic_list", TopicList, support::topic_list());
-        $call!("topic_list_reply", TopicListReply, support::topic_list_reply());
-        $call!("topic_describe", TopicDescribe, support::topic_describe());
-        $call!("topic_describe_reply", TopicDescribeReply, support::topic_describe_reply());
-        $call!(
-            "topic_describe_reply_cluster",
-            TopicDescribeReply,
-            support::topic_describe_reply_cluster()
-        );
-        $call!(
-            "topic_describe_reply_racks",
-            TopicDescribeReply,
-            support::topic_describe_reply_racks()
-        );
-        $call!("topic_delete", TopicDelete, support::topic_delete());
-        $call!("topic_delete_reply", TopicDeleteReply, support::topic_delete_reply());
-        $call!("topic_alter", TopicAlter, support::topic_alter());
-        $call!("topic_alter_bare", TopicAlter, support::topic_alter_bare());
-        $call!("topic_alter_reply", TopicAlterReply, support::topic_alter_reply());
-        $call!("status", Status, support::status());
-        $call!("status_reply", StatusReply, support::status_reply());
-        $call!("cluster_status", ClusterStatus, ClusterStatus);
-        $call!("cluster_status_reply", ClusterStatusReply, support::cluster_status_reply());
-        $call!(
-            "cluster_status_reply_members",
-            ClusterStatusReply,
-            support::cluster_status_reply_members()
-        );
-        $call!(
-            "cluster_status_reply_load",
-            ClusterStatusReply,
-            support::cluster_status_reply_load()
-        );
-        $call!("operate", Operate, support::operate());
-        $call!("operate_drain", Operate, support::operate_drain());
-        $call!("operate_replace", Operate, support::operate_replace());
-        $call!("operate_remove", Operate, support::operate_remove());
-        $call!("operate_add_lanes", Operate, support::operate_add_lanes());
-        $call!("operate_reply", OperateReply, support::operate_reply());
-        $call!("operate_reply_obstacle", OperateReply, support::operate_reply_obstacle());
+        $call!(Hello: hello, hello_bare);
+        $call!(HelloReply: hello_reply);
+        $call!(ErrorReply: error, error_bare);
+        $call!(Fetch: fetch, fetch_any_replica);
+        $call!(FetchReply: fetch_reply);
+        $call!(Offsets: offsets);
+        $call!(OffsetsReply: offsets_reply);
+        $call!(TopicCreate: topic_create);
+        $call!(TopicCreateReply: topic_create_reply);
+        $call!(TopicList: topic_list);
+        $call!(TopicListReply: topic_list_reply);
+        $call!(TopicDescribe: topic_describe);
+        $call!(TopicDescribeReply: topic_describe_reply, topic_describe_reply_cluster, topic_describe_reply_racks);
+        $call!(TopicDelete: topic_delete);
+        $call!(TopicDeleteReply: topic_delete_reply);
+        $call!(TopicAlter: topic_alter, topic_alter_bare);
+        $call!(TopicAlterReply: topic_alter_reply);
+        $call!(Status: status);
+        $call!(StatusReply: status_reply);
+        $call!(ClusterStatus: cluster_status);
+        $call!(ClusterStatusReply: cluster_status_reply, cluster_status_reply_members, cluster_status_reply_load);
+        $call!(Operate: operate, operate_drain, operate_replace, operate_remove, operate_add_lanes);
+        $call!(OperateReply: operate_reply, operate_reply_obstacle);
     };
+}
+
+/// The control part of a message's frame.
+pub fn control(message: &impl Message) -> Vec<u8> {
+    let frame = Encoder::new().encode(message, 1).to_vec();
+    FrameHeader::decode(&frame, u32::MAX).unwrap().control(&frame).unwrap().to_vec()
+}
+
+/// The control parts of all samples of table messages.
+pub fn controls() -> Vec<Vec<u8>> {
+    let mut controls = Vec::new();
+    macro_rules! add {
+        ($message:ident: $($sample:ident),+) => { controls.extend([$(control(&$sample())),+]) };
+    }
+    for_each_message!(add);
+    controls
 }
