@@ -112,7 +112,7 @@ fn progress(operation: &Operation, standing: &Standing, status: &ClusterStatusRe
             format!("broker {broker} leads no lanes; transferring the metadata leadership")
         }
         (Operation::Drain { broker }, Standing::InProgress { lanes }) => {
-            format!("broker {broker} still leads {}", lanes_text(lanes.iter().copied()))
+            format!("broker {broker} still leads {}", listed("lane", lanes))
         }
         (Operation::Undrain { broker }, Standing::InProgress { .. }) => {
             format!("broker {broker} may lead again")
@@ -121,7 +121,7 @@ fn progress(operation: &Operation, standing: &Standing, status: &ClusterStatusRe
             format!("broker {broker}: removing it from the metadata voters")
         }
         (Operation::AddLanes { .. }, Standing::InProgress { lanes }) => {
-            format!("{}: created, waiting for leaders", lanes_text(lanes.iter().copied()))
+            format!("{}: created, waiting for leaders", listed("lane", lanes))
         }
         (_, Standing::Canceled) => "the operation was canceled: retrying".into(),
     }
@@ -130,30 +130,37 @@ fn progress(operation: &Operation, standing: &Standing, status: &ClusterStatusRe
 fn done(operation: &Operation, moves: &[PlannedTransfer]) -> String {
     match operation {
         Operation::Transfer { lane, to } => format!("broker {to} leads lane {lane}"),
-        Operation::Replace { lane, replicas } => {
-            format!("lane {lane} is on {}", brokers_text(replicas))
-        }
         Operation::Drain { broker } => {
             format!(
                 "broker {broker} is drained; `corelog cluster undrain {broker}` lets it lead again"
             )
         }
-        Operation::Undrain { broker } if moves.is_empty() => {
-            format!("broker {broker} may lead again")
-        }
-        Operation::Remove { broker } => format!("broker {broker} is removed permanently"),
-        Operation::AddLanes { broker, up_to } => added(*broker, *up_to),
-        Operation::Undrain { broker } => {
-            let lanes = lanes_text(moves.iter().map(|planned| planned.lane));
+        Operation::Undrain { broker } if !moves.is_empty() => {
+            let lanes = listed("lane", moves.iter().map(|planned| planned.lane));
             format!(
                 "broker {broker} may lead again; {lanes} return to it once it has been caught up for 5 s"
             )
         }
+        _ => effect(operation),
     }
 }
 
-fn added(broker: BrokerId, up_to: LaneId) -> String {
-    format!("there are {up_to} lanes, and broker {broker} leads the new ones")
+/// The state of the cluster after an operation.
+fn effect(operation: &Operation) -> String {
+    match operation {
+        Operation::Transfer { lane, to } => {
+            format!("broker {to} becomes leader and preferred leader of lane {lane}")
+        }
+        Operation::Replace { lane, replicas } => {
+            format!("lane {lane} is on {}", brokers_text(replicas))
+        }
+        Operation::Drain { broker } => format!("broker {broker} is drained"),
+        Operation::Undrain { broker } => format!("broker {broker} may lead again"),
+        Operation::Remove { broker } => format!("broker {broker} is removed permanently"),
+        Operation::AddLanes { broker, up_to } => {
+            format!("there are {up_to} lanes, and broker {broker} leads the new ones")
+        }
+    }
 }
 
 fn print_plan(
@@ -166,19 +173,7 @@ fn print_plan(
     if output.json {
         return output.json(&json!({ key: true, "moves": moves_json(moves, None) }));
     }
-    let what = match operation {
-        Operation::Transfer { lane, to } => {
-            format!("broker {to} becomes leader and preferred leader of lane {lane}")
-        }
-        Operation::Replace { lane, replicas } => {
-            format!("lane {lane} is on {}", brokers_text(replicas))
-        }
-        Operation::Drain { broker } => format!("broker {broker} is drained"),
-        Operation::Undrain { broker } => format!("broker {broker} may lead again"),
-        Operation::Remove { broker } => format!("broker {broker} is removed permanently"),
-        Operation::AddLanes { broker, up_to } => added(*broker, *up_to),
-    };
-    output.line(&format!("{prefix}: {what}"))?;
+    output.line(&format!("{prefix}: {}", effect(operation)))?;
     moves.iter().try_for_each(|planned| output.line(&format!("  {}", moved(planned, planned.to))))
 }
 
@@ -207,21 +202,13 @@ fn moves_json(moves: &[PlannedTransfer], after: Option<&ClusterStatusReply>) -> 
 }
 
 fn brokers_text(brokers: &[BrokerId]) -> String {
-    match brokers {
-        [broker] => format!("broker {broker}"),
-        brokers => {
-            let brokers: Vec<String> = brokers.iter().map(ToString::to_string).collect();
-            format!("brokers {}", brokers.join(", "))
-        }
-    }
+    listed("broker", brokers)
 }
 
-fn lanes_text(lanes: impl Iterator<Item = LaneId>) -> String {
-    let lanes: Vec<String> = lanes.map(|lane| lane.to_string()).collect();
-    match &lanes[..] {
-        [lane] => format!("lane {lane}"),
-        lanes => format!("lanes {}", lanes.join(", ")),
-    }
+/// `lane 1`, or `lanes 1, 2`.
+fn listed(noun: &str, ids: impl IntoIterator<Item: ToString>) -> String {
+    let ids: Vec<String> = ids.into_iter().map(|id| id.to_string()).collect();
+    format!("{noun}{} {}", if ids.len() == 1 { "" } else { "s" }, ids.join(", "))
 }
 
 fn status(context: &Context, output: &mut Output, admin: &Admin) -> Result<(), Failure> {

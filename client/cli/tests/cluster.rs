@@ -1,54 +1,34 @@
 //! `corelog cluster` as a real binary, against three real brokers.
 
+mod support;
+
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use corelog_broker::config::Config;
 use corelog_broker::driver::LocalCluster;
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+use support::{PATIENCE, Ran, command, feed, small_broker};
 
 struct Host {
-    cluster: Option<LocalCluster>,
+    cluster: LocalCluster,
     addresses: String,
     _directory: tempfile::TempDir,
-}
-
-struct Ran {
-    code: Option<i32>,
-    stdout: String,
-    stderr: String,
 }
 
 impl Host {
     /// Starts the brokers. None, with a message, if the file system has no direct I/O.
     fn start() -> Option<Self> {
-        let directory = tempfile::tempdir().expect("a directory");
-        let facts = corelog_tuning::DirectoryFacts::gather(directory.path());
-        if let Some(reason) = facts.direct_io_error {
-            println!("skipped: {} has no direct I/O ({reason})", directory.path().display());
-            return None;
-        }
-        let mut settings = Config::embedded(directory.path());
-        settings.shards = 1;
-        settings.free_bytes_min = 0;
-        settings.memory.io_bytes = 1 << 20;
-        settings.log.segment_bytes = 2 << 20;
-        let cluster = LocalCluster::start(directory.path(), 3, &settings).expect("it starts");
+        let (directory, config) = small_broker()?;
+        let cluster = LocalCluster::start(directory.path(), 3, &config).expect("it starts");
         let addresses: Vec<String> = cluster.addresses().iter().map(ToString::to_string).collect();
-        Some(Self { cluster: Some(cluster), addresses: addresses.join(","), _directory: directory })
+        Some(Self { cluster, addresses: addresses.join(","), _directory: directory })
     }
 
     fn run(&self, arguments: &[&str]) -> Ran {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_corelog"));
-        let ran = command.args(arguments).env("CORELOG_BROKER", &self.addresses).output();
-        let ran = ran.expect("it runs");
-        Ran {
-            code: ran.status.code(),
-            stdout: String::from_utf8(ran.stdout).expect("text"),
-            stderr: String::from_utf8(ran.stderr).expect("text"),
-        }
+        let mut command = command(arguments);
+        command.env("CORELOG_BROKER", &self.addresses);
+        feed(command, b"")
     }
 
     fn ok(&self, arguments: &[&str]) -> String {
@@ -70,31 +50,31 @@ impl Host {
 
     /// Waits until every lane has its preferred leader and all replicas are caught up.
     fn wait_until_settled(&self) -> Value {
-        let limit = Instant::now() + PATIENCE;
+        let is_settled = |lane: &Value| {
+            lane["serving"] == true
+                && lane["leader"] == lane["replicas"][0]["broker"]
+                && all(&lane["replicas"], |replica| replica["caught_up"] == true)
+        };
+        self.wait_for(|status| all(&status["lanes"], is_settled))
+    }
+
+    /// Returns the first status that meets the condition.
+    fn wait_for(&self, condition: impl Fn(&Value) -> bool) -> Value {
+        let until = Instant::now() + PATIENCE;
         loop {
             let status = self.status();
-            let lanes = status["lanes"].as_array().expect("lanes").clone();
-            let is_settled = |lane: &Value| {
-                let replicas = lane["replicas"].as_array().expect("replicas");
-                lane["serving"] == true
-                    && lane["leader"] == replicas[0]["broker"]
-                    && replicas.iter().all(|replica| replica["caught_up"] == true)
-            };
-            if !lanes.is_empty() && lanes.iter().all(is_settled) {
+            if condition(&status) {
                 return status;
             }
-            assert!(Instant::now() < limit, "not in time: {status}");
+            assert!(Instant::now() < until, "not in time: {status}");
             std::thread::sleep(Duration::from_millis(100));
         }
     }
 }
 
-impl Drop for Host {
-    fn drop(&mut self) {
-        if let Some(cluster) = self.cluster.take() {
-            cluster.stop();
-        }
-    }
+/// Whether a list has items, and all of them meet the condition.
+fn all(list: &Value, condition: impl Fn(&Value) -> bool) -> bool {
+    list.as_array().is_some_and(|list| !list.is_empty() && list.iter().all(condition))
 }
 
 fn led_by(status: &Value, broker: u64) -> usize {
@@ -112,15 +92,7 @@ fn operator_shows_the_cluster_and_transfers_leadership() {
     assert!(table.contains("alive") && table.contains("serving"), "{table}");
 
     // The load is measured after a while, and is zero.
-    let limit = Instant::now() + PATIENCE;
-    let status = loop {
-        let status = host.status();
-        if status["brokers"].as_array().expect("brokers").iter().all(|it| it["load"].is_object()) {
-            break status;
-        }
-        assert!(Instant::now() < limit, "not in time: {status}");
-        std::thread::sleep(Duration::from_millis(100));
-    };
+    let status = host.wait_for(|status| all(&status["brokers"], |it| it["load"].is_object()));
     for status in [&status["brokers"][0], &status["lanes"][0]] {
         assert_eq!(status["load"]["bytes_per_second"], 0, "{status}");
         assert_eq!(status["load"]["records_in_per_second"], 0, "{status}");
@@ -194,11 +166,8 @@ fn operator_shows_the_cluster_and_transfers_leadership() {
     host.wait_until_settled();
 
     // A stopped broker is shown as silent, and gets no lanes.
-    host.cluster.as_mut().expect("it runs").kill(2);
-    let limit = Instant::now() + PATIENCE;
-    while host.status()["brokers"][2]["alive"] != false {
-        assert!(Instant::now() < limit, "not in time");
-    }
+    host.cluster.kill(2);
+    host.wait_for(|status| status["brokers"][2]["alive"] == false);
     let lead_by_3 = ["cluster", "transfer", "--lane", &lane, "--to", "3", "--patience", "2s"];
     host.refused(&lead_by_3, 1, "broker 3 is unreachable");
     // The remaining brokers are not restarted while one is down. The one that is down may be restarted.
@@ -216,13 +185,8 @@ fn operator_adds_one_broker_and_removes_another() {
     host.refused(&["cluster", "remove", "1"], 1, "no other broker");
     assert!(host.ok(&["cluster", "balance", "--dry-run"]).contains("nothing would change"));
 
-    host.cluster.as_mut().expect("it runs").join().expect("it starts");
-    let limit = Instant::now() + PATIENCE;
-    let is_there = |status: &Value| status["learners"] == serde_json::json!([4]);
-    while !is_there(&host.status()) {
-        assert!(Instant::now() < limit, "not in time: {}", host.status());
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    host.cluster.join().expect("it starts");
+    host.wait_for(|status| status["learners"] == serde_json::json!([4]));
     let table = host.ok(&["cluster", "status"]);
     assert!(table.contains("voters: brokers 1, 2, 3, replicated to broker 4"), "{table}");
     let before = host.status();
@@ -308,9 +272,8 @@ fn operator_restarts_brokers_one_after_the_other() {
             1,
             &format!("broker 2 is not restarted: broker {broker} is draining"),
         );
-        let cluster = host.cluster.as_mut().expect("it runs");
-        cluster.stop_one(broker as usize - 1);
-        cluster.restart(broker as usize - 1).expect("it starts");
+        host.cluster.stop_one(broker as usize - 1);
+        host.cluster.restart(broker as usize - 1).expect("it starts");
         std::fs::write(folder.path().join(format!("done{broker}")), "").expect("a file");
     }
     let ran = running.wait_with_output().expect("it ends");

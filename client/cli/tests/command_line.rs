@@ -1,46 +1,31 @@
 //! The real binary against a real broker: arguments, output and exit codes.
 
+mod support;
+
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use corelog_broker::config::Config;
 use corelog_broker::driver::Broker;
 use serde_json::{Value, json};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+use support::{PATIENCE, Ran, command, feed, small_broker};
 
 /// A broker with one shard and its own data directory.
 struct Host {
-    broker: Option<Broker>,
+    _broker: Broker,
     address: String,
     directory: tempfile::TempDir,
-}
-
-struct Ran {
-    code: Option<i32>,
-    stdout: String,
-    stderr: String,
 }
 
 impl Host {
     /// Starts the broker. None, with a message, if the file system has no direct I/O.
     fn start() -> Option<Self> {
-        let directory = tempfile::tempdir().expect("a directory");
-        let facts = corelog_tuning::DirectoryFacts::gather(directory.path());
-        if let Some(reason) = facts.direct_io_error {
-            println!("skipped: {} has no direct I/O ({reason})", directory.path().display());
-            return None;
-        }
-        let mut config = Config::embedded(directory.path().join("data"));
-        config.shards = 1;
-        config.free_bytes_min = 0;
-        config.memory.io_bytes = 1 << 20;
-        config.log.segment_bytes = 2 << 20;
+        let (directory, config) = small_broker()?;
         let broker = Broker::start(config).expect("it starts");
         let address = broker.address().to_string();
-        Some(Self { broker: Some(broker), address, directory })
+        Some(Self { _broker: broker, address, directory })
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
@@ -67,38 +52,6 @@ impl Host {
     fn json(&self, arguments: &[&str], stdin: &str) -> Value {
         let printed = self.ok(arguments, stdin);
         serde_json::from_str(&printed).unwrap_or_else(|error| panic!("{error}: {printed}"))
-    }
-}
-
-impl Drop for Host {
-    fn drop(&mut self) {
-        if let Some(broker) = self.broker.take() {
-            broker.stop();
-        }
-    }
-}
-
-fn command(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_corelog"));
-    command.args(arguments).env_remove("CORELOG_BROKER");
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    command
-}
-
-fn feed(mut command: Command, stdin: &[u8]) -> Ran {
-    let mut child = command.spawn().expect("it runs");
-    let mut pipe = child.stdin.take().expect("piped");
-    let bytes = stdin.to_vec();
-    let writer = std::thread::spawn(move || {
-        // The command may end before it has read all input.
-        let _ = pipe.write_all(&bytes);
-    });
-    let output = child.wait_with_output().expect("it ends");
-    writer.join().expect("written");
-    Ran {
-        code: output.status.code(),
-        stdout: String::from_utf8(output.stdout).expect("text"),
-        stderr: String::from_utf8(output.stderr).expect("text"),
     }
 }
 

@@ -9,30 +9,36 @@
 mod load;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 
 use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_protocol::message::{ClusterStatusReply, LaneStatus, Operation};
 
 /// Reason for which there is no plan.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NoPlan {
     /// There is no broker with this id, and none with it is still being removed.
+    #[error("broker {broker} does not exist")]
     UnknownBroker {
         /// The unknown broker.
         broker: BrokerId,
     },
     /// The metadata leader could not be reached, so it is unknown which brokers are alive. Temporary.
+    #[error("the metadata leader cannot be reached, so it is unknown which brokers are alive")]
     ControllerUnreachable,
     /// The cluster is loaded, but the load of this lane is unknown. Temporary: the lane's leader reports it after some
     /// seconds.
+    #[error("the load of lane {lane} is not known yet")]
     LoadNotKnown {
         /// The lane without a known load.
         lane: LaneId,
     },
     /// No other broker can take this replica: each one is dead, draining, excluded, or has a replica of the lane
     /// already.
+    #[error(
+        "no other broker can take the replica of lane {lane} on broker {broker}: it must be alive, not draining, \
+         and without a replica of the lane"
+    )]
     NoPlace {
         /// Lane of the replica.
         lane: LaneId,
@@ -40,6 +46,7 @@ pub enum NoPlan {
         broker: BrokerId,
     },
     /// The lane has a single replica, and no operation can move that.
+    #[error("broker {broker} has the only replica of lane {lane}, which cannot be moved")]
     OnlyCopy {
         /// The lane.
         lane: LaneId,
@@ -47,33 +54,6 @@ pub enum NoPlan {
         broker: BrokerId,
     },
 }
-
-impl fmt::Display for NoPlan {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::UnknownBroker { broker } => write!(f, "broker {broker} does not exist"),
-            Self::ControllerUnreachable => f.write_str(
-                "the metadata leader cannot be reached, so it is unknown which brokers are alive",
-            ),
-            Self::LoadNotKnown { lane } => {
-                write!(f, "the load of lane {lane} is not known yet")
-            }
-            Self::NoPlace { lane, broker } => write!(
-                f,
-                "no other broker can take the replica of lane {lane} on broker {broker}: it must be alive, not draining, \
-                 and without a replica of the lane"
-            ),
-            Self::OnlyCopy { lane, broker } => {
-                write!(
-                    f,
-                    "broker {broker} has the only replica of lane {lane}, which cannot be moved"
-                )
-            }
-        }
-    }
-}
-
-impl std::error::Error for NoPlan {}
 
 /// Steps that remove a broker from the cluster. It is drained if it is alive, its replicas move to the brokers `onto`
 /// (or to any, if `onto` is empty), and then it is removed.

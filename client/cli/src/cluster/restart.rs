@@ -105,7 +105,7 @@ fn order(status: &ClusterStatusReply, numbers: &[u32]) -> Result<Vec<BrokerId>, 
     Ok(order)
 }
 
-/// Reason against restarting a broker now, if any. Ignores the state of `goes` itself, which may be cured by the
+/// Reason against restarting a broker now, if any. Ignores the state of `restarting` itself, which may be cured by the
 /// restart.
 fn unhealthy_reason(status: &ClusterStatusReply, restarting: Option<BrokerId>) -> Option<String> {
     let is_missing = |it: &&BrokerStatus| it.is_alive != Some(true) && Some(it.id) != restarting;
@@ -139,7 +139,7 @@ fn unhealthy_reason(status: &ClusterStatusReply, restarting: Option<BrokerId>) -
 }
 
 impl Restart<'_> {
-    /// Waits until `goes`, or any broker, may be stopped without interrupting a lane. `what` begins the error message
+    /// Waits until `restarting`, or any broker, may be stopped without interrupting a lane. `what` begins the error message
     /// if that takes too long.
     fn wait_until_healthy(
         &mut self,

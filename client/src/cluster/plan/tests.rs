@@ -130,6 +130,11 @@ fn counts(status: &ClusterStatusReply, of: impl Fn(&LaneStatus, BrokerId) -> boo
     status.brokers.iter().map(|it| count(it.id)).collect()
 }
 
+/// Number of lanes that prefer each broker.
+fn leads(status: &ClusterStatusReply) -> Vec<usize> {
+    counts(status, |lane, id| lane.preferred() == Some(id))
+}
+
 fn has(lane: &LaneStatus, id: BrokerId) -> bool {
     lane.replicas.iter().any(|it| it.broker == id)
 }
@@ -155,14 +160,7 @@ fn removal_drains_a_live_broker_and_moves_its_replicas() {
 fn broker_with_more_cores_gets_more_replicas_and_lanes() {
     let mut status = status("123 231 312 123 231 312 123 231", "----");
     status.brokers[3].shards = 2;
-    let leads =
-        |status: &ClusterStatusReply| counts(status, |lane, id| lane.preferred() == Some(id));
-    for steps in 0.. {
-        let left = plan_balance(&status).expect("a plan");
-        let Some(step) = left.first() else { break };
-        carry_out(&mut status, step);
-        assert!(steps < 40, "{}", text(&left));
-    }
+    assert!(balance(&mut status).len() <= 40);
     // 24 replicas for 5 cores, and no broker has two replicas of one lane.
     let copies = counts(&status, has);
     assert!(
@@ -193,7 +191,7 @@ fn idle_cores_get_new_lanes_when_lanes_are_fewer_than_cores() {
         let Some(step) = left.first() else { break };
         if let Operation::AddLanes { broker, up_to } = step {
             assert_eq!((*broker, *up_to), (BrokerId(4), LaneId(5)), "one for each of its cores");
-            let could_lead = counts(&status, |lane, id| lane.preferred() == Some(id));
+            let could_lead = leads(&status);
             assert_eq!(could_lead, [1, 1, 1, 0], "the existing brokers are balanced first");
         }
         carry_out(&mut status, step);
@@ -201,7 +199,7 @@ fn idle_cores_get_new_lanes_when_lanes_are_fewer_than_cores() {
         assert!(steps < 20, "{}", text(&left));
     }
     assert_eq!(status.lanes.len(), 5);
-    let leads = counts(&status, |lane, id| lane.preferred() == Some(id));
+    let leads = leads(&status);
     assert!(leads[3] >= 1 && leads.iter().all(|&count| count >= 1), "{leads:?}");
     // No lanes are added if lanes have a single replica, since those could not be moved either.
     let alone = self::status("1 2", "---");
@@ -286,15 +284,10 @@ fn new_broker_gets_its_share_of_replicas_and_leadership() {
     let mut status = status("123 123 132 132 231 231 213 213 312 312 321 321", "----");
     let steps = plan_balance(&status).expect("a plan");
     assert!(steps.iter().all(|step| !matches!(step, Operation::Drain { .. })));
-    for _ in 0..100 {
-        let steps = plan_balance(&status).expect("a plan");
-        let Some(step) = steps.first() else { break };
-        carry_out(&mut status, step);
-    }
+    balance(&mut status);
     assert_eq!(plan_balance(&status), Ok(vec![]));
     assert_eq!(counts(&status, has), [9, 9, 9, 9]);
-    let preferred = |lane: &LaneStatus, id| lane.preferred() == Some(id);
-    assert_eq!(counts(&status, preferred), [3, 3, 3, 3]);
+    assert_eq!(leads(&status), [3, 3, 3, 3]);
     assert!(steps.len() <= 9 + 9, "{}", text(&steps));
 }
 
@@ -395,7 +388,7 @@ fn small_improvements_cause_no_transfer() {
 fn idle_lanes_are_spread_by_count_and_unknown_load_blocks_transfers() {
     let mut idle = loaded("1234 1234 1234 1234", &[0, 0, 0, 0]);
     balance(&mut idle);
-    assert_eq!(counts(&idle, |lane, id| lane.preferred() == Some(id)), [1, 1, 1, 1]);
+    assert_eq!(leads(&idle), [1, 1, 1, 1]);
     let mut unknown = loaded("1234 1234 1234 1234", &[90, 50, 0, 0]);
     unknown.lanes[3].load = None;
     assert_eq!(plan_balance(&unknown), Err(NoPlan::LoadNotKnown { lane: LaneId(4) }));
@@ -436,7 +429,7 @@ fn no_step_is_undone_by_the_next() {
     // Broker 1 can only give a lane to broker 4 through broker 2.
     let mut idle = loaded("123 123 123 241 241 243 341 342 413", &[0; 9]);
     balance(&mut idle);
-    assert_eq!(counts(&idle, |lane, id| lane.preferred() == Some(id)), [3, 2, 2, 2]);
+    assert_eq!(leads(&idle), [3, 2, 2, 2]);
     // Loads that are negligible for a broker with many cores, and high for one with a single core.
     for seed in 0..2_000 {
         let mut random = Random::new(seed);

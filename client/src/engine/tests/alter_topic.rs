@@ -12,10 +12,7 @@ use std::collections::BTreeSet;
 
 fn alter(scene: &mut Scene, partitions: u32) -> Vec<ClientRequest> {
     let changes = TopicChanges { partitions: Some(partitions), ..TopicChanges::default() };
-    let request = AdminRequest::AlterTopic { name: "t".into(), changes };
-    let deadline = scene.now.monotonic.after(5_000_000_000);
-    scene.engine.request(scene.now, request, deadline, &mut scene.effects);
-    scene.apply_effects();
+    scene.ask(AdminRequest::AlterTopic { name: "t".into(), changes });
     let requests = scene.requests();
     assert_eq!(requests.len(), 1);
     let sent = TopicAlter::decode(&requests[0].control).unwrap();
@@ -49,7 +46,7 @@ fn partition_unknown_to_the_only_broker_fails_at_once() {
     let requests = scene.requests();
     scene.answer(&requests[0], &TopicDescribeReply { topic: topic("t", &[0]) });
     let error = Error::UnknownPartition { topic: "t".into(), partition: 1 };
-    assert_eq!(scene.reports(), [Report::Failed { error, tokens: vec![1] }]);
+    assert_eq!(scene.reports(), [Report::failed(error, 1)]);
     assert_eq!(scene.engine.memory_used(), 0);
     assert!(scene.requests().is_empty());
 }

@@ -3,6 +3,7 @@
 
 use super::hostile::assert_resent;
 use super::peer::*;
+use crate::engine::Event;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
@@ -55,8 +56,7 @@ fn invalid_hello_reply_closes_the_connection_and_another_is_tried() {
     for (what, bytes) in table {
         let mut scene = Scene::new(config());
         scene.produce("r", 1);
-        let [link] = scene.open_links()[..] else { panic!("{what}") };
-        scene.event(super::super::Event::Connected { link });
+        let link = scene.connect();
         let requests = scene.requests();
         assert_eq!((requests.len(), requests[0].header.correlation), (1, 0), "{what}");
         scene.bytes(link, &bytes);
@@ -114,8 +114,7 @@ fn hello_with_a_tiny_frame_limit_does_not_panic() {
     for frame_bytes_max in [0, 1, 16, 63, 64, u32::MAX] {
         let mut scene = Scene::new(config());
         scene.produce("r", 1);
-        let [link] = scene.open_links()[..] else { panic!("no connection") };
-        scene.event(super::super::Event::Connected { link });
+        let link = scene.connect();
         let hello = HelloReply { frame_bytes_max, ..hello_reply(ShardId(0)) };
         scene.bytes(link, &table_of(&hello, 0));
         for request in scene.requests() {
@@ -135,15 +134,14 @@ fn silent_broker_causes_no_busy_timer() {
     let mut scene = Scene::new(config());
     scene.produce("r", 1);
     scene.later(1_000);
-    let [link] = scene.open_links()[..] else { panic!("one connection is tried") };
-    scene.event(super::super::Event::Connected { link });
+    let link = scene.connect();
     // The hello was sent a second after the connection attempt began. So its answer deadline is later than that of the
     // handshake.
     let mut wakes = 0;
     while scene.open_links().contains(&link) {
         let wake = scene.engine.next_wake().expect("the handshake has a deadline");
         scene.now.monotonic = scene.now.monotonic.max(wake);
-        scene.event(super::super::Event::Timer);
+        scene.event(Event::Timer);
         wakes += 1;
         assert!(wakes < 100, "woken at {wake:?} repeatedly without progress");
     }

@@ -61,7 +61,7 @@ fn compressed_batch_is_readable_from_an_offset_inside() {
             packed
         });
         let both = [packed, entry(100, 6, &["f"])].concat();
-        scene.bytes(requests[0].link, &fetch_reply(&requests[0], 7, &[(100, both)]));
+        scene.answer_fetch(&requests[0], 7, &[(100, both)]);
         let fetched = take(&mut scene, consumer);
         let Some(Fetched::Batch(batch)) = &fetched else { panic!("{fetched:?}") };
         assert_eq!(batch.compression, compression);
@@ -98,7 +98,7 @@ fn invalid_compressed_batch_is_an_error_and_reading_resumes_after_it() {
             false => cut(batch),
         });
         let all = [entry(100, 0, &["a"]), bad, entry(100, 3, &["d"])].concat();
-        scene.bytes(requests[0].link, &fetch_reply(&requests[0], 4, &[(100, all)]));
+        scene.answer_fetch(&requests[0], 4, &[(100, all)]);
         assert_eq!(values(take(&mut scene, consumer)), [(0, "a".into())]);
         let found = error(take(&mut scene, consumer));
         assert_eq!(found, Error::Unpack { first: Offset(1), end: Offset(3), fault });
@@ -106,15 +106,12 @@ fn invalid_compressed_batch_is_an_error_and_reading_resumes_after_it() {
         // The assignment stops, and later records are not returned.
         assert!(take(&mut scene, consumer).is_none());
         let ahead = scene.requests();
-        scene.bytes(ahead[0].link, &fetch_reply(&ahead[0], 4, &[(100, Vec::new())]));
-        let (after, now) = (Position::Offset(Offset(3)), scene.now);
-        scene.engine.seek(now, assignment, after, &mut scene.effects);
-        scene.apply_effects();
+        scene.answer_fetch(&ahead[0], 4, &[(100, Vec::new())]);
+        scene.seek(assignment, Position::Offset(Offset(3)));
         let requests = scene.requests();
         let request = requests.last().expect("the next fetch");
         assert_eq!(request.fetch().partitions[0].offset, Offset(3));
-        let reply = fetch_reply(request, 4, &[(100, entry(100, 3, &["d"]))]);
-        scene.bytes(request.link, &reply);
+        scene.answer_fetch(request, 4, &[(100, entry(100, 3, &["d"]))]);
         assert_eq!(values(take(&mut scene, consumer)), [(3, "d".into())]);
     }
 }
@@ -124,12 +121,7 @@ fn invalid_compressed_batch_frees_the_budget_of_later_batches() {
     let mut scene = Scene::with_topic(config(), &[0, 0]);
     let (ahead_bytes_max, partition_bytes_max) = (3000, 3000);
     let config = ConsumerConfig { ahead_bytes_max, partition_bytes_max, ..Default::default() };
-    let consumer = scene.engine.consumer(config);
-    for partition in 0..2 {
-        let from = Position::Offset(Offset(0));
-        scene.engine.assign(scene.now, consumer, "t", partition, from, &mut scene.effects);
-    }
-    scene.apply_effects();
+    let consumer = scene.consume(config, 0..2, 0);
     let requests = scene.requests();
     assert_eq!(requests.len(), 1, "the first fetch reserves the whole budget");
     let bad = packed_entry(100, 0, &["a"], |batch| {
@@ -138,7 +130,7 @@ fn invalid_compressed_batch_frees_the_budget_of_later_batches() {
         garbage
     });
     let full = [bad, entry(100, 1, &["b".repeat(3000).as_str()])].concat();
-    scene.bytes(requests[0].link, &fetch_reply(&requests[0], 2, &[(100, full)]));
+    scene.answer_fetch(&requests[0], 2, &[(100, full)]);
     assert!(scene.requests().is_empty());
     assert!(matches!(error(take(&mut scene, consumer)), Error::Unpack { .. }));
     let partitions = scene.requests()[0].fetch().partitions;

@@ -14,8 +14,7 @@ pub fn reading(
     position: Position,
 ) -> (ConsumerId, AssignmentId, Vec<ClientRequest>) {
     let consumer = scene.engine.consumer(ConsumerConfig::default());
-    let assignment = scene.engine.assign(scene.now, consumer, "t", 0, position, &mut scene.effects);
-    scene.apply_effects();
+    let assignment = scene.assign(consumer, 0, position);
     let requests = scene.requests();
     (consumer, assignment, requests)
 }
@@ -84,8 +83,7 @@ pub fn offsets(id: u32, log_start: u64, end: u64) -> OffsetsReply {
 fn records_before_the_requested_offset_are_skipped() {
     let mut scene = Scene::with_topic(config(), &[0]);
     let (consumer, _, requests) = reading(&mut scene, Position::Offset(Offset(4)));
-    let reply = fetch_reply(&requests[0], 6, &[(100, entry(100, 3, &["c", "d", "e"]))]);
-    scene.bytes(requests[0].link, &reply);
+    scene.answer_fetch(&requests[0], 6, &[(100, entry(100, 3, &["c", "d", "e"]))]);
     let expected = [(4, "d".into()), (5, "e".into())];
     assert_eq!(values(take(&mut scene, consumer)), expected);
 }
@@ -115,7 +113,7 @@ fn damaged_missing_or_uncommitted_entries_are_errors() {
     ] {
         let mut scene = Scene::with_topic(config(), &[0]);
         let (consumer, assignment, requests) = reading(&mut scene, Position::Offset(Offset(4)));
-        scene.bytes(requests[0].link, &fetch_reply(&requests[0], 7, &[(100, bytes)]));
+        scene.answer_fetch(&requests[0], 7, &[(100, bytes)]);
         let mut fetched = take(&mut scene, consumer);
         if matches!(&expected, Error::NotDense { expected: Offset(5), .. }) {
             assert_eq!(values(fetched), [(4, "e".into())]);
@@ -124,11 +122,9 @@ fn damaged_missing_or_uncommitted_entries_are_errors() {
         assert_eq!(error(fetched), expected);
         // The assignment stops until it is sought.
         assert!(scene.requests().is_empty());
-        let (at, now) = (Position::Offset(Offset(4)), scene.now);
-        scene.engine.seek(now, assignment, at, &mut scene.effects);
-        scene.apply_effects();
+        scene.seek(assignment, Position::Offset(Offset(4)));
         let requests = scene.requests();
-        scene.bytes(requests[0].link, &fetch_reply(&requests[0], 5, &[(100, good.clone())]));
+        scene.answer_fetch(&requests[0], 5, &[(100, good.clone())]);
         assert_eq!(values(take(&mut scene, consumer)), [(4, "e".into())]);
     }
 }
@@ -166,9 +162,7 @@ fn offset_out_of_range_is_reset_as_configured() {
         let mut scene = Scene::with_topic(config(), &[0]);
         let config = ConsumerConfig { out_of_range: policy, ..Default::default() };
         let consumer = scene.engine.consumer(config);
-        let at = Position::Offset(Offset(90));
-        let assignment = scene.engine.assign(scene.now, consumer, "t", 0, at, &mut scene.effects);
-        scene.apply_effects();
+        let assignment = scene.assign(consumer, 0, Position::Offset(Offset(90)));
         for round in 1..=3 {
             let requests = scene.requests();
             scene.answer(&requests[0], &out_of_range());
@@ -181,7 +175,7 @@ fn offset_out_of_range_is_reset_as_configured() {
         let requests = scene.requests();
         assert_eq!(requests[0].fetch().partitions[0].offset, Offset(target));
         let bytes = entry(100, target, &["x"]);
-        scene.bytes(requests[0].link, &fetch_reply(&requests[0], target + 1, &[(100, bytes)]));
+        scene.answer_fetch(&requests[0], target + 1, &[(100, bytes)]);
         assert_eq!(values(take(&mut scene, consumer)), [(target, "x".into())]);
     }
 }
@@ -191,7 +185,7 @@ fn returned_rest_of_a_batch_is_handed_out_again() {
     let mut scene = Scene::with_topic(config(), &[0]);
     let (consumer, assignment, requests) = reading(&mut scene, Position::Offset(Offset(4)));
     let bytes = [entry(100, 3, &["c", "d", "e", "f"]), entry(100, 7, &["g"])].concat();
-    scene.bytes(requests[0].link, &fetch_reply(&requests[0], 8, &[(100, bytes)]));
+    scene.answer_fetch(&requests[0], 8, &[(100, bytes)]);
     let taken = |scene: &mut Scene| match take(scene, consumer) {
         Some(Fetched::Batch(batch)) => batch.into_iter(),
         other => panic!("{other:?}"),
@@ -207,10 +201,10 @@ fn returned_rest_of_a_batch_is_handed_out_again() {
     let mut records = taken(&mut scene);
     assert_eq!(records.next().map(|record| record.offset()), Some(Offset(5)));
     // The batch is kept while the assignment is paused.
-    scene.engine.pause(scene.now, assignment, true, &mut scene.effects);
+    scene.pause(assignment, true);
     scene.engine.give_back(records.into_batch(), &mut scene.effects);
     assert!(take(&mut scene, consumer).is_none());
-    scene.engine.pause(scene.now, assignment, false, &mut scene.effects);
+    scene.pause(assignment, false);
     assert_eq!(values(take(&mut scene, consumer)), [(6, "f".into())]);
     assert_eq!(values(take(&mut scene, consumer)), [(7, "g".into())]);
     // A record remains valid after its consumer is dropped.
@@ -222,14 +216,13 @@ fn returned_rest_of_a_batch_is_handed_out_again() {
 fn seek_does_not_wait_for_the_previous_fetch() {
     let mut scene = Scene::with_topic(config(), &[0]);
     let (consumer, assignment, old) = reading(&mut scene, Position::Offset(Offset(0)));
-    scene.engine.seek(scene.now, assignment, Position::Offset(Offset(8)), &mut scene.effects);
-    scene.apply_effects();
+    scene.seek(assignment, Position::Offset(Offset(8)));
     let requests = scene.requests();
     assert_eq!(requests[0].fetch().partitions[0].offset, Offset(8));
     // The answer to the old fetch is ignored, and causes no second fetch.
-    scene.bytes(old[0].link, &fetch_reply(&old[0], 9, &[(100, entry(100, 0, &["a"]))]));
+    scene.answer_fetch(&old[0], 9, &[(100, entry(100, 0, &["a"]))]);
     assert!(scene.requests().is_empty());
-    scene.bytes(requests[0].link, &fetch_reply(&requests[0], 9, &[(100, entry(100, 8, &["i"]))]));
+    scene.answer_fetch(&requests[0], 9, &[(100, entry(100, 8, &["i"]))]);
     assert_eq!(values(take(&mut scene, consumer)), [(8, "i".into())]);
 }
 
@@ -243,17 +236,7 @@ fn maximum_offset_does_not_panic() {
             requests = scene.requests();
         }
         assert_eq!(requests[0].fetch().partitions[0].offset, Offset(u64::MAX));
-        let reply = FetchReply {
-            partitions: vec![FetchedPartition {
-                partition: PartitionId(100),
-                error: Some(ErrorCode::RangeCorrupt),
-                log_start: Offset(0),
-                committed_end: Offset(u64::MAX),
-                bytes: 0,
-                corrupt: None,
-            }],
-        };
-        scene.answer(&requests[0], &reply);
+        scene.refuse_partition(&requests[0], u64::MAX, ErrorCode::RangeCorrupt);
         let last = Offset(u64::MAX);
         let expected = Error::RangeCorrupt { first: last, end: last };
         assert_eq!(error(take(&mut scene, consumer)), expected);
@@ -265,10 +248,8 @@ fn partition_assigned_twice_is_fetched_separately() {
     let mut scene = Scene::with_topic(config(), &[0]);
     let consumer = scene.engine.consumer(ConsumerConfig::default());
     for offset in [3, 5] {
-        let position = Position::Offset(Offset(offset));
-        scene.engine.assign(scene.now, consumer, "t", 0, position, &mut scene.effects);
+        scene.assign(consumer, 0, Position::Offset(Offset(offset)));
     }
-    scene.apply_effects();
     let requests = scene.requests();
     assert!(requests.iter().all(|request| request.fetch().partitions.len() == 1));
     let offsets: Vec<u64> = requests.iter().map(|a| a.fetch().partitions[0].offset.0).collect();
@@ -279,10 +260,9 @@ fn partition_assigned_twice_is_fetched_separately() {
 fn fetched_records_from_before_a_seek_are_dropped() {
     let mut scene = Scene::with_topic(config(), &[0]);
     let (consumer, assignment, requests) = reading(&mut scene, Position::Offset(Offset(0)));
-    scene.engine.seek(scene.now, assignment, Position::Offset(Offset(8)), &mut scene.effects);
-    scene.apply_effects();
+    scene.seek(assignment, Position::Offset(Offset(8)));
     let after = scene.requests();
-    scene.bytes(requests[0].link, &fetch_reply(&requests[0], 9, &[(100, entry(100, 0, &["a"]))]));
+    scene.answer_fetch(&requests[0], 9, &[(100, entry(100, 0, &["a"]))]);
     assert!(take(&mut scene, consumer).is_none());
     assert_eq!(after[0].fetch().partitions[0].offset, Offset(8));
 }
@@ -292,16 +272,12 @@ fn full_fetch_budget_stops_fetching_until_a_batch_is_taken() {
     let mut scene = Scene::with_topic(config(), &[0]);
     let config =
         ConsumerConfig { ahead_bytes_max: 3000, partition_bytes_max: 2000, ..Default::default() };
-    let consumer = scene.engine.consumer(config);
-    let at = Position::Offset(Offset(0));
-    scene.engine.assign(scene.now, consumer, "t", 0, at, &mut scene.effects);
-    scene.apply_effects();
+    let consumer = scene.consume(config, [0], 0);
     let value = "v".repeat(1500);
     for offset in 0..2 {
         let requests = scene.requests();
         assert!(requests[0].fetch().bytes_max <= 2000);
-        let reply = fetch_reply(&requests[0], 9, &[(100, entry(100, offset, &[&value]))]);
-        scene.bytes(requests[0].link, &reply);
+        scene.answer_fetch(&requests[0], 9, &[(100, entry(100, offset, &[&value]))]);
     }
     assert!(scene.requests().is_empty());
     take(&mut scene, consumer).unwrap();
@@ -312,12 +288,11 @@ fn full_fetch_budget_stops_fetching_until_a_batch_is_taken() {
 fn paused_assignment_neither_fetches_nor_returns_records() {
     let mut scene = Scene::with_topic(config(), &[0]);
     let (consumer, assignment, requests) = reading(&mut scene, Position::Offset(Offset(0)));
-    scene.engine.pause(scene.now, assignment, true, &mut scene.effects);
-    scene.bytes(requests[0].link, &fetch_reply(&requests[0], 1, &[(100, entry(100, 0, &["a"]))]));
+    scene.pause(assignment, true);
+    scene.answer_fetch(&requests[0], 1, &[(100, entry(100, 0, &["a"]))]);
     assert!(take(&mut scene, consumer).is_none());
     assert!(scene.requests().is_empty());
-    scene.engine.pause(scene.now, assignment, false, &mut scene.effects);
-    scene.apply_effects();
+    scene.pause(assignment, false);
     assert_eq!(scene.requests().len(), 1);
     assert_eq!(values(take(&mut scene, consumer)), [(0, "a".into())]);
 }
@@ -325,18 +300,13 @@ fn paused_assignment_neither_fetches_nor_returns_records() {
 #[test]
 fn idle_partitions_share_a_few_long_fetches() {
     let mut scene = Scene::with_topic(config(), &[0; 50]);
-    let consumer = scene.engine.consumer(ConsumerConfig::default());
-    for partition in 0..50 {
-        let at = Position::Offset(Offset(0));
-        scene.engine.assign(scene.now, consumer, "t", partition, at, &mut scene.effects);
-    }
-    scene.apply_effects();
+    scene.consume(ConsumerConfig::default(), 0..50, 0);
     // The first partitions are fetched alone. Those assigned while eight fetches are in flight are fetched together.
     let mut requests = scene.requests();
     assert_eq!(requests.len(), 8);
     assert_eq!(requests.iter().filter(|request| request.fetch().wait_max_ms == 500).count(), 6);
     let last = requests.pop().unwrap();
-    scene.bytes(last.link, &fetch_reply(&last, 0, &[(107, Vec::new())]));
+    scene.answer_fetch(&last, 0, &[(107, Vec::new())]);
     let rest = scene.requests();
     assert_eq!(rest.len(), 1);
     assert_eq!(rest[0].fetch().partitions.len(), 43);
@@ -346,14 +316,9 @@ fn idle_partitions_share_a_few_long_fetches() {
 fn fetch_reply_may_list_partitions_in_any_order_but_only_once() {
     for twice in [false, true] {
         let mut scene = Scene::with_topic(config(), &[0; 50]);
-        let consumer = scene.engine.consumer(ConsumerConfig::default());
-        for partition in 0..50 {
-            let at = Position::Offset(Offset(0));
-            scene.engine.assign(scene.now, consumer, "t", partition, at, &mut scene.effects);
-        }
-        scene.apply_effects();
+        let consumer = scene.consume(ConsumerConfig::default(), 0..50, 0);
         let last = scene.requests().pop().unwrap();
-        scene.bytes(last.link, &fetch_reply(&last, 0, &[(107, Vec::new())]));
+        scene.answer_fetch(&last, 0, &[(107, Vec::new())]);
         let request = scene.requests().pop().unwrap();
         let fetch = request.fetch();
         let ids = fetch.partitions.iter().map(|one| one.partition.0).rev();
@@ -361,7 +326,7 @@ fn fetch_reply_may_list_partitions_in_any_order_but_only_once() {
         if twice {
             entries[1] = entries[0].clone();
         }
-        scene.bytes(request.link, &fetch_reply(&request, 1, &entries));
+        scene.answer_fetch(&request, 1, &entries);
         assert_eq!(scene.engine.counters().protocol_errors, u64::from(twice));
         if !twice {
             for _ in &entries {
@@ -377,9 +342,8 @@ fn consumer_resumes_at_its_position_after_a_lost_connection() {
     let mut scene = Scene::with_topic(config(), &[0]);
     let (consumer, _, requests) = reading(&mut scene, Position::Offset(Offset(0)));
     let link = requests[0].link;
-    scene.bytes(link, &fetch_reply(&requests[0], 1, &[(100, entry(100, 0, &["a"]))]));
-    scene.links.get_mut(&link).unwrap().closed = true;
-    scene.event(Event::Closed { link });
+    scene.answer_fetch(&requests[0], 1, &[(100, entry(100, 0, &["a"]))]);
+    scene.close_link(link);
     assert_eq!(values(take(&mut scene, consumer)), [(0, "a".into())]);
     scene.sleep(20);
     let requests = scene.handshake();
@@ -391,38 +355,26 @@ fn consumer_resumes_at_its_position_after_a_lost_connection() {
 #[test]
 fn fetches_of_many_partitions_are_throttled() {
     let mut scene = Scene::with_topic(config(), &[0; 1000]);
-    let consumer = scene.engine.consumer(ConsumerConfig::default());
-    for partition in 0..1000 {
-        let beginning = Position::Offset(Offset(0));
-        scene.engine.assign(scene.now, consumer, "t", partition, beginning, &mut scene.effects);
-        scene.apply_effects();
-    }
+    scene.consume(ConsumerConfig::default(), 0..1000, 0);
     // A broker that answers at once, without data.
     let answer_all = |scene: &mut Scene| -> usize {
         let requests = scene.requests();
         for one in &requests {
-            let reply = fetch_reply(one, 0, &[]);
-            scene.bytes(one.link, &reply);
+            scene.answer_fetch(one, 0, &[]);
         }
         requests.iter().map(|one| one.fetch().partitions.len()).sum()
     };
     let mut at_once = 0;
-    loop {
-        match answer_all(&mut scene) {
-            0 => break,
-            partitions => at_once += partitions,
-        }
+    while let partitions @ 1.. = answer_all(&mut scene) {
+        at_once += partitions;
         assert!(at_once < 50_000, "unlimited fetches");
     }
     assert!(at_once >= 10_000, "a burst of {at_once} only");
     // Fetching resumes by itself, with every partition.
     scene.sleep(20);
     let mut later = 0;
-    loop {
-        match answer_all(&mut scene) {
-            0 => break,
-            partitions => later += partitions,
-        }
+    while let partitions @ 1.. = answer_all(&mut scene) {
+        later += partitions;
     }
     assert!((1_000..=at_once).contains(&later), "{later} after 20 ms");
 }
@@ -434,11 +386,9 @@ fn assignment_with_two_pending_retries_is_fetched_once() {
     scene.refuse(&requests[0], ErrorCode::Overloaded, 20);
     // The maximum number of fetches is in flight, so the next one waits.
     for partition in 1..9 {
-        let from = Position::Offset(Offset(0));
-        scene.engine.assign(scene.now, consumer, "t", partition, from, &mut scene.effects);
+        scene.assign(consumer, partition, Position::Offset(Offset(0)));
     }
-    scene.engine.seek(scene.now, assignment, Position::Beginning, &mut scene.effects);
-    scene.apply_effects();
+    scene.seek(assignment, Position::Beginning);
     let mut others = scene.requests();
     let offset_query = others.pop().unwrap();
     assert_eq!((others.len(), offset_query.header.kind), (8, FrameKind::Offsets));
@@ -450,7 +400,7 @@ fn assignment_with_two_pending_retries_is_fetched_once() {
     assert!(scene.requests().is_empty());
     for other in &others {
         let id = other.fetch().partitions[0].partition.0;
-        scene.bytes(other.link, &fetch_reply(other, 0, &[(id, Vec::new())]));
+        scene.answer_fetch(other, 0, &[(id, Vec::new())]);
     }
     let fetches = scene.requests();
     let names = |request: &&ClientRequest| {
@@ -467,7 +417,7 @@ fn seek_in_a_topic_with_an_invalid_name_is_refused() {
     let at = scene.engine.assign(scene.now, consumer, "no name!", 0, from, &mut scene.effects);
     for _ in 0..2 {
         assert!(matches!(error(take(&mut scene, consumer)), Error::InvalidArgument(_)));
-        scene.engine.seek(scene.now, at, from, &mut scene.effects);
+        scene.seek(at, from);
     }
     scene.engine.unassign(scene.now, at, &mut scene.effects);
     scene.apply_effects();
@@ -477,15 +427,10 @@ fn seek_in_a_topic_with_an_invalid_name_is_refused() {
 #[test]
 fn partitions_refused_together_are_retried_in_one_fetch() {
     let mut scene = Scene::with_topic(config(), &[0; 100]);
-    let consumer = scene.engine.consumer(ConsumerConfig::default());
-    for partition in 0..100 {
-        let from = Position::Offset(Offset(0));
-        scene.engine.assign(scene.now, consumer, "t", partition, from, &mut scene.effects);
-    }
-    scene.apply_effects();
+    scene.consume(ConsumerConfig::default(), 0..100, 0);
     // The first partitions are fetched alone, and the rest together as soon as one of these fetches is answered.
     let first = scene.requests().remove(0);
-    scene.bytes(first.link, &fetch_reply(&first, 0, &[]));
+    scene.answer_fetch(&first, 0, &[]);
     let others = scene.requests().remove(0);
     let partitions = others.fetch().partitions.len();
     assert!(partitions > 50, "{partitions}");

@@ -27,10 +27,10 @@ fn record_that_waited_for_metadata_keeps_its_deadline() {
     scene.sleep(499);
     assert_eq!(scene.reports(), []);
     scene.sleep(1);
-    assert_eq!(scene.reports(), [Report::Failed { error: Error::Unreachable, tokens: vec![1] }]);
+    assert_eq!(scene.reports(), [Report::failed(Error::Unreachable, 1)]);
     scene.sleep(1_500);
     let error = Error::DeadlineExceeded { sent: true };
-    assert_eq!(scene.reports(), [Report::Failed { error, tokens: vec![2] }]);
+    assert_eq!(scene.reports(), [Report::failed(error, 2)]);
 }
 
 #[test]
@@ -67,9 +67,7 @@ fn records_for_an_unknown_topic_leave_no_deadlines_behind() {
 #[test]
 fn late_record_does_not_join_an_old_waiting_batch() {
     let mut scene = Scene::with_topic(patient(30), &[0]);
-    for token in 1..=3 {
-        scene.produce(&format!("r{token}"), token);
-    }
+    scene.produce_named(1..=3);
     // Two batches are in flight, and the third waits for them.
     let in_flight = scene.requests();
     assert_eq!(in_flight.len(), 2);

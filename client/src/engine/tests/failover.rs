@@ -37,10 +37,6 @@ fn tokens(cluster: &mut ThreeBrokers) -> Vec<u64> {
     cluster.scene.reports().into_iter().flat_map(tokens).collect()
 }
 
-fn named(tokens: std::ops::RangeInclusive<u64>) -> Vec<String> {
-    tokens.map(|token| format!("r{token}")).collect()
-}
-
 /// A client that has delivered its first record to broker 1.
 fn started() -> ThreeBrokers {
     let mut cluster = ThreeBrokers::new(|_| {});
@@ -57,8 +53,7 @@ fn one_bootstrap_address_reaches_all_brokers_and_its_connection_is_reused() {
     cluster.run(5);
     assert_eq!(cluster.scene.reports(), delivered(1..=1));
     assert_eq!(cluster.scene.links.len(), 2, "one for metadata, one to the leader");
-    cluster.elect(2);
-    cluster.update_all_views();
+    cluster.elect_and_tell(2, &[1, 2, 3]);
     send(&mut cluster, 2);
     cluster.run(50);
     assert_eq!(cluster.scene.reports(), delivered(2..=2));
@@ -69,9 +64,7 @@ fn one_bootstrap_address_reaches_all_brokers_and_its_connection_is_reused() {
 fn broker_that_has_not_joined_is_skipped_for_the_next_address() {
     let mut cluster = ThreeBrokers::new(|config| config.addresses = vec![address(3), address(2)]);
     cluster.broker(3).is_joining = true;
-    let deadline = cluster.scene.now.monotonic.after(5_000_000_000);
-    let (now, list) = (cluster.scene.now, AdminRequest::ListTopics);
-    cluster.scene.engine.request(now, list, deadline, &mut cluster.scene.effects);
+    cluster.scene.ask(AdminRequest::ListTopics);
     send(&mut cluster, 1);
     cluster.run(1_000);
     assert!(cluster.values() == named(1..=1), "no other broker was asked");
@@ -139,9 +132,7 @@ fn silent_leader_is_abandoned_after_an_election() {
     assert!(
         cluster.count(2, FrameKind::TopicDescribe) + cluster.count(3, FrameKind::TopicDescribe) > 0
     );
-    cluster.elect(2);
-    cluster.update_view(2);
-    cluster.update_view(3);
+    cluster.elect_and_tell(2, &[2, 3]);
     cluster.run(1_100);
     assert_eq!(cluster.scene.reports(), delivered(2..=3));
     assert_eq!(cluster.values(), named(1..=3));
@@ -175,8 +166,7 @@ fn brokers_that_redirect_in_circles_are_asked_with_backoff() {
         cluster.count(1, FrameKind::TopicDescribe) + cluster.count(2, FrameKind::TopicDescribe);
     assert!((5..40).contains(&produced), "{produced}");
     assert!((5..80).contains(&described), "{described}");
-    cluster.elect(2);
-    cluster.update_all_views();
+    cluster.elect_and_tell(2, &[1, 2, 3]);
     cluster.run(1_100);
     assert_eq!(cluster.scene.reports(), delivered(2..=2));
 }
@@ -184,10 +174,7 @@ fn brokers_that_redirect_in_circles_are_asked_with_backoff() {
 #[test]
 fn new_leader_is_asked_at_once_after_many_refusals() {
     let mut cluster = started();
-    let consumer = cluster.scene.engine.consumer(ConsumerConfig::default());
-    let (now, from) = (cluster.scene.now, Position::Offset(Offset(1)));
-    cluster.scene.engine.assign(now, consumer, "t", 0, from, &mut cluster.scene.effects);
-    cluster.scene.apply_effects();
+    let consumer = cluster.scene.consume(ConsumerConfig::default(), [0], 1);
     // Each broker reports another leader, in an epoch that all of them know.
     for id in 1..=3 {
         cluster.broker(id).view = View { leader: id % 3 + 1, epoch: 2 };
@@ -196,8 +183,7 @@ fn new_leader_is_asked_at_once_after_many_refusals() {
     send(&mut cluster, 2);
     cluster.run(10_000);
     assert!(cluster.scene.reports().is_empty());
-    cluster.elect(2);
-    cluster.update_all_views();
+    cluster.elect_and_tell(2, &[1, 2, 3]);
     let describes = |cluster: &ThreeBrokers| {
         (1..=3).map(|id| cluster.count(id, FrameKind::TopicDescribe)).sum()
     };
@@ -238,15 +224,12 @@ fn broker_with_a_new_incarnation_is_not_mistaken_for_the_old_one() {
     cluster.broker(1).is_down = false;
     cluster.broker(1).incarnation = 999;
     assert_ne!(cluster.describe(2).brokers, stale);
-    cluster.elect(2);
-    cluster.update_view(2);
-    cluster.update_view(3);
+    cluster.elect_and_tell(2, &[2, 3]);
     cluster.run(1_100);
     assert_eq!(cluster.scene.reports(), delivered(2..=2));
     assert_eq!(cluster.scene.engine.counters().protocol_errors, 0);
     // The new list contains the broker, so it may lead.
-    cluster.elect(1);
-    cluster.update_all_views();
+    cluster.elect_and_tell(1, &[1, 2, 3]);
     send(&mut cluster, 3);
     cluster.run(100);
     assert_eq!(cluster.scene.reports(), delivered(3..=3));
@@ -264,9 +247,7 @@ fn refused_hello_for_an_old_incarnation_switches_to_other_brokers() {
     cluster.run(30);
     let hellos = cluster.count(1, FrameKind::Hello);
     assert!(hellos >= 1);
-    cluster.elect(3);
-    cluster.update_view(2);
-    cluster.update_view(3);
+    cluster.elect_and_tell(3, &[2, 3]);
     cluster.run(1_100);
     assert_eq!(cluster.scene.reports(), delivered(2..=2));
     assert_eq!(cluster.scene.engine.counters().protocol_errors, 0);
@@ -282,8 +263,7 @@ fn records_survive_an_outage_of_all_brokers() {
     let connects = cluster.scene.engine.counters().connects;
     assert!(connects < 100, "{connects}");
     (1..=3).for_each(|id| cluster.broker(id).is_down = false);
-    cluster.elect(2);
-    cluster.update_all_views();
+    cluster.elect_and_tell(2, &[1, 2, 3]);
     cluster.run(3_100);
     assert_eq!(tokens(&mut cluster), [2, 3, 4, 5]);
     assert_eq!(cluster.values(), named(1..=5));
@@ -293,16 +273,14 @@ fn records_survive_an_outage_of_all_brokers() {
 fn deadline_without_a_leader_is_a_definite_error() {
     let mut cluster =
         ThreeBrokers::new(|config| config.producer.delivery_nanos_max = 2_000_000_000);
-    cluster.elect(0);
-    cluster.update_all_views();
+    cluster.elect_and_tell(0, &[1, 2, 3]);
     send(&mut cluster, 1);
     cluster.run(2_100);
     let error = Error::DeadlineExceeded { sent: false };
-    assert_eq!(cluster.scene.reports(), [Report::Failed { error, tokens: vec![1] }]);
+    assert_eq!(cluster.scene.reports(), [Report::failed(error, 1)]);
     send(&mut cluster, 2);
     cluster.run(20);
-    cluster.elect(3);
-    cluster.update_all_views();
+    cluster.elect_and_tell(3, &[1, 2, 3]);
     cluster.run(1_100);
     assert_eq!(cluster.values(), ["r2"]);
 }
@@ -310,25 +288,19 @@ fn deadline_without_a_leader_is_a_definite_error() {
 #[test]
 fn consumer_continues_at_the_new_leader_without_a_gap() {
     let mut cluster = started();
-    let consumer = cluster.scene.engine.consumer(ConsumerConfig::default());
-    let (now, from) = (cluster.scene.now, Position::Offset(Offset(0)));
-    cluster.scene.engine.assign(now, consumer, "t", 0, from, &mut cluster.scene.effects);
-    cluster.scene.apply_effects();
+    let consumer = cluster.scene.consume(ConsumerConfig::default(), [0], 0);
     cluster.run(5);
     assert_eq!(values(take(&mut cluster.scene, consumer)), [(0, "r1".into())]);
     // The consumer's fetch waits at broker 1, which stops.
     cluster.run(5);
     cluster.kill(1);
-    cluster.elect(2);
-    cluster.update_view(2);
-    cluster.update_view(3);
+    cluster.elect_and_tell(2, &[2, 3]);
     send(&mut cluster, 2);
     cluster.run(100);
     assert_eq!(values(take(&mut cluster.scene, consumer)), [(1, "r2".into())]);
     // The next leader becomes silent.
     cluster.broker(2).is_silent = true;
-    cluster.elect(3);
-    cluster.update_view(3);
+    cluster.elect_and_tell(3, &[3]);
     cluster.run(2_500);
     send(&mut cluster, 3);
     cluster.run(1_100);
@@ -341,21 +313,18 @@ fn confirmed_offset_out_of_range_at_a_new_leader_is_retried() {
     let mut cluster = started();
     let consumer = cluster.scene.engine.consumer(ConsumerConfig::default());
     for (from, is_told) in [(0, false), (7, true)] {
-        let (now, from) = (cluster.scene.now, Position::Offset(Offset(from)));
-        let scene = &mut cluster.scene;
-        let assignment = scene.engine.assign(now, consumer, "t", 0, from, &mut scene.effects);
-        scene.apply_effects();
+        let from = Position::Offset(Offset(from));
+        let assignment = cluster.scene.assign(consumer, 0, from);
         cluster.run(1);
         while take(&mut cluster.scene, consumer).is_some() {}
         // The next fetch is answered as if no record were committed.
-        cluster.scene.engine.seek(now, assignment, from, &mut cluster.scene.effects);
-        cluster.scene.apply_effects();
+        cluster.scene.seek(assignment, from);
         let requests = cluster.scene.requests();
         let fetch =
             requests.iter().rfind(|request| request.header.kind == FrameKind::Fetch).unwrap();
         let reply = match is_told {
             false => fetch_reply(fetch, 1, &[(100, entry(100, 0, &["r1"]))]),
-            true => out_of_range(fetch, 1),
+            true => refused_fetch(fetch, 1, ErrorCode::OffsetOutOfRange),
         };
         cluster.scene.bytes(fetch.link, &reply);
         if is_told {
@@ -364,7 +333,7 @@ fn confirmed_offset_out_of_range_at_a_new_leader_is_retried() {
             continue;
         }
         let requests = cluster.scene.requests();
-        cluster.scene.bytes(requests[0].link, &out_of_range(&requests[0], 0));
+        cluster.scene.refuse_partition(&requests[0], 0, ErrorCode::OffsetOutOfRange);
         assert_eq!(values(take(&mut cluster.scene, consumer)), [(0, "r1".into())]);
         assert!(take(&mut cluster.scene, consumer).is_none(), "retried without an error");
         send(&mut cluster, 2);
@@ -372,20 +341,6 @@ fn confirmed_offset_out_of_range_at_a_new_leader_is_retried() {
         assert_eq!(values(take(&mut cluster.scene, consumer)), [(1, "r2".into())]);
         cluster.scene.engine.unassign(cluster.scene.now, assignment, &mut cluster.scene.effects);
     }
-}
-
-fn out_of_range(request: &ClientRequest, end: u64) -> Vec<u8> {
-    use corelog_protocol::message::*;
-    let fetched = FetchedPartition {
-        partition: request.fetch().partitions[0].partition,
-        error: Some(ErrorCode::OffsetOutOfRange),
-        log_start: Offset(0),
-        committed_end: Offset(end),
-        bytes: 0,
-        corrupt: None,
-    };
-    let reply = FetchReply { partitions: vec![fetched] };
-    Encoder::new().encode(&reply, request.header.correlation).to_vec()
 }
 
 #[test]
@@ -398,10 +353,7 @@ fn admin_request_moves_to_another_broker_when_the_first_is_silent_or_dead() {
             0 => cluster.broker(metadata_broker).is_silent = true,
             _ => cluster.kill(metadata_broker),
         }
-        let deadline = cluster.scene.now.monotonic.after(5_000_000_000);
-        let (now, list) = (cluster.scene.now, AdminRequest::ListTopics);
-        cluster.scene.engine.request(now, list, deadline, &mut cluster.scene.effects);
-        cluster.scene.apply_effects();
+        cluster.scene.ask(AdminRequest::ListTopics);
         cluster.run(1_000);
         assert_eq!(cluster.scene.reports(), [Report::Answered(Ok(AdminReply::Topics(Vec::new())))]);
         cluster.broker(metadata_broker).is_silent = false;
@@ -415,12 +367,12 @@ fn offset_requests_without_a_leader_refresh_metadata_with_backoff() {
     let mut cluster = started();
     cluster.truth = View { leader: 0, epoch: 10 };
     cluster.update_all_views();
-    let deadline = cluster.scene.now.monotonic.after(5_000_000_000);
     for _ in 0..3 {
-        let (now, at) = (cluster.scene.now, Position::End);
-        let request = AdminRequest::Offsets { topic: "t".into(), partition: 0, at };
-        cluster.scene.engine.request(now, request, deadline, &mut cluster.scene.effects);
-        cluster.scene.apply_effects();
+        cluster.scene.ask(AdminRequest::Offsets {
+            topic: "t".into(),
+            partition: 0,
+            at: Position::End,
+        });
     }
     cluster.request_counts.clear();
     cluster.run(1_000);
@@ -434,11 +386,7 @@ fn record_waits_for_a_topic_that_brokers_do_not_know_yet() {
     let mut cluster = ThreeBrokers::new(|config| config.addresses = vec![address(2)]);
     cluster.denies_topics = Some(50);
     send(&mut cluster, 1);
-    let (now, name) = (cluster.scene.now, "t".to_owned());
-    let deadline = now.monotonic.after(5_000_000_000);
-    let request = AdminRequest::DescribeTopic { name };
-    cluster.scene.engine.request(now, request, deadline, &mut cluster.scene.effects);
-    cluster.scene.apply_effects();
+    cluster.scene.ask(AdminRequest::DescribeTopic { name: "t".into() });
     cluster.run(300);
     assert_eq!(cluster.scene.reports(), []);
     cluster.denies_topics = None;
@@ -491,8 +439,7 @@ fn record_sent_before_its_topic_is_denied_has_an_unknown_outcome() {
 #[test]
 fn refusal_by_a_former_leader_is_retried_with_mixed_levels() {
     let mut cluster = started();
-    cluster.elect(2);
-    cluster.update_view(1);
+    cluster.elect_and_tell(2, &[1]);
     for token in 2..=7 {
         let level = if token % 2 == 0 { QuorumDurable } else { Unanswered };
         cluster.scene.send("t", Some(0), &format!("r{token}"), level, token).unwrap();
@@ -519,9 +466,7 @@ fn record_lost_with_its_leader_does_not_block_later_ones() {
     // The next leader lacks r2 and everything after it.
     cluster.log.truncate(1);
     cluster.kill(1);
-    cluster.elect(2);
-    cluster.update_view(2);
-    cluster.update_view(3);
+    cluster.elect_and_tell(2, &[2, 3]);
     send(&mut cluster, 5);
     cluster.run(1_100);
     let at =
@@ -580,8 +525,7 @@ fn random_failovers_append_each_acknowledged_record_once_and_in_order() {
             cluster.broker(id).is_down = false;
             cluster.broker(id).is_silent = false;
         }
-        cluster.elect(1 + random.below(3) as u32);
-        cluster.update_all_views();
+        cluster.elect_and_tell(1 + random.below(3) as u32, &[1, 2, 3]);
         // Batches from before are delivered or expire.
         cluster.run(4_000);
         token += 1;

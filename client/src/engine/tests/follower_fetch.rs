@@ -8,7 +8,7 @@ use crate::Error;
 use crate::engine::*;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::{BrokerId, Incarnation, Offset};
+use corelog_protocol::ids::{BrokerId, Offset};
 use corelog_protocol::message::*;
 
 /// Three brokers in racks "a", "b" and "c". Broker 1 leads, and broker 3 is a caught-up follower.
@@ -30,11 +30,7 @@ fn send(cluster: &mut ThreeBrokers, tokens: std::ops::RangeInclusive<u64>) {
 }
 
 fn reader(cluster: &mut ThreeBrokers, rack: &str, from: u64) -> ConsumerId {
-    let consumer = cluster.scene.engine.consumer(ConsumerConfig::default().in_rack(rack));
-    let (now, from) = (cluster.scene.now, Position::Offset(Offset(from)));
-    cluster.scene.engine.assign(now, consumer, "t", 0, from, &mut cluster.scene.effects);
-    cluster.scene.apply_effects();
-    consumer
+    cluster.scene.consume(ConsumerConfig::default().in_rack(rack), [0], from)
 }
 
 /// Values of all batches that can be taken now.
@@ -47,10 +43,6 @@ fn read(cluster: &mut ThreeBrokers, consumer: ConsumerId) -> Vec<String> {
         }
     }
     found
-}
-
-fn named(tokens: std::ops::RangeInclusive<u64>) -> Vec<String> {
-    tokens.map(|token| format!("r{token}")).collect()
 }
 
 fn fetches(cluster: &ThreeBrokers) -> [usize; 3] {
@@ -99,11 +91,7 @@ fn consumers_inherit_the_rack_of_the_client() {
     }
     cluster.broker(3).follows_to = Some(u64::MAX);
     send(&mut cluster, 1..=1);
-    let consumer = cluster.scene.engine.consumer(ConsumerConfig::default());
-    let now = cluster.scene.now;
-    let from = Position::Offset(Offset(0));
-    cluster.scene.engine.assign(now, consumer, "t", 0, from, &mut cluster.scene.effects);
-    cluster.scene.apply_effects();
+    let consumer = cluster.scene.consume(ConsumerConfig::default(), [0], 0);
     cluster.run(20);
     assert_eq!(read(&mut cluster, consumer), named(1..=1));
     assert_eq!(fetches(&cluster)[0], 0);
@@ -173,10 +161,7 @@ fn fetch_at_a_silent_follower_does_not_block_the_budget() {
         partition_bytes_max: 64 << 10,
         ..ConsumerConfig::default()
     };
-    let consumer = cluster.scene.engine.consumer(config.in_rack("c"));
-    let (now, from) = (cluster.scene.now, Position::Offset(Offset(0)));
-    cluster.scene.engine.assign(now, consumer, "t", 0, from, &mut cluster.scene.effects);
-    cluster.scene.apply_effects();
+    let consumer = cluster.scene.consume(config.in_rack("c"), [0], 0);
     cluster.run(20);
     assert_eq!(read(&mut cluster, consumer), named(1..=1));
     cluster.broker(3).is_silent = true;
@@ -225,16 +210,13 @@ fn idle_follower_stays_in_use() {
 #[test]
 fn silent_former_leader_in_the_rack_is_not_used_as_a_follower() {
     let mut cluster = racks();
-    cluster.elect(3);
-    cluster.update_all_views();
+    cluster.elect_and_tell(3, &[1, 2, 3]);
     send(&mut cluster, 1..=2);
     let consumer = reader(&mut cluster, "c", 0);
     cluster.run(50);
     assert_eq!(read(&mut cluster, consumer), named(1..=2));
     cluster.broker(3).is_silent = true;
-    cluster.elect(2);
-    cluster.update_view(1);
-    cluster.update_view(2);
+    cluster.elect_and_tell(2, &[1, 2]);
     cluster.run(2_000);
     send(&mut cluster, 3..=4);
     cluster.run(1_500);
@@ -318,26 +300,14 @@ fn fetch_refused_as_a_whole_by_a_follower_falls_back_to_the_leader() {
 #[test]
 fn leader_and_follower_partitions_of_one_shard_are_fetched_separately() {
     let mut scene = Scene::new(Config::new(vec![address(2)]));
-    let consumer = scene.engine.consumer(ConsumerConfig::default().in_rack("a"));
-    for partition in 0..2 {
-        let from = Position::Offset(Offset(0));
-        scene.engine.assign(scene.now, consumer, "t", partition, from, &mut scene.effects);
-    }
-    scene.apply_effects();
+    scene.consume(ConsumerConfig::default().in_rack("a"), 0..2, 0);
     let describe = scene.handshake().remove(0);
     // Broker 1 is in the consumer's rack. It follows partition 0 and leads partition 1, on the same shard.
     let mut info = topic("t", &[0, 0]);
     let lane = info.places[0].lane;
     info.places[0].broker = BrokerId(2);
     info.places[1].broker = BrokerId(1);
-    let place = |(id, rack): (u32, &str)| BrokerPlace {
-        id: BrokerId(id),
-        address: address(id),
-        shards: 4,
-        incarnation: Incarnation(6),
-        rack: rack.into(),
-    };
-    let places = [(1, "a"), (2, "b")].map(place).to_vec();
+    let places = vec![broker_place(1, "a"), broker_place(2, "b")];
     info.brokers = Brokers { me: BrokerId(2), places };
     info.replica_places = [1, 2].map(|id| ReplicaPlace { lane, broker: BrokerId(id) }).to_vec();
     scene.answer(&describe, &TopicDescribeReply { topic: info });
@@ -357,11 +327,8 @@ fn seek_with_an_unreachable_follower_continues_at_the_leader() {
     cluster.broker(3).is_down = true;
     send(&mut cluster, 1..=2);
     let consumer = cluster.scene.engine.consumer(ConsumerConfig::default().in_rack("c"));
-    let (now, from) = (cluster.scene.now, Position::Offset(Offset(1)));
-    let scene = &mut cluster.scene;
-    let reader = scene.engine.assign(now, consumer, "t", 0, from, &mut scene.effects);
-    scene.engine.seek(now, reader, Position::Beginning, &mut scene.effects);
-    scene.apply_effects();
+    let reader = cluster.scene.assign(consumer, 0, Position::Offset(Offset(1)));
+    cluster.scene.seek(reader, Position::Beginning);
     cluster.run(2_000);
     assert_eq!(read(&mut cluster, consumer), named(1..=2));
 }
@@ -371,16 +338,12 @@ fn seek_with_a_silent_leader_continues_when_the_leader_answers_again() {
     let mut cluster = racks();
     send(&mut cluster, 1..=2);
     let consumer = cluster.scene.engine.consumer(ConsumerConfig::default().in_rack("c"));
-    let (now, from) = (cluster.scene.now, Position::Offset(Offset(0)));
-    let scene = &mut cluster.scene;
-    let reader = scene.engine.assign(now, consumer, "t", 0, from, &mut scene.effects);
-    scene.apply_effects();
+
+    let reader = cluster.scene.assign(consumer, 0, Position::Offset(Offset(0)));
     cluster.run(50);
     assert_eq!(read(&mut cluster, consumer), named(1..=2));
     cluster.broker(1).is_silent = true;
-    let scene = &mut cluster.scene;
-    scene.engine.seek(scene.now, reader, Position::Beginning, &mut scene.effects);
-    scene.apply_effects();
+    cluster.scene.seek(reader, Position::Beginning);
     cluster.run(1_000);
     cluster.cut(1);
     cluster.broker(1).is_silent = false;

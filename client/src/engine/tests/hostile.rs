@@ -84,8 +84,7 @@ fn frame_length_above_the_limit_closes_the_connection_at_the_header() {
 fn frame_above_4_kib_before_the_hello_closes_the_connection() {
     let mut scene = Scene::new(config());
     scene.produce("r", 1);
-    let [link] = scene.open_links()[..] else { panic!() };
-    scene.event(Event::Connected { link });
+    let link = scene.connect();
     let header = FrameHeader::new(FrameKind::HelloReply, 0, &[], 4097);
     scene.bytes(link, &header.encode());
     assert!(scene.links[&link].closed);
@@ -171,9 +170,8 @@ fn random_corruption_never_panics_and_every_record_is_reported_once() {
         let mut scene = Scene::with_topic(config(), &[0, 1]);
         let consumer = scene.engine.consumer(ConsumerConfig::default());
         for (partition, at) in [(0, Position::Offset(Offset(3))), (1, Position::Time(5))] {
-            scene.engine.assign(scene.now, consumer, "t", partition, at, &mut scene.effects);
+            scene.assign(consumer, partition, at);
         }
-        scene.apply_effects();
         let mut token = 0;
         for _ in 0..12 {
             for partition in 0..2 {

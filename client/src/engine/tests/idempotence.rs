@@ -38,9 +38,7 @@ fn delivered(base: u64, token: u64) -> Report {
 #[test]
 fn unanswered_batches_are_resent_unchanged_and_in_order() {
     let mut scene = scene();
-    for token in 1..=3 {
-        scene.produce(&format!("r{token}"), token);
-    }
+    scene.produce_named(1..=3);
     let first = scene.requests();
     assert_eq!(sequences(&first), [(0, 1), (0, 2), (0, 3)]);
     assert!(!first.iter().any(|request| request.produce().sent_before));
@@ -66,8 +64,7 @@ fn unanswered_batches_are_resent_unchanged_and_in_order() {
 #[test]
 fn refused_batch_and_the_batch_behind_the_gap_are_both_resent() {
     let mut scene = scene();
-    scene.produce("r1", 1);
-    scene.produce("r2", 2);
+    scene.produce_named(1..=2);
     let requests = scene.requests();
     scene.refuse(&requests[0], ErrorCode::Overloaded, 10);
     scene.refuse(&requests[1], ErrorCode::OutOfOrder, 0);
@@ -86,9 +83,7 @@ fn refused_batch_and_the_batch_behind_the_gap_are_both_resent() {
 #[test]
 fn failed_batch_starts_a_new_epoch_for_later_batches() {
     let mut scene = scene();
-    for token in 1..=3 {
-        scene.produce(&format!("r{token}"), token);
-    }
+    scene.produce_named(1..=3);
     let requests = scene.requests();
     scene.refuse(&requests[0], ErrorCode::InvalidBatch, 0);
     scene.refuse(&requests[1], ErrorCode::OutOfOrder, 0);
@@ -110,9 +105,7 @@ fn failed_batch_starts_a_new_epoch_for_later_batches() {
 #[test]
 fn possibly_appended_batch_names_its_previous_sequence_in_the_new_epoch() {
     let mut scene = scene();
-    for token in 1..=2 {
-        scene.produce(&format!("r{token}"), token);
-    }
+    scene.produce_named(1..=2);
     assert_eq!(scene.requests().len(), 2);
     scene.cut();
     scene.produce("r3", 3);
@@ -124,7 +117,7 @@ fn possibly_appended_batch_names_its_previous_sequence_in_the_new_epoch() {
     scene.refuse(&requests[1], ErrorCode::OutOfOrder, 0);
     scene.refuse(&requests[2], ErrorCode::OutOfOrder, 0);
     assert!(!Error::ConnectionLost.is_definite());
-    assert_eq!(scene.reports(), [Report::Failed { error: Error::ConnectionLost, tokens: vec![1] }]);
+    assert_eq!(scene.reports(), [Report::failed(Error::ConnectionLost, 1)]);
     let requests = scene.requests();
     assert_eq!(sequences(&requests), [(1, 0), (1, 1)]);
     let former = requests[0].produce().former.map(|former| (former.epoch, former.sequence));
@@ -153,7 +146,7 @@ fn batch_with_unknown_outcome_gets_one_new_sequence_only() {
     assert!(requests[0].produce().former.is_some(), "it still names its previous sequence");
     scene.refuse(&requests[0], ErrorCode::UnknownProducer, 0);
     scene.refuse(&requests[1], ErrorCode::OutOfOrder, 0);
-    assert_eq!(scene.reports(), [Report::Failed { error: Error::ConnectionLost, tokens: vec![1] }]);
+    assert_eq!(scene.reports(), [Report::failed(Error::ConnectionLost, 1)]);
     let requests = scene.requests();
     assert_eq!(sequences(&requests), [(2, 0)]);
     scene.ack(&requests[0], 1);
@@ -215,7 +208,7 @@ fn unknown_outcome_in_the_last_epoch_is_reported_as_unknown() {
     // The new producer id cannot refer to sequences of the previous one.
     scene.refuse(&requests[0], ErrorCode::UnknownProducer, 0);
     scene.refuse(&requests[1], ErrorCode::OutOfOrder, 0);
-    assert_eq!(scene.reports(), [Report::Failed { error: Error::ConnectionLost, tokens: vec![1] }]);
+    assert_eq!(scene.reports(), [Report::failed(Error::ConnectionLost, 1)]);
     let requests = scene.requests();
     assert_eq!(sequences(&requests), [(0, 0)]);
     assert_eq!(requests[0].values(), ["r2"]);
@@ -234,7 +227,7 @@ fn batch_that_the_broker_may_have_forgotten_fails_with_unknown_outcome() {
     let requests = scene.requests();
     assert_eq!(sequences(&requests), [(1, 0)]);
     scene.refuse(&requests[0], ErrorCode::UnknownProducer, 0);
-    assert_eq!(scene.reports(), [Report::Failed { error: Error::ConnectionLost, tokens: vec![1] }]);
+    assert_eq!(scene.reports(), [Report::failed(Error::ConnectionLost, 1)]);
     assert!(scene.requests().is_empty(), "no fourth attempt");
     scene.produce("r2", 2);
     let requests = scene.requests();
@@ -251,7 +244,7 @@ fn unanswered_deadline_is_indefinite_and_later_batches_continue() {
     assert_eq!(scene.requests().len(), 1);
     scene.sleep(2_100);
     let error = Error::DeadlineExceeded { sent: true };
-    assert_eq!(scene.reports(), [Report::Failed { error, tokens: vec![1] }]);
+    assert_eq!(scene.reports(), [Report::failed(error, 1)]);
     scene.cut();
     scene.produce("r2", 2);
     let requests = scene.resent();
@@ -275,7 +268,7 @@ fn batch_with_unknown_outcome_fails_indefinitely_at_its_deadline() {
     scene.cut();
     scene.sleep(2_100);
     let error = Error::DeadlineExceeded { sent: true };
-    assert_eq!(scene.reports(), [Report::Failed { error, tokens: vec![1] }]);
+    assert_eq!(scene.reports(), [Report::failed(error, 1)]);
     assert_eq!(scene.engine.memory_used(), 0);
 }
 

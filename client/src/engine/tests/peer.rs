@@ -1,7 +1,7 @@
 //! One scripted broker: decodes the engine's requests, and sends the answers that a test chooses.
 
 use crate::engine::*;
-use crate::{Durability, Error, Record};
+use crate::{Durability, Error, Position, Record};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::{BatchBuilder, BatchView, NewRecord};
 use corelog_protocol::entry::{EntryHeader, EntryKind};
@@ -43,6 +43,13 @@ pub enum Report {
     Failed { error: Error, tokens: Vec<u64> },
     Flushed(FlushId),
     Answered(Result<AdminReply, Error>),
+}
+
+impl Report {
+    /// The failure of a batch with one record.
+    pub fn failed(error: Error, token: u64) -> Self {
+        Self::Failed { error, tokens: vec![token] }
+    }
 }
 
 /// A request as received by the broker.
@@ -164,6 +171,48 @@ impl Scene {
         self.send("t", Some(0), value, Durability::LeaderDurable, token).unwrap();
     }
 
+    /// Produces a record for each token: `r1` for 1, and so on.
+    pub fn produce_named(&mut self, tokens: std::ops::RangeInclusive<u64>) {
+        tokens.for_each(|token| self.produce(&format!("r{token}"), token));
+    }
+
+    /// Creates a consumer of these partitions of `t`, each from the offset `from`.
+    pub fn consume(
+        &mut self,
+        config: ConsumerConfig,
+        partitions: impl IntoIterator<Item = u32>,
+        from: u64,
+    ) -> ConsumerId {
+        let consumer = self.engine.consumer(config);
+        for partition in partitions {
+            self.assign(consumer, partition, Position::Offset(Offset(from)));
+        }
+        consumer
+    }
+
+    pub fn assign(&mut self, consumer: ConsumerId, partition: u32, at: Position) -> AssignmentId {
+        let id = self.engine.assign(self.now, consumer, "t", partition, at, &mut self.effects);
+        self.apply_effects();
+        id
+    }
+
+    pub fn seek(&mut self, assignment: AssignmentId, to: Position) {
+        self.engine.seek(self.now, assignment, to, &mut self.effects);
+        self.apply_effects();
+    }
+
+    pub fn pause(&mut self, assignment: AssignmentId, is_paused: bool) {
+        self.engine.pause(self.now, assignment, is_paused, &mut self.effects);
+        self.apply_effects();
+    }
+
+    /// Starts an admin request with a deadline in five seconds.
+    pub fn ask(&mut self, request: AdminRequest) {
+        let deadline = self.now.monotonic.after(5_000_000_000);
+        self.engine.request(self.now, request, deadline, &mut self.effects);
+        self.apply_effects();
+    }
+
     pub fn apply_effects(&mut self) {
         while !self.effects.is_empty() {
             for effect in std::mem::take(&mut self.effects) {
@@ -252,11 +301,23 @@ impl Scene {
         rest
     }
 
+    /// Establishes the only pending connection, and leaves its hello unanswered.
+    pub fn connect(&mut self) -> LinkId {
+        let [link] = self.open_links()[..] else { panic!("one connection is tried") };
+        self.event(Event::Connected { link });
+        link
+    }
+
+    /// Closes a link, as if the broker had.
+    pub fn close_link(&mut self, link: LinkId) {
+        self.links.get_mut(&link).unwrap().closed = true;
+        self.event(Event::Closed { link });
+    }
+
     /// Closes all links, as if the broker had.
     pub fn cut(&mut self) {
         for link in self.open_links() {
-            self.links.get_mut(&link).unwrap().closed = true;
-            self.event(Event::Closed { link });
+            self.close_link(link);
         }
     }
 
@@ -286,6 +347,16 @@ impl Scene {
         let mut error = ErrorReply::new(code, request.header.kind.to_wire(), "no");
         error.retry_after_ms = retry_after_ms;
         self.answer(request, &error);
+    }
+
+    /// Answers with a [`fetch_reply`].
+    pub fn answer_fetch(&mut self, request: &ClientRequest, end: u64, entries: &[(u32, Vec<u8>)]) {
+        self.bytes(request.link, &fetch_reply(request, end, entries));
+    }
+
+    /// Answers with a [`refused_fetch`].
+    pub fn refuse_partition(&mut self, request: &ClientRequest, end: u64, code: ErrorCode) {
+        self.bytes(request.link, &refused_fetch(request, end, code));
     }
 
     pub fn reports(&mut self) -> Vec<Report> {

@@ -46,9 +46,7 @@ fn first_record_requests_metadata_and_goes_to_the_leading_shard() {
 #[test]
 fn without_linger_records_are_batched_only_while_the_window_is_full() {
     let mut scene = Scene::with_topic(config(), &[0]);
-    for token in 1..=5 {
-        scene.produce(&format!("r{token}"), token);
-    }
+    scene.produce_named(1..=5);
     let requests = scene.requests();
     assert_eq!(requests.iter().map(ClientRequest::values).collect::<Vec<_>>(), [["r1"], ["r2"]]);
     scene.ack(&requests[0], 1);
@@ -129,9 +127,7 @@ fn full_batch_leaves_before_its_linger_ends() {
 #[test]
 fn records_of_different_levels_get_separate_batches() {
     let mut scene = Scene::with_topic(config(), &[0]);
-    scene.produce("r1", 1);
-    scene.produce("r2", 2);
-    scene.produce("r3", 3);
+    scene.produce_named(1..=3);
     scene.send("t", Some(0), "r4", QuorumDurable, 4).unwrap();
     let requests = scene.requests();
     scene.ack(&requests[0], 1);
@@ -144,9 +140,7 @@ fn records_of_different_levels_get_separate_batches() {
 #[test]
 fn refused_batch_is_retried_after_the_hint_and_in_order() {
     let mut scene = Scene::with_topic(config(), &[0]);
-    scene.produce("r1", 1);
-    scene.produce("r2", 2);
-    scene.produce("r3", 3);
+    scene.produce_named(1..=3);
     let requests = scene.requests();
     scene.refuse(&requests[0], ErrorCode::Overloaded, 50);
     assert!(scene.requests().is_empty(), "no batch passes an unanswered one");
@@ -226,14 +220,13 @@ fn batch_of_level_none_waits_for_earlier_answers() {
 #[test]
 fn final_refusal_fails_the_batch_and_the_next_one_continues() {
     let mut scene = Scene::with_topic(config(), &[0]);
-    scene.produce("r1", 1);
-    scene.produce("r2", 2);
+    scene.produce_named(1..=2);
     let requests = scene.requests();
     scene.refuse(&requests[0], ErrorCode::InvalidBatch, 0);
     scene.ack(&requests[1], 1);
     let error = refused(ErrorCode::InvalidBatch, 0);
     assert!(error.is_definite() && !error.may_retry());
-    assert_eq!(scene.reports(), [Report::Failed { error, tokens: vec![1] }, delivered(1, &[2])]);
+    assert_eq!(scene.reports(), [Report::failed(error, 1), delivered(1, &[2])]);
 }
 
 #[test]
@@ -249,10 +242,7 @@ fn refusal_that_lasts_until_the_deadline_is_reported() {
     }
     let requests = scene.requests();
     scene.refuse(&requests[0], ErrorCode::StorageFull, 30);
-    assert_eq!(
-        scene.reports(),
-        [Report::Failed { error: refused(ErrorCode::StorageFull, 30), tokens: vec![1] }]
-    );
+    assert_eq!(scene.reports(), [Report::failed(refused(ErrorCode::StorageFull, 30), 1)]);
 }
 
 #[test]
@@ -281,8 +271,7 @@ fn rejected_connection_is_the_reported_error_at_the_deadline() {
         let mut scene = Scene::new(config);
         scene.produce("r1", 1);
         let deadline = scene.now.monotonic.after(5_000_000_000);
-        scene.engine.request(scene.now, AdminRequest::ListTopics, deadline, &mut scene.effects);
-        scene.apply_effects();
+        scene.ask(AdminRequest::ListTopics);
         let mut hellos = 0;
         while scene.reports.len() < 2 {
             for link in scene.open_links() {
@@ -301,7 +290,7 @@ fn rejected_connection_is_the_reported_error_at_the_deadline() {
         let error = refused(code, 0);
         assert!(error.is_definite());
         let answered = Report::Answered(Err(error.clone()));
-        assert_eq!(scene.reports(), [Report::Failed { error, tokens: vec![1] }, answered]);
+        assert_eq!(scene.reports(), [Report::failed(error, 1), answered]);
         assert!(scene.now.monotonic >= deadline);
     }
 }
@@ -312,16 +301,15 @@ fn deadline_error_is_definite_only_for_unsent_records() {
     config.producer.delivery_nanos_max = 100_000_000;
     config.producer.window_batches = 1;
     let mut scene = Scene::with_topic(config, &[0]);
-    scene.produce("r1", 1);
-    scene.produce("r2", 2);
+    scene.produce_named(1..=2);
     let requests = scene.requests();
     scene.sleep(100);
     let reports = scene.reports();
     assert_eq!(
         reports,
         [
-            Report::Failed { error: Error::DeadlineExceeded { sent: true }, tokens: vec![1] },
-            Report::Failed { error: Error::DeadlineExceeded { sent: false }, tokens: vec![2] },
+            Report::failed(Error::DeadlineExceeded { sent: true }, 1),
+            Report::failed(Error::DeadlineExceeded { sent: false }, 2),
         ]
     );
     assert!(!Error::DeadlineExceeded { sent: true }.is_definite());
@@ -350,14 +338,13 @@ fn unreachable_broker_is_retried_with_backoff_until_the_deadline() {
         for link in scene.open_links() {
             tries += 1;
             waits.push(scene.now.monotonic.since(start) / 1_000_000);
-            scene.links.get_mut(&link).unwrap().closed = true;
-            scene.event(Event::Closed { link });
+            scene.close_link(link);
         }
         let wake = scene.engine.next_wake().unwrap();
         scene.now.monotonic = scene.now.monotonic.max(wake);
         scene.tick();
     }
-    assert_eq!(scene.reports(), [Report::Failed { error: Error::Unreachable, tokens: vec![1] }]);
+    assert_eq!(scene.reports(), [Report::failed(Error::Unreachable, 1)]);
     assert!(Error::Unreachable.is_definite());
     // The delay doubles from 10 ms to 2 s, minus up to half: 10 to 25 tries in 10 s.
     assert!((10..25).contains(&tries), "{tries} tries at {waits:?}");
@@ -420,19 +407,12 @@ fn record_above_batch_size_travels_alone_and_above_frame_size_fails() {
 #[test]
 fn unknown_topic_fails_its_waiting_records() {
     let mut scene = Scene::new(config());
-    scene.produce("r1", 1);
-    scene.produce("r2", 2);
+    scene.produce_named(1..=2);
     let requests = scene.handshake();
     assert_eq!(requests.len(), 1);
     scene.refuse(&requests[0], ErrorCode::UnknownTopic, 0);
     let error = Error::UnknownTopic("t".into());
-    assert_eq!(
-        scene.reports(),
-        [
-            Report::Failed { error: error.clone(), tokens: vec![1] },
-            Report::Failed { error, tokens: vec![2] },
-        ]
-    );
+    assert_eq!(scene.reports(), [Report::failed(error.clone(), 1), Report::failed(error, 2)]);
     // The next record requests the metadata again.
     scene.produce("r3", 3);
     assert_eq!(scene.requests().len(), 1);
@@ -501,9 +481,7 @@ fn client_that_insists_on_a_shard_uses_no_other() {
 fn keyed_records_use_the_key_hash_and_keyless_ones_rotate() {
     let mut scene = Scene::with_topic(config(), &[0, 0, 0, 0]);
     for token in 0..8 {
-        let record = Scene::record("t", None, "r").level(LeaderDurable);
-        scene.engine.produce(scene.now, &record, token, &mut scene.effects).unwrap();
-        scene.apply_effects();
+        scene.send("t", None, "r", LeaderDurable, token).unwrap();
     }
     let mut partitions: Vec<_> =
         scene.requests().iter().map(|request| request.produce().partition.0).collect();
@@ -523,9 +501,7 @@ fn keyed_records_use_the_key_hash_and_keyless_ones_rotate() {
 fn turns_of_keyless(scene: &mut Scene, records: u64, value: &str) -> Vec<(u32, usize)> {
     let mut sent = BTreeMap::new();
     for token in 0..records {
-        let record = Scene::record("t", None, value).level(LeaderDurable);
-        scene.engine.produce(scene.now, &record, token, &mut scene.effects).unwrap();
-        scene.apply_effects();
+        scene.send("t", None, value, LeaderDurable, token).unwrap();
     }
     // Acknowledge all requests, so that every record is sent. The tokens give the order of the sends.
     loop {
@@ -581,9 +557,9 @@ fn closing_fails_every_record_once_and_refuses_new_ones() {
     assert_eq!(
         scene.reports(),
         [
-            Report::Failed { error: Error::ConnectionLost, tokens: vec![1] },
-            Report::Failed { error: Error::ConnectionLost, tokens: vec![2] },
-            Report::Failed { error: Error::Closed, tokens: vec![3] },
+            Report::failed(Error::ConnectionLost, 1),
+            Report::failed(Error::ConnectionLost, 2),
+            Report::failed(Error::Closed, 3),
         ]
     );
     assert_eq!(scene.send("t", Some(0), "r", LeaderDurable, 4), Err(Error::Closed));

@@ -11,15 +11,7 @@ use corelog_protocol::ids::{Offset, PartitionId, TopicId};
 use corelog_protocol::message::TopicDescribeReply;
 
 fn assign(scene: &mut Scene, consumer: ConsumerId, partition: u32, from: u64) -> AssignmentId {
-    let at = Position::Offset(Offset(from));
-    let id = scene.engine.assign(scene.now, consumer, "t", partition, at, &mut scene.effects);
-    scene.apply_effects();
-    id
-}
-
-fn pause(scene: &mut Scene, assignment: AssignmentId, is_paused: bool) {
-    scene.engine.pause(scene.now, assignment, is_paused, &mut scene.effects);
-    scene.apply_effects();
+    scene.assign(consumer, partition, Position::Offset(Offset(from)))
 }
 
 #[test]
@@ -32,7 +24,7 @@ fn batches_of_a_paused_partition_give_way_and_are_fetched_again() {
     let request = scene.requests().remove(0);
     let value = "v".repeat(1500);
     let both = entry(100, 0, &["a", &value, &value]);
-    scene.bytes(request.link, &fetch_reply(&request, 9, &[(100, both)]));
+    scene.answer_fetch(&request, 9, &[(100, both)]);
     // One record is taken, and the rest of the batch is returned.
     let Some(Fetched::Batch(batch)) = take(&mut scene, consumer) else { panic!("no batch") };
     let mut records = batch.into_iter();
@@ -40,18 +32,17 @@ fn batches_of_a_paused_partition_give_way_and_are_fetched_again() {
     let ahead = scene.requests().remove(0);
     scene.engine.give_back(records.into_batch(), &mut scene.effects);
     assert_eq!(scene.engine.position(paused), Some(Offset(1)));
-    scene.bytes(ahead.link, &fetch_reply(&ahead, 3, &[(100, Vec::new())]));
+    scene.answer_fetch(&ahead, 3, &[(100, Vec::new())]);
 
     assign(&mut scene, consumer, 1, 0);
-    pause(&mut scene, paused, true);
+    scene.pause(paused, true);
     let requests: Vec<ClientRequest> = scene.requests();
     assert_eq!(requests.len(), 1, "the other consumer continues");
-    let reply = fetch_reply(&requests[0], 1, &[(101, entry(101, 0, &["b"]))]);
-    scene.bytes(requests[0].link, &reply);
+    scene.answer_fetch(&requests[0], 1, &[(101, entry(101, 0, &["b"]))]);
     assert_eq!(values(take(&mut scene, consumer)), [(0, "b".into())]);
     scene.requests();
 
-    pause(&mut scene, paused, false);
+    scene.pause(paused, false);
     let again = scene.requests().remove(0).fetch();
     assert_eq!(again.partitions[0].partition, PartitionId(100));
     assert_eq!(again.partitions[0].offset, Offset(1), "no record is skipped");
@@ -67,7 +58,7 @@ fn consumers_sharing_a_connection_use_short_waits() {
     let first = scene.requests();
     assert_eq!(first.len(), 8);
     for request in first {
-        scene.bytes(request.link, &fetch_reply(&request, 0, &[(100, Vec::new())]));
+        scene.answer_fetch(&request, 0, &[(100, Vec::new())]);
         let next = scene.requests();
         assert_eq!(next.len(), 1);
         assert!(next[0].fetch().wait_max_ms <= 20, "{:?}", next[0].fetch());
@@ -100,7 +91,7 @@ fn consumer_id_is_reused_after_its_last_fetch_is_answered() {
     scene.apply_effects();
     let second = scene.engine.consumer(ConsumerConfig::default());
     assert_ne!(second, gone, "its fetch is still in flight");
-    scene.bytes(request.link, &fetch_reply(&request, 1, &[(100, entry(100, 0, &["a"]))]));
+    scene.answer_fetch(&request, 1, &[(100, entry(100, 0, &["a"]))]);
     let third = scene.engine.consumer(ConsumerConfig::default());
     assert_eq!(third, gone);
     assert!(take(&mut scene, third).is_none());
@@ -113,9 +104,7 @@ fn unreachable_partition_is_distinguished_from_an_idle_one() {
     let mut scene = Scene::with_topic(config(), &[0]);
     let consumer = scene.engine.consumer(ConsumerConfig::default());
     assert_eq!(scene.engine.unreachable_partition(consumer), None, "it has no assignment");
-    let at = Position::Beginning;
-    scene.engine.assign(scene.now, consumer, "t", 0, at, &mut scene.effects);
-    scene.apply_effects();
+    scene.assign(consumer, 0, Position::Beginning);
     let unreachable = Some(("t".into(), 0));
     assert_eq!(
         scene.engine.unreachable_partition(consumer),
@@ -138,10 +127,10 @@ fn recreated(out_of_range: OutOfRange, is_reached: bool) -> (Scene, ConsumerId) 
     assign(&mut scene, consumer, 0, 4);
     let mut request = scene.requests().remove(0);
     if is_reached {
-        scene.bytes(request.link, &fetch_reply(&request, 4, &[(100, Vec::new())]));
+        scene.answer_fetch(&request, 4, &[(100, Vec::new())]);
         request = scene.requests().remove(0);
     }
-    scene.bytes(request.link, &refused_fetch(&request, 0, ErrorCode::UnknownPartition));
+    scene.refuse_partition(&request, 0, ErrorCode::UnknownPartition);
     let describe = scene.requests().remove(0);
     assert_eq!(describe.header.kind, FrameKind::TopicDescribe);
     let mut info = topic("t", &[0]);

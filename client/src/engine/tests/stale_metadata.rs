@@ -2,14 +2,14 @@
 
 use super::consuming::{error, offsets, take};
 use super::peer::*;
+use super::three_brokers::{address, broker_place};
 use crate::Durability::QuorumDurable;
 use crate::Error;
 use crate::engine::*;
 use corelog_protocol::batch::BatchView;
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::{BrokerId, Incarnation, Offset, PartitionId, TopicId};
+use corelog_protocol::ids::{BrokerId, PartitionId, TopicId};
 use corelog_protocol::message::*;
-use std::net::SocketAddr;
 
 /// Broker 1 leads all partitions. Broker 2 is the bootstrap address.
 struct Pair {
@@ -26,25 +26,18 @@ struct Pair {
     is_silent: bool,
 }
 
-fn address(broker: u32) -> SocketAddr {
-    SocketAddr::from(([10, 0, 0, broker as u8], 7421))
-}
-
 impl Pair {
     /// A topic with eight partitions and one record in partition 5.
     fn new() -> Self {
-        let scene = Scene::new(Config::new(vec![address(2)]));
-        let (sequences, fetched) = (Vec::new(), Vec::new());
-        let (id, partitions, is_leader_down, described, is_silent) = (1, 8, false, 0, false);
         let mut pair = Self {
-            scene,
-            id,
-            partitions,
-            is_leader_down,
-            sequences,
-            fetched,
-            described,
-            is_silent,
+            scene: Scene::new(Config::new(vec![address(2)])),
+            id: 1,
+            partitions: 8,
+            is_leader_down: false,
+            sequences: Vec::new(),
+            fetched: Vec::new(),
+            described: 0,
+            is_silent: false,
         };
         pair.send(1);
         pair.run(5);
@@ -57,12 +50,7 @@ impl Pair {
     }
 
     fn read(&mut self) -> ConsumerId {
-        let scene = &mut self.scene;
-        let consumer = scene.engine.consumer(ConsumerConfig::default());
-        let from = Position::Offset(Offset(0));
-        scene.engine.assign(scene.now, consumer, "t", 5, from, &mut scene.effects);
-        scene.apply_effects();
-        consumer
+        self.scene.consume(ConsumerConfig::default(), [5], 0)
     }
 
     fn lose_leader(&mut self) {
@@ -80,8 +68,7 @@ impl Pair {
     fn serve(&mut self) -> bool {
         for link in self.scene.open_links() {
             if self.is_leader_down && self.scene.links[&link].address == address(1) {
-                self.scene.links.get_mut(&link).unwrap().closed = true;
-                self.scene.event(Event::Closed { link });
+                self.scene.close_link(link);
             }
         }
         let requests = self.scene.handshake();
@@ -116,14 +103,7 @@ impl Pair {
         let mut info = topic("t", &vec![0; self.partitions]);
         info.id = TopicId(self.id);
         info.places.iter_mut().for_each(|place| place.broker = BrokerId(1));
-        let place = |id| BrokerPlace {
-            id: BrokerId(id),
-            address: address(id),
-            shards: 4,
-            incarnation: Incarnation(6),
-            rack: "".into(),
-        };
-        info.brokers = Brokers { me: by, places: vec![place(1), place(2)] };
+        info.brokers = Brokers { me: by, places: vec![broker_place(1, ""), broker_place(2, "")] };
         info
     }
 }
@@ -174,24 +154,19 @@ fn recreated_topic_with_fewer_partitions_fails_records_and_readers() {
     (pair.id, pair.partitions) = (2, 4);
     pair.run(1_100);
     let unknown = Error::UnknownPartition { topic: "t".into(), partition: 5 };
-    assert_eq!(pair.scene.reports(), [Report::Failed { error: unknown.clone(), tokens: vec![2] }]);
+    assert_eq!(pair.scene.reports(), [Report::failed(unknown.clone(), 2)]);
     assert_eq!(error(take(&mut pair.scene, consumer)), unknown);
     pair.send(3);
     pair.run(200);
-    assert_eq!(pair.scene.reports(), [Report::Failed { error: unknown, tokens: vec![3] }]);
+    assert_eq!(pair.scene.reports(), [Report::failed(unknown, 3)]);
 }
 
 /// Writes to a partition, reads it, and requests its end offset.
 fn want(pair: &mut Pair, partition: u32) -> ConsumerId {
     let scene = &mut pair.scene;
     scene.send("t", Some(partition), "r", QuorumDurable, 9).unwrap();
-    let consumer = scene.engine.consumer(ConsumerConfig::default());
-    let from = Position::Offset(Offset(0));
-    scene.engine.assign(scene.now, consumer, "t", partition, from, &mut scene.effects);
-    let ends = AdminRequest::Offsets { topic: "t".into(), partition, at: Position::End };
-    let deadline = scene.now.monotonic.after(5_000_000_000);
-    scene.engine.request(scene.now, ends, deadline, &mut scene.effects);
-    scene.apply_effects();
+    let consumer = scene.consume(ConsumerConfig::default(), [partition], 0);
+    scene.ask(AdminRequest::Offsets { topic: "t".into(), partition, at: Position::End });
     consumer
 }
 
@@ -244,7 +219,7 @@ fn unknown_partition_fails_after_several_answers() {
     assert_eq!(pair.scene.reports(), []);
     pair.run(100);
     let unknown = Error::UnknownPartition { topic: "t".into(), partition: 8 };
-    let failed = Report::Failed { error: unknown.clone(), tokens: vec![9] };
+    let failed = Report::failed(unknown.clone(), 9);
     assert_eq!(pair.scene.reports(), [failed, Report::Answered(Err(unknown.clone()))]);
     assert_eq!(error(take(&mut pair.scene, consumer)), unknown);
     assert_eq!(pair.described, 1 + 4, "several attempts at several brokers");

@@ -39,13 +39,14 @@ pub struct ThreeBrokers {
     pub denies_topics: Option<u32>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct View {
     /// 0: no leader.
     pub leader: u32,
     pub epoch: u64,
 }
 
+#[derive(Default)]
 pub struct ScriptedBroker {
     pub view: View,
     pub incarnation: u64,
@@ -74,6 +75,17 @@ pub fn address(broker: u32) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, broker as u8], 7421))
 }
 
+/// A broker with the shards and the incarnation of [`hello_reply`].
+pub fn broker_place(id: u32, rack: &str) -> BrokerPlace {
+    let HelloReply { shards, incarnation, .. } = hello_reply(ShardId(0));
+    BrokerPlace { id: BrokerId(id), address: address(id), shards, incarnation, rack: rack.into() }
+}
+
+/// The values of the records with these tokens.
+pub fn named(tokens: std::ops::RangeInclusive<u64>) -> Vec<String> {
+    tokens.map(|token| format!("r{token}")).collect()
+}
+
 impl ThreeBrokers {
     /// Broker 1 leads, and all brokers know it. The client knows the three addresses.
     pub fn new(change: impl FnOnce(&mut Config)) -> Self {
@@ -81,16 +93,8 @@ impl ThreeBrokers {
         config.producer.window_batches = 3;
         change(&mut config);
         let truth = View { leader: 1, epoch: 1 };
-        let peer = |id: u64| ScriptedBroker {
-            view: truth,
-            incarnation: 100 + id,
-            is_down: false,
-            is_silent: false,
-            is_joining: false,
-            unanswered: Vec::new(),
-            rack: "",
-            follows_to: None,
-        };
+        let peer =
+            |id: u64| ScriptedBroker { view: truth, incarnation: 100 + id, ..Default::default() };
         Self {
             scene: Scene::new(config),
             brokers: [peer(1), peer(2), peer(3)],
@@ -116,6 +120,12 @@ impl ThreeBrokers {
         self.truth = View { leader, epoch: self.truth.epoch + 1 };
     }
 
+    /// Elects a leader in the next epoch, and updates the views of these brokers.
+    pub fn elect_and_tell(&mut self, leader: u32, brokers: &[u32]) {
+        self.elect(leader);
+        brokers.iter().for_each(|id| self.update_view(*id));
+    }
+
     /// Updates a broker's view, and answers the batches that it could not append.
     pub fn update_view(&mut self, id: u32) {
         let view = self.truth;
@@ -125,17 +135,10 @@ impl ThreeBrokers {
                 self.scene.refuse(&request, ErrorCode::OutcomeUnknown, 0);
             }
         }
-        let must_refuse = |request: &ClientRequest, cluster: &Self| {
-            let remote = cluster.scene.links.get(&request.link).filter(|remote| !remote.closed);
-            remote.is_some_and(|remote| remote.address == address(id)) && view.leader != id
-        };
         if self.refuses_waiting_fetches {
             for request in std::mem::take(&mut self.fetches) {
-                match must_refuse(&request, self) {
-                    true => {
-                        let refused = refused_fetch(&request, 0, ErrorCode::NotLeader);
-                        self.scene.bytes(request.link, &refused);
-                    }
+                match self.receiver_of(&request) == Some(id) && view.leader != id {
+                    true => self.scene.refuse_partition(&request, 0, ErrorCode::NotLeader),
                     false => self.fetches.push(request),
                 }
             }
@@ -156,8 +159,7 @@ impl ThreeBrokers {
     pub fn cut(&mut self, id: u32) {
         for link in self.scene.open_links() {
             if self.scene.links[&link].address == address(id) {
-                self.scene.links.get_mut(&link).unwrap().closed = true;
-                self.scene.event(Event::Closed { link });
+                self.scene.close_link(link);
             }
         }
     }
@@ -185,13 +187,17 @@ impl ThreeBrokers {
         (1..=3).find(|&id| self::address(id) == address).expect("an address of the cluster")
     }
 
+    /// The broker that has a request, while its connection is open.
+    fn receiver_of(&self, request: &ClientRequest) -> Option<u32> {
+        (!self.scene.links[&request.link].closed).then(|| self.id_of(request.link))
+    }
+
     fn serve(&mut self) -> bool {
         let mut was_busy = false;
         for link in self.scene.open_links() {
             let id = self.id_of(link);
             if self.broker(id).is_down {
-                self.scene.links.get_mut(&link).unwrap().closed = true;
-                self.scene.event(Event::Closed { link });
+                self.scene.close_link(link);
                 was_busy = true;
             } else if self.scene.links[&link].preamble.is_none() && !self.broker(id).is_silent {
                 self.scene.event(Event::Connected { link });
@@ -199,10 +205,7 @@ impl ThreeBrokers {
         }
         for request in self.scene.requests() {
             was_busy = true;
-            if self.scene.links[&request.link].closed {
-                continue;
-            }
-            let id = self.id_of(request.link);
+            let Some(id) = self.receiver_of(&request) else { continue };
             *self.request_counts.entry((id, request.header.kind)).or_default() += 1;
             if !self.broker(id).is_silent {
                 self.answer(id, request);
@@ -276,11 +279,8 @@ impl ThreeBrokers {
         info.places[0].broker = BrokerId(leader);
         info.places[0].epoch = Epoch(epoch);
         let place = |(at, broker): (usize, &ScriptedBroker)| BrokerPlace {
-            id: BrokerId(at as u32 + 1),
-            address: address(at as u32 + 1),
-            shards: 4,
             incarnation: Incarnation(broker.incarnation),
-            rack: broker.rack.into(),
+            ..broker_place(at as u32 + 1, broker.rack)
         };
         let places = self.brokers.iter().enumerate().map(place).collect();
         info.brokers = Brokers { me: BrokerId(id), places };
@@ -337,15 +337,11 @@ impl ThreeBrokers {
     fn answer_leader_fetches(&mut self) {
         let (leader, end) = (self.truth.leader, self.values().len() as u64);
         for request in std::mem::take(&mut self.fetches) {
-            let Some(remote) = self.scene.links.get(&request.link).filter(|remote| !remote.closed)
-            else {
-                continue;
-            };
+            let Some(id) = self.receiver_of(&request) else { continue };
             let offset = request.fetch().partitions[0].offset.0;
-            let is_leader = leader > 0 && remote.address == address(leader);
+            let is_leader = id == leader;
             if is_leader && self.is_strict && offset > end {
-                let code = ErrorCode::OffsetOutOfRange;
-                self.scene.bytes(request.link, &refused_fetch(&request, end, code));
+                self.scene.refuse_partition(&request, end, ErrorCode::OffsetOutOfRange);
                 continue;
             }
             if !is_leader || offset >= end {
@@ -354,25 +350,19 @@ impl ThreeBrokers {
             }
             let values = self.values().split_off(offset as usize);
             let values: Vec<&str> = values.iter().map(String::as_str).collect();
-            let reply = fetch_reply(&request, end, &[(100, entry(100, offset, &values))]);
-            self.scene.bytes(request.link, &reply);
+            self.scene.answer_fetch(&request, end, &[(100, entry(100, offset, &values))]);
         }
     }
 
     /// Answers the fetches at followers that have data now or have waited long enough.
     fn answer_follower_fetches(&mut self) {
         for (request, until) in std::mem::take(&mut self.follower_fetches) {
-            let Some(remote) = self.scene.links.get(&request.link).filter(|remote| !remote.closed)
-            else {
-                continue;
-            };
-            let id = (1..=3).find(|&id| address(id) == remote.address).expect("a broker");
+            let Some(id) = self.receiver_of(&request) else { continue };
             if self.broker(id).is_silent {
                 continue;
             }
             let Some(end) = self.broker(id).follows_to else {
-                let refused = refused_fetch(&request, 0, ErrorCode::NotLeader);
-                self.scene.bytes(request.link, &refused);
+                self.scene.refuse_partition(&request, 0, ErrorCode::NotLeader);
                 continue;
             };
             let offset = request.fetch().partitions[0].offset.0;

@@ -1,0 +1,51 @@
+//! Runs the real binary, and prepares real brokers for it.
+
+use std::io::Write;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use corelog_broker::config::Config;
+use tempfile::TempDir;
+
+pub const PATIENCE: Duration = Duration::from_secs(60);
+
+pub struct Ran {
+    pub code: Option<i32>,
+    pub stdout: String,
+    pub stderr: String,
+}
+
+/// A directory, and the settings of a small broker in it. None, with a message, if the file system has no direct I/O.
+pub fn small_broker() -> Option<(TempDir, Config)> {
+    let directory = tempfile::tempdir().expect("a directory");
+    let facts = corelog_tuning::DirectoryFacts::gather(directory.path());
+    if let Some(reason) = facts.direct_io_error {
+        println!("skipped: {} has no direct I/O ({reason})", directory.path().display());
+        return None;
+    }
+    let mut config = Config::embedded(directory.path().join("data"));
+    config.shards = 1;
+    config.free_bytes_min = 0;
+    config.memory.io_bytes = 1 << 20;
+    config.log.segment_bytes = 2 << 20;
+    Some((directory, config))
+}
+
+pub fn command(arguments: &[&str]) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_corelog"));
+    command.args(arguments).env_remove("CORELOG_BROKER");
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+}
+
+pub fn feed(mut command: Command, stdin: &[u8]) -> Ran {
+    let mut child = command.spawn().expect("it runs");
+    let mut pipe = child.stdin.take().expect("piped");
+    let output = std::thread::scope(|scope| {
+        // The command may end before it has read all input.
+        scope.spawn(move || _ = pipe.write_all(stdin));
+        child.wait_with_output().expect("it ends")
+    });
+    let text = |bytes| String::from_utf8(bytes).expect("text");
+    Ran { code: output.status.code(), stdout: text(output.stdout), stderr: text(output.stderr) }
+}
