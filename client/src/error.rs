@@ -14,6 +14,7 @@ use std::sync::Arc;
 /// ([`is_definite`](Error::is_definite))? May the same call succeed later ([`may_retry`](Error::may_retry))?
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
+#[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum Error {
     /// The memory budget is used up. Try again after some deliveries have completed.
     Full,

@@ -12,6 +12,8 @@
 //! shard, opened on first use. When a broker restarts, or answers that it does not lead a partition, the client
 //! refreshes this metadata.
 
+#![warn(missing_docs)]
+
 pub mod cluster;
 pub mod engine;
 mod error;

@@ -6,6 +6,7 @@ use corelog_protocol::message::{ClusterStatusReply, LaneStatus, Operation, Repli
 /// A leadership transfer that an operation would cause, as far as that can be predicted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PlannedTransfer {
+    /// The lane whose leader changes.
     pub lane: LaneId,
     /// Current leader.
     pub from: Option<BrokerId>,
@@ -15,6 +16,7 @@ pub struct PlannedTransfer {
 
 /// Progress of an operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum Standing {
     /// The cluster is in the state that the operation aims for.
     Done,

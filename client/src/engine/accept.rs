@@ -20,8 +20,11 @@ use std::sync::Arc;
 /// After compaction some offsets of a batch have no record, or none has. Reading continues at `end_offset` all the same.
 #[derive(Clone)]
 pub struct FetchedBatch {
+    /// The assignment that fetched the batch.
     pub assignment: AssignmentId,
+    /// Name of the topic.
     pub topic: Arc<str>,
+    /// Number of the partition in its topic, from 0.
     pub partition: u32,
     /// The first requested offset. Earlier records in the batch are skipped.
     pub first_offset: Offset,
@@ -43,6 +46,7 @@ pub struct FetchedBatch {
 /// A fetched record, borrowed from its batch.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct FetchedRecord<'a> {
+    /// Position of the record in its partition.
     pub offset: Offset,
     /// Timestamp set by the producer, ms since the Unix epoch.
     pub timestamp_ms: i64,
@@ -50,6 +54,7 @@ pub struct FetchedRecord<'a> {
     pub key: Option<&'a [u8]>,
     /// None is null, which differs from an empty value.
     pub value: Option<&'a [u8]>,
+    /// Headers, in the order in which the producer gave them.
     pub headers: Headers<'a>,
 }
 

@@ -24,6 +24,7 @@ use std::sync::Arc;
 
 /// A request to the cluster, not to a partition's data.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum AdminRequest {
     /// Creates a topic.
     CreateTopic { name: String, settings: TopicSettings },
@@ -43,6 +44,7 @@ pub enum AdminRequest {
     Cluster,
     /// Begins a planned change of the cluster, or only checks whether it is possible now.
     Operate {
+        /// The requested change.
         operation: Operation,
         /// Checks the preconditions and changes nothing.
         check_only: bool,

@@ -18,6 +18,7 @@ pub struct ConsumerId(pub u32);
 
 /// Result of [`Engine::take`](super::Engine::take).
 #[derive(Clone, Debug)]
+#[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum Fetched {
     /// The next records of one assignment.
     Batch(FetchedBatch),

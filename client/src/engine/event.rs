@@ -13,6 +13,7 @@ use std::sync::Arc;
 /// Events of a link that the engine has closed, or never opened, are ignored. So the driver need not filter late
 /// events.
 #[derive(Debug)]
+#[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum Event<'a> {
     /// The TCP connection is established. The engine sends its preamble and hello next.
     Connected { link: LinkId },
@@ -31,6 +32,7 @@ pub enum Event<'a> {
 
 /// An order to the driver. Orders for one link must be carried out in sequence.
 #[derive(Debug)]
+#[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum Effect<T> {
     /// Open a connection with TCP_NODELAY. `shard` is for traces only: the engine's first bytes are the preamble that
     /// names it.
@@ -106,7 +108,9 @@ impl Outgoing {
 /// A batch that reached its durability level. Record `i` of the batch has `tokens[i]`.
 #[derive(Debug)]
 pub struct Delivered<T> {
+    /// Name of the topic.
     pub topic: Arc<str>,
+    /// Number of the partition in its topic, from 0.
     pub partition: u32,
     /// Offset of the first record; the rest follow without gaps. None at level `none`, which is not acknowledged.
     pub base_offset: Option<Offset>,
@@ -125,9 +129,11 @@ pub struct Delivered<T> {
 /// A batch that failed, or whose outcome is unknown: see [`Error::is_definite`].
 #[derive(Debug)]
 pub struct Failed<T> {
+    /// Name of the topic.
     pub topic: Arc<str>,
     /// None if the partition was not chosen before the failure.
     pub partition: Option<u32>,
+    /// The cause of the failure.
     pub error: Error,
     /// The driver's tokens, in the order of the records.
     pub tokens: Vec<T>,

@@ -9,7 +9,9 @@ use std::task::{Poll, Waker};
 /// Report of a delivered record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Delivered {
+    /// Name of the topic.
     pub topic: Rc<str>,
+    /// Number of the partition in its topic, from 0.
     pub partition: u32,
     /// None at level `none`, which is not acknowledged.
     pub offset: Option<Offset>,

@@ -22,6 +22,18 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// A client of a cluster, for the executor that created it. Cheap to clone. Its tasks end when it is
 /// [closed](Self::close) or its last clone is dropped.
+///
+/// ```no_run
+/// use corelog::{Record, engine::Config, glommio::GlommioClient};
+///
+/// let address = "127.0.0.1:7420".parse()?;
+/// let delivered = glommio::LocalExecutor::default().run(async move {
+///     let client = GlommioClient::new(Config::new(vec![address]));
+///     client.send(&Record::to("greetings").value("hello"))?.await
+/// })?;
+/// println!("stored in partition {}", delivered.partition);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct GlommioClient {
     inner: Rc<Inner>,

@@ -52,8 +52,11 @@ pub struct Consumer {
 /// [sought](Consumer::seek) or [unassigned](Consumer::unassign).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConsumeError {
+    /// Name of the topic.
     pub topic: Arc<str>,
+    /// Number of the partition in its topic, from 0.
     pub partition: u32,
+    /// The cause of the failure.
     pub error: Error,
 }
 

@@ -11,7 +11,9 @@ use std::time::{Duration, Instant};
 /// Report of a delivered record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report {
+    /// Name of the topic.
     pub topic: Arc<str>,
+    /// Number of the partition in its topic, from 0.
     pub partition: u32,
     /// None at level `none`, which is not acknowledged.
     pub offset: Option<Offset>,
