@@ -113,6 +113,36 @@ pub enum Bug {
     FollowerServesUncommitted,
     /// A replica serves readers although it has no leader in the current epoch, or had no contact with it for too long.
     FollowerServesStaleEpoch,
+    /// The cleaner removes batches before the log start above them is committed.
+    CleanedBeforeCommit,
+    /// A rewrite leaves out the batch at the log start.
+    LiveBatchCleaned,
+    /// A rewritten segment replaces the old one before it is flushed.
+    RewriteNotFlushed,
+    /// A rewritten segment does not record the truncations of those that it replaces.
+    RewriteForgetsTruncation,
+    /// Recovery uses segments that a rewritten one has replaced.
+    ReplacedSegmentsRecovered,
+    /// One gap stands for entries of several epochs.
+    GapSpansEpochs,
+    /// A read reports offsets that compaction has removed as corrupt.
+    GapTakenForCorruption,
+    /// A follower serves consumers before it has the entries that justify its gaps.
+    ReadInsideGap,
+    /// A follower that got gaps does not take producers and log starts from the lane checkpoint.
+    LaneCheckpointIgnored,
+    /// Compaction keeps the first record of a key instead of the latest.
+    LatestValueCompacted,
+    /// Compaction removes the last batch of a partition if it has no records left.
+    LastBatchCompacted,
+    /// Compaction does not wait for the least lag.
+    CompactionLagIgnored,
+    /// A tombstone is removed before its grace period is over.
+    TombstoneDroppedEarly,
+    /// A tombstone is removed while a follower still has a value that it deletes.
+    TombstoneDroppedBeforeFollowers,
+    /// Retention believes append times, whatever the clock has done since.
+    ClockStepsIgnored,
 }
 
 impl Bug {
@@ -147,6 +177,24 @@ impl Bug {
         Bug::CopyEpochNotChecked,
         Bug::FollowerAppendsLogStarts,
         Bug::UncommittedServed,
+    ];
+    /// Bugs of retention, cleaning and compaction.
+    pub const CLEANING: &[Bug] = &[
+        Bug::CleanedBeforeCommit,
+        Bug::LiveBatchCleaned,
+        Bug::RewriteNotFlushed,
+        Bug::RewriteForgetsTruncation,
+        Bug::ReplacedSegmentsRecovered,
+        Bug::GapSpansEpochs,
+        Bug::GapTakenForCorruption,
+        Bug::ReadInsideGap,
+        Bug::LaneCheckpointIgnored,
+        Bug::LatestValueCompacted,
+        Bug::LastBatchCompacted,
+        Bug::CompactionLagIgnored,
+        Bug::TombstoneDroppedEarly,
+        Bug::TombstoneDroppedBeforeFollowers,
+        Bug::ClockStepsIgnored,
     ];
     /// Bugs of follower fetch, caught by the scenario tests in `shard/tests`.
     pub const READERS: &[Bug] = &[Bug::FollowerServesUncommitted, Bug::FollowerServesStaleEpoch];

@@ -34,6 +34,10 @@ pub const ENTRY_BODY_BYTES_MIN: usize = 4;
 /// Partition number in the header of a replica's own checkpoints.
 pub const LOCAL_PARTITION: PartitionId = PartitionId(u32::MAX);
 
+/// Most LSNs that one gap stands for.
+pub const GAP_LSNS_MAX: u64 = 1 << 30;
+/// The body of every gap: the checksum of no bytes.
+pub const GAP_BODY: [u8; 4] = [0; 4];
 /// The first two bytes of an entry: `CE` when read in order.
 pub const ENTRY_MAGIC: u16 = u16::from_le_bytes(*b"CE");
 
@@ -84,11 +88,15 @@ pub enum EntryKind {
     Metadata = 11,
     /// A record of the metadata Raft group.
     Consensus = 12,
+    /// Stands for committed entries of one epoch that the cleaner has removed: see [`EntryHeader::gap`].
+    Gap = 13,
+    /// The whole state of the lane, from its leader. It replaces the entries that gaps below it stand for.
+    LaneCheckpoint = 14,
 }
 
 impl EntryKind {
     /// All kinds, ordered by number.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 14] = [
         Self::Batch,
         Self::EpochStart,
         Self::GroupOffsets,
@@ -101,6 +109,8 @@ impl EntryKind {
         Self::Padding,
         Self::Metadata,
         Self::Consensus,
+        Self::Gap,
+        Self::LaneCheckpoint,
     ];
 
     /// Returns the kind with this number, or `None` if it is unknown to this version.
@@ -118,6 +128,8 @@ impl EntryKind {
             10 => Some(Self::Padding),
             11 => Some(Self::Metadata),
             12 => Some(Self::Consensus),
+            13 => Some(Self::Gap),
+            14 => Some(Self::LaneCheckpoint),
             _ => None,
         }
     }
@@ -146,7 +158,7 @@ pub struct EntryHeader {
     pub lsn: Lsn,
     /// The epoch in which it was appended. Below 2^63.
     pub epoch: Epoch,
-    /// The first offset that the entry covers.
+    /// The first offset that the entry covers. In a gap: the LSN behind it.
     pub base_offset: Offset,
     /// Append time, ms since 1970.
     pub append_time: i64,
@@ -179,6 +191,23 @@ pub enum EntryError {
 }
 
 impl EntryHeader {
+    /// The header of a gap for 1 to [`GAP_LSNS_MAX`] entries of one epoch.
+    #[must_use]
+    pub const fn gap(lane: LaneId, epoch: Epoch, lsns: Range<Lsn>) -> Self {
+        Self {
+            kind: EntryKind::Gap,
+            body_len: GAP_BODY.len() as u32,
+            offsets: 0,
+            partition: PartitionId(0),
+            body_crc: 0,
+            lsn: lsns.start,
+            epoch,
+            base_offset: Offset(lsns.end.0),
+            append_time: 0,
+            lane,
+        }
+    }
+
     /// Returns the encoded header.
     #[inline]
     pub fn encode(&self) -> [u8; ENTRY_HEADER_BYTES] {
@@ -251,6 +280,8 @@ impl EntryHeader {
             || is_batch != (header.offsets > 0)
             || header.base_offset.0.checked_add(u64::from(header.offsets)).is_none()
             || header.lsn.0 == u64::MAX
+            || kind == EntryKind::Gap
+                && !(1..=GAP_LSNS_MAX).contains(&header.base_offset.0.saturating_sub(header.lsn.0))
         {
             return Err(EntryError::Counts);
         }
@@ -304,7 +335,25 @@ impl EntryHeader {
     #[inline]
     #[must_use]
     pub const fn next_lsn(&self) -> Lsn {
-        if self.is_local() { self.lsn } else { self.lsn.next() }
+        match self.kind {
+            EntryKind::Gap => Lsn(self.base_offset.0),
+            _ if self.is_local() => self.lsn,
+            _ => self.lsn.next(),
+        }
+    }
+
+    /// The LSNs that the entry takes: one, none if it is local, or several if it is a gap.
+    #[inline]
+    #[must_use]
+    pub const fn lsns(&self) -> Range<Lsn> {
+        self.lsn..self.next_lsn()
+    }
+
+    /// Whether a read of the lane from this LSN on begins behind the entry.
+    #[inline]
+    #[must_use]
+    pub const fn is_before(&self, lsn: Lsn) -> bool {
+        self.lsn.0 < lsn.0 && self.next_lsn().0 <= lsn.0
     }
 
     /// Returns the offset after the last one that the entry covers.

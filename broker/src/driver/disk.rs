@@ -5,6 +5,7 @@
 //! order that has started is always awaited, also during an abort: memory that the kernel reads must outlive the write.
 
 use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -88,7 +89,11 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
             let open = open.ok_or(DiskError::Missing)?;
             // The table must hold the only reference: otherwise an order for this file is still in flight.
             let open = Rc::into_inner(open).ok_or(DiskError::Io)?;
+            // The last close of a replaced file frees its blocks, which takes milliseconds: not on the shard's thread.
+            // SAFETY: `open.dma` keeps the descriptor open until after this statement.
+            let last = unsafe { BorrowedFd::borrow_raw(open.dma.as_raw_fd()) }.try_clone_to_owned();
             open.dma.close().await.map_err(disk_error)?;
+            _ = blocking(move || last.map(drop)).await;
             Ok(DiskDone::Done)
         }
         DiskOrder::Remove { place } => {

@@ -3,21 +3,29 @@
 //!
 //! No allocation per append or commit in steady state: slots come from the pool, and lists are reused.
 
-use corelog_protocol::checksum::crc32c;
+use corelog_protocol::checksum::{crc32c, seal_body};
 use corelog_protocol::entry::{ENTRY_BODY_BYTES_MIN, EntryHeader, EntryKind, entry_bytes};
-use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId};
 
 use super::cache::PartitionEnd;
-use super::event::{AppendError, Appended, Body, NO_PARTITION, NewEntry};
+use super::clock::LaneClock;
+use super::event::{AppendError, Appended, Body, LogEvent, NO_PARTITION, NewEntry};
 use super::format::blocks;
+use super::format::checkpoint::{self, CheckpointImage};
 use super::format::commit_header::COMMIT_HEADER_BYTES;
 use super::format::log_start;
 use super::partitions::CachedEntry;
+use super::prepare::{Prepared, ReserveRequest};
 use super::producers::KnownBatch;
 use super::replica::Uncommitted;
-use super::segment::Indexed;
+use super::segment::{Indexed, states};
+use super::segments::SegmentSizes;
 use super::{Io, LOCAL_PARTITION, Log, State, is_replayed_to_shard};
 use crate::io::memory::Memory;
+use crate::io::time::Nanos;
+
+/// Delay after a roll at which retention checks again. By then the new checkpoint is nearly always durable.
+const LOOK_AFTER_ROLL: Nanos = Nanos::from_millis(10);
 
 /// Access to the reserved disk space, which exists so that a full disk can free itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -93,6 +101,7 @@ impl Log {
             crc_checked,
             uses_reserve,
         };
+        self.follow_clock(io);
         let appended = self.append_entry(io, entry_spec)?;
         if let Some(commit) = &mut self.writer.open {
             commit.set_linger(entry.awaited, io.now.monotonic + self.common.config.linger);
@@ -183,7 +192,10 @@ impl Log {
         }
         let body_crc =
             commit.copy_body(io.memory, body, entry.crc_checked).ok_or(AppendError::CorruptBody)?;
-        self.tail.append_time = self.tail.append_time(io.now);
+        // Local entries have the time of the entry before them: a follower's clock does not count.
+        if kind != EntryKind::Padding && partition != LOCAL_PARTITION {
+            self.tail.advance_time(io.now);
+        }
         let base_offset = at.map_or(Offset(0), |at| self.partitions.list[at as usize].next_offset);
         let header = EntryHeader {
             kind,
@@ -215,8 +227,7 @@ impl Log {
         else {
             unreachable!("an entry is in a commit, and that in a segment");
         };
-        active.time_max = active.time_max.max(header.append_time);
-        active.epoch_last = header.epoch.0;
+        active.note(header);
         let Some(at) = at else {
             if is_replayed_to_shard(header) {
                 active.replay_end = header.lsn.0 + 1;
@@ -225,14 +236,7 @@ impl Log {
         };
         let partition = &mut self.partitions.list[at as usize];
         let bytes = header.entry_bytes();
-        let entry = Indexed {
-            base: header.base_offset.0,
-            lsn: header.lsn.0,
-            position: commit.position + start as u64,
-            bytes: bytes as u64,
-            time: header.append_time,
-        };
-        active.index(at, partition, entry);
+        active.index(at, partition, Indexed::of(header, commit.position + start as u64));
         let next = header.next_offset();
         partition.next_offset = next;
         partition.cached.push_back(CachedEntry {
@@ -248,7 +252,7 @@ impl Log {
         commit.partition_ends.push(PartitionEnd { at, next });
         if self.common.config.replicated {
             let (lsn, bytes) = (header.lsn, bytes as u32);
-            self.replica.uncommitted.push_back(Uncommitted::End { lsn, at, next, bytes });
+            self.replica.uncommitted.push_back(Uncommitted { lsn, at, next, bytes });
         }
     }
 
@@ -328,6 +332,123 @@ impl Log {
             if self.writer.has_room(&self.common.config) {
                 self.write_commit(io);
             }
+        }
+    }
+}
+
+/// The change of segments: the active one is sealed, the prepared one becomes active, and its first entry is a checkpoint.
+/// This needs no disk order, and delays no acknowledgment.
+impl Log {
+    /// Changes to the prepared segment if it is ready and has room for an entry of `bytes`. The other arguments are
+    /// those of [`Log::make_room`].
+    pub(super) fn roll<M: Memory>(
+        &mut self,
+        io: &mut Io<'_, M>,
+        bytes: usize,
+        with: usize,
+        access: ReserveAccess,
+    ) -> bool {
+        let waits_already = std::mem::replace(&mut self.segments.needs_roll, true);
+        let may_use_reserve = access.allows_new_segments();
+        let sizes = self.segment_sizes();
+        let (size, preferred) = (sizes.with_entry(bytes), sizes.with_entry(with));
+        // Ordinary batches cannot use a segment in reserved disk space, so it only has to suit this entry.
+        let reserved = sizes.reserved(if may_use_reserve { bytes } else { 0 });
+        self.segments.preparer.demand(size, reserved);
+        let Some(prepared) = self.segments.preparer.take_ready(false) else {
+            self.common.counters.rolls_waited += u64::from(!waits_already);
+            if may_use_reserve {
+                self.segments.preparer.request_reserve(ReserveRequest {
+                    bytes: reserved,
+                    bytes_preferred: preferred.min(self.common.config.segment_bytes),
+                    is_copy: access == ReserveAccess::Most,
+                });
+            }
+            // A prepared segment that is too small is discarded now. No other event may come that would do it.
+            self.advance_preparer(io);
+            return false;
+        };
+        self.writer.drop_open(io.memory);
+        self.segments.seal_active(&self.partitions, &self.tail);
+        self.common.counters.rolls += 1;
+        self.activate(io, prepared);
+        true
+    }
+
+    /// Makes a prepared segment the active one, and appends its checkpoint.
+    fn activate<M: Memory>(&mut self, io: &mut Io<'_, M>, prepared: Prepared) {
+        self.refused.on_activated(prepared.is_reserved);
+        self.segments.activate(prepared, self.tail.next_lsn);
+        // There is one segment more, so the oldest may have expired by size, once the new checkpoint is durable.
+        self.upkeep.tick_before(io.now.monotonic + LOOK_AFTER_ROLL);
+        self.common.events.push_back(LogEvent::Rolled { first_lsn: self.tail.next_lsn });
+        let body = checkpoint::encode(&self.checkpoint_image());
+        let entry = EntrySpec::own(EntryKind::Checkpoint, LOCAL_PARTITION, &body);
+        self.append_entry(io, entry).expect("a prepared segment has room for its checkpoint");
+        self.begin_preparation();
+    }
+
+    /// Begins the first segment after a start. A lane with one copy also starts its epoch there.
+    pub(super) fn advance_start<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+        if self.segments.active.is_some() || self.is_closing() || self.state == State::Dormant {
+            return;
+        }
+        let bytes = self.segment_sizes().reserved(0);
+        self.segments.preparer.demand(bytes, bytes);
+        self.segments.preparer.request_reserve(ReserveRequest::of(bytes));
+        let Some(prepared) = self.segments.preparer.take_ready(true) else { return };
+        self.activate(io, prepared);
+        if !self.common.config.replicated {
+            let before = Epoch(self.tail.epoch.0 - 1);
+            let appended = self.append_epoch_start(io, before);
+            appended.expect("a prepared segment has room for an epoch start");
+        }
+        self.write_commit(io);
+    }
+
+    /// Appends an epoch start. Later appends belong to this epoch.
+    pub(super) fn append_epoch_start<M: Memory>(
+        &mut self,
+        io: &mut Io<'_, M>,
+        before: Epoch,
+    ) -> Result<Appended, AppendError> {
+        let mut body = [0; 16];
+        body[8..].copy_from_slice(&before.0.to_le_bytes());
+        seal_body(&mut body);
+        self.tail.clock = LaneClock::default();
+        self.partitions.forget_ages();
+        self.upkeep.retention.clear_wanted();
+        self.set_purged_by_followers(Lsn(0));
+        let entry = EntrySpec::own(EntryKind::EpochStart, NO_PARTITION, &body);
+        let appended = self.append_entry(io, entry)?;
+        self.tail.epochs.note(appended.epoch, appended.lsn);
+        self.replica.epoch_started = true;
+        Ok(appended)
+    }
+
+    pub(super) fn segment_sizes(&self) -> SegmentSizes<'_> {
+        SegmentSizes::new(&self.common.config, &self.partitions, &self.producers, &self.tail)
+    }
+
+    pub(super) fn begin_preparation(&mut self) {
+        let (config, partitions) = (&self.common.config, &self.partitions);
+        let sizes = SegmentSizes::new(config, partitions, &self.producers, &self.tail);
+        self.segments.begin_preparation(&sizes);
+    }
+
+    pub(super) fn advance_preparer<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+        let (writer, replica) = (&self.writer, &self.replica);
+        self.segments.advance_preparer(&mut self.common, io, &self.tail, writer, replica);
+    }
+
+    /// The state of the lane in front of its next entry.
+    pub(super) fn checkpoint_image(&self) -> CheckpointImage {
+        CheckpointImage {
+            partitions: states(&self.partitions),
+            producers: self.producers.images(),
+            epochs: self.tail.epochs.images(),
+            forgotten_time: self.producers.forgotten_time(),
+            upkeep: self.tail.upkeep.clone(),
         }
     }
 }

@@ -74,9 +74,13 @@ impl TailCache {
         self.commits.get_mut(usize::try_from(number.checked_sub(self.first)?).ok()?)
     }
 
-    /// Removes the oldest commit if it is durable and the cache holds more than `bytes_max`.
-    pub fn evict_over(&mut self, bytes_max: usize) -> Option<CachedCommit> {
-        let may_go = self.bytes > bytes_max && self.commits.front()?.durable;
+    /// Removes the oldest commit if it is durable and `is_due`, which also gets the bytes of the cache.
+    pub fn evict_if(
+        &mut self,
+        is_due: impl Fn(usize, &CachedCommit) -> bool,
+    ) -> Option<CachedCommit> {
+        let oldest = self.commits.front()?;
+        let may_go = oldest.durable && is_due(self.bytes, oldest);
         if !may_go {
             return None;
         }

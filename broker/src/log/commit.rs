@@ -3,7 +3,7 @@
 //! the end of its last block. This module knows nothing of files.
 
 use corelog_protocol::checksum::{Crc, crc32c};
-use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, GAP_LSNS_MAX};
 use corelog_protocol::ids::Lsn;
 
 use super::cache::PartitionEnd;
@@ -26,8 +26,8 @@ pub struct OpenCommit {
     pub position: u64,
     pub first_lsn: Lsn,
     pub entry_count: u32,
-    /// Entries that take no LSN.
-    local_count: u32,
+    /// LSNs that the entries take.
+    lsn_count: u32,
     /// Deadline of the write while no client waits for any entry. `None`: write as soon as possible.
     pub linger_until: Option<Monotonic>,
     /// CRC32C over the header CRCs of all entries, in order.
@@ -54,7 +54,7 @@ impl OpenCommit {
             position,
             first_lsn,
             entry_count: 0,
-            local_count: 0,
+            lsn_count: 0,
             linger_until: None,
             digest: Crc::new(),
             partition_ends,
@@ -64,7 +64,8 @@ impl OpenCommit {
     /// True if an entry of this size still fits the target size. An entry that is larger than the target has a commit
     /// of its own.
     pub fn has_room_for(&self, entry_bytes: usize) -> bool {
-        self.entry_count == 0 || self.len + entry_bytes <= COMMIT_BYTES_TARGET
+        let has_lsns_left = u64::from(self.lsn_count) + GAP_LSNS_MAX <= u64::from(u32::MAX);
+        self.entry_count == 0 || self.len + entry_bytes <= COMMIT_BYTES_TARGET && has_lsns_left
     }
 
     /// Makes room for an entry in the slot. Returns true if earlier entries had to be copied to a larger slot.
@@ -126,7 +127,7 @@ impl OpenCommit {
         self.digest.update(&bytes[4..8]);
         self.len += header.entry_bytes();
         self.entry_count += 1;
-        self.local_count += u32::from(header.is_local());
+        self.lsn_count += (header.next_lsn().0 - header.lsn.0) as u32;
         start
     }
 
@@ -154,7 +155,7 @@ impl OpenCommit {
             position: self.position,
             length: u32::try_from(self.len).expect("a commit fits a slot"),
             entry_count: self.entry_count,
-            local_count: self.local_count,
+            lsn_count: self.lsn_count,
             first_lsn: self.first_lsn,
             durable_end,
             entries_digest: self.digest.value(),

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use super::event::{LogEvent, LogFailure, ReadId};
+use super::prepare::Spare;
 use super::{Io, LogConfig, LogCounters};
 use crate::io::disk::{DiskOrder, OpId};
 use crate::io::memory::Memory;
@@ -17,6 +18,9 @@ pub enum Purpose {
     Prepare,
     Footer,
     Retention,
+    Rewrite,
+    Removal,
+    Space,
     /// Sequence of the segment file, which is removed next.
     CloseSpare(u64),
     RemoveSpare,
@@ -63,6 +67,15 @@ impl Common {
 
     pub fn has_orders(&self) -> bool {
         !self.orders.is_empty()
+    }
+
+    pub fn has_order(&self, purpose: Purpose) -> bool {
+        self.orders.iter().any(|(_, of)| *of == purpose)
+    }
+
+    /// Closes and removes a spare file. If that fails, the next start removes it, because of its `.new` name.
+    pub fn discard_spare<M: Memory>(&mut self, io: &mut Io<'_, M>, spare: Spare) {
+        self.order(io, Purpose::CloseSpare(spare.sequence), DiskOrder::Close { file: spare.file });
     }
 
     /// The order in flight that prepares the next segment.

@@ -10,14 +10,24 @@ use crate::limits::{
     SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, UNCOMMITTED_MAX,
 };
 
-/// How long, and how much of, a partition is kept. Only whole segments are dropped, so more may stay than both limits
-/// ask for.
+/// How long, and how much of, a partition is kept. By size, up to a segment more may stay.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Retention {
     /// Age since the append, in ms, at which an entry expires. `None`: never.
     pub age_ms: Option<u64>,
     /// Stored bytes of the partition that are kept. `None`: no limit.
     pub bytes: Option<u64>,
+}
+
+/// How a partition is compacted by key. All times are in ms.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Compaction {
+    /// A record takes no part in compaction until it is this old.
+    pub lag_ms_min: u64,
+    /// A superseded record leaves the disk within about this time. `None`: when that frees enough space.
+    pub lag_ms_max: Option<u64>,
+    /// A tombstone stays this long after the values before it have left all replicas.
+    pub tombstone_ms: u64,
 }
 
 /// One flat list, since these are independent settings, and most places need only one or two of them.
@@ -66,8 +76,10 @@ pub struct LogConfig {
     pub reserve_least_bytes: u64,
     /// Speed of the scrub, which reads the sealed segments again and again and verifies their checksums. 0: no scrub.
     pub scrub_bytes_per_second: u64,
-    /// Interval at which retention checks the oldest segment.
+    /// One *tick*: the interval at which retention, compaction and the cleaner look for work.
     pub retention_every: Nanos,
+    /// Memory for the keys of a partition that is being compacted, in bytes.
+    pub key_table_bytes: usize,
     /// The next segment is filled with zeros ahead of time only while the average commit is smaller than this. Above
     /// it, the zeros would double the bytes that each flush brings to the medium. Converting a reserved extent costs
     /// less than that.
@@ -107,6 +119,7 @@ impl LogConfig {
             reserve_least_bytes: 0,
             scrub_bytes_per_second: 0,
             retention_every: Nanos::from_secs(1),
+            key_table_bytes: 16 << 20,
             fill_commit_bytes_max: 16 << 10,
         }
     }
@@ -125,6 +138,15 @@ impl LogConfig {
             u64::from(self.body_bytes_max) + SEGMENT_OVERHEAD_BYTES <= self.segment_bytes,
             "a batch of the greatest size must fit a segment",
         );
+    }
+
+    pub(super) fn ticks(&self, count: u64) -> Nanos {
+        Nanos(self.retention_every.0 * count)
+    }
+
+    /// False for the metadata lane, whose owner says when its entries may go.
+    pub(super) fn has_topics(&self) -> bool {
+        self.lane != LaneId::METADATA
     }
 
     /// Size of the next segment, in bytes, if the one before has `previous` bytes.

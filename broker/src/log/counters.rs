@@ -74,4 +74,16 @@ counters! {
     /// Segments whose repair was given up.
     repairs_given_up,
     bytes_repaired,
+    /// Runs of segments that the cleaner has rewritten.
+    cleanings,
+    /// Rewrites that were given up, for lack of space, a corrupt entry, or a pause.
+    cleanings_discarded,
+    bytes_rewritten,
+    /// Bytes of dropped and replaced segments, less those of the replacements.
+    bytes_reclaimed,
+    records_compacted,
+    /// Gaps that a follower got in place of entries.
+    gaps_copied,
+    /// Jumps of the wall clock that a leader has recorded.
+    clock_steps,
 }

@@ -7,13 +7,14 @@ use corelog_protocol::ids::Lsn;
 
 use super::common::Common;
 use super::event::LogEvent;
-use super::repair::{Gap, Outcome, Repair, RepairContext, Tally, Target};
+use super::repair::{Gap, Outcome, Repair, RepairContext, Target};
 use super::scrub::Scrub;
 use super::segment::SealedSegment;
 use super::segments::Segments;
 use super::tail::Tail;
 use crate::io::disk::DiskDone;
 use crate::io::memory::Memory;
+use crate::io::time::Monotonic;
 
 #[derive(Debug, Default)]
 pub struct Damage {
@@ -23,6 +24,10 @@ pub struct Damage {
     /// The repair in progress, of one segment.
     pub repair: Option<Box<Repair>>,
     pub scrub: Scrub,
+    /// A corrupt entry that only a rewrite of its segment can repair, and since when it waits for the cleaner.
+    pub needs_rewrite: Option<(Lsn, Monotonic)>,
+    /// The log is running, so that its cleaner can take a repair over.
+    has_cleaner: bool,
 }
 
 /// Durable entries that recovery has found to be missing.
@@ -58,9 +63,7 @@ impl Damage {
         }
         self.corrupt.insert(lsn, common.config.replicated);
         self.scrub.forget_last_search();
-        let sealed = segments.sealed_with(lsn).map(|sealed| sealed.sequence);
-        let active = segments.active.as_ref().map(|active| active.sequence);
-        let sequence = sealed.or(active).unwrap_or_default();
+        let sequence = segments.sequence_of(lsn);
         common.events.push_back(LogEvent::Damaged { lsn, sequence });
     }
 
@@ -94,6 +97,7 @@ impl Damage {
                 epochs: None,
                 corrupt: Vec::new(),
                 is_gap: false,
+                is_rewritten: false,
             },
             (None, _) => return None,
         };
@@ -111,7 +115,8 @@ impl Damage {
         tail: &Tail,
         is_dormant: bool,
     ) {
-        if self.repair.is_some() {
+        self.has_cleaner = !is_dormant;
+        if self.repair.is_some() || self.needs_rewrite.is_some() {
             return;
         }
         let corrupt = self.next_repairable().and_then(|lsn| self.segment_with(segments, tail, lsn));
@@ -180,6 +185,12 @@ impl Damage {
             Outcome::Abandoned => return,
             Outcome::Partial => {}
             Outcome::Intact => self.corrupt.retain(|lsn, _| !corrupt.contains(lsn)),
+            // Below a lane checkpoint, the replicas may have different versions of an entry.
+            Outcome::GivenUp(from) if self.has_cleaner && from < tail.upkeep.cleanable_end() => {
+                self.corrupt.retain(|lsn, _| *lsn >= from || !corrupt.contains(lsn));
+                self.corrupt.insert(from, true);
+                return self.needs_rewrite = Some((from, cx.io.now.monotonic));
+            }
             Outcome::GivenUp(from) => {
                 cx.common.counters.repairs_given_up += 1;
                 for lsn in corrupt {
@@ -196,20 +207,27 @@ impl Damage {
                 }
             }
         }
-        let Tally { filled, marked_lost, rewritten } = repair.tally();
-        cx.common.counters.entries_repaired += filled;
-        cx.common.counters.entries_lost += marked_lost;
-        if rewritten > 0 || repair.is_gap_filled() {
+        if repair.tally().rewritten > 0 || repair.is_gap_filled() {
             if is_gap {
                 self.gap = GapState::Repaired;
             }
-            let event = LogEvent::Repaired { sequence, filled, marked_lost, needs_reopen: is_gap };
-            cx.common.events.push_back(event);
+            repair.tally().report(cx.common, sequence, is_gap);
         } else if is_gap {
             self.gap = GapState::None;
             let event = LogEvent::Unrepairable { lsn: tail.next_lsn, sequence };
             cx.common.events.push_back(event);
         }
+    }
+
+    /// The cleaner cannot repair the segment either.
+    pub fn give_up_rewrite(&mut self, common: &mut Common, segments: &Segments) {
+        let Some((lsn, _)) = self.needs_rewrite.take() else { return };
+        let end = segments.sealed_with(lsn).map_or(Lsn(u64::MAX), |sealed| sealed.end_lsn);
+        self.corrupt.range_mut(lsn..end).for_each(|(_, is_repairable)| *is_repairable = false);
+        common.counters.repairs_given_up += 1;
+        common
+            .events
+            .push_back(LogEvent::Unrepairable { lsn, sequence: segments.sequence_of(lsn) });
     }
 
     /// Abandons the repair: the log continues without the missing entries, or closes.
@@ -229,9 +247,10 @@ impl Damage {
         repair.is_some_and(|repair| repair.target().sequence == sequence)
     }
 
-    /// Forgets the corrupt entries of a segment that is being dropped.
+    /// Forgets the corrupt entries of a segment that is dropped or replaced.
     pub fn forget_segment<M: Memory>(&mut self, memory: &mut M, sealed: &SealedSegment) {
         self.corrupt.retain(|lsn, _| *lsn < sealed.first_lsn || sealed.end_lsn <= *lsn);
+        self.needs_rewrite.take_if(|(lsn, _)| !self.corrupt.contains_key(lsn));
         let is_here = |repair: &mut Box<Repair>| repair.target().sequence == sealed.sequence;
         if let Some(mut repair) = self.repair.take_if(is_here) {
             repair.release(memory);
@@ -243,5 +262,16 @@ impl Damage {
 fn target_of(sealed: &SealedSegment, first: Lsn, end: Lsn) -> Target {
     let SealedSegment { sequence, file, nonce, commits_end, .. } = *sealed;
     let (end_position, epochs, corrupt) = (commits_end, None, Vec::new());
-    Target { sequence, file, nonce, first, end, end_position, epochs, corrupt, is_gap: false }
+    Target {
+        sequence,
+        file,
+        nonce,
+        first,
+        end,
+        end_position,
+        epochs,
+        corrupt,
+        is_gap: false,
+        is_rewritten: sealed.replaces_through.is_some(),
+    }
 }

@@ -52,6 +52,16 @@ impl Epochs {
         Some(self.list.get(began.checked_sub(1)?)?.0)
     }
 
+    /// First LSN of the next epoch after this entry's.
+    pub fn next_start(&self, lsn: Lsn) -> Option<Lsn> {
+        Some(self.list.get(self.list.partition_point(|(_, first)| *first <= lsn))?.1)
+    }
+
+    /// The epochs of the entries below this LSN.
+    pub fn below(&self, end: Lsn) -> Self {
+        Self { list: self.list.iter().copied().take_while(|(_, first)| *first < end).collect() }
+    }
+
     /// Entries below this LSN were dropped. Only the last of their epochs stays in the list.
     pub fn forget_below(&mut self, lsn: Lsn) {
         let began = self.list.partition_point(|(_, first)| *first < lsn);

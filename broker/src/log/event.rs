@@ -124,8 +124,8 @@ pub struct ReadId(pub u64);
 /// The answer to a read of one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Read {
-    /// The pieces hold whole entries, and the first one contains the requested offset. The caller owns a reference to
-    /// each piece's slot.
+    /// The pieces hold whole entries, from the one with the requested offset, or the next one that compaction has left.
+    /// The caller owns a reference to each piece's slot.
     Ready {
         bytes: u32,
     },
@@ -197,6 +197,27 @@ pub struct PartitionBounds {
     pub next_offset: Offset,
     /// The high watermark: consumers read offsets below it.
     pub committed_end: Offset,
+}
+
+/// Stored bytes of a partition's batches on this replica. Where only a part of a segment has expired, they are estimated.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct PartitionBytes {
+    pub live: u64,
+    /// Expired or superseded, and still on the disk.
+    pub dead: u64,
+}
+
+/// The disk space of a log, in bytes. `live`, `dead` and `reserved` add up to the size of its files.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct LogSpace {
+    /// Batches that consumers can read.
+    pub live: u64,
+    /// Batches that are expired, deleted or superseded, padding, and the log's own entries.
+    pub dead: u64,
+    /// Set aside for future entries.
+    pub reserved: u64,
+    /// Files that wait for the cleaner.
+    pub cleanable: u64,
 }
 
 /// An entry that recovery hands to the shard, which knows its meaning.

@@ -9,10 +9,10 @@ use super::common::{Common, Purpose};
 use super::event::LogFailure;
 use super::flush::Pipeline;
 use super::format::footer::{self, TRAILER_BYTES, Trailer};
-use super::segment::IndexLocation;
+use super::segment::{IndexLocation, SealedSegment};
 use super::segments::Segments;
 use crate::io::disk::{DiskDone, DiskOrder, FileId};
-use crate::io::memory::Memory;
+use crate::io::memory::{Memory, Slot};
 
 /// A footer that is being written, then flushed.
 #[derive(Clone, Copy, Debug)]
@@ -47,36 +47,15 @@ impl Segments {
                 && !sealed.is_empty()
         });
         let Some(sealed) = due else { return };
-        let Some(index) = &sealed.index else { return };
-        let image = footer::encode(index);
-        let disk_bytes = footer::disk_bytes(image.len() as u64);
-        let Some(image_position) = sealed
-            .file_bytes
-            .checked_sub(disk_bytes)
-            .filter(|position| *position >= sealed.commits_end && disk_bytes <= 16 << 20)
-        else {
+        let Some((trailer, slot, len)) = footer_blocks(io.memory, sealed) else {
             sealed.index_location = IndexLocation::MemoryForGood;
             return;
         };
-        let trailer = Trailer {
-            nonce: sealed.nonce,
-            sequence: sealed.sequence,
-            image_position,
-            image_bytes: image.len() as u64,
-            image_crc: crc32c(&image),
-        };
-        let slot = io.memory.allocate(disk_bytes as usize);
-        let bytes = &mut io.memory.bytes_mut(slot)[..disk_bytes as usize];
-        let trailer_start = bytes.len() - TRAILER_BYTES;
-        bytes[..image.len()].copy_from_slice(&image);
-        bytes[image.len()..trailer_start].fill(0);
-        bytes[trailer_start..].copy_from_slice(&trailer.encode());
         let file = sealed.file;
         self.footer =
             Some(FooterJob { sequence: sealed.sequence, file, trailer, is_written: false });
-        common.counters.bytes_footer += disk_bytes;
-        let len = disk_bytes as u32;
-        let order = DiskOrder::Write { file, position: image_position, slot, len };
+        common.counters.bytes_footer += u64::from(len);
+        let order = DiskOrder::Write { file, position: trailer.image_position, slot, len };
         common.order(io, Purpose::Footer, order);
     }
 
@@ -103,4 +82,31 @@ impl Segments {
             sealed.index = None;
         }
     }
+}
+
+/// Lays out the footer of a segment whose index is in memory. Returns its slot and bytes, or `None` if it has no room.
+pub fn footer_blocks<M: Memory>(
+    memory: &mut M,
+    sealed: &SealedSegment,
+) -> Option<(Trailer, Slot, u32)> {
+    let image = footer::encode(sealed.index.as_ref()?);
+    let disk_bytes = footer::disk_bytes(image.len() as u64);
+    let image_position = sealed.file_bytes.checked_sub(disk_bytes)?;
+    if image_position < sealed.commits_end || disk_bytes > 16 << 20 {
+        return None;
+    }
+    let trailer = Trailer {
+        nonce: sealed.nonce,
+        sequence: sealed.sequence,
+        image_position,
+        image_bytes: image.len() as u64,
+        image_crc: crc32c(&image),
+    };
+    let slot = memory.allocate(disk_bytes as usize);
+    let bytes = &mut memory.bytes_mut(slot)[..disk_bytes as usize];
+    let trailer_start = bytes.len() - TRAILER_BYTES;
+    bytes[..image.len()].copy_from_slice(&image);
+    bytes[image.len()..trailer_start].fill(0);
+    bytes[trailer_start..].copy_from_slice(&trailer.encode());
+    Some((trailer, slot, disk_bytes as u32))
 }

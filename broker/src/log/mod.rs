@@ -8,7 +8,7 @@
 //! An *open commit* gathers entries that are written together. An entry is *committed* when a quorum has flushed it.
 //!
 //! On disk the log is a series of segment files. Writes go to the last one, the active segment. All older segments are
-//! sealed, and retention deletes them, oldest first.
+//! sealed. The cleaner drops or rewrites them when their entries are dead.
 //!
 //! The log never opens a file, sends a message or reads a clock. It returns disk orders, and [`Log::on_disk`] is told
 //! of their completion. The shard learns everything else from [`LogEvent`].
@@ -24,7 +24,8 @@
 //! | topic | modules |
 //! | --- | --- |
 //! | writes | `append` (the log's side), `writer` (the open commit, the commits in flight), `flush` (when an entry is durable) |
-//! | segments | `segments`, `roll` (the change to the next one), `prepare` (creates it ahead of time), `footer`, `retention` |
+//! | segments | `segments`, `prepare` (creates the next one ahead of time), `footer` |
+//! | space | `upkeep` (the log's side), `retention` (moves log starts), `compact`, `clean` (frees the space), `clock` |
 //! | reads | `serve` (the log's side), `read`, `cache` (the newest commits in memory) |
 //! | restart | `recover`, `snapshot` (rebuilds a follower that is too far behind) |
 //! | replication | `replica` (leader and follower, committed entries), `epochs` |
@@ -34,8 +35,11 @@
 
 mod append;
 mod cache;
+mod clean;
+mod clock;
 mod commit;
 mod common;
+mod compact;
 mod config;
 mod counters;
 mod damage;
@@ -45,6 +49,7 @@ mod flush;
 mod footer;
 pub(crate) mod format;
 mod io;
+mod pace;
 mod part_reader;
 mod partitions;
 mod prepare;
@@ -55,7 +60,6 @@ mod refused;
 mod repair;
 mod replica;
 mod retention;
-mod roll;
 mod scrub;
 mod segment;
 mod segments;
@@ -64,6 +68,7 @@ mod snapshot;
 mod tail;
 #[cfg(all(test, feature = "sim"))]
 mod tests;
+mod upkeep;
 mod writer;
 
 use corelog_protocol::entry::{EntryHeader, EntryKind, LOCAL_PARTITION};
@@ -76,11 +81,12 @@ use crate::io::random::Random;
 use crate::io::time::Monotonic;
 use crate::planted::{Bug, is_planted};
 
-pub use config::{LogConfig, Retention};
+pub use config::{Compaction, LogConfig, Retention};
 pub use counters::LogCounters;
 pub use event::{
-    AppendError, Appended, Body, CopyError, LaneRead, LogEvent, LogFailure, Lookup, NO_PARTITION,
-    NewEntry, PartitionBounds, Read, ReadId, RecoveryReport, Replayed, Resume,
+    AppendError, Appended, Body, CopyError, LaneRead, LogEvent, LogFailure, LogSpace, Lookup,
+    NO_PARTITION, NewEntry, PartitionBounds, PartitionBytes, Read, ReadId, RecoveryReport,
+    Replayed, Resume,
 };
 pub use io::{Io, OpIds};
 pub use producers::{DedupResult, KnownBatch, ProducerInfo};
@@ -94,9 +100,9 @@ use read::Reads;
 use recover::{Recovered, Recovery, RecoveryContext};
 use refused::RefusedAppends;
 use replica::ReplicaState;
-use retention::Retainer;
 use segments::Segments;
 use tail::Tail;
+use upkeep::Upkeep;
 use writer::Writer;
 
 /// Lifecycle of the log.
@@ -130,7 +136,7 @@ pub struct Log {
     replica: ReplicaState,
     reads: Reads,
     damage: Damage,
-    retention: Retainer,
+    upkeep: Upkeep,
     /// The recovery in progress, or the one that has failed.
     recovery: Option<Box<Recovery>>,
     is_recovered: bool,
@@ -154,7 +160,7 @@ impl Log {
             replica: ReplicaState::default(),
             reads: Reads::default(),
             damage: Damage::default(),
-            retention: Retainer::default(),
+            upkeep: Upkeep::default(),
             recovery: None,
             is_recovered: false,
             report: None,
@@ -209,6 +215,8 @@ impl Log {
             epoch: recovered.epoch,
             epochs: recovered.epochs,
             append_time: recovered.append_time,
+            upkeep: recovered.upkeep,
+            ..Tail::new()
         };
         self.segments.sealed = recovered.sealed.into();
         self.segments.next_sequence = recovered.next_sequence;
@@ -217,7 +225,7 @@ impl Log {
         self.replica.unreplaced = recovered.unreplaced;
         self.damage.gap = recovered.gap.map_or(GapState::None, GapState::Missing);
         self.report = Some(recovered.report);
-        self.retention.look_at(now + self.common.config.retention_every);
+        self.upkeep.on_recovered(&self.common.config, now);
         if self.common.config.replicated {
             self.on_replica_recovered(recovered.resume);
         } else {
@@ -255,12 +263,26 @@ impl Log {
             Purpose::Prepare => self.on_preparation_done(io.now.monotonic, &done),
             Purpose::Footer => self.segments.on_footer_done(common, io, &done),
             Purpose::Retention => {
-                let reusable = self.retention.on_done(common, io, &done);
-                let surplus = reusable.and_then(|file| self.segments.preparer.offer_spare(file));
-                if let Some(surplus) = surplus {
-                    // If it cannot be removed, the next start removes it, because of its `.new` name.
-                    let order = DiskOrder::Close { file: surplus.file };
-                    common.order(io, Purpose::CloseSpare(surplus.sequence), order);
+                self.upkeep.retention.on_footer_read(io.memory, &self.segments, &done);
+                self.upkeep.tick_before(io.now.monotonic);
+            }
+            Purpose::Space => self.upkeep.cleaner.on_space(common, &done),
+            Purpose::Rewrite => {
+                if let Some(Err(failure)) =
+                    self.upkeep.cleaner.rewrite.as_mut().map(|it| it.on_done(&done))
+                {
+                    common.fail(failure);
+                }
+            }
+            Purpose::Removal => {
+                let reusable = self.upkeep.cleaner.removals.on_done(common, io, &done);
+                if let Some(surplus) =
+                    reusable.and_then(|file| self.segments.preparer.offer_spare(file))
+                {
+                    common.discard_spare(io, surplus);
+                }
+                if self.upkeep.cleaner.is_idle() {
+                    self.upkeep.tick_before(io.now.monotonic);
                 }
             }
             Purpose::CloseSpare(sequence) => {
@@ -294,8 +316,10 @@ impl Log {
             (&mut self.tail, &mut self.segments, &mut self.partitions);
         self.writer.advance_durable(&mut self.common, io, tail, segments, partitions);
         if self.common.config.replicated {
-            self.advance_replica();
-        } else if self.replica.epoch_started && self.tail.durable_end == self.tail.next_lsn {
+            return self.advance_replica();
+        }
+        self.advance_committed();
+        if self.replica.epoch_started && self.tail.durable_end == self.tail.next_lsn {
             self.announce_recovered(true);
         }
     }
@@ -330,12 +354,14 @@ impl Log {
             return None;
         }
         let scrub = self.damage.scrub.deadline(&self.common, &self.segments);
+        let has_data = !self.segments.sealed.is_empty()
+            || self.segments.active.as_ref().is_some_and(|active| active.has_batches());
+        let is_kept_up = self.state == State::Running || !self.common.config.replicated;
         let deadlines = [
             self.writer.padding_due,
             self.writer.open.as_ref().and_then(|commit| commit.linger_until),
             self.segments.preparer.backoff_until(),
-            // Retention never drops the active segment, so it needs no deadline while there is no other.
-            self.retention.deadline().filter(|_| !self.segments.sealed.is_empty()),
+            (has_data && is_kept_up).then(|| self.upkeep.deadline()),
             scrub.filter(|_| self.state == State::Running),
         ];
         deadlines.into_iter().flatten().min()
@@ -371,7 +397,7 @@ impl Log {
         }
         let (durable_end, pipeline) = (self.tail.durable_end, &self.writer.pipeline);
         self.segments.advance_footer(&mut self.common, io, durable_end, pipeline);
-        self.advance_retention(io);
+        self.advance_upkeep(io);
         if self.writer.is_padding_due(&self.common, io.now.monotonic) {
             self.write_padding(io);
         }
@@ -393,9 +419,10 @@ impl Log {
         }
     }
 
-    /// Deletes a partition for good. Its data goes with the segments that hold it.
+    /// Deletes a partition for good. The cleaner frees its space.
     pub fn delete_partition(&mut self, partition: PartitionId) {
         self.partitions.delete(partition);
+        self.set_compaction(partition, None);
     }
 
     /// False during recovery, and forever if it failed. The bounds of partitions are not reliable then, and reads fail.
@@ -449,7 +476,7 @@ impl Log {
     /// The shard no longer needs to replay entries below this LSN: a durable checkpoint replaces them. Until the first
     /// call, retention keeps all entries that the shard replays.
     pub fn set_needed_from(&mut self, lsn: Lsn) {
-        self.retention.needed_from = self.retention.needed_from.max(lsn);
+        self.upkeep.cleaner.needed_from = self.upkeep.cleaner.needed_from.max(lsn);
     }
 
     /// Another log in the same data directory has failed, so this one takes no more writes either.
@@ -568,6 +595,7 @@ impl Log {
             None => self.segments.sealed.drain(..).map(|sealed| sealed.file).collect(),
         };
         files.extend(self.segments.take_open_files());
+        files.extend(self.upkeep.cleaner.abandon(io.memory));
         for file in files {
             self.common.order(io, Purpose::Close, DiskOrder::Close { file });
         }
@@ -577,5 +605,12 @@ impl Log {
 /// True for entries whose meaning only the shard knows. Recovery replays them to the shard.
 fn is_replayed_to_shard(header: &EntryHeader) -> bool {
     !header.is_local()
-        && !matches!(header.kind, EntryKind::Batch | EntryKind::EpochStart | EntryKind::LogStart)
+        && !matches!(
+            header.kind,
+            EntryKind::Batch
+                | EntryKind::EpochStart
+                | EntryKind::LogStart
+                | EntryKind::Gap
+                | EntryKind::LaneCheckpoint
+        )
 }

@@ -2,11 +2,13 @@
 //! index in the list that never changes in the life of the process.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
 use super::config::Retention;
 use super::event::PartitionBounds;
+use crate::planted::{Bug, is_planted};
 
 /// A batch in the tail cache: offsets from `base` up to `next`, and its place in a commit.
 #[derive(Clone, Copy, Debug)]
@@ -28,12 +30,41 @@ pub struct CachedEntry {
 pub struct ActivePart {
     pub stamp: u64,
     pub first_offset: u64,
+    pub next_offset: u64,
     pub bytes: u64,
     pub time_max: i64,
     /// Latest point in the segment's list. Each point names the one before.
     pub last_point: u32,
     pub points: u32,
     pub bytes_since_point: u64,
+    /// Append time of the batch at the latest point.
+    pub point_time: i64,
+}
+
+/// Summary of a partition's data in a sealed segment: offsets from `first` up to `next`, stored bytes, latest append
+/// time.
+#[derive(Clone, Copy, Debug)]
+pub struct Part {
+    pub partition: PartitionId,
+    pub first: u64,
+    pub next: u64,
+    pub bytes: u64,
+    /// Share of `bytes` below the log start, when that was last counted.
+    pub expired_bytes: u64,
+    pub time_max: i64,
+}
+
+/// How much of a partition has expired.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Expiry {
+    /// Expired bytes in sealed segments.
+    pub bytes: u64,
+    /// [`Partition::expired_end`] when they were counted.
+    pub counted_end: u64,
+    /// No segment below this sequence has live batches of the partition.
+    pub first_sequence: u64,
+    /// Time of the oldest live batches, in ms since the Unix epoch. `None`: not looked up.
+    pub oldest_time: Option<i64>,
 }
 
 #[derive(Debug)]
@@ -54,6 +85,7 @@ pub struct Partition {
     /// The newest entries, without a gap up to `next_offset`.
     pub cached: VecDeque<CachedEntry>,
     pub active: ActivePart,
+    pub expiry: Expiry,
 }
 
 impl Partition {
@@ -70,12 +102,31 @@ impl Partition {
             bytes: 0,
             cached: VecDeque::new(),
             active: ActivePart::default(),
+            expiry: Expiry::default(),
         }
     }
 
     /// True if the partition is deleted and its last byte was dropped.
     pub fn is_gone(&self) -> bool {
         self.deleted && self.bytes == 0
+    }
+
+    /// No consumer may read below this offset any more.
+    pub fn expired_end(&self) -> u64 {
+        match self.deleted {
+            true => u64::MAX,
+            false if is_planted(Bug::CleanedBeforeCommit) => {
+                self.log_start.max(self.log_start_announced).0
+            }
+            false => self.log_start.0,
+        }
+    }
+
+    /// Estimates the expired bytes of batches with these offsets and `bytes`. Exact if none or all have expired.
+    pub fn expired_share(&self, offsets: Range<u64>, bytes: u64) -> u64 {
+        let expired = self.expired_end().min(offsets.end).saturating_sub(offsets.start);
+        (u128::from(bytes) * u128::from(expired)
+            / u128::from(offsets.end.saturating_sub(offsets.start).max(1))) as u64
     }
 
     pub fn bounds(&self) -> PartitionBounds {
@@ -139,10 +190,18 @@ impl Partitions {
     }
 
     /// Subtracts the partition's bytes in a segment that was dropped.
-    pub fn drop_bytes(&mut self, id: PartitionId, bytes: u64) {
-        if let Some(at) = self.find(id) {
-            self.change(at, |partition| partition.bytes = partition.bytes.saturating_sub(bytes));
+    pub fn drop_part(&mut self, part: &Part) {
+        if let Some(at) = self.find(part.partition) {
+            self.change(at, |partition| {
+                partition.bytes = partition.bytes.saturating_sub(part.bytes);
+                partition.expiry.bytes -= part.expired_bytes;
+            });
         }
+    }
+
+    /// Has the age of each partition looked up again, since the clock may have jumped.
+    pub fn forget_ages(&mut self) {
+        self.list.iter_mut().for_each(|partition| partition.expiry.oldest_time = None);
     }
 
     /// Adds the bytes of an appended entry.
@@ -159,11 +218,17 @@ impl Partitions {
 
     /// Returns the partition, and adds it if it is new.
     pub fn ensure(&mut self, id: PartitionId) -> &mut Partition {
+        let at = self.ensure_at(id);
+        &mut self.list[at as usize]
+    }
+
+    /// As [`Self::ensure`], but returns the index.
+    pub fn ensure_at(&mut self, id: PartitionId) -> u32 {
         let next = self.list.len() as u32;
         let at = *self.by_id.entry(id).or_insert(next);
         if at == next {
             self.list.push(Partition::new(id));
         }
-        &mut self.list[at as usize]
+        at
     }
 }

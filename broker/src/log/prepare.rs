@@ -243,6 +243,21 @@ impl Preparer {
         (self.spares.len() > SPARES_MAX).then(|| self.spares.remove(0))
     }
 
+    pub fn has_spares(&self) -> bool {
+        !self.spares.is_empty()
+    }
+
+    /// Hands over the spare files, to be removed.
+    pub fn take_spares(&mut self) -> impl Iterator<Item = Spare> {
+        self.spares.drain(..)
+    }
+
+    /// Bytes of the next segment and of the spare files.
+    pub fn file_bytes(&self) -> u64 {
+        let next = if self.is_ready() { self.next.file_bytes } else { 0 };
+        next + self.spares.iter().map(|spare| spare.file_bytes).sum::<u64>()
+    }
+
     /// Hands over all open files, to be closed. Only while no order is in flight.
     pub fn take_files(&mut self) -> impl Iterator<Item = FileId> {
         assert!(!self.in_flight);
@@ -367,6 +382,7 @@ impl Preparer {
                     epoch,
                     unreplaced,
                     file_bytes: self.next.file_bytes,
+                    replaces_through: None,
                 };
                 let slot = memory.allocate(COMMITS_START as usize);
                 header.write_blocks(memory.bytes_mut(slot));

@@ -22,11 +22,13 @@ use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId, Position};
 use super::append::ReserveAccess;
 use super::common::Common;
 use super::event::{AppendError, Appended, Body, CopyError, LogEvent, LogFailure, Resume};
-use super::format::{COMMITS_START, is_possible, log_start};
+use super::format::{COMMITS_START, checkpoint, is_possible, log_start};
 use super::partitions::Partitions;
 use super::producers::{KnownBatch, ProducerInfo};
+use super::retention::Retainer;
 use super::{Io, LOCAL_PARTITION, LaneSnapshot, Log, State};
 use crate::io::memory::{Memory, Piece};
+use crate::io::time::Monotonic;
 use crate::limits::{FRAME_BYTES_HARD, REPLICATION_WINDOW_BYTES};
 use crate::planted::{Bug, is_planted};
 
@@ -34,21 +36,13 @@ use crate::planted::{Bug, is_planted};
 /// learned that the follower's disk is full. A follower that misses more leaves the reserve to other lanes.
 const COPIES_RESERVED_BYTES_MAX: u64 = 2 * REPLICATION_WINDOW_BYTES as u64;
 
-/// A change of a partition that takes effect when the entry with this LSN is committed.
+/// A batch of `bytes` that waits for its commit. Then the high watermark of the partition with index `at` advances to `next`.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Uncommitted {
-    /// The high watermark of the partition with index `at` advances to `next`. `bytes`: size of the entry.
-    End { lsn: Lsn, at: u32, next: Offset, bytes: u32 },
-    /// The partition's log start advances to `start`.
-    Start { lsn: Lsn, at: u32, start: Offset },
-}
-
-impl Uncommitted {
-    fn lsn(self) -> Lsn {
-        match self {
-            Self::End { lsn, .. } | Self::Start { lsn, .. } => lsn,
-        }
-    }
+pub(super) struct Uncommitted {
+    pub lsn: Lsn,
+    pub at: u32,
+    pub next: Offset,
+    pub bytes: u32,
 }
 
 /// State of this replica within its lane. A lane with one copy uses only `epoch_started`.
@@ -66,7 +60,7 @@ pub struct ReplicaState {
     pub committed: Lsn,
     /// End of the log when recovery was done. Entries below it may still be uncommitted, and then be truncated.
     pub recovered_end: Lsn,
-    /// High watermarks and log starts that take effect when their entry is committed, in the order of LSNs.
+    /// High watermarks that take effect when their entry is committed, in the order of LSNs.
     pub(super) uncommitted: VecDeque<Uncommitted>,
     /// Partitions with newly committed entries, and the bytes of those entries: wakes consumers that wait at this
     /// follower. `None` until one has waited.
@@ -75,32 +69,35 @@ pub struct ReplicaState {
 
 impl ReplicaState {
     /// Applies everything that takes effect with the entries below `end`.
-    fn advance_committed(&mut self, common: &mut Common, partitions: &mut Partitions, end: Lsn) {
-        while let Some(next) = self.uncommitted.pop_front_if(|next| next.lsn() < end) {
-            let (at, bytes) = match next {
-                Uncommitted::End { at, next, bytes, .. } => {
-                    let partition = &mut partitions.list[at as usize];
-                    partition.committed_end = partition.committed_end.max(next);
-                    (at, bytes)
-                }
-                Uncommitted::Start { at, start, .. } => {
-                    let partition = &mut partitions.list[at as usize];
-                    partition.log_start = partition.log_start.max(start);
-                    partition.committed_end = partition.committed_end.max(start);
-                    common.counters.log_starts_moved += 1;
-                    common.events.push_back(LogEvent::LogStartMoved);
-                    (at, u32::MAX)
-                }
-            };
-            // A leader learns of new records from its own acknowledgments.
-            if !self.epoch_started {
-                self.note_newly_committed(partitions.list[at as usize].id, bytes);
+    fn advance_committed(
+        &mut self,
+        common: &mut Common,
+        partitions: &mut Partitions,
+        retention: &mut Retainer,
+        end: Lsn,
+    ) {
+        while let Some(batch) = self.uncommitted.pop_front_if(|batch| batch.lsn < end) {
+            let partition = &mut partitions.list[batch.at as usize];
+            partition.committed_end = partition.committed_end.max(batch.next);
+            self.note_newly_committed(partition.id, batch.bytes);
+        }
+        while let Some(starts) = retention.pop_committed(end) {
+            for (id, start) in starts {
+                let partition = partitions.ensure(id);
+                partition.log_start = partition.log_start.max(start);
+                partition.committed_end = partition.committed_end.max(start);
+                common.counters.log_starts_moved += 1;
+                self.note_newly_committed(id, u32::MAX);
             }
+            common.events.push_back(LogEvent::LogStartMoved);
         }
     }
 
     fn note_newly_committed(&mut self, partition: PartitionId, bytes: u32) {
-        let Some(list) = &mut self.newly_committed else { return };
+        // A leader learns of new records from its own acknowledgments.
+        let Some(list) = self.newly_committed.as_mut().filter(|_| !self.epoch_started) else {
+            return;
+        };
         match list.last_mut().filter(|(last, _)| *last == partition) {
             Some((_, sum)) => *sum = sum.saturating_add(bytes),
             None => list.push((partition, bytes)),
@@ -159,7 +156,7 @@ impl Log {
             partition.committed_end = partition.log_start;
             if next > partition.log_start {
                 let bytes = u32::MAX;
-                self.replica.uncommitted.push_back(Uncommitted::End { lsn, at, next, bytes });
+                self.replica.uncommitted.push_back(Uncommitted { lsn, at, next, bytes });
             }
         }
         if let Some(resume) = resume {
@@ -205,9 +202,17 @@ impl Log {
         self.advance_committed();
     }
 
-    fn advance_committed(&mut self) {
-        let end = self.committed_end();
-        self.replica.advance_committed(&mut self.common, &mut self.partitions, end);
+    pub(super) fn advance_committed(&mut self) {
+        let (end, moved) = (self.committed_end(), self.common.counters.log_starts_moved);
+        self.replica.advance_committed(
+            &mut self.common,
+            &mut self.partitions,
+            &mut self.upkeep.retention,
+            end,
+        );
+        if self.common.counters.log_starts_moved > moved {
+            self.upkeep.tick_before(Monotonic(0));
+        }
     }
 
     /// Begins to collect the partitions with newly committed entries: a consumer waits for records at this follower.
@@ -375,7 +380,11 @@ impl Log {
         piece: Piece,
         may_use_reserve: bool,
     ) -> Result<u32, CopyError> {
-        let header = EntryHeader::decode(io.memory.piece(piece)).map_err(CopyError::Entry)?;
+        let mut header = EntryHeader::decode(io.memory.piece(piece)).map_err(CopyError::Entry)?;
+        if header.lsns().contains(&self.tail.next_lsn) {
+            // This log may end inside a gap of the leader's.
+            header.lsn = self.tail.next_lsn;
+        }
         let bytes = header.entry_bytes();
         if bytes > piece.len as usize {
             let have = piece.len as usize;
@@ -423,7 +432,10 @@ impl Log {
         self.tail.next_lsn = header.next_lsn();
         self.tail.epoch = header.epoch;
         self.tail.epochs.note(header.epoch, header.lsn);
-        self.tail.append_time = self.tail.append_time.max(header.append_time);
+        match header.kind {
+            EntryKind::Gap => self.common.counters.gaps_copied += 1,
+            _ => self.tail.append_time = header.append_time,
+        }
         self.common.counters.entries_copied += 1;
         if self.segments.active.as_ref().is_some_and(|active| active.is_reserved) {
             self.segments.reserved_bytes += bytes as u64;
@@ -444,7 +456,15 @@ impl Log {
                     self.producers.record(&info, known);
                 }
             }
-            EntryKind::LogStart => self.note_log_starts(&header, body),
+            EntryKind::LogStart => {
+                let starts = log_start::decode(body).into_iter().flatten().collect();
+                self.upkeep.retention.on_appended(&mut self.partitions, header.lsn, starts);
+            }
+            EntryKind::LaneCheckpoint => {
+                if let Some(image) = checkpoint::decode(body) {
+                    self.install_lane_checkpoint(header.lsn, image);
+                }
+            }
             _ => {}
         }
         Ok(bytes as u32)
@@ -475,35 +495,15 @@ impl Log {
     /// Index of the batch's partition, which is added if it is new here.
     fn place_of_copy(&mut self, header: &EntryHeader) -> Result<u32, CopyError> {
         let (partition, found) = (header.partition, header.base_offset);
-        let state = self.partitions.ensure(partition);
+        let at = self.partitions.ensure_at(partition);
+        let state = &self.partitions.list[at as usize];
         let expected = state.next_offset;
-        // The tail cache relies on entries without gaps. Without cached entries a gap is allowed: the leader has
-        // dropped the records before this batch.
-        let is_next = found == expected || found > expected && state.cached.is_empty();
+        // Offsets jump only behind a gap. One may have come before the cached entries, or before this start.
+        let may_jump = state.cached.is_empty() || self.common.counters.gaps_copied > 0;
+        let is_next = found == expected || found > expected && may_jump;
         if !is_next {
             return Err(CopyError::Offset { partition, expected, found });
         }
-        if state.bytes == 0 && expected == Offset(0) && found > expected {
-            state.log_start = found;
-            state.committed_end = found;
-        }
-        let place = self.partitions.find(partition);
-        Ok(place.expect("just made known"))
-    }
-
-    /// Notes the log starts that the leader has moved. They take effect here when the entry is committed.
-    fn note_log_starts(&mut self, header: &EntryHeader, body: &[u8]) {
-        for (partition, start) in log_start::decode(body).into_iter().flatten() {
-            let state = self.partitions.ensure(partition);
-            state.log_start_announced = state.log_start_announced.max(start);
-            state.next_offset = state.next_offset.max(start);
-            if let Some(at) = self.partitions.find(partition) {
-                self.replica.uncommitted.push_back(Uncommitted::Start {
-                    lsn: header.lsn,
-                    at,
-                    start,
-                });
-            }
-        }
+        Ok(at)
     }
 }

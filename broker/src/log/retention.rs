@@ -1,272 +1,233 @@
-//! Deletes expired data: whole segments, oldest first. The new log starts are committed as an entry before the file is
-//! removed. A file that is being read stays.
+//! Moves log starts: by age, by size, and on request. The leader appends the new starts as an entry, and every replica
+//! applies them when that entry is committed. No file is touched here: `clean` gives the space back later.
 //!
-//! `decide → LogStart entry → committed → Remove, or Rename to a spare → SyncFolder → decide …`
+//! Ages come from the index, which has a point for every two seconds of a partition. So a log start moves in time,
+//! wherever segments end and whatever else is in them.
+
+use std::collections::{BTreeMap, VecDeque};
 
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
+use super::Io;
+use super::clock::corrected_time;
 use super::common::{Common, Purpose};
-use super::damage::Damage;
-use super::event::LogFailure;
-use super::flush::Pipeline;
-use super::format::{COMMITS_START, name};
-use super::partitions::Partitions;
-use super::prepare::Spare;
-use super::read::Reads;
-use super::replica::ReplicaState;
-use super::segment::{Part, SealedSegment};
+use super::format::blocks;
+use super::format::footer::{self, IndexPoint, SegmentIndex};
+use super::format::upkeep::ClockStep;
+use super::partitions::{Partition, Partitions};
+use super::segment::IndexLocation;
 use super::segments::Segments;
-use super::{Io, LogConfig};
 use crate::io::disk::{DiskDone, DiskOrder};
-use crate::io::memory::Memory;
-use crate::io::time::{Monotonic, Now};
+use crate::io::memory::{Memory, Slot};
 use crate::planted::{Bug, is_planted};
 
-/// Decides which segments are dropped, and removes their files.
+pub type LogStarts = Vec<(PartitionId, Offset)>;
+
 #[derive(Debug, Default)]
 pub struct Retainer {
-    step: Step,
-    /// When to look at the oldest segment again.
-    next_at: Option<Monotonic>,
-    /// Entries from this LSN on must be kept for the shard. See [`super::Log::set_needed_from`].
-    pub needed_from: Lsn,
+    /// Log starts for the leader's next entry.
+    wanted: BTreeMap<PartitionId, Offset>,
+    /// Appended log starts with the LSN of their entry, until it is committed.
+    uncommitted: VecDeque<(Lsn, LogStarts)>,
+    footer: Footer,
 }
 
-#[derive(Clone, Copy, Default, Debug)]
-enum Step {
+/// The footer in which the oldest records of some partitions are looked up.
+#[derive(Debug, Default)]
+enum Footer {
     #[default]
-    Idle,
-    /// The new log starts are in the entry with this LSN, which is not committed yet.
-    Announced(Lsn),
-    /// The segment is no longer in the list, and its file is being removed.
-    Removing(Removal),
+    None,
+    Reading {
+        sequence: u64,
+        slot: Slot,
+    },
+    /// The index is empty if the footer is unreadable.
+    Read {
+        nonce: u64,
+        index: SegmentIndex,
+    },
 }
 
-/// The removal of one segment file.
-#[derive(Clone, Copy, Debug)]
-struct Removal {
-    spare: Spare,
-    step: RemovalStep,
-    /// The file is renamed and reused, not deleted.
-    is_reused: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum RemovalStep {
-    Closing,
-    Renaming,
-    Removing,
-    Syncing,
-}
-
-/// The next step of the log.
-pub enum Decision {
-    /// Drop the segment with this index.
-    Drop(usize),
-    /// Append an entry with these log starts. Then [`Retainer::on_announced`].
-    MoveLogStarts(Vec<(PartitionId, Offset)>),
-    /// The log starts are committed: apply them, then drop the oldest segment.
-    ApplyLogStarts,
-}
-
-/// The parts of the log on which the decision depends.
-pub struct RetentionView<'a> {
-    pub config: &'a LogConfig,
-    pub segments: &'a Segments,
-    pub partitions: &'a Partitions,
-    pub pipeline: &'a Pipeline,
-    pub reads: &'a Reads,
-    pub damage: &'a Damage,
-    pub replica: &'a ReplicaState,
-    pub committed_end: Lsn,
-    pub now: Now,
-}
-
-impl RetentionView<'_> {
-    /// True if a read or a repair uses the file of this segment.
-    fn is_in_use(&self, sequence: u64) -> bool {
-        self.reads.is_reading(sequence) || self.damage.is_rewriting(sequence)
-    }
-
-    /// True if the oldest segment has to stay, whatever its age.
-    fn is_pinned(&self, oldest: &SealedSegment, needed_from: Lsn) -> bool {
-        // The active segment's checkpoint must be durable before an older one is dropped.
-        let active = self.segments.active.as_ref();
-        let has_checkpoint = active.is_some_and(|active| active.durable_position > COMMITS_START);
-        self.is_in_use(oldest.sequence)
-            || self.segments.is_writing_footer(oldest.sequence)
-            || oldest.end_lsn > self.committed_end
-            || self.pipeline.is_in_flight(oldest.file)
-            || !has_checkpoint
-            || oldest.replay_end > needed_from.0
-    }
-
-    /// Only a leader moves log starts, and so decides what expires.
-    fn is_follower(&self) -> bool {
-        self.config.replicated && !self.replica.epoch_started
-    }
-
-    fn is_expired(&self, part: &Part) -> bool {
-        let Some(partition) = self.partitions.get(part.partition) else { return false };
-        if partition.deleted || part.next <= partition.log_start.0 {
-            return true;
-        }
-        let Some(retention) = partition.retention else { return false };
-        if self.is_follower() {
-            return false;
-        }
-        let age = self.now.wall.0.saturating_sub(part.time_max);
-        let is_too_old =
-            retention.age_ms.is_some_and(|max| age > i64::try_from(max).unwrap_or(i64::MAX));
-        let others = partition.bytes.saturating_sub(part.bytes);
-        is_too_old || retention.bytes.is_some_and(|kept| others >= kept)
-    }
-
-    /// The partition's new log start after this segment is dropped, if that moves it.
-    fn moved_start(&self, part: &Part) -> Option<(PartitionId, Offset)> {
-        let partition = self.partitions.get(part.partition)?;
-        (partition.log_start.0 < part.next).then_some((part.partition, Offset(part.next)))
-    }
+/// The lane's time, in ms since the Unix epoch, and the jumps that it has made.
+#[derive(Clone, Copy)]
+pub struct LaneTime<'a> {
+    pub now: i64,
+    pub steps: &'a [ClockStep],
 }
 
 impl Retainer {
-    /// When [`Self::advance`] has something to do, if only time passes.
-    pub fn deadline(&self) -> Option<Monotonic> {
-        self.next_at.filter(|_| matches!(self.step, Step::Idle))
-    }
-
-    /// Looks at the oldest segment at this time.
-    pub fn look_at(&mut self, at: Monotonic) {
-        self.next_at = Some(at);
-    }
-
-    /// Looks at the oldest segment at this time, or earlier if that was planned.
-    pub fn look_before(&mut self, at: Monotonic) {
-        self.next_at = self.next_at.map(|next| next.min(at));
-    }
-
-    /// Says what to do next, if there is anything.
-    pub fn advance(&mut self, view: &RetentionView<'_>) -> Option<Decision> {
-        let now = view.now.monotonic;
-        match self.step {
-            Step::Idle if self.next_at.is_some_and(|at| now >= at) => {
-                self.next_at = Some(now + view.config.retention_every);
-                self.decide(view)
-            }
-            Step::Announced(lsn) if view.committed_end > lsn => {
-                self.step = Step::Idle;
-                Some(Decision::ApplyLogStarts)
-            }
-            _ => None,
+    /// Asks for a log start of at least `start`, which is limited to the high watermark.
+    pub fn request(&mut self, partition: &Partition, start: Offset) {
+        let start = start.min(partition.committed_end);
+        if start > self.start_of(partition) {
+            self.wanted.insert(partition.id, start);
         }
     }
 
-    fn decide(&self, view: &RetentionView<'_>) -> Option<Decision> {
-        let sealed = &view.segments.sealed;
-        // A segment without commits, prepared before the last start, can go at any time.
-        if let Some(at) = sealed.iter().position(|sealed| sealed.is_unused) {
-            return Some(Decision::Drop(at));
+    /// The log start after everything that is decided has been committed.
+    fn start_of(&self, partition: &Partition) -> Offset {
+        let wanted = self.wanted.get(&partition.id).copied().unwrap_or_default();
+        wanted.max(partition.log_start).max(partition.log_start_announced)
+    }
+
+    /// The log starts to append now. One entry is in flight at a time.
+    pub fn due(&self) -> Option<LogStarts> {
+        let is_ready = self.uncommitted.is_empty() && matches!(self.footer, Footer::None);
+        let starts = self.wanted.iter().map(|(partition, start)| (*partition, *start));
+        (is_ready && !self.wanted.is_empty()).then(|| starts.collect())
+    }
+
+    /// Drops the wanted log starts: they are appended, or this replica does not lead.
+    pub fn clear_wanted(&mut self) {
+        self.wanted.clear();
+    }
+
+    /// An entry with these log starts was appended, or copied from the leader.
+    pub fn on_appended(&mut self, partitions: &mut Partitions, lsn: Lsn, starts: LogStarts) {
+        for (partition, start) in &starts {
+            let partition = partitions.ensure(*partition);
+            partition.log_start_announced = partition.log_start_announced.max(*start);
+            partition.next_offset = partition.next_offset.max(*start);
         }
-        if view.committed_end < view.replica.recovered_end {
+        if !starts.is_empty() {
+            self.uncommitted.push_back((lsn, starts));
+        }
+    }
+
+    /// Returns the log starts of the next entry below `committed_end`.
+    pub fn pop_committed(&mut self, committed_end: Lsn) -> Option<LogStarts> {
+        self.uncommitted.pop_front_if(|(lsn, _)| *lsn < committed_end).map(|(_, starts)| starts)
+    }
+
+    pub fn is_reading(&self, segment: u64) -> bool {
+        matches!(self.footer, Footer::Reading { sequence, .. } if sequence == segment)
+    }
+
+    /// Finds the records that have expired. May order the read of a footer, and is called again after it.
+    pub fn find_expired<M: Memory>(
+        &mut self,
+        common: &mut Common,
+        io: &mut Io<'_, M>,
+        segments: &Segments,
+        partitions: &mut Partitions,
+        time: LaneTime<'_>,
+    ) {
+        if matches!(self.footer, Footer::Reading { .. }) {
+            return;
+        }
+        let footer = std::mem::take(&mut self.footer);
+        let mut needed = u64::MAX;
+        for partition in &mut partitions.list {
+            let has_records = !partition.deleted && partition.log_start < partition.committed_end;
+            let Some(retention) = partition.retention.filter(|_| has_records) else { continue };
+            if let Some(bytes) = retention.bytes {
+                self.expire_by_size(segments, partition, bytes);
+            }
+            if let Some(age_ms) = retention.age_ms {
+                let sequence = self.expire_by_age(segments, &footer, partition, age_ms, time);
+                needed = needed.min(sequence.unwrap_or(needed));
+            }
+        }
+        if let Some(sealed) = segments.find_sealed(needed)
+            && let IndexLocation::Footer(trailer) = &sealed.index_location
+        {
+            let (position, len) = (trailer.image_position, blocks(trailer.image_bytes) as u32);
+            let (file, slot) = (sealed.file, io.memory.allocate(len as usize));
+            self.footer = Footer::Reading { sequence: needed, slot };
+            common.order(io, Purpose::Retention, DiskOrder::Read { file, position, slot, len });
+        }
+    }
+
+    pub fn on_footer_read(
+        &mut self,
+        memory: &mut impl Memory,
+        segments: &Segments,
+        done: &DiskDone,
+    ) {
+        let Footer::Reading { sequence, slot } = std::mem::take(&mut self.footer) else { return };
+        if let Some(sealed) = segments.find_sealed(sequence)
+            && let IndexLocation::Footer(trailer) = &sealed.index_location
+        {
+            let image = &memory.bytes(slot)[..trailer.image_bytes as usize];
+            let index = match done {
+                DiskDone::Failed(_) => None,
+                _ => footer::decode(trailer, image, sealed.file_bytes),
+            };
+            self.footer = Footer::Read { nonce: sealed.nonce, index: index.unwrap_or_default() };
+        }
+        memory.release(slot);
+    }
+
+    /// The partition's batches in a sealed segment expire together, once the later ones have `kept` bytes.
+    fn expire_by_size(&mut self, segments: &Segments, partition: &Partition, kept: u64) {
+        let mut rest = partition.bytes.saturating_sub(partition.expiry.bytes);
+        if rest <= kept {
+            return;
+        }
+        for (_, part) in segments.parts_from(partition) {
+            rest = rest.saturating_sub(part.bytes - part.expired_bytes);
+            if rest < kept && !is_planted(Bug::RetentionTooEager) {
+                return;
+            }
+            self.request(partition, Offset(part.next));
+        }
+    }
+
+    /// Returns the sequence of a segment whose footer has to be read before more can expire.
+    fn expire_by_age(
+        &mut self,
+        segments: &Segments,
+        footer: &Footer,
+        partition: &mut Partition,
+        age_ms: u64,
+        time: LaneTime<'_>,
+    ) -> Option<u64> {
+        let cutoff = time.now.saturating_sub_unsigned(age_ms);
+        // Records may stay a tenth of their retention longer, from 5 s to a minute. Using some of it saves entries.
+        let delay_ms = (age_ms / 10).min(60_000).saturating_sub(5_000) / 3;
+        if partition.expiry.oldest_time >= Some(cutoff.saturating_sub_unsigned(delay_ms)) {
             return None;
         }
-        let oldest = sealed.front()?;
-        let is_expired = |part: &Part| view.is_expired(part);
-        // The first segment of a replicated log stays as long as the next one with batches: a log that still has all
-        // its batches can send them to a new follower without a snapshot.
-        if view.config.replicated && oldest.parts.is_empty() && oldest.first_lsn == Lsn(0) {
-            let next = sealed.iter().find(|sealed| !sealed.parts.is_empty())?;
-            if !next.parts.iter().all(is_expired) {
+        for (sealed, part) in segments.parts_from(partition) {
+            if part.next <= self.start_of(partition).0 {
+                continue;
+            }
+            let index = match (&sealed.index, footer) {
+                (Some(index), _) => index,
+                (None, Footer::Read { nonce, index }) if *nonce == sealed.nonce => index,
+                (None, _) => return Some(sealed.sequence),
+            };
+            let (offset, lsn) = (part.first, sealed.first_lsn.0);
+            let whole = [IndexPoint { offset, lsn, position: 0, time: part.time_max }];
+            let points = index.find(partition.id.0).map_or(&whole[..], |it| index.points_of(it));
+            if !self.expire_points(partition, points, part.next, cutoff, time) {
                 return None;
             }
         }
-        if view.is_pinned(oldest, self.needed_from) {
-            return None;
-        }
-        let is_whole_expired = match is_planted(Bug::RetentionTooEager) {
-            true => oldest.parts.iter().any(is_expired),
-            false => oldest.parts.iter().all(is_expired),
-        };
-        if !is_whole_expired {
-            return None;
-        }
-        let starts: Vec<_> =
-            oldest.parts.iter().filter_map(|part| view.moved_start(part)).collect();
-        if starts.is_empty() {
-            return Some(Decision::Drop(0));
-        }
-        // A follower receives the log starts from its leader. An entry of its own would take the LSN of the leader's
-        // next one.
-        let may_append = !view.is_follower() || is_planted(Bug::FollowerAppendsLogStarts);
-        may_append.then_some(Decision::MoveLogStarts(starts))
-    }
-
-    /// The new log starts were appended.
-    pub fn on_announced(&mut self, lsn: Lsn) {
-        self.step = Step::Announced(lsn);
-    }
-
-    /// Removes the file of a segment that is no longer in the list. `reusable_bytes`: a file of this size is worth
-    /// keeping.
-    pub fn remove<M: Memory>(
-        &mut self,
-        common: &mut Common,
-        io: &mut Io<'_, M>,
-        sealed: &SealedSegment,
-        reusable_bytes: u64,
-    ) {
-        let SealedSegment { sequence, file, file_bytes, .. } = *sealed;
-        let is_reused = file_bytes >= reusable_bytes;
-        let step = if is_reused { RemovalStep::Renaming } else { RemovalStep::Closing };
-        let spare = Spare { sequence, file, file_bytes };
-        self.order(common, io, Removal { spare, step, is_reused });
-    }
-
-    fn order<M: Memory>(&mut self, common: &mut Common, io: &mut Io<'_, M>, removal: Removal) {
-        let (directory, lane) = (common.config.directory, common.config.lane);
-        let Spare { sequence, file, .. } = removal.spare;
-        let order = match removal.step {
-            RemovalStep::Closing => DiskOrder::Close { file },
-            RemovalStep::Renaming => {
-                DiskOrder::Rename { file, to: name::preparation(directory, lane, sequence) }
-            }
-            RemovalStep::Removing => {
-                DiskOrder::Remove { place: name::segment(directory, lane, sequence) }
-            }
-            RemovalStep::Syncing => DiskOrder::SyncFolder { place: name::folder(directory, lane) },
-        };
-        self.step = Step::Removing(removal);
-        common.order(io, Purpose::Retention, order);
-    }
-
-    /// A disk order of the removal is complete. Returns a file that may be reused.
-    pub fn on_done<M: Memory>(
-        &mut self,
-        common: &mut Common,
-        io: &mut Io<'_, M>,
-        done: &DiskDone,
-    ) -> Option<Spare> {
-        let Step::Removing(removal) = self.step else {
-            unreachable!("only the removal of a segment gives orders");
-        };
-        if matches!(done, DiskDone::Failed(_)) {
-            // The old name may still exist, so nothing may be written to the file.
-            common.fail(LogFailure::Write);
-            return None;
-        }
-        let step = match removal.step {
-            RemovalStep::Closing => RemovalStep::Removing,
-            // The next segment is dropped only after this removal is durable, so that files disappear in the order of
-            // the log.
-            RemovalStep::Renaming | RemovalStep::Removing => RemovalStep::Syncing,
-            RemovalStep::Syncing => {
-                self.step = Step::Idle;
-                // The next segment may be due as well.
-                self.next_at = Some(Monotonic(0));
-                return removal.is_reused.then_some(removal.spare);
-            }
-        };
-        self.order(common, io, Removal { step, ..removal });
+        let active = segments.active.as_ref()?;
+        let part = active.active_part(partition)?;
+        self.expire_points(partition, &active.points_of(&part), part.next_offset, cutoff, time);
         None
+    }
+
+    /// Expires the batches of these points, which end at the offset `end`. True if all are older than `cutoff`.
+    fn expire_points(
+        &mut self,
+        partition: &mut Partition,
+        points: &[IndexPoint],
+        end: u64,
+        cutoff: i64,
+        LaneTime { now, steps }: LaneTime<'_>,
+    ) -> bool {
+        let start = self.start_of(partition).0;
+        let first = points.partition_point(|point| point.offset <= start).saturating_sub(1);
+        let time_of = |point: &IndexPoint| corrected_time(steps, Lsn(point.lsn), point.time, now);
+        let expired = points[first..].iter().take_while(|point| time_of(point) < cutoff).count();
+        let oldest = points.get(first + expired);
+        if expired > 0 {
+            self.request(partition, Offset(oldest.map_or(end, |point| point.offset)));
+        }
+        partition.expiry.oldest_time = oldest.map(time_of);
+        oldest.is_none()
     }
 }

@@ -94,7 +94,13 @@ impl Scrub {
     }
 
     /// The read is done. Plans the next one.
-    pub fn on_read(&mut self, common: &mut Common, answer: LaneRead, now: Monotonic) {
+    pub fn on_read(
+        &mut self,
+        common: &mut Common,
+        segments: &Segments,
+        answer: LaneRead,
+        now: Monotonic,
+    ) {
         self.reading = None;
         let bytes = match answer {
             LaneRead::Ready { end, bytes } => {
@@ -103,7 +109,10 @@ impl Scrub {
             }
             LaneRead::Unreadable { lsn } => {
                 common.counters.scrub_corrupt_entries += 1;
-                self.next = lsn.max(self.next).next();
+                // A corrupt gap would be reported once for each of its LSNs. A repair checks the rest of the segment.
+                let rewritten =
+                    segments.sealed_with(lsn).filter(|it| it.replaces_through.is_some());
+                self.next = rewritten.map_or(lsn.max(self.next).next(), |it| it.end_lsn);
                 SCRUB_READ_BYTES
             }
             _ => SCRUB_READ_BYTES,

@@ -3,17 +3,29 @@
 
 use std::rc::Rc;
 
+use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Lsn, PartitionId};
 
 use super::epochs::Epochs;
 use super::format::COMMITS_START;
 use super::format::checkpoint::PartitionImage;
 use super::format::footer::{self, IndexPartition, IndexPoint, SegmentIndex, Trailer};
-use super::partitions::{ActivePart, Partition, Partitions};
+use super::partitions::{ActivePart, Part, Partition, Partitions};
 use crate::io::disk::FileId;
+use crate::io::time::Monotonic;
 
 /// Bytes of a partition between two of its points in the index.
 const POINT_EVERY_BYTES: u64 = 64 << 10;
+
+/// Time between two points of a partition, in ms, which is the precision of retention by age. It grows with the number
+/// of points in the segment, so that a footer stays below 16 MiB.
+const fn point_every_ms(points: usize) -> u64 {
+    match points {
+        0..100_000 => 2_000,
+        100_000..250_000 => 30_000,
+        _ => u64::MAX,
+    }
+}
 
 /// An index point that names the previous one of the same partition.
 #[derive(Clone, Copy, Debug)]
@@ -35,7 +47,8 @@ pub struct ActiveSegment {
     pub durable_position: u64,
     pub commits: u64,
     pub first_lsn: Lsn,
-    pub time_max: i64,
+    /// Append time of the last entry.
+    time_last: i64,
     /// Epoch of the last entry.
     pub epoch_last: u64,
     /// LSN after the last entry that is replayed to the shard. 0: there is none.
@@ -51,10 +64,24 @@ pub struct ActiveSegment {
 #[derive(Clone, Copy, Debug)]
 pub struct Indexed {
     pub base: u64,
+    pub next: u64,
     pub lsn: u64,
     pub position: u64,
     pub bytes: u64,
     pub time: i64,
+}
+
+impl Indexed {
+    pub fn of(header: &EntryHeader, position: u64) -> Self {
+        Self {
+            base: header.base_offset.0,
+            next: header.next_offset().0,
+            lsn: header.lsn.0,
+            position,
+            bytes: header.entry_bytes() as u64,
+            time: header.append_time,
+        }
+    }
 }
 
 impl ActiveSegment {
@@ -68,7 +95,7 @@ impl ActiveSegment {
             durable_position: COMMITS_START,
             commits: 0,
             first_lsn,
-            time_max: i64::MIN,
+            time_last: 0,
             epoch_last: 0,
             replay_end: 0,
             is_reserved: false,
@@ -82,6 +109,10 @@ impl ActiveSegment {
         self.points = room.points;
         self.touched = room.touched;
         self
+    }
+
+    pub fn has_batches(&self) -> bool {
+        !self.touched.is_empty()
     }
 
     fn stamp(&self) -> u64 {
@@ -103,16 +134,30 @@ impl ActiveSegment {
         )
     }
 
+    /// Notes time and epoch of the segment's next entry.
+    pub fn note(&mut self, header: &EntryHeader) {
+        self.epoch_last = self.epoch_last.max(header.epoch.0);
+        if header.kind != EntryKind::Gap {
+            self.time_last = header.append_time;
+        }
+    }
+
     /// Adds a batch to the index.
     pub fn index(&mut self, at: u32, partition: &mut Partition, entry: Indexed) {
         let stamp = self.stamp();
         let state = &mut partition.active;
         let is_first = state.stamp != stamp;
         if is_first {
-            *state = ActivePart { stamp, first_offset: entry.base, ..ActivePart::default() };
+            *state = ActivePart {
+                stamp,
+                first_offset: entry.base,
+                time_max: entry.time,
+                ..ActivePart::default()
+            };
             self.touched.push(at);
         }
-        if is_first || state.bytes_since_point >= POINT_EVERY_BYTES {
+        let is_later = entry.time.abs_diff(state.point_time) >= point_every_ms(self.points.len());
+        if is_first || is_later || state.bytes_since_point >= POINT_EVERY_BYTES {
             let point = IndexPoint {
                 offset: entry.base,
                 lsn: entry.lsn,
@@ -123,28 +168,30 @@ impl ActiveSegment {
             state.last_point = self.points.len() as u32;
             state.points += 1;
             state.bytes_since_point = 0;
+            state.point_time = entry.time;
             self.points.push(ChainedPoint { point, previous });
         }
         state.bytes += entry.bytes;
         state.bytes_since_point += entry.bytes;
-        state.time_max = entry.time;
+        state.next_offset = entry.next;
+        state.time_max = state.time_max.max(entry.time);
+        let point = &mut self.points[state.last_point as usize].point;
+        point.time = point.time.max(entry.time);
     }
 
-    /// Latest point of a partition for which `is_before` holds, or else its first point.
-    pub fn find_point(
-        &self,
-        state: &ActivePart,
-        is_before: impl Fn(&IndexPoint) -> bool,
-    ) -> Option<IndexPoint> {
-        let mut at = state.last_point;
-        for left in (0..state.points).rev() {
-            let chained = self.points.get(at as usize)?;
-            if left == 0 || is_before(&chained.point) {
-                return Some(chained.point);
-            }
-            at = chained.previous;
-        }
-        None
+    /// The points of a partition, latest first.
+    pub fn points_back(&self, state: &ActivePart) -> impl Iterator<Item = IndexPoint> {
+        let chain = std::iter::successors(self.points.get(state.last_point as usize), |it| {
+            self.points.get(it.previous as usize)
+        });
+        chain.take(state.points as usize).map(|chained| chained.point)
+    }
+
+    /// The points of a partition, in the order of offsets.
+    pub fn points_of(&self, state: &ActivePart) -> Vec<IndexPoint> {
+        let mut points: Vec<_> = self.points_back(state).collect();
+        points.reverse();
+        points
     }
 
     /// Latest point at or before an entry. A reader starts there to look for the entry.
@@ -153,19 +200,19 @@ impl ActiveSegment {
         Some(self.points.get(after.checked_sub(1)?)?.point)
     }
 
-    /// Seals the segment, with its index so far. Also returns the emptied lists, for the next segment.
-    pub fn seal(
-        mut self,
+    /// The index of the segment, if it ends at this LSN.
+    pub fn build_index(
+        &mut self,
         partitions: &Partitions,
         epochs: &Epochs,
         end_lsn: Lsn,
-    ) -> (SealedSegment, SparePoints) {
+    ) -> SegmentIndex {
         self.touched.sort_unstable_by_key(|at| partitions.list[*at as usize].id);
         let mut index = SegmentIndex {
             first_lsn: self.first_lsn.0,
             end_lsn: end_lsn.0,
             epoch_last: self.epoch_last,
-            time_max: self.time_max,
+            time_last: self.time_last,
             commits_end: self.position,
             replay_end: self.replay_end,
             partitions: Vec::with_capacity(self.touched.len()),
@@ -177,23 +224,29 @@ impl ActiveSegment {
             let partition = &partitions.list[*at as usize];
             let state = partition.active;
             let point_first = index.points.len();
-            let mut at = state.last_point;
-            for _ in 0..state.points {
-                let chained = self.points[at as usize];
-                index.points.push(chained.point);
-                at = chained.previous;
-            }
+            index.points.extend(self.points_back(&state));
             index.points[point_first..].reverse();
             index.partitions.push(IndexPartition {
                 partition: partition.id.0,
                 point_first: point_first as u32,
                 point_count: state.points,
                 first_offset: state.first_offset,
-                next_offset: partition.next_offset.0,
+                next_offset: state.next_offset,
                 bytes: state.bytes,
                 time_max: state.time_max,
             });
         }
+        index
+    }
+
+    /// Seals the segment, with its index so far. Also returns the emptied lists, for the next segment.
+    pub fn seal(
+        mut self,
+        partitions: &Partitions,
+        epochs: &Epochs,
+        end_lsn: Lsn,
+    ) -> (SealedSegment, SparePoints) {
+        let index = self.build_index(partitions, epochs, end_lsn);
         let sealed = SealedSegment::new(
             self.sequence,
             self.file,
@@ -229,6 +282,19 @@ pub fn states(partitions: &Partitions) -> Vec<PartitionImage> {
     partitions.list.iter().filter(is_kept).map(image).collect()
 }
 
+/// As [`states`], without the effects of uncommitted entries.
+pub fn committed_states(partitions: &Partitions) -> Vec<PartitionImage> {
+    let written = partitions.list.iter().filter(|it| !it.deleted && it.committed_end.0 > 0);
+    written
+        .map(|it| PartitionImage {
+            partition: it.id.0,
+            deleted: 0,
+            log_start: it.log_start.0,
+            next_offset: it.committed_end.0,
+        })
+        .collect()
+}
+
 /// Location of a sealed segment's index.
 #[derive(Clone, Debug)]
 pub enum IndexLocation {
@@ -237,22 +303,22 @@ pub enum IndexLocation {
     /// In memory, and never on disk: the footer has no room, or must not be written. The next recovery scans the
     /// segment.
     MemoryForGood,
+    /// As `MemoryForGood`, and the index may lack batches, since entries of the segment are lost.
+    Incomplete,
     /// In the footer on disk.
     Footer(Trailer),
 }
 
-/// Summary of a partition's data in a sealed segment: offsets from `first` up to `next`, stored bytes, latest append
-/// time.
+/// Whether the cleaner wants to rewrite a segment.
 #[derive(Clone, Copy, Debug)]
-pub struct Part {
-    pub partition: PartitionId,
-    pub first: u64,
-    pub next: u64,
-    pub bytes: u64,
-    pub time_max: i64,
+pub enum CleaningState {
+    NotWorthwhile,
+    WorthwhileSince(Monotonic),
+    /// A rewrite was given up.
+    RetryAt(Monotonic),
 }
 
-/// A segment that takes no more commits.
+/// A segment that takes no more commits. A flat summary of its header and footer, hence the many fields.
 #[derive(Debug)]
 pub struct SealedSegment {
     pub sequence: u64,
@@ -270,6 +336,12 @@ pub struct SealedSegment {
     pub index: Option<Rc<SegmentIndex>>,
     /// The segment was prepared and never used. It can be removed at any time.
     pub is_unused: bool,
+    /// Set if the cleaner wrote the segment: sequence of the last one that it replaces.
+    pub replaces_through: Option<u64>,
+    /// Sums of `bytes` and `expired_bytes` of all parts.
+    pub batch_bytes: u64,
+    pub expired_bytes: u64,
+    pub cleaning: CleaningState,
 }
 
 impl SealedSegment {
@@ -286,6 +358,7 @@ impl SealedSegment {
             first: entry.first_offset,
             next: entry.next_offset,
             bytes: entry.bytes,
+            expired_bytes: 0,
             time_max: entry.time_max,
         };
         let is_empty = index.commits_end == COMMITS_START;
@@ -300,6 +373,10 @@ impl SealedSegment {
             replay_end: index.replay_end,
             parts: index.partitions.iter().map(part).collect(),
             index_location,
+            replaces_through: None,
+            batch_bytes: index.partitions.iter().map(|part| part.bytes).sum(),
+            expired_bytes: 0,
+            cleaning: CleaningState::NotWorthwhile,
             index: Some(index),
             is_unused: is_empty,
         }
@@ -308,6 +385,32 @@ impl SealedSegment {
     /// True if the segment has no commits.
     pub fn is_empty(&self) -> bool {
         self.commits_end == COMMITS_START
+    }
+
+    pub fn last_sequence(&self) -> u64 {
+        self.replaces_through.unwrap_or(self.sequence)
+    }
+
+    /// True if no batch in the segment may be read any more.
+    pub fn is_expired(&self, partitions: &Partitions) -> bool {
+        self.parts.iter().all(|part| {
+            partitions.get(part.partition).is_some_and(|it| part.next <= it.expired_end())
+        })
+    }
+
+    /// Counts the expired bytes of a partition again. True if it has no live batches here.
+    pub fn count_expired(&mut self, partition: &mut Partition) -> bool {
+        let Ok(at) = self.parts.binary_search_by_key(&partition.id, |part| part.partition) else {
+            return true;
+        };
+        let part = &mut self.parts[at];
+        let more = partition
+            .expired_share(part.first..part.next, part.bytes)
+            .saturating_sub(part.expired_bytes);
+        part.expired_bytes += more;
+        self.expired_bytes += more;
+        partition.expiry.bytes += more;
+        part.next <= partition.expired_end()
     }
 
     pub fn find(&self, partition: PartitionId) -> Option<&Part> {

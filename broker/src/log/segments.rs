@@ -1,6 +1,7 @@
 //! The segments of the log: the active one, the sealed ones, and the next one that is being prepared.
 
 use std::collections::VecDeque;
+use std::ops::{Range, RangeInclusive};
 
 use corelog_protocol::entry::entry_bytes;
 use corelog_protocol::ids::Lsn;
@@ -9,7 +10,7 @@ use super::common::{Common, Purpose};
 use super::footer::FooterJob;
 use super::format::commit_header::COMMIT_HEADER_BYTES;
 use super::format::{COMMITS_START, blocks, checkpoint, footer};
-use super::partitions::Partitions;
+use super::partitions::{Part, Partition, Partitions};
 use super::prepare::{HeaderFields, PrepareContext, Prepared, Preparer};
 use super::producers::Producers;
 use super::replica::ReplicaState;
@@ -37,6 +38,8 @@ pub struct Segments {
     pub reserved_bytes: u64,
     /// The footer that is being written.
     pub(super) footer: Option<FooterJob>,
+    /// Expired bytes are counted in the segments below this sequence.
+    counted_end: u64,
     spare_points: SparePoints,
     random: Random,
 }
@@ -52,6 +55,7 @@ impl Segments {
             is_from_snapshot: false,
             reserved_bytes: 0,
             footer: None,
+            counted_end: 0,
             spare_points: SparePoints::default(),
             random,
         }
@@ -73,6 +77,61 @@ impl Segments {
     /// The sealed segments that have entries with an LSN.
     pub fn sealed_with_entries(&self) -> impl Iterator<Item = &SealedSegment> + Clone {
         self.sealed.iter().filter(|sealed| sealed.end_lsn > sealed.first_lsn)
+    }
+
+    /// Sequence of the segment that has this entry.
+    pub fn sequence_of(&self, lsn: Lsn) -> u64 {
+        let active = self.active.as_ref().map_or(0, |active| active.sequence);
+        self.sealed_with(lsn).map_or(active, |sealed| sealed.sequence)
+    }
+
+    /// Indexes of the sealed segments with these sequences.
+    pub fn indexes_of(&self, sequences: &RangeInclusive<u64>) -> Range<usize> {
+        self.sealed.partition_point(|it| it.last_sequence() < *sequences.start())
+            ..self.sealed.partition_point(|it| it.sequence <= *sequences.end())
+    }
+
+    /// A partition's data in sealed segments, from the first one in which some may be alive.
+    pub fn parts_from<'a>(
+        &'a self,
+        partition: &Partition,
+    ) -> impl Iterator<Item = (&'a SealedSegment, &'a Part)> + use<'a> {
+        let (id, indexes) =
+            (partition.id, self.indexes_of(&(partition.expiry.first_sequence..=u64::MAX)));
+        self.sealed.range(indexes).filter_map(move |sealed| Some((sealed, sealed.find(id)?)))
+    }
+
+    /// Counts expired bytes again where a log start has moved, or a segment was sealed.
+    pub fn count_expired(&mut self, partitions: &mut Partitions) {
+        let end = self.sealed.back().map_or(0, |last| last.last_sequence() + 1);
+        let has_grown = std::mem::replace(&mut self.counted_end, end) != end;
+        for partition in &mut partitions.list {
+            if partition.bytes == 0 {
+                partition.expiry.first_sequence = end;
+            } else if has_grown || partition.expiry.counted_end != partition.expired_end() {
+                partition.expiry.counted_end = partition.expired_end();
+                let mut rest = self
+                    .sealed
+                    .range_mut(self.indexes_of(&(partition.expiry.first_sequence..=u64::MAX)));
+                let live = rest.find_map(|sealed| {
+                    (!sealed.count_expired(partition)).then_some(sealed.sequence)
+                });
+                partition.expiry.first_sequence = live.unwrap_or(end);
+            }
+        }
+    }
+
+    pub fn new_nonce(&mut self) -> u64 {
+        self.random.next_u64()
+    }
+
+    /// LSN of the oldest entry on disk.
+    pub fn first_lsn(&self) -> Lsn {
+        self.sealed_with_entries()
+            .next()
+            .map(|oldest| oldest.first_lsn)
+            .or(self.active_first_lsn())
+            .unwrap_or_default()
     }
 
     /// First LSN of the active segment.
@@ -165,6 +224,7 @@ pub struct SegmentSizes<'a> {
     partitions: usize,
     producers: usize,
     epochs: usize,
+    upkeep_bytes: usize,
 }
 
 /// Bytes for some epoch starts and log starts, each in a commit of its own. On a full disk, each start takes a segment
@@ -179,7 +239,13 @@ impl<'a> SegmentSizes<'a> {
         tail: &Tail,
     ) -> Self {
         let (partitions, producers) = (partitions.live_count(), producers.len());
-        Self { config, partitions, producers, epochs: tail.epochs.len() }
+        Self {
+            config,
+            partitions,
+            producers,
+            epochs: tail.epochs.len(),
+            upkeep_bytes: tail.upkeep.list_bytes(),
+        }
     }
 
     /// Smallest size of a regular segment: for the largest body, and the log's own entries.
@@ -197,7 +263,8 @@ impl<'a> SegmentSizes<'a> {
     /// Size of a segment for one entry of `bytes` and the log's own entries.
     pub fn with_entry(&self, bytes: usize) -> u64 {
         let epochs = self.epochs + 16;
-        let checkpoint = checkpoint::bytes_bound(self.partitions + 16, self.producers, epochs);
+        let checkpoint = checkpoint::bytes_bound(self.partitions + 16, self.producers, epochs)
+            + self.upkeep_bytes;
         // The checkpoint may share its commit or fill one. An epoch start follows it.
         let first = COMMIT_HEADER_BYTES + entry_bytes(checkpoint) + entry_bytes(16);
         let log_start = COMMIT_HEADER_BYTES + entry_bytes(8 + 16 * self.partitions);

@@ -1,8 +1,9 @@
 //! Serves the log's entries, to consumers and to other replicas, and repairs those that are corrupt.
 
-use corelog_protocol::entry::EntryHeader;
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
+use super::compact::Compactor;
 use super::damage::GapState;
 use super::event::{LaneRead, LogEvent, Lookup, Read, ReadId};
 use super::format::name;
@@ -12,13 +13,14 @@ use super::scrub::SCRUB_READ_BYTES;
 use super::{Io, Log, State};
 use crate::io::disk::DiskDone;
 use crate::io::memory::{Memory, Piece};
+use crate::limits::FRAME_BYTES_HARD;
 
 impl Log {
-    /// The reads, and the parts of the log that they use.
-    fn reading<'a, 'i, M: Memory>(
+    /// The reads, the compactor as one of their users, and the parts of the log that they need.
+    pub(super) fn reading<'a, 'i, M: Memory>(
         &'a mut self,
         io: &'a mut Io<'i, M>,
-    ) -> (&'a mut Reads, ReadContext<'a, 'i, M>) {
+    ) -> (&'a mut Reads, &'a mut Compactor, ReadContext<'a, 'i, M>) {
         let is_closing = self.is_closing();
         let cx = ReadContext {
             io,
@@ -29,7 +31,7 @@ impl Log {
             partitions: &self.partitions,
             is_closing,
         };
-        (&mut self.reads, cx)
+        (&mut self.reads, &mut self.upkeep.compactor, cx)
     }
 
     /// Reads whole batches of a partition, from the one that contains `offset`: about `bytes_max` bytes, and at least
@@ -48,7 +50,7 @@ impl Log {
         let Some(at) = self.partitions.find_existing(partition, partition_at) else {
             return Read::UnknownPartition;
         };
-        let (reads, mut cx) = self.reading(io);
+        let (reads, _, mut cx) = self.reading(io);
         reads.read_partition(&mut cx, at, offset, bytes_max, pieces)
     }
 
@@ -65,7 +67,7 @@ impl Log {
         let Some(at) = self.partitions.find_existing(partition, 0) else {
             return Lookup::UnknownPartition;
         };
-        let (reads, mut cx) = self.reading(io);
+        let (reads, _, mut cx) = self.reading(io);
         reads.find_time(&mut cx, at, time)
     }
 
@@ -81,7 +83,7 @@ impl Log {
         if !self.is_recovered || self.is_closing() {
             return LaneRead::Failed;
         }
-        let (reads, mut cx) = self.reading(io);
+        let (reads, _, mut cx) = self.reading(io);
         reads.read_lane(&mut cx, from, bytes_max, false, pieces)
     }
 
@@ -96,7 +98,7 @@ impl Log {
         if !self.is_recovered || self.is_closing() {
             return LaneRead::Failed;
         }
-        let (reads, mut cx) = self.reading(io);
+        let (reads, _, mut cx) = self.reading(io);
         reads.read_lane(&mut cx, lsn, 1, true, pieces)
     }
 
@@ -106,7 +108,7 @@ impl Log {
         if !self.is_recovered || self.is_closing() {
             return LaneRead::Failed;
         }
-        let (reads, mut cx) = self.reading(io);
+        let (reads, _, mut cx) = self.reading(io);
         reads.read_snapshot(&mut cx)
     }
 
@@ -121,13 +123,27 @@ impl Log {
         read: ReadId,
         done: &DiskDone,
     ) {
-        let (reads, mut cx) = self.reading(io);
-        match reads.on_done(&mut cx, read, done) {
+        let (reads, compactor, mut cx) = self.reading(io);
+        let outcome = reads.on_done(&mut cx, read, done);
+        // The answer to a read of the compactor is not for the shard.
+        let is_answer = |event: &mut LogEvent| matches!(event, LogEvent::ReadDone { read: of, .. } if *of == read);
+        if let Some(scan) = compactor.reader(read)
+            && let Some(LogEvent::ReadDone { answer, pieces, .. }) =
+                cx.common.events.pop_back_if(is_answer)
+        {
+            scan.on_read(&mut cx, answer, pieces);
+        }
+        match outcome {
             None => {}
             Some(ReadOutcome::Damage { sequence }) => {
                 self.damage.locate(&self.common, &self.segments, &self.tail, sequence);
             }
             Some(ReadOutcome::Lane { read, from, answer, pieces }) => {
+                let (cleaner, mut cx) = self.cleaning(io);
+                if let Some(rewrite) = cleaner.rewrite.as_mut().filter(|it| it.is_reading(read)) {
+                    rewrite.on_read(&mut cx, answer, &pieces);
+                    return pieces.iter().for_each(|piece| io.memory.release(piece.slot));
+                }
                 if let LaneRead::Unreadable { lsn } = answer {
                     self.damage.on_corrupt(&mut self.common, &self.segments, lsn);
                 }
@@ -135,7 +151,12 @@ impl Log {
                     for piece in pieces {
                         io.memory.release(piece.slot);
                     }
-                    self.damage.scrub.on_read(&mut self.common, answer, io.now.monotonic);
+                    self.damage.scrub.on_read(
+                        &mut self.common,
+                        &self.segments,
+                        answer,
+                        io.now.monotonic,
+                    );
                 } else {
                     let event = LogEvent::LaneReadDone { read, from, answer, pieces };
                     self.common.events.push_back(event);
@@ -153,8 +174,11 @@ impl Log {
         }
         let next = self.damage.scrub.next_read(&self.segments, &self.tail, now);
         let Some(from) = next else { return };
-        let (reads, mut cx) = self.reading(io);
-        let read = reads.scrub(&mut cx, from, SCRUB_READ_BYTES);
+        let (reads, _, mut cx) = self.reading(io);
+        let read = match reads.read_lane_from_disk(&mut cx, from, SCRUB_READ_BYTES, false) {
+            LaneRead::Waiting(read) => Some(read),
+            _ => None,
+        };
         self.damage.scrub.on_ordered(read, now);
     }
 
@@ -185,7 +209,8 @@ impl Log {
 
     /// The missing entry that the repair waits for, and its header if that is readable.
     pub fn missing_entry(&self) -> Option<(Lsn, Option<EntryHeader>)> {
-        self.damage.repair.as_ref()?.missing_entry()
+        let in_rewrite = self.upkeep.cleaner.rewrite.as_ref().and_then(|it| it.missing_entry());
+        in_rewrite.map(|lsn| (lsn, None)).or_else(|| self.damage.repair.as_ref()?.missing_entry())
     }
 
     /// An entry of the commit that is being rebuilt, which readers cannot reach yet: the whole entry, or only its header
@@ -200,7 +225,9 @@ impl Log {
 
     /// Path of the segment that is being repaired, below the data directory.
     pub fn repair_file(&self) -> Option<Box<str>> {
-        Some(self.file_name(self.damage.repair.as_ref()?.target().sequence))
+        let in_place = self.damage.repair.as_ref().map(|repair| repair.target().sequence);
+        let by_rewrite = self.damage.needs_rewrite.map(|(lsn, _)| self.segments.sequence_of(lsn));
+        Some(self.file_name(in_place.or(by_rewrite)?))
     }
 
     /// Path of a segment file, below the data directory.
@@ -230,6 +257,11 @@ impl Log {
         if self.is_closing() {
             return false;
         }
+        if let Some(rewrite) = self.upkeep.cleaner.waiting_repair() {
+            let is_filled = rewrite.fill_missing(&self.tail.epochs, io.memory.piece(entry));
+            self.advance(io);
+            return is_filled;
+        }
         let (common, reads) = (&mut self.common, &mut self.reads);
         let cx = &mut RepairContext { io, common, reads };
         let change =
@@ -251,6 +283,16 @@ impl Log {
         if self.is_closing() {
             return false;
         }
+        if let Some(rewrite) = self.upkeep.cleaner.waiting_repair() {
+            let is_marked = header
+                .and_then(lost_entry)
+                .is_some_and(|entry| rewrite.fill_missing(&self.tail.epochs, &entry));
+            if !is_marked {
+                rewrite.discard();
+            }
+            self.advance(io);
+            return is_marked;
+        }
         let (common, reads) = (&mut self.common, &mut self.reads);
         let cx = &mut RepairContext { io, common, reads };
         let change =
@@ -262,8 +304,11 @@ impl Log {
         is_marked
     }
 
-    /// Gives up the missing entry, which may never have been committed.
+    /// Gives up the missing entry, which may never have been committed, or which other replicas have in another version.
     pub fn give_up_missing<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+        if let Some(rewrite) = self.upkeep.cleaner.waiting_repair() {
+            rewrite.discard();
+        }
         let is_closing = self.is_closing();
         let (common, reads) = (&mut self.common, &mut self.reads);
         let cx = &mut RepairContext { io, common, reads };
@@ -276,4 +321,12 @@ impl Log {
         }
         self.advance(io);
     }
+}
+
+/// The entry that stands for a lost one with this header.
+fn lost_entry(header: EntryHeader) -> Option<Vec<u8>> {
+    let len = Some(header.body_len as usize).filter(|len| *len <= FRAME_BYTES_HARD)?;
+    let mut entry = header.encode().to_vec();
+    entry.resize(header.entry_bytes(), 0);
+    header.write_lost_body(&mut entry[ENTRY_HEADER_BYTES..][..len]).then_some(entry)
 }

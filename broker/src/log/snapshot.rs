@@ -13,6 +13,7 @@ use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId};
 use super::epochs::Epochs;
 use super::format::checkpoint::{self, CheckpointImage};
 use super::format::is_possible;
+use super::format::upkeep::UpkeepImage;
 use super::partitions::Partitions;
 use super::producers::Producers;
 
@@ -46,6 +47,10 @@ impl LaneSnapshot {
     /// Epoch of the last entry that the snapshot covers.
     pub fn epoch(&self) -> Epoch {
         self.image.epochs.last().map_or(Epoch(0), |last| Epoch(last.epoch))
+    }
+
+    pub(super) fn upkeep(&self) -> &UpkeepImage {
+        &self.image.upkeep
     }
 
     /// Takes over the state of the lane.

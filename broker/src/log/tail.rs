@@ -2,7 +2,9 @@
 
 use corelog_protocol::ids::{Epoch, Lsn};
 
+use super::clock::LaneClock;
 use super::epochs::Epochs;
+use super::format::upkeep::UpkeepImage;
 use crate::io::time::Now;
 
 pub struct Tail {
@@ -14,8 +16,11 @@ pub struct Tail {
     pub epoch: Epoch,
     /// The epochs of all entries.
     pub epochs: Epochs,
-    /// Append time of the last entry, in ms since the Unix epoch. Never falls, whatever the clock does.
+    /// Append time of the last entry, in ms since the Unix epoch. Falls only at a recorded jump of the clock.
     pub append_time: i64,
+    pub clock: LaneClock,
+    /// The decisions in the latest lane checkpoint, which may not be committed yet.
+    pub upkeep: UpkeepImage,
 }
 
 impl Tail {
@@ -25,12 +30,15 @@ impl Tail {
             durable_end: Lsn(0),
             epoch: Epoch(0),
             epochs: Epochs::default(),
-            append_time: i64::MIN,
+            append_time: 0,
+            clock: LaneClock::default(),
+            upkeep: UpkeepImage::default(),
         }
     }
 
-    /// Append time of an entry that is appended now: the wall clock, but never earlier than that of the last entry.
-    pub fn append_time(&self, now: Now) -> i64 {
-        self.append_time.max(now.wall.0)
+    /// Advances the append time for an entry that the leader appends now.
+    pub fn advance_time(&mut self, now: Now) {
+        let time = self.clock.read(now, self.append_time);
+        self.append_time = if self.append_time == 0 { time } else { self.append_time.max(time) };
     }
 }

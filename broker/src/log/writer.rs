@@ -190,11 +190,21 @@ impl Writer {
             }
             self.delay_padding(common, io.now.monotonic);
         }
-        while let Some(commit) = self.cache.evict_over(common.config.tail_cache_bytes) {
+        self.evict(io.memory, partitions, |bytes, _| bytes > common.config.tail_cache_bytes);
+    }
+
+    /// Removes the oldest commits from the tail cache, as [`TailCache::evict_if`] does.
+    pub fn evict<M: Memory>(
+        &mut self,
+        memory: &mut M,
+        partitions: &mut Partitions,
+        is_due: impl Fn(usize, &CachedCommit) -> bool,
+    ) {
+        while let Some(commit) = self.cache.evict_if(&is_due) {
             for end in &commit.partition_ends {
                 partitions.list[end.at as usize].cached.pop_front();
             }
-            io.memory.release(commit.slot);
+            memory.release(commit.slot);
             self.cache.take_back(commit.partition_ends);
         }
     }

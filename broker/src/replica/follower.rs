@@ -57,6 +57,12 @@ impl Follower {
         }
     }
 
+    /// A gap has arrived. The entries that justify it lie below the leader's committed LSN, so reads wait for those.
+    pub fn on_gap(&mut self, now: Monotonic) {
+        (self.fresh_as_of, self.awaited_commit) = (None, None);
+        self.on_committed(self.committed, now);
+    }
+
     /// Committed entries below `end` are readable on this replica.
     pub fn on_readable(&mut self, end: Lsn) {
         if let Some((_, arrived_at)) =

@@ -25,6 +25,8 @@ pub struct Progress {
     pub received: Lsn,
     /// The follower has flushed every entry below this LSN.
     pub durable: Lsn,
+    /// Round of compaction in the last `Purged` message since the follower confirmed its position.
+    pub purged_round: Lsn,
     in_flight: InFlight,
     /// The follower's disk has no room for batches, by its last message.
     pub is_disk_full: bool,
@@ -77,6 +79,7 @@ impl Progress {
             sent: Lsn(0),
             received: Lsn(0),
             durable: Lsn(0),
+            purged_round: Lsn(0),
             in_flight: InFlight::new(now),
             is_disk_full: false,
             last_append: LastAppend { committed: Lsn(0), may_use_reserve: false, sent_at: now },
@@ -100,6 +103,7 @@ impl Progress {
         self.sent = next;
         self.received = next;
         self.durable = durable.min(next);
+        self.purged_round = Lsn(0);
         self.in_flight.clear();
         self.is_disk_full = is_disk_full;
         self.last_contact = now;

@@ -319,6 +319,11 @@ impl Replica {
                 }
                 self.advance_commit(log);
             }
+            LaneMessage::Purged { round } => {
+                if let Some(follower) = self.leader_in(epoch).and_then(|it| it.follower(from)) {
+                    follower.purged_round = round;
+                }
+            }
             // Handled elsewhere, see above.
             LaneMessage::Append(_)
             | LaneMessage::InstallSnapshot { .. }
@@ -477,8 +482,20 @@ impl Replica {
             self.role = ReplicaRole::Following(Follower::new(&leader));
             return self.request_entries(log);
         }
-        let matching = match_log(&leader, log, accepted);
         let epoch = leader.epoch;
+        let is_learner = self.view.epoch == epoch
+            && self.view.target_replicas.contains(&self.me)
+            && !self.view.members.contains(&self.me);
+        let matching = match is_learner && log.has_compaction() && log.next_lsn() > Lsn(0) {
+            // The files are from a time in which no leader waited for this replica. They may have values whose
+            // tombstones are gone.
+            true => LogMatch::TruncateLog(Resume::new(
+                Lsn(0),
+                epoch,
+                Some(log.next_lsn().min(leader.end)),
+            )),
+            false => match_log(&leader, log, accepted),
+        };
         self.role = ReplicaRole::Transitioning(NextRole::Follow(leader));
         match matching {
             LogMatch::ResumeLog(resume) => self.reopen(Order::ResumeLog(resume)),

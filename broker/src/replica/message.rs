@@ -59,6 +59,8 @@ pub enum LaneMessage {
     /// The sender does not have the requested entry either. The payload is the entry's header, if that is still
     /// readable. `had_it`: the entry was durable on the sender, or may have been.
     RepairMiss { lsn: Lsn, had_it: bool },
+    /// The follower's disk has no value left that a tombstone of this round of compaction, or an earlier one, deletes.
+    Purged { round: Lsn },
 }
 
 /// Fields of an `Append` message. The entries are the payload.
@@ -97,6 +99,7 @@ variants!(LaneMessage {
     7 => RepairRequest { lsn },
     8 => RepairData { lsn },
     9 => RepairMiss { lsn, had_it },
+    10 => Purged { round },
 });
 
 fields!(Append { first, committed, wants_memory_acks, may_use_reserve });
@@ -123,6 +126,7 @@ mod tests {
             }),
             LaneMessage::Ack { received: Lsn(7), durable: Lsn(6), is_disk_full: true },
             LaneMessage::Heartbeat,
+            LaneMessage::Purged { round: Lsn(7) },
             LaneMessage::InstallSnapshot { first: Lsn(7), end: Lsn(90) },
             LaneMessage::RepairRequest { lsn: Lsn(7) },
             LaneMessage::RepairData { lsn: Lsn(7) },

@@ -67,4 +67,8 @@ pub trait LaneLog {
     fn is_disk_full(&self) -> bool;
     /// The disk order in flight that prepares a segment, if appends wait for it.
     fn awaited_segment(&self) -> Option<OpId>;
+    /// Some partition of the lane is or was compacted by key.
+    fn has_compaction(&self) -> bool {
+        false
+    }
 }

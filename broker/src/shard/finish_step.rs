@@ -128,7 +128,11 @@ impl Parts {
             LogEvent::Rolled { first_lsn } => match &mut self.controller {
                 Some(controller) if is_metadata => controller.on_segment_rolled(),
                 // The shard rebuilds no state from the entries of data lanes, so no log has to retain entries for that.
-                _ => self.lanes[lane].log.set_needed_from(first_lsn),
+                _ => {
+                    self.lanes[lane].log.set_needed_from(first_lsn);
+                    // A follower may have copied batches of a topic that is deleted by now.
+                    self.lanes[lane].drop_deleted_partitions(cx.view);
+                }
             },
             LogEvent::LogStartMoved => {}
             LogEvent::Resumed => self.on_log_open(cx, lane),

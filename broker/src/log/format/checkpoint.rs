@@ -7,12 +7,13 @@ use corelog_protocol::checksum::{is_body_intact, seal_body};
 use corelog_protocol::ids::ProducerId;
 use rkyv::{Archive, Deserialize, Serialize, rancor, util::AlignedVec};
 
+use super::upkeep::{Tombstones, UpkeepImage};
 use super::{POSITION_MAX, u32_at};
 use crate::limits::PRODUCER_IMAGE_BYTES;
 
-const VERSION: u32 = 3;
+const VERSION: u32 = 4;
 /// Upper bounds for the size of a body, in bytes: fixed part, per partition, and per epoch.
-pub const CHECKPOINT_FIXED_BYTES: usize = 80;
+pub const CHECKPOINT_FIXED_BYTES: usize = 104;
 pub const CHECKPOINT_PARTITION_BYTES: usize = 24;
 pub const CHECKPOINT_EPOCH_BYTES: usize = 16;
 
@@ -97,9 +98,26 @@ pub struct CheckpointImage {
     pub epochs: Vec<EpochImage>,
     /// Latest append time of any batch that was forgotten early, in ms since the Unix epoch. `None`: there is none.
     pub forgotten_time: Option<i64>,
+    pub upkeep: UpkeepImage,
 }
 
-/// Upper bound of a body's size, in bytes.
+impl CheckpointImage {
+    /// Moves the times from which waits are counted along with a clock that jumps.
+    pub fn shift_times(&mut self, jump_ms: i64) {
+        let shift = |time: &mut i64| *time = time.saturating_add(jump_ms);
+        self.forgotten_time.iter_mut().for_each(shift);
+        let batches = self.producers.iter_mut().flat_map(|producer| &mut producer.batches);
+        batches.for_each(|batch| shift(&mut batch.append_time));
+        for point in &mut self.upkeep.compactions {
+            shift(&mut point.time_max);
+            if let Tombstones::InGrace { since, .. } = &mut point.tombstones {
+                shift(since);
+            }
+        }
+    }
+}
+
+/// Upper bound of a body's size, in bytes, without [`UpkeepImage::list_bytes`].
 pub const fn bytes_bound(partitions: usize, producers: usize, epochs: usize) -> usize {
     CHECKPOINT_FIXED_BYTES
         + CHECKPOINT_PARTITION_BYTES * partitions
@@ -130,7 +148,8 @@ pub fn decode(body: &[u8]) -> Option<CheckpointImage> {
     let image = rkyv::from_bytes::<CheckpointImage, rancor::Error>(&bytes).ok()?;
     let is_possible = image.partitions.iter().all(PartitionImage::is_possible)
         && image.producers.iter().all(ProducerImage::is_possible)
-        && are_possible(&image.epochs);
+        && are_possible(&image.epochs)
+        && image.upkeep.is_possible();
     is_possible.then_some(image)
 }
 
@@ -153,7 +172,13 @@ mod tests {
         let partitions = (0..50).map(partition).collect();
         let producers = (1..=20).map(producer).collect();
         let epochs = (1..=7).map(|epoch| EpochImage { epoch, first_lsn: 9 * epoch }).collect();
-        let image = CheckpointImage { partitions, producers, epochs, forgotten_time: Some(-5) };
+        let image = CheckpointImage {
+            partitions,
+            producers,
+            epochs,
+            forgotten_time: Some(-5),
+            ..Default::default()
+        };
         let body = encode(&image);
         assert!(body.len() <= bytes_bound(50, 20, 7), "{} bytes", body.len());
         assert_eq!(decode(&body), Some(image));

@@ -33,15 +33,14 @@ pub struct IndexPartition {
     pub time_max: i64,
 }
 
-/// An entry from which a reader can start. There is about one per 64 KiB of a partition.
+/// An entry from which a reader can start. A partition has one for about every 64 KiB or two seconds.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IndexPoint {
     pub offset: u64,
     pub lsn: u64,
     /// File position of the entry's header.
     pub position: u64,
-    /// Append time of the entry, in ms since the Unix epoch. It never falls within a partition, so the points are a
-    /// time index as well.
+    /// Latest append time of the partition's batches from here up to its next point, in ms since the Unix epoch.
     pub time: i64,
 }
 
@@ -52,7 +51,8 @@ pub struct SegmentIndex {
     /// LSN behind the last entry.
     pub end_lsn: u64,
     pub epoch_last: u64,
-    pub time_max: i64,
+    /// Append time of the last entry.
+    pub time_last: i64,
     /// File position behind the last commit.
     pub commits_end: u64,
     /// LSN behind the last entry that is replayed to the shard. 0: there is none.
@@ -193,7 +193,7 @@ mod tests {
             first_lsn: 10,
             end_lsn: 30,
             epoch_last: 2,
-            time_max: 77,
+            time_last: 77,
             commits_end: 20_480,
             replay_end: 0,
             partitions: vec![IndexPartition {

@@ -8,6 +8,7 @@ pub mod header_repair;
 pub mod log_start;
 pub mod name;
 pub mod segment_header;
+pub mod upkeep;
 
 use corelog_protocol::entry::EntryHeader;
 

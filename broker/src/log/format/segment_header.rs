@@ -37,6 +37,8 @@ pub struct SegmentHeader {
     /// yet.
     pub unreplaced: Option<Position>,
     pub file_bytes: u64,
+    /// Set if the cleaner wrote this segment: it replaces those from its own sequence up to and including this one.
+    pub replaces_through: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,6 +68,7 @@ impl SegmentHeader {
         let mark = self.unreplaced.unwrap_or_default();
         put(&mut bytes, 88, &mark.epoch.0.to_le_bytes());
         put(&mut bytes, 96, &mark.end.0.to_le_bytes());
+        put(&mut bytes, 104, &self.replaces_through.map_or(0, |last| last + 1).to_le_bytes());
         let crc = crc32c(&bytes[..CRC_COVERED_BYTES]);
         put(&mut bytes, CRC_COVERED_BYTES, &crc.to_le_bytes());
         bytes
@@ -106,9 +109,13 @@ impl SegmentHeader {
             epoch: Epoch(u64_at(bytes, 72)),
             unreplaced: (mark != Position::default()).then_some(mark),
             file_bytes: u64_at(bytes, 80),
+            replaces_through: u64_at(bytes, 104).checked_sub(1),
         };
         let is_possible = header.sequence < POSITION_MAX
             && header.epoch.0 < POSITION_MAX
+            && header
+                .replaces_through
+                .is_none_or(|last| (header.sequence..POSITION_MAX).contains(&last))
             && mark.epoch.0 < POSITION_MAX
             && (mark.end.0 <= POSITION_MAX || mark.end == Lsn(u64::MAX))
             && header.durable_end.0 <= POSITION_MAX
@@ -152,6 +159,7 @@ mod tests {
             epoch: Epoch(4),
             unreplaced: Some(Position { epoch: Epoch(3), end: Lsn(u64::MAX) }),
             file_bytes: 4 << 20,
+            replaces_through: Some(1 << 40),
         }
     }
 

@@ -67,7 +67,7 @@ pub trait Selection {
     fn on_marked_lost(&self, header: &EntryHeader) -> Option<Self::End>;
 
     /// The entries from `next` up to `found` are missing. `None`: the read continues behind them.
-    fn on_gap(&self, next: Lsn, found: Lsn) -> Option<Self::End>;
+    fn on_missing(&mut self, next: Lsn, found: Lsn) -> Option<Self::End>;
 
     /// The readable part of the segment ends in front of the entry `next`.
     fn on_end(&self, next: Lsn) -> Self::End;
@@ -290,7 +290,7 @@ impl SegmentCursor {
     }
 
     /// Looks for a commit at this block.
-    fn seek<S: Selection>(&mut self, selection: &S, bytes: &[u8]) -> Step<S::End> {
+    fn seek<S: Selection>(&mut self, selection: &mut S, bytes: &[u8]) -> Step<S::End> {
         let Self { lane, nonce, position, next_lsn, .. } = *self;
         match block_start(bytes, Expected { lane, nonce, position, next_lsn }) {
             BlockStart::Commit(header) => {
@@ -300,7 +300,7 @@ impl SegmentCursor {
                     return Step::Moved;
                 }
                 if header.first_lsn > self.next_lsn
-                    && let Some(end) = selection.on_gap(self.next_lsn, header.first_lsn)
+                    && let Some(end) = selection.on_missing(self.next_lsn, header.first_lsn)
                 {
                     return self.end(end);
                 }

@@ -49,7 +49,7 @@ impl Selection for EntrySelection {
     fn choose(&mut self, header: &EntryHeader, found_bytes: u32) -> Choice<Lsn> {
         let is_first = found_bytes == 0;
         let is_snapshot = self.scope == Scope::Snapshot;
-        if header.lsn < self.from || header.is_local() && is_first && !is_snapshot {
+        if header.is_before(self.from) || header.is_local() && is_first && !is_snapshot {
             return Choice::Skip;
         }
         let is_checkpoint = header.is_local() && header.kind == EntryKind::Checkpoint;
@@ -71,7 +71,7 @@ impl Selection for EntrySelection {
         None
     }
 
-    fn on_gap(&self, next: Lsn, found: Lsn) -> Option<Lsn> {
+    fn on_missing(&mut self, next: Lsn, found: Lsn) -> Option<Lsn> {
         let missing = next.max(self.from);
         (found > missing).then_some(missing)
     }

@@ -18,6 +18,7 @@ use std::rc::Rc;
 
 use corelog_protocol::ids::{Lsn, Offset};
 
+use super::clock;
 use super::common::{Common, Purpose};
 use super::event::{LaneRead, LogEvent, Lookup, Read, ReadId};
 use super::format::footer::{self, IndexPoint};
@@ -35,7 +36,10 @@ use crate::planted::{Bug, is_planted};
 use cursor::{FilePart, Progress, READ_BYTES_MAX, SegmentCursor, Selection};
 use entries::{EntrySelection, Scope};
 use partition::{NoRecords, PartitionSelection, Question};
-use place::{ReadableSegment, locate, point_in_active, point_in_index, segment_with};
+use place::{
+    ReadableSegment, locate, locate_time, point_in_active, point_in_index, segment_with,
+    skip_compacted,
+};
 
 /// Reads of one log that may wait for the disk at the same time.
 const READS_MAX: usize = 64;
@@ -174,9 +178,14 @@ impl Reads {
             // The files are closed, so older records cannot be read.
             return Read::Failed;
         }
+        let compacted_end = match is_planted(Bug::GapTakenForCorruption) {
+            true => Offset(0),
+            false => Offset(cx.tail.upkeep.compacted_end(partition.id)),
+        };
+        let offset = skip_compacted(cx.segments, partition, offset, compacted_end.min(served_end));
         match locate(cx.segments, partition, offset) {
             Ok((segment, end)) => {
-                let question = Question::Records { bytes_max };
+                let question = Question::Records { bytes_max, compacted_end };
                 let selection = PartitionSelection::new(partition.id, offset, end, question);
                 match self.start(cx, segment, Target::Partition(selection)) {
                     Some(id) => Read::Waiting(id),
@@ -198,32 +207,23 @@ impl Reads {
         time: i64,
     ) -> Lookup {
         let partition = &cx.partitions.list[at as usize];
-        let (start, end) = (partition.log_start, partition.committed_end);
-        // The oldest segment with a late enough entry holds the first such entry.
-        let part = cx.segments.sealed.iter().find_map(|sealed| {
-            let part = sealed.find(partition.id)?;
-            (part.time_max >= time && part.next > start.0).then_some(Offset(part.first))
-        });
-        let first = part.or_else(|| {
-            let part = cx.segments.active.as_ref()?.active_part(partition)?;
-            (part.time_max >= time).then_some(Offset(part.first_offset))
-        });
-        let Some(first) = first else { return Lookup::Found(None) };
-        let first = first.max(start);
-        if let Some(oldest) = partition.cached.front()
+        let steps = &cx.tail.upkeep.clock_steps;
+        let from = clock::first_lsn_at(steps, time);
+        let Some((segment, selection)) =
+            locate_time(cx.segments, partition, partition.log_start, time, from)
+        else {
+            return Lookup::Found(None);
+        };
+        let first = selection.wanted();
+        // The times in the cache are sorted unless the clock has jumped.
+        if let Some(oldest) = partition.cached.front().filter(|_| steps.is_empty())
             && (oldest.time < time || oldest.base <= first)
         {
             let found = partition.cached.partition_point(|entry| entry.time < time);
-            let found = partition.cached.get(found).filter(|entry| entry.base < end);
-            return Lookup::Found(found.map(|entry| entry.base));
+            let found =
+                partition.cached.get(found).filter(|entry| entry.base < partition.committed_end);
+            return Lookup::Found(found.map(|entry| entry.base.max(first)));
         }
-        if first >= end {
-            return Lookup::Found(None);
-        }
-        let Ok((segment, end)) = locate(cx.segments, partition, first) else {
-            return Lookup::Found(Some(first));
-        };
-        let selection = PartitionSelection::new(partition.id, first, end, Question::Time { time });
         match self.start(cx, segment, Target::Partition(selection)) {
             Some(id) => Lookup::Waiting(id),
             None => Lookup::Busy,
@@ -247,30 +247,18 @@ impl Reads {
             cx.common.counters.reads_cached += 1;
             return cached::read_lane(cx.io.memory, commits, from, bytes_max, pieces);
         }
-        let scope = if is_thorough { Scope::Thorough } else { Scope::Readable };
-        self.read_lane_from_disk(cx, from, bytes_max, scope)
+        self.read_lane_from_disk(cx, from, bytes_max, is_thorough)
     }
 
-    /// Reads entries from the disk even if they are cached, for the scrub. `None` if that is impossible now.
-    pub fn scrub<M: Memory>(
+    /// As [`Self::read_lane`], but from the disk even if the entries are cached.
+    pub fn read_lane_from_disk<M: Memory>(
         &mut self,
         cx: &mut ReadContext<'_, '_, M>,
         from: Lsn,
         bytes_max: u32,
-    ) -> Option<ReadId> {
-        match self.read_lane_from_disk(cx, from, bytes_max, Scope::Readable) {
-            LaneRead::Waiting(id) => Some(id),
-            _ => None,
-        }
-    }
-
-    fn read_lane_from_disk<M: Memory>(
-        &mut self,
-        cx: &mut ReadContext<'_, '_, M>,
-        from: Lsn,
-        bytes_max: u32,
-        scope: Scope,
+        is_thorough: bool,
     ) -> LaneRead {
+        let scope = if is_thorough { Scope::Thorough } else { Scope::Readable };
         let (segment, end) = match segment_with(cx.segments, cx.tail, from) {
             Ok(found) => found,
             Err(answer) => return answer,
@@ -376,11 +364,7 @@ impl Reads {
     ) {
         let job = &mut self.jobs[at];
         job.needs_index = false;
-        let first_lsn = match job.target {
-            Target::Lane(_) => job.segment.first_lsn,
-            // A partition's read accepts any commit as the first one.
-            Target::Partition(_) => Lsn(0),
-        };
+        let first_lsn = job.segment.first_lsn;
         match point {
             Some(point) => job.cursor.start_at_point(point.position, Lsn(point.lsn), first_lsn),
             None => job.cursor.start_at_first_commit(first_lsn),
@@ -569,6 +553,28 @@ impl Reads {
             NoRecords::MarkedLost { to } => {
                 let to = to.min(end_offset);
                 self.finish_partition(cx, at, Read::MarkedLost { from, to });
+            }
+            NoRecords::NotHere => {
+                let Question::Time { time, from: lsn } = selection.question() else {
+                    unreachable!("only a search goes on")
+                };
+                let partition = cx.partitions.get(selection.partition());
+                match partition
+                    .and_then(|it| locate_time(cx.segments, it, from.max(it.log_start), time, lsn))
+                {
+                    Some((segment, selection)) => {
+                        let job = &mut self.jobs[at];
+                        job.cursor = SegmentCursor::new(
+                            cx.common.config.lane,
+                            segment.nonce,
+                            segment.end_position,
+                        );
+                        (job.segment, job.target, job.needs_index) =
+                            (segment, Target::Partition(selection), true);
+                        self.begin(cx, at);
+                    }
+                    None => self.finish_lookup(cx, at, Lookup::Found(None)),
+                }
             }
             NoRecords::Time(offset) => {
                 self.finish_lookup(cx, at, Lookup::Found(Some(offset)));

@@ -10,9 +10,11 @@ use crate::log::format::footer::IndexPoint;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Question {
     /// About this many bytes of records.
-    Records { bytes_max: u32 },
+    /// Offsets below `compacted_end` may have been removed.
+    Records { bytes_max: u32, compacted_end: Offset },
     /// The first offset with this append time or a later one, in ms since the Unix epoch.
-    Time { time: i64 },
+    /// Entries below `from` are older, whatever their append times say.
+    Time { time: i64, from: Lsn },
 }
 
 /// Why a read of a partition ends without records.
@@ -24,6 +26,8 @@ pub enum NoRecords {
     MarkedLost { to: Offset },
     /// Answers [`Question::Time`].
     Time(Offset),
+    /// No batch of this segment answers [`Question::Time`].
+    NotHere,
 }
 
 #[derive(Debug)]
@@ -58,12 +62,22 @@ impl PartitionSelection {
         self.question
     }
 
-    /// True if the first wanted entry is at this point of the index, or behind it.
-    pub fn is_before(&self, point: &IndexPoint) -> bool {
+    /// The point of the partition's index at which the read starts.
+    pub fn start_point(&self, points: &[IndexPoint]) -> Option<IndexPoint> {
+        let from = match self.question {
+            Question::Records { .. } => Lsn(0),
+            Question::Time { from, .. } => from,
+        };
+        let after =
+            points.partition_point(|point| point.offset <= self.wanted.0 || point.lsn <= from.0);
+        let points = &points[after.saturating_sub(1)..];
         match self.question {
-            Question::Records { .. } => point.offset <= self.wanted.0,
-            Question::Time { time } => point.time < time,
+            Question::Records { .. } => points.first(),
+            Question::Time { time, .. } => {
+                points.iter().find(|point| point.time >= time).or(points.last())
+            }
         }
+        .copied()
     }
 }
 
@@ -81,17 +95,19 @@ impl Selection for PartitionSelection {
             return Choice::End(self.on_end(header.lsn));
         }
         match self.question {
-            Question::Time { time } if header.append_time >= time => {
+            Question::Time { time, from } if header.append_time >= time && header.lsn >= from => {
                 Choice::End(NoRecords::Time(header.base_offset.max(self.wanted)))
             }
             Question::Time { .. } => {
                 self.wanted = header.next_offset();
                 Choice::Skip
             }
-            Question::Records { .. } if header.base_offset > self.wanted => {
+            Question::Records { compacted_end, .. }
+                if header.base_offset > self.wanted.max(compacted_end) =>
+            {
                 Choice::End(NoRecords::Corrupt { to: Some(header.base_offset) })
             }
-            Question::Records { bytes_max } => {
+            Question::Records { bytes_max, .. } => {
                 let bytes = u64::from(found_bytes) + header.entry_bytes() as u64;
                 let is_enough = found_bytes > 0 && bytes > u64::from(bytes_max);
                 if is_enough { Choice::Enough } else { Choice::Take }
@@ -111,14 +127,18 @@ impl Selection for PartitionSelection {
         Some(NoRecords::MarkedLost { to: header.next_offset() })
     }
 
-    /// Missing entries may belong to other partitions. A gap in the offsets shows later.
-    fn on_gap(&self, _next: Lsn, _found: Lsn) -> Option<NoRecords> {
+    /// Missing entries may belong to other partitions. A jump in the offsets shows later, and is not compaction then.
+    fn on_missing(&mut self, _next: Lsn, _found: Lsn) -> Option<NoRecords> {
+        if let Question::Records { compacted_end, .. } = &mut self.question {
+            *compacted_end = Offset(0);
+        }
         None
     }
 
     fn on_end(&self, _next: Lsn) -> NoRecords {
         match self.question {
             Question::Records { .. } => NoRecords::Corrupt { to: None },
+            Question::Time { .. } if self.wanted >= self.end => NoRecords::NotHere,
             Question::Time { .. } => NoRecords::Time(self.wanted),
         }
     }

@@ -3,11 +3,12 @@
 use corelog_protocol::ids::{Lsn, Offset};
 
 use super::Target;
+use super::partition::{PartitionSelection, Question};
 use crate::io::disk::FileId;
 use crate::log::event::LaneRead;
 use crate::log::format::footer::{IndexPoint, SegmentIndex};
 use crate::log::partitions::{Partition, Partitions};
-use crate::log::segment::{ActiveSegment, SealedSegment};
+use crate::log::segment::{ActiveSegment, IndexLocation, SealedSegment};
 use crate::log::segments::Segments;
 use crate::log::tail::Tail;
 
@@ -67,6 +68,56 @@ pub fn locate(
     Err(lost_to)
 }
 
+/// The first offset from `offset` on that compaction has not removed together with all others of its segment. Never
+/// skips a segment that has lost entries.
+pub fn skip_compacted(
+    segments: &Segments,
+    partition: &Partition,
+    offset: Offset,
+    compacted_end: Offset,
+) -> Offset {
+    if offset >= compacted_end {
+        return offset;
+    }
+    let Err(next) = locate(segments, partition, offset) else { return offset };
+    let (mut is_intact, mut lsn) = (true, segments.first_lsn());
+    for sealed in segments.sealed_with_entries() {
+        let is_whole = !matches!(sealed.index_location, IndexLocation::Incomplete);
+        is_intact &= is_whole && lsn == sealed.first_lsn;
+        lsn = sealed.end_lsn;
+        match sealed.find(partition.id) {
+            Some(part) if part.first >= next.0 => break,
+            Some(_) => is_intact = is_whole,
+            None => {}
+        }
+    }
+    if is_intact && next < compacted_end { next } else { offset }
+}
+
+/// Finds the oldest segment that may answer a search by time, from the offset `start` on.
+pub fn locate_time(
+    segments: &Segments,
+    partition: &Partition,
+    start: Offset,
+    time: i64,
+    from: Lsn,
+) -> Option<(ReadableSegment, PartitionSelection)> {
+    let sealed = segments.parts_from(partition).filter(|(sealed, _)| sealed.end_lsn > from);
+    let sealed = sealed.map(|(sealed, part)| (sealed.into(), part.first..part.next, part.time_max));
+    let active = segments.active.as_ref().and_then(|active| {
+        let part = active.active_part(partition)?;
+        Some((active.into(), part.first_offset..part.next_offset, part.time_max))
+    });
+    let (segment, offsets, _) = sealed
+        .chain(active)
+        .find(|(_, offsets, time_max)| *time_max >= time && offsets.end > start.0)?;
+    let (first, end) =
+        (start.max(Offset(offsets.start)), partition.committed_end.min(Offset(offsets.end)));
+    (first < end).then(|| {
+        (segment, PartitionSelection::new(partition.id, first, end, Question::Time { time, from }))
+    })
+}
+
 /// Finds the segment on disk that has an entry, and the end of the entries that may be served from it.
 ///
 /// # Errors
@@ -105,7 +156,12 @@ pub fn point_in_active(
     match target {
         Target::Partition(selection) => {
             let part = active.active_part(partitions.get(selection.partition())?)?;
-            active.find_point(&part, |point| selection.is_before(point))
+            // Most consumers are near the end.
+            let is_read = matches!(selection.question(), Question::Records { .. });
+            let near = active
+                .points_back(&part)
+                .find(|point| is_read && point.offset <= selection.wanted().0);
+            near.or_else(|| selection.start_point(&active.points_of(&part)))
         }
         Target::Lane(selection) => active.point_before(selection.from()),
     }
@@ -115,9 +171,7 @@ pub fn point_in_active(
 pub fn point_in_index(index: &SegmentIndex, target: &Target) -> Option<IndexPoint> {
     match target {
         Target::Partition(selection) => {
-            let points = index.points_of(index.find(selection.partition().0)?);
-            let after = points.partition_point(|point| selection.is_before(point));
-            points.get(after.saturating_sub(1)).copied()
+            selection.start_point(index.points_of(index.find(selection.partition().0)?))
         }
         // Points are sorted by partition first.
         Target::Lane(selection) => {

@@ -16,6 +16,7 @@ use crate::log::format::POSITION_MAX;
 use crate::log::format::checkpoint::{self, PartitionImage};
 use crate::log::format::footer::SegmentIndex;
 use crate::log::format::log_start;
+use crate::log::format::upkeep::UpkeepImage;
 use crate::log::partitions::Partitions;
 use crate::log::producers::{KnownBatch, ProducerInfo, Producers};
 use crate::log::segment::{ActiveSegment, Indexed, SealedSegment};
@@ -34,7 +35,9 @@ pub struct LogReplay {
     /// A walk has met unreadable entries, which may be batches of a producer.
     has_missed: bool,
     replays: Vec<(EntryHeader, Vec<u8>)>,
-    time_max: i64,
+    /// Append time of the last entry.
+    time_last: i64,
+    pub upkeep: UpkeepImage,
     corrupt_ranges: u64,
     offset_floor: u64,
 }
@@ -119,7 +122,8 @@ impl LogReplay {
             segment: SegmentReplay::default(),
             has_missed: false,
             replays: Vec::new(),
-            time_max: 0,
+            time_last: 0,
+            upkeep: UpkeepImage::default(),
             corrupt_ranges: 0,
             offset_floor: 0,
         }
@@ -188,20 +192,11 @@ impl LogReplay {
             partition.bytes += part.bytes;
             partition.seen_lsn = Lsn(index.end_lsn);
         }
-        self.on_states(partitions, &index.states);
-        self.epochs.load(&index.epochs);
-        self.time_max = self.time_max.max(index.time_max);
-        self.lost.next = Some(Lsn(index.end_lsn));
-    }
-
-    fn on_states(&mut self, partitions: &mut Partitions, states: &[PartitionImage]) {
-        for state in states {
-            let partition = partitions.ensure(PartitionId(state.partition));
-            partition.log_start = partition.log_start.max(Offset(state.log_start));
-            partition.next_offset = partition.next_offset.max(Offset(state.next_offset));
-            partition.deleted |= state.deleted == 1;
-        }
+        apply_states(partitions, &index.states);
         self.lost.on_states();
+        self.epochs.load(&index.epochs);
+        self.time_last = index.time_last;
+        self.lost.next = Some(Lsn(index.end_lsn));
     }
 
     pub fn on_item(&mut self, partitions: &mut Partitions, item: &Item<'_>) {
@@ -216,6 +211,15 @@ impl LogReplay {
             }
             Item::Commit { .. } => self.segment.current = self.segment.accepted.first().copied(),
             Item::Entry { header, position, body } => {
+                // The log may have been truncated inside a gap.
+                let cut = self
+                    .segment
+                    .current
+                    .map(|commit| commit.end_lsn)
+                    .filter(|end| header.lsn < *end && *end < header.next_lsn());
+                let header = &cut.map_or(*header, |end| {
+                    EntryHeader::gap(header.lane, header.epoch, header.lsn..end)
+                });
                 // A local entry has the LSN of the entry behind it.
                 let counts = |commit: Accepted| {
                     let is_within = header.next_lsn() <= commit.end_lsn;
@@ -240,10 +244,20 @@ impl LogReplay {
             self.note_producer(header, body);
         }
         let is_own_checkpoint = header.is_local() && header.kind == EntryKind::Checkpoint;
-        let image = body.filter(|_| is_own_checkpoint).and_then(checkpoint::decode);
+        let has_image = is_own_checkpoint || header.kind == EntryKind::LaneCheckpoint;
+        let image = body.filter(|_| has_image).and_then(checkpoint::decode);
         if let Some(image) = &image {
             self.producers.load(&image.producers, image.forgotten_time);
             self.segment.has_checkpoint = true;
+            self.upkeep.clone_from(&image.upkeep);
+            apply_states(partitions, &image.partitions);
+        }
+        if header.kind == EntryKind::LogStart && !is_planted(Bug::LogStartForgotten) {
+            for (partition, start) in body.and_then(log_start::decode).into_iter().flatten() {
+                let partition = partitions.ensure(partition);
+                partition.log_start = partition.log_start.max(start);
+                partition.next_offset = partition.next_offset.max(start);
+            }
         }
         let is_lost = match header.kind {
             EntryKind::Batch => body.is_none(),
@@ -260,38 +274,28 @@ impl LogReplay {
         if !header.is_local() {
             self.epochs.note(header.epoch, header.lsn);
         }
-        self.time_max = self.time_max.max(header.append_time);
-        if let Some(segment) = &mut self.segment.index {
-            segment.time_max = segment.time_max.max(header.append_time);
-            segment.epoch_last = segment.epoch_last.max(header.epoch.0);
+        if header.kind != EntryKind::Gap {
+            self.time_last = header.append_time;
         }
-        match header.kind {
-            EntryKind::Batch => self.on_batch(partitions, header, position),
-            EntryKind::Checkpoint if is_own_checkpoint => {
-                if let Some(image) = &image {
-                    self.on_states(partitions, &image.partitions);
-                    self.epochs.load(&image.epochs);
-                }
+        if let Some(segment) = &mut self.segment.index {
+            segment.note(header);
+        }
+        match &image {
+            Some(image) if is_own_checkpoint => {
+                self.lost.on_states();
+                self.epochs.load(&image.epochs);
             }
-            EntryKind::LogStart if is_planted(Bug::LogStartForgotten) => {}
-            EntryKind::LogStart => {
-                for (partition, start) in body.and_then(log_start::decode).into_iter().flatten() {
-                    let partition = partitions.ensure(partition);
-                    partition.log_start = partition.log_start.max(start);
-                    partition.next_offset = partition.next_offset.max(start);
-                }
-            }
-            EntryKind::EpochStart | EntryKind::Padding => {}
+            _ if header.kind == EntryKind::Batch => self.on_batch(partitions, header, position),
             _ => self.replay(header, body),
         }
     }
 
     fn on_batch(&mut self, partitions: &mut Partitions, header: &EntryHeader, position: u64) {
-        partitions.ensure(header.partition);
-        let Some(at) = partitions.find(header.partition) else { return };
+        let at = partitions.ensure_at(header.partition);
         let partition = &mut partitions.list[at as usize];
         if header.base_offset > partition.next_offset.max(partition.log_start)
             && partition.seen_lsn > Lsn(0)
+            && partition.seen_lsn < self.lost.end
         {
             self.corrupt_ranges += 1;
         }
@@ -303,13 +307,7 @@ impl LogReplay {
         }
         partition.bytes += bytes;
         partition.seen_lsn = header.lsn;
-        let entry = Indexed {
-            base: header.base_offset.0,
-            lsn: header.lsn.0,
-            position,
-            bytes,
-            time: header.append_time,
-        };
+        let entry = Indexed::of(header, position);
         if let Some(segment) = &mut self.segment.index {
             segment.index(at, partition, entry);
         }
@@ -370,12 +368,21 @@ impl LogReplay {
         self.corrupt_ranges
     }
 
-    pub fn time_max(&self) -> i64 {
-        self.time_max
+    pub fn time_last(&self) -> i64 {
+        self.time_last
     }
 
     /// First offset of partitions that no source knows: the lost entries may have been theirs.
     pub fn offset_floor(&self) -> Offset {
         Offset(self.offset_floor)
+    }
+}
+
+fn apply_states(partitions: &mut Partitions, states: &[PartitionImage]) {
+    for state in states {
+        let partition = partitions.ensure(PartitionId(state.partition));
+        partition.log_start = partition.log_start.max(Offset(state.log_start));
+        partition.next_offset = partition.next_offset.max(Offset(state.next_offset));
+        partition.deleted |= state.deleted == 1;
     }
 }

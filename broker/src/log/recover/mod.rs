@@ -27,6 +27,7 @@ use super::event::{LogEvent, LogFailure, RecoveryReport, Replayed, Resume};
 use super::format::footer::{SegmentIndex, Trailer};
 use super::format::name;
 use super::format::segment_header::SegmentHeader;
+use super::format::upkeep::UpkeepImage;
 use super::format::{COMMITS_START, blocks};
 use super::part_reader::PartReader;
 use super::partitions::Partitions;
@@ -135,7 +136,7 @@ pub struct Recovery {
     leftovers: Vec<Box<str>>,
     /// In the order of sequences.
     segments: Vec<FoundSegment>,
-    /// Segments in front of the one with which the log begins.
+    /// Segments in front of the one with which the log begins, and those that the cleaner has replaced.
     voided: Vec<FoundSegment>,
     reader: PartReader,
     /// Blocks that the device cannot read, and which count as zeros: segment and position.
@@ -156,6 +157,7 @@ pub struct Recovered {
     pub epoch: Epoch,
     pub epochs: Epochs,
     pub append_time: i64,
+    pub upkeep: UpkeepImage,
     pub producers: Producers,
     pub sealed: Vec<SealedSegment>,
     pub next_sequence: u64,
@@ -326,6 +328,12 @@ impl Recovery {
             None => self.segments.iter().rposition(is_first).unwrap_or(0),
         };
         self.voided = self.segments.drain(..voided).collect();
+        let mut replaced = None;
+        self.voided.extend(self.segments.extract_if(.., |segment| {
+            let is_replaced = Some(segment.sequence) <= replaced;
+            replaced = replaced.max(segment.header.and_then(|header| header.replaces_through));
+            is_replaced && !is_planted(Bug::ReplacedSegmentsRecovered)
+        }));
         let bounds = self.header_bounds();
         self.survey.superseded_from = decide::void_from(&bounds, None);
         self.survey.void_from = decide::void_from(&bounds, self.resume.map(|resume| resume.at));
@@ -464,7 +472,7 @@ impl Recovery {
         // of such a retry must learn that the outcome is unknown.
         let has_lost = !cx.common.config.replicated && self.decision.entries_corrupt > 0;
         if has_lost || self.replay.has_missed() {
-            let now = self.replay.time_max().max(cx.io.now.wall.0);
+            let now = self.replay.time_last().max(cx.io.now.wall.0);
             self.replay.forget_producers(&cx.common.config, Some(now));
         } else if is_planted(Bug::ProducersForgotten) {
             self.replay.forget_producers(&cx.common.config, None);
@@ -475,7 +483,7 @@ impl Recovery {
     /// Adds a replayed segment to the sealed ones.
     fn seal<M: Memory>(&mut self, cx: &mut RecoveryContext<'_, '_, M>, at: usize) {
         let segment = &self.segments[at];
-        let sealed = match (&segment.index, segment.trailer) {
+        let mut sealed = match (&segment.index, segment.trailer) {
             (Some(index), Some(trailer)) => {
                 let mut sealed = segment.seal(index.clone(), IndexLocation::Footer(trailer));
                 sealed.index = None;
@@ -485,12 +493,19 @@ impl Recovery {
                 let mut sealed = self.replay.seal(cx.partitions);
                 if self.decision.entries_corrupt > 0 {
                     // No footer is written to a segment that may have lost durable entries.
-                    sealed.index_location = IndexLocation::MemoryForGood;
+                    let is_incomplete = !cx.common.config.replicated
+                        && self.decision.damaged_segments.contains(&at);
+                    sealed.index_location = if is_incomplete {
+                        IndexLocation::Incomplete
+                    } else {
+                        IndexLocation::MemoryForGood
+                    };
                     sealed.is_unused = false;
                 }
                 sealed
             }
         };
+        sealed.replaces_through = segment.header.and_then(|header| header.replaces_through);
         self.sealed.push(sealed);
     }
 
@@ -515,8 +530,10 @@ impl Recovery {
         self.reader.release(cx.io.memory);
         let config = &cx.common.config;
         let last = self.segments.last().or(self.voided.last());
-        let next_sequence = last.map_or(0, |last| last.sequence + 1);
-        let append_time = self.replay.time_max();
+        let next_sequence = last.map_or(0, |last| {
+            last.header.and_then(|it| it.replaces_through).unwrap_or(last.sequence) + 1
+        });
+        let append_time = self.replay.time_last();
         let mut producers = self.replay.take_producers();
         let mut epochs = self.replay.take_epochs();
         if let Some(snapshot) = &self.snapshot {
@@ -524,7 +541,7 @@ impl Recovery {
             self.decision.next_lsn = snapshot.first();
             self.report.next_lsn = snapshot.first();
         }
-        // Void segments stay in front of the list, so that retention removes their files.
+        // Void segments stay in front of the list, so that the cleaner removes their files.
         let voided = self.voided.iter().map(|segment| {
             let index = SegmentIndex { commits_end: COMMITS_START, ..SegmentIndex::default() };
             segment.seal(index, IndexLocation::MemoryForGood)
@@ -544,6 +561,7 @@ impl Recovery {
             epochs,
             append_time,
             producers,
+            upkeep: self.snapshot.as_ref().map_or(&self.replay.upkeep, |it| it.upkeep()).clone(),
             sealed: voided.chain(std::mem::take(&mut self.sealed)).collect(),
             next_sequence,
             is_from_snapshot: self.snapshot.is_some(),

@@ -102,7 +102,8 @@ impl Repair {
         let (position, has_header) = (range.position, range.header.is_some());
         // The first commit of a segment contains a checkpoint of this replica, which no other one can supply. And an
         // entry can only be verified by the commit's digest or its epoch.
-        let is_provable = has_header || epochs.is_some() && position > COMMITS_START;
+        let is_provable =
+            has_header || epochs.is_some() && position > COMMITS_START && !self.target.is_rewritten;
         self.rebuild = Some(Rebuild::new(range, epochs, self.finder.epoch_before()));
         self.first_missing = None;
         if !is_provable || bytes == 0 || bytes > RANGE_BYTES_MAX {

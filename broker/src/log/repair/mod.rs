@@ -11,6 +11,9 @@
 //! [`Log::mark_lost`] if no replica has the entry: then its offsets stay taken, and reads of them fail with
 //! `RangeCorrupt`. A range that cannot be repaired stays as it is ([`LogEvent::Unrepairable`]).
 //!
+//! Once a cleaner has run, the other replicas may no longer have the same bytes. Then the cleaner rewrites the segment
+//! with whichever version of the entry they have (`clean/rewrite.rs`).
+//!
 //! This is the only place that overwrites blocks with durable bytes. It writes the same bytes again, so it does not
 //! matter which version of a block survives a power cut.
 //!
@@ -31,7 +34,7 @@ use super::epochs::Epochs;
 use super::part_reader::PartReader;
 use super::read::Reads;
 use super::recover::Walker;
-use super::{Io, LogFailure};
+use super::{Io, LogEvent, LogFailure};
 use crate::io::disk::FileId;
 use crate::io::memory::{Memory, Slot};
 use find::GapFinder;
@@ -62,6 +65,8 @@ pub struct Target {
     pub corrupt: Vec<Lsn>,
     /// Recovery has found the damage, and has not read the entries behind it.
     pub is_gap: bool,
+    /// The cleaner wrote the segment, so other replicas may have other bytes under the same LSNs.
+    pub is_rewritten: bool,
 }
 
 /// The parts of the log that a repair uses.
@@ -106,6 +111,16 @@ pub struct Tally {
     pub marked_lost: u64,
     /// Damaged ranges that were rewritten.
     pub rewritten: u64,
+}
+
+impl Tally {
+    /// Counts the entries, and tells the shard that the segment is repaired.
+    pub fn report(self, common: &mut Common, sequence: u64, needs_reopen: bool) {
+        let Self { filled, marked_lost, .. } = self;
+        common.counters.entries_repaired += filled;
+        common.counters.entries_lost += marked_lost;
+        common.events.push_back(LogEvent::Repaired { sequence, filled, marked_lost, needs_reopen });
+    }
 }
 
 /// The repair of one segment.

@@ -9,7 +9,7 @@
 //! the range becomes a single commit, even if there were several.
 
 use corelog_protocol::checksum::Crc;
-use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind, GAP_BODY};
 use corelog_protocol::ids::{Epoch, LaneId, Lsn};
 
 use crate::log::epochs::Epochs;
@@ -69,7 +69,7 @@ pub struct Rebuild {
     next: Lsn,
     epoch: Epoch,
     count: u32,
-    local_count: u32,
+
     digest: Crc,
 }
 
@@ -85,7 +85,7 @@ impl Rebuild {
             next,
             epoch,
             count: 0,
-            local_count: 0,
+
             digest: Crc::new(),
         }
     }
@@ -142,6 +142,7 @@ impl Rebuild {
             }
             let body_start = at + ENTRY_HEADER_BYTES;
             let body = old.get(body_start..body_start + header.body_len as usize);
+            let body = if header.kind == EntryKind::Gap { Some(&GAP_BODY[..]) } else { body };
             let is_sound = |body: &&[u8]| header.check_body(body).is_ok() || header.is_lost(body);
             self.source = at;
             let Some(body) = body.filter(is_sound) else {
@@ -228,7 +229,9 @@ impl Rebuild {
         let is_it = known.is_none_or(|known| *known == header) && self.may_be_next(&header);
         // Only a digest or an epoch can prove that it is the same entry.
         let is_provable = known.is_some() || self.epochs.is_some() || self.range.header.is_some();
-        is_it && is_provable && !header.is_local() && self.put(&header, body, new)
+        // Each replica has its own gaps. Only the digest can show that one was here.
+        let is_shared = header.kind != EntryKind::Gap || self.range.header.is_some();
+        is_it && is_provable && is_shared && !header.is_local() && self.put(&header, body, new)
     }
 
     /// Adds an entry that is lost on all replicas: its header, and a body that says so. False if the body is too short
@@ -261,7 +264,7 @@ impl Rebuild {
         self.next = header.next_lsn();
         self.epoch = header.epoch;
         self.count += 1;
-        self.local_count += u32::from(header.is_local());
+
         true
     }
 
@@ -283,7 +286,10 @@ impl Rebuild {
                 position: self.range.position,
                 length: self.target as u32,
                 entry_count: self.count,
-                local_count: self.local_count,
+                lsn_count: match u32::try_from(self.next.0 - self.range.first.0) {
+                    Ok(count) => count,
+                    Err(_) => return Next::Wrong,
+                },
                 first_lsn: self.range.first,
                 durable_end: self.range.first,
                 entries_digest: self.digest.value(),

@@ -195,7 +195,8 @@ impl Disk {
             DiskOrder::Rename { file, to } => {
                 let from = self.open.insert(*file, to.path.to_string()).expect("an open file");
                 let moved = self.files.remove(&from).expect("a file by that name");
-                self.files.insert(to.path.to_string(), moved);
+                let replaced = self.files.insert(to.path.to_string(), moved);
+                self.free_bytes += replaced.map_or(0, |file| file.live.len() as u64);
                 DiskDone::Done
             }
             DiskOrder::Close { file } => {

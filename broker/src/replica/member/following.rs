@@ -55,6 +55,15 @@ impl Replica {
         }
     }
 
+    /// The leader has sent a gap in place of entries that its cleaner has removed.
+    pub fn on_gap_appended(&mut self, now: Monotonic) {
+        if let ReplicaRole::Following(follower) = &mut self.role
+            && !is_planted(Bug::ReadInsideGap)
+        {
+            follower.on_gap(now);
+        }
+    }
+
     /// Entries of the leader were dropped for lack of space, and there is space now: asks for them again.
     pub fn on_disk_room(&mut self, log: &impl LaneLog) {
         self.request_entries(log);

@@ -185,4 +185,8 @@ impl LaneLog for Log {
     fn awaited_segment(&self) -> Option<OpId> {
         Log::awaited_segment(self)
     }
+
+    fn has_compaction(&self) -> bool {
+        Log::has_compaction(self)
+    }
 }

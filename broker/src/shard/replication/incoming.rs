@@ -10,7 +10,7 @@ use corelog_protocol::ids::{BrokerId, Epoch, Lsn};
 use crate::io::memory::{Memory, Piece};
 use crate::limits::REPLICATION_WINDOW_BYTES;
 use crate::log::{AppendError, CopyError, LaneSnapshot};
-use crate::replica::{Append, Replica};
+use crate::replica::{Append, LaneMessage, Replica};
 use crate::shard::Cx;
 use crate::shard::connections::Connections;
 use crate::shard::lane::Lane;
@@ -105,10 +105,14 @@ impl Lane {
         let mut used = 0;
         while used < piece.len {
             let rest = Piece { start: piece.start + used, len: piece.len - used, ..piece };
+            let gaps = self.log.counters().gaps_copied;
             match self.log.append_copy(&mut cx.io(), rest, may_use_reserve) {
                 Ok(0) => break,
                 Ok(bytes) => {
                     used += bytes;
+                    if self.log.counters().gaps_copied > gaps {
+                        replica.on_gap_appended(cx.now.monotonic);
+                    }
                     cx.counters.copy_bytes_in += u64::from(bytes);
                 }
                 Err(CopyError::Refused(AppendError::Busy | AppendError::Full)) => {
@@ -186,6 +190,22 @@ impl Lane {
         let ack = context.replica_mut().and_then(|replica| replica.poll_ack(&self.log));
         if let Some((to, epoch, message)) = ack {
             self.send_message(cx, connections, to, epoch, &message, &[]);
+        }
+    }
+
+    /// While tombstones wait for it, a follower reports how far it has compacted, and the leader collects the reports.
+    pub(super) fn exchange_purged_round<M: Memory>(
+        &mut self,
+        cx: &mut Cx<'_, M>,
+        connections: &mut Connections,
+    ) {
+        let Some(round) = self.log.purged_round() else { return };
+        if let Some(leader) = self.leader() {
+            let lowest = leader.followers.iter().map(|it| it.purged_round).min();
+            self.log.set_purged_by_followers(lowest.unwrap_or(round));
+        } else if let Some(follower) = self.replica_mut().and_then(|it| it.follower()) {
+            let (to, epoch) = (follower.leader, follower.epoch);
+            self.send_message(cx, connections, to, epoch, &LaneMessage::Purged { round }, &[]);
         }
     }
 

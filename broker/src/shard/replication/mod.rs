@@ -408,6 +408,7 @@ impl Parts {
         }
         for lane in self.lanes.iter_mut() {
             lane.send_commit_updates(cx, &mut self.connections);
+            lane.exchange_purged_round(cx, &mut self.connections);
         }
         send_heartbeats(cx, &self.lanes, &mut self.connections);
         self.offer_transfers(cx);
@@ -579,6 +580,8 @@ impl Parts {
             let Some(order) = replica.poll() else { break };
             self.execute_order(cx, lane, order);
         }
+        let is_refusing = self.lanes[lane].is_refusing_batches();
+        self.lanes[lane].log.hold_own_appends(is_refusing);
         self.lanes[lane].send_due_ack(cx, &mut self.connections);
         self.replicate_lane(cx, lane);
         let context = self.lanes[lane].replica_context.as_mut();

@@ -8,7 +8,7 @@
 //! the repair restores exactly the former bytes. A replica that does not answer may have the entry. So an entry is
 //! marked as lost only after every other replica has answered.
 
-use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::{BrokerId, Epoch, Lsn};
 
 use crate::io::memory::{Memory, Piece};
@@ -38,6 +38,8 @@ struct MissingEntry {
     misses: Vec<Miss>,
     /// Every other replica has missed the entry and is asked a second time, since one may have got it in the meantime.
     is_confirming: bool,
+    /// Another replica has the entry in a version that does not fit its place here: a cleaner has changed one of them.
+    has_other_version: bool,
     /// The entry's header, as found on another replica.
     header: Option<EntryHeader>,
 }
@@ -104,6 +106,7 @@ impl Lane {
             since,
             misses: Vec::new(),
             is_confirming: false,
+            has_other_version: false,
             header: None,
         });
         self.request_missing_entry(cx, connections);
@@ -175,10 +178,11 @@ impl Lane {
         let Some(missing) = self.repair().and_then(|repair| repair.missing.take()) else { return };
         let had_it: Vec<_> =
             missing.misses.iter().filter(|it| it.had_it).map(|it| it.broker).collect();
-        if missing.lsn < self.log.committed_end() || self.is_quorum(cx, &had_it) {
+        let was_committed = missing.lsn < self.log.committed_end() || self.is_quorum(cx, &had_it);
+        if was_committed && !missing.has_other_version {
             self.mark_entry_lost(cx, &missing);
         } else {
-            // No quorum ever had the entry, so it was never committed. It is truncated with the end of this log.
+            // The log rewrites the segment with the other version if it can. Otherwise it is truncated at the entry.
             self.log.give_up_missing(&mut cx.io());
         }
     }
@@ -224,7 +228,17 @@ impl Lane {
         if self.log.fill_missing(&mut cx.io(), entry) {
             self.repair().into_iter().for_each(Repair::abandon);
         } else {
-            // The other replica has a different entry at this LSN: the logs diverge below it.
+            // With another epoch at this LSN the logs diverge. With the same one a cleaner was at work.
+            let known = self.log.missing_entry().and_then(|(_, header)| header);
+            let epoch = known.map(|header| header.epoch).or(self.log.epoch_of(lsn));
+            let is_version = EntryHeader::decode(cx.memory.piece(entry))
+                .is_ok_and(|it| Some(it.epoch) == epoch || it.kind == EntryKind::Gap);
+            if let Some(missing) = self.repair().and_then(|repair| repair.missing.as_mut()) {
+                missing.has_other_version |= is_version;
+            }
+            if is_version && !self.log.is_dormant() && lsn < self.log.cleanable_end() {
+                return self.give_up_entry(cx);
+            }
             self.on_repair_miss(cx, connections, from, lsn, false, None);
         }
     }

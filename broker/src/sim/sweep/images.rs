@@ -11,6 +11,7 @@ use crate::log::format::commit_header::CommitHeader;
 use crate::log::format::footer::{self, IndexPartition, IndexPoint, SegmentIndex, Trailer};
 use crate::log::format::log_start;
 use crate::log::format::segment_header::SegmentHeader;
+use crate::log::format::upkeep::{ClockStep, CompactionPoint, UpkeepImage};
 
 /// The image of a footer, under a trailer that fits it.
 ///
@@ -118,7 +119,7 @@ pub fn samples() -> [Vec<u8>; 3] {
         first_lsn: 10,
         end_lsn: 30,
         epoch_last: 2,
-        time_max: 77,
+        time_last: 77,
         commits_end: 20_480,
         replay_end: 12,
         partitions: (0..2).map(partition).collect(),
@@ -142,6 +143,11 @@ pub fn samples() -> [Vec<u8>; 3] {
             producers: vec![producer],
             epochs,
             forgotten_time: Some(60),
+            upkeep: UpkeepImage {
+                checkpoint_end: 3,
+                clock_steps: vec![ClockStep { lsn: 2, time: 70, jump_ms: -9_000 }],
+                compactions: vec![CompactionPoint::default()],
+            },
         }),
         log_start::encode(starts.into_iter()),
     ]

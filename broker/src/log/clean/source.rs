@@ -1,0 +1,166 @@
+//! The input of a rewrite: which entries are read next, and which of them survive.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+
+use corelog_protocol::batch::BatchHeader;
+use corelog_protocol::checksum::crc32c;
+use corelog_protocol::compression::Codec;
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
+use corelog_protocol::ids::Lsn;
+
+use super::CleanContext;
+use super::output::Output;
+use crate::io::memory::{Memory, Piece};
+use crate::limits::BODY_BYTES_HARD;
+use crate::log::Body;
+use crate::planted::{Bug, is_planted};
+
+/// Entries that one rewrite takes from other replicas, at most, and their bytes.
+const COPIES_MAX: usize = 8_192;
+const COPIES_BYTES_MAX: usize = 2 * BODY_BYTES_HARD;
+
+#[derive(Debug, Default)]
+pub struct Source {
+    /// Entries that this pass still has to read.
+    unread: VecDeque<Range<Lsn>>,
+    /// Ranges in which this pass has found survivors. The second pass reads only these.
+    surviving: VecDeque<Range<Lsn>>,
+    /// LSN of the committed lane checkpoint that justifies the gaps. All entries from there on survive.
+    cleanable_end: Lsn,
+    /// Entries of other replicas in place of unreadable ones.
+    copies: BTreeMap<Lsn, Vec<u8>>,
+    codec: Codec,
+    /// Records that this pass has removed by key.
+    pub records_compacted: u64,
+}
+
+enum Fate {
+    Dropped,
+    Kept,
+    /// The batch survives with this body, which has fewer records.
+    Thinned(Vec<u8>),
+}
+
+impl Source {
+    pub fn new(unread: VecDeque<Range<Lsn>>, cleanable_end: Lsn) -> Self {
+        Self { unread, cleanable_end, ..Self::default() }
+    }
+
+    pub fn begin_second_pass(&mut self) {
+        self.unread = std::mem::take(&mut self.surviving);
+        self.records_compacted = 0;
+    }
+
+    /// LSN of the next entry to read. `None`: the pass is complete.
+    pub fn next(&mut self) -> Option<Lsn> {
+        while self.unread.pop_front_if(|range| range.is_empty()).is_some() {}
+        self.unread.front().map(|range| range.start)
+    }
+
+    pub fn has_room_for_copy(&self) -> bool {
+        self.copies.len() < COPIES_MAX
+            && self.copies.values().map(Vec::len).sum::<usize>() < COPIES_BYTES_MAX
+    }
+
+    pub fn add_copy(&mut self, lsn: Lsn, entry: Vec<u8>) {
+        self.copies.insert(lsn, entry);
+    }
+
+    /// Another replica's entry for this LSN. The caller owns its slot.
+    pub fn copy_at<M: Memory>(&self, memory: &mut M, lsn: Lsn) -> Option<Piece> {
+        let entry = self.copies.get(&lsn)?;
+        let slot = memory.allocate(entry.len());
+        memory.bytes_mut(slot)[..entry.len()].copy_from_slice(entry);
+        Some(Piece::new(slot, 0, entry.len()))
+    }
+
+    /// Passes the survivors among these verified entries, which begin at [`Self::next`], to the output.
+    pub fn sift<M: Memory>(
+        &mut self,
+        cx: &mut CleanContext<'_, '_, M>,
+        pieces: &[Piece],
+        output: &mut Output,
+    ) {
+        let Some(mut range) = self.unread.pop_front() else { return };
+        let mut surviving: Option<Range<Lsn>> = None;
+        for piece in pieces {
+            let Range { start: mut at, end } = piece.range();
+            while let Ok(header) = EntryHeader::decode(&cx.io.memory.bytes(piece.slot)[at..end])
+                && !range.is_empty()
+            {
+                let body =
+                    Piece::new(piece.slot, at + ENTRY_HEADER_BYTES, header.body_len as usize);
+                at += header.entry_bytes();
+                assert!(header.lsn <= range.start, "a read of the lane leaves no entry out");
+                range.start = header.next_lsn();
+                match self.fate(cx, &header, cx.io.memory.piece(body)) {
+                    Fate::Dropped => continue,
+                    Fate::Kept => output.push(cx.io.memory, &header, Body::Piece(body)),
+                    Fate::Thinned(body) => {
+                        let (body_len, body_crc) = (body.len() as u32, crc32c(&body[4..]));
+                        output.push(
+                            cx.io.memory,
+                            &EntryHeader { body_len, body_crc, ..header },
+                            Body::Bytes(&body),
+                        );
+                    }
+                }
+                surviving.get_or_insert(header.lsn..header.lsn).end = range.start;
+            }
+        }
+        self.surviving.extend(surviving);
+        self.unread.push_front(range);
+    }
+
+    fn fate<M: Memory>(
+        &mut self,
+        cx: &CleanContext<'_, '_, M>,
+        header: &EntryHeader,
+        body: &[u8],
+    ) -> Fate {
+        match header.kind {
+            _ if header.is_local() => return Fate::Dropped,
+            EntryKind::Gap => return Fate::Dropped,
+            _ if header.lsn >= self.cleanable_end => return Fate::Kept,
+            EntryKind::Batch => {}
+            _ => return Fate::Dropped,
+        }
+        let Some(partition) = cx.partitions.get(header.partition) else { return Fate::Kept };
+        let offsets = header.base_offset.0..header.next_offset().0;
+        let end = if is_planted(Bug::LiveBatchCleaned) { offsets.start } else { offsets.end };
+        if end <= partition.expired_end() {
+            return Fate::Dropped;
+        }
+        let mut kept = Cow::Borrowed(body);
+        if let Some(superseded) = cx.compactor.superseded(header.partition) {
+            let mut removed = 0;
+            let thinned = self.codec.retain(body, |record| {
+                let is_superseded =
+                    superseded.contains(offsets.start + u64::from(record.offset_delta));
+                removed += u64::from(is_superseded);
+                !is_superseded
+            });
+            // The scan has skipped a batch that cannot be decoded, so none of its records is superseded.
+            let Some(thinned) = thinned.ok().filter(|it| it.len() <= BODY_BYTES_HARD) else {
+                return Fate::Kept;
+            };
+            self.records_compacted += removed;
+            kept = thinned;
+        }
+        // The last batch stays, even without records. It leads consumers and followers to the end of the partition.
+        let is_last = offsets.end >= cx.tail.upkeep.compacted_end(header.partition)
+            && !is_planted(Bug::LastBatchCompacted);
+        if !is_last
+            && !header.is_lost(body)
+            && BatchHeader::decode(&kept).is_ok_and(|batch| batch.record_count == 0)
+        {
+            return Fate::Dropped;
+        }
+        match kept {
+            Cow::Borrowed(_) => Fate::Kept,
+            Cow::Owned(body) => Fate::Thinned(body),
+        }
+    }
+}

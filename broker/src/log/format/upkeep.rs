@@ -1,0 +1,83 @@
+//! The part of a checkpoint that only a lane checkpoint changes: the leader's decisions about time and compaction.
+
+use corelog_protocol::ids::{Lsn, PartitionId};
+use rkyv::{Archive, Deserialize, Serialize};
+
+use super::POSITION_MAX;
+
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
+pub struct UpkeepImage {
+    /// LSN behind the latest lane checkpoint. 0: there is none.
+    pub checkpoint_end: u64,
+    /// Oldest first.
+    pub clock_steps: Vec<ClockStep>,
+    /// Sorted by partition.
+    pub compactions: Vec<CompactionPoint>,
+}
+
+/// A jump of the append times, because the leader's clock was set.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ClockStep {
+    /// First entry with the new time.
+    pub lsn: u64,
+    /// The new time, in ms since the Unix epoch.
+    pub time: i64,
+    /// The new time minus the old one, in ms.
+    pub jump_ms: i64,
+}
+
+/// How far every replica may compact a partition. A *round* is named by the `checkpoint_end` that began it.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct CompactionPoint {
+    pub partition: u32,
+    pub round: u64,
+    /// Latest round whose superseded records have to leave the disk, even if that frees little space. 0: none.
+    pub strict_round: u64,
+    /// Only records below this offset take part.
+    pub end: u64,
+    /// Only records up to this append time take part, in ms since the Unix epoch.
+    pub time_max: i64,
+    /// Tombstones below this offset may be removed.
+    pub tombstone_end: u64,
+    pub tombstones: Tombstones,
+}
+
+/// The way of the next tombstones, those below the offset `end`, to their removal.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Tombstones {
+    #[default]
+    None,
+    /// Since this round the replicas remove the values that the tombstones delete.
+    Purging { end: u64, round: u64 },
+    /// No replica has had these values since this time. Consumers that read one before can still read its tombstone.
+    InGrace { end: u64, since: i64 },
+}
+
+impl UpkeepImage {
+    /// LSN of the latest lane checkpoint. It stands for all entries below it, so only those may become gaps.
+    pub fn cleanable_end(&self) -> Lsn {
+        Lsn(self.checkpoint_end.saturating_sub(1))
+    }
+
+    pub fn compaction(&self, partition: PartitionId) -> Option<&CompactionPoint> {
+        let at = self.compactions.binary_search_by_key(&partition.0, |point| point.partition);
+        self.compactions.get(at.ok()?)
+    }
+
+    /// Offset below which compaction may have removed batches of the partition.
+    pub fn compacted_end(&self, partition: PartitionId) -> u64 {
+        self.compaction(partition).map_or(0, |point| point.end)
+    }
+
+    /// Bytes of the lists in a checkpoint.
+    pub fn list_bytes(&self) -> usize {
+        self.clock_steps.len() * size_of::<ArchivedClockStep>()
+            + self.compactions.len() * size_of::<ArchivedCompactionPoint>()
+    }
+
+    pub fn is_possible(&self) -> bool {
+        self.checkpoint_end <= POSITION_MAX
+            && self.clock_steps.is_sorted_by_key(|step| step.lsn)
+            && self.compactions.is_sorted_by(|a, b| a.partition < b.partition)
+    }
+}
