@@ -33,8 +33,9 @@ pub use corelog_protocol::batch::{BatchError, Compression, Header};
 pub use corelog_protocol::compression::{PackFault, UNPACKED_BYTES_MAX, pack_batch, unpack_batch};
 pub use corelog_protocol::ids::{BrokerId, LaneId, Offset, ShardId};
 pub use corelog_protocol::message::{
-    BrokerPlace, Brokers, PARTITIONS_PER_TOPIC_MAX, PartitionPlace, ReplicaPlace, ShardCounters,
-    StatusReply, TopicChanges, TopicInfo, TopicSettings, TopicSummary,
+    BrokerPlace, Brokers, Cleanup, CleanupChanges, CleanupPolicy, PARTITIONS_PER_TOPIC_MAX,
+    PartitionPlace, ReplicaPlace, ShardCounters, StatusReply, TopicChanges, TopicInfo,
+    TopicSettings, TopicSummary,
 };
 pub use corelog_protocol::produce::StageTimes;
 pub use engine::{

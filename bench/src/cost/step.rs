@@ -168,8 +168,7 @@ impl Solo {
     /// Creates a topic with one partition.
     pub fn create_topic(&mut self) -> Result<PartitionId> {
         self.sent.clear();
-        let settings =
-            TopicSettings { partitions: 1, replicas: 0, retention_ms: None, retention_bytes: None };
+        let settings = TopicSettings::unlimited(1);
         let request = TopicCreate { name: "cost".to_owned(), settings, timeout_ms: 0 };
         let mut bytes = Vec::new();
         request.encode(1, &mut bytes);

@@ -31,8 +31,7 @@ impl Admin {
         partitions: u32,
         retention_bytes: Option<u64>,
     ) -> Result<Vec<PartitionPlace>> {
-        let settings =
-            TopicSettings { partitions, replicas: 0, retention_ms: None, retention_bytes };
+        let settings = TopicSettings { retention_bytes, ..TopicSettings::unlimited(partitions) };
         let request = TopicCreate { name: name.to_owned(), settings, timeout_ms: 10_000 };
         let control = self.ask(&request, FrameKind::TopicCreateReply)?;
         let reply = TopicCreateReply::decode(&control)?;

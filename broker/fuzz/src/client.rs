@@ -433,6 +433,7 @@ fn topic() -> TopicInfo {
             replicas: 1,
             retention_ms: None,
             retention_bytes: None,
+            cleanup: Default::default(),
         },
         places: vec![place(0), place(1)],
         brokers: Brokers::default(),

@@ -59,6 +59,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
             partitions,
             retention_ms: Some(60_000),
             retention_bytes: None,
+            cleanup: Default::default(),
         };
         let command = state.topic_create(name, settings).expect("a good topic");
         state.apply(&command);

@@ -130,8 +130,13 @@ pub fn message_seeds() -> Vec<Vec<u8>> {
         [&[M::KIND.to_wire()], header.control(&frame).expect("just encoded")].concat()
     }
     let partition = PartitionId(1);
-    let settings =
-        TopicSettings { partitions: 2, replicas: 1, retention_ms: Some(9), retention_bytes: None };
+    let settings = TopicSettings {
+        partitions: 2,
+        replicas: 1,
+        retention_ms: Some(9),
+        retention_bytes: None,
+        cleanup: Default::default(),
+    };
     let wanted = FetchPartition { partition, offset: Offset(3), bytes_max: 100 };
     let fetched = FetchedPartition {
         partition,

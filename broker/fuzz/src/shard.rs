@@ -85,6 +85,7 @@ impl Play {
                     replicas: tape.u8() % 4,
                     retention_ms: Some(tape.u64()).filter(|ms| *ms != 0),
                     retention_bytes: None,
+                    cleanup: Default::default(),
                 };
                 let (name, timeout_ms) = (TOPICS[tape.below(3)].into(), u32::from(tape.u16()));
                 self.ask(tape, &TopicCreate { name, settings, timeout_ms });

@@ -2,9 +2,9 @@
 //!
 //! ```text
 //! crc32c u32 (of all that follows) | format u8 = 1 | tag u8 | 0 u16 | token u64 | fields
-//! tag 1 TopicCreate:    name, partitions u32, retention_ms u64, retention_bytes u64
+//! tag 1 TopicCreate:    name, settings
 //! tag 2 TopicDelete:    name
-//! tag 3 TopicAlter:     name, given u16, retention_ms u64, retention_bytes u64, partitions u32
+//! tag 3 TopicAlter:     name, changes
 //! tag 4 BrokerRegister: broker
 //! tag 5 Transfer:       check_only u8, lane u32, broker u32
 //! tag 6 Drain:          check_only u8, broker u32
@@ -25,11 +25,11 @@ use corelog_protocol::ids::TopicId;
 use corelog_protocol::message::{FailedPrecondition, Operation};
 
 use super::broker::BrokerRecord;
-use super::command::{Command, read_changes, read_name, write_changes};
+use super::command::{Command, read_name};
 use super::operation::{self, LiveCluster};
 use super::state::{Outcome, State};
 use super::topic::{TopicChanges, TopicSettings};
-use crate::codec::{self, DecodeError, Field, Reader, Variants, Writer, fields, values, variants};
+use crate::codec::{self, DecodeError, Field, Reader, Variants, Writer, values, variants};
 
 const FORMAT: u8 = 1;
 
@@ -144,7 +144,7 @@ impl Variants for Change {
             Self::TopicDelete { name } => writer.put(name),
             Self::TopicAlter { name, changes } => {
                 writer.put(name);
-                write_changes(writer, changes);
+                writer.put(changes);
             }
             Self::BrokerRegister { record } => writer.put(record),
             Self::Operate { operation, check_only } => {
@@ -158,7 +158,7 @@ impl Variants for Change {
         Ok(match tag {
             1 => Self::TopicCreate { name: read_name(reader)?, settings: reader.get()? },
             2 => Self::TopicDelete { name: read_name(reader)? },
-            3 => Self::TopicAlter { name: read_name(reader)?, changes: read_changes(reader)? },
+            3 => Self::TopicAlter { name: read_name(reader)?, changes: reader.get()? },
             4 => Self::BrokerRegister { record: reader.get()? },
             _ => Self::Operate {
                 check_only: reader.get()?,
@@ -167,8 +167,6 @@ impl Variants for Change {
         })
     }
 }
-
-fields!(TopicSettings { partitions, retention_ms, retention_bytes });
 
 variants!(Operation {
     5 => Transfer { lane, to },
@@ -252,10 +250,14 @@ mod tests {
     use corelog_protocol::ids::{BrokerId, LaneId};
 
     fn asked() -> Vec<ChangeRequest> {
-        let settings =
-            TopicSettings { partitions: 3, retention_ms: Some(5), retention_bytes: None };
+        let settings = TopicSettings {
+            partitions: 3,
+            retention_ms: Some(5),
+            retention_bytes: None,
+            cleanup: Default::default(),
+        };
         let changes =
-            TopicChanges { partitions: None, retention_ms: Some(0), retention_bytes: Some(9) };
+            TopicChanges { retention_ms: Some(0), retention_bytes: Some(9), ..Default::default() };
         let record = BrokerRecord { rack: "r1".into(), ..BrokerRecord::for_test(BrokerId(4), 2) };
         let operate = |operation| Change::Operate { operation, check_only: true };
         let changes = vec![

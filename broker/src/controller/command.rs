@@ -1,12 +1,11 @@
 //! Commands of the replicated state machine, and their encoding in an entry of the Raft log.
 //!
 //! ```text
-//! crc32c u32 (of all that follows) | format u8 = 2 | tag u8 | 0 u16 | fields
+//! crc32c u32 (of all that follows) | format u8 = 3 | tag u8 | 0 u16 | fields
 //! tag 1 Boot:               count u32, count x set              lanes 1, 2, 3, ...
-//! tag 2 TopicCreate:        name, retention_ms u64, retention_bytes u64, partitions u32, partitions x lane u32
+//! tag 2 TopicCreate:        name, settings, partitions x lane u32
 //! tag 3 TopicDelete:        name
-//! tag 4 TopicAlter:         topic u32, given u16, retention_ms u64, retention_bytes u64, partitions u32,
-//!                           lanes_from u32, count u32, count x lane u32
+//! tag 4 TopicAlter:         topic u32, changes, lanes_from u32, count u32, count x lane u32
 //! tag 5 BrokerRegister:     broker
 //! tag 6 BrokerRemove:       broker u32
 //! tag 7 LaneFence:          lane u32, epoch u64
@@ -19,13 +18,15 @@
 //! tag 14 LanePreferLeader:  lane u32, epoch u64, broker u32
 //! tag 15 LaneReassign:      lane u32, epoch u64, set
 //! tag 16 LanesAdd:          first u32, count u32, count x set   lanes first, first + 1, ...
+//! settings: partitions u32, retention_ms u64, retention_bytes u64, policy u8, lag_ms_min u64, lag_ms_max u64,
+//!           tombstone_ms u64
+//! changes:  for each of the settings: 0 u8, or 1 u8 and the new value
 //! set:      count u8, count x (broker u32, directory u16)
 //! position: epoch u64, end u64
 //! broker:   id u32, incarnation u64, life u64, address, rack, shards u16, directories u16 (bit 15: an age follows), age u32
 //! address:  4 u8, 4 bytes, port u16   or   6 u8, 16 bytes, port u16, flow u32, scope u32
 //! ```
-//! A name or rack is its length as u16, then its bytes. An absent setting is 0. In TopicAlter, bits 0, 1 and 2 of
-//! `given` tell whether partitions, retention_ms and retention_bytes change; unchanged ones are 0.
+//! A name or rack is its length as u16, then its bytes. An absent setting is 0.
 
 use std::sync::Arc;
 
@@ -36,7 +37,7 @@ use super::lane::{LaneReplica, is_valid_replica_set};
 use super::topic::{TopicChanges, TopicSettings, is_valid_name};
 use crate::codec::{self, DecodeError, Reader, Writer, variants};
 
-pub const FORMAT: u8 = 2;
+pub const FORMAT: u8 = 3;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Command {
@@ -152,11 +153,11 @@ variants!(Command {
     1 => Boot { lanes(read_sets) },
     2 => TopicCreate {
         name(read_name),
-        settings(read_settings, write_settings),
+        settings(|reader| Reader::get_if(reader, TopicSettings::is_valid)),
         lanes(|reader| Reader::items(reader, settings.partitions), Writer::items)
     },
     3 => TopicDelete { name },
-    4 => TopicAlter { topic, changes(read_changes, write_changes), lanes_from, lanes },
+    4 => TopicAlter { topic, changes, lanes_from, lanes },
     5 => BrokerRegister { record },
     6 => BrokerRemove { id },
     7 => LaneFence { lane, epoch },
@@ -185,50 +186,6 @@ pub(super) fn read_name(reader: &mut Reader<'_>) -> Result<Box<str>, DecodeError
     if is_valid_name(name) { Ok(name.into()) } else { Err(DecodeError) }
 }
 
-fn write_settings(writer: &mut Writer, settings: &TopicSettings) {
-    writer.optional(settings.retention_ms);
-    writer.optional(settings.retention_bytes);
-    writer.u32(settings.partitions);
-}
-
-fn read_settings(reader: &mut Reader<'_>) -> Result<TopicSettings, DecodeError> {
-    let (retention_ms, retention_bytes) = reader.get()?;
-    let settings = TopicSettings { partitions: reader.u32()?, retention_ms, retention_bytes };
-    if settings.is_valid() { Ok(settings) } else { Err(DecodeError) }
-}
-
-/// Format: u16 with one bit per changed setting, then all three values.
-pub(super) fn write_changes(writer: &mut Writer, changes: &TopicChanges) {
-    writer.u16(
-        u16::from(changes.partitions.is_some())
-            | u16::from(changes.retention_ms.is_some()) << 1
-            | u16::from(changes.retention_bytes.is_some()) << 2,
-    );
-    writer.u64(changes.retention_ms.unwrap_or(0));
-    writer.u64(changes.retention_bytes.unwrap_or(0));
-    writer.u32(changes.partitions.unwrap_or(0));
-}
-
-pub(super) fn read_changes(reader: &mut Reader<'_>) -> Result<TopicChanges, DecodeError> {
-    let given = reader.u16()?;
-    if given > 0b111 {
-        return Err(DecodeError);
-    }
-    let retention_ms = read_given(given, 1, reader.u64()?)?;
-    let retention_bytes = read_given(given, 2, reader.u64()?)?;
-    let partitions = read_given(given, 0, u64::from(reader.u32()?))?.map(|count| count as u32);
-    Ok(TopicChanges { partitions, retention_ms, retention_bytes })
-}
-
-/// An unchanged setting must be 0, so that each change has one encoding only.
-fn read_given(given: u16, bit: u32, value: u64) -> Result<Option<u64>, DecodeError> {
-    match (given >> bit & 1, value) {
-        (1, value) => Ok(Some(value)),
-        (_, 0) => Ok(None),
-        _ => Err(DecodeError),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -245,8 +202,12 @@ mod tests {
     }
 
     fn samples() -> Vec<Command> {
-        let settings =
-            TopicSettings { partitions: 2, retention_ms: Some(60_000), retention_bytes: None };
+        let settings = TopicSettings {
+            partitions: 2,
+            retention_ms: Some(60_000),
+            retention_bytes: None,
+            cleanup: Default::default(),
+        };
         let (lane, epoch) = (LaneId(3), Epoch(9));
         let position = Position { epoch: Epoch(8), end: Lsn(1_000) };
         vec![
@@ -263,6 +224,11 @@ mod tests {
                     partitions: Some(3),
                     retention_ms: Some(0),
                     retention_bytes: None,
+                    cleanup: corelog_protocol::message::CleanupChanges {
+                        lag_ms_min: Some(0),
+                        tombstone_ms: Some(7),
+                        ..Default::default()
+                    },
                 },
                 lanes_from: 2,
                 lanes: vec![LaneId(1)],

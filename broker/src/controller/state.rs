@@ -146,7 +146,7 @@ impl State {
     pub fn topic_alter(&self, name: &str, changes: TopicChanges) -> Result<Command, Outcome> {
         let topic = self.topic(name).ok_or(Outcome::UnknownTopic)?;
         let lanes_from = topic.settings.partitions;
-        let settings = changes.apply_to(topic.settings);
+        let settings = topic.settings.with(changes);
         let added = settings.partitions.checked_sub(lanes_from).ok_or(Outcome::FewerPartitions)?;
         if !settings.is_valid() {
             return Err(Outcome::Invalid);
@@ -240,7 +240,7 @@ impl State {
     ) -> Outcome {
         let Some(topic) = self.topics.get(&id) else { return Outcome::UnknownTopic };
         let had = topic.settings.partitions;
-        let settings = changes.apply_to(topic.settings);
+        let settings = topic.settings.with(changes);
         let Some(added) = settings.partitions.checked_sub(had) else {
             return Outcome::FewerPartitions;
         };

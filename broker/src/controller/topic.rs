@@ -1,7 +1,10 @@
 //! The metadata of one topic: settings, partitions, and the lane of each partition.
 
 use corelog_protocol::ids::{LaneId, Offset, PartitionId, TopicId};
+pub use corelog_protocol::message::TopicChanges;
+use corelog_protocol::message::{Cleanup, CleanupChanges, CleanupPolicy};
 
+use crate::codec::{DecodeError, Field, Reader, Writer, fields, values};
 use crate::limits::{PARTITIONS_PER_TOPIC_MAX, TOPIC_NAME_BYTES_MAX};
 
 /// Settings chosen when a topic is created.
@@ -13,41 +16,80 @@ pub struct TopicSettings {
     pub retention_ms: Option<u64>,
     /// Each partition keeps at least this many of its newest bytes. `None`: no size limit.
     pub retention_bytes: Option<u64>,
+    pub cleanup: Cleanup,
 }
 
 impl TopicSettings {
-    pub fn is_valid(&self) -> bool {
-        (1..=PARTITIONS_PER_TOPIC_MAX).contains(&self.partitions)
-            && self.retention_ms.is_none_or(|ms| ms > 0 && i64::try_from(ms).is_ok())
-            && self.retention_bytes.is_none_or(|bytes| bytes > 0)
+    /// Settings that keep all records for ever.
+    pub fn unlimited(partitions: u32) -> Self {
+        Self { partitions, retention_ms: None, retention_bytes: None, cleanup: Cleanup::default() }
     }
-}
 
-/// Changed settings of a topic. `None` keeps the current value.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct TopicChanges {
-    /// New partition count, at least the current one.
-    pub partitions: Option<u32>,
-    /// 0 removes the time limit.
-    pub retention_ms: Option<u64>,
-    /// 0 removes the size limit.
-    pub retention_bytes: Option<u64>,
-}
+    pub fn is_valid(&self) -> bool {
+        self.broken_rule().is_none()
+    }
 
-impl TopicChanges {
-    /// Returns the settings after these changes.
-    pub fn apply_to(&self, settings: TopicSettings) -> TopicSettings {
-        let changed = |new: Option<u64>, old: Option<u64>| match new {
-            None => old,
-            Some(0) => None,
-            some => some,
-        };
-        TopicSettings {
-            partitions: self.partitions.unwrap_or(settings.partitions),
-            retention_ms: changed(self.retention_ms, settings.retention_ms),
-            retention_bytes: changed(self.retention_bytes, settings.retention_bytes),
+    /// The first rule that these settings break, as a text for the user.
+    pub fn broken_rule(&self) -> Option<&'static str> {
+        let Cleanup { policy, lag_ms_min, lag_ms_max, tombstone_ms } = self.cleanup;
+        let times = [self.retention_ms, Some(lag_ms_min), lag_ms_max, Some(tombstone_ms)];
+        if !(1..=PARTITIONS_PER_TOPIC_MAX).contains(&self.partitions)
+            || [self.retention_ms, self.retention_bytes, lag_ms_max].contains(&Some(0))
+            || times.into_iter().flatten().any(|ms| i64::try_from(ms).is_err())
+        {
+            Some("a topic setting is out of range")
+        } else if lag_ms_max.is_some_and(|ms| ms < lag_ms_min) {
+            Some("the maximum compaction lag is below the minimum")
+        } else if policy == CleanupPolicy::Compact
+            && self.retention_ms.or(self.retention_bytes).is_some()
+        {
+            Some("the policy compact has no retention by age or size: use compact,delete")
+        } else {
+            None
         }
     }
+
+    /// Returns the settings after these changes.
+    pub fn with(self, changes: TopicChanges) -> Self {
+        let keeps_limits = changes.cleanup.policy != Some(CleanupPolicy::Compact);
+        let limit = |new: Option<u64>, old: Option<u64>| {
+            new.or(old.filter(|_| keeps_limits)).filter(|&limit| limit > 0)
+        };
+        Self {
+            partitions: changes.partitions.unwrap_or(self.partitions),
+            retention_ms: limit(changes.retention_ms, self.retention_ms),
+            retention_bytes: limit(changes.retention_bytes, self.retention_bytes),
+            cleanup: self.cleanup.with(changes.cleanup),
+        }
+    }
+}
+
+fields!(TopicSettings { partitions, retention_ms, retention_bytes, cleanup });
+fields!(Cleanup { policy, lag_ms_min, lag_ms_max, tombstone_ms });
+fields!(TopicChanges {
+    partitions(read_change, write_change),
+    retention_ms(read_change, write_change),
+    retention_bytes(read_change, write_change),
+    cleanup
+});
+fields!(CleanupChanges {
+    policy(read_change, write_change),
+    lag_ms_min(read_change, write_change),
+    lag_ms_max(read_change, write_change),
+    tombstone_ms(read_change, write_change)
+});
+values! {
+    CleanupPolicy: |writer, policy| writer.u8(*policy as u8), |reader| Self::from_wire(reader.u8()?).ok_or(DecodeError);
+}
+
+/// Writes whether the setting changes, and if so its new value, which may be 0.
+fn write_change<T: Field>(writer: &mut Writer, change: &Option<T>) {
+    writer.put(&change.is_some());
+    writer.items(change.as_slice());
+}
+
+fn read_change<T: Field>(reader: &mut Reader<'_>) -> Result<Option<T>, DecodeError> {
+    reader.get::<bool>()?.then(|| reader.get()).transpose()
 }
 
 /// Accepts 1 to 249 bytes of `[a-zA-Z0-9._-]`, except `.` and `..`.
@@ -136,8 +178,29 @@ mod tests {
     }
 
     #[test]
+    fn policy_compact_drops_the_retention_and_refuses_a_new_one() {
+        let change = |policy, retention_ms| {
+            let cleanup = CleanupChanges { policy, ..CleanupChanges::default() };
+            TopicChanges { retention_ms, cleanup, ..TopicChanges::default() }
+        };
+        let limited = TopicSettings::unlimited(1).with(change(None, Some(5)));
+        let compact = limited.with(change(Some(CleanupPolicy::Compact), None));
+        assert_eq!((compact.retention_ms, compact.broken_rule()), (None, None));
+        assert!(!compact.with(change(None, Some(5))).is_valid());
+        let mut both = limited.with(change(Some(CleanupPolicy::CompactDelete), None));
+        assert_eq!((both.retention_ms, both.broken_rule()), (Some(5), None));
+        (both.cleanup.lag_ms_min, both.cleanup.lag_ms_max) = (2, Some(1));
+        assert!(!both.is_valid());
+    }
+
+    #[test]
     fn settings_out_of_range_are_invalid() {
-        let good = TopicSettings { partitions: 1, retention_ms: None, retention_bytes: Some(1) };
+        let good = TopicSettings {
+            partitions: 1,
+            retention_ms: None,
+            retention_bytes: Some(1),
+            cleanup: Default::default(),
+        };
         assert!(good.is_valid());
         assert!(!TopicSettings { partitions: 0, ..good }.is_valid());
         assert!(!TopicSettings { partitions: PARTITIONS_PER_TOPIC_MAX + 1, ..good }.is_valid());

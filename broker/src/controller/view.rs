@@ -156,8 +156,7 @@ mod tests {
         let replica = LaneReplica { broker: ME, directory: DirectoryId(0) };
         state.apply(&Command::Boot { lanes: vec![[replica].into()] });
         for name in topics {
-            let settings =
-                TopicSettings { partitions: 1, retention_ms: None, retention_bytes: None };
+            let settings = TopicSettings::unlimited(1);
             let command = state.topic_create(name, settings).expect("a new name");
             state.apply(&command);
         }
@@ -192,7 +191,7 @@ mod tests {
         }
         let boot = boot_command(&state.brokers().collect::<Vec<_>>(), 1, 3);
         state.apply(&boot);
-        let settings = TopicSettings { partitions: 6, retention_ms: None, retention_bytes: None };
+        let settings = TopicSettings::unlimited(6);
         let command = state.topic_create("a", settings).expect("a new name");
         state.apply(&command);
         state

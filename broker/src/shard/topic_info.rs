@@ -84,6 +84,7 @@ pub(super) fn topic_info(
             replicas: replicas_of(view, topic),
             retention_ms: topic.settings.retention_ms,
             retention_bytes: topic.settings.retention_bytes,
+            cleanup: topic.settings.cleanup,
         },
         places,
         brokers: if has_peers { brokers(view) } else { Brokers::default() },
@@ -123,7 +124,12 @@ mod tests {
     use corelog_protocol::ids::Position;
 
     fn topic_of(state: &mut State, partitions: u32) {
-        let settings = TopicSettings { partitions, retention_ms: Some(5), retention_bytes: None };
+        let settings = TopicSettings {
+            partitions,
+            retention_ms: Some(5),
+            retention_bytes: None,
+            cleanup: Default::default(),
+        };
         let command = state.topic_create("a", settings).expect("a new name");
         state.apply(&command);
     }

@@ -24,7 +24,7 @@ use super::topic_info::{
     TOPIC_BYTES, new_topic_replicas, replicas_of, topic_info, topic_info_bytes_max,
 };
 use crate::controller::topic::is_valid_name;
-use crate::controller::{Topic, TopicChanges, TopicSettings};
+use crate::controller::{Topic, TopicSettings};
 use crate::io::connection::Conn;
 use crate::io::jobs::Jobs;
 use crate::io::memory::Memory;
@@ -54,14 +54,15 @@ impl AdminHandler<'_> {
             partitions: create.settings.partitions,
             retention_ms: create.settings.retention_ms,
             retention_bytes: create.settings.retention_bytes,
+            cleanup: create.settings.cleanup,
         };
         let refusal = if !is_valid_name(&create.name) {
             Some(Refusal::new(
                 ErrorCode::InvalidTopic,
                 "a topic name has 1 to 249 characters of [a-zA-Z0-9._-]",
             ))
-        } else if !settings.is_valid() {
-            Some(Refusal::new(ErrorCode::InvalidConfig, "a topic setting is out of range"))
+        } else if let Some(rule) = settings.broken_rule() {
+            Some(Refusal::new(ErrorCode::InvalidConfig, rule))
         } else if create.settings.replicas > 0
             && cx.view.version() > 0
             && create.settings.replicas != new_topic_replicas(cx.view)
@@ -99,13 +100,8 @@ impl AdminHandler<'_> {
         correlation: u64,
         alter: TopicAlter,
     ) -> Option<LocalChange> {
-        let changes = TopicChanges {
-            partitions: alter.changes.partitions,
-            retention_ms: alter.changes.retention_ms,
-            retention_bytes: alter.changes.retention_bytes,
-        };
         let name: Box<str> = alter.name.into();
-        let change = Change::TopicAlter { name: name.clone(), changes };
+        let change = Change::TopicAlter { name: name.clone(), changes: alter.changes };
         self.ask_change(cx, conn, ForwardKind::Alter { conn, correlation, name }, change)
     }
 

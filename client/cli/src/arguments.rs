@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::builder::RangedI64ValueParser;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use corelog::{Compression, Durability, PARTITIONS_PER_TOPIC_MAX};
+use corelog::{CleanupPolicy, Compression, Durability, PARTITIONS_PER_TOPIC_MAX};
 
 use crate::place::Place;
 use crate::units::{Age, Bytes, Text, header, objective, partition, span};
@@ -223,12 +223,25 @@ pub struct PlanOptions {
 
 #[derive(Args, Debug)]
 pub struct Retention {
-    /// Minimum time for which records are kept, as in 12h or 7d, or "forever".
+    /// Time for which records are kept, as in 12h or 7d, or "forever". New topics: 30d, unless the policy is compact.
     #[arg(long, value_name = "TIME")]
     pub retention: Option<Age>,
     /// Minimum size up to which each partition is kept, as in 500MiB or 10GiB, or "unlimited".
     #[arg(long, value_name = "BYTES")]
     pub retention_bytes: Option<Bytes>,
+    /// Which records are removed: delete (beyond the retention; default), compact (all but the latest of each key), or
+    /// compact,delete (both). Compacted topics refuse records without a key.
+    #[arg(long, value_name = "POLICY")]
+    pub policy: Option<CleanupPolicy>,
+    /// Compaction leaves records alone that are younger than this. Default 0s.
+    #[arg(long, value_name = "TIME", value_parser = span)]
+    pub compaction_lag_min: Option<Duration>,
+    /// Records of this age are due for compaction. Default "forever": compact once enough new data has gathered.
+    #[arg(long, value_name = "TIME")]
+    pub compaction_lag_max: Option<Age>,
+    /// Minimum time for which compaction keeps a tombstone, a record with a null value. Default 1d.
+    #[arg(long, value_name = "TIME", value_parser = span)]
+    pub tombstone_grace: Option<Duration>,
 }
 
 /// Send the lines of stdin or a file as records.

@@ -1,9 +1,11 @@
 //! `corelog topic`: create, list, describe, alter and delete.
 
 use std::io::{self, BufRead, IsTerminal, Write};
+use std::time::Duration;
 
 use corelog::{
-    BrokerId, BrokerPlace, Brokers, Position, TopicChanges, TopicInfo, TopicSettings, TopicSummary,
+    BrokerId, BrokerPlace, Brokers, Cleanup, CleanupChanges, CleanupPolicy, Position, TopicChanges,
+    TopicInfo, TopicSettings, TopicSummary,
 };
 use serde_json::{Value, json};
 
@@ -16,16 +18,7 @@ use crate::units::{age, bytes, count};
 pub fn run(context: &Context, output: &mut Output, command: TopicCommand) -> Result<(), Failure> {
     match command {
         TopicCommand::Create { topic, partitions, retention, if_missing } => {
-            let settings = TopicSettings {
-                partitions,
-                replicas: 0,
-                // In the protocol, unlimited retention is an absent value.
-                retention_ms: retention.retention.map(|age| age.ms).filter(|&ms| ms > 0),
-                retention_bytes: retention
-                    .retention_bytes
-                    .map(|size| size.bytes)
-                    .filter(|&b| b > 0),
-            };
+            let settings = new_settings(partitions, &retention)?;
             create(context, output, &topic, settings, if_missing)
         }
         TopicCommand::List => list(context, output),
@@ -35,6 +28,44 @@ pub fn run(context: &Context, output: &mut Output, command: TopicCommand) -> Res
         }
         TopicCommand::Delete { topic, yes } => delete(context, output, &topic, yes),
     }
+}
+
+fn changes_of(retention: &Retention) -> TopicChanges {
+    let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    TopicChanges {
+        partitions: None,
+        retention_ms: retention.retention.map(|age| age.ms),
+        retention_bytes: retention.retention_bytes.map(|size| size.bytes),
+        cleanup: CleanupChanges {
+            policy: retention.policy,
+            lag_ms_min: retention.compaction_lag_min.map(ms),
+            lag_ms_max: retention.compaction_lag_max.map(|age| age.ms),
+            tombstone_ms: retention.tombstone_grace.map(ms),
+        },
+    }
+}
+
+fn new_settings(partitions: u32, retention: &Retention) -> Result<TopicSettings, Failure> {
+    let given = changes_of(retention);
+    let cleanup = Cleanup::default().with(given.cleanup);
+    let defaults = match cleanup.policy {
+        CleanupPolicy::Delete if cleanup != Cleanup::default() => {
+            return Err(Failure::new(
+                Exit::Input,
+                "times of compaction are given, but the topic is not compacted",
+            )
+            .fix("add --policy compact or --policy compact,delete"));
+        }
+        CleanupPolicy::Delete | CleanupPolicy::CompactDelete => TopicSettings::new(partitions),
+        CleanupPolicy::Compact => TopicSettings::compacted(partitions),
+    };
+    // In the protocol, unlimited retention is an absent value.
+    Ok(TopicSettings {
+        retention_ms: given.retention_ms.or(defaults.retention_ms).filter(|&ms| ms > 0),
+        retention_bytes: given.retention_bytes.filter(|&bytes| bytes > 0),
+        cleanup,
+        ..defaults
+    })
 }
 
 fn create(
@@ -171,14 +202,10 @@ fn alter(
     partitions: Option<u32>,
     retention: &Retention,
 ) -> Result<(), Failure> {
-    let changes = TopicChanges {
-        partitions,
-        retention_ms: retention.retention.map(|age| age.ms),
-        retention_bytes: retention.retention_bytes.map(|size| size.bytes),
-    };
+    let changes = TopicChanges { partitions, ..changes_of(retention) };
     if changes == TopicChanges::default() {
         return Err(Failure::new(Exit::Input, "no changes given")
-            .fix("use --retention, --retention-bytes or --partitions"));
+            .fix("use --retention, --retention-bytes, --policy or --partitions"));
     }
     let client = context.connect()?;
     let altered = context.admin(&client).alter_topic(topic, changes);
@@ -239,6 +266,10 @@ fn topic_json(info: &TopicInfo) -> Value {
         "partitions": info.settings.partitions, "replicas": info.settings.replicas,
         "retention_ms": info.settings.retention_ms,
         "retention_bytes": info.settings.retention_bytes,
+        "policy": info.settings.cleanup.policy.name(),
+        "compaction_lag_ms_min": info.settings.cleanup.lag_ms_min,
+        "compaction_lag_ms_max": info.settings.cleanup.lag_ms_max,
+        "tombstone_grace_ms": info.settings.cleanup.tombstone_ms,
     })
 }
 
@@ -259,7 +290,17 @@ fn settings_text(info: &TopicInfo) -> String {
             )
         }
     };
-    format!("{partitions}, {kept}")
+    let Cleanup { policy, lag_ms_min, lag_ms_max, tombstone_ms } = info.settings.cleanup;
+    if !policy.compacts() {
+        return format!("{partitions}, {kept}");
+    }
+    let lag = match (lag_ms_min, lag_ms_max) {
+        (0, None) => String::new(),
+        (least, None) => format!(" after {} or more", age(Some(least))),
+        (least, most) => format!(" after {} to {}", age(Some(least)), age(most)),
+    };
+    let grace = age(Some(tombstone_ms));
+    format!("{partitions}, policy {policy}: {kept}, compacted by key{lag}, tombstones kept {grace}")
 }
 
 #[cfg(test)]

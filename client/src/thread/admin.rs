@@ -50,17 +50,23 @@ impl Admin {
         self
     }
 
-    /// Creates a topic with unlimited retention.
+    /// Creates a topic that keeps its records for 30 days. [`Self::create_topic_with`] takes other settings.
     ///
     /// # Errors
     /// A refusal by the broker, or the reason for which no broker could be asked.
     pub fn create_topic(&self, name: &str, partitions: u32) -> Result<TopicInfo, Error> {
-        let settings =
-            TopicSettings { partitions, replicas: 0, retention_ms: None, retention_bytes: None };
-        self.create_topic_with(name, settings)
+        self.create_topic_with(name, TopicSettings::new(partitions))
     }
 
     /// Creates a topic with these settings.
+    ///
+    /// ```no_run
+    /// # use corelog::{Client, TopicSettings};
+    /// # let admin = Client::builder().address("127.0.0.1:7420").connect()?.admin();
+    /// admin.create_topic_with("audit", TopicSettings::unlimited(1))?;
+    /// admin.create_topic_with("prices", TopicSettings::compacted(4))?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     ///
     /// # Errors
     /// A refusal by the broker, or the reason for which no broker could be asked.

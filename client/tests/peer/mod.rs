@@ -196,6 +196,7 @@ fn topic() -> TopicInfo {
             replicas: 1,
             retention_ms: None,
             retention_bytes: None,
+            cleanup: Default::default(),
         },
         places: (0..PARTITIONS).map(place).collect(),
         brokers: Brokers::default(),

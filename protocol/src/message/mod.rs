@@ -9,6 +9,7 @@
 //! any address: the verifier looks only at positions inside the buffer, and all reads are unaligned.
 
 mod brokers;
+mod cleanup;
 mod cluster;
 mod data;
 mod session;
@@ -24,6 +25,7 @@ use flatbuffers::{FlatBufferBuilder, Follow, Verifiable, VerifierOptions};
 pub use brokers::{
     BROKERS_MAX, BrokerPlace, Brokers, RACK_BYTES_MAX, REPLICA_PLACES_MAX, ReplicaPlace,
 };
+pub use cleanup::{Cleanup, CleanupChanges, CleanupPolicy, RETENTION_MS_DEFAULT};
 pub use cluster::{
     BrokerStatus, ClusterStatus, ClusterStatusReply, FailedPrecondition, LANE_REPLICAS_MAX,
     LANES_MAX, LaneLoad, LaneStatus, Operate, OperateReply, Operation, ReplicaStatus,

@@ -63,6 +63,7 @@ fn messages_at_all_limits_decode() {
                 replicas: 5,
                 retention_ms: Some(u64::MAX),
                 retention_bytes: Some(u64::MAX),
+                cleanup: Default::default(),
             },
             places: vec![place; PARTITIONS_PER_TOPIC_MAX as usize],
             brokers: Brokers { me: BrokerId(u32::MAX), places: brokers.collect() },

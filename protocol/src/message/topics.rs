@@ -6,6 +6,7 @@ use super::brokers::{
     BROKERS_MAX, Brokers, ReplicaPlace, brokers_from_wire, brokers_to_wire, replicas_from_wire,
     replicas_to_wire,
 };
+use super::cleanup::{Cleanup, CleanupChanges, CleanupPolicy, RETENTION_MS_DEFAULT};
 use super::{TABLES_MAX, check, message, read_root, sealed, text};
 use crate::generated::topics as wire;
 use crate::ids::{BrokerId, Epoch, LaneId, PartitionId, ShardId, TopicId};
@@ -64,6 +65,30 @@ pub struct TopicSettings {
     pub retention_ms: Option<u64>,
     /// Minimum bytes that are kept per partition. `None`: unlimited.
     pub retention_bytes: Option<u64>,
+    /// Policy and times of compaction. With [`CleanupPolicy::Compact`], both retentions must be `None`.
+    pub cleanup: Cleanup,
+}
+
+impl TopicSettings {
+    /// The default settings: records are kept for 30 days.
+    #[must_use]
+    pub fn new(partitions: u32) -> Self {
+        Self { retention_ms: Some(RETENTION_MS_DEFAULT), ..Self::unlimited(partitions) }
+    }
+
+    /// Settings that keep all records for ever.
+    #[must_use]
+    pub fn unlimited(partitions: u32) -> Self {
+        let cleanup = Cleanup::default();
+        Self { partitions, replicas: 0, retention_ms: None, retention_bytes: None, cleanup }
+    }
+
+    /// Settings that keep the latest record of each key for ever.
+    #[must_use]
+    pub fn compacted(partitions: u32) -> Self {
+        let cleanup = Cleanup { policy: CleanupPolicy::Compact, ..Cleanup::default() };
+        Self { cleanup, ..Self::unlimited(partitions) }
+    }
 }
 
 /// Request to create a topic.
@@ -88,6 +113,7 @@ impl TopicCreate {
                 replicas: table.replicas(),
                 retention_ms: table.retention_ms(),
                 retention_bytes: table.retention_bytes(),
+                cleanup: Cleanup::from_wire(table.cleanup())?,
             },
             timeout_ms: table.timeout_ms(),
         })
@@ -102,6 +128,7 @@ impl sealed::Table for TopicCreate {
             replicas: self.settings.replicas,
             retention_ms: self.settings.retention_ms,
             retention_bytes: self.settings.retention_bytes,
+            cleanup: self.settings.cleanup.to_wire(builder),
             timeout_ms: self.timeout_ms,
         };
         wire::TopicCreate::create(builder, &args).as_union_value()
@@ -148,8 +175,8 @@ pub struct PartitionPlace {
     pub epoch: Epoch,
 }
 
-/// Tables of a reply: the reply itself, the topic, and its brokers.
-const TOPIC_TABLES_MAX: usize = 2 + BROKERS_MAX;
+/// Tables of a reply: the reply itself, the topic, its cleanup settings, and its brokers.
+const TOPIC_TABLES_MAX: usize = 3 + BROKERS_MAX;
 
 fn topic_from_wire(topic: Option<wire::TopicInfo<'_>>) -> Result<TopicInfo, MalformedError> {
     let Some(topic) = topic else {
@@ -179,6 +206,7 @@ fn topic_from_wire(topic: Option<wire::TopicInfo<'_>>) -> Result<TopicInfo, Malf
             replicas: topic.replicas(),
             retention_ms: topic.retention_ms(),
             retention_bytes: topic.retention_bytes(),
+            cleanup: Cleanup::from_wire(topic.cleanup())?,
         },
         places,
         brokers: brokers_from_wire(&topic)?,
@@ -209,6 +237,7 @@ fn topic_to_wire<'b>(
         replicas: topic.settings.replicas,
         retention_ms: topic.settings.retention_ms,
         retention_bytes: topic.settings.retention_bytes,
+        cleanup: topic.settings.cleanup.to_wire(builder),
         partitions: Some(partitions),
         brokers,
         me: topic.brokers.me.0,
@@ -432,6 +461,8 @@ pub struct TopicChanges {
     pub retention_ms: Option<u64>,
     /// Minimum bytes that are kept per partition. 0: unlimited.
     pub retention_bytes: Option<u64>,
+    /// Policy and times of compaction.
+    pub cleanup: CleanupChanges,
 }
 
 /// Request to change a topic's settings.
@@ -455,6 +486,7 @@ impl TopicAlter {
                 partitions: table.partitions(),
                 retention_ms: table.retention_ms(),
                 retention_bytes: table.retention_bytes(),
+                cleanup: CleanupChanges::from_wire(table.cleanup())?,
             },
             timeout_ms: table.timeout_ms(),
         })
@@ -468,6 +500,7 @@ impl sealed::Table for TopicAlter {
             partitions: self.changes.partitions,
             retention_ms: self.changes.retention_ms,
             retention_bytes: self.changes.retention_bytes,
+            cleanup: self.changes.cleanup.to_wire(builder),
             timeout_ms: self.timeout_ms,
         };
         wire::TopicAlter::create(builder, &args).as_union_value()

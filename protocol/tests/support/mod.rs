@@ -263,6 +263,7 @@ fn topic_info() -> TopicInfo {
             replicas: 3,
             retention_ms: Some(604_800_000),
             retention_bytes: None,
+            cleanup: Default::default(),
         },
         places: vec![place(7, 0), place(8, 1)],
         brokers: Brokers::default(),
@@ -343,8 +344,12 @@ pub fn topic_delete_reply() -> TopicDeleteReply {
 }
 
 pub fn topic_alter() -> TopicAlter {
-    let changes =
-        TopicChanges { partitions: Some(4), retention_ms: Some(0), retention_bytes: Some(1 << 30) };
+    let changes = TopicChanges {
+        partitions: Some(4),
+        retention_ms: Some(0),
+        retention_bytes: Some(1 << 30),
+        ..Default::default()
+    };
     TopicAlter { name: "orders".into(), changes, timeout_ms: 5_000 }
 }
 

@@ -176,6 +176,7 @@ impl Driver for Corelog {
             replicas: 0,
             retention_ms: None,
             retention_bytes: plan.retention_bytes,
+            cleanup: Default::default(),
         };
         let names: Vec<String> = (0..plan.count).map(|topic| plan.name(topic)).collect();
         for name in &names {

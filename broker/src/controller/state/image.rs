@@ -1,7 +1,7 @@
 //! Encodes the state as the image of a Raft snapshot, and decodes it.
 //!
 //! ```text
-//! crc32c u32 (of all that follows) | format u8 = 6 | tag u8 = 0x49 | 0 u16
+//! crc32c u32 (of all that follows) | format u8 = 7 | tag u8 = 0x49 | 0 u16
 //! version u64 | next_topic u32 | next_partition u32
 //! count u32, count x broker | count u32, count x id u32          removed brokers
 //! count u32, count x id u32                                      draining brokers
@@ -10,10 +10,10 @@
 //! count u32, count x topic | count u32, count x (first u32, count u32)      deleted partitions
 //! lane:  epoch u64 | leader u32 (0: none) | its position | replica set | previous set (empty: none)
 //!        | transfer: target u32 (0: none), number u64, makes it preferred u8 | target set (empty: none)
-//! topic: id u32 | name | retention_ms u64 | retention_bytes u64 | count u32, count x (first u32, count u32)
+//! topic: id u32 | name | settings | count u32, count x (first u32, count u32)
 //!        | count u32, count x (lane u32, first_offset u64)
 //! ```
-//! Brokers, replica sets and positions are encoded as in commands, see `command.rs`.
+//! Brokers, settings, replica sets and positions are encoded as in commands, see `command.rs`.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ use crate::controller::topic::{
     LaneAssignment, PartitionRange, Topic, TopicSettings, is_valid_name,
 };
 
-const IMAGE_FORMAT: u8 = 6;
+const IMAGE_FORMAT: u8 = 7;
 const IMAGE_TAG: u8 = 0x49;
 
 /// Upper limit of the version. Commands are counted one by one, so a higher value is corrupt.
@@ -49,8 +49,7 @@ impl State {
         for topic in self.topics.values() {
             writer.u32(topic.id.0);
             writer.text(&topic.name);
-            writer.optional(topic.settings.retention_ms);
-            writer.optional(topic.settings.retention_bytes);
+            writer.put(&topic.settings);
             writer.put(&topic.ranges);
             writer.put(&topic.assignments);
         }
@@ -153,14 +152,13 @@ fields!(LaneAssignment { lane, first_offset });
 fn read_topic(reader: &mut Reader<'_>) -> Result<Topic, DecodeError> {
     let id = TopicId(reader.u32()?);
     let name: Box<str> = reader.text()?.into();
-    let retention_ms = reader.optional()?;
-    let retention_bytes = reader.optional()?;
+    let settings = reader.get_if(TopicSettings::is_valid)?;
     let ranges: Vec<PartitionRange> = reader.get()?;
     let links: Vec<LaneAssignment> = reader.get()?;
     let partitions = u32::try_from(links.len()).map_err(|_| DecodeError)?;
-    let settings = TopicSettings { partitions, retention_ms, retention_bytes };
     let count = ranges.iter().map(|range| u64::from(range.count)).sum::<u64>();
-    if !settings.is_valid() || !is_valid_name(&name) || count != u64::from(partitions) {
+    if settings.partitions != partitions || !is_valid_name(&name) || count != u64::from(partitions)
+    {
         return Err(DecodeError);
     }
     Ok(Topic { id, name, settings, ranges, assignments: links })

@@ -31,7 +31,7 @@ fn booted(count: u32) -> State {
 }
 
 fn settings(partitions: u32) -> TopicSettings {
-    TopicSettings { partitions, retention_ms: None, retention_bytes: None }
+    TopicSettings::unlimited(partitions)
 }
 
 fn create(state: &mut State, name: &str, partitions: u32) -> Outcome {
@@ -131,7 +131,12 @@ fn topic_alteration_changes_only_the_given_settings() {
     assert_eq!(alter(&mut state, "a", keep), Outcome::Done(TopicId(1)));
     let age = TopicChanges { retention_ms: Some(9), ..TopicChanges::default() };
     assert_eq!(alter(&mut state, "a", age), Outcome::Done(TopicId(1)));
-    let both = TopicSettings { partitions: 2, retention_ms: Some(9), retention_bytes: Some(7) };
+    let both = TopicSettings {
+        partitions: 2,
+        retention_ms: Some(9),
+        retention_bytes: Some(7),
+        cleanup: Default::default(),
+    };
     assert_eq!(state.topic("a").unwrap().settings, both);
     let for_ever = TopicChanges { retention_ms: Some(0), ..TopicChanges::default() };
     alter(&mut state, "a", for_ever);

@@ -12,6 +12,9 @@ use crate::limits::CHANGES_QUEUED_MAX;
 use crate::shard::lane::ReplyTarget;
 use crate::shard::message::{Answer, Refusal};
 
+const INVALID_SETTINGS: &str = "a topic setting is out of range, the maximum compaction lag is below the minimum, or \
+    the policy compact has a retention (use compact,delete)";
+
 /// Timeout of a forwarded change, in ticks of the group: 10 s.
 const CHANGE_TICKS_MAX: u32 = 200;
 /// Timeout of a status request, in ticks of the group: 1 s.
@@ -64,9 +67,7 @@ impl Decision {
             Outcome::PreconditionFailed(precondition) => Answer::Operated(Err(precondition)),
             Outcome::TopicExists => refused(ErrorCode::TopicExists, "a topic of this name exists"),
             Outcome::UnknownTopic => refused(ErrorCode::UnknownTopic, "unknown topic"),
-            Outcome::Invalid => {
-                refused(ErrorCode::InvalidConfig, "a topic setting is out of range")
-            }
+            Outcome::Invalid => refused(ErrorCode::InvalidConfig, INVALID_SETTINGS),
             Outcome::FewerPartitions => {
                 refused(ErrorCode::InvalidConfig, "the number of partitions can only grow")
             }

@@ -430,7 +430,7 @@ mod tests {
     }
 
     fn create(controller: &mut Controller, disk: &mut Disk, name: &str) {
-        let settings = TopicSettings { partitions: 2, retention_ms: None, retention_bytes: None };
+        let settings = TopicSettings::unlimited(2);
         let command = controller.metadata.state().topic_create(name, settings).unwrap();
         propose(controller, &command);
         assert!(controller.metadata.state().topic(name).is_none(), "not durable yet");

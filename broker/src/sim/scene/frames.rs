@@ -167,8 +167,7 @@ pub fn batch_of(producer: (u64, u16, u32), text: &str, count: u32) -> Vec<u8> {
 
 /// A request for a topic with default settings.
 pub fn topic_create(name: &str, partitions: u32) -> TopicCreate {
-    let settings =
-        TopicSettings { partitions, replicas: 0, retention_ms: None, retention_bytes: None };
+    let settings = TopicSettings::unlimited(partitions);
     TopicCreate { name: name.into(), settings, timeout_ms: 0 }
 }
 

@@ -26,12 +26,7 @@ impl World {
         let (mut asked, mut next) = (None, step);
         match step {
             ChurnStep::Create => {
-                let settings = TopicSettings {
-                    partitions: PARTITIONS,
-                    replicas: 0,
-                    retention_ms: None,
-                    retention_bytes: None,
-                };
+                let settings = TopicSettings::unlimited(PARTITIONS);
                 asked = Some(AdminRequest::CreateTopic { name, settings });
             }
             ChurnStep::Fill(left) => {

@@ -31,6 +31,7 @@ impl World {
                 replicas: 0,
                 retention_ms: self.plan.topics[created].kept.age_ms,
                 retention_bytes: self.plan.topics[created].kept.bytes,
+                cleanup: Default::default(),
             };
             AdminRequest::CreateTopic { name: topic_name(created), settings }
         } else {

@@ -406,6 +406,7 @@ pub fn topic(name: &str, shards: &[u16]) -> TopicInfo {
             replicas: 1,
             retention_ms: None,
             retention_bytes: None,
+            cleanup: Default::default(),
         },
         places: shards.iter().enumerate().map(place).collect(),
         brokers: Brokers::default(),

@@ -1,0 +1,158 @@
+//! The cleanup settings of a topic: whether records go by retention, by key compaction, or by both.
+
+use std::fmt;
+use std::str::FromStr;
+
+use flatbuffers::{FlatBufferBuilder, WIPOffset};
+
+use crate::generated::topics as wire;
+use crate::malformed::MalformedError;
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// Retention of a new topic unless its creator chooses another one: 30 days.
+pub const RETENTION_MS_DEFAULT: u64 = 30 * DAY_MS;
+
+/// Which records a topic removes, as Kafka's `cleanup.policy`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[repr(u8)]
+pub enum CleanupPolicy {
+    /// Records beyond the retention by age or size are removed.
+    #[default]
+    Delete = 0,
+    /// A record is removed if a later one has the same key. The topic has no retention by age or size.
+    Compact = 1,
+    /// Both: even the latest record of a key is removed by retention.
+    CompactDelete = 2,
+}
+
+impl CleanupPolicy {
+    const ALL: [Self; 3] = [Self::Delete, Self::Compact, Self::CompactDelete];
+
+    /// Returns the policy with this number, or `None` if this version does not know it.
+    pub fn from_wire(number: u8) -> Option<Self> {
+        Self::ALL.into_iter().find(|policy| *policy as u8 == number)
+    }
+
+    /// Whether the topic is compacted, so that every record needs a key.
+    pub const fn compacts(self) -> bool {
+        !matches!(self, Self::Delete)
+    }
+
+    /// Name of the policy, as in Kafka.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Delete => "delete",
+            Self::Compact => "compact",
+            Self::CompactDelete => "compact,delete",
+        }
+    }
+}
+
+impl fmt::Display for CleanupPolicy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.name())
+    }
+}
+
+impl FromStr for CleanupPolicy {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let text = if text == "delete,compact" { "compact,delete" } else { text };
+        let found = Self::ALL.into_iter().find(|policy| policy.name() == text);
+        found.ok_or("use delete, compact or compact,delete")
+    }
+}
+
+/// Cleanup settings of a topic. The times are below 2^63 ms, and apply only while the policy compacts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Cleanup {
+    /// Default: [`CleanupPolicy::Delete`].
+    pub policy: CleanupPolicy,
+    /// Compaction leaves younger records alone, so a consumer that lags less sees every record. Default 0.
+    pub lag_ms_min: u64,
+    /// Age at which a record is due for compaction, at least 1 and `lag_ms_min`. `None`, the default: the broker
+    /// compacts once enough new data has gathered.
+    pub lag_ms_max: Option<u64>,
+    /// Minimum time for which a tombstone, a record with a null value, stays readable. Default one day.
+    pub tombstone_ms: u64,
+}
+
+impl Default for Cleanup {
+    fn default() -> Self {
+        Self {
+            policy: CleanupPolicy::Delete,
+            lag_ms_min: 0,
+            lag_ms_max: None,
+            tombstone_ms: DAY_MS,
+        }
+    }
+}
+
+/// Changes of a topic's [`Cleanup`]. Settings with `None` stay the same.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct CleanupChanges {
+    /// New policy. [`CleanupPolicy::Compact`] also removes the retention by age and size.
+    pub policy: Option<CleanupPolicy>,
+    /// New [`Cleanup::lag_ms_min`].
+    pub lag_ms_min: Option<u64>,
+    /// New [`Cleanup::lag_ms_max`]. 0: unlimited.
+    pub lag_ms_max: Option<u64>,
+    /// New [`Cleanup::tombstone_ms`].
+    pub tombstone_ms: Option<u64>,
+}
+
+impl Cleanup {
+    /// Returns the settings after these changes.
+    #[must_use]
+    pub fn with(self, changes: CleanupChanges) -> Self {
+        Self {
+            policy: changes.policy.unwrap_or(self.policy),
+            lag_ms_min: changes.lag_ms_min.unwrap_or(self.lag_ms_min),
+            lag_ms_max: changes.lag_ms_max.or(self.lag_ms_max).filter(|&ms| ms > 0),
+            tombstone_ms: changes.tombstone_ms.unwrap_or(self.tombstone_ms),
+        }
+    }
+
+    pub(super) fn from_wire(table: Option<wire::Cleanup<'_>>) -> Result<Self, MalformedError> {
+        Ok(Self::default().with(CleanupChanges::from_wire(table)?))
+    }
+
+    pub(super) fn to_wire<'b>(
+        self,
+        builder: &mut FlatBufferBuilder<'b>,
+    ) -> Option<WIPOffset<wire::Cleanup<'b>>> {
+        let all = CleanupChanges {
+            policy: Some(self.policy),
+            lag_ms_min: Some(self.lag_ms_min),
+            lag_ms_max: self.lag_ms_max,
+            tombstone_ms: Some(self.tombstone_ms),
+        };
+        if self == Self::default() { None } else { all.to_wire(builder) }
+    }
+}
+
+impl CleanupChanges {
+    pub(super) fn from_wire(table: Option<wire::Cleanup<'_>>) -> Result<Self, MalformedError> {
+        let Some(table) = table else { return Ok(Self::default()) };
+        let policy =
+            |number| CleanupPolicy::from_wire(number).ok_or(MalformedError::new("cleanup: policy"));
+        Ok(Self {
+            policy: table.policy().map(policy).transpose()?,
+            lag_ms_min: table.lag_ms_min(),
+            lag_ms_max: table.lag_ms_max(),
+            tombstone_ms: table.tombstone_ms(),
+        })
+    }
+
+    pub(super) fn to_wire<'b>(
+        self,
+        builder: &mut FlatBufferBuilder<'b>,
+    ) -> Option<WIPOffset<wire::Cleanup<'b>>> {
+        let Self { policy, lag_ms_min, lag_ms_max, tombstone_ms } = self;
+        let policy = policy.map(|policy| policy as u8);
+        let args = wire::CleanupArgs { policy, lag_ms_min, lag_ms_max, tombstone_ms };
+        (self != Self::default()).then(|| wire::Cleanup::create(builder, &args))
+    }
+}
