@@ -62,7 +62,7 @@ pub enum Error {
     /// A fetched batch has the right checksum, but cannot be decompressed: its producer built it that way. Reads may
     /// continue at `end`.
     Unpack { first: Offset, end: Offset, fault: PackFault },
-    /// A fetched entry does not start at the expected offset.
+    /// A fetched entry repeats offsets that were read before. Gaps are no error: compaction leaves them.
     NotDense { expected: Offset, found: Offset },
     /// The client is closed.
     Closed,
@@ -183,7 +183,7 @@ impl fmt::Display for Error {
                 write!(f, "the batch with offsets {first}..{end} cannot be decompressed: {fault}")
             }
             Self::NotDense { expected, found } => {
-                write!(f, "gap in the fetched data: expected offset {expected}, found {found}")
+                write!(f, "the fetched data repeats offsets: expected offset {expected}, found {found}")
             }
             Self::Closed => f.write_str("the client is closed"),
         }

@@ -1,5 +1,5 @@
-//! Validates fetched data: whole entries with correct checksums and structure, of the requested partition, without
-//! gaps, and committed. Anything else is a typed error.
+//! Validates fetched data: whole entries with correct checksums and structure, of the requested partition, in the
+//! order of their offsets, and committed. Anything else is a typed error.
 //!
 //! Compressed batches stay compressed until they are taken. So batches that are fetched ahead use exactly the budgeted
 //! memory.
@@ -201,8 +201,8 @@ pub(super) fn accept_entries(
         let Some(after) = base.0.checked_add(count).map(Offset) else {
             return Err(corrupt("offset overflow"));
         };
-        // The first entry may begin before the requested offset, but must contain it.
-        let follows = if is_first { base <= *next && *next < after } else { base == *next };
+        // The first entry may begin before the requested offset. Compaction leaves gaps before any entry.
+        let follows = *next < after && (is_first || *next <= base);
         if !follows {
             return Err(Error::NotDense { expected: *next, found: base });
         }
@@ -210,7 +210,7 @@ pub(super) fn accept_entries(
             return Err(corrupt("not committed"));
         }
         keep(FetchedBatch {
-            first_offset: *next,
+            first_offset: base.max(*next),
             base_offset: base,
             end_offset: after,
             epoch: header.epoch,

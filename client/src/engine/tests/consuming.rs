@@ -89,7 +89,17 @@ fn records_before_the_requested_offset_are_skipped() {
 }
 
 #[test]
-fn damaged_missing_or_uncommitted_entries_are_errors() {
+fn offsets_that_compaction_removed_are_skipped() {
+    let mut scene = Scene::with_topic(config(), &[0]);
+    let (consumer, _, requests) = reading(&mut scene, Position::Offset(Offset(4)));
+    let entries = [entry(100, 6, &["g"]), entry(100, 9, &["j"])].concat();
+    scene.bytes(requests[0].link, &fetch_reply(&requests[0], 10, &[(100, entries)]));
+    assert_eq!(values(take(&mut scene, consumer)), [(6, "g".into())]);
+    assert_eq!(values(take(&mut scene, consumer)), [(9, "j".into())]);
+}
+
+#[test]
+fn damaged_repeated_or_uncommitted_entries_are_errors() {
     let good = entry(100, 4, &["e"]);
     let mut flipped_header = good.clone();
     flipped_header[30] ^= 1;
@@ -103,12 +113,11 @@ fn damaged_missing_or_uncommitted_entries_are_errors() {
         (flipped_body, corrupt("batch")),
         (good[..good.len() - 8].to_vec(), corrupt("cut short")),
         (entry(101, 4, &["e"]), corrupt("of another partition")),
-        (entry(100, 6, &["g"]), not_dense(6)),
         (entry(100, 2, &["c"]), not_dense(2)),
         (entry(100, 4, &["e", "f", "g", "h"]), corrupt("not committed")),
         (
-            [entry(100, 4, &["e"]), entry(100, 6, &["g"])].concat(),
-            Error::NotDense { expected: Offset(5), found: Offset(6) },
+            [entry(100, 4, &["e"]), entry(100, 4, &["e", "f"])].concat(),
+            Error::NotDense { expected: Offset(5), found: Offset(4) },
         ),
     ] {
         let mut scene = Scene::with_topic(config(), &[0]);
