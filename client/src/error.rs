@@ -183,7 +183,10 @@ impl fmt::Display for Error {
                 write!(f, "the batch with offsets {first}..{end} cannot be decompressed: {fault}")
             }
             Self::NotDense { expected, found } => {
-                write!(f, "the fetched data repeats offsets: expected offset {expected}, found {found}")
+                write!(
+                    f,
+                    "the fetched data repeats offsets: expected offset {expected}, found {found}"
+                )
             }
             Self::Closed => f.write_str("the client is closed"),
         }

@@ -31,11 +31,11 @@ pub use corelog_protocol::Durability;
 pub use corelog_protocol::ErrorCode;
 pub use corelog_protocol::batch::{BatchError, Compression, Header};
 pub use corelog_protocol::compression::{PackFault, UNPACKED_BYTES_MAX, pack_batch, unpack_batch};
-pub use corelog_protocol::ids::{BrokerId, LaneId, Offset, ShardId};
+pub use corelog_protocol::ids::{BrokerId, LaneId, Offset, ShardId, TopicId};
 pub use corelog_protocol::message::{
-    BrokerPlace, Brokers, Cleanup, CleanupChanges, CleanupPolicy, PARTITIONS_PER_TOPIC_MAX,
-    PartitionPlace, ReplicaPlace, ShardCounters, StatusReply, TopicChanges, TopicInfo,
-    TopicSettings, TopicSummary,
+    BrokerPlace, Brokers, Cleanup, CleanupChanges, CleanupPolicy, DirectorySpace,
+    PARTITIONS_PER_TOPIC_MAX, PartitionPlace, ReplicaPlace, ShardCounters, SpaceReply, StatusReply,
+    TopicChanges, TopicInfo, TopicSettings, TopicSpace, TopicSummary,
 };
 pub use corelog_protocol::produce::StageTimes;
 pub use engine::{

@@ -96,6 +96,8 @@ error_codes! {
     /// The requested records are corrupt, and no other replica could repair them so far. The rest of the partition can be
     /// read.
     RangeCorrupt = 35, definite, final_;
+    /// The topic is compacted, and a record of the batch has no key. Nothing was appended.
+    KeyRequired = 36, definite, final_;
 
     // State of the broker.
     /// The broker is short of memory or its queue is full. Retry after the suggested delay.

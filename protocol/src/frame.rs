@@ -26,7 +26,7 @@ pub const FRAME_VERSION: u8 = 1;
 
 macro_rules! frame_kinds {
     ($( $(#[$doc:meta])* $name:ident = $number:literal, )*) => {
-        /// Type of a frame. Reserved ranges: 4 to 15 session, 22 to 31 data, 42 to 47 topics, 54 to 63 administration,
+        /// Type of a frame. Reserved ranges: 4 to 15 session, 22 to 31 data, 44 to 47 topics, 56 to 63 administration,
         /// 64 to 95 groups, 96 to 127 queues, 137 to 175 replication and metadata.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[repr(u8)]
@@ -93,6 +93,10 @@ frame_kinds! {
     TopicAlter = 40,
     /// The topic with its new settings.
     TopicAlterReply = 41,
+    /// Request to delete the records of a partition below an offset.
+    DeleteRecords = 42,
+    /// The partition's new log start.
+    DeleteRecordsReply = 43,
     /// Request for the broker's counters.
     Status = 48,
     /// Counters of the broker, by shard.
@@ -105,6 +109,10 @@ frame_kinds! {
     Operate = 52,
     /// Confirms that the change has started, or names the failed precondition.
     OperateReply = 53,
+    /// Request for the use of the broker's disks. May pause or resume its cleaner.
+    Space = 54,
+    /// Disk space by cause and by topic.
+    SpaceReply = 55,
     /// The first frame between two brokers. Fixed control.
     PeerHello = 128,
     /// The answer to a `PeerHello`. Fixed control.

@@ -10,11 +10,12 @@ use corelog_protocol::ids::{
     BrokerId, Epoch, Incarnation, LaneId, Lsn, Offset, PartitionId, ShardId,
 };
 use corelog_protocol::message::{
-    BrokerStatus, ClusterStatus, ClusterStatusReply, Encoder, ErrorReply, FailedPrecondition,
-    Fetch, FetchPartition, FetchReply, FetchedPartition, Hello, HelloReply, LaneLoad, LaneStatus,
-    Message, Offsets, OffsetsReply, Operate, OperateReply, Operation, ReplicaStatus, Status,
-    StatusReply, TopicAlter, TopicAlterReply, TopicCreate, TopicCreateReply, TopicDelete,
-    TopicDeleteReply, TopicDescribe, TopicDescribeReply, TopicList, TopicListReply, TopicSettings,
+    BrokerStatus, ClusterStatus, ClusterStatusReply, DeleteRecords, DeleteRecordsReply, Encoder,
+    ErrorReply, FailedPrecondition, Fetch, FetchPartition, FetchReply, FetchedPartition, Hello,
+    HelloReply, LaneLoad, LaneStatus, Message, Offsets, OffsetsReply, Operate, OperateReply,
+    Operation, ReplicaStatus, Space, SpaceReply, Status, StatusReply, TopicAlter, TopicAlterReply,
+    TopicCreate, TopicCreateReply, TopicDelete, TopicDeleteReply, TopicDescribe,
+    TopicDescribeReply, TopicList, TopicListReply, TopicSettings,
 };
 use corelog_protocol::peer::{PeerHello, PeerHelloReply};
 use corelog_protocol::preamble::{PREAMBLE_BYTES, Preamble};
@@ -101,6 +102,10 @@ pub fn message(input: &[u8]) {
         Some(FrameKind::TopicDeleteReply) => decode!(TopicDeleteReply),
         Some(FrameKind::TopicAlter) => decode!(TopicAlter),
         Some(FrameKind::TopicAlterReply) => decode!(TopicAlterReply),
+        Some(FrameKind::DeleteRecords) => decode!(DeleteRecords),
+        Some(FrameKind::DeleteRecordsReply) => decode!(DeleteRecordsReply),
+        Some(FrameKind::Space) => decode!(Space),
+        Some(FrameKind::SpaceReply) => decode!(SpaceReply),
         Some(FrameKind::Status) => decode!(Status),
         Some(FrameKind::StatusReply) => decode!(StatusReply),
         Some(FrameKind::ClusterStatus) => decode!(ClusterStatus),

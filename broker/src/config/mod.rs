@@ -38,7 +38,7 @@ pub struct Config {
     pub shards: usize,
     /// Cores for the shards, in order. Empty: the cores that the process may use.
     pub cores: Vec<usize>,
-    /// Free disk space that each data directory must have at the first start.
+    /// Free disk space that each data directory must have at the first start. Later only the cleaner may use it.
     pub free_bytes_min: u64,
     pub cluster: ClusterSettings,
     pub log: LogSettings,

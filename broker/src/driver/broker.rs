@@ -38,6 +38,9 @@ const AGE_INTERVAL: Duration = Duration::from_secs(600);
 /// success.
 const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Interval at which the free space of the data directories is measured.
+const SPACE_INTERVAL: Duration = Duration::from_secs(5);
+
 /// How long [`Broker::counters`] waits for a shard.
 const COUNTERS_TIME_MAX: Duration = Duration::from_secs(5);
 
@@ -52,6 +55,7 @@ pub struct Broker {
     watchdog: Option<PeriodicThread>,
     names: Option<PeriodicThread>,
     age_thread: Option<PeriodicThread>,
+    space_thread: Option<PeriodicThread>,
     /// The locks on the data directories, held until the last shard has ended.
     locks: Vec<File>,
 }
@@ -84,6 +88,7 @@ impl Broker {
             lanes_per_shard: config.log.lanes_per_shard as u16,
             segment_bytes: config.log.segment_bytes,
             scrub_bytes_per_second: config.log.scrub_bytes_per_second,
+            free_bytes_min: config.free_bytes_min,
             memory_bytes: usize::try_from(config.memory.shard_bytes).unwrap_or(usize::MAX),
             frame_bytes_max: config.network.frame_bytes_max as usize,
             connections_max: connection_limits.connections,
@@ -121,6 +126,7 @@ impl Broker {
             watchdog: None,
             names: None,
             age_thread: None,
+            space_thread: None,
             locks,
         };
         for (shard, channels) in ShardChannels::connect_all(shards).into_iter().enumerate() {
@@ -148,6 +154,8 @@ impl Broker {
         let watchdog = watchdog::start(heartbeats, patience).map_err(StartError::thread)?;
         broker.watchdog = Some(watchdog);
         broker.wait_until_ready()?;
+        let space_thread = broker.start_space_thread(directories.clone());
+        broker.space_thread = Some(space_thread.map_err(StartError::thread)?);
         port::check(address)?;
         for (shard, listener) in broker.shards.iter().zip(listeners) {
             shard.handle.send(Command::Serve(port::listen(listener, address)?));
@@ -172,6 +180,18 @@ impl Broker {
         name_resolution::watch(&config.cluster, addresses, self.address, move |changed: Vec<_>| {
             shards.iter().for_each(|shard| shard.send(Command::Located(changed.clone())));
         })
+    }
+
+    /// Reports the free space of the data directories to all shards: now, and then regularly from a thread.
+    fn start_space_thread(&self, directories: Vec<PathBuf>) -> io::Result<PeriodicThread> {
+        let shards: Vec<_> = self.shards.iter().map(|shard| shard.handle.clone()).collect();
+        let measure = move || {
+            let free = directories.iter().map(|path| corelog_tuning::free_bytes(path).unwrap_or(0));
+            let free: Vec<u64> = free.collect();
+            shards.iter().for_each(|shard| shard.send(Command::SpaceMeasured(free.clone())));
+            SPACE_INTERVAL
+        };
+        PeriodicThread::start("corelog-space", measure(), measure)
     }
 
     /// Starts the thread that regularly increases the age of the data directories. An outdated copy of a directory can
@@ -298,6 +318,7 @@ impl Broker {
     fn end(&mut self) {
         // An executor that has ended sends no heartbeats. One that hangs is handled below.
         self.watchdog = None;
+        self.space_thread = None;
         // The age thread queries the first shard and writes to the directories, so it ends first.
         let deadline = Instant::now() + self.stop_time_max;
         let mut hung = self.age_thread.take().is_some_and(|ages| !ages.end(deadline));

@@ -96,6 +96,9 @@ pub async fn run(setup: Setup) {
                 Command::Stop => core.deliver(Event::Stop),
                 Command::Exit => open = false,
                 Command::Located(brokers) => core.deliver(Event::AddressesResolved { brokers }),
+                Command::SpaceMeasured(free_bytes) => {
+                    core.deliver(Event::SpaceMeasured { free_bytes })
+                }
                 Command::Aged(age) => core.deliver(Event::DirectoriesAged { age }),
                 // The receiver may have timed out.
                 Command::Counters(reply) => _ = reply.send(counters(&core, shard)),

@@ -321,6 +321,7 @@ impl Machine for TestMachine {
             }
             Event::Sent { .. }
             | Event::AddressesResolved { .. }
+            | Event::SpaceMeasured { .. }
             | Event::DirectoriesAged { .. } => {}
         }
     }

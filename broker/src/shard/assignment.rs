@@ -8,7 +8,7 @@ use super::Cx;
 use super::fetch::Fetches;
 use super::lanes::Lanes;
 use super::partitions::Partitions;
-use super::topics::retention_of;
+use super::topics::open_in_log;
 use crate::controller::Topic;
 use crate::io::memory::Memory;
 
@@ -26,23 +26,18 @@ impl Assignment<'_> {
         let view = Arc::clone(cx.view);
         for topic in view.state().topics().values() {
             for (partition, _) in topic.partitions().filter(|(_, link)| link.lane == id) {
-                if self.partitions.get(partition).is_none() {
-                    self.partitions.insert(partition, lane);
-                }
+                self.partitions.open(partition, lane, topic.settings.cleanup.policy);
             }
         }
         self.lanes[usize::from(lane)].open_partitions(cx);
     }
 
-    /// Starts to serve new partitions of a topic, and updates the retention of all.
+    /// Starts to serve new partitions of a topic, and applies its settings to all.
     pub fn open_partitions(&mut self, topic: &Topic) {
-        let retention = retention_of(topic);
         for (partition, link) in topic.partitions() {
             if let Some(lane) = self.lanes.index_of(link.lane) {
-                if self.partitions.get(partition).is_none() {
-                    self.partitions.insert(partition, lane);
-                }
-                self.lanes[usize::from(lane)].log.open_partition(partition, retention);
+                self.partitions.open(partition, lane, topic.settings.cleanup.policy);
+                open_in_log(&mut self.lanes[usize::from(lane)].log, partition, topic);
             }
         }
     }

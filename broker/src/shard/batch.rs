@@ -3,11 +3,14 @@
 //! The result of the check travels with the batch. So no later step reads the batch header again, even if the batch
 //! waits for space or is forwarded.
 
+use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::{BatchError, BatchView};
+use corelog_protocol::compression::Codec;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::produce::Produce;
 
 use super::lane::ReplyTarget;
+use super::message::Refusal;
 use crate::io::memory::Piece;
 use crate::io::time::{Monotonic, Nanos};
 use crate::log::ProducerInfo;
@@ -35,6 +38,22 @@ impl CheckedBatch {
         let header = batch.header();
         let producer = ProducerInfo::of(partition, header, batch.stored_crc());
         Ok(Self { record_count: header.record_count, producer })
+    }
+}
+
+/// Checks that every record has a key, as a compacted topic requires. Decompresses the batch if need be.
+pub fn check_keys(codec: &mut Codec, batch: &[u8]) -> Result<(), Refusal> {
+    let mut has_keys = true;
+    match codec.visit(batch, |record| has_keys &= record.key.is_some()) {
+        Ok(()) if has_keys => Ok(()),
+        Ok(()) => Err(Refusal::new(
+            ErrorCode::KeyRequired,
+            "the topic is compacted, and a record of the batch has no key; nothing was appended",
+        )),
+        Err(_) => Err(Refusal::new(
+            ErrorCode::InvalidBatch,
+            "the batch cannot be decompressed; nothing was appended",
+        )),
     }
 }
 

@@ -30,6 +30,8 @@ pub struct ShardConfig {
     pub gather_bytes: usize,
     /// Rate at which the shard reads sealed segments to verify their checksums. 0: never.
     pub scrub_bytes_per_second: u64,
+    /// Free space of each data directory that batches leave to the cleaner. The logs keep a smaller reserve in any case.
+    pub free_bytes_min: u64,
     /// Interval at which retention, compaction and the cleaner look for work.
     pub retention_every: Nanos,
     /// Memory budget in bytes, for everything that the shard holds for clients and commits.
@@ -79,6 +81,7 @@ impl ShardConfig {
             has_small_metadata: false,
             gather_bytes: limits::GATHER_BYTES_DEFAULT,
             scrub_bytes_per_second: 0,
+            free_bytes_min: 0,
             retention_every: Nanos::from_secs(1),
             memory_bytes: limits::SHARD_MEMORY_BYTES_DEFAULT,
             frame_bytes_max: limits::FRAME_BYTES_DEFAULT,

@@ -36,6 +36,8 @@ pub enum Event {
     /// The driver has raised the age stored in the data directories, and flushed it. Only for shard 0. The age exposes
     /// disks that were restored from an old copy.
     DirectoriesAged { age: u32 },
+    /// Free space of each data directory, measured every few seconds. Only for reports to the operator.
+    SpaceMeasured { free_bytes: Vec<u64> },
     /// Answer to `Effect::Turn`: everything that was ready has been delivered. The shard does the work that it
     /// postponed.
     Turn,

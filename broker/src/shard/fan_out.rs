@@ -5,9 +5,11 @@
 //! has found records: the unanswered parts then return their records so far.
 
 use corelog_protocol::ErrorCode;
+use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, ShardId};
 use corelog_protocol::message::{
     Fetch, FetchPartition, FetchReply, FetchedPartition, OffsetsAnswer, OffsetsQuery, OffsetsReply,
+    SpaceReply,
 };
 
 use super::Cx;
@@ -15,7 +17,8 @@ use super::effect::Effect;
 use super::fetch::FetchHandler;
 use super::forward::{Forward, ForwardKind};
 use super::lane::ReplyTarget;
-use super::message::{Answer, ShardMessage, Token};
+use super::message::{Answer, Refusal, ShardMessage, Token};
+use super::space::{SpaceQuery, add_report};
 use super::status::CounterSelection;
 use crate::io::connection::Conn;
 use crate::io::jobs::JobId;
@@ -53,6 +56,8 @@ enum FanOutKind {
         /// Counter values of the shards that have answered.
         shards: Vec<(ShardId, Vec<u64>)>,
     },
+    /// Sum of the reports so far, or why a shard could not be asked.
+    Space(Result<SpaceReply, Refusal>),
 }
 
 /// One shard's part of a request: the indexes of its items in the request.
@@ -241,18 +246,41 @@ impl FetchHandler<'_> {
         selection: CounterSelection,
         own: Vec<u64>,
     ) {
+        let what = FanOutKind::Status { selection, shards: vec![(cx.config.shard, own)] };
+        self.ask_all_shards(cx, conn, correlation, what, |token| ShardMessage::Status { token });
+    }
+
+    pub(super) fn fan_out_space<M: Memory>(
+        &mut self,
+        cx: &mut Cx<'_, M>,
+        conn: Conn,
+        correlation: u64,
+        query: &SpaceQuery,
+        own: SpaceReply,
+    ) {
+        let message = |token| ShardMessage::Space { token, query: query.clone() };
+        self.ask_all_shards(cx, conn, correlation, FanOutKind::Space(Ok(own)), message);
+    }
+
+    /// Sends a message to every other shard. `what` holds the part of this shard already.
+    fn ask_all_shards<M: Memory>(
+        &mut self,
+        cx: &mut Cx<'_, M>,
+        conn: Conn,
+        correlation: u64,
+        what: FanOutKind,
+        message: impl Fn(Token) -> ShardMessage,
+    ) {
         if let Some(session) = self.connections.sessions.answerable(conn) {
             session.requests += 1;
         }
-        let shards = vec![(cx.config.shard, own)];
-        let what = FanOutKind::Status { selection, shards };
         let parts = usize::from(cx.config.shards);
         let gather = self.start_fan_out(conn, correlation, parts, what);
         for shard in (0..cx.config.shards).map(ShardId) {
             if shard != cx.config.shard {
                 let kind = ForwardKind::Part { gather, places: Vec::new() };
                 let forward = Forward { shard, kind, held_bytes: 0 };
-                self.request_part(cx, gather, forward, |token| ShardMessage::Status { token });
+                self.request_part(cx, gather, forward, &message);
             }
         }
         self.part_done(cx, gather);
@@ -385,6 +413,9 @@ impl FetchHandler<'_> {
                         Some(refused_offsets(queries[usize::from(at)], refusal.code));
                 }
             }
+            (Answer::Space(part), FanOutKind::Space(Ok(sum))) => add_report(sum, part),
+            (Answer::Space(_), FanOutKind::Space(Err(_))) => {}
+            (Answer::Refused(refusal), FanOutKind::Space(sum)) => *sum = Err(refusal),
             // The reply omits shards that could not be asked.
             (Answer::Refused(_), FanOutKind::Status { .. }) => {}
             (answer, _) => unreachable!("a part was answered with {answer:?}"),
@@ -417,6 +448,13 @@ impl FetchHandler<'_> {
                     .map(|(query, answer)| answer.unwrap_or_else(|| missing(query)))
                     .collect();
                 self.connections.send_message(cx, conn, correlation, &OffsetsReply { partitions });
+            }
+            FanOutKind::Space(Ok(sum)) => {
+                self.connections.send_message(cx, conn, correlation, &sum)
+            }
+            FanOutKind::Space(Err(refusal)) => {
+                let kind = FrameKind::Space.to_wire();
+                self.connections.refuse_conn(cx, conn, correlation, kind, refusal);
             }
             FanOutKind::Status { selection, shards } => {
                 self.send_status(cx, conn, correlation, selection, shards);

@@ -54,6 +54,7 @@ impl Parts {
         if self.progress_controlled_shutdown(cx) {
             self.handle_log_events(cx);
         }
+        self.deletions().answer_finished(cx);
         self.progress_stop(cx);
         self.connections.flush_dirty(cx);
         self.order_turn(cx);
@@ -150,7 +151,9 @@ impl Parts {
                 self.on_unrepairable(cx, lane, lsn, sequence)
             }
             LogEvent::Failed(failure) => self.on_lane_failed(cx, lane, failure),
-            LogEvent::Stopped if self.reopen_log(cx, lane) => {}
+            LogEvent::Stopped if self.reopen_log(cx, lane) => {
+                self.lanes[lane].log.pause_cleaning(self.space.is_cleaner_paused);
+            }
             LogEvent::Stopped => {
                 self.lanes[lane].state = LaneState::Stopped;
                 self.lanes[lane].is_busy = false;
@@ -284,6 +287,7 @@ impl Parts {
             next = next.min(self.connections.links.due_at);
         }
         next = next.min(self.timers.replica_tick_at);
+        next = self.deletions.iter().fold(next, |next, deletion| next.min(deletion.deadline));
         // A log with a past deadline waits for the disk. Waking it at once would change nothing.
         let soon = cx.now.monotonic + Nanos::from_millis(LANE_WAKE_MS_MIN);
         for lane in self.lanes.iter() {

@@ -54,6 +54,7 @@ pub(super) enum ForwardKind {
         conn: Conn,
         correlation: u64,
     },
+    DeleteRecords(super::lane::ReplyTarget),
     /// Part of a fan-out. `places`: indexes of its items in the client's request.
     Part {
         gather: JobId,
@@ -169,6 +170,9 @@ impl AdminHandler<'_> {
             (ForwardKind::ClusterStatus { conn, correlation }, answer) => {
                 self.connections.end_request(conn);
                 self.on_cluster_status_answer(cx, conn, correlation, answer);
+            }
+            (ForwardKind::DeleteRecords(origin), Answer::RecordsDeleted(outcome)) => {
+                self.connections.answer_deletion(cx, origin, outcome);
             }
             (kind, answer) => unreachable!("{kind:?} answered with {answer:?}"),
         }

@@ -226,6 +226,7 @@ impl Parts {
         let mut config = log_config(cx.config, id, directory, owner);
         config.replicated = is_replicated;
         let mut log = Log::new(config, Random::new(cx.random.next_u64()));
+        log.pause_cleaning(self.space.is_cleaner_paused);
         if directory.0 < cx.config.directories {
             log.start(&mut cx.io());
         } else {

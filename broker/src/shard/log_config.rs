@@ -66,8 +66,8 @@ pub(super) fn log_config(
     if !is_metadata {
         let for_metadata = RESERVE_BYTES_MAX as u64 / 3;
         config.reserve_least_bytes = (4 * metadata_bytes).min(for_metadata);
-        config.reserve_bytes =
-            config.reserve_least_bytes + (8 * shard.segment_bytes).min(2 * for_metadata);
+        let least = config.reserve_least_bytes + (8 * shard.segment_bytes).min(2 * for_metadata);
+        config.reserve_bytes = least.max(shard.free_bytes_min);
     }
     config
 }

@@ -6,13 +6,15 @@
 use std::sync::Arc;
 
 use corelog_protocol::ErrorCode;
-use corelog_protocol::ids::TopicId;
+use corelog_protocol::ids::{Offset, TopicId};
 use corelog_protocol::message::{
-    ClusterStatusReply, FailedPrecondition, Fetch, FetchedPartition, OffsetsAnswer, OffsetsQuery,
+    ClusterStatusReply, DeleteRecords, FailedPrecondition, Fetch, FetchedPartition, OffsetsAnswer,
+    OffsetsQuery, SpaceReply,
 };
 use corelog_protocol::produce::{Produce, ProduceAck};
 
 use super::batch::CheckedBatch;
+pub use super::space::SpaceQuery;
 pub use crate::controller::Change;
 use crate::controller::view::View;
 use crate::io::disk::DirectoryId;
@@ -54,6 +56,14 @@ pub enum ShardMessage {
         token: Token,
         queries: Vec<OffsetsQuery>,
     },
+    DeleteRecords {
+        token: Token,
+        request: DeleteRecords,
+    },
+    Space {
+        token: Token,
+        query: SpaceQuery,
+    },
     /// To shard 0: change the metadata.
     Change {
         token: Token,
@@ -90,6 +100,9 @@ pub enum Answer {
         payload: Vec<u8>,
     },
     Offsets(Vec<OffsetsAnswer>),
+    /// The committed log start.
+    RecordsDeleted(Result<Offset, Refusal>),
+    Space(SpaceReply),
     /// The change is in force on every shard.
     Changed(TopicId),
     /// The operation started with this metadata version, which is in force on every shard. Or a failed precondition.

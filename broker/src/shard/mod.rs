@@ -27,6 +27,7 @@
 //! | fetch, offsets | `fetch`, `offsets` |
 //! | requests for another shard's partitions | `forward` (one other shard), `fan_out` (several) |
 //! | topics and cluster requests | `topics`, `topic_info`, `cluster`, `status` |
+//! | disk space | `space` (use, pause of the cleaner), `delete_records` |
 //! | lanes and their partitions | `lane`, `lanes`, `partitions`, `assignment` |
 //! | other brokers | `links` (connections), `replication`, `controller` (metadata, on shard 0) |
 //! | start, new metadata, stop | `lifecycle`; `finish_step` for the end of each step |
@@ -45,6 +46,7 @@ mod connections;
 mod context;
 mod controller;
 pub mod counters;
+mod delete_records;
 pub mod effect;
 pub mod event;
 mod fan_out;
@@ -65,6 +67,7 @@ mod produce;
 mod receive;
 mod replication;
 mod replies;
+mod space;
 mod status;
 mod timers;
 mod topic_info;
@@ -75,6 +78,7 @@ mod tests;
 
 use std::sync::Arc;
 
+use corelog_protocol::compression::Codec;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{LaneId, ShardId};
 
@@ -92,6 +96,7 @@ use crate::log::OpIds;
 use assignment::Assignment;
 use connections::Connections;
 use controller::Controller;
+use delete_records::{Deletion, DeletionHandler};
 use effect::{Effect, Effects};
 use event::Event;
 use fan_out::FanOut;
@@ -104,6 +109,7 @@ use message::{Answer, ShardMessage, Token};
 use offsets::OffsetsJobs;
 use partitions::Partitions;
 use produce::ProduceHandler;
+use space::DiskSpace;
 use status::Counters;
 use timers::Timers;
 use topics::AdminHandler;
@@ -130,6 +136,10 @@ pub(crate) struct Parts {
     partitions: Partitions,
     fetches: Fetches,
     offsets: OffsetsJobs,
+    deletions: Vec<Deletion>,
+    space: DiskSpace,
+    /// Decompresses batches of compacted topics, to check their keys.
+    codec: Codec,
     /// Requests with parts on several shards.
     fan_outs: Jobs<FanOut>,
     /// Requests to other shards that are not answered yet.
@@ -249,6 +259,7 @@ impl Shard {
         let parts = &self.parts;
         parts.fetches.jobs.is_empty()
             && parts.offsets.jobs.is_empty()
+            && parts.deletions.is_empty()
             && parts.fan_outs.is_empty()
             && parts.forwards.is_empty()
             && self.held_bytes == 0
@@ -260,6 +271,7 @@ impl Parts {
     /// Borrows what produce requests may change.
     fn produce(&mut self) -> ProduceHandler<'_> {
         ProduceHandler {
+            codec: &mut self.codec,
             lifecycle: &self.lifecycle,
             connections: &mut self.connections,
             lanes: &mut self.lanes,
@@ -280,6 +292,16 @@ impl Parts {
             offsets: &mut self.offsets,
             fan_outs: &mut self.fan_outs,
             forwards: &mut self.forwards,
+        }
+    }
+
+    fn deletions(&mut self) -> DeletionHandler<'_> {
+        DeletionHandler {
+            connections: &mut self.connections,
+            lanes: &mut self.lanes,
+            partitions: &self.partitions,
+            forwards: &mut self.forwards,
+            waiting: &mut self.deletions,
         }
     }
 
@@ -323,6 +345,9 @@ impl Parts {
             Event::FromShard { from, message } => self.on_shard_message(cx, from, *message),
             Event::AddressesResolved { brokers } => self.on_located(cx, &brokers),
             Event::DirectoriesAged { age } => cx.config.age = age,
+            Event::SpaceMeasured { free_bytes } => {
+                self.space.on_measured(cx, &self.lanes, free_bytes)
+            }
             Event::Turn => self.on_turn(cx),
             Event::Woken => self.on_woken(cx),
             Event::Stop => self.on_stop(cx),
@@ -424,6 +449,14 @@ impl Parts {
             ShardMessage::Offsets { token, queries } => {
                 cx.counters.requests_adopted += 1;
                 self.reads().start_offsets(cx, origin(token), queries);
+            }
+            ShardMessage::DeleteRecords { token, request } => {
+                cx.counters.requests_adopted += 1;
+                self.deletions().start(cx, origin(token), request);
+            }
+            ShardMessage::Space { token, query } => {
+                let report = self.space.on_query(cx, &mut self.lanes, &query);
+                self.connections.answer(cx, origin(token), Answer::Space(report));
             }
             ShardMessage::Change { token, change } => {
                 cx.counters.requests_adopted += 1;

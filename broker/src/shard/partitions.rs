@@ -4,6 +4,7 @@
 //! the page.
 
 use corelog_protocol::ids::PartitionId;
+use corelog_protocol::message::CleanupPolicy;
 
 use crate::io::jobs::JobId;
 
@@ -27,6 +28,8 @@ pub struct Partition {
     pub lane: u16,
     /// Index of the partition in the log's own table, as of the last access. Only a hint.
     pub log_index: u32,
+    /// The topic is compacted, so every record needs a key.
+    pub requires_keys: bool,
     /// Long polls for new records. Contains invalid entries: a fetch does not search all lists when its long poll ends.
     pub waiters: Vec<Waiter>,
     /// Length of `waiters` at which invalid entries are removed.
@@ -80,10 +83,23 @@ impl Partitions {
         self.slots[slot as usize].as_mut()
     }
 
-    pub fn insert(&mut self, id: PartitionId, lane: u16) {
+    /// Adds a partition unless it is served already, and applies its topic's policy.
+    pub fn open(&mut self, id: PartitionId, lane: u16, policy: CleanupPolicy) {
+        if self.slot(id).is_none() {
+            self.insert(id, lane);
+        }
+        self.get_mut(id).expect("inserted above").requires_keys = policy.compacts();
+    }
+
+    fn insert(&mut self, id: PartitionId, lane: u16) {
         assert!(self.slot(id).is_none(), "{id:?} is served already");
-        let partition =
-            Partition { lane, log_index: 0, waiters: Vec::new(), compact_at: WAITERS_MIN };
+        let partition = Partition {
+            lane,
+            log_index: 0,
+            requires_keys: false,
+            waiters: Vec::new(),
+            compact_at: WAITERS_MIN,
+        };
         let slot = match self.free.pop() {
             Some(slot) => {
                 self.slots[slot as usize] = Some(partition);

@@ -3,6 +3,7 @@
 //! Every refusal in this file is definite: the batch was not appended.
 
 use corelog_protocol::batch::BatchError;
+use corelog_protocol::compression::Codec;
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::ids::ShardId;
@@ -11,7 +12,7 @@ use corelog_protocol::{Durability, ErrorCode};
 
 use super::Cx;
 use super::acks::saturating_ns;
-use super::batch::{CheckedBatch, NewBatch, deadline_of};
+use super::batch::{CheckedBatch, NewBatch, check_keys, deadline_of};
 use super::connections::Connections;
 use super::fetch::Fetches;
 use super::forward::{Forward, ForwardKind, NOT_LEADER};
@@ -46,6 +47,7 @@ pub(super) struct ProduceHandler<'a> {
     pub partitions: &'a mut Partitions,
     pub fetches: &'a mut Fetches,
     pub forwards: &'a mut Jobs<Forward>,
+    pub codec: &'a mut Codec,
 }
 
 impl ProduceHandler<'_> {
@@ -264,6 +266,12 @@ impl ProduceHandler<'_> {
         if self.lanes[lane].leader().is_some_and(Leader::quorum_lacks_disk_space) {
             return Err(NotAppended::Refused(FOLLOWER_DISKS_FULL));
         }
+        if found.is_some_and(|found| found.requires_keys)
+            && let Err(refusal) = check_keys(self.codec, cx.memory.piece(batch))
+        {
+            cx.counters.batches_invalid += 1;
+            return Err(NotAppended::Refused(refusal));
+        }
         let has_waiters = found.is_some_and(|found| !found.waiters.is_empty());
         // Followers get entries only after their commit is closed, so `quorum_memory` needs a prompt commit, too.
         let wants_followers =
@@ -345,7 +353,7 @@ const FOLLOWER_DISKS_FULL: Refusal = Refusal {
     )
 };
 
-fn append_refusal(error: AppendError) -> Refusal {
+pub(super) fn append_refusal(error: AppendError) -> Refusal {
     let refusal = Refusal::new;
     match error {
         AppendError::Busy => OVERLOADED,

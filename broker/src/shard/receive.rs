@@ -6,8 +6,8 @@
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::{FrameError, FrameHeader, FrameKind};
 use corelog_protocol::message::{
-    ClusterStatus, Fetch, Hello, Offsets, Operate, Status, TopicAlter, TopicCreate, TopicDelete,
-    TopicDescribe, TopicList,
+    ClusterStatus, DeleteRecords, Fetch, Hello, Offsets, Operate, Space, Status, TopicAlter,
+    TopicCreate, TopicDelete, TopicDescribe, TopicList,
 };
 use corelog_protocol::peer::PeerHello;
 use corelog_protocol::produce::Produce;
@@ -17,6 +17,7 @@ use super::fetch::has_duplicates;
 use super::lane::ReplyTarget;
 use super::message::Refusal;
 use super::produce::{EXPIRED, KIND};
+use super::space::SpaceQuery;
 use super::topics::LocalChange;
 use super::{Cx, Parts};
 use crate::io::connection::{Conn, RemoteAddr};
@@ -436,6 +437,16 @@ impl Parts {
                 let change = self.admin().on_topic_alter(cx, conn, header.correlation, alter);
                 self.apply_local_change(cx, change);
             }
+            FrameKind::DeleteRecords => {
+                let request = read!(self, cx, conn, header, DeleteRecords, control);
+                self.deletions().on_request(cx, conn, header.correlation, request);
+            }
+            FrameKind::Space => {
+                let request = read!(self, cx, conn, header, Space, control);
+                let query = SpaceQuery::new(cx, request);
+                let own = self.space.on_query(cx, &mut self.lanes, &query);
+                self.reads().fan_out_space(cx, conn, header.correlation, &query, own);
+            }
             FrameKind::Status => {
                 let status = read!(self, cx, conn, header, Status, control);
                 let counters = self.counters();
@@ -467,6 +478,8 @@ impl Parts {
             | FrameKind::TopicDescribeReply
             | FrameKind::TopicDeleteReply
             | FrameKind::TopicAlterReply
+            | FrameKind::DeleteRecordsReply
+            | FrameKind::SpaceReply
             | FrameKind::StatusReply
             | FrameKind::ClusterStatusReply
             | FrameKind::OperateReply

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::{ShardId, TopicId};
+use corelog_protocol::ids::{PartitionId, ShardId, TopicId};
 use corelog_protocol::message::{
-    TOPIC_LIST_MAX, TopicAlter, TopicAlterReply, TopicCreate, TopicCreateReply, TopicDelete,
-    TopicDeleteReply, TopicDescribe, TopicDescribeReply, TopicInfo, TopicList, TopicListReply,
-    TopicSummary,
+    Cleanup, TOPIC_LIST_MAX, TopicAlter, TopicAlterReply, TopicCreate, TopicCreateReply,
+    TopicDelete, TopicDeleteReply, TopicDescribe, TopicDescribeReply, TopicInfo, TopicList,
+    TopicListReply, TopicSummary,
 };
 
 use super::Cx;
@@ -29,7 +29,7 @@ use crate::io::connection::Conn;
 use crate::io::jobs::Jobs;
 use crate::io::memory::Memory;
 use crate::limits::RETRY_AFTER_MS;
-use crate::log::Retention;
+use crate::log::{Compaction, Log, Retention};
 
 /// A change for the controller on this shard, and where its answer goes.
 pub(super) type LocalChange = (ReplyTarget, Change);
@@ -267,7 +267,11 @@ impl AdminHandler<'_> {
     }
 }
 
-/// Retention settings of a topic, for the log.
-pub(super) fn retention_of(topic: &Topic) -> Retention {
-    Retention { age_ms: topic.settings.retention_ms, bytes: topic.settings.retention_bytes }
+/// Adds a partition to a log, or applies the changed settings of its topic.
+pub(super) fn open_in_log(log: &mut Log, partition: PartitionId, topic: &Topic) {
+    let TopicSettings { retention_ms, retention_bytes, cleanup, .. } = topic.settings;
+    log.open_partition(partition, Retention { age_ms: retention_ms, bytes: retention_bytes });
+    let Cleanup { policy, lag_ms_min, lag_ms_max, tombstone_ms } = cleanup;
+    let compaction = Compaction { lag_ms_min, lag_ms_max, tombstone_ms };
+    log.set_compaction(partition, policy.compacts().then_some(compaction));
 }

@@ -41,7 +41,7 @@ pub struct Arguments {
 
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Create, list, describe, alter and delete topics.
+    /// Create, list, describe, alter, trim and delete topics.
     Topic {
         #[command(subcommand)]
         command: TopicCommand,
@@ -49,6 +49,11 @@ pub enum Command {
     Produce(Produce),
     Consume(Consume),
     Status(Status),
+    /// Show, pause or resume the cleaner, which gives disk space back and compacts topics.
+    Cleaner {
+        #[arg(value_enum, default_value_t = CleanerAction::Status)]
+        action: CleanerAction,
+    },
     /// Show brokers and lanes, and change replicas and leaders without losing acknowledged records.
     Cluster {
         #[command(subcommand)]
@@ -60,6 +65,16 @@ pub enum Command {
     Completion {
         shell: Shell,
     },
+}
+
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CleanerAction {
+    /// Show the progress on each broker.
+    Status,
+    /// Stop rewriting segments on all brokers, until `resume` or a broker's restart.
+    Pause,
+    /// Continue on all brokers.
+    Resume,
 }
 
 #[derive(Subcommand, Debug)]
@@ -77,7 +92,7 @@ pub enum TopicCommand {
         #[arg(long)]
         if_missing: bool,
     },
-    /// List all topics.
+    /// List all topics, with the bytes that all their replicas take on disk.
     List,
     /// Show a topic's settings, and the leader and offsets of each partition.
     Describe {
@@ -93,6 +108,20 @@ pub enum TopicCommand {
         partitions: Option<u32>,
         #[command(flatten)]
         retention: Retention,
+    },
+    /// Delete the oldest records of a topic. The other records keep their offsets.
+    Trim {
+        /// Name of the topic.
+        topic: String,
+        /// Delete all records before this position: offset:42, time:2026-01-31T12:00:00Z, time:-7d or end.
+        #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
+        before: Place,
+        /// Trim only this partition. Default: all.
+        #[arg(long, value_name = "NUMBER")]
+        partition: Option<u32>,
+        /// Delete without asking for confirmation.
+        #[arg(long)]
+        yes: bool,
     },
     /// Delete a topic and its records.
     Delete {
@@ -326,7 +355,7 @@ pub enum Field {
     Headers,
 }
 
-/// Show the state of a broker: lanes, partitions, memory and commit latency per shard.
+/// Show the state of a broker: lanes, partitions, memory and commit latency per shard, and its disk space.
 #[derive(Args, Debug)]
 pub struct Status {
     /// Show the counters whose names start with this prefix, or all counters, instead of the summary.

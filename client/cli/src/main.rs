@@ -11,6 +11,7 @@ mod failure;
 mod output;
 mod place;
 mod produce;
+mod space;
 mod status;
 mod topic;
 mod units;
@@ -60,6 +61,7 @@ fn run(arguments: Arguments) -> Result<(), Failure> {
         Command::Produce(command) => produce::run(&context, &mut output, &command)?,
         Command::Consume(command) => consume::run(&context, &mut output, &command)?,
         Command::Status(command) => status::run(&context, &mut output, &command)?,
+        Command::Cleaner { action } => space::cleaner(&context, &mut output, action)?,
         Command::Cluster { command } => cluster::run(&context, &mut output, command)?,
         Command::Completion { shell } => {
             let mut script = Vec::new();

@@ -9,6 +9,7 @@ use crate::arguments::Status;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{Column, Output};
+use crate::space::{print_space, space_json};
 use crate::topic::{brokers_json, brokers_text};
 use crate::units::{bytes, count};
 
@@ -22,9 +23,11 @@ pub fn run(context: &Context, output: &mut Output, command: &Status) -> Result<(
         return Err(Failure::new(Exit::NotFound, what)
             .fix("see all counters with `corelog status --counters`"));
     }
+    let space = context.admin(&client).space().map_err(|error| context.of_broker(&error))?;
     let brokers = brokers(&context.admin(&client));
     if output.json {
         let mut reply = object(context, &status);
+        reply["space"] = space_json(&space);
         if let Some(brokers) = brokers {
             reply["me"] = json!(brokers.me.0);
             reply["brokers"] = brokers_json(&brokers);
@@ -35,6 +38,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Status) -> Result<(
         counters(output, &status)
     } else {
         summary(context, output, &status)?;
+        print_space(output, &space)?;
         match brokers {
             None => Ok(()),
             Some(brokers) => {

@@ -1,4 +1,4 @@
-//! `corelog topic`: create, list, describe, alter and delete.
+//! `corelog topic`: create, list, describe, alter, trim and delete.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::time::Duration;
@@ -13,6 +13,7 @@ use crate::arguments::{Retention, TopicCommand};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{Column, Output};
+use crate::space::topic_bytes;
 use crate::units::{age, bytes, count};
 
 pub fn run(context: &Context, output: &mut Output, command: TopicCommand) -> Result<(), Failure> {
@@ -25,6 +26,10 @@ pub fn run(context: &Context, output: &mut Output, command: TopicCommand) -> Res
         TopicCommand::Describe { topic } => describe(context, output, &topic),
         TopicCommand::Alter { topic, partitions, retention } => {
             alter(context, output, &topic, partitions, &retention)
+        }
+        TopicCommand::Trim { topic, before, partition, yes } => {
+            confirm(&topic, "the records before this position in topic", yes)?;
+            trim(context, output, &topic, before.position(), partition)
         }
         TopicCommand::Delete { topic, yes } => delete(context, output, &topic, yes),
     }
@@ -96,11 +101,14 @@ fn create(
 fn list(context: &Context, output: &mut Output) -> Result<(), Failure> {
     let client = context.connect()?;
     let topics = context.admin(&client).list_topics().map_err(|error| context.of_broker(&error))?;
+    let (sizes, are_sizes_complete) = topic_bytes(context, output, &context.admin(&client));
+    let size = |topic: &TopicSummary| sizes.get(&topic.id).copied().unwrap_or(0);
     if output.json {
         let topic = |topic: &TopicSummary| {
             json!({
                 "name": topic.name, "id": topic.id.0,
                 "partitions": topic.partitions, "replicas": topic.replicas,
+                "disk_bytes": size(topic), "disk_bytes_complete": are_sizes_complete,
             })
         };
         return output.json(&topics.iter().map(topic).collect::<Vec<Value>>());
@@ -108,11 +116,16 @@ fn list(context: &Context, output: &mut Output) -> Result<(), Failure> {
     if topics.is_empty() {
         return output.line("no topics yet: create one with `corelog topic create NAME`");
     }
-    let columns =
-        [("TOPIC", Column::Text), ("PARTITIONS", Column::Number), ("REPLICAS", Column::Number)];
-    let rows = topics
-        .into_iter()
-        .map(|topic| vec![topic.name, topic.partitions.to_string(), topic.replicas.to_string()]);
+    let columns = [
+        ("TOPIC", Column::Text),
+        ("PARTITIONS", Column::Number),
+        ("REPLICAS", Column::Number),
+        ("ON DISK", Column::Number),
+    ];
+    let rows = topics.into_iter().map(|topic| {
+        let size = bytes(Some(size(&topic)));
+        vec![topic.name, topic.partitions.to_string(), topic.replicas.to_string(), size]
+    });
     output.table(&columns, rows)
 }
 
@@ -169,7 +182,11 @@ fn describe(context: &Context, output: &mut Output, topic: &str) -> Result<(), F
         ("LANE", Column::Number),
         ("START", Column::Number),
         ("END", Column::Number),
-        ("RECORDS", Column::Number),
+        // After compaction, some offsets have no record.
+        (
+            if info.settings.cleanup.policy.compacts() { "OFFSETS" } else { "RECORDS" },
+            Column::Number,
+        ),
     ]);
     let rows = info.places.iter().zip(&bounds).enumerate().map(|(number, (place, bounds))| {
         let mut row = vec![number.to_string()];
@@ -216,14 +233,45 @@ fn alter(
     }
 }
 
-fn delete(context: &Context, output: &mut Output, topic: &str, yes: bool) -> Result<(), Failure> {
-    if !yes && !is_confirmed(topic)? {
-        return Err(Failure::new(
-            Exit::Input,
-            format!("topic {topic} was not deleted: not confirmed"),
-        )
-        .fix("use --yes to delete without confirmation"));
+fn trim(
+    context: &Context,
+    output: &mut Output,
+    topic: &str,
+    before: Position,
+    partition: Option<u32>,
+) -> Result<(), Failure> {
+    let client = context.connect()?;
+    let admin = context.admin(&client);
+    let all = admin.describe_topic(topic).map_err(context.of_topic(topic))?.settings.partitions;
+    // All positions are checked before the first record is deleted.
+    let mut starts = Vec::new();
+    for partition in partition.map_or(0..=all - 1, |one| one..=one) {
+        let offsets = admin.offsets(topic, partition, before).map_err(context.of_topic(topic))?;
+        let (start, end) = (offsets.found, offsets.committed_end);
+        if start > end {
+            let what = format!(
+                "topic {topic}, partition {partition}: offset {start} is beyond the end, {end}"
+            );
+            return Err(Failure::new(Exit::Unreadable, what)
+                .fix("nothing was deleted; use --partition, or --before end"));
+        }
+        starts.push((partition, start));
     }
+    for (partition, start) in starts {
+        let start =
+            admin.delete_records(topic, partition, start).map_err(context.of_topic(topic))?;
+        match output.json {
+            true => output.json(&json!({ "partition": partition, "log_start": start.0 }))?,
+            false => output.line(&format!(
+                "topic {topic}, partition {partition} now starts at offset {start}"
+            ))?,
+        }
+    }
+    Ok(())
+}
+
+fn delete(context: &Context, output: &mut Output, topic: &str, yes: bool) -> Result<(), Failure> {
+    confirm(topic, "all records and the topic", yes)?;
     let client = context.connect()?;
     context.admin(&client).delete_topic(topic).map_err(context.of_topic(topic))?;
     match output.json {
@@ -232,13 +280,21 @@ fn delete(context: &Context, output: &mut Output, topic: &str, yes: bool) -> Res
     }
 }
 
+fn confirm(topic: &str, what: &str, yes: bool) -> Result<(), Failure> {
+    if yes || is_confirmed(topic, what)? {
+        return Ok(());
+    }
+    Err(Failure::new(Exit::Input, format!("topic {topic}: nothing was deleted: not confirmed"))
+        .fix("use --yes to delete without confirmation"))
+}
+
 /// Asks for confirmation, if stdin is a terminal.
-fn is_confirmed(topic: &str) -> Result<bool, Failure> {
+fn is_confirmed(topic: &str, what: &str) -> Result<bool, Failure> {
     if !io::stdin().is_terminal() {
         return Ok(false);
     }
     let mut stderr = io::stderr().lock();
-    write!(stderr, "Delete topic {topic} and all of its records? Enter its name to confirm: ")?;
+    write!(stderr, "Delete {what} {topic}? Enter its name to confirm: ")?;
     stderr.flush()?;
     let mut answer = String::new();
     let read = io::stdin().lock().read_line(&mut answer);

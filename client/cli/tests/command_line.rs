@@ -73,8 +73,11 @@ fn topic_commands_create_list_describe_alter_and_delete() {
     host.ok(&["topic", "create", "another"], "");
     let listed = host.ok(&["topic", "list"], "");
     let rows: Vec<Vec<&str>> = listed.lines().map(|row| row.split_whitespace().collect()).collect();
-    let expected =
-        [["TOPIC", "PARTITIONS", "REPLICAS"], ["another", "1", "1"], ["orders", "3", "1"]];
+    let expected = [
+        ["TOPIC", "PARTITIONS", "REPLICAS", "ON", "DISK"],
+        ["another", "1", "1", "0", "B"],
+        ["orders", "3", "1", "0", "B"],
+    ];
     assert_eq!(rows, expected);
     assert_eq!(host.json(&["topic", "list", "--json"], "")[1]["name"], "orders");
 
@@ -346,6 +349,54 @@ fn silent_server_fails_at_the_timeout() {
     let address = silent.local_addr().expect("bound").to_string();
     let ran = feed(command(&["topic", "list", "--broker", &address, "--timeout", "300ms"]), b"");
     assert_eq!(ran.code, Some(3), "{}", ran.stderr);
+}
+
+#[test]
+fn trim_deletes_the_oldest_records_and_sizes_are_shown() {
+    let Some(host) = Host::start() else { return };
+    assert!(host.ok(&["topic", "create", "t"], "").ends_with("records kept 30days\n"));
+    host.ok(&["produce", "t"], &format!("a\nb\n{}\n", "c".repeat(5_000)));
+    let size = host.json(&["topic", "list", "--json"], "")[0]["disk_bytes"].as_u64();
+    assert!(size > Some(5_000) && size < Some(6_000), "{size:?}");
+    let disk = &host.json(&["status", "--json"], "")["space"]["directories"][0];
+    assert!(
+        disk["live_bytes"].as_u64() >= size && disk["seconds_until_full"].as_u64() > Some(0),
+        "{disk}"
+    );
+    assert_eq!(host.run(&["topic", "trim", "t", "--before", "2"]).code, Some(2), "not confirmed");
+    assert_eq!(host.run(&["topic", "trim", "t", "--before", "4", "--yes"]).code, Some(8));
+    assert_eq!(
+        host.json(&["topic", "trim", "t", "--before", "2", "--yes", "--json"], "")["log_start"],
+        2
+    );
+    assert!(host.ok(&["consume", "t"], "").starts_with("ccc"));
+}
+
+#[test]
+fn compacted_topic_needs_keys_and_is_consumed_to_its_end() {
+    let Some(host) = Host::start() else { return };
+    let create = ["topic", "create", "t", "--policy", "compact", "--compaction-lag-max", "1s"];
+    assert_eq!(host.run(&[&create[..], &["--retention", "1d"]].concat()).code, Some(1));
+    let printed = host.ok(&create, "");
+    assert!(
+        printed.ends_with("forever, compacted by key after 0s to 1s, tombstones kept 1day\n"),
+        "{printed}"
+    );
+    let refused = host.feed(&["produce", "t"], b"value\n");
+    assert!(refused.code == Some(6) && refused.stderr.contains("no key"), "{}", refused.stderr);
+    assert_eq!(host.json(&["cleaner", "pause", "--json"], "")[0]["cleaner"], "paused");
+    assert!(host.ok(&["status"], "").contains("the cleaner is paused"));
+    for lines in ["a:1\nb:1\n", "a:2\n", "a:3\n"] {
+        host.ok(&["produce", "t", "--key-separator", ":"], lines);
+    }
+    assert!(!host.ok(&["cleaner", "resume"], "").contains("paused"));
+    let begun = Instant::now();
+    while host.ok(&["consume", "t", "--with", "offset,key"], "") != "1\tb\t1\n3\ta\t3\n" {
+        assert!(begun.elapsed() < PATIENCE, "not compacted");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    assert_eq!(host.ok(&["consume", "t", "--from", "2", "--until", "3"], ""), "");
+    assert_eq!(host.json(&["cleaner", "--json"], "")[0]["records_compacted"], 2);
 }
 
 #[test]

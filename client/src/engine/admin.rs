@@ -14,10 +14,11 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{
-    ClusterStatus, ClusterStatusReply, FailedPrecondition, Offsets, OffsetsQuery, Operate,
-    OperateReply, Operation, Status, StatusReply, TopicAlter, TopicAlterReply, TopicChanges,
-    TopicCreate, TopicCreateReply, TopicDelete, TopicDeleteReply, TopicDescribe, TopicInfo,
-    TopicList, TopicListReply, TopicSettings, TopicSummary,
+    ClusterStatus, ClusterStatusReply, DeleteRecords, DeleteRecordsReply, FailedPrecondition,
+    Offsets, OffsetsQuery, Operate, OperateReply, Operation, Space, SpaceReply, Status,
+    StatusReply, TopicAlter, TopicAlterReply, TopicChanges, TopicCreate, TopicCreateReply,
+    TopicDelete, TopicDeleteReply, TopicDescribe, TopicInfo, TopicList, TopicListReply,
+    TopicSettings, TopicSummary,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,6 +39,10 @@ pub enum AdminRequest {
     AlterTopic { name: String, changes: TopicChanges },
     /// First and last offsets of a partition, and the offset of `at`.
     Offsets { topic: String, partition: u32, at: Position },
+    /// Deletes the records of a partition below an offset.
+    DeleteRecords { topic: String, partition: u32, before: Offset },
+    /// Use of the answering broker's disks. May pause or resume its cleaner.
+    Space(Space),
     /// Counters of the broker whose names start with `prefix`. Empty: all.
     Status { prefix: String },
     /// Status of the cluster's brokers and lanes.
@@ -66,6 +71,10 @@ pub enum AdminReply {
     Altered(TopicInfo),
     /// Offsets of the requested partition.
     Offsets(PartitionOffsets),
+    /// The partition's committed log start.
+    RecordsDeleted(Offset),
+    /// Use of one broker's disks.
+    Space(SpaceReply),
     /// Counters of one broker.
     Status(StatusReply),
     /// Status of the cluster, as known to the broker that answers.
@@ -92,7 +101,7 @@ const TOPICS_LISTED_MAX: usize = 1_000_000;
 struct PendingRequest {
     request: AdminRequest,
     deadline: Monotonic,
-    /// Topic of an `Offsets` request, which needs the topic's metadata first.
+    /// Topic of a request about a partition, which needs the topic's metadata first.
     topic: Option<usize>,
     /// Topics received so far, for `ListTopics`.
     listed: Vec<TopicSummary>,
@@ -103,6 +112,15 @@ struct PendingRequest {
 }
 
 impl AdminRequest {
+    /// Topic and number of the partition, if only its leader can answer.
+    fn partition(&self) -> Option<(&str, u32)> {
+        match self {
+            Self::Offsets { topic, partition, .. }
+            | Self::DeleteRecords { topic, partition, .. } => Some((topic, *partition)),
+            _ => None,
+        }
+    }
+
     /// Whether the request changes nothing, so that it may be sent twice.
     fn is_read_only(&self) -> bool {
         !matches!(
@@ -110,6 +128,8 @@ impl AdminRequest {
             Self::CreateTopic { .. }
                 | Self::DeleteTopic { .. }
                 | Self::AlterTopic { .. }
+                | Self::DeleteRecords { .. }
+                | Self::Space(Space { pause_cleaner: Some(_), .. })
                 | Self::Operate { check_only: false, .. }
         )
     }
@@ -161,11 +181,7 @@ impl Requests {
     /// Requests about partitions of this topic, with the partition.
     pub(super) fn about(&self, topic: usize) -> Vec<(RequestId, u32)> {
         let about = self.pending.iter().filter(|(_, it)| it.topic == Some(topic));
-        let partition = |(&id, it): (&RequestId, &PendingRequest)| match it.request {
-            AdminRequest::Offsets { partition, .. } => Some((id, partition)),
-            _ => None,
-        };
-        about.filter_map(partition).collect()
+        about.filter_map(|(&id, it)| Some((id, it.request.partition()?.1))).collect()
     }
 
     /// Ends all requests, and returns them.
@@ -184,7 +200,7 @@ impl Context {
     ) -> RequestId {
         let id = self.requests.next_id();
         let mut topic = None;
-        if let AdminRequest::Offsets { topic: name, .. } = &request {
+        if let Some((name, _)) = request.partition() {
             match self.topic(name) {
                 Ok(found) => topic = Some(found),
                 Err(error) => {
@@ -208,7 +224,7 @@ impl Context {
             self.connections[connection].control_requests.push_back(ControlRequest::Admin(id));
             return;
         };
-        let AdminRequest::Offsets { partition, .. } = request.request else { return };
+        let Some((_, partition)) = request.request.partition() else { return };
         if self.topics[topic].must_wait_for(Some(partition)) {
             return self.describe_topic(topic);
         }
@@ -283,6 +299,7 @@ impl Context {
         let Some(pending) = self.requests.pending.get(&id) else { return false };
         let remaining_ms = pending.deadline.since(self.now) / MILLIS;
         let timeout_ms = remaining_ms.clamp(1, u64::from(u32::MAX)) as u32;
+        let id_of = |partition| Some(self.topics.partition(pending.topic?, partition)?.id);
         match &pending.request {
             AdminRequest::CreateTopic { name, settings } => {
                 TopicCreate { name: name.clone(), settings: *settings, timeout_ms }
@@ -303,9 +320,7 @@ impl Context {
                     .encode(correlation, out);
             }
             AdminRequest::Offsets { partition, at, .. } => {
-                let partition =
-                    pending.topic.and_then(|topic| self.topics.partition(topic, *partition));
-                let Some(partition) = partition.map(|it| it.id) else { return false };
+                let Some(partition) = id_of(*partition) else { return false };
                 let timestamp = match at {
                     Position::Time(time) => Some(*time),
                     _ => None,
@@ -313,6 +328,11 @@ impl Context {
                 Offsets { partitions: vec![OffsetsQuery { partition, timestamp }] }
                     .encode(correlation, out);
             }
+            AdminRequest::DeleteRecords { partition, before, .. } => {
+                let Some(partition) = id_of(*partition) else { return false };
+                DeleteRecords { partition, before: *before, timeout_ms }.encode(correlation, out);
+            }
+            AdminRequest::Space(space) => space.encode(correlation, out),
             AdminRequest::Status { prefix } => {
                 Status { prefix: prefix.clone() }.encode(correlation, out);
             }
@@ -536,6 +556,14 @@ fn read_answer(
         }
         (AdminRequest::Status { .. }, FrameKind::StatusReply) => {
             AdminReply::Status(StatusReply::decode(control).map_err(|_| MALFORMED)?)
+        }
+        (AdminRequest::DeleteRecords { .. }, FrameKind::DeleteRecordsReply) => {
+            AdminReply::RecordsDeleted(
+                DeleteRecordsReply::decode(control).map_err(|_| MALFORMED)?.log_start,
+            )
+        }
+        (AdminRequest::Space(_), FrameKind::SpaceReply) => {
+            AdminReply::Space(SpaceReply::decode(control).map_err(|_| MALFORMED)?)
         }
         (AdminRequest::Cluster, FrameKind::ClusterStatusReply) => {
             AdminReply::Cluster(ClusterStatusReply::decode(control).map_err(|_| MALFORMED)?)

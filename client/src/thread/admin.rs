@@ -4,7 +4,11 @@ use super::Inner;
 use super::signal::Signal;
 use crate::cluster::{ClusterStatusReply, NoPlan, Operation, Standing, standing};
 use crate::engine::{AdminReply, AdminRequest, PartitionOffsets, Position};
-use crate::{Error, StatusReply, TopicChanges, TopicInfo, TopicSettings, TopicSummary};
+use crate::{
+    Error, Offset, SpaceReply, StatusReply, TopicChanges, TopicId, TopicInfo, TopicSettings,
+    TopicSpace, TopicSummary,
+};
+use corelog_protocol::message::Space;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -141,6 +145,80 @@ impl Admin {
         let topic = topic.to_owned();
         match self.ask(AdminRequest::Offsets { topic, partition, at })? {
             AdminReply::Offsets(offsets) => Ok(offsets),
+            _ => Err(Error::Protocol("answer of the wrong kind")),
+        }
+    }
+
+    /// Deletes the records of a partition below an offset, and returns the new log start once it is committed. Their
+    /// disk space is given back in the background. Repeating the call is safe.
+    ///
+    /// ```no_run
+    /// # use corelog::{Client, Position};
+    /// # let admin = Client::builder().address("127.0.0.1:7420").connect()?.admin();
+    /// let end = admin.offsets("orders", 0, Position::End)?.found;
+    /// admin.delete_records("orders", 0, end)?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// A refusal by the broker (`OffsetOutOfRange` above the high watermark, `OutcomeUnknown` after a change of the
+    /// leader), or the reason for which no broker could be asked.
+    pub fn delete_records(
+        &self,
+        topic: &str,
+        partition: u32,
+        before: Offset,
+    ) -> Result<Offset, Error> {
+        match self.ask(AdminRequest::DeleteRecords {
+            topic: topic.to_owned(),
+            partition,
+            before,
+        })? {
+            AdminReply::RecordsDeleted(log_start) => Ok(log_start),
+            _ => Err(Error::Protocol("answer of the wrong kind")),
+        }
+    }
+
+    /// Returns the disk space of the broker that answers, by cause and without topics. To ask a certain broker, use a
+    /// new client with its address only.
+    ///
+    /// # Errors
+    /// A refusal by the broker, or the reason for which no broker could be asked.
+    pub fn space(&self) -> Result<SpaceReply, Error> {
+        self.ask_space(Space::default())
+    }
+
+    /// Returns the bytes of each topic that has data on the broker that answers, ordered by id.
+    ///
+    /// # Errors
+    /// As [`Self::space`].
+    pub fn topic_space(&self) -> Result<Vec<TopicSpace>, Error> {
+        /// The most topics of a cluster take fewer pages, even with the smallest frames.
+        const PAGES_MAX: usize = 1_000;
+        let (mut topics, mut topics_from) = (Vec::new(), Some(TopicId(0)));
+        for _ in 0..PAGES_MAX {
+            let page = self.ask_space(Space { topics_from, ..Space::default() })?;
+            topics.extend(page.topics);
+            topics_from = page.topics_next;
+            if topics_from.is_none() {
+                return Ok(topics);
+            }
+        }
+        Err(Error::Protocol("endless list of topics"))
+    }
+
+    /// Pauses or resumes the cleaner of the broker that answers, and returns [its space](Self::space). A paused cleaner
+    /// neither rewrites nor compacts segments. A restart of the broker ends the pause.
+    ///
+    /// # Errors
+    /// As [`Self::space`].
+    pub fn pause_cleaner(&self, is_paused: bool) -> Result<SpaceReply, Error> {
+        self.ask_space(Space { pause_cleaner: Some(is_paused), ..Space::default() })
+    }
+
+    fn ask_space(&self, request: Space) -> Result<SpaceReply, Error> {
+        match self.ask(AdminRequest::Space(request))? {
+            AdminReply::Space(space) => Ok(space),
             _ => Err(Error::Protocol("answer of the wrong kind")),
         }
     }

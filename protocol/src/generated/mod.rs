@@ -25,6 +25,9 @@ pub(crate) mod produce;
 #[path = "session_generated.rs"]
 pub(crate) mod session;
 #[rustfmt::skip]
+#[path = "space_generated.rs"]
+pub(crate) mod space;
+#[rustfmt::skip]
 #[path = "status_generated.rs"]
 pub(crate) mod status;
 #[rustfmt::skip]

@@ -13,6 +13,7 @@ mod cleanup;
 mod cluster;
 mod data;
 mod session;
+mod space;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -38,6 +39,7 @@ pub use session::{
     CREDENTIALS_BYTES_MAX, ErrorReply, Hello, HelloReply, PROTOCOL_VERSION_MAX,
     PROTOCOL_VERSION_MIN,
 };
+pub use space::{DeleteRecords, DeleteRecordsReply, DirectorySpace, Space, SpaceReply, TopicSpace};
 pub use status::{COUNTERS_MAX, SHARDS_MAX, ShardCounters, Status, StatusReply};
 pub use topics::{
     PARTITIONS_PER_TOPIC_MAX, PartitionPlace, TOPIC_LIST_MAX, TOPIC_NAME_BYTES_MAX, TopicAlter,

@@ -361,6 +361,41 @@ pub fn topic_alter_reply() -> TopicAlterReply {
     TopicAlterReply { topic: topic_info() }
 }
 
+pub fn topic_create_compacted() -> TopicCreate {
+    let mut settings = TopicSettings::compacted(2);
+    (settings.cleanup.lag_ms_min, settings.cleanup.lag_ms_max) = (1_000, Some(60_000));
+    TopicCreate { settings, ..topic_create() }
+}
+
+pub fn delete_records() -> DeleteRecords {
+    DeleteRecords { partition: PartitionId(7), before: Offset(42), timeout_ms: 5_000 }
+}
+
+pub fn delete_records_reply() -> DeleteRecordsReply {
+    DeleteRecordsReply { log_start: Offset(42) }
+}
+
+pub fn space() -> Space {
+    Space { pause_cleaner: Some(false), topics_from: Some(TopicId(0)) }
+}
+
+pub fn space_reply() -> SpaceReply {
+    let directory = DirectorySpace {
+        live: 1,
+        dead: 2,
+        reserved: 3,
+        cleanable: 4,
+        free: 5,
+        growth_per_hour: -6,
+    };
+    SpaceReply {
+        is_cleaner_paused: true,
+        directories: vec![directory],
+        topics: vec![TopicSpace { topic: TopicId(5), live: 1, dead: 2 }],
+        topics_next: Some(TopicId(9)),
+    }
+}
+
 pub fn status() -> Status {
     Status { prefix: "requests_".into() }
 }
@@ -498,7 +533,7 @@ macro_rules! for_each_message {
         $call!(FetchReply: fetch_reply);
         $call!(Offsets: offsets);
         $call!(OffsetsReply: offsets_reply);
-        $call!(TopicCreate: topic_create);
+        $call!(TopicCreate: topic_create, topic_create_compacted);
         $call!(TopicCreateReply: topic_create_reply);
         $call!(TopicList: topic_list);
         $call!(TopicListReply: topic_list_reply);
@@ -508,6 +543,10 @@ macro_rules! for_each_message {
         $call!(TopicDeleteReply: topic_delete_reply);
         $call!(TopicAlter: topic_alter, topic_alter_bare);
         $call!(TopicAlterReply: topic_alter_reply);
+        $call!(DeleteRecords: delete_records);
+        $call!(DeleteRecordsReply: delete_records_reply);
+        $call!(Space: space);
+        $call!(SpaceReply: space_reply);
         $call!(Status: status);
         $call!(StatusReply: status_reply);
         $call!(ClusterStatus: cluster_status);

@@ -7,7 +7,7 @@ use crate::io::random::Random;
 use crate::log::Log;
 use crate::shard::Cx;
 use crate::shard::lane::{Lane, LaneState, ReadOwner};
-use crate::shard::topics::retention_of;
+use crate::shard::topics::open_in_log;
 
 impl Lane {
     /// Stops the log in order to open it again.
@@ -59,10 +59,9 @@ impl Lane {
     /// Tells a new log which partitions of the view it holds.
     pub(in crate::shard) fn open_partitions(&mut self, cx: &Cx<'_, impl Memory>) {
         for topic in cx.view.state().topics().values() {
-            let retention = retention_of(topic);
             for (partition, assignment) in topic.partitions() {
                 if assignment.lane == self.id {
-                    self.log.open_partition(partition, retention);
+                    open_in_log(&mut self.log, partition, topic);
                 }
             }
         }

@@ -1,0 +1,175 @@
+//! Disk space: `corelog cleaner`, and the sizes in `status` and `topic list`. Each broker knows only its own disks.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use corelog::{Admin, BrokerId, DirectorySpace, Error, SpaceReply, TopicId};
+use serde_json::{Value, json};
+
+use crate::arguments::CleanerAction;
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{Column, Output};
+use crate::units::{bytes, count};
+
+/// The answers of the brokers, and the failures of those that gave none.
+type Answers<T> = (Vec<(BrokerId, T)>, Vec<Failure>);
+
+/// Asks each broker of the cluster through a client of its own.
+fn ask_each<T>(
+    context: &Context,
+    admin: &Admin,
+    ask: impl Fn(&Admin) -> Result<T, Error>,
+) -> Result<Answers<T>, Failure> {
+    let cluster = admin.cluster().map_err(|error| context.of_broker(&error))?;
+    let (mut answers, mut failures) = (Vec::new(), Vec::new());
+    for broker in &cluster.brokers {
+        // A single broker may be behind a proxy, and not know its address.
+        let is_alone = cluster.brokers.len() == 1;
+        let address = if is_alone { context.broker.clone() } else { broker.address.to_string() };
+        let context = Context { broker: address, ..*context };
+        let ask = |client| ask(&context.admin(&client)).map_err(|error| context.of_broker(&error));
+        match context.connect().and_then(ask) {
+            Ok(answer) => answers.push((broker.id, answer)),
+            Err(failure) => failures.push(Failure::new(
+                failure.exit,
+                format!("broker {}: {}", broker.id, failure.what),
+            )),
+        }
+    }
+    Ok((answers, failures))
+}
+
+/// Bytes of each topic on all brokers that answer, and whether all have answered. Names the other brokers on stderr.
+pub fn topic_bytes(
+    context: &Context,
+    output: &Output,
+    admin: &Admin,
+) -> (BTreeMap<TopicId, u64>, bool) {
+    let (answers, failures) = ask_each(context, admin, Admin::topic_space)
+        .unwrap_or_else(|failure| (Vec::new(), vec![failure]));
+    for failure in &failures {
+        output.progress().say(format!("the sizes are incomplete: {}", failure.what));
+    }
+    let mut sums = BTreeMap::<TopicId, u64>::new();
+    for space in answers.into_iter().flat_map(|(_, topics)| topics) {
+        let sum = sums.entry(space.topic).or_default();
+        *sum = sum.saturating_add(space.live).saturating_add(space.dead);
+    }
+    (sums, failures.is_empty())
+}
+
+/// Figures of the cleaner's progress: key in JSON, and column.
+const PROGRESS: [(&str, &str); 5] = [
+    ("dead_bytes", "DEAD"),
+    ("cleanable_bytes", "TO CLEAN"),
+    ("rewritten_bytes", "REWRITTEN"),
+    ("reclaimed_bytes", "RECLAIMED"),
+    ("records_compacted", "RECORDS COMPACTED"),
+];
+
+pub fn cleaner(
+    context: &Context,
+    output: &mut Output,
+    action: CleanerAction,
+) -> Result<(), Failure> {
+    let client = context.connect()?;
+    let (answers, failures) = ask_each(context, &context.admin(&client), |admin| {
+        let space = match action {
+            CleanerAction::Status => admin.space()?,
+            CleanerAction::Pause => admin.pause_cleaner(true)?,
+            CleanerAction::Resume => admin.pause_cleaner(false)?,
+        };
+        let sum = |of: fn(&DirectorySpace) -> u64| {
+            space.directories.iter().map(of).fold(0, u64::saturating_add)
+        };
+        let counters = admin.status("log_")?;
+        let total = |name| counters.total(name).unwrap_or(0);
+        let figures = [
+            sum(|it| it.dead),
+            sum(|it| it.cleanable),
+            total("log_bytes_rewritten"),
+            total("log_bytes_reclaimed"),
+            total("log_records_compacted"),
+        ];
+        Ok((cleaner_state(&space), figures))
+    })?;
+    if output.json {
+        let objects = answers.iter().map(|(broker, (state, figures))| {
+            let mut object = json!({ "broker": broker.0, "cleaner": state });
+            PROGRESS.iter().zip(figures).for_each(|((key, _), figure)| object[key] = json!(figure));
+            object
+        });
+        output.json(&objects.collect::<Value>())?;
+    } else {
+        let mut columns = vec![("BROKER", Column::Number), ("CLEANER", Column::Text)];
+        columns.extend(PROGRESS.map(|(_, name)| (name, Column::Number)));
+        let rows = answers.into_iter().map(|(broker, (state, [sizes @ .., records]))| {
+            let sizes = sizes.map(|size| bytes(Some(size)));
+            [&[broker.to_string(), state.to_owned()][..], &sizes, &[count(records)]].concat()
+        });
+        output.table(&columns, rows)?;
+    }
+    output.flush()?;
+    failures.into_iter().next().map_or(Ok(()), Err)
+}
+
+fn cleaner_state(space: &SpaceReply) -> &'static str {
+    match space.directories.iter().any(|directory| directory.cleanable > 0) {
+        _ if space.is_cleaner_paused => "paused",
+        true => "working",
+        false => "idle",
+    }
+}
+
+pub fn space_json(space: &SpaceReply) -> Value {
+    let directory = |it: &DirectorySpace| {
+        json!({
+            "live_bytes": it.live, "dead_bytes": it.dead, "reserved_bytes": it.reserved,
+            "cleanable_bytes": it.cleanable, "free_bytes": it.free,
+            "growth_bytes_per_hour": it.growth_per_hour, "seconds_until_full": it.seconds_until_full(),
+        })
+    };
+    let directories: Value = space.directories.iter().map(directory).collect();
+    json!({ "cleaner": cleaner_state(space), "directories": directories })
+}
+
+pub fn print_space(output: &mut Output, space: &SpaceReply) -> Result<(), Failure> {
+    output
+        .line(&format!("disk space by data directory; the cleaner is {}", cleaner_state(space)))?;
+    let mut columns =
+        ["DISK", "LIVE", "DEAD", "RESERVED", "FREE"].map(|name| (name, Column::Number)).to_vec();
+    columns.push(("FULL", Column::Text));
+    let rows = space.directories.iter().enumerate().map(|(number, it)| {
+        let sizes = [it.live, it.dead, it.reserved, it.free].map(|size| bytes(Some(size)));
+        [&[number.to_string()][..], &sizes, &[forecast(it)]].concat()
+    });
+    output.table(&columns, rows)
+}
+
+/// Says when the disk will be full: `in 3days at 1.0 GiB per hour`.
+fn forecast(space: &DirectorySpace) -> String {
+    let seconds = match space.seconds_until_full() {
+        _ if space.free == 0 => return "now".to_owned(),
+        None => return "not growing".to_owned(),
+        Some(seconds) => seconds,
+    };
+    // The largest unit is precise enough for an estimate.
+    let time = humantime::format_duration(Duration::from_secs(seconds)).to_string();
+    let time = time.split(' ').next().unwrap_or_default();
+    format!("in {time} at {} per hour", bytes(Some(space.growth_per_hour.unsigned_abs())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forecast_divides_free_space_by_growth() {
+        let text = |free, growth_per_hour| {
+            forecast(&DirectorySpace { free, growth_per_hour, ..Default::default() })
+        };
+        assert_eq!(text(80 << 30, 1 << 30), "in 3days at 1.0 GiB per hour");
+        assert_eq!([text(1, 0), text(1, -5), text(0, 0)], ["not growing", "not growing", "now"]);
+    }
+}
