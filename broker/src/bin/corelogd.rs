@@ -6,15 +6,17 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::exit;
 
-use clap::Parser;
+use clap::{Parser, Subcommand};
 use corelog_broker::config::environment::PREFIX;
 use corelog_broker::config::{Config, ConfigError};
-use corelog_broker::driver::{Broker, LocalCluster, StartError, StopSignal};
+use corelog_broker::driver::{Broker, Inspection, LocalCluster, StartError, StopSignal};
 
 /// The Corelog broker.
 #[derive(Parser)]
-#[command(version)]
+#[command(version, args_conflicts_with_subcommands = true)]
 struct Arguments {
+    #[command(subcommand)]
+    tool: Option<Tool>,
     /// Configuration file (TOML). Without it every setting has its default.
     ///
     /// Environment variables override the file: CORELOG_LISTEN for `listen`,
@@ -46,8 +48,25 @@ struct Arguments {
     log_level: tracing::Level,
 }
 
+#[derive(Subcommand)]
+enum Tool {
+    /// Verifies the checksums in the data directories of a stopped broker, and shows the space by segment and by topic.
+    ///
+    /// Changes nothing. The exit code is 1 if data is damaged.
+    Inspect {
+        /// Data directories of one broker. The names of topics are in its first one.
+        #[arg(required = true, value_name = "DIRECTORY")]
+        directories: Vec<PathBuf>,
+    },
+}
+
 fn main() {
     let arguments = Arguments::parse();
+    if let Some(Tool::Inspect { directories }) = &arguments.tool {
+        let inspection = Inspection::read(directories).unwrap_or_else(|error| refuse(&error));
+        say(&inspection.to_string());
+        exit(i32::from(inspection.damaged_files() > 0));
+    }
     if arguments.print_config {
         say(corelog_broker::config::DOCUMENTED.trim_end());
         return;

@@ -113,7 +113,7 @@ fn make_directory(path: &PathBuf) -> Result<PathBuf, StartError> {
 
 /// Locks a data directory until the returned file is dropped. The kernel releases the lock when the process ends, also
 /// when it is killed.
-fn lock(path: &PathBuf) -> Result<File, StartError> {
+pub fn lock(path: &PathBuf) -> Result<File, StartError> {
     let fail = |error| StartError::directory(path, "lock data directory", error);
     let directory = File::open(path).map_err(fail)?;
     match directory.try_lock() {

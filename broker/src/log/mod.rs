@@ -90,6 +90,8 @@ pub use event::{
 };
 pub use io::{Io, OpIds};
 pub use producers::{DedupResult, KnownBatch, ProducerInfo};
+#[cfg(feature = "driver")]
+pub(crate) use recover::walk::{Item, WalkedCommit, Walker};
 pub use snapshot::LaneSnapshot;
 
 use common::{Common, Purpose};

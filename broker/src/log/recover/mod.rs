@@ -15,7 +15,7 @@ mod decide_replica;
 mod fold;
 mod open;
 mod piece;
-mod walk;
+pub mod walk;
 
 use std::rc::Rc;
 
