@@ -268,6 +268,15 @@ impl Broker {
         self.end();
     }
 
+    /// For tests: lets the wall clock of this broker run ahead of the host's.
+    #[cfg(feature = "delays")]
+    pub fn set_clock_ahead(&self, time: Duration) {
+        self.shards.iter().for_each(|shard| shard.handle.send(Command::ClockAhead(time)));
+        // A shard answers commands in order, and reads its wall clock once a millisecond.
+        self.counters();
+        std::thread::sleep(Duration::from_millis(2));
+    }
+
     /// Returns the current counters of all shards that answer in time. May be called from any thread.
     pub fn counters(&self) -> Counters {
         let (sender, receiver) = mpsc::channel::<ShardCounters>();

@@ -50,5 +50,7 @@ fn since(start: Instant) -> Monotonic {
 
 fn read_wall() -> Wall {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    #[cfg(feature = "delays")]
+    let since_epoch = since_epoch + super::delays::CLOCK_AHEAD.get();
     Wall(since_epoch.as_millis() as i64)
 }

@@ -24,6 +24,8 @@ pub enum Command {
     Located(Vec<(BrokerId, SocketAddr)>),
     /// The age of the data directories has grown.
     Aged(u32),
+    #[cfg(feature = "delays")]
+    ClockAhead(std::time::Duration),
     /// Free bytes of each data directory.
     SpaceMeasured(Vec<u64>),
 }

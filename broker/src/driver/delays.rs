@@ -1,8 +1,9 @@
-//! Slows down a disk on purpose, to show that a measurement detects it. Compiled only with the feature `delays`, which
-//! no release has.
+//! Slows down a disk on purpose, to show that a measurement detects it. Also lets a test set a clock wrong.
+//! Compiled only with the feature `delays`, which no release has.
 //!
 //! `CORELOG_DELAYS=write=50,flush=1000` adds these microseconds to each write and each flush.
 
+use std::cell::Cell;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
@@ -10,6 +11,11 @@ use crate::io::disk::DiskOrder;
 
 /// Shorter delays spin: a timer would add about as much again.
 const SPIN_MAX: Duration = Duration::from_micros(200);
+
+thread_local! {
+    /// How far the wall clock of this thread's shard runs ahead.
+    pub static CLOCK_AHEAD: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
 
 /// Additional time for each write and each flush.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]

@@ -99,6 +99,8 @@ pub async fn run(setup: Setup) {
                 Command::SpaceMeasured(free_bytes) => {
                     core.deliver(Event::SpaceMeasured { free_bytes })
                 }
+                #[cfg(feature = "delays")]
+                Command::ClockAhead(time) => super::delays::CLOCK_AHEAD.set(time),
                 Command::Aged(age) => core.deliver(Event::DirectoriesAged { age }),
                 // The receiver may have timed out.
                 Command::Counters(reply) => _ = reply.send(counters(&core, shard)),

@@ -48,6 +48,7 @@ pub fn shards() -> usize {
 }
 
 /// Retries until `attempt` succeeds. Right after a start the lanes have no leaders yet.
+#[track_caller]
 pub fn eventually<T, E: std::fmt::Debug>(
     time_max: Duration,
     mut attempt: impl FnMut() -> Result<T, E>,
