@@ -19,6 +19,7 @@ mod report;
 mod rounds;
 mod schedule;
 mod slow_follower;
+mod space;
 mod speed;
 mod spike;
 mod topics;
@@ -67,6 +68,8 @@ enum Command {
     Replicated(OnDisk<replicated::Arguments>),
     /// Measure a broker before, during and after a load far above its capacity
     Spike(OnDisk<spike::Arguments>),
+    /// Measure what cleaning costs producers, and fill and free a small disk again and again
+    Space(OnDisk<space::Arguments>),
     /// Check that clients talk to the core that owns the data, and that clients which insist on another core are served
     /// too
     Forwarded(OnDisk<forwarded::Arguments>),
@@ -102,6 +105,7 @@ fn run(command: Command) -> Result<bool> {
         Command::Topics(command) => command.run(topics::run),
         Command::SlowFollower(command) => command.run(slow_follower::run),
         Command::Replicated(command) => command.run(replicated::run),
+        Command::Space(arguments) => arguments.run(space::run),
         Command::Spike(command) => command.run(spike::run),
         Command::Forwarded(command) => command.run(forwarded::run),
     }

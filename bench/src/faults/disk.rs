@@ -31,15 +31,16 @@ pub fn read(
     for folder in sorted(&data.join("lanes"))? {
         let name = folder.file_name().and_then(|name| name.to_str());
         let Some(lane @ 1..) = name.and_then(|name| name.parse::<u32>().ok()) else { continue };
-        let mut log = Log::new();
+        let (mut log, mut sequence_min) = (Log::new(), 0);
         for file in sorted(&folder)? {
             if file.extension().is_some_and(|extension| extension == "seg") {
                 let bytes = fs::read(&file)?;
                 let decode = |header: &EntryHeader, body: &[u8]| {
                     let batch = batch_in(header, body, content, known);
-                    Entry { epoch: header.epoch.0, checksum: checksum(header), batch }
+                    let checksum = (header.kind != EntryKind::Gap).then(|| checksum(header));
+                    Entry { epoch: header.epoch.0, checksum, batch }
                 };
-                read_segment(&bytes, &mut log, decode)
+                read_segment(&bytes, &mut log, &mut sequence_min, decode)
                     .with_context(|| format!("{} has no intact header", file.display()))?;
             }
         }
@@ -57,9 +58,11 @@ fn sorted(folder: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// Adds a segment's entries to the log, after removing those that it supersedes.
+/// `sequence_min`: a rewritten segment has replaced the files below this sequence, which a crash may have left.
 fn read_segment(
     bytes: &[u8],
     log: &mut Log,
+    sequence_min: &mut u64,
     decode: impl Fn(&EntryHeader, &[u8]) -> Entry,
 ) -> Option<()> {
     let is_intact = |header: &&[u8]| {
@@ -69,6 +72,10 @@ fn read_segment(
         .into_iter()
         .filter_map(|at| bytes.get(at..at + SEGMENT_HEADER))
         .find(is_intact)?;
+    if u64_at(header, 40)? < *sequence_min {
+        return Some(());
+    }
+    *sequence_min = u64_at(header, 104)?;
     let (nonce, supersedes) = (u64_at(header, 48)?, u64_at(header, 56)?);
     if u32_at(header, 8)? == VERSION_REBUILT {
         log.clear();
@@ -84,7 +91,13 @@ fn read_segment(
         // Damaged entries leave a gap.
         for (entry, body) in Entries::new(entries).map_while(Result::ok) {
             if !is_local(&entry) {
-                log.insert(entry.lsn.0, decode(&entry, body));
+                // A gap entry stands for all LSNs up to the one in its offset field.
+                let end = if entry.kind == EntryKind::Gap {
+                    entry.base_offset.0
+                } else {
+                    entry.lsn.0 + 1
+                };
+                log.extend((entry.lsn.0..end).map(|lsn| (lsn, decode(&entry, body))));
             }
         }
         at += length.next_multiple_of(BLOCK);

@@ -22,8 +22,8 @@ use super::{Anomaly, Partition, ReadBatch, Reader, Reading};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
     pub epoch: u64,
-    /// Checksum of the header, which includes the checksum of the body.
-    pub checksum: u32,
+    /// Checksum of the header, which includes the checksum of the body. `None`: the cleaner has removed the entry.
+    pub checksum: Option<u32>,
     /// If it is a batch of the run.
     pub batch: Option<(Partition, ReadBatch)>,
 }
@@ -90,7 +90,8 @@ fn tail(log: &Log, reference: &Log, mut fork: impl FnMut(u64)) -> Option<u64> {
     for (&lsn, entry) in log {
         match reference.get(&lsn) {
             Some(other) if other.epoch == entry.epoch => {
-                if tail.is_some() || other.checksum != entry.checksum {
+                if tail.is_some() || other.checksum.zip(entry.checksum).is_some_and(|(a, b)| a != b)
+                {
                     fork(lsn);
                 }
             }
@@ -119,7 +120,7 @@ mod tests {
         let entry = |(lsn, &epoch): (u64, &u64)| {
             let id = RecordId { stream: epoch as u32, sequence: lsn };
             let batch = ReadBatch { base: lsn, at: u64::MAX, records: vec![Some(id)] };
-            let checksum = (100 * epoch + lsn) as u32;
+            let checksum = Some((100 * epoch + lsn) as u32);
             (lsn, Entry { epoch, checksum, batch: Some(((0, 0), batch)) })
         };
         (0..).zip(epochs).map(entry).collect()
@@ -171,13 +172,20 @@ mod tests {
     }
 
     #[test]
+    fn an_entry_that_one_replica_has_cleaned_is_no_fork() {
+        let mut cleaned = log(&[1, 1, 2]);
+        cleaned.insert(1, Entry { epoch: 1, checksum: None, batch: None });
+        assert_eq!(outcome([cleaned, log(&[1, 1, 2]), log(&[1])]), (vec![2, 3, 1], 0, vec![]));
+    }
+
+    #[test]
     fn another_entry_of_the_same_lsn_and_epoch_is_a_fork() {
         let mut other = log(&[1, 1, 2]);
-        other.get_mut(&1).unwrap().checksum = 7;
+        other.get_mut(&1).unwrap().checksum = Some(7);
         assert_eq!(outcome([log(&[1, 1, 2, 2]), log(&[1, 1, 2]), other]).2, [(3, 1)]);
         // Also in front of a tail.
         let mut other = log(&[1, 1, 1, 1]);
-        other.get_mut(&0).unwrap().checksum = 7;
+        other.get_mut(&0).unwrap().checksum = Some(7);
         let (left, in_tails, forks) = outcome([log(&[1, 1, 2, 2]), log(&[1, 1, 2]), other]);
         assert_eq!((left, in_tails, forks), (vec![4, 3, 2], 2, vec![(3, 0)]));
     }

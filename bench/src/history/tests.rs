@@ -286,7 +286,10 @@ fn an_incomplete_reading_is_unclean_and_proves_no_loss() {
 /// The reading's batches as a log of lane 1 in epoch 1.
 fn log_of(reading: &Reading) -> Log {
     let entry = |(lsn, batch): (u64, &ReadBatch)| {
-        (lsn, Entry { epoch: 1, checksum: batch.base as u32, batch: Some((P, batch.clone())) })
+        (
+            lsn,
+            Entry { epoch: 1, checksum: Some(batch.base as u32), batch: Some((P, batch.clone())) },
+        )
     };
     (0..).zip(&reading.partitions[&P]).map(entry).collect()
 }
@@ -343,12 +346,12 @@ fn replicas_that_differ_in_committed_entries_are_forked() {
         result.found.into_keys().collect::<Vec<_>>()
     };
     let found = with(|entry| {
-        entry.checksum = 77;
+        entry.checksum = Some(77);
         entry.batch = Some((P, batch(2, u64::MAX, 1, 0..2)));
     });
     assert_eq!(found, ["divergence", "forked"]);
     // Other bytes around the same records.
-    assert_eq!(with(|entry| entry.checksum = 77), ["forked"]);
+    assert_eq!(with(|entry| entry.checksum = Some(77)), ["forked"]);
 }
 
 /// Ten acknowledged records of one stream, and the batches of one record each that a consumer reads.

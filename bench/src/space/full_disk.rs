@@ -1,0 +1,198 @@
+//! Fills the brokers' file systems with records, and frees them, again and again. Every segment also gets a record that is
+//! kept for ever, so no file can simply be removed.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use corelog::{Client, Error, ErrorCode, Offset, Position, Record, TopicChanges, TopicSettings};
+
+use super::{Arguments, client_of, config};
+use crate::brokers::{Brokers, Program};
+use crate::latency::median;
+
+const SEGMENT_BYTES: u64 = 2 << 20;
+/// Free space of each file system at the start. The broker keeps half of it in reserve.
+const DISK_BYTES: u64 = 96 << 20;
+/// Service counts as back when the brokers have taken this much: more than fits into the rest of their segments.
+const SERVICE_BYTES: usize = 16 << 20;
+const TIME_MAX: Duration = Duration::from_secs(60);
+
+const KEPT: &str = "kept";
+static BULK: [u8; 64 << 10] = [7; _];
+
+/// The producer, and its results so far.
+struct Load {
+    client: Client,
+    /// One per lane.
+    partitions: u32,
+    /// Acknowledged records of the topic that is kept: their values, by partition and offset.
+    kept: BTreeMap<(u32, Offset), [u8; 8]>,
+    errors: BTreeMap<ErrorCode, u64>,
+}
+
+/// # Errors
+/// If a broker exits, an error is not one of a full disk, service stays away, or a kept record is missing.
+pub fn run(arguments: &Arguments, folder: &Path) -> Result<()> {
+    let mut brokers =
+        Brokers::new(Program::Linked, folder, arguments.brokers as usize, &config(SEGMENT_BYTES))?;
+    brokers.separate_disks()?;
+    brokers.start_all()?;
+    let client = client_of(&brokers).delivery_timeout(Duration::from_secs(2)).connect()?;
+    let mut load = Load {
+        client,
+        partitions: arguments.brokers,
+        kept: BTreeMap::new(),
+        errors: BTreeMap::new(),
+    };
+    let topic = |cycle: usize| format!("bulk-{cycle}");
+    load.create(KEPT)?;
+    load.create(&topic(0))?;
+    brokers.members().into_iter().try_for_each(|at| brokers.fill_disk(at, Some(DISK_BYTES)))?;
+    let mut seconds = Vec::new();
+    for cycle in 0..arguments.cycles {
+        load.write_until(&mut brokers, &topic(cycle), "the disk is full", |_, is_full| is_full)?;
+        if cycle == 0 {
+            // A broker must also start on a full disk.
+            brokers.members().into_iter().try_for_each(|at| brokers.stop(at))?;
+            brokers.start_all()?;
+        }
+        load.check_kept()?;
+        let begin = Instant::now();
+        let how = retry(|| load.free(&topic(cycle), cycle))?;
+        load.create(&topic(cycle + 1))?;
+        load.write_until(&mut brokers, &topic(cycle + 1), "service is back", |bytes, _| {
+            bytes >= SERVICE_BYTES
+        })?;
+        seconds.push(begin.elapsed().as_secs_f64());
+        eprintln!("cycle {}: {how}, service back after {:.1} s", cycle + 1, seconds[cycle]);
+    }
+    load.check_kept()?;
+    let longest = seconds.iter().copied().fold(0.0, f64::max);
+    println!(
+        "Filled and freed {} times: service back after {:.1} s in the median, {longest:.1} s at most. {} old records intact. Errors: {:?}",
+        arguments.cycles,
+        median(seconds),
+        load.kept.len(),
+        load.errors
+    );
+    ensure!(longest <= TIME_MAX.as_secs_f64(), "service was away for more than a minute");
+    brokers.check()
+}
+
+/// Repeats a request that a change of leaders may interrupt.
+fn retry<T>(request: impl Fn() -> Result<T, Error>) -> Result<T> {
+    let begin = Instant::now();
+    loop {
+        match request() {
+            Err(_) if begin.elapsed() < TIME_MAX => std::thread::sleep(Duration::from_millis(100)),
+            result => return Ok(result?),
+        }
+    }
+}
+
+impl Load {
+    fn create(&self, topic: &str) -> Result<()> {
+        let (admin, settings) = (self.client.admin(), TopicSettings::unlimited(self.partitions));
+        retry(|| {
+            admin
+                .create_topic_with(topic, settings)
+                .or_else(|error| admin.describe_topic(topic).or(Err(error)))
+        })
+        .map(drop)
+    }
+
+    /// Gives up the records of a topic, in one of three ways. Returns which.
+    fn free(&self, topic: &str, cycle: usize) -> Result<&'static str, Error> {
+        let admin = self.client.admin();
+        let shorter = TopicChanges { retention_ms: Some(1_000), ..TopicChanges::default() };
+        let trim = |partition| {
+            let end = admin.offsets(topic, partition, Position::End)?.found;
+            admin.delete_records(topic, partition, end).map(drop)
+        };
+        match cycle % 3 {
+            0 => admin.alter_topic(topic, shorter).map(|_| "retention shortened"),
+            1 => admin.delete_topic(topic).map(|()| "topic deleted"),
+            _ => (0..self.partitions).try_for_each(trim).map(|()| "records deleted"),
+        }
+    }
+
+    /// Writes rounds of one kept record and a quarter of a segment to each lane. `is_done` gets the bytes of the rounds
+    /// without an error, and whether the last round met a full disk.
+    fn write_until(
+        &mut self,
+        brokers: &mut Brokers,
+        topic: &str,
+        goal: &str,
+        is_done: impl Fn(usize, bool) -> bool,
+    ) -> Result<()> {
+        let (producer, begin, mut bytes) = (self.client.producer(), Instant::now(), 0);
+        while begin.elapsed() < TIME_MAX {
+            let value = (self.kept.len() as u64).to_le_bytes();
+            let mut records =
+                vec![Record::to(topic).value(&BULK); SEGMENT_BYTES as usize / 4 / BULK.len()];
+            records.insert(0, Record::to(KEPT).value(&value));
+            let records =
+                (0..self.partitions).flat_map(|at| records.iter().map(move |it| it.partition(at)));
+            let sent: Vec<_> =
+                records.map(|record| (record.topic, producer.send(&record))).collect();
+            let mut codes = Vec::new();
+            for (topic, delivery) in sent {
+                match delivery.and_then(corelog::Delivery::wait) {
+                    Ok(report) if topic == KEPT => {
+                        self.kept.extend(report.offset.map(|at| ((report.partition, at), value)))
+                    }
+                    Ok(_) => {}
+                    Err(error) => codes.push(brokers.check().and_then(|()| expected_code(error))?),
+                }
+            }
+            codes.iter().for_each(|code| *self.errors.entry(*code).or_default() += 1);
+            if codes.is_empty() {
+                bytes += self.partitions as usize * SEGMENT_BYTES as usize / 4;
+            }
+            if is_done(bytes, codes.contains(&ErrorCode::StorageFull)) {
+                return Ok(());
+            }
+        }
+        let space = self.client.admin().space();
+        bail!(
+            "topic {topic}: timed out waiting until {goal}: {bytes} bytes taken, errors {:?}, {space:?}",
+            self.errors
+        )
+    }
+
+    fn check_kept(&self) -> Result<()> {
+        let mut consumer = self.client.consumer();
+        (0..self.partitions).for_each(|at| consumer.assign(KEPT, at, Position::Beginning));
+        let mut missing = self.kept.clone();
+        while let Some((&(partition, offset), _)) = missing.first_key_value() {
+            let lost = || {
+                format!("topic {KEPT}, partition {partition}: offset {offset} is lost or changed")
+            };
+            let record = consumer.next_record(TIME_MAX)?.with_context(lost)?;
+            let place = (record.partition(), record.offset());
+            if missing.get(&place).map(|value| &value[..]) == record.value() {
+                missing.remove(&place);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A full disk refuses batches, moves leaders, and lets batches wait that a full follower cannot take.
+fn expected_code(error: Error) -> Result<ErrorCode> {
+    use ErrorCode::{
+        DeadlineExceeded, Expired, NotLeader, OutOfOrder, OutcomeUnknown, StorageFull,
+    };
+    match error {
+        Error::Refused(it)
+            if [StorageFull, NotLeader, Expired, DeadlineExceeded, OutcomeUnknown, OutOfOrder]
+                .contains(&it.code) =>
+        {
+            Ok(it.code)
+        }
+        Error::DeadlineExceeded { .. } => Ok(DeadlineExceeded),
+        error => bail!("a full disk does not explain this error: {error}"),
+    }
+}
