@@ -16,6 +16,7 @@ use corelog_broker::sim::tally::Tally;
 use corelog_broker::sim::threads::share_out;
 use corelog_broker::sim::world::Outcome;
 use corelog_broker::sim::world::coverage;
+use corelog_broker::sim::world::month::{DAYS, Day};
 use corelog_broker::sim::world::plan::{Plan, length_default};
 use corelog_broker::sim::world::run::{CLUSTER_BUGS, run_plan, seeds_until_caught};
 
@@ -75,6 +76,10 @@ struct Options {
     /// With --brokers: batches are corrupted on several disks, some on all replicas, while brokers crash and lose power.
     #[arg(long, conflicts_with_all = ["calm", "blackout"])]
     decay: bool,
+    /// A month of load, scaled down: mixed retentions, compaction, and clocks that are wrong by years. Prints the disk
+    /// space and the write amplification of each day.
+    #[arg(long, conflicts_with_all = ["calm", "blackout", "decay"])]
+    month: bool,
     /// Prints seed and hash of each run. A hash covers every event, effect and disk image, so two builds with equal
     /// lines behave alike.
     #[arg(long)]
@@ -98,6 +103,7 @@ impl Options {
             Self { calm: true, .. } => (" --calm", Plan::calm),
             Self { blackout: true, .. } => (" --blackout", Plan::blackout),
             Self { decay: true, .. } => (" --decay", Plan::decay),
+            Self { month: true, .. } => (" --month", Plan::month),
             _ => ("", Plan::draw),
         }
     }
@@ -113,7 +119,7 @@ impl Options {
 
     /// Coverage counters that must be above zero after `COVERED_FROM` seeds.
     fn minimum(&self) -> Vec<&'static str> {
-        match self.calm || self.blackout {
+        match self.calm || self.blackout || self.month {
             true => Vec::new(),
             false => coverage::minimum(self.brokers, self.decay),
         }
@@ -192,7 +198,7 @@ fn exhaust(options: &Options) -> ExitCode {
 }
 
 fn known_bugs() -> impl Iterator<Item = Bug> {
-    let replicas = [Bug::REPLICA, Bug::REPLICA_LOG, Bug::READERS];
+    let replicas = [Bug::REPLICA, Bug::REPLICA_LOG, Bug::READERS, Bug::CLEANING];
     let lists = [Bug::ALL, Bug::CONSENSUS, Bug::LEADERS].into_iter().chain(replicas);
     lists.into_iter().flatten().copied()
 }
@@ -215,6 +221,7 @@ struct Totals {
     /// The hash of each seed.
     hashes: BTreeMap<u64, u64>,
     failures: Vec<(u64, String)>,
+    days: [Day; DAYS as usize],
 }
 
 /// Number of failed seeds after which no further seed starts.
@@ -256,6 +263,7 @@ fn run(options: &Options, bug: Bug) -> ExitCode {
         let mut totals = totals.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         totals.tally.merge(&outcome.tally);
         totals.seeds += 1;
+        totals.days.iter_mut().zip(&outcome.days).for_each(|(sum, day)| sum.add(day));
         totals.events += outcome.events;
         totals.virtual_nanos += outcome.virtual_nanos;
         totals.hashes.insert(seed, outcome.hash);
@@ -278,6 +286,17 @@ const COVERED_FROM: u64 = 500;
 fn report(options: &Options, totals: &Totals, seconds: f64) -> ExitCode {
     for (name, count) in totals.tally.iter() {
         println!("{count:>14}  {}", name.trim_start_matches('.'));
+    }
+    if options.month {
+        println!(
+            "day  live KiB  disk KiB  write amplification   (mean of the seeds, all replicas)"
+        );
+        for (number, day) in (1..).zip(&totals.days) {
+            let [live, on_disk] =
+                [day.live, day.on_disk].map(|bytes| bytes / 1024 / totals.seeds.max(1));
+            let amplification = 1.0 + day.rewritten as f64 / day.appended.max(1) as f64;
+            println!("{number:>3} {live:>9} {on_disk:>9} {amplification:>20.2}");
+        }
     }
     if options.hashes {
         totals.hashes.iter().for_each(|(seed, hash)| println!("{seed} {hash:016x}"));

@@ -169,10 +169,6 @@ impl Partitions {
         self.find(id).map(|at| &self.list[at as usize])
     }
 
-    pub fn get_mut(&mut self, id: PartitionId) -> Option<&mut Partition> {
-        self.find(id).map(|at| &mut self.list[at as usize])
-    }
-
     /// Number of partitions that checkpoints and footers list, at most.
     pub fn live_count(&self) -> usize {
         self.list.len() - self.gone

@@ -244,14 +244,13 @@ impl Shard {
         self.parts.lanes.iter().all(|lane| lane.log.unreadable_end().is_none())
     }
 
-    /// First retained offset of each partition in the data lanes of this shard.
+    /// End of the committed entries of each data lane, as far as this shard knows.
     #[cfg(feature = "sim")]
-    pub fn log_starts(
+    pub fn committed_ends(
         &self,
-    ) -> impl Iterator<Item = (corelog_protocol::ids::PartitionId, corelog_protocol::ids::Offset)> + '_
-    {
+    ) -> impl Iterator<Item = (LaneId, corelog_protocol::ids::Lsn)> + '_ {
         let data = self.parts.lanes.iter().filter(|lane| lane.id != LaneId::METADATA);
-        data.flat_map(|lane| lane.log.partitions()).map(|(id, bounds)| (id, bounds.log_start))
+        data.map(|lane| (lane.id, lane.log.committed_end()))
     }
 
     /// Whether no request is in flight.

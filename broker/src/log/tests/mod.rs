@@ -2,6 +2,9 @@
 
 mod bad_sectors;
 mod chaos;
+mod cleaning;
+mod clocks;
+mod compaction;
 mod crash;
 mod damage;
 mod durability;

@@ -1,7 +1,7 @@
 //! Invalid input after hello: one test for each row of the table at the end of `WIRE.md`. The rows for input before
 //! hello are in `conversation`.
 
-use corelog_protocol::checksum::{crc32c, seal_body};
+use corelog_protocol::checksum::seal_body;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{

@@ -1,13 +1,16 @@
 //! Follower fetch: what a follower serves, when it redirects the reader to the leader, and when it stops serving.
 
-use corelog_protocol::ids::{LaneId, PartitionId};
+use corelog_protocol::entry::EntryHeader;
+use corelog_protocol::ids::{LaneId, PartitionId, ShardId};
 use corelog_protocol::message::{Fetch, FetchedPartition};
 use corelog_protocol::{Durability, ErrorCode};
 
 use super::data::{fetch_of, records};
 use super::world::{Client, batch, produce};
+use crate::io::memory::{Memory, Piece};
 use crate::io::time::Nanos;
 use crate::planted::{self, Bug};
+use crate::replica::{Append, LaneMessage};
 use crate::sim::cluster::{Cluster, number};
 
 const LANE: LaneId = LaneId(1);
@@ -300,4 +303,43 @@ fn follower_read_at_the_wrong_shard_is_forwarded_to_the_shard_with_the_replica()
     let (fetched, found) = answer(&mut cluster, 1, client).expect("answered");
     assert_eq!((fetched.error, found), (None, vec![0]));
     assert_eq!(cluster.counter(1, 0, "follower_reads"), 1);
+}
+
+/// Whether a follower serves consumers right after it has got a gap, while it lacks later committed entries.
+fn serves_behind_a_gap() -> bool {
+    let (mut cluster, partition) = begun();
+    write(&mut cluster, 0, partition, "first");
+    cluster.pass(Nanos::from_secs(1));
+    assert_eq!(read(&mut cluster, 1, (partition, 0)), Ok(vec![0]));
+    let epoch = cluster.shard(1).view().lane(LANE).expect("a lane").epoch;
+    let (_, first) = cluster.shard(1).committed_ends().find(|it| it.0 == LANE).expect("a replica");
+    let append = Append {
+        first,
+        committed: first.advance(9),
+        wants_memory_acks: false,
+        may_use_reserve: false,
+    };
+    let control = LaneMessage::Append(append).encode(LANE, epoch);
+    let gap =
+        [&EntryHeader::gap(LANE, epoch, first..first.advance(5)).encode()[..], &[0; 8]].concat();
+    cluster.isolate(0);
+    cluster.world(1).act(0, |parts, cx| {
+        let slot = cx.memory.allocate(gap.len());
+        cx.memory.bytes_mut(slot)[..gap.len()].copy_from_slice(&gap);
+        _ = parts.on_lane_message(
+            cx,
+            number(0),
+            ShardId(0),
+            &control,
+            Piece::new(slot, 0, gap.len()),
+        );
+        cx.memory.release(slot);
+    });
+    read(&mut cluster, 1, (partition, 0)).is_ok()
+}
+
+#[test]
+fn follower_with_a_gap_serves_nothing_until_it_has_the_entries_that_justify_it() {
+    assert!(!serves_behind_a_gap());
+    assert!(planted::with(Bug::ReadInsideGap, serves_behind_a_gap));
 }

@@ -43,6 +43,7 @@ pub struct Commits {
     sequences: BTreeMap<Sequence, (u32, u64)>,
     /// A medium has lost entries: partitions go on behind all offsets that those may have had.
     is_damaged: bool,
+    pub expired: Expired,
     pub looked: u64,
     pub sequences_looked: u64,
     pub replicas_looked: u64,
@@ -56,6 +57,7 @@ impl Commits {
             offsets: BTreeMap::new(),
             sequences: BTreeMap::new(),
             is_damaged: false,
+            expired: Expired::default(),
             looked: 0,
             sequences_looked: 0,
             replicas_looked: 0,
@@ -68,7 +70,8 @@ impl Commits {
     }
 
     /// I14: a new replica of a lane has copied its entries before, except expired ones.
-    pub fn on_view(&mut self, state: &State, disks: &Disks, expired: &Expired) -> Checked {
+    pub fn on_view(&mut self, state: &State, disks: &Disks) -> Checked {
+        self.expired.on_view(state);
         for record in state.lanes() {
             let lane = self.lanes.entry(record.id.0).or_default();
             if state.version() <= lane.version {
@@ -88,7 +91,7 @@ impl Commits {
                 };
                 let may_be_gone = |(lsn, entry): (usize, &Committed)| {
                     let known = disks.known(record.id.0, entry.id.epoch, lsn as u64);
-                    known.is_some_and(|known| expired.may_be_gone(&known.header))
+                    known.is_some_and(|known| self.expired.may_be_gone(&known.header))
                 };
                 self.replicas_looked += 1;
                 if !last.clone().any(has) && !last.clone().all(may_be_gone) {
@@ -168,6 +171,7 @@ impl Commits {
 
     fn on_committed(&mut self, lane: u32, lsn: u64, id: Id, disks: &Disks) -> Checked {
         let Some(known) = disks.known(lane, id.epoch, lsn) else { return Ok(()) };
+        self.expired.on_committed(known.header.partition, &known.content);
         if known.header.kind == EntryKind::Batch {
             let next = self.offsets.entry(known.header.partition.0).or_default();
             let base = known.header.base_offset.0;

@@ -12,6 +12,7 @@ use corelog_protocol::batch::BatchView;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::{Epoch, PartitionId, ProducerId};
 
+use super::expired::{Content, Expired};
 use crate::limits::BLOCK_BYTES;
 use crate::sim::check::entries::{Placed, entries};
 use crate::sim::check::record::{RecordId, record_ids};
@@ -39,11 +40,12 @@ pub struct Sequence {
     pub first: u32,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub struct Known {
     pub header: EntryHeader,
     pub id: Id,
     pub sequence: Option<Sequence>,
+    pub content: Content,
 }
 
 #[derive(Debug)]
@@ -58,6 +60,11 @@ pub struct Disks {
     places: BTreeMap<Placed, BTreeSet<(u32, u64, u64)>>,
     /// The records of each batch, if the medium of this run may lose them.
     records: Option<BTreeMap<(u32, u64, u64), Vec<RecordId>>>,
+    /// The original of each batch from which compaction has removed records.
+    originals: BTreeMap<Id, Id>,
+    /// A single broker has lost entries, so that the committed ones are not known any more.
+    pub is_damaged: bool,
+    pub gaps_looked: u64,
     pub compared: u64,
     /// Commits that were put right where they were.
     pub written_again: u64,
@@ -150,6 +157,9 @@ impl Disks {
             known: BTreeMap::new(),
             places: BTreeMap::new(),
             records: None,
+            originals: BTreeMap::new(),
+            is_damaged: false,
+            gaps_looked: 0,
             compared: 0,
             written_again: 0,
         }
@@ -182,18 +192,18 @@ impl Disks {
         broker: usize,
         before: &[u8],
         bytes: &[u8],
+        expired: &Expired,
     ) -> Result<Vec<(EntryHeader, Id)>, Violation> {
         let mut found = Vec::new();
         let is_again = is_written_again(before, bytes);
         self.written_again += u64::from(is_again);
         for (header, body) in replicated(bytes) {
-            self.note(&header, body)?;
-            let id = id_of(&header);
-            // A repaired entry counts from its first write, and may have been replaced since.
-            if !is_again {
-                self.hold(broker, (header.lane.0, header.lsn.0), id);
-            }
-            found.push((header, id));
+            self.note(&header, body, expired)?;
+            found.extend(self.originals_of(&header));
+        }
+        // A repaired entry counts from its first write, and may have been replaced since.
+        for (header, id) in found.iter().filter(|_| !is_again) {
+            self.hold(broker, (header.lane.0, header.lsn.0), *id);
         }
         Ok(found)
     }
@@ -204,22 +214,22 @@ impl Disks {
     pub fn on_power_cut<'a>(
         &mut self,
         broker: usize,
-        may_be_missing: bool,
+        expired: &Expired,
         files: impl Iterator<Item = &'a [u8]>,
     ) -> Checked {
         let mut found: BTreeMap<(u32, u64), BTreeSet<Id>> = BTreeMap::new();
         for file in files {
             for block in (0..file.len()).step_by(BLOCK_BYTES) {
                 for (header, body) in replicated(&file[block..]) {
-                    self.note(&header, body)?;
-                    let key = (header.lane.0, header.lsn.0);
-                    found.entry(key).or_default().insert(id_of(&header));
+                    self.note(&header, body, expired)?;
+                    for (header, id) in self.originals_of(&header) {
+                        found.entry((header.lane.0, header.lsn.0)).or_default().insert(id);
+                    }
                 }
             }
         }
         for (key, ids) in found {
-            let is_there = |id: &&Id| may_be_missing || ids.contains(id);
-            let held = self.held[broker].get(&key).filter(is_there).copied();
+            let held = self.held[broker].get(&key).copied();
             let seen = self.seen[broker].get(&key);
             let is_fresh = |id: &&Id| seen.is_none_or(|seen| !seen.contains(id));
             let fresh = ids.iter().rev().find(is_fresh).copied();
@@ -235,21 +245,74 @@ impl Disks {
         self.seen[broker].entry(key).or_default().insert(id);
     }
 
-    /// An entry that is durable somewhere, or sent: the only one of its epoch and LSN.
-    pub fn note(&mut self, header: &EntryHeader, body: &[u8]) -> Checked {
-        let (lane, epoch, lsn) = (header.lane.0, header.epoch.0, header.lsn.0);
+    /// The id of an entry as its leader appended it.
+    pub fn original_id(&self, header: &EntryHeader) -> Id {
         let id = id_of(header);
+        self.originals.get(&id).copied().unwrap_or(id)
+    }
+
+    /// The appended entries that a noted entry stands for: several if it is a gap.
+    fn originals_of(&self, header: &EntryHeader) -> impl Iterator<Item = (EntryHeader, Id)> {
+        let known = (header.lsn.0..header.next_lsn().0)
+            .filter_map(|lsn| self.known(header.lane.0, header.epoch.0, lsn));
+        known.map(|known| (known.header, known.id))
+    }
+
+    /// I1: a gap stands only for entries of its epoch that no consumer needs.
+    fn check_gap(&mut self, gap: &EntryHeader, expired: &Expired) -> Checked {
+        self.gaps_looked += 1;
+        for lsn in gap.lsn.0..gap.next_lsn().0 {
+            let header = self.known(gap.lane.0, gap.epoch.0, lsn).map(|known| known.header);
+            if !self.is_damaged && !header.is_some_and(|header| expired.may_be_gone(&header)) {
+                return Err(Violation::new(
+                    "I1",
+                    format!("{gap:?} stands for LSN {lsn}: {header:?}"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Replicas of a compacted batch are compared by records: each has those of the original that may not be removed.
+    fn is_compacted(known: &Known, header: &EntryHeader, body: &[u8], expired: &Expired) -> bool {
+        let (kept, all) = (Content::of(header, body).records, &known.content.records);
+        let EntryHeader { body_len, body_crc, offsets, .. } = known.header;
+        known.header == EntryHeader { body_len, body_crc, ..*header }
+            && all.len() == offsets as usize
+            && kept.len() < all.len()
+            && kept.iter().all(|record| all.contains(record))
+            && all.iter().all(|it| {
+                kept.contains(it) || expired.may_be_compacted(header.partition, it.offset)
+            })
+    }
+
+    /// An entry that is durable somewhere, or sent: the only one of its epoch and LSN, but for the cleaner's changes.
+    pub fn note(&mut self, header: &EntryHeader, body: &[u8], expired: &Expired) -> Checked {
+        if header.kind == EntryKind::Gap {
+            return self.check_gap(header, expired);
+        }
+        let (lane, epoch, lsn) = (header.lane.0, header.epoch.0, header.lsn.0);
+        let id = self.original_id(header);
         match self.known.entry((lane, epoch, lsn)) {
             Slot::Vacant(slot) => {
-                slot.insert(Known { header: *header, id, sequence: sequence_of(header, body) });
+                slot.insert(Known {
+                    header: *header,
+                    id,
+                    sequence: sequence_of(header, body),
+                    content: Content::of(header, body),
+                });
             }
             Slot::Occupied(slot) => {
                 self.compared += 1;
+                if slot.get().id != id && Self::is_compacted(slot.get(), header, body, expired) {
+                    self.originals.insert(id, slot.get().id);
+                    return Ok(());
+                }
                 if slot.get().id != id && self.held.len() == 1 {
                     // A single broker derives its epoch from its disk: after a lost entry, the same epoch and LSN may name
                     // another one.
                     slot.remove();
-                    return self.note(header, body);
+                    return self.note(header, body, expired);
                 }
                 if slot.get().id != id {
                     let text = format!("two entries of one epoch: {:?}, {header:?}", slot.get());

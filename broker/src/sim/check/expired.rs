@@ -1,43 +1,122 @@
-//! The entries that retention may have removed from the disks: whole segments in which every batch lies before its
-//! partition's log start, or belongs to a deleted partition.
+//! The entries and records that the cleaner may remove (I1, I3): those below a committed log start, those of deleted
+//! topics, and in compacted topics tombstones and records with a later committed one of the same key.
 
 use std::collections::BTreeMap;
 
+use corelog_protocol::batch::BatchView;
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Offset, PartitionId};
 
 use crate::controller::State;
+use crate::log::format::log_start;
 
 #[derive(Debug, Default)]
 pub struct Expired {
-    /// The run has retention or deletes topics.
-    pub is_possible: bool,
     starts: BTreeMap<PartitionId, Offset>,
-    /// The latest that was told.
+    /// Committed records with a key, by partition and offset.
+    records: BTreeMap<(PartitionId, u64), Keyed>,
+    /// Offset of the latest committed record of each key.
+    latest: BTreeMap<(PartitionId, u32), u64>,
+    /// The latest metadata of any broker.
     state: State,
 }
 
+/// A record with a key. Checksums stand for the bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Keyed {
+    pub offset: u64,
+    key: u32,
+    /// `None`: a tombstone.
+    value: Option<u32>,
+}
+
+/// The part of an entry that lets older records go once it is committed.
+#[derive(Debug, Default)]
+pub struct Content {
+    starts: Vec<(PartitionId, Offset)>,
+    pub records: Vec<Keyed>,
+}
+
+impl Content {
+    pub fn of(header: &EntryHeader, body: &[u8]) -> Self {
+        let mut content = Self::default();
+        match (header.kind, BatchView::check_header(body)) {
+            (EntryKind::LogStart, _) => {
+                content.starts.extend(log_start::decode(body).into_iter().flatten())
+            }
+            (EntryKind::Batch, Ok(batch)) => {
+                content.records.extend(batch.records().map_while(Result::ok).filter_map(
+                    |record| {
+                        let offset = header.base_offset.0 + u64::from(record.offset_delta);
+                        Some(Keyed {
+                            offset,
+                            key: crc32c::crc32c(record.key?),
+                            value: record.value.map(crc32c::crc32c),
+                        })
+                    },
+                ));
+            }
+            _ => {}
+        }
+        content
+    }
+}
+
 impl Expired {
-    /// A broker has this state of the metadata, and these log starts.
-    pub fn note(&mut self, state: &State, starts: impl Iterator<Item = (PartitionId, Offset)>) {
+    pub fn on_view(&mut self, state: &State) {
         if state.version() > self.state.version() {
             self.state = state.clone();
         }
-        for (partition, start) in starts {
-            let known = self.starts.entry(partition).or_default();
-            *known = start.max(*known);
+    }
+
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
+    pub fn on_committed(&mut self, partition: PartitionId, content: &Content) {
+        for (partition, start) in &content.starts {
+            let known = self.starts.entry(*partition).or_default();
+            *known = (*start).max(*known);
+        }
+        if self
+            .state
+            .topic_of(partition)
+            .is_some_and(|topic| topic.settings.cleanup.policy.compacts())
+        {
+            for record in &content.records {
+                self.records.insert((partition, record.offset), *record);
+                self.latest.insert((partition, record.key), record.offset);
+            }
         }
     }
 
-    /// Whether the segment with this entry may be gone, as far as the entry goes.
+    /// Whether compaction may remove the record at this offset.
+    pub fn may_be_compacted(&self, partition: PartitionId, offset: u64) -> bool {
+        let record = self.records.get(&(partition, offset));
+        record.is_some_and(|it| it.value.is_none() || self.latest[&(partition, it.key)] > offset)
+    }
+
+    /// Whether no consumer needs this entry any more.
     pub fn may_be_gone(&self, header: &EntryHeader) -> bool {
-        if header.kind != EntryKind::Batch {
-            return self.is_possible;
+        let start = self.starts.get(&header.partition).copied().unwrap_or_default();
+        let mut offsets = header.base_offset.max(start).0..header.next_offset().0;
+        self.state.is_deleted(header.partition)
+            || offsets.all(|offset| self.may_be_compacted(header.partition, offset))
+    }
+
+    /// The offset of a deleted value that has come back, if a full read up to `end` has found these records.
+    pub fn resurrected<T>(
+        &self,
+        partition: PartitionId,
+        found: &BTreeMap<u64, T>,
+        end: u64,
+    ) -> Option<u64> {
+        let mut last = BTreeMap::new();
+        for record in found.keys().filter_map(|offset| self.records.get(&(partition, *offset))) {
+            last.insert(record.key, record);
         }
-        if self.state.is_deleted(header.partition) {
-            return true;
-        }
-        let end = header.base_offset.0 + u64::from(header.offsets);
-        self.starts.get(&header.partition).is_some_and(|start| end <= start.0)
+        let is_stale =
+            |it: &&Keyed| (it.offset + 1..end).contains(&self.latest[&(partition, it.key)]);
+        last.into_values().filter(|it| it.value.is_some()).find(is_stale).map(|it| it.offset)
     }
 }

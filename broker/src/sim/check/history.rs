@@ -1,5 +1,6 @@
 //! I1, I3, I4, I5: acknowledgments, failures and the records that consumers read must fit together, also after crashes.
 
+use corelog_protocol::message::Cleanup;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::record::RecordId;
@@ -65,6 +66,7 @@ impl Partition {
 pub struct Kept {
     pub age_ms: Option<u64>,
     pub bytes: Option<u64>,
+    pub cleanup: Cleanup,
 }
 
 #[derive(Debug, Default)]
@@ -98,6 +100,8 @@ pub struct ReadBack {
     pub records: BTreeMap<u64, RecordId>,
     /// Ranges that the broker called corrupt, end excluded.
     pub corrupt: Vec<(u64, u64)>,
+    /// Missing offsets that compaction may have removed.
+    pub compacted: BTreeSet<u64>,
 }
 
 impl History {
@@ -329,6 +333,7 @@ impl History {
                     let text = format!("{} was {id:?} and is now {found:?}", at(*offset));
                     return Err(Violation::new("I1", text));
                 }
+                None if read.compacted.contains(offset) => {}
                 None if damaged => {
                     let typed =
                         read.corrupt.iter().any(|(first, end)| (*first..*end).contains(offset));
@@ -369,7 +374,7 @@ impl History {
     fn check_dense(&self, place: PartitionRef, read: &ReadBack) -> Checked {
         let corrupt: u64 = read.corrupt.iter().map(|(first, end)| end - first).sum();
         let expected = read.committed_end - read.log_start;
-        if read.records.len() as u64 + corrupt < expected {
+        if (read.records.len() + read.compacted.len()) as u64 + corrupt < expected {
             let text = format!(
                 "{place:?} has {} records in {}..{}",
                 read.records.len(),
@@ -387,7 +392,7 @@ impl History {
             return Ok(());
         }
         let Partition { acked, seen, .. } = &self.partitions[&place];
-        let Kept { age_ms, bytes } = self.topics[place.topic].kept;
+        let Kept { age_ms, bytes, .. } = self.topics[place.topic].kept;
         // A lower bound of what stays: values alone, without keys and headers.
         let kept: u64 = read
             .records
@@ -455,9 +460,9 @@ impl ReadBack {
         read.max(refused)
     }
 
-    /// Whether every offset up to the end was read or refused.
+    /// Whether every offset up to the end was read, refused, or is compacted.
     pub fn is_complete(&self) -> bool {
-        self.next() >= self.committed_end
+        (self.next()..self.committed_end).all(|offset| self.compacted.contains(&offset))
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use corelog_protocol::entry::{ENTRY_ALIGNMENT, EntryHeader};
 
 use super::Checks;
-use super::disks::{Id, id_of};
+use super::disks::{Disks, Id};
 use crate::limits::BLOCK_BYTES;
 use crate::log::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
 use crate::sim::check::entries::entries;
@@ -13,14 +13,14 @@ use crate::sim::disk::Image;
 use crate::sim::trace::Violation;
 
 /// Returns all whole entries of an image, by lane and LSN.
-fn read(image: &Image) -> BTreeMap<(u32, u64), BTreeSet<Id>> {
+fn read(image: &Image, disks: &Disks) -> BTreeMap<(u32, u64), BTreeSet<Id>> {
     let mut found: BTreeMap<(u32, u64), BTreeSet<Id>> = BTreeMap::new();
     for file in image.files.values() {
         for block in (0..file.len()).step_by(BLOCK_BYTES) {
             for (header, body) in entries_of_commit(&file[block..]) {
                 if !header.is_local() && header.check_body(body).is_ok() {
                     let key = (header.lane.0, header.lsn.0);
-                    found.entry(key).or_default().insert(id_of(&header));
+                    found.entry(key).or_default().insert(disks.original_id(&header));
                 }
             }
         }
@@ -50,26 +50,25 @@ fn entries_of_commit(bytes: &[u8]) -> Vec<(EntryHeader, &[u8])> {
 /// Compares the images of all brokers with the committed entries.
 ///
 /// Each entry must be on `replicas` of them. Entries that were committed while the brokers stopped (from `settled` of the
-/// lane on) need a quorum. Expired entries may be missing, with everything before them. Returns the number of compared
+/// lane on) need a quorum. Expired entries may be missing. Returns the number of compared
 /// copies.
 ///
 /// # Errors
 /// The first entry with too few copies.
 pub fn compare(
     images: &[Image],
-    Checks { commits, rotten, expired, disks, .. }: &Checks,
+    Checks { commits, rotten, disks, .. }: &Checks,
     settled: &BTreeMap<u32, usize>,
     replicas: usize,
 ) -> Result<u64, Violation> {
-    let found: Vec<_> = images.iter().map(read).collect();
+    let found: Vec<_> = images.iter().map(|image| read(image, disks)).collect();
     let mut compared = 0;
     for (lane, log) in commits.lanes() {
         let settled = settled.get(&lane).copied().unwrap_or(0);
-        let mut is_expired = true;
+
         for (lsn, id) in log.enumerate().filter(|(lsn, _)| !rotten.is_forsaken(lane, *lsn as u64)) {
             let known = disks.known(lane, id.epoch, lsn as u64);
-            is_expired &= known.is_some_and(|known| expired.may_be_gone(&known.header));
-            if is_expired {
+            if known.is_some_and(|known| commits.expired.may_be_gone(&known.header)) {
                 continue;
             }
             let wanted = if lsn < settled { replicas } else { replicas / 2 + 1 };

@@ -41,7 +41,7 @@ use order::OrderCheck;
 use commits::Commits;
 use disks::Disks;
 use epochs::EpochCheck;
-use expired::Expired;
+
 use metadata::MetadataCheck;
 use readers::ReaderCheck;
 use rotten::Rotten;
@@ -58,9 +58,10 @@ pub struct Checks {
     pub metadata: MetadataCheck,
     pub readers: ReaderCheck,
     pub rotten: Rotten,
-    pub expired: Expired,
+
     acks: u64,
     served: u64,
+    compacted_served: u64,
 }
 
 impl Checks {
@@ -76,16 +77,19 @@ impl Checks {
             metadata: MetadataCheck::default(),
             readers: ReaderCheck::default(),
             rotten: Rotten::default(),
-            expired: Expired::default(),
+
             acks: 0,
             served: 0,
+            compacted_served: 0,
         }
     }
 
     /// Records a write that a flush has just covered, over the bytes that were durable there before.
     pub fn on_durable_write(&mut self, broker: usize, before: &[u8], bytes: &[u8]) -> Checked {
         disks::check_padding(bytes)?;
-        for (header, id) in self.disks.on_durable_write(broker, before, bytes)? {
+        for (header, id) in
+            self.disks.on_durable_write(broker, before, bytes, &self.commits.expired)?
+        {
             self.commits.on_durable(broker, &header, id, &self.disks)?;
         }
         Ok(())
@@ -95,12 +99,10 @@ impl Checks {
     pub fn on_power_cut<'a>(
         &mut self,
         broker: usize,
-        may_be_missing: bool,
+
         files: impl Iterator<Item = &'a [u8]>,
     ) -> Checked {
-        // The segment of a newer entry may have expired, while truncated older entries are left in another one.
-        let may_be_missing = may_be_missing || self.expired.is_possible;
-        self.disks.on_power_cut(broker, may_be_missing, files)
+        self.disks.on_power_cut(broker, &self.commits.expired, files)
     }
 
     /// A single broker's medium attests nothing from these LSNs on. Returns what its partitions have lost.
@@ -181,7 +183,15 @@ impl Checks {
                 return Err(Violation::new("I3", format!("{header:?} was served to a consumer")));
             }
             self.served += 1;
-            let (lane, lsn, id) = (header.lane.0, header.lsn.0, disks::id_of(&header));
+            if header.body_len
+                < self
+                    .disks
+                    .known(header.lane.0, header.epoch.0, header.lsn.0)
+                    .map_or(0, |it| it.header.body_len)
+            {
+                self.compacted_served += 1;
+            }
+            let (lane, lsn, id) = (header.lane.0, header.lsn.0, self.disks.original_id(&header));
             self.commits.demand(lane, lsn, id, &self.disks, &format!("{header:?} served"))?;
             lanes.extend(has(header.lane).then_some(lane));
         }
@@ -205,35 +215,37 @@ impl Checks {
         payload: &[u8],
     ) -> Checked {
         if let LaneMessage::Append(Append { first, committed, .. }) = message {
-            let mut next = first.0;
+            let mut next = *first;
             for (header, body) in entries(payload) {
                 if header.is_local() {
                     continue;
                 }
                 let is_own = header.check_body(body).is_ok() || self.rotten.is_lost(&header, body);
                 let sound = is_own && header.lane == lane;
-                if !sound || header.lsn.0 != next || header.epoch > epoch {
+                if !sound || !header.lsns().contains(&next) || header.epoch > epoch {
                     let text = format!(
                         "broker {} sends {header:?} in {epoch} at {next}: sound {sound}",
                         from.0
                     );
                     return Err(Violation::new("I7", text));
                 }
-                next += 1;
-                self.disks.note(&header, body)?;
+                next = header.next_lsn();
+                self.disks.note(&header, body, &self.commits.expired)?;
             }
             self.commits.see_epoch(lane.0, epoch.0);
             self.commits.claim(lane.0, committed.0, &self.disks, &format!("broker {}", from.0))?;
         }
         if let LaneMessage::RepairData { lsn } = message {
             let given = entries(payload).next().filter(|(header, body)| {
-                (header.lane, header.lsn) == (lane, *lsn) && header.check_body(body).is_ok()
+                header.lane == lane
+                    && header.lsns().contains(lsn)
+                    && header.check_body(body).is_ok()
             });
             let Some((header, body)) = given else {
                 let text = format!("broker {} has LSN {lsn} of {lane}, and gives another", from.0);
                 return Err(Violation::new("I7", text));
             };
-            self.disks.note(&header, body)?;
+            self.disks.note(&header, body, &self.commits.expired)?;
         }
         self.readers.on_message(from.0, (lane.0, epoch.0), message);
         self.epochs.on_message(from, to, (lane.0, epoch.0), message, (&self.disks, &self.rotten))
@@ -243,6 +255,8 @@ impl Checks {
     pub fn count(&self, tally: &mut Tally) {
         tally.add("checked I1 records read back", self.history.read_back);
         tally.add("checked I1 committed entries", self.commits.looked);
+        tally.add("checked I1 gaps", self.disks.gaps_looked);
+        tally.add("compacted batches served", self.compacted_served);
         tally.add("checked I2 acks against the disks", self.acks);
         tally.add("checked I3 entries served", self.served);
         tally.add("fetches served by followers", self.readers.by_followers);

@@ -49,9 +49,9 @@ pub fn record_ids<'a>(batch: &BatchView<'a>) -> impl Iterator<Item = RecordId> +
     })
 }
 
-/// The key of a record that has one: few keys, so that they meet.
+/// The key of a record that has one: few keys at a time, so that they meet.
 pub fn key_of(id: RecordId) -> Vec<u8> {
-    format!("key-{}", pattern(id) % 13).into_bytes()
+    format!("key-{}", pattern(id) % 13 + u64::from(id.sequence / 32)).into_bytes()
 }
 
 fn pattern(id: RecordId) -> u64 {

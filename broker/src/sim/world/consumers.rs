@@ -4,11 +4,12 @@ use std::ops::Range;
 
 use corelog::Error;
 use corelog::engine::{AssignmentId, ConsumerConfig, ConsumerId, Fetched, FetchedBatch, Position};
-use corelog_protocol::ids::Offset;
+use corelog_protocol::ids::{Offset, PartitionId};
 
 use super::clients::{Reader, Role, topic_name};
 use super::plan::{ConsumerPlan, rack_name};
 use super::{Action, World};
+use crate::sim::check::expired::Expired;
 use crate::sim::check::history::{Kept, PartitionRef};
 use crate::sim::check::record::{RecordId, key_of, read_value};
 use crate::sim::trace::{Checked, Violation};
@@ -109,7 +110,12 @@ impl World {
         let Some(reader) = self.reader(client, batch.assignment) else { return };
         let (place, mut next) = (reader.place, reader.next);
         for (offset, _) in self.read_batch(place, batch) {
-            if next.is_some_and(|next| next != offset) {
+            let expired = &self.checks.commits.expired;
+            let is_compacted = |skipped| {
+                compacted_partition(expired, place)
+                    .is_some_and(|id| expired.may_be_compacted(id, skipped))
+            };
+            if next.is_some_and(|next| next > offset || !(next..offset).all(is_compacted)) {
                 let text =
                     format!("client {client} read {place:?} offset {offset} and expected {next:?}");
                 self.violated(Violation::new("I3", text));
@@ -131,7 +137,7 @@ impl World {
         let mut seen = Vec::new();
         for record in batch.records() {
             let offset = record.offset.0;
-            let value = record.value.unwrap_or_default();
+            let value = record.value.or_else(|| record.headers.clone().next()?.value).unwrap_or_default();
             let Some(id) = read_value(value, &mut scratch) else {
                 let text =
                     format!("{place:?} offset {offset}: {} bytes that nobody sent", value.len());
@@ -160,14 +166,14 @@ impl World {
             return Ok(());
         };
         let is_excused = match offset < log_start {
-            true => self.may_expire(place) || self.is_damaged,
+            true => self.may_expire(place) || self.checks.disks.is_damaged,
             false => {
                 let history = &self.checks.history;
                 // After damage, a partition without records begins at a greater offset, until the next restart.
                 let follows_a_record =
                     offset.0.checked_sub(1).is_some_and(|last| history.is_known(place, last));
                 history.may_have_ended(place, committed_end.0)
-                    || self.is_damaged && !follows_a_record
+                    || self.checks.disks.is_damaged && !follows_a_record
             }
         };
         self.tally.one("offsets out of range");
@@ -183,7 +189,7 @@ impl World {
         range: Range<u64>,
     ) -> Checked {
         self.tally.one("corrupt ranges found");
-        match self.is_damaged {
+        match self.checks.disks.is_damaged {
             true => Ok(()),
             false => self.checks.rotten.on_refused(place, next, range),
         }
@@ -218,4 +224,15 @@ impl World {
             }
         }
     }
+}
+
+/// The id of a partition, if its topic is compacted.
+pub(super) fn compacted_partition(expired: &Expired, place: PartitionRef) -> Option<PartitionId> {
+    let name = topic_name(place.topic);
+    let topic = expired
+        .state()
+        .topics()
+        .values()
+        .find(|it| *it.name == *name && it.settings.cleanup.policy.compacts())?;
+    Some(topic.partitions().nth(place.partition as usize)?.0)
 }

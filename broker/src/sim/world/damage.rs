@@ -29,7 +29,7 @@ impl World {
         if places.is_empty() {
             return;
         }
-        self.is_damaged = true;
+        self.checks.disks.is_damaged = true;
         for _ in 0..1 + self.random.below(2) {
             let (place, block) = &places[self.random.below(places.len() as u64) as usize];
             let file = Arc::make_mut(image.files.get_mut(place).expect("listed just now"));
@@ -71,7 +71,7 @@ impl World {
         match (fault, order) {
             (DiskFault::Lose | DiskFault::Misdirect, DiskOrder::Write { file, position, .. }) => {
                 let (_, size) = machine.disk.open_file(shard as u16, *file)?;
-                self.is_damaged = true;
+                self.checks.disks.is_damaged = true;
                 let blocks = 1 + self.random.below(size / BLOCK_BYTES as u64 - 1) as u32;
                 let lands = (position + u64::from(blocks) * BLOCK_BYTES as u64) % size;
                 self.line(|| {
@@ -99,7 +99,7 @@ impl World {
 
     /// Ends the promises about entries that no header on the damaged medium attests.
     pub(super) fn void_lost_entries(&mut self, image: &Image) {
-        if self.is_damaged {
+        if self.checks.disks.is_damaged {
             let ends = promised_ends(image);
             for lost in self.checks.on_damage(&ends) {
                 self.checks.history.void(lost.first, &lost.records);

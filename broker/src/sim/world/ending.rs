@@ -10,6 +10,7 @@ use corelog::{Durability, Error};
 use corelog_protocol::ids::Offset;
 
 use super::clients::{Role, topic_name};
+use super::consumers::compacted_partition;
 use super::machine::Machine;
 use super::plan::{CutStyle, CutWay, Left, RACKS, ROOMY_BYTES, rack_name};
 use super::streams::ANSWER;
@@ -398,7 +399,19 @@ impl World {
                 }
             }
         }
-        let Role::Verifier { reads, .. } = &self.clients[client].role else { return };
+        let Role::Verifier { reads, .. } = &mut self.clients[client].role else { return };
+        // If the last records are compacted, no record tells that the end is reached.
+        let has_waited = self.now - self.ending.since > PROGRESS;
+        if has_waited || reads.values().all(|(_, read)| read.is_complete()) {
+            let expired = &self.checks.commits.expired;
+            for (place, read) in reads.values_mut() {
+                let Some(id) = compacted_partition(expired, *place) else { continue };
+                let missing = (read.log_start..read.committed_end)
+                    .filter(|offset| !read.records.contains_key(offset));
+                read.compacted =
+                    missing.filter(|offset| expired.may_be_compacted(id, *offset)).collect();
+            }
+        }
         let is_complete = reads.values().all(|(_, read)| read.is_complete());
         if is_complete && self.ending.phase == Phase::Reading {
             self.judge(client);
@@ -461,6 +474,13 @@ impl World {
             if read.log_start > 0 {
                 self.tally.one("partitions trimmed by retention");
             }
+            let expired = &self.checks.commits.expired;
+            let id = compacted_partition(expired, *place);
+            if let Some(offset) =
+                id.and_then(|id| expired.resurrected(id, &read.records, read.committed_end))
+            {
+                self.violated(Violation::new("I3", format!("{place:?} offset {offset} is the last value of its key, but was replaced or deleted")));
+            }
             // Each of these ranges was looked at when it was refused.
             let is_lost = !read.corrupt.is_empty();
             let wall_ms = self.client_now().wall.0 + self.wall_slack_ms;
@@ -509,7 +529,14 @@ impl World {
             Some(_) => {}
             None if !is_everywhere && waited < CATCH_UP / 4 => {}
             None if waited < SCRUBBED && self.is_rotten() => self.ending.looks_at = self.now + LOOK,
+            None if self.plan.is_month && waited < SCRUBBED && self.check_space().is_err() => {
+                self.ending.looks_at = self.now + LOOK / 10
+            }
             None => {
+                if self.plan.is_month {
+                    self.check(self.check_space());
+                    self.tally.one("checked I16 space");
+                }
                 self.enter(Phase::Stopping);
                 self.ending.stopped = 0;
                 let lanes = self.checks.commits.lanes();
@@ -538,14 +565,6 @@ impl World {
         compare(&images, &self.checks, settled, self.plan.replicas)
     }
 
-    /// Notes the log starts and the metadata of a broker that stops: expired entries may be missing on its disks.
-    pub(super) fn note_expired(&mut self, broker: usize) {
-        let Some(process) = &self.machines[broker].process else { return };
-        for sim in &process.shards {
-            self.checks.expired.note(sim.shard.view().state(), sim.shard.log_starts());
-        }
-    }
-
     fn watch_stopping(&mut self, waited: u64) {
         if self.ending.stopped < self.plan.brokers {
             if waited > STOP {
@@ -560,7 +579,7 @@ impl World {
             return;
         }
         match self.compare_disks(&self.ending.settled) {
-            _ if self.is_damaged => {}
+            _ if self.checks.disks.is_damaged => {}
             Ok(compared) => self.tally.add("checked I7 entries on disks at the end", compared),
             Err(violation) => self.violated(violation),
         }

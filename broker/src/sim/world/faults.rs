@@ -88,7 +88,10 @@ impl World {
             }
             FaultKind::WallJump { broker, millis } => {
                 self.machines[broker].wall_offset_ms += millis;
-                self.wall_slack_ms += millis.abs();
+                // A new leader cannot tell a jump of a few days from downtime. A larger one must expire nothing.
+                if millis.abs() < 8 * 24 * 3_600_000 {
+                    self.wall_slack_ms += millis.abs();
+                }
             }
         }
     }

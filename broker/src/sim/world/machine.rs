@@ -205,6 +205,7 @@ impl World {
         config.directories = self.plan.directories;
         config.lanes_per_shard = self.plan.lanes_per_shard;
         config.segment_bytes = self.plan.segment_bytes;
+        config.retention_every = Nanos(self.plan.retention_every);
         config.has_small_metadata = true;
         config.gather_bytes = self.plan.gather_bytes;
         config.memory_bytes = self.plan.memory_bytes;

@@ -21,6 +21,7 @@ mod ending;
 mod faults;
 mod hostile;
 mod machine;
+pub mod month;
 mod network;
 mod operations;
 mod peers;
@@ -41,7 +42,6 @@ use crate::io::disk::OpId;
 use crate::io::random::Random;
 use crate::io::time::Monotonic;
 use crate::shard::message::ShardMessage;
-use crate::sim::check::history::Kept;
 use crate::sim::disk::Fault;
 use crate::sim::queue::Queue;
 use crate::sim::tally::Tally;
@@ -127,6 +127,7 @@ enum Action {
         broker: usize,
         life: u64,
     },
+    EndOfDay,
     End,
     Ending,
 }
@@ -157,10 +158,10 @@ pub struct World {
     streams: Vec<Stream>,
     clients: Vec<Client>,
     ending: ending::Ending,
+    curve: month::Curve,
     violation: Option<Violation>,
-    /// The disk of a single broker has damaged data: typed errors are in order from here on.
-    is_damaged: bool,
-    /// Sum of all jumps of wall clocks, ms: records may seem older by that.
+
+    /// Sum of the small jumps of wall clocks, ms: records may seem older by that.
     wall_slack_ms: i64,
     /// First requests of honest clients.
     recorded: Vec<u8>,
@@ -175,6 +176,8 @@ pub struct Outcome {
     pub virtual_nanos: u64,
     pub tally: Tally,
     pub lines: Vec<String>,
+    /// Empty unless the plan is a month.
+    pub days: Vec<month::Day>,
 }
 
 impl World {
@@ -193,8 +196,9 @@ impl World {
             streams: Vec::new(),
             clients: Vec::new(),
             ending: ending::Ending::default(),
+            curve: month::Curve::default(),
             violation: None,
-            is_damaged: false,
+
             wall_slack_ms: 0,
             recorded: Vec::new(),
             plan,
@@ -204,10 +208,10 @@ impl World {
     }
 
     fn start(&mut self) {
-        // A single broker also drops segments without batches.
-        self.checks.expired.is_possible = self.plan.churns || self.plan.brokers == 1;
+        if self.plan.is_month {
+            self.plan_days();
+        }
         for topic in &self.plan.topics {
-            self.checks.expired.is_possible |= topic.kept != Kept::default();
             self.checks.history.add_topic(topic.kept);
         }
         if self.plan.theme == Theme::Medium {
@@ -245,6 +249,7 @@ impl World {
             events: self.trace.events(),
             virtual_nanos: self.now,
             tally: self.tally,
+            days: self.curve.days,
             lines: self.trace.lines().map(str::to_owned).collect(),
         }
     }
@@ -288,6 +293,7 @@ impl World {
             Action::FreeDisk { broker } => self.free_disk(broker),
             Action::HostileEnd { stream } => self.hostile_end(stream),
             Action::PowerCut { broker, life } => self.overdue_power_cut(broker, life),
+            Action::EndOfDay => self.end_day(),
             Action::End => self.end(),
             Action::Ending => self.go_on_ending(),
         }

@@ -332,6 +332,10 @@ pub struct Plan {
     pub lanes_per_shard: u16,
     pub directories: u16,
     pub segment_bytes: u64,
+    /// Interval of retention and the cleaner, ns.
+    pub retention_every: u64,
+    /// The run measures its disk space: see [`super::month`].
+    pub is_month: bool,
     pub gather_bytes: usize,
     pub memory_bytes: usize,
     pub frame_bytes: usize,
@@ -368,7 +372,7 @@ pub fn rack_name(rack: u64) -> String {
 }
 
 /// Time in which a cluster forms, without faults.
-const QUIET_START: u64 = 1_500 * MILLIS;
+pub(super) const QUIET_START: u64 = 1_500 * MILLIS;
 
 /// Connections that each hold most of a large frame: together more than a shard may hold.
 const CROWD: u32 = 200;
@@ -392,7 +396,14 @@ impl Plan {
     pub fn draw(seed: u64, brokers: usize, length: u64) -> Self {
         let mut random = Random::new(seed ^ 0x000f_1ee7 ^ ((brokers as u64) << 56));
         if brokers == 1 {
-            return Self::draw_single(seed, length, &mut random);
+            let theme = match random.below(16) {
+                0..=2 => Theme::Power,
+                3..=5 => Theme::Recycling,
+                6 => Theme::Flood,
+                7..=8 => Theme::Medium,
+                _ => Theme::Mixed,
+            };
+            return Self::draw_single(seed, length, theme, &mut random);
         }
         let theme = match random.below(16) {
             0 => Theme::Calm,
@@ -423,14 +434,7 @@ impl Plan {
         Self::draw_cluster(seed, brokers, length, Theme::Calm, &mut Random::new(seed))
     }
 
-    fn draw_single(seed: u64, length: u64, random: &mut Random) -> Self {
-        let theme = match random.below(16) {
-            0..=2 => Theme::Power,
-            3..=5 => Theme::Recycling,
-            6 => Theme::Flood,
-            7..=8 => Theme::Medium,
-            _ => Theme::Mixed,
-        };
+    pub(super) fn draw_single(seed: u64, length: u64, theme: Theme, random: &mut Random) -> Self {
         let is_small = matches!(theme, Theme::Power | Theme::Recycling);
         let segment_bytes = match theme {
             Theme::Flood => 1 << 20,
@@ -475,6 +479,8 @@ impl Plan {
             lanes_per_shard: if is_small { 1 } else { pick(random, &[1, 1, 2]) },
             directories: pick(random, &[1, 1, 2]),
             segment_bytes,
+            retention_every: SECOND >> (seed % 3 * 2),
+            is_month: false,
             gather_bytes: pick(random, &[1, 1, 4 << 10, 128 << 10]),
             memory_bytes: match theme {
                 Theme::Flood => 8 << 20,
@@ -501,7 +507,7 @@ impl Plan {
         }
     }
 
-    fn draw_cluster(
+    pub(super) fn draw_cluster(
         seed: u64,
         brokers: usize,
         length: u64,
@@ -519,7 +525,7 @@ impl Plan {
         let may_expire = !matches!(theme, Theme::Calm | Theme::Rot | Theme::Decay);
         let bytes = (may_expire && random.chance(1, 4)).then(|| (8 << 10) << random.below(6));
         let topics = (0..1 + random.below(2))
-            .map(|_| TopicPlan::draw(random, Kept { age_ms: None, bytes }))
+            .map(|_| TopicPlan::draw(random, Kept { bytes, ..Kept::default() }))
             .collect();
         let producers = (0..1 + random.below(3)).map(|_| ProducerPlan::draw(length, random));
         let producers = producers.collect();
@@ -559,6 +565,8 @@ impl Plan {
             lanes_per_shard,
             directories: 1,
             segment_bytes,
+            retention_every: SECOND >> (seed % 3 * 2),
+            is_month: false,
             gather_bytes: limits::GATHER_BYTES_DEFAULT,
             memory_bytes: 16 << 20,
             frame_bytes: limits::FRAME_BYTES_DEFAULT,
@@ -594,7 +602,7 @@ impl TopicPlan {
             1 => (None, Some(20_000 + random.below(200_000))),
             _ => (None, None),
         };
-        Self::draw(random, Kept { age_ms, bytes })
+        Self::draw(random, Kept { age_ms, bytes, ..Kept::default() })
     }
 }
 

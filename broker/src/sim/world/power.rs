@@ -24,7 +24,6 @@ impl World {
     /// All shards have stopped.
     pub(super) fn process_stopped(&mut self, broker: usize) {
         self.line(|| format!("broker {broker} has stopped"));
-        self.note_expired(broker);
         self.end_process(broker);
         self.ending.on_stopped(broker);
         if !self.ending.is_stopping() {
@@ -61,7 +60,7 @@ impl World {
         machine.disk.abandon(&carried_out);
         let keeps = self.random.chance(1, 2);
         self.end_streams_of(broker, keeps);
-        if self.is_damaged {
+        if self.checks.disks.is_damaged {
             let image = self.machines[broker].disk.crash(|_| true);
             self.void_lost_entries(&image);
         }
@@ -101,8 +100,7 @@ impl World {
         });
         let decays = self.plan.theme == Theme::Decay;
         let has_bad = decays && self.spoil_under_head(broker, &mut image, &lost_sectors);
-        let may_be_missing = self.machines[broker].trouble.has_rotted || self.is_damaged;
-        let checked = self.checks.on_power_cut(broker, may_be_missing, image.contents());
+        let checked = self.checks.on_power_cut(broker, image.contents());
         self.check(checked);
         if is_damaging {
             self.damage(&mut image);

@@ -57,6 +57,14 @@ impl World {
         self.trace.line(self.now, || format!("{broker}.{shard} <- {}", brief(&event)));
         sim.shard.step(now, event, &mut sim.memory, &mut sim.effects);
         let checked = self.checks.memory.on_step(&sim.memory, budget);
+        // The cleaner acts on this knowledge, whether or not any message tells of it.
+        let Checks { commits, disks, .. } = &mut self.checks;
+        let checked = checked.and_then(|()| {
+            sim.shard
+                .committed_ends()
+                .filter(|_| !disks.is_damaged)
+                .try_for_each(|(lane, end)| commits.claim(lane.0, end.0, disks, "a log"))
+        });
         let mut effects = std::mem::take(&mut sim.effects);
         self.check(checked);
         let list = std::mem::take(&mut effects.list);
@@ -77,16 +85,10 @@ impl World {
     /// A shard has a new view of the metadata.
     fn on_view(&mut self, broker: usize, shard: usize) {
         let Some(sim) = self.machines[broker].shard(shard) else { return };
-        let is_moving =
-            sim.shard.view().state().lanes().iter().any(|lane| lane.previous_replicas.is_some());
-        if is_moving && self.checks.expired.is_possible {
-            (0..self.machines.len()).for_each(|broker| self.note_expired(broker));
-        }
-        let Some(sim) = self.machines[broker].shard(shard) else { return };
         let state = sim.shard.view().state();
-        let Checks { metadata, commits, disks, expired, .. } = &mut self.checks;
+        let Checks { metadata, commits, disks, .. } = &mut self.checks;
         let checked = metadata.on_view(broker, state);
-        let checked = checked.and_then(|()| commits.on_view(state, disks, expired));
+        let checked = checked.and_then(|()| commits.on_view(state, disks));
         self.check(checked);
     }
 
@@ -157,6 +159,9 @@ impl World {
     }
 
     fn disk_order(&mut self, broker: usize, shard: usize, op: OpId, order: DiskOrder) {
+        if self.plan.is_month {
+            self.count_write(broker, shard, &order);
+        }
         let fault = self.draw_fault(broker, shard, &order);
         let at = self.now + self.disk_delay(broker, &order);
         let machine = &mut self.machines[broker];
@@ -204,7 +209,8 @@ impl World {
         for (inode, position, content) in disk.covered_by(shard, op) {
             let Content::Bytes(bytes) = content else { continue };
             // A misdirected write may lie there.
-            let before = if self.is_damaged { &[] } else { disk.files().durable(inode) };
+            let before =
+                if self.checks.disks.is_damaged { &[] } else { disk.files().durable(inode) };
             let before = before.get(position as usize..).unwrap_or_default();
             checked = checked.and_then(|()| self.checks.on_durable_write(broker, before, bytes));
         }

@@ -31,7 +31,7 @@ impl World {
                 replicas: 0,
                 retention_ms: self.plan.topics[created].kept.age_ms,
                 retention_bytes: self.plan.topics[created].kept.bytes,
-                cleanup: Default::default(),
+                cleanup: self.plan.topics[created].kept.cleanup,
             };
             AdminRequest::CreateTopic { name: topic_name(created), settings }
         } else {
@@ -174,7 +174,14 @@ impl World {
         write_value(id, bytes, &mut value);
         let mut record = Record::to(&name).value(&value).level(level);
         record.partition = partition;
-        record.key = id.sequence.is_multiple_of(2).then_some(&key);
+        let is_compacted =
+            self.plan.topics.get(topic).is_some_and(|it| it.kept.cleanup.policy.compacts());
+        record.key = (is_compacted || id.sequence.is_multiple_of(2)).then_some(&key);
+        // A tombstone has its identity in a header.
+        let identity = [corelog::Header { name: "id", value: Some(&value) }];
+        if is_compacted && bytes.is_multiple_of(3) {
+            (record.value, record.headers) = (None, &identity);
+        }
         self.tally.one("records sent");
         let refused = self.with_client(client, |engine, now, effects| {
             engine.produce(now, &record, id, effects).err()
