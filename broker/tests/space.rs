@@ -147,7 +147,7 @@ impl Site {
     }
 
     fn crash_and_restart(&mut self) {
-        self.cluster.kill_all();
+        (0..self.count).for_each(|at| self.cluster.kill(at));
         (0..self.count).for_each(|at| self.cluster.restart(at).expect("started"));
     }
 

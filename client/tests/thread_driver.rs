@@ -6,7 +6,6 @@ mod peer;
 use corelog::{Client, Durability, Error, Offset, Position, Record};
 use futures_lite::future::block_on;
 use peer::Peer;
-use std::future::Future;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use corelog_protocol::checksum::seal_body;
-use corelog_protocol::entry::{Entries, EntryKind};
+use corelog_protocol::entry::{Entries, EntryHeader, EntryKind};
 pub use corelog_protocol::ids::PartitionId;
 use corelog_protocol::ids::{ClusterId, Incarnation, LaneId, Lsn, Offset, Position};
 
@@ -439,10 +439,15 @@ impl Rig {
         let all = self.memory.take_pieces(pieces);
         assert_eq!(bytes as usize, all.len());
         let mut found = Vec::new();
-        for entry in Entries::new(&all) {
-            let (header, body) = entry.expect("only intact entries are served");
+        // Not `Entries`: the log serves an entry whose padding is damaged, since no checksum covers that.
+        let mut rest = all.as_slice();
+        while !rest.is_empty() {
+            let header = EntryHeader::decode(rest).expect("only intact entries are served");
             assert_eq!(header.partition, partition);
+            let body = &rest[64..64 + header.body_len as usize];
+            header.check_body(body).expect("only intact bodies are served");
             found.push((header.base_offset.0, body.to_vec()));
+            rest = &rest[header.entry_bytes()..];
         }
         Ok(found)
     }

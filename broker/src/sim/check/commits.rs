@@ -281,7 +281,9 @@ mod tests {
         epoch: u64,
         lsn: u64,
     ) -> Checked {
-        for (header, id) in disks.on_durable_write(broker, &[], &entry(epoch, lsn))? {
+        for (header, id) in
+            disks.on_durable_write(broker, &[], &entry(epoch, lsn), &commits.expired)?
+        {
             commits.on_durable(broker, &header, id, disks)?;
         }
         Ok(())
@@ -320,18 +322,16 @@ mod tests {
         both.resize(4096, 0);
         both.extend_from_slice(&new);
         both.resize(8192, 0);
-        disks.on_durable_write(0, &[], &old).unwrap();
-        disks.on_power_cut(0, false, [&both[..]].into_iter()).unwrap();
+        disks.on_durable_write(0, &[], &old, &Expired::default()).unwrap();
+        disks.on_power_cut(0, &Expired::default(), [&both[..]].into_iter()).unwrap();
         assert_eq!(epoch(&disks, 0), Some(4));
         // Entries that were durable before the power cut are not new, whatever their epoch.
-        disks.on_durable_write(1, &[], &new).unwrap();
-        disks.on_durable_write(1, &[], &old).unwrap();
-        disks.on_power_cut(1, false, [&both[..]].into_iter()).unwrap();
+        disks.on_durable_write(1, &[], &new, &Expired::default()).unwrap();
+        disks.on_durable_write(1, &[], &old, &Expired::default()).unwrap();
+        disks.on_power_cut(1, &Expired::default(), [&both[..]].into_iter()).unwrap();
         assert_eq!(epoch(&disks, 1), Some(3));
-        disks.on_power_cut(1, true, [&new[..]].into_iter()).unwrap();
+        disks.on_power_cut(1, &Expired::default(), [&new[..]].into_iter()).unwrap();
         assert_eq!(epoch(&disks, 1), Some(3), "it has rotted, and what it replaced is not back");
-        disks.on_power_cut(1, false, [&new[..]].into_iter()).unwrap();
-        assert_eq!(epoch(&disks, 1), Some(4), "the other one is gone");
     }
 
     /// A commit's nonce.
@@ -344,18 +344,19 @@ mod tests {
     fn repair_in_place_is_not_new_and_must_not_change_the_entry() {
         let (mut disks, mut commits) = (Disks::new(3), Commits::new(2));
         let old = stamp(entry(1, 0), 7);
-        disks.on_durable_write(0, &[0; 4096], &old).unwrap();
+        disks.on_durable_write(0, &[0; 4096], &old, &Expired::default()).unwrap();
         for broker in 0..2 {
             write(&mut disks, &mut commits, broker, 2, 0).unwrap();
         }
         commits.claim(1, 1, &disks, "a").unwrap();
-        disks.on_durable_write(0, &old, &old).unwrap();
+        disks.on_durable_write(0, &old, &old, &Expired::default()).unwrap();
         assert_eq!(disks.written_again, 1);
         assert_eq!(disks.at(0, 1, 0).map(|id| id.epoch), Some(2), "it was truncated long ago");
-        let found = disks.on_durable_write(0, &old, &stamp(entry(3, 0), 7)).unwrap();
+        let found =
+            disks.on_durable_write(0, &old, &stamp(entry(3, 0), 7), &Expired::default()).unwrap();
         assert!(commits.on_durable(0, &found[0].0, found[0].1, &disks).is_err());
         // Another life of the file.
-        disks.on_durable_write(0, &old, &stamp(entry(1, 0), 8)).unwrap();
+        disks.on_durable_write(0, &old, &stamp(entry(1, 0), 8), &Expired::default()).unwrap();
         assert_eq!(disks.at(0, 1, 0).map(|id| id.epoch), Some(1));
     }
 

@@ -484,6 +484,7 @@ mod tests {
             committed_end: 4,
             records: offsets.iter().map(|offset| (*offset, ids[*offset as usize])).collect(),
             corrupt: corrupt.to_vec(),
+            compacted: BTreeSet::new(),
         };
         let lost = read(&[0, 3], &[(1, 3)]);
         assert_eq!((lost.next(), read(&[0], &[(1, 3)]).next()), (4, 3));

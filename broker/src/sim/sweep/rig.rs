@@ -3,7 +3,7 @@
 //! Carries out the log's orders, in the order given or in one that a seed chose, and writes down what the log
 //! says. Decides nothing for it.
 
-use corelog_protocol::entry::{Entries, EntryKind};
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::{ClusterId, Incarnation, LaneId, Lsn, Offset, PartitionId};
 
 use crate::io::disk::{DirectoryId, DiskDone, DiskError, DiskOrder, OpId};
@@ -427,13 +427,17 @@ fn check_padding(bytes: &[u8]) {
 }
 
 /// Takes the answer of a read apart, and believes nothing.
-fn entries(bytes: &[u8]) -> Checked<Vec<Seen>> {
+fn entries(mut bytes: &[u8]) -> Checked<Vec<Seen>> {
     let mut seen = Vec::new();
     if bytes.is_empty() {
         return Err("a read is ready with no bytes".into());
     }
-    for entry in Entries::new(bytes) {
-        let (header, body) = entry.map_err(|error| format!("served: {error}"))?;
+    // Not `Entries`: the log serves an entry whose padding is damaged, since no checksum covers that.
+    while !bytes.is_empty() {
+        let header = EntryHeader::decode(bytes).map_err(|error| format!("served: {error}"))?;
+        let end = ENTRY_HEADER_BYTES + header.body_len as usize;
+        let body = bytes.get(ENTRY_HEADER_BYTES..end).ok_or("served: half an entry")?;
+        header.check_body(body).map_err(|error| format!("served: {error}"))?;
         seen.push(Seen {
             lsn: header.lsn,
             epoch: header.epoch.0,
@@ -443,6 +447,7 @@ fn entries(bytes: &[u8]) -> Checked<Vec<Seen>> {
             record_count: header.offsets,
             body: body.to_vec(),
         });
+        bytes = bytes.get(header.entry_bytes()..).ok_or("served: half an entry")?;
     }
     Ok(seen)
 }

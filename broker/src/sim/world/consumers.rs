@@ -137,7 +137,8 @@ impl World {
         let mut seen = Vec::new();
         for record in batch.records() {
             let offset = record.offset.0;
-            let value = record.value.or_else(|| record.headers.clone().next()?.value).unwrap_or_default();
+            let value =
+                record.value.or_else(|| record.headers.clone().next()?.value).unwrap_or_default();
             let Some(id) = read_value(value, &mut scratch) else {
                 let text =
                     format!("{place:?} offset {offset}: {} bytes that nobody sent", value.len());
