@@ -1,12 +1,14 @@
 //! Command line of the model checker.
 //!
 //! - `corelog-model small | large [name]`: explores bounds exhaustively, and prints the number of states.
+//! - `corelog-model cleaning`: explores the rules of cleaning, and finds their planted errors.
 //! - `corelog-model planted`: prints the shortest counterexample for each planted error.
 //! - `corelog-model show <error>`: prints the steps of that counterexample.
 
 use std::process::ExitCode;
 use std::time::Instant;
 
+use corelog_model::cleaning::{self, Cleaning};
 use corelog_model::explorations::{Exploration, LARGE, SMALL};
 use corelog_model::planted::Planted;
 use corelog_model::search::{Counterexample, explore, shortest_counterexample};
@@ -15,13 +17,15 @@ fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let done = match args[..] {
+        [] => explore_each(&SMALL, "") && explore_cleaning(),
+        ["cleaning"] => explore_cleaning(),
         ["small"] => explore_each(&SMALL, ""),
         ["large"] => explore_each(&LARGE, ""),
         ["large", name] => explore_each(&LARGE, name),
         ["planted"] => hunt_each(),
         ["show", name] => show(name),
         _ => {
-            eprintln!("corelog-model small | large [name] | planted | show <error>");
+            eprintln!("corelog-model small | large [name] | cleaning | planted | show <error>");
             false
         }
     };
@@ -49,6 +53,19 @@ fn explore_each(explorations: &[Exploration], wanted: &str) -> bool {
         }
     }
     true
+}
+
+fn explore_cleaning() -> bool {
+    let planted =
+        cleaning::Error::ALL.map(|error| Cleaning { planted: Some(error), ..Cleaning::SMALL });
+    Cleaning::LARGE.into_iter().chain(planted).all(|bounds| {
+        let found = bounds.explore();
+        match &found {
+            Ok(states) => println!("{bounds:?}: {states} states, no counterexample"),
+            Err((property, steps)) => println!("{bounds:?} breaks \"{property}\": {steps:?}"),
+        }
+        found.is_err() == bounds.planted.is_some()
+    })
 }
 
 fn hunt_each() -> bool {

@@ -382,6 +382,9 @@ impl Log {
         let has_room = self.writer.has_room(&self.common.config);
         if self.refused.take_retry(&self.common, &self.segments, has_room) {
             self.common.events.push_back(LogEvent::Room);
+            if self.upkeep.retention.has_wanted() {
+                self.upkeep.tick_before(io.now.monotonic);
+            }
         }
         self.advance_stop(io);
     }

@@ -77,6 +77,10 @@ impl Retainer {
         (is_ready && !self.wanted.is_empty()).then(|| starts.collect())
     }
 
+    pub fn has_wanted(&self) -> bool {
+        !self.wanted.is_empty()
+    }
+
     /// Drops the wanted log starts: they are appended, or this replica does not lead.
     pub fn clear_wanted(&mut self) {
         self.wanted.clear();

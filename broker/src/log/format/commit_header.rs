@@ -96,7 +96,7 @@ mod tests {
             position: 8192,
             length: 200,
             entry_count: 3,
-            lsn_count: 1,
+            lsn_count: 2,
             first_lsn: Lsn(41),
             durable_end: Lsn(40),
             entries_digest: 0xdead_beef,

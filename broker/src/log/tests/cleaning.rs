@@ -186,7 +186,11 @@ fn truncated_entries_stay_void_when_the_segment_that_voided_them_is_rewritten() 
     rig.commit_each(P, 0..30, 3_000);
     trim(&mut rig, 30);
     let (before, end) = (rig.read_all(Q, 0), rig.log.next_lsn().0);
-    let mut rig = started_at(rig.shut_down(), resume(end, 2, None)).committed();
+    // The footer of the first segment knows of the truncation, too.
+    let mut disk = rig.shut_down();
+    let first = disk.segments()[0].to_owned();
+    disk.flip(&first, (64 << 10) - 1);
+    let mut rig = started_at(disk, resume(end, 2, None)).committed();
     assert!(rig.read_all(Q, 0) == before);
 }
 

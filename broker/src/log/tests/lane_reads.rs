@@ -1,5 +1,6 @@
 //! Reads of all the lane's entries, for a follower.
 
+use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{Epoch, Lsn, Offset};
 
 use super::replica::{
@@ -94,7 +95,8 @@ fn expired_entries_are_dropped_on_leader_and_follower() {
         assert_eq!(rig.log.epoch_history(), [(Epoch(1), Lsn(0))]);
         let (found, answer) = rig.all_copies(first);
         assert_eq!(answer, LaneRead::AtEnd);
-        assert_eq!(found.len() as u64, rig.log.next_lsn().0 - first.0);
+        let last = EntryHeader::decode(&found.last().unwrap().1).unwrap();
+        assert_eq!(last.next_lsn(), rig.log.next_lsn());
     }
     let has = follower.log.readable_end();
     let mut follower = dormant(follower.shut_down());

@@ -4,7 +4,7 @@ use corelog_protocol::ids::{Epoch, Lsn, Offset, Position};
 
 use super::rig::{Disk, P, Rig, body, config};
 use crate::log::format::commit_header::CommitHeader;
-use crate::log::{AppendError, CopyError, LogConfig, LogEvent, RecoveryReport, Resume};
+use crate::log::{AppendError, CopyError, LogConfig, LogEvent, RecoveryReport, Resume, Retention};
 use crate::planted::{self, Bug};
 
 pub fn replica() -> LogConfig {
@@ -313,7 +313,6 @@ fn truncation_is_atomic_across_a_crash() {
     assert!(untouched > 5 && truncated > 5, "{untouched}, {truncated}");
 }
 
-/// The data of a deleted partition expires on all replicas at once.
 #[test]
 fn follower_drops_segments_only_after_its_leader_moves_the_log_start() {
     let mut leader = leader(1);
@@ -323,12 +322,16 @@ fn follower_drops_segments_only_after_its_leader_moves_the_log_start() {
     let (end, segments) = (rig.log.next_lsn(), rig.disk.segments().len());
     for log in [&mut rig, &mut leader] {
         log.log.set_committed(end);
-        log.log.delete_partition(P);
+        log.log.open_partition(P, Retention { age_ms: Some(1), bytes: None });
     }
     rig.pass_times(5, 10_000);
     assert_eq!((rig.log.next_lsn(), rig.disk.segments().len()), (end, segments));
     leader.pass_times(5, 10_000);
-    assert_eq!(leader.log.next_lsn(), end.next(), "it says so once, and waits for a quorum");
+    assert_eq!(
+        leader.log.next_lsn(),
+        end.advance(2),
+        "a log start and a lane checkpoint wait for a quorum"
+    );
     // The follower's segments end elsewhere than the leader's. One may have to wait for the next log start.
     for _ in 0..4 {
         follow(&mut rig, &mut leader, 1 << 16);

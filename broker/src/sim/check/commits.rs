@@ -171,7 +171,7 @@ impl Commits {
 
     fn on_committed(&mut self, lane: u32, lsn: u64, id: Id, disks: &Disks) -> Checked {
         let Some(known) = disks.known(lane, id.epoch, lsn) else { return Ok(()) };
-        self.expired.on_committed(known.header.partition, &known.content);
+        self.expired.on_committed(&known.header, &known.content);
         if known.header.kind == EntryKind::Batch {
             let next = self.offsets.entry(known.header.partition.0).or_default();
             let base = known.header.base_offset.0;
@@ -256,14 +256,14 @@ mod tests {
         let body =
             [&crc32c::crc32c(&lsn.to_le_bytes()).to_be_bytes()[..], &lsn.to_le_bytes()].concat();
         let header = EntryHeader {
-            kind: EntryKind::EpochStart,
+            kind: EntryKind::Batch,
             body_len: body.len() as u32,
-            offsets: 0,
+            offsets: 1,
             partition: PartitionId(0),
             body_crc: u32::from_be_bytes(body[..4].try_into().unwrap()),
             lsn: Lsn(lsn),
             epoch: Epoch(epoch),
-            base_offset: Offset(0),
+            base_offset: Offset(lsn),
             append_time: 0,
             lane: LaneId(1),
         };

@@ -263,7 +263,7 @@ impl Disks {
         self.gaps_looked += 1;
         for lsn in gap.lsn.0..gap.next_lsn().0 {
             let header = self.known(gap.lane.0, gap.epoch.0, lsn).map(|known| known.header);
-            if !self.is_damaged && !header.is_some_and(|header| expired.may_be_gone(&header)) {
+            if !self.is_damaged && !header.is_some_and(|header| expired.may_be_gap(&header)) {
                 return Err(Violation::new(
                     "I1",
                     format!("{gap:?} stands for LSN {lsn}: {header:?}"),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use corelog_protocol::batch::BatchView;
 use corelog_protocol::entry::{EntryHeader, EntryKind};
-use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
 
 use crate::controller::State;
 use crate::log::format::log_start;
@@ -13,6 +13,8 @@ use crate::log::format::log_start;
 #[derive(Debug, Default)]
 pub struct Expired {
     starts: BTreeMap<PartitionId, Offset>,
+    /// LSN of the latest committed lane checkpoint.
+    checkpoints: BTreeMap<LaneId, Lsn>,
     /// Committed records with a key, by partition and offset.
     records: BTreeMap<(PartitionId, u64), Keyed>,
     /// Offset of the latest committed record of each key.
@@ -73,7 +75,11 @@ impl Expired {
         &self.state
     }
 
-    pub fn on_committed(&mut self, partition: PartitionId, content: &Content) {
+    pub fn on_committed(&mut self, header: &EntryHeader, content: &Content) {
+        let partition = header.partition;
+        if header.kind == EntryKind::LaneCheckpoint {
+            self.checkpoints.insert(header.lane, header.lsn);
+        }
         for (partition, start) in &content.starts {
             let known = self.starts.entry(*partition).or_default();
             *known = (*start).max(*known);
@@ -94,6 +100,11 @@ impl Expired {
     pub fn may_be_compacted(&self, partition: PartitionId, offset: u64) -> bool {
         let record = self.records.get(&(partition, offset));
         record.is_some_and(|it| it.value.is_none() || self.latest[&(partition, it.key)] > offset)
+    }
+
+    /// Whether a gap may stand for this entry: a later lane checkpoint must have its effect on the state.
+    pub fn may_be_gap(&self, header: &EntryHeader) -> bool {
+        self.may_be_gone(header) && self.checkpoints.get(&header.lane) > Some(&header.lsn)
     }
 
     /// Whether no consumer needs this entry any more.

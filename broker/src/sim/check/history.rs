@@ -374,7 +374,9 @@ impl History {
     fn check_dense(&self, place: PartitionRef, read: &ReadBack) -> Checked {
         let corrupt: u64 = read.corrupt.iter().map(|(first, end)| end - first).sum();
         let expected = read.committed_end - read.log_start;
-        if (read.records.len() + read.compacted.len()) as u64 + corrupt < expected {
+        if (read.records.len() + read.compacted.range(read.log_start..).count()) as u64 + corrupt
+            < expected
+        {
             let text = format!(
                 "{place:?} has {} records in {}..{}",
                 read.records.len(),
@@ -417,6 +419,7 @@ impl History {
         let kept = kept + damaged;
         let by_size = bytes.is_some_and(|bytes| kept >= bytes);
         let gone = acked.range(..read.log_start).chain(seen.range(..read.log_start));
+        let gone = gone.filter(|(offset, _)| !read.compacted.contains(offset));
         let youngest = gone.map(|(_, id)| self.sent_of(*id).wall_ms).max();
         let by_age = age_ms
             .is_some_and(|age| youngest.is_none_or(|youngest| wall_ms - youngest >= age as i64));

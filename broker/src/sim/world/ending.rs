@@ -406,8 +406,8 @@ impl World {
             let expired = &self.checks.commits.expired;
             for (place, read) in reads.values_mut() {
                 let Some(id) = compacted_partition(expired, *place) else { continue };
-                let missing = (read.log_start..read.committed_end)
-                    .filter(|offset| !read.records.contains_key(offset));
+                let missing =
+                    (0..read.committed_end).filter(|offset| !read.records.contains_key(offset));
                 read.compacted =
                     missing.filter(|offset| expired.may_be_compacted(id, *offset)).collect();
             }
