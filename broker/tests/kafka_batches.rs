@@ -167,7 +167,8 @@ fn kafka_decoder_reads_compacted_batches_also_without_records() {
             let mut compacted = [stamp, &body].concat();
             compacted[8..12].copy_from_slice(&(body.len() as u32 + 5).to_be_bytes());
             let mut expected = decode(batch).records;
-            expected.retain(|record| keep(record.offset));
+            let base_offset = expected[0].offset;
+            expected.retain(|record| keep(record.offset - base_offset));
             assert_eq!(decode(&compacted).records, expected);
         }
     }

@@ -278,7 +278,7 @@ fn batch_of_level_none_uses_no_sequence_number() {
     scene.send("t", Some(0), "r1", Unanswered, 1).unwrap();
     scene.send("t", Some(0), "r2", LeaderDurable, 2).unwrap();
     let requests = scene.requests();
-    assert_eq!(sequences(&requests), [(0, 0), (0, 1)]);
+    assert_eq!(sequences(&requests), [(u16::MAX, u32::MAX), (0, 1)]);
 }
 
 #[test]

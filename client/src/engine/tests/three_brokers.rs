@@ -292,11 +292,11 @@ impl ThreeBrokers {
     fn append(&mut self, request: &ClientRequest) {
         let header = *BatchView::parse(&request.payload).unwrap().header();
         let id = header.producer_id.0;
+        let has_id = header.producer_id != corelog_protocol::ids::ProducerId::NONE;
         let sequence = (id, header.producer_epoch, header.base_sequence);
         let former = request.produce().former.map(|former| (id, former.epoch, former.sequence));
         let known = self.log.iter().find(|it| {
-            header.producer_id != corelog_protocol::ids::ProducerId::NONE
-                && (it.sequence == sequence || former.is_some_and(|at| it.sequence == at))
+            has_id && (it.sequence == sequence || former.is_some_and(|at| it.sequence == at))
         });
         let base = match known {
             Some(known) => {
@@ -305,20 +305,15 @@ impl ThreeBrokers {
                 known.base
             }
             None => {
-                let last = self.log.iter().rev().find(|appended| appended.sequence.0 == id);
+                let last = self.log.iter().rev().find(|it| has_id && it.sequence.0 == id);
                 let next = last.map_or(0, |last| last.sequence.2 + last.values.len() as u32);
                 let epoch = last.map_or(0, |last| last.sequence.1);
                 let is_first = sequence.1 > epoch && sequence.2 == 0;
-                if header.producer_id != corelog_protocol::ids::ProducerId::NONE
-                    && sequence.1 < epoch
-                {
+                if has_id && sequence.1 < epoch {
                     self.scene.refuse(request, ErrorCode::ProducerFenced, 0);
                     return;
                 }
-                if header.producer_id != corelog_protocol::ids::ProducerId::NONE
-                    && !is_first
-                    && (sequence.1, sequence.2) != (epoch, next)
-                {
+                if has_id && !is_first && (sequence.1, sequence.2) != (epoch, next) {
                     self.scene.refuse(request, ErrorCode::OutOfOrder, 0);
                     return;
                 }
