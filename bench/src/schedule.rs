@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_spike_multiplies_the_rate_unless_it_comes_after_the_end() {
+    fn a_spike_multiplies_the_rate_and_is_left_out_after_the_end() {
         let plan = Plan::Spike { per_second: 50.0, times: 20.0, at_seconds: 3.0, for_seconds: 2.0 };
         assert_eq!(rates(&plan, 10.0), [50, 50, 50, 1000, 1000, 50, 50, 50, 50, 50]);
         assert_eq!(rates(&plan, 1.0), [50]);

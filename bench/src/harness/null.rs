@@ -1,7 +1,6 @@
 //! Measures the harness against a server that only echoes: how many messages it can send and verify, and how much time
 //! it adds to a single one.
 
-use std::io::Read;
 use std::net::SocketAddr;
 use std::time::Duration;
 

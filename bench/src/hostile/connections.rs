@@ -1,6 +1,6 @@
 //! Connections that send next to nothing: idle ones, and slow ones that send a byte per second.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};

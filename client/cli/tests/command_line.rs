@@ -154,9 +154,9 @@ fn compressed_records_are_consumed_like_uncompressed_ones() {
     assert_eq!(ran.code, Some(0), "{}", ran.stderr);
     assert!(ran.stdout.starts_with("20,000 records"), "{}", ran.stdout);
     assert_eq!(host.run(&["produce", "t", "--objective", "0s"]).code, Some(2));
-    let ran = host.run(&["produce", "t", "--compression", "gzip"]);
+    let ran = host.run(&["produce", "t", "--compression", "brotli"]);
     assert_eq!(ran.code, Some(2));
-    assert!(ran.stderr.contains("expected none, lz4 or zstd"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("expected none, gzip, snappy, lz4 or zstd"), "{}", ran.stderr);
 }
 
 #[test]
@@ -308,7 +308,7 @@ fn each_failure_has_an_exit_code_and_advice() {
     host.ok(&["topic", "create", "t"], "");
     let table: [(&[&str], i32, &str); 9] = [
         (&["topic", "create", "t"], 5, "topic t exists already"),
-        (&["topic", "create", "a/b"], 1, "topic a/b: 1 to 249 of"),
+        (&["topic", "create", "a/b"], 1, "topic a/b: a topic name has 1 to 249"),
         (&["topic", "create", "u", "--partitions", "0"], 2, "0 is not in 1..=10000"),
         (&["topic", "alter", "t"], 2, "no changes given"),
         (&["topic", "alter", "nope", "--retention", "1h"], 4, "topic nope does not exist"),

@@ -139,8 +139,8 @@ fn unhealthy_reason(status: &ClusterStatusReply, restarting: Option<BrokerId>) -
 }
 
 impl Restart<'_> {
-    /// Waits until `restarting`, or any broker, may be stopped without interrupting a lane. `what` begins the error message
-    /// if that takes too long.
+    /// Waits until `restarting`, or any broker, may be stopped without interrupting a lane. `what` begins the error
+    /// message if that takes too long.
     fn wait_until_healthy(
         &mut self,
         restarting: Option<BrokerId>,
