@@ -9,7 +9,7 @@ use clap_complete::Shell;
 use corelog::{CleanupPolicy, Compression, Durability, PARTITIONS_PER_TOPIC_MAX};
 
 use crate::place::Place;
-use crate::units::{Age, Bytes, Text, header, objective, partition, span};
+use crate::units::{Age, Bytes, Text, header, objective, partition, separator, span};
 
 /// Parses a number of partitions within the limit of a topic.
 fn partitions() -> RangedI64ValueParser<u32> {
@@ -274,6 +274,8 @@ pub struct Retention {
 }
 
 /// Send the lines of stdin or a file as records.
+///
+/// To copy a topic: corelog consume a --format json | corelog produce b --format json --keep-partition
 #[derive(Args, Clone, Debug)]
 pub struct Produce {
     /// Topic to send to. It must exist.
@@ -281,8 +283,23 @@ pub struct Produce {
     /// Read the lines from this file instead of stdin.
     #[arg(long, value_name = "PATH")]
     pub file: Option<PathBuf>,
+    /// Input format. With json, keys, values, headers and timestamps are those of the input.
+    #[arg(long, value_enum, default_value_t = Format::Plain)]
+    pub format: Format,
+    /// Text that ends a line, instead of a line feed. Escapes: \t, \n, \r, \0, \xFF.
+    #[arg(long, value_name = "TEXT", value_parser = separator, allow_hyphen_values = true)]
+    pub delimiter: Option<Text>,
+    /// Send a key or value that equals this text as null. It may be empty.
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    pub null_value: Option<Text>,
+    /// Send each record to the partition that the input names, with --format json.
+    #[arg(long, conflicts_with = "partition")]
+    pub keep_partition: bool,
+    /// Key of every record.
+    #[arg(long, value_name = "TEXT", conflicts_with = "key_separator")]
+    pub key: Option<Text>,
     /// Split each line at the first occurrence of this text into key and value. "\t" is a tab.
-    #[arg(long, value_name = "TEXT")]
+    #[arg(long, value_name = "TEXT", value_parser = separator)]
     pub key_separator: Option<Text>,
     /// Add this header to every record. Can be repeated.
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = header)]
@@ -317,6 +334,7 @@ pub struct Consume {
     #[arg(long = "partition", value_name = "NUMBER")]
     pub partitions: Vec<u32>,
     /// Start position: beginning, end, offset:42, time:2026-01-31T12:00:00Z or time:-10m (ten minutes ago).
+    /// A time may have any offset, as in +05:30. Without one it is local time.
     #[arg(long, default_value = "beginning", value_name = "PLACE", allow_hyphen_values = true)]
     pub from: Place,
     /// Stop before this position: end (the current one), or any position as for --from.
@@ -331,9 +349,15 @@ pub struct Consume {
     /// Fetch from replicas in this rack if there are any, to save traffic between racks. Default: fetch from leaders.
     #[arg(long, value_name = "NAME")]
     pub rack: Option<String>,
-    /// Output format: plain prints one value per line, json one object per line. --json implies json.
+    /// Output format. --json implies json.
     #[arg(long, value_enum, default_value_t = Format::Plain)]
     pub format: Format,
+    /// Text to print after each record, instead of a line feed. It may be empty. Escapes: \t, \n, \r, \0, \xFF.
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    pub delimiter: Option<Text>,
+    /// Text to print for a key or value that is null. Default: nothing, as for an empty one.
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    pub null_value: Option<Text>,
     /// Fields to print before the value, separated by tabs, with --format plain.
     #[arg(long, value_delimiter = ',', value_name = "FIELDS")]
     pub with: Vec<Field>,
@@ -341,8 +365,12 @@ pub struct Consume {
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Format {
+    /// One value per line.
     Plain,
+    /// One object per line, with all fields of a record. Loses nothing.
     Json,
+    /// Exact bytes: the whole input is one record, and values are printed with nothing between them.
+    Raw,
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]

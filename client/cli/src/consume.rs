@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use corelog::{Client, Consumer, ConsumerConfig, Error, Position};
 
-use crate::arguments::{Consume, Format};
+use crate::arguments::Consume;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::Output;
@@ -30,8 +30,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume) -> Result<
     let config = ConsumerConfig { rack: command.rack.clone(), ..ConsumerConfig::default() };
     let mut consumer = client.consumer_with(config);
     read(&mut consumer, command, spans.open());
-    let is_json = output.json || command.format == Format::Json;
-    let printer = Printer::new(is_json, &command.with);
+    let printer = Printer::new(output.json, command);
     let is_watched = output.is_terminal() || command.follow;
     let mut left = command.count.unwrap_or(u64::MAX);
     let mut last_batch_at = Instant::now();

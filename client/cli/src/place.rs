@@ -4,6 +4,9 @@ use std::str::FromStr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use corelog::{Offset, Position};
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
 
 use crate::units::span;
 
@@ -67,11 +70,14 @@ fn time_of(text: &str) -> Result<i64, String> {
     if let Ok(ms) = text.parse::<i64>() {
         return Ok(ms);
     }
-    let time = humantime::parse_rfc3339_weak(text).map_err(|error| {
-        format!("{error}: use 2026-01-31T12:00:00Z, -10m for ten minutes ago, or ms since 1970")
+    // Only a time with an offset is a `Timestamp`.
+    let local = |_| TimeZone::system().to_timestamp(text.parse::<DateTime>()?);
+    let time = text.parse::<Timestamp>().or_else(local).map_err(|error: jiff::Error| {
+        format!(
+            "{error}: use 2026-01-31T12:00:00+01:00, -10m for ten minutes ago, or ms since 1970"
+        )
     })?;
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    Ok(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
+    Ok(time.as_millisecond().max(0))
 }
 
 #[cfg(test)]
@@ -87,7 +93,9 @@ mod tests {
             ("offset:42", Place::Offset(42)),
             ("time:1700000000000", Place::Time(1_700_000_000_000)),
             ("time:2023-11-14T22:13:20Z", Place::Time(1_700_000_000_000)),
-            ("time:2023-11-14 22:13:20.5", Place::Time(1_700_000_000_500)),
+            ("time:2023-11-15T03:43:20+05:30", Place::Time(1_700_000_000_000)),
+            ("time:2023-11-14t14:13:20-08:00", Place::Time(1_700_000_000_000)),
+            ("time:2023-11-14 22:13:20.5z", Place::Time(1_700_000_000_500)),
         ] {
             assert_eq!(text.parse(), Ok(place), "{text}");
         }

@@ -2,6 +2,7 @@
 //! the command and is reported, so that the user knows where to resume.
 
 mod input;
+mod json;
 mod results;
 
 use std::io::{self, IsTerminal};
@@ -13,12 +14,13 @@ use corelog::{Builder, Error, Header, ObjectiveState, Record};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
-use crate::arguments::Produce;
+use crate::arguments::{Format, Produce};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{Column, Output};
 use crate::units::count;
 use input::{Input, split};
+use json::JsonRecord;
 use results::{Place, SendResults, State};
 
 pub fn run(context: &Context, output: &mut Output, command: &Produce) -> Result<(), Failure> {
@@ -98,12 +100,29 @@ fn send_lines(
         if !input.read_line(&mut line, number)? {
             break;
         }
-        let (key, value) = split(&line, command.key_separator.as_ref(), number)?;
-        let mut record = Record::to(&command.topic).value(value).headers(&headers);
-        record = record.level(command.durability);
-        record.key = key;
+        let mut record = Record::to(&command.topic).headers(&headers).level(command.durability);
         record.partition = command.partition;
-        if !results.begin(input.bytes_read) {
+        let (parsed, all_headers): (JsonRecord, Vec<Header<'_>>);
+        if command.format == Format::Json {
+            if line.trim_ascii().is_empty() {
+                continue;
+            }
+            parsed = JsonRecord::parse(&line, number, command.keep_partition)?;
+            let own =
+                parsed.headers.iter().map(|(name, value)| Header { name, value: value.as_deref() });
+            all_headers = own.chain(headers.iter().copied()).collect();
+            record.headers = &all_headers;
+            (record.key, record.value) = (parsed.key.as_deref(), parsed.value.as_deref());
+            record.timestamp_ms = parsed.timestamp_ms;
+            record.partition = parsed.partition.or(command.partition);
+        } else {
+            let (key, value) = split(&line, command.key_separator.as_ref(), number)?;
+            let is_present =
+                |bytes: &&[u8]| command.null_value.as_ref().is_none_or(|null| null.0 != *bytes);
+            record.key = key.filter(is_present).or(command.key.as_ref().map(|key| &key.0[..]));
+            record.value = Some(value).filter(is_present);
+        }
+        if !results.begin(number, input.bytes_read) {
             break;
         }
         if let Err(error) = send(&record, number) {
@@ -132,7 +151,7 @@ fn not_stored(
         count(state.failed),
         count(state.done()),
         failure.what,
-        state.sent
+        state.last_line
     );
     failure
 }

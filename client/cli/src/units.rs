@@ -17,7 +17,7 @@ pub struct Bytes {
     pub bytes: u64,
 }
 
-/// Text in which `\t` stands for a tab and `\\` for a backslash. Never empty.
+/// Bytes given as text, with the escapes `\t`, `\n`, `\r`, `\0`, `\xFF` and `\\`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Text(pub Vec<u8>);
 
@@ -68,13 +68,27 @@ impl FromStr for Text {
                 b'\\' => match rest.next() {
                     Some(b't') => b'\t',
                     Some(b'\\') => b'\\',
-                    _ => return Err(r"use \t for a tab and \\ for a backslash".into()),
+                    Some(b'n') => b'\n',
+                    Some(b'r') => b'\r',
+                    Some(b'0') => 0,
+                    Some(b'x') => {
+                        let mut digit = || char::from(rest.next()?).to_digit(16);
+                        let (high, low) =
+                            digit().zip(digit()).ok_or(r"\x needs two hexadecimal digits")?;
+                        (high * 16 + low) as u8
+                    }
+                    _ => return Err(r"use \t, \n, \r, \0, \xFF, or \\ for a backslash".into()),
                 },
                 byte => byte,
             });
         }
-        if bytes.is_empty() { Err("the text is empty".into()) } else { Ok(Self(bytes)) }
+        Ok(Self(bytes))
     }
+}
+
+/// Parses a [`Text`] at which input is split, so that it cannot be empty.
+pub fn separator(text: &str) -> Result<Text, String> {
+    if text.is_empty() { Err("the text is empty".into()) } else { text.parse() }
 }
 
 /// Parses a duration that is not zero.
@@ -154,8 +168,10 @@ mod tests {
         assert!("many".parse::<Bytes>().is_err());
         assert_eq!(r"\t".parse(), Ok(Text(b"\t".to_vec())));
         assert_eq!(r"\\:".parse(), Ok(Text(b"\\:".to_vec())));
-        assert!(r"\n".parse::<Text>().is_err());
-        assert!("".parse::<Text>().is_err());
+        assert_eq!(r"\r\n\0\xfE".parse(), Ok(Text(b"\r\n\0\xfe".to_vec())));
+        assert!(r"\xf".parse::<Text>().is_err());
+        assert!(r"\q".parse::<Text>().is_err());
+        assert!(separator("").is_err());
         assert_eq!(header("a=b=c"), Ok(("a".into(), "b=c".into())));
         assert!(header("a").is_err());
     }

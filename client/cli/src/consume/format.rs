@@ -7,18 +7,28 @@ use base64::prelude::BASE64_STANDARD;
 use corelog::{FetchedBatch, FetchedRecord};
 use serde_json::{Map, Value, json};
 
-use crate::arguments::Field;
+use crate::arguments::{Consume, Field, Format};
 use crate::failure::Failure;
 use crate::output::Output;
 
 pub struct Printer<'a> {
     is_json: bool,
     with: &'a [Field],
+    delimiter: &'a [u8],
+    /// Stands for a null key or value.
+    null: &'a [u8],
 }
 
 impl<'a> Printer<'a> {
-    pub fn new(is_json: bool, with: &'a [Field]) -> Self {
-        Self { is_json, with }
+    pub fn new(is_json: bool, command: &'a Consume) -> Self {
+        let is_json = is_json || command.format == Format::Json;
+        let delimiter: &[u8] = match &command.delimiter {
+            Some(text) => &text.0,
+            None if command.format == Format::Raw && !is_json => b"",
+            None => b"\n",
+        };
+        let null = command.null_value.as_ref().map_or(&[][..], |text| &text.0);
+        Self { is_json, with: &command.with, delimiter, null }
     }
 
     pub fn print(
@@ -28,7 +38,8 @@ impl<'a> Printer<'a> {
         record: &FetchedRecord<'_>,
     ) -> Result<(), Failure> {
         if self.is_json {
-            return output.json(&object(batch, record));
+            output.bytes(object(batch, record).to_string().as_bytes())?;
+            return output.bytes(self.delimiter);
         }
         let mut line = Vec::new();
         for field in self.with {
@@ -36,20 +47,20 @@ impl<'a> Printer<'a> {
                 Field::Partition => line.extend(batch.partition.to_string().bytes()),
                 Field::Offset => line.extend(record.offset.0.to_string().bytes()),
                 Field::Timestamp => line.extend(time(record.timestamp_ms).bytes()),
-                Field::Key => line.extend(record.key.unwrap_or_default()),
+                Field::Key => line.extend(record.key.unwrap_or(self.null)),
                 Field::Headers => {
                     for (at, header) in record.headers.enumerate() {
                         line.extend((at > 0).then_some(b','));
                         line.extend(header.name.bytes());
                         line.push(b'=');
-                        line.extend(header.value.unwrap_or_default());
+                        line.extend(header.value.unwrap_or(self.null));
                     }
                 }
             }
             line.push(b'\t');
         }
-        line.extend(record.value.unwrap_or_default());
-        line.push(b'\n');
+        line.extend(record.value.unwrap_or(self.null));
+        line.extend(self.delimiter);
         output.bytes(&line)
     }
 }

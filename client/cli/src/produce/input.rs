@@ -3,17 +3,23 @@
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read};
 
-use crate::arguments::Produce;
+use crate::arguments::{Format, Produce};
 use crate::failure::{Exit, Failure};
 use crate::units::Text;
 
 /// Maximum bytes of a line: the hard limit of a frame, so a longer line cannot be a record.
 const LINE_BYTES_MAX: u64 = 16 << 20;
 
+/// JSON takes up to six bytes for one: `\u0000`.
+const JSON_LINE_BYTES_MAX: u64 = 6 * LINE_BYTES_MAX;
+
 /// Lines of stdin or of a file.
 pub struct Input {
     name: String,
     reader: Box<dyn BufRead + Send>,
+    /// End of a line. Empty: the whole input is one line.
+    delimiter: Vec<u8>,
+    line_bytes_max: u64,
     pub bytes: Option<u64>,
     pub bytes_read: u64,
     /// The user types the lines.
@@ -22,6 +28,14 @@ pub struct Input {
 
 impl Input {
     pub fn open(command: &Produce) -> Result<Self, Failure> {
+        check_options(command)?;
+        let delimiter = match &command.delimiter {
+            Some(Text(delimiter)) => delimiter.clone(),
+            None if command.format == Format::Raw => Vec::new(),
+            None => vec![b'\n'],
+        };
+        let line_bytes_max =
+            if command.format == Format::Json { JSON_LINE_BYTES_MAX } else { LINE_BYTES_MAX };
         let Some(path) = &command.file else {
             let is_interactive = io::stdin().is_terminal();
             if is_interactive && io::stderr().is_terminal() {
@@ -31,6 +45,8 @@ impl Input {
             return Ok(Self {
                 name: "stdin".into(),
                 reader,
+                delimiter,
+                line_bytes_max,
                 bytes: None,
                 bytes_read: 0,
                 is_interactive,
@@ -45,27 +61,67 @@ impl Input {
             .filter(|metadata| metadata.is_file())
             .map(|metadata| metadata.len());
         let reader = Box::new(BufReader::with_capacity(64 << 10, file));
-        Ok(Self { name, reader, bytes, bytes_read: 0, is_interactive: false })
+        Ok(Self {
+            name,
+            reader,
+            delimiter,
+            line_bytes_max,
+            bytes,
+            bytes_read: 0,
+            is_interactive: false,
+        })
     }
 
-    /// Reads the next line, without its line feed. Returns false at the end.
+    /// Reads the next line, without its delimiter. Returns false at the end.
     pub fn read_line(&mut self, line: &mut Vec<u8>, number: u64) -> Result<bool, Failure> {
         line.clear();
-        let mut bounded = (&mut self.reader).take(LINE_BYTES_MAX + 1);
-        let read = bounded.read_until(b'\n', line).map_err(|error| {
+        let mut bounded =
+            (&mut self.reader).take(self.line_bytes_max + self.delimiter.len() as u64 + 1);
+        let read = read_until(&mut bounded, &self.delimiter, line).map_err(|error| {
             let what = format!("cannot read line {number} of {}: {error}", self.name);
             Failure::new(Exit::Input, what)
         })?;
         self.bytes_read += read as u64;
-        if line.last() == Some(&b'\n') {
-            line.pop();
-        }
-        if line.len() as u64 > LINE_BYTES_MAX {
-            let what = format!("line {number} of {} is longer than 16 MiB", self.name);
+        if line.len() as u64 > self.line_bytes_max {
+            let mib = self.line_bytes_max >> 20;
+            let what = format!("line {number} of {} is longer than {mib} MiB", self.name);
             return Err(Failure::new(Exit::Input, what).fix("a record can have at most 16 MiB"));
         }
-        Ok(read > 0)
+        // An empty file is one empty record.
+        Ok(read > 0 || self.delimiter.is_empty() && number == 1)
     }
+}
+
+/// Refuses options that the format would ignore.
+fn check_options(command: &Produce) -> Result<(), Failure> {
+    let has_text_options =
+        command.key.is_some() || command.key_separator.is_some() || command.null_value.is_some();
+    let wrong = match command.format {
+        Format::Json if has_text_options => {
+            "--key, --key-separator and --null-value do not apply to --format json"
+        }
+        Format::Plain | Format::Raw if command.keep_partition => {
+            "--keep-partition needs --format json"
+        }
+        _ => return Ok(()),
+    };
+    Err(Failure::new(Exit::Input, wrong))
+}
+
+/// Reads into the empty `line` up to the delimiter or the end. Returns the bytes read, including the delimiter.
+fn read_until(
+    reader: &mut impl BufRead,
+    delimiter: &[u8],
+    line: &mut Vec<u8>,
+) -> io::Result<usize> {
+    let Some(&last) = delimiter.last() else { return reader.read_to_end(line) };
+    while reader.read_until(last, line)? > 0 {
+        if line.ends_with(delimiter) {
+            line.truncate(line.len() - delimiter.len());
+            return Ok(line.len() + delimiter.len());
+        }
+    }
+    Ok(line.len())
 }
 
 /// Splits a line into key and value.

@@ -23,6 +23,8 @@ pub struct SendResults {
 pub struct State {
     /// Lines sent. No more are sent after the first failure.
     pub sent: u64,
+    /// Number of the last line sent. Blank lines between JSON objects have numbers too.
+    pub last_line: u64,
     pub bytes_read: u64,
     /// All lines have been read.
     pub is_read: bool,
@@ -86,7 +88,7 @@ impl SendResults {
 
     /// Registers the next line. Returns false after a failure: the line must not be sent then. Waits while too many
     /// reports are not printed yet.
-    pub fn begin(&self, bytes_read: u64) -> bool {
+    pub fn begin(&self, line: u64, bytes_read: u64) -> bool {
         let too_many = |state: &mut State| state.acks.len() >= ACKS_MAX;
         let waited = self.taken.wait_while(self.lock(), too_many);
         let mut state = waited.unwrap_or_else(PoisonError::into_inner);
@@ -95,6 +97,7 @@ impl SendResults {
         }
         state.bytes_read = bytes_read;
         state.sent += 1;
+        state.last_line = line;
         true
     }
 
@@ -152,9 +155,9 @@ mod tests {
     #[test]
     fn no_line_is_sent_after_a_failure() {
         let results = SendResults::default();
-        assert!(results.begin(10) && results.begin(20));
+        assert!(results.begin(1, 10) && results.begin(2, 20));
         results.note(2, Err(&Error::Full));
-        assert!(!results.begin(30));
+        assert!(!results.begin(3, 30));
         assert!(!results.lock().is_over(), "one record is in flight");
         results.note(1, Err(&Error::Full));
         assert!(results.lock().is_over());
