@@ -69,7 +69,7 @@ pub const SHARD_MEMORY_BYTES_MIN: usize = 8 << 20;
 
 /// Connections of one shard: in total, and from one address.
 pub const CONNECTIONS_DEFAULT: u32 = 10_000;
-pub const CONNECTIONS_PER_ADDRESS_DEFAULT: u32 = 256;
+pub const CONNECTIONS_PER_ADDRESS_DEFAULT: u32 = 4_096;
 
 /// Port for clients and other brokers.
 pub const PORT_DEFAULT: u16 = 7420;

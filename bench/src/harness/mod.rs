@@ -182,7 +182,7 @@ fn serve(config: &Path) -> Result<()> {
     let (broker, signal) = StopSignal::block().during(|| Broker::start(config));
     let broker = broker?;
     println!("the broker listens on {}.", broker.address());
-    signal.wait();
+    signal.wait(|| std::process::exit(0));
     broker.stop();
     Ok(())
 }

@@ -15,7 +15,7 @@ use crate::load::wire;
 /// The broker closes a connection whose frame takes more than 30 s. It checks once a second.
 pub const SLOW_SECONDS_MAX: u64 = 40;
 
-/// Connections of one address. The broker allows 256.
+/// Connections of one address, below the limit of the broker.
 const PER_ADDRESS: usize = 200;
 
 /// A loopback address other than 127.0.0.1, by number.

@@ -1,8 +1,8 @@
 //! `corelogd`: runs one broker as a process, until it receives SIGTERM or SIGINT. If the broker cannot start, it prints
-//! the reason on stderr in one sentence.
+//! the reason on stderr in one sentence. SIGHUP reloads the log level.
 
 use std::io::{IsTerminal, Write};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::process::exit;
 
@@ -10,6 +10,8 @@ use clap::{Parser, Subcommand};
 use corelog_broker::config::environment::PREFIX;
 use corelog_broker::config::{Config, ConfigError};
 use corelog_broker::driver::{Broker, Inspection, LocalCluster, StartError, StopSignal};
+use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::prelude::*;
 
 /// The Corelog broker.
 #[derive(Parser)]
@@ -27,7 +29,7 @@ struct Arguments {
     #[arg(long, value_name = "DIRECTORY")]
     data: Vec<PathBuf>,
     /// Address for clients and other brokers. Overrides the file.
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = resolve)]
     listen: Option<SocketAddr>,
     /// Runs a cluster of this many brokers in one process, for a first look. They use `listen` and the ports above it,
     /// and keep their data in folders of the first data directory.
@@ -43,9 +45,9 @@ struct Arguments {
     /// Prints the documented configuration with all defaults, and exits.
     #[arg(long)]
     print_config: bool,
-    /// Minimum severity of log lines: error, warn, info, debug or trace.
-    #[arg(long, default_value = "info")]
-    log_level: tracing::Level,
+    /// Minimum severity of log lines: error, warn, info, debug or trace. Overrides the file.
+    #[arg(long)]
+    log_level: Option<tracing::Level>,
 }
 
 #[derive(Subcommand)]
@@ -71,31 +73,52 @@ fn main() {
         say(corelog_broker::config::DOCUMENTED.trim_end());
         return;
     }
-    // Also shows messages of the `log` crate, which glommio uses.
-    tracing_subscriber::fmt()
-        .with_max_level(arguments.log_level)
+    // Must run before any thread is started, so that all threads inherit the blocked signals.
+    let signal = StopSignal::block();
+    let config = read_config(&arguments).unwrap_or_else(|error| refuse(&error));
+    let (filter, level) = tracing_subscriber::reload::Layer::new(level_of(&config));
+    let lines = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal())
         // A line that cannot be written is lost. Reporting that on stderr as well would end the process.
-        .log_internal_errors(false)
-        .init();
-    let config = read_config(&arguments).unwrap_or_else(|error| refuse(&error));
+        .log_internal_errors(false);
+    // Also shows messages of the `log` crate, which glommio uses.
+    tracing_subscriber::registry().with(filter).with(lines).init();
     if arguments.check_config {
         say("The configuration is valid.");
         return;
     }
-    // Must run before any thread is started, so that all threads inherit the blocked signals.
-    let signal = StopSignal::block();
+    let reload = || match read_config(&arguments) {
+        Ok(new) => {
+            // Fails only without a subscriber.
+            _ = level.reload(level_of(&new));
+            tracing::info!(log_level = new.log_level, "configuration reloaded");
+            if (Config { log_level: config.log_level.clone(), ..new }) != config {
+                tracing::warn!("settings other than `log_level` have changed: they need a restart");
+            }
+        }
+        Err(error) => tracing::error!("configuration not reloaded: {error}"),
+    };
     if let Some(count) = arguments.local_cluster {
-        return run_local_cluster(&config, count, signal);
+        return run_local_cluster(&config, count, signal, reload);
     }
-    let (broker, signal) = signal.during(|| Broker::start(config));
+    let (broker, signal) = signal.during(|| Broker::start(config.clone()));
     let broker = broker.unwrap_or_else(|error| refuse(&error));
     say(&format!("corelogd listens on {} with {} shards.", broker.address(), broker.shards()));
-    let name = signal.wait();
+    let name = signal.wait(reload);
     tracing::info!(signal = name, "stopping");
     broker.stop();
     tracing::info!("stopped");
+}
+
+fn level_of(config: &Config) -> LevelFilter {
+    config.level().map_or(LevelFilter::INFO, LevelFilter::from_level)
+}
+
+/// Resolves `HOST:PORT`. Prefers IPv4, which more clients can reach.
+fn resolve(text: &str) -> std::io::Result<SocketAddr> {
+    let first = text.to_socket_addrs()?.min_by_key(SocketAddr::is_ipv6);
+    first.ok_or_else(|| std::io::Error::other("the name has no address"))
 }
 
 /// Prints a line to stdout, and ignores a closed pipe.
@@ -103,14 +126,14 @@ fn say(line: &str) {
     _ = writeln!(std::io::stdout(), "{line}");
 }
 
-fn run_local_cluster(config: &Config, count: usize, signal: StopSignal) {
+fn run_local_cluster(config: &Config, count: usize, signal: StopSignal, reload: impl Fn()) {
     let folder = config.data.first().cloned().unwrap_or_default();
     let (cluster, signal) = signal.during(|| LocalCluster::start(&folder, count, config));
     let cluster = cluster.unwrap_or_else(|error| refuse(&error));
     for (number, address) in (1..).zip(cluster.addresses()) {
         say(&format!("broker {number} listens on {address}."));
     }
-    let name = signal.wait();
+    let name = signal.wait(reload);
     tracing::info!(signal = name, "stopping");
     cluster.stop();
     tracing::info!("stopped");
@@ -140,6 +163,9 @@ fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
     }
     if !arguments.data.is_empty() {
         config.data.clone_from(&arguments.data);
+    }
+    if let Some(level) = arguments.log_level {
+        config.log_level = level.as_str().to_lowercase();
     }
     config.accepts_outdated_copy = arguments.accept_copy;
     config.check()?;

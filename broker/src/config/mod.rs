@@ -40,6 +40,8 @@ pub struct Config {
     pub cores: Vec<usize>,
     /// Free disk space that each data directory must have at the first start. Later only the cleaner may use it.
     pub free_bytes_min: u64,
+    /// Minimum severity of log lines: error, warn, info, debug or trace. `corelogd` reads it again at SIGHUP.
+    pub log_level: String,
     pub cluster: ClusterSettings,
     pub log: LogSettings,
     pub memory: MemorySettings,
@@ -110,6 +112,7 @@ impl Default for Config {
             shards: 0,
             cores: Vec::new(),
             free_bytes_min: 1 << 30,
+            log_level: "info".into(),
             cluster: ClusterSettings::default(),
             log: LogSettings::default(),
             memory: MemorySettings::default(),
@@ -198,6 +201,16 @@ impl Config {
         Ok(config)
     }
 
+    /// Parses `log_level`.
+    pub fn level(&self) -> Result<tracing::Level, ConfigError> {
+        let text = &self.log_level;
+        text.parse().map_err(|_| {
+            ConfigError(format!(
+                "`log_level` is {text:?}: choose error, warn, info, debug or trace."
+            ))
+        })
+    }
+
     /// Validates ranges, and relations between settings.
     pub fn check(&self) -> Result<(), ConfigError> {
         fn within(key: &str, value: u64, low: u64, high: u64) -> Result<(), ConfigError> {
@@ -219,6 +232,7 @@ impl Config {
                 )));
             }
         }
+        self.level()?;
         self.cluster.check()?;
         within("shards", self.shards as u64, 0, SHARDS_MAX as u64)?;
         if !self.cores.is_empty() && self.shards > self.cores.len() {

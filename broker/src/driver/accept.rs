@@ -24,10 +24,13 @@ use crate::driver::task::yield_to_io;
 /// get their turn after this many.
 const ACCEPTS_AT_ONCE: u32 = 16;
 
-/// TCP keepalive: the kernel probes an idle connection after a minute, and drops it after another minute without an
-/// answer. A host that lost power sends no FIN, and its connections would otherwise count against its address forever.
-const SILENT_TIME_MAX: Duration = Duration::from_secs(60);
-const PROBES: u32 = 6;
+/// TCP keepalive: the kernel probes a connection that has been idle for this long. A host that lost power sends no FIN,
+/// and its connections would otherwise count against its address forever.
+const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The kernel drops a connection whose data or probes are not acknowledged for this long (`TCP_USER_TIMEOUT`).
+const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Configuration of the accept loop.
 #[derive(Clone, Copy, Debug)]
@@ -70,7 +73,11 @@ pub async fn accept_loop(core: Rc<Core>, listener: std::net::TcpListener, config
                 let register =
                     |inner: &mut Inner| inner.preambles.register(peer.ip(), per_address, total);
                 if !core.with(register) {
-                    refuse(&core, peer, "too many connections without a preamble");
+                    refuse(
+                        &core,
+                        peer,
+                        "too many connections without a preamble: see `network.preambles_per_address_max` and the limit of open files",
+                    );
                     continue;
                 }
                 let core = Rc::clone(&core);
@@ -194,11 +201,12 @@ async fn read_preamble(
     // SAFETY: the stream owns the descriptor and lives until the end of this function.
     let borrowed = unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) };
     let socket = borrowed.try_clone_to_owned().map_err(|error| error.to_string())?;
-    let keepalive = TcpKeepalive::new()
-        .with_time(SILENT_TIME_MAX)
-        .with_interval(SILENT_TIME_MAX / PROBES)
-        .with_retries(PROBES);
-    SockRef::from(&socket).set_tcp_keepalive(&keepalive).map_err(|error| error.to_string())?;
+    let keepalive = TcpKeepalive::new().with_time(IDLE_TIME_MAX).with_interval(PROBE_INTERVAL);
+    let options = SockRef::from(&socket);
+    options.set_tcp_keepalive(&keepalive).map_err(|error| error.to_string())?;
+    options
+        .set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIME_MAX))
+        .map_err(|error| error.to_string())?;
     Ok((preamble, socket))
 }
 

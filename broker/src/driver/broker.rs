@@ -170,7 +170,7 @@ impl Broker {
         Ok(broker)
     }
 
-    /// Starts the thread that resolves the names of other brokers, and reports new addresses to all shards.
+    /// Starts the thread that resolves the names of brokers, and reports new addresses to all shards.
     fn start_name_thread(
         &self,
         config: &Config,
@@ -311,6 +311,10 @@ impl Broker {
                 }
                 Ok((shard, ShardReport::Failed(text))) => {
                     format!("Shard {shard} {text}: check the disk.")
+                }
+                Ok((_, ShardReport::Unreadable(path))) => {
+                    let error = io::Error::other("I/O error");
+                    return Err(StartError::Directory { path, action: "read", error });
                 }
                 Ok((shard, _)) => {
                     format!("Shard {shard} stopped while starting: its reason is in the log above.")

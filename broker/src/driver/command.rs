@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 
 use corelog_protocol::ids::BrokerId;
@@ -37,6 +38,8 @@ pub enum ShardReport {
     Stopped,
     /// The executor could not read a data directory.
     Failed(String),
+    /// A log has failed during recovery, because this file could not be read.
+    Unreadable(PathBuf),
     /// The executor has ended. No I/O of it is in flight.
     Ended,
 }

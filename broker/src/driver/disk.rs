@@ -35,7 +35,13 @@ pub async fn work(core: Rc<Core>) {
     {
         #[cfg(feature = "delays")]
         super::delays::before(&order).await;
-        let done = carry_out(&core, order).await.unwrap_or_else(DiskDone::Failed);
+        let done = match carry_out(&core, order.clone()).await {
+            Ok(done) => done,
+            Err(error) => {
+                core.with(|inner| inner.disks.on_failed(&order, error));
+                DiskDone::Failed(error)
+            }
+        };
         core.with(|inner| inner.on_disk_done(op, done));
     }
 }

@@ -7,7 +7,8 @@ use std::task::{Context, Poll, Waker};
 
 use glommio::io::{DmaBuffer, DmaFile};
 
-use crate::io::disk::{DirectoryId, DiskOrder, DiskPath, FileId, OpId};
+use crate::driver::log_limit::LogLimit;
+use crate::io::disk::{DirectoryId, DiskError, DiskOrder, DiskPath, FileId, OpId};
 
 /// A file that the shard has open.
 pub struct OpenFile {
@@ -24,6 +25,9 @@ pub struct Disks {
     in_flight: usize,
     /// Buffer of zeros for `DiskOrder::Zero`, allocated on first use.
     pub zeros: Option<Rc<DmaBuffer>>,
+    /// The last file or folder that could not be opened or read.
+    pub unreadable: Option<PathBuf>,
+    failure_log: LogLimit,
 }
 
 impl Disks {
@@ -35,6 +39,8 @@ impl Disks {
             idle_workers: Vec::new(),
             in_flight: 0,
             zeros: None,
+            unreadable: None,
+            failure_log: LogLimit::default(),
         }
     }
 
@@ -63,6 +69,38 @@ impl Disks {
 
     pub fn finish_order(&mut self) {
         self.in_flight -= 1;
+    }
+
+    /// Logs an I/O error with its file, which the shard knows only by number. The shard handles other errors by itself.
+    pub fn on_failed(&mut self, order: &DiskOrder, error: DiskError) {
+        if error != DiskError::Io {
+            return;
+        }
+        let of = |file| self.files.get(file).map(|open| open.path.clone()).unwrap_or_default();
+        let (action, path) = match order {
+            DiskOrder::Read { file, .. } => ("read", of(file)),
+            DiskOrder::Open { place, .. } | DiskOrder::List { place } => ("open", self.path(place)),
+            DiskOrder::Write { file, .. } | DiskOrder::Zero { file, .. } => ("write", of(file)),
+            DiskOrder::Flush { file } | DiskOrder::Close { file } => ("flush", of(file)),
+            DiskOrder::SyncFolder { place } => ("flush", self.path(place)),
+            DiskOrder::Create { place, .. } | DiskOrder::MakeFolder { place } => {
+                ("create", self.path(place))
+            }
+            DiskOrder::Rename { file, .. } => ("rename", of(file)),
+            DiskOrder::Remove { place } => ("remove", self.path(place)),
+            DiskOrder::Space { directory } => ("measure", self.directory(*directory)),
+        };
+        if let Some(left_out) = self.failure_log.pass() {
+            tracing::error!(
+                left_out,
+                "cannot {action} {}: check the disk and the permissions",
+                path.display()
+            );
+        }
+        if matches!(order, DiskOrder::Read { .. } | DiskOrder::Open { .. } | DiskOrder::List { .. })
+        {
+            self.unreadable = Some(path);
+        }
     }
 
     /// Number of orders that have started and not completed.

@@ -205,7 +205,12 @@ async fn report_loop(core: Rc<Core>, shard: usize, reports: mpsc::Sender<(usize,
         known = poll_fn(|cx| core.with(|inner| inner.poll_life(known, cx))).await;
         // Fails if the broker was dropped, which needs no action.
         match known {
-            Life::Ready => _ = reports.send((shard, ShardReport::Ready)),
+            Life::Ready => {
+                // Recovery gets past single bad sectors, so a read error alone does not end the start.
+                let has_failed = counters(&core, shard).get("failures") > 0;
+                let path = core.with(|inner| inner.disks.unreadable.take()).filter(|_| has_failed);
+                _ = reports.send((shard, path.map_or(ShardReport::Ready, ShardReport::Unreadable)));
+            }
             Life::Stopped => _ = reports.send((shard, ShardReport::Stopped)),
             Life::Recovering | Life::Dead => return,
         }

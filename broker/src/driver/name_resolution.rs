@@ -68,19 +68,25 @@ fn address_of(text: &str, bound: SocketAddr) -> Result<SocketAddr, String> {
     first.copied().ok_or_else(|| "it has no address".to_owned())
 }
 
-/// Host names of other brokers, each with its last known address.
+/// Host names of the brokers, including the one that this broker advertises, each with its last known address.
 #[derive(Debug)]
 struct WatchedNames(Vec<(BrokerId, String, Option<SocketAddr>)>);
 
 impl WatchedNames {
     fn new(settings: &ClusterSettings, known: &BrokerAddresses) -> Self {
         let named = settings.named_brokers().unwrap_or_default().into_iter();
-        let others = named.filter(|named| named.number != settings.broker);
-        let names = others.filter(|named| named.address.parse::<SocketAddr>().is_err());
+        let advertised = named.map(|mut named| {
+            if named.number == settings.broker && !settings.advertise.is_empty() {
+                named.address.clone_from(&settings.advertise);
+            }
+            named
+        });
+        let names = advertised.filter(|named| named.address.parse::<SocketAddr>().is_err());
         let with_address = names.map(|named| {
             let id = BrokerId(named.number);
             let entry = known.brokers.iter().find(|(other, _)| *other == id);
-            (id, named.address, entry.and_then(|(_, address)| *address))
+            let own = (named.number == settings.broker).then_some(known.advertise);
+            (id, named.address, own.or(entry.and_then(|(_, address)| *address)))
         });
         Self(with_address.collect())
     }
@@ -151,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_addresses_of_other_brokers_are_reported() {
+    fn changed_addresses_of_all_brokers_are_reported() {
         let bound: SocketAddr = "127.0.0.1:9".parse().expect("an address");
         let mut settings = ClusterSettings { broker: 1, ..ClusterSettings::default() };
         settings.brokers =
@@ -170,7 +176,7 @@ mod tests {
         assert_eq!(names.resolve_changed(table), []);
         let four = |_: &str| "10.0.0.4:4".parse().map_err(|_| String::new());
         let told: Vec<_> = names.resolve_changed(four).into_iter().map(|(id, _)| id.0).collect();
-        assert_eq!(told, [3, 4], "neither itself nor what is written as an address");
+        assert_eq!(told, [1, 3, 4], "literal addresses are not resolved");
         assert_eq!(
             names.resolve_changed(|_| Err("the server is down".to_owned())),
             [],

@@ -1,4 +1,4 @@
-//! Handles SIGTERM and SIGINT in a thread that waits for them, instead of in a signal handler.
+//! Handles SIGTERM, SIGINT and SIGHUP in a thread that waits for them, instead of in a signal handler.
 
 use std::mem::MaybeUninit;
 use std::process::exit;
@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver};
 use std::thread;
 
-/// Both signals, blocked in this thread and in the threads that it starts.
+const RELOAD: &str = "SIGHUP";
+
+/// The signals, blocked in this thread and in the threads that it starts.
 #[derive(Debug)]
 pub struct StopSignal(());
 
@@ -21,19 +23,21 @@ impl StopSignal {
         Self(())
     }
 
-    /// Runs `start`, which may take long. A signal during this time ends the process immediately: a starting broker has
+    /// Runs `start`, which may take long. A stop signal during this time ends the process immediately: a starting broker has
     /// acknowledged nothing yet, and its data must survive a crash anyway.
     pub fn during<T>(self, start: impl FnOnce() -> T) -> (T, StopRequest) {
         let (sender, receiver) = mpsc::channel();
         let is_started = Arc::new(AtomicBool::new(false));
         let started = Arc::clone(&is_started);
         thread::spawn(move || {
-            let name = self.wait();
-            if !started.load(Ordering::SeqCst) {
-                tracing::info!(signal = name, "stopped during startup");
-                exit(0);
+            loop {
+                let name = self.wait();
+                if name != RELOAD && !started.load(Ordering::SeqCst) {
+                    tracing::info!(signal = name, "stopped during startup");
+                    exit(0);
+                }
+                _ = sender.send(name);
             }
-            _ = sender.send(name);
         });
         let made = start();
         is_started.store(true, Ordering::SeqCst);
@@ -46,7 +50,11 @@ impl StopSignal {
         // SAFETY: the set is initialized, and `signal` has room for the result.
         let result = unsafe { libc::sigwait(&set, &mut signal) };
         assert_eq!(result, 0, "waiting for known signals cannot fail");
-        if signal == libc::SIGINT { "SIGINT" } else { "SIGTERM" }
+        match signal {
+            libc::SIGHUP => RELOAD,
+            libc::SIGINT => "SIGINT",
+            _ => "SIGTERM",
+        }
     }
 }
 
@@ -55,19 +63,25 @@ impl StopSignal {
 pub struct StopRequest(Receiver<&'static str>);
 
 impl StopRequest {
-    /// Blocks until one of the signals arrives, and returns its name.
-    pub fn wait(&self) -> &'static str {
-        self.0.recv().expect("the thread that waits for it ends with it")
+    /// Blocks until SIGTERM or SIGINT arrives, and returns its name. Calls `reload` at each SIGHUP until then.
+    pub fn wait(&self, reload: impl Fn()) -> &'static str {
+        loop {
+            match self.0.recv().expect("the signal thread never ends") {
+                RELOAD => reload(),
+                name => return name,
+            }
+        }
     }
 }
 
 fn set() -> libc::sigset_t {
     let mut set = MaybeUninit::<libc::sigset_t>::zeroed();
-    // SAFETY: `sigemptyset` initializes the set, and the two signals exist.
+    // SAFETY: `sigemptyset` initializes the set, and the signals exist.
     unsafe {
         libc::sigemptyset(set.as_mut_ptr());
         libc::sigaddset(set.as_mut_ptr(), libc::SIGTERM);
         libc::sigaddset(set.as_mut_ptr(), libc::SIGINT);
+        libc::sigaddset(set.as_mut_ptr(), libc::SIGHUP);
         set.assume_init()
     }
 }

@@ -1,9 +1,12 @@
 //! Prepares a start before the first executor runs: checks the host, locks the data directories, binds the port, and
 //! determines the broker's identity and the addresses of its cluster.
 
+use std::ffi::CString;
 use std::fs::{self, File, TryLockError};
+use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
 
 use corelog_protocol::ids::ClusterId;
 use corelog_tuning::{Topic, Wanted};
@@ -54,6 +57,13 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
             "accepting the data directories although they may be outdated copies: leave out --accept-copy at the next start"
         );
     }
+    if !resources.address.ip().to_canonical().is_loopback() {
+        tracing::warn!(
+        address = %resources.address,
+        "listening beyond loopback without authentication: anybody who reaches this address can read and write records, \
+         delete topics and remove brokers"
+        );
+    }
     let connections = config.network.connections_max;
     let connection_limits = ConnectionLimits::new(connections, resources.cores.len());
     Ok(Prepared { resources, identity, addresses, connection_limits })
@@ -88,6 +98,9 @@ fn acquire(config: &Config) -> Result<Resources, StartError> {
         cores.truncate(config.shards);
     }
     let locks = directories.iter().map(lock).collect::<Result<Vec<_>, _>>()?;
+    for lanes in directories.iter().map(|path| path.join("lanes")).filter(|path| path.exists()) {
+        check_access(&lanes)?;
+    }
     let (listeners, address) = port::bind_with_retry(config.listen, cores.len())
         .map_err(|error| StartError::Listen { address: config.listen, error })?;
     Ok(Resources { cores, directories, locks, listeners, address })
@@ -121,4 +134,22 @@ pub fn lock(path: &PathBuf) -> Result<File, StartError> {
         Err(TryLockError::WouldBlock) => Err(StartError::DirectoryInUse { path: path.clone() }),
         Err(TryLockError::Error(error)) => Err(fail(error)),
     }
+}
+
+/// Checks that this process may read and write a file, or a folder with everything in it.
+fn check_access(path: &Path) -> Result<(), StartError> {
+    let fail =
+        |error| StartError::Directory { path: path.to_owned(), action: "read and write", error };
+    let name = CString::new(path.as_os_str().as_bytes()).map_err(|error| fail(error.into()))?;
+    let mode = libc::R_OK | libc::W_OK;
+    // SAFETY: a nul-terminated string that outlives the call.
+    if unsafe { libc::faccessat(libc::AT_FDCWD, name.as_ptr(), mode, libc::AT_EACCESS) } != 0 {
+        return Err(fail(io::Error::last_os_error()));
+    }
+    if path.is_dir() {
+        for entry in fs::read_dir(path).map_err(fail)? {
+            check_access(&entry.map_err(fail)?.path())?;
+        }
+    }
+    Ok(())
 }

@@ -12,6 +12,7 @@ use super::effect::Effect;
 use super::links::Links;
 use super::message::Refusal;
 use super::receive::Flow;
+use super::warnings::Warnings;
 use crate::io::connection::{Conn, RemoteAddr};
 use crate::io::memory::{Memory, Piece};
 use crate::limits::{
@@ -35,6 +36,7 @@ pub(super) struct Connections {
     pub encoder: Encoder,
     /// Links to the other brokers of the cluster.
     pub links: Links,
+    pub warnings: Warnings,
 }
 
 impl Connections {
@@ -180,8 +182,10 @@ impl Connections {
             FrameError::Unsupported(frame) => return self.on_unsupported(cx, conn, frame, rest),
             FrameError::TooLarge { kind, correlation, .. } => {
                 cx.counters.frames_too_large += 1;
-                let refusal =
-                    Refusal::new(ErrorCode::FrameTooLarge, "the frame exceeds the size limit");
+                let refusal = Refusal::new(
+                    ErrorCode::FrameTooLarge,
+                    "the frame exceeds `network.frame_bytes_max`",
+                );
                 self.refuse_conn(cx, conn, correlation, kind, refusal);
             }
             FrameError::ControlCrc { correlation } => {

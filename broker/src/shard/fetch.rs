@@ -198,8 +198,8 @@ impl FetchHandler<'_> {
     ) -> JobId {
         fetch.wait_max_ms = fetch.wait_max_ms.min(FETCH_WAIT_MS_MAX);
         fetch.bytes_max = fetch.bytes_max.clamp(1, FETCH_BYTES_MAX);
-        // Batches rarely fill a reply to the last byte.
-        fetch.bytes_min = fetch.bytes_min.min(fetch.bytes_max / 2);
+        // Batches rarely fill a reply to the last byte. Rounded up, since a fetch of 0 bytes would never wait.
+        fetch.bytes_min = fetch.bytes_min.min(fetch.bytes_max.div_ceil(2));
         let wait = Nanos::from_millis(u64::from(fetch.wait_max_ms));
         let held_bytes = 512 + fetch.partitions.len() * 96;
         *cx.held_bytes += held_bytes;

@@ -206,6 +206,11 @@ impl Parts {
     }
 
     fn on_lane_failed<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize, failure: LogFailure) {
+        tracing::error!(
+            lane = self.lanes[lane].id.0,
+            ?failure,
+            "log failed: it takes no writes until the broker is restarted"
+        );
         let was_recovering = self.lanes[lane].state == LaneState::Recovering;
         self.lanes[lane].state = LaneState::Failed;
         self.lanes[lane].is_busy = false;

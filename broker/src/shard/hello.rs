@@ -1,17 +1,22 @@
 //! Hello: the first request of a client connection. Checks protocol version and cluster, and enforces connection
 //! limits.
 
+use std::net::Ipv6Addr;
+
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameHeader;
-use corelog_protocol::message::{Hello, HelloReply};
+use corelog_protocol::message::{ErrorReply, Hello, HelloReply};
+use corelog_protocol::produce::Produce;
 
 use super::Cx;
 use super::connections::Connections;
 use super::controller::REMOVED;
+use super::log_config::entry_body_bytes_max;
 use super::message::Refusal;
 use super::receive::Flow;
-use crate::io::connection::Conn;
+use crate::io::connection::{Conn, RemoteAddr};
 use crate::io::memory::Memory;
+use crate::limits::RETRY_AFTER_MS;
 use crate::session::Phase;
 
 const SOFTWARE: &str = concat!("corelogd ", env!("CARGO_PKG_VERSION"));
@@ -52,26 +57,53 @@ impl Connections {
         let Some(peer) = self.sessions.answerable(conn).map(|session| session.peer) else {
             return Flow::Done;
         };
-        // The count includes this connection. It got past the limit only because its address belongs to a broker.
+        // The count includes this connection.
         if self.is_at_connection_limit(cx, peer, 1) {
             cx.counters.connections_refused += 1;
-            self.refuse_conn(cx, conn, header.correlation, kind, super::replies::OVERLOADED);
+            let reason = self.report_connection_limit(cx, peer);
+            let mut error = ErrorReply::new(ErrorCode::Overloaded, kind, &reason);
+            error.retry_after_ms = RETRY_AFTER_MS;
+            self.send_error(cx, conn, header.correlation, &error);
             self.close(cx, conn, true);
             return Flow::Done;
         }
         if let Some(session) = self.sessions.answerable(conn) {
             session.phase = Phase::Open;
         }
+        // Clients size their batches by this limit, so it must cover that of a small segment.
+        let fits = entry_body_bytes_max(cx.config.segment_bytes) + Produce::CONTROL_BYTES;
         let reply = HelloReply {
             version,
             cluster: cx.config.cluster,
             incarnation: cx.config.incarnation,
             shard: cx.config.shard,
             shards: cx.config.shards,
-            frame_bytes_max: cx.config.frame_bytes_max as u32,
+            frame_bytes_max: cx.config.frame_bytes_max.min(fits) as u32,
             software: SOFTWARE.to_owned(),
         };
         self.send_message(cx, conn, header.correlation, &reply);
         Flow::Done
+    }
+
+    /// Returns the limit that keeps this client out, as a sentence, and logs it once a minute.
+    pub(super) fn report_connection_limit(
+        &mut self,
+        cx: &Cx<'_, impl Memory>,
+        peer: RemoteAddr,
+    ) -> String {
+        let address = Ipv6Addr::from(peer.address).to_canonical();
+        let (all, each) = (cx.config.connections_max, cx.config.connections_per_address_max);
+        let reason = match self.sessions.count_from(peer) > each {
+            true => format!(
+                "too many connections from {address} ({each}: `network.connections_per_address_max`)"
+            ),
+            false => format!(
+                "too many connections ({all}: `network.connections_max`, or the limit of open files)"
+            ),
+        };
+        if self.warnings.connection_limit.is_due(cx.now.monotonic) {
+            tracing::warn!("connection rejected: {reason}");
+        }
+        reason
     }
 }

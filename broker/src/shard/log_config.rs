@@ -12,6 +12,11 @@ use crate::limits::{
 };
 use crate::log::LogConfig;
 
+/// Largest body of an entry that a segment takes. The segment also needs space for headers, a checkpoint and a footer.
+pub(super) fn entry_body_bytes_max(segment_bytes: u64) -> usize {
+    (segment_bytes as usize).saturating_sub(8 * BLOCK_BYTES)
+}
+
 pub(super) fn log_config(
     shard: &ShardConfig,
     id: LaneId,
@@ -25,8 +30,7 @@ pub(super) fn log_config(
         false => METADATA_SEGMENT_BYTES as u64,
     };
     config.segment_bytes = if is_metadata { metadata_bytes } else { shard.segment_bytes };
-    // Besides the largest entry, a segment needs space for headers, a checkpoint and a footer.
-    let fits = (config.segment_bytes as usize).saturating_sub(8 * BLOCK_BYTES);
+    let fits = entry_body_bytes_max(config.segment_bytes);
     let body_bytes_max = match is_metadata {
         true => METADATA_BODY_BYTES_MAX,
         false => shard.frame_bytes_max.min(BODY_BYTES_HARD),

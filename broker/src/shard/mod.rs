@@ -53,6 +53,7 @@ mod fan_out;
 mod fetch;
 mod finish_step;
 mod forward;
+mod freshness;
 mod hello;
 mod lane;
 mod lanes;
@@ -72,6 +73,7 @@ mod status;
 mod timers;
 mod topic_info;
 mod topics;
+mod warnings;
 
 #[cfg(all(test, feature = "sim"))]
 mod tests;

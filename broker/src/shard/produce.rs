@@ -367,7 +367,9 @@ pub(super) fn append_refusal(error: AppendError) -> Refusal {
         AppendError::Recovering => RECOVERING,
         AppendError::Stopping => STOPPING,
         AppendError::UnknownPartition => refusal(ErrorCode::UnknownPartition, "no such partition"),
-        AppendError::TooLarge { .. } => refusal(ErrorCode::InvalidBatch, "the batch is too large"),
+        AppendError::TooLarge { .. } => {
+            refusal(ErrorCode::InvalidBatch, "the batch is too large for `log.segment_bytes`")
+        }
         AppendError::TooManyRecords { .. } => {
             refusal(ErrorCode::InvalidBatch, "the batch has too many records")
         }

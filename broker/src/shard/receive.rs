@@ -71,7 +71,12 @@ impl Parts {
             true => PEER_CONNECTIONS_RESERVED,
             false => 0,
         };
-        let is_full = self.connections.is_at_connection_limit(cx, peer, reserved);
+        // A few connections above the limit stay until their hello, whose answer tells the client the reason.
+        let spare = (cx.config.connections_max / 16).clamp(2, 64);
+        let is_full = self.connections.is_at_connection_limit(cx, peer, reserved + spare);
+        if is_full {
+            self.connections.report_connection_limit(cx, peer);
+        }
         if is_full || self.lifecycle.is_stopping() {
             cx.counters.connections_refused += 1;
             cx.effects.push(Effect::Close { conn, after_sends: false });
@@ -380,6 +385,10 @@ impl Parts {
         }
         let origin = ReplyTarget::Conn { conn, correlation: header.correlation };
         let may_wait = requests < REQUESTS_PER_SESSION_MAX;
+        if let Some(refusal) = self.stale_view_refusal(cx, header.kind, control) {
+            self.connections.refuse(cx, origin, header.kind.to_wire(), refusal);
+            return Flow::Done;
+        }
         match header.kind {
             FrameKind::Hello => {
                 let hello = read!(self, cx, conn, header, Hello, control);

@@ -103,6 +103,11 @@ impl Connections {
                 return;
             }
         }
+        if refusal.code == ErrorCode::StorageFull
+            && self.warnings.full_disk.is_due(cx.now.monotonic)
+        {
+            tracing::warn!("refusing writes: {}", refusal.message);
+        }
         let mut error = ErrorReply::new(refusal.code, kind, refusal.message);
         error.retry_after_ms = refusal.retry_after_ms;
         self.send_error(cx, conn, correlation, &error);
@@ -133,7 +138,7 @@ impl Connections {
         self.send_error(cx, conn, correlation, &error);
     }
 
-    fn send_error<M: Memory>(
+    pub(super) fn send_error<M: Memory>(
         &mut self,
         cx: &mut Cx<'_, M>,
         conn: Conn,

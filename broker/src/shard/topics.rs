@@ -15,7 +15,7 @@ use corelog_protocol::message::{
 
 use super::Cx;
 use super::connections::Connections;
-use super::forward::{Forward, ForwardKind, METADATA_LOST};
+use super::forward::{Forward, ForwardKind};
 use super::lane::ReplyTarget;
 use super::lanes::Lanes;
 use super::message::{Answer, Change, Refusal, ShardMessage};
@@ -68,7 +68,7 @@ impl AdminHandler<'_> {
             && create.settings.replicas != new_topic_replicas(cx.view)
         {
             Some(Refusal::new(ErrorCode::InvalidConfig, "topics have as many replicas as lanes do"))
-        } else if cx.view.topic(&create.name).is_some() {
+        } else if cx.is_view_caught_up() && cx.view.topic(&create.name).is_some() {
             Some(Refusal::new(ErrorCode::TopicExists, "a topic of this name exists"))
         } else {
             None
@@ -243,8 +243,6 @@ impl AdminHandler<'_> {
                 }
                 OVERLOADED
             }
-            None if cx.view.is_incomplete() => METADATA_LOST,
-            None if !cx.is_view_caught_up() => super::replies::RECOVERING,
             None => Refusal {
                 code: ErrorCode::UnknownTopic,
                 // Only the metadata leader is certainly up to date. The hint makes clients ask again before they

@@ -357,11 +357,16 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Tries the next bootstrap address if the broker at this one is still recovering and knows no cluster: it has not
-    /// joined yet, or has just started.
+    /// Tries the next bootstrap address if no cluster is known yet, and the broker at this one has no usable metadata.
     pub(super) fn try_next_address(&mut self, refusal: &Refusal, effects: &mut Effects<T>) {
         let cx = &mut self.context;
-        let is_early = refusal.code == ErrorCode::Recovering && !cx.cluster.is_known();
+        let is_early = matches!(
+            refusal.code,
+            ErrorCode::Recovering
+                | ErrorCode::StorageUnavailable
+                | ErrorCode::NoQuorum
+                | ErrorCode::Stopping
+        ) && !cx.cluster.is_known();
         if !is_early || cx.config.addresses.len() < 2 {
             return;
         }

@@ -89,6 +89,15 @@ impl Controller {
         self.group.is_leading()
     }
 
+    pub fn knows_leader(&self) -> bool {
+        self.is_leading() || self.leader_elsewhere().is_some()
+    }
+
+    /// Whether the metadata cannot be read or written, so that this broker learns of no more changes.
+    pub fn has_failed(&self) -> bool {
+        self.metadata.is_failed()
+    }
+
     /// The log of lane 0 has begun a new segment.
     pub fn on_segment_rolled(&mut self) {
         self.group.records.on_segment_rolled();

@@ -50,6 +50,10 @@ impl Parts {
         cx: &mut Cx<'_, M>,
         brokers: &[(BrokerId, SocketAddr)],
     ) {
+        if let Some((_, own)) = brokers.iter().find(|(id, _)| *id == cx.config.broker) {
+            // The controller registers the changed record, and clients find it in the metadata.
+            cx.config.advertise = *own;
+        }
         for (id, address) in &mut cx.config.cluster_brokers {
             let found = brokers.iter().find(|(located, _)| located == id);
             *address = found.map(|(_, located)| *located).or(*address);
