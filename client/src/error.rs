@@ -1,5 +1,6 @@
 //! Errors of the client, and the conclusions that a caller may draw from them.
 
+use crate::Unreachable;
 use crate::cluster::NoPlan;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::compression::PackFault;
@@ -20,6 +21,8 @@ pub enum Error {
     Full,
     /// The record can never be sent: too large, or a field out of bounds.
     InvalidRecord(&'static str),
+    /// The batch of this record alone has `bytes`, after compression. The broker accepts `bytes_max`.
+    RecordTooLarge { bytes: usize, bytes_max: usize },
     /// The caller has passed an invalid name or number.
     InvalidArgument(&'static str),
     /// No topic has this name.
@@ -33,8 +36,8 @@ pub enum Error {
     DeadlineExceeded { sent: bool },
     /// The connection was lost after the request had been sent and before its answer.
     ConnectionLost,
-    /// No broker could be reached within the deadline.
-    Unreachable,
+    /// No broker could be reached within the deadline. A consumer keeps trying, and continues by itself.
+    Unreachable(Unreachable),
     /// The broker answered with an error.
     Refused(Refusal),
     /// A precondition of the operation is not met. Nothing was changed.
@@ -110,7 +113,7 @@ impl Error {
             Self::Full
             | Self::DeadlineExceeded { .. }
             | Self::ConnectionLost
-            | Self::Unreachable
+            | Self::Unreachable(_)
             | Self::Protocol(_) => true,
             Self::Refused(refusal) => refusal.code.may_retry(),
             Self::FailedPrecondition(reason) => reason.is_temporary(),
@@ -129,6 +132,11 @@ impl fmt::Display for Error {
                 f.write_str("the producer's memory budget is used up: wait for deliveries")
             }
             Self::InvalidRecord(why) => write!(f, "the record cannot be sent: {why}"),
+            Self::RecordTooLarge { bytes, bytes_max } => write!(
+                f,
+                "the record is too large: it takes {bytes} bytes and the broker accepts {bytes_max}; see its setting \
+                 `network.frame_bytes_max`, and `log.segment_bytes` if that is smaller"
+            ),
             Self::InvalidArgument(why) => f.write_str(why),
             Self::UnknownTopic(topic) => write!(f, "topic {topic:?} does not exist"),
             Self::UnknownPartition { topic, partition } => {
@@ -149,7 +157,7 @@ impl fmt::Display for Error {
             Self::ConnectionLost => {
                 f.write_str("the connection was lost before the answer; the outcome is unknown")
             }
-            Self::Unreachable => f.write_str("no broker could be reached"),
+            Self::Unreachable(tried) => write!(f, "{tried}"),
             Self::Refused(refusal) => {
                 write!(f, "the broker refused: {}: {}", refusal.code, refusal.message)
             }

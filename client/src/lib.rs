@@ -20,12 +20,15 @@ mod error;
 #[cfg(feature = "glommio")]
 pub mod glommio;
 mod leader;
+#[cfg(any(feature = "thread", feature = "glommio"))]
+mod net;
 mod partition;
 mod record;
 #[cfg(any(feature = "thread", feature = "glommio"))]
 mod seed;
 #[cfg(feature = "thread")]
 mod thread;
+mod unreachable;
 
 pub use corelog_protocol::Durability;
 pub use corelog_protocol::ErrorCode;
@@ -51,6 +54,7 @@ pub use thread::{
     Admin, Batches, Builder, CallbackProducer, Client, ConsumeError, Consumer, Delivery, Producer,
     Records, Report,
 };
+pub use unreachable::{FailedAttempt, Unreachable};
 
 /// Compiles the program in the project's README.
 #[cfg(all(doctest, feature = "thread"))]

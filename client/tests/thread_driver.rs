@@ -171,10 +171,11 @@ fn full_memory_budget_blocks_send_and_refuses_try_send() {
 fn unreachable_address_fails_at_the_deadline_and_drop_does_not_hang() {
     let address = nobody();
     let timeout = Duration::from_millis(100);
-    let client = Client::builder().address(address).delivery_timeout(timeout).connect().unwrap();
+    let client =
+        Client::builder().address(address).delivery_timeout(timeout).connect_lazy().unwrap();
     let error = client.producer().send(&record(0, "a")).unwrap().wait().unwrap_err();
-    assert_eq!(error, Error::Unreachable);
-    let client = Client::builder().address(address).connect().unwrap();
+    assert!(error.to_string().contains(&format!("{address}: Connection refused")), "{error}");
+    let client = Client::builder().address(address).connect_lazy().unwrap();
     let delivery = client.producer().send(&record(0, "a")).unwrap();
     drop(client);
     assert_eq!(delivery.wait().unwrap_err(), Error::Closed);
@@ -199,11 +200,11 @@ fn unreachable_brokers_are_an_error_and_not_the_end_of_the_data() {
     let address = nobody();
     let timeout = Duration::from_millis(300);
     let builder = Client::builder().address("no-such-host.invalid:7420").address(address);
-    let client = builder.delivery_timeout(timeout).connect().unwrap();
+    let client = builder.delivery_timeout(timeout).connect_lazy().unwrap();
     let mut consumer = client.consumer();
     consumer.assign("t", 0, Position::Offset(Offset(0)));
     let mut records = consumer.records().until_idle(Duration::from_millis(10));
-    assert_eq!(records.next().unwrap().unwrap_err().error, Error::Unreachable);
+    assert!(matches!(records.next().unwrap().unwrap_err().error, Error::Unreachable(_)));
 
     let (_peer, address) = Peer::start();
     let client = Client::builder().address(address).connect().unwrap();

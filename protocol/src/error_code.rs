@@ -145,6 +145,8 @@ error_codes! {
     /// The batch is a duplicate. The broker no longer knows its offset, since the producer has sent many batches after
     /// it.
     DuplicateForgotten = 84, indefinite, final_;
+    /// The leader does not have the batch that a `ProduceQuery` names. Send the batch itself.
+    BatchMissing = 85, definite, retry;
 
     // 96 to 127 are reserved for groups, 128 to 159 for queues.
     /// A code that this version does not know. Never sent.

@@ -26,7 +26,7 @@ pub const FRAME_VERSION: u8 = 1;
 
 macro_rules! frame_kinds {
     ($( $(#[$doc:meta])* $name:ident = $number:literal, )*) => {
-        /// Type of a frame. Reserved ranges: 4 to 15 session, 22 to 31 data, 44 to 47 topics, 56 to 63 administration,
+        /// Type of a frame. Reserved ranges: 6 to 15 session, 23 to 31 data, 44 to 47 topics, 56 to 63 administration,
         /// 64 to 95 groups, 96 to 127 queues, 137 to 175 replication and metadata.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[repr(u8)]
@@ -61,6 +61,10 @@ frame_kinds! {
     HelloReply = 2,
     /// The answer to a failed request.
     Error = 3,
+    /// Asks for a sign of life. No control part.
+    Ping = 4,
+    /// The answer to a `Ping`. No control part.
+    Pong = 5,
     /// Request to append a batch to a partition. Fixed control.
     Produce = 16,
     /// Acknowledgment of an appended batch. Fixed control.
@@ -73,6 +77,8 @@ frame_kinds! {
     Offsets = 20,
     /// The answer to `Offsets`.
     OffsetsReply = 21,
+    /// Asks whether a batch has arrived: a `Produce` with only the header of the batch.
+    ProduceQuery = 22,
     /// Request to create a topic.
     TopicCreate = 32,
     /// The created topic.

@@ -4,7 +4,7 @@
 //! compares this code with the generated one. The payload of a `Produce` is exactly one [batch](crate::batch); a
 //! `ProduceAck` has none.
 
-use crate::batch::{PRODUCER_EPOCH_MAX, SEQUENCE_MAX};
+use crate::batch::{BATCH_HEADER_BYTES, PRODUCER_EPOCH_MAX, SEQUENCE_MAX};
 use crate::durability::Durability;
 use crate::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind};
 use crate::ids::{Epoch, Offset, PartitionId};
@@ -35,6 +35,8 @@ pub struct PreviousSequence {
     pub epoch: u16,
     /// Sequence of the first record.
     pub sequence: u32,
+    /// The batch may also be in the log under a still older epoch.
+    pub has_older: bool,
 }
 
 /// Bit 0 of the flags of a `Produce`.
@@ -43,6 +45,8 @@ const WANT_STAGES: u8 = 1;
 const SENT_BEFORE: u8 = 2;
 /// Bit 2.
 const HAS_FORMER: u8 = 4;
+/// Bit 3.
+const HAS_OLDER: u8 = 8;
 
 impl Produce {
     /// Length of the control part. A multiple of 8, so it has no padding.
@@ -61,7 +65,7 @@ impl Produce {
         bytes[9] = if self.want_stages { WANT_STAGES } else { 0 }
             | if self.sent_before { SENT_BEFORE } else { 0 };
         if let Some(former) = self.former {
-            bytes[9] |= HAS_FORMER;
+            bytes[9] |= HAS_FORMER | if former.has_older { HAS_OLDER } else { 0 };
             put(&mut bytes, 10, former.epoch.to_le_bytes());
             put(&mut bytes, 12, former.sequence.to_le_bytes());
         }
@@ -71,8 +75,24 @@ impl Produce {
     /// Returns header and control part of a frame with a batch of `batch_len` bytes.
     #[inline]
     pub fn encode_head(&self, correlation: u64, batch_len: usize) -> [u8; Self::HEAD_BYTES] {
+        self.head_of(FrameKind::Produce, correlation, batch_len)
+    }
+
+    /// Returns a whole `ProduceQuery` frame, which asks whether this batch has arrived.
+    pub fn encode_query(&self, correlation: u64, batch: &[u8]) -> Vec<u8> {
+        let header = batch.get(..BATCH_HEADER_BYTES).unwrap_or(batch);
+        [&self.head_of(FrameKind::ProduceQuery, correlation, header.len()), header].concat()
+    }
+
+    #[inline]
+    fn head_of(
+        &self,
+        kind: FrameKind,
+        correlation: u64,
+        payload_len: usize,
+    ) -> [u8; Self::HEAD_BYTES] {
         let control = self.encode();
-        let header = FrameHeader::new(FrameKind::Produce, correlation, &control, batch_len);
+        let header = FrameHeader::new(kind, correlation, &control, payload_len);
         let mut head = [0; Self::HEAD_BYTES];
         put(&mut head, 0, header.encode());
         put(&mut head, FRAME_HEADER_BYTES, control);
@@ -88,11 +108,17 @@ impl Produce {
             return Err(MalformedError::new("produce: durability"));
         };
         let (sent_before, has_former) = (bytes[9] & SENT_BEFORE != 0, bytes[9] & HAS_FORMER != 0);
-        if bytes[9] & !(WANT_STAGES | SENT_BEFORE | HAS_FORMER) != 0 || has_former && !sent_before {
+        if bytes[9] & !(WANT_STAGES | SENT_BEFORE | HAS_FORMER | HAS_OLDER) != 0
+            || has_former && !sent_before
+        {
             return Err(MalformedError::new("produce: flags"));
         }
-        let former = PreviousSequence { epoch: u16_at(bytes, 10), sequence: u32_at(bytes, 12) };
-        if !has_former && (former.epoch != 0 || former.sequence != 0) {
+        let former = PreviousSequence {
+            epoch: u16_at(bytes, 10),
+            sequence: u32_at(bytes, 12),
+            has_older: bytes[9] & HAS_OLDER != 0,
+        };
+        if !has_former && (former.epoch != 0 || former.sequence != 0 || former.has_older) {
             return Err(MalformedError::new("produce: a former stamp without its flag"));
         }
         if former.epoch > PRODUCER_EPOCH_MAX || former.sequence > SEQUENCE_MAX {
@@ -268,8 +294,12 @@ mod tests {
     #[test]
     fn layout_equals_the_flatbuffers_schema() {
         assert_eq!(size_of::<wire::Produce>(), Produce::CONTROL_BYTES);
-        for flags in [0, 1, 2, 3, 6, 7] {
-            let former = PreviousSequence { epoch: 0x0a09, sequence: 0x0e0d_0c0b };
+        for flags in [0, 1, 2, 3, 6, 7, 14] {
+            let former = PreviousSequence {
+                epoch: 0x0a09,
+                sequence: 0x0e0d_0c0b,
+                has_older: flags & 8 != 0,
+            };
             let former = (flags & 4 != 0).then_some(former);
             let ours = Produce {
                 partition: PartitionId(0x0403_0201),
@@ -323,7 +353,8 @@ mod tests {
             former: None,
         }
         .encode();
-        for (at, value) in [(8, 5), (8, 255), (9, 4), (9, 0x80), (10, 1), (11, 1), (12, 1), (15, 1)]
+        for (at, value) in
+            [(8, 5), (8, 255), (9, 4), (9, 8), (9, 0x80), (10, 1), (11, 1), (12, 1), (15, 1)]
         {
             let mut bytes = sound;
             bytes[at] = value;

@@ -68,8 +68,14 @@ fn table_messages_match_their_golden_bytes() {
     }
     for_each_message!(check);
 
-    // All kinds are covered, except the two with fixed controls and those between brokers.
-    let fixed = [FrameKind::Produce, FrameKind::ProduceAck];
+    // All kinds are covered, except those with fixed controls and those between brokers.
+    let fixed = [
+        FrameKind::Ping,
+        FrameKind::Pong,
+        FrameKind::ProduceQuery,
+        FrameKind::Produce,
+        FrameKind::ProduceAck,
+    ];
     let tables = FrameKind::ALL
         .iter()
         .filter(|kind| !fixed.contains(kind) && !kind.is_between_brokers())

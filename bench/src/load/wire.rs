@@ -151,6 +151,7 @@ pub fn hello_reply(out: &mut Vec<u8>) {
         shards: 1,
         frame_bytes_max: FRAME_BYTES_MAX,
         software: "floor".to_owned(),
+        connection: 0,
     };
     reply.encode(0, out);
 }

@@ -234,6 +234,7 @@ impl Play {
                     Effect::Flushed { .. }
                     | Effect::Answered { .. }
                     | Effect::Objective(_)
+                    | Effect::Resolve { .. }
                     | Effect::Readable { .. } => {}
                 }
             }
@@ -337,6 +338,12 @@ impl Asked {
         }
         match self.header.kind {
             FrameKind::Hello => frame_of(&hello(mood), correlation),
+            FrameKind::Ping => {
+                FrameHeader::new(FrameKind::Pong, correlation, &[], 0).encode().to_vec()
+            }
+            FrameKind::ProduceQuery => {
+                frame_of(&ErrorReply::new(ErrorCode::BatchMissing, 0, ""), correlation)
+            }
             FrameKind::Produce => self.ack(mood),
             FrameKind::TopicDescribe => {
                 frame_of(&TopicDescribeReply { topic: topic() }, correlation)
@@ -414,6 +421,7 @@ fn hello(mood: u8) -> HelloReply {
         shards: 4,
         frame_bytes_max: if mood == 255 { 1 } else { 1 << 20 },
         software: "hostile".into(),
+        connection: 0,
     }
 }
 

@@ -76,7 +76,8 @@ pub fn message(input: &[u8]) {
         };
     }
     match FrameKind::from_wire(*kind) {
-        Some(FrameKind::Produce) => decode!(fixed Produce),
+        Some(FrameKind::Ping | FrameKind::Pong) => {}
+        Some(FrameKind::Produce | FrameKind::ProduceQuery) => decode!(fixed Produce),
         Some(FrameKind::ProduceAck) => decode!(fixed ProduceAck),
         Some(FrameKind::FetchReply) => {
             decode!(FetchReply);

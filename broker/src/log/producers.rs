@@ -433,6 +433,8 @@ fn deduplicate_previous(
     former: PreviousSequence,
 ) -> DedupResult {
     match producer.epoch.cmp(&former.epoch) {
+        // The producer must name the sequence of that older epoch.
+        Ordering::Less if former.has_older => return DedupResult::Unknown,
         Ordering::Less => return DedupResult::New,
         // Batches before the producer's current epoch are not remembered.
         Ordering::Greater => return DedupResult::Unknown,

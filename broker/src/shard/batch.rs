@@ -6,6 +6,7 @@
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::{BatchError, BatchView};
 use corelog_protocol::compression::Codec;
+use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::produce::Produce;
 
@@ -22,6 +23,8 @@ pub struct CheckedBatch {
     pub record_count: u32,
     /// Producer id, epoch and sequence. `None` for a batch without a producer id.
     pub producer: Option<ProducerInfo>,
+    /// Only the header has come, with a `ProduceQuery`: the batch may be acknowledged, but never appended.
+    pub is_query: bool,
 }
 
 impl CheckedBatch {
@@ -37,7 +40,27 @@ impl CheckedBatch {
         batch.check_produced()?;
         let header = batch.header();
         let producer = ProducerInfo::of(partition, header, batch.stored_crc());
-        Ok(Self { record_count: header.record_count, producer })
+        Ok(Self { record_count: header.record_count, producer, is_query: false })
+    }
+
+    /// Checks the payload of a `Produce` or `ProduceQuery`. A query with an invalid header finds no batch.
+    ///
+    /// # Errors
+    /// As [`Self::check`].
+    pub fn of_frame(
+        kind: FrameKind,
+        partition: PartitionId,
+        payload: &[u8],
+    ) -> Result<Self, BatchError> {
+        if kind != FrameKind::ProduceQuery {
+            return Self::check(partition, payload);
+        }
+        let producer = ProducerInfo::read(partition, payload);
+        Ok(Self {
+            record_count: producer.map_or(0, |it| it.record_count),
+            producer,
+            is_query: true,
+        })
     }
 }
 

@@ -16,10 +16,26 @@ use super::message::Refusal;
 use super::receive::Flow;
 use crate::io::connection::{Conn, RemoteAddr};
 use crate::io::memory::Memory;
+use crate::io::time::Nanos;
 use crate::limits::RETRY_AFTER_MS;
-use crate::session::Phase;
+use crate::session::{Phase, Wait};
 
 const SOFTWARE: &str = concat!("corelogd ", env!("CARGO_PKG_VERSION"));
+
+const ONLY_SLOW: Refusal =
+    Refusal::new(ErrorCode::Overloaded, "the connection to be replaced is slow, not dead: keep it");
+
+/// A frame counts as arriving for this long after its latest bytes.
+const ARRIVING: Nanos = Nanos::from_millis(500);
+
+/// Name of a connection for its client. Inverted, so that 0 names none.
+fn name_of(conn: Conn) -> u64 {
+    !(u64::from(conn.generation) << 32 | u64::from(conn.index))
+}
+
+fn named(name: u64) -> Conn {
+    Conn { index: !name as u32, generation: (!name >> 32) as u32 }
+}
 
 impl Connections {
     pub(super) fn on_hello<M: Memory>(
@@ -57,6 +73,11 @@ impl Connections {
         let Some(peer) = self.sessions.answerable(conn).map(|session| session.peer) else {
             return Flow::Done;
         };
+        if self.is_only_slow(cx, hello.replaces) {
+            self.refuse_conn(cx, conn, header.correlation, kind, ONLY_SLOW);
+            self.close(cx, conn, true);
+            return Flow::Done;
+        }
         // The count includes this connection.
         if self.is_at_connection_limit(cx, peer, 1) {
             cx.counters.connections_refused += 1;
@@ -80,9 +101,21 @@ impl Connections {
             shards: cx.config.shards,
             frame_bytes_max: cx.config.frame_bytes_max.min(fits) as u32,
             software: SOFTWARE.to_owned(),
+            connection: name_of(conn),
         };
         self.send_message(cx, conn, header.correlation, &reply);
         Flow::Done
+    }
+
+    /// Whether a connection has a reason to leave a ping unanswered: the batch before the ping waits for the disk, or is
+    /// still arriving. A new connection would only carry the same bytes again.
+    fn is_only_slow(&self, cx: &Cx<'_, impl Memory>, name: u64) -> bool {
+        self.sessions.get(named(name)).is_some_and(|session| {
+            let incoming = &session.incoming;
+            let is_arriving =
+                incoming.held_bytes() > 0 && cx.now.monotonic < incoming.last_byte_at + ARRIVING;
+            is_arriving || matches!(session.wait, Wait::Lane(_) | Wait::Turn)
+        })
     }
 
     /// Returns the limit that keeps this client out, as a sentence, and logs it once a minute.

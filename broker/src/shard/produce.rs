@@ -96,13 +96,14 @@ impl ProduceHandler<'_> {
             self.connections.refuse(cx, origin, KIND, OVERLOADED);
             return Flow::Done;
         }
-        let checked = match CheckedBatch::check(produce.partition, cx.memory.piece(batch)) {
-            Ok(checked) => checked,
-            Err(error) => {
-                self.refuse_batch(cx, origin, error);
-                return Flow::Done;
-            }
-        };
+        let checked =
+            match CheckedBatch::of_frame(header.kind, produce.partition, cx.memory.piece(batch)) {
+                Ok(checked) => checked,
+                Err(error) => {
+                    self.refuse_batch(cx, origin, error);
+                    return Flow::Done;
+                }
+            };
         let new = NewBatch { origin, produce, checked, batch, socket_ns, received_at };
         match self.append_batch(cx, usize::from(lane), &new) {
             Ok(()) => Flow::Done,
@@ -145,7 +146,7 @@ impl ProduceHandler<'_> {
                 return Flow::Done;
             }
         };
-        match CheckedBatch::check(produce.partition, cx.memory.piece(batch)) {
+        match CheckedBatch::of_frame(header.kind, produce.partition, cx.memory.piece(batch)) {
             Ok(checked) => {
                 self.forward_produce(cx, shard, conn, header, produce, checked, batch);
             }
@@ -223,8 +224,12 @@ impl ProduceHandler<'_> {
         lane: usize,
         new: &NewBatch,
     ) -> Result<(), NotAppended> {
-        let NewBatch { produce, checked: CheckedBatch { record_count, producer }, batch, .. } =
-            *new;
+        let NewBatch {
+            produce,
+            checked: CheckedBatch { record_count, producer, is_query },
+            batch,
+            ..
+        } = *new;
         if cx.now.monotonic > new.deadline() {
             cx.counters.requests_expired += 1;
             return Err(NotAppended::Refused(EXPIRED));
@@ -257,11 +262,16 @@ impl ProduceHandler<'_> {
                     self.acknowledge_duplicate(cx, lane, new, &known);
                     return Ok(());
                 }
+                // No checksum covers the header of a query, so only the whole batch is refused for its sequence.
+                _ if is_query => {}
                 refused => {
                     cx.counters.batches_out_of_sequence += 1;
                     return Err(NotAppended::Refused(sequence_refusal(refused)));
                 }
             }
+        }
+        if is_query {
+            return Err(NotAppended::Refused(BATCH_MISSING));
         }
         if self.lanes[lane].leader().is_some_and(Leader::quorum_lacks_disk_space) {
             return Err(NotAppended::Refused(FOLLOWER_DISKS_FULL));
@@ -337,6 +347,8 @@ impl ProduceHandler<'_> {
 
 pub(super) const EXPIRED: Refusal =
     Refusal::new(ErrorCode::Expired, "the deadline passed before the batch was appended");
+
+const BATCH_MISSING: Refusal = Refusal::new(ErrorCode::BatchMissing, "the batch has not arrived");
 
 const COMMIT_BACKLOG_FULL: Refusal = Refusal {
     message: "the commit backlog is full: too many batches wait for a quorum; nothing was appended",

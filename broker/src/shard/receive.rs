@@ -358,7 +358,7 @@ impl Parts {
         let requests = session.requests;
         let bytes = cx.memory.piece(frame);
         let control = &bytes[header.control_range()];
-        if header.kind == FrameKind::Produce && is_open {
+        if matches!(header.kind, FrameKind::Produce | FrameKind::ProduceQuery) && is_open {
             let produce = read!(self, cx, conn, header, Produce, control);
             return self.produce().on_produce(cx, conn, header, produce, frame);
         }
@@ -393,6 +393,12 @@ impl Parts {
             FrameKind::Hello => {
                 let hello = read!(self, cx, conn, header, Hello, control);
                 return self.connections.on_hello(cx, conn, header, &hello);
+            }
+            FrameKind::Ping if control.is_empty() => {
+                self.connections.pong(cx, conn, header.correlation)
+            }
+            FrameKind::Ping => {
+                return self.connections.on_malformed(cx, conn, header, "ping: length of control");
             }
             FrameKind::TopicList => {
                 let list = read!(self, cx, conn, header, TopicList, control);
@@ -480,6 +486,8 @@ impl Parts {
             | FrameKind::Error
             | FrameKind::Produce
             | FrameKind::ProduceAck
+            | FrameKind::ProduceQuery
+            | FrameKind::Pong
             | FrameKind::FetchReply
             | FrameKind::OffsetsReply
             | FrameKind::TopicCreateReply

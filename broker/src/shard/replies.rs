@@ -57,6 +57,16 @@ impl Connections {
         }
     }
 
+    pub(super) fn pong<M: Memory>(&mut self, cx: &mut Cx<'_, M>, conn: Conn, correlation: u64) {
+        let Some(session) = self.sessions.answerable(conn) else { return };
+        let pong = FrameHeader::new(FrameKind::Pong, correlation, &[], 0).encode();
+        session.outgoing.frame(cx.memory, pong.len()).copy_from_slice(&pong);
+        if !std::mem::replace(&mut session.is_dirty, true) {
+            self.dirty.push(conn);
+        }
+        cx.counters.frames_out += 1;
+    }
+
     /// Answers a request with an error.
     pub(super) fn refuse<M: Memory>(
         &mut self,

@@ -207,6 +207,7 @@ impl Run {
                     Effect::Flushed { .. }
                     | Effect::Answered { .. }
                     | Effect::Objective(_)
+                    | Effect::Resolve { .. }
                     | Effect::Readable { .. } => {}
                 }
             }

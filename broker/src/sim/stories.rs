@@ -68,7 +68,7 @@ impl Story {
         text: &str,
         expected: Answer,
     ) -> Checked<()> {
-        let former = PreviousSequence { epoch: producer.1 - 1, sequence };
+        let former = PreviousSequence { epoch: producer.1 - 1, sequence, has_older: false };
         self.send(7, producer, text, Some(Some(former)));
         self.expect_answer(producer, expected)
     }

@@ -24,7 +24,7 @@ const PARTITION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const PARTITION_CHECK_TIME_MAX: Duration = Duration::from_secs(1);
 
 pub fn run(context: &Context, output: &mut Output, command: &Consume) -> Result<(), Failure> {
-    let client = context.connect()?;
+    let client = context.connect_with(|builder| builder.delivery_timeout(context.timeout))?;
     let partitions = selected_partitions(context, &client, command)?;
     let mut spans = Spans::find(context, &client, command, &partitions)?;
     let config = ConsumerConfig { rack: command.rack.clone(), ..ConsumerConfig::default() };
@@ -39,7 +39,13 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume) -> Result<
         if command.follow && command.partitions.is_empty() {
             new_partitions.look(&client, &mut consumer, command, &mut spans);
         }
-        let polled = consumer.poll(POLL_INTERVAL);
+        let polled = match consumer.poll(POLL_INTERVAL) {
+            Err(outage) if command.follow && matches!(outage.error, Error::Unreachable(_)) => {
+                crate::failure::warn(output.json, &format!("{outage}; still trying"));
+                continue;
+            }
+            polled => polled,
+        };
         let Some(batch) = polled.map_err(|error| Failure::of_read(&context.broker, &error))? else {
             output.flush()?;
             spans.check_end_time(context, &client, command)?;

@@ -1,6 +1,6 @@
 //! Broker addresses and timeouts, and creating clients from them.
 
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use corelog::{Admin, Builder, Client, Error};
@@ -15,54 +15,21 @@ pub struct Context {
 }
 
 impl Context {
-    /// Connects to the cluster. First checks that an address accepts connections: a client alone would retry until its
-    /// deadline, which suits a service but not a person.
+    /// Connects to the cluster. Fails at once if no address accepts connections.
     pub fn connect(&self) -> Result<Client, Failure> {
         self.connect_with(|builder| builder)
     }
 
     /// Like `connect`, with further settings of the client.
     pub fn connect_with(&self, set: impl FnOnce(Builder) -> Builder) -> Result<Client, Failure> {
-        let addresses = self.find_reachable(self.addresses()?)?;
-        set(Client::builder().address(&addresses[..]).name("corelog-cli"))
-            .connect()
-            .map_err(|error| Failure::unreachable(&self.broker, &error.to_string()))
-    }
-
-    /// Resolves all given addresses. An unresolvable name is ignored if another one can be resolved.
-    fn addresses(&self) -> Result<Vec<SocketAddr>, Failure> {
-        let mut all = Vec::new();
-        let mut wrong = None;
-        for named in self.broker.split(',').map(str::trim) {
-            match named.to_socket_addrs() {
-                Ok(addresses) => all.extend(addresses),
-                Err(error) => {
-                    wrong.get_or_insert(format!("{named} is not a broker address: {error}"));
-                }
-            }
-        }
-        match wrong {
-            Some(wrong) if all.is_empty() => Err(Failure::new(Exit::Input, wrong)
-                .fix("use HOST:PORT, as in 127.0.0.1:7420, and commas between several")),
-            _ => Ok(all),
-        }
-    }
-
-    /// Returns the addresses, rotated so that the first one accepts connections.
-    fn find_reachable(&self, mut addresses: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, Failure> {
-        let mut why = String::from("the name has no address");
-        let count = u32::try_from(addresses.len()).unwrap_or(u32::MAX).max(1);
-        let patience = (self.timeout / count).max(Duration::from_millis(1));
-        for at in 0..addresses.len() {
-            match TcpStream::connect_timeout(&addresses[at], patience) {
-                Ok(_) => {
-                    addresses.rotate_left(at);
-                    return Ok(addresses);
-                }
-                Err(error) => why = error.to_string(),
-            }
-        }
-        Err(Failure::unreachable(&self.broker, &why))
+        let builder = Client::builder().address(&self.broker).name("corelog-cli");
+        // Only a timeout that the user has set replaces the client's own, which is shorter than the default here.
+        let builder = self.delivery_timeout.into_iter().fold(builder, Builder::connect_timeout);
+        set(builder).connect().map_err(|error| match error.kind() {
+            ErrorKind::InvalidInput => Failure::new(Exit::Input, error.to_string())
+                .fix("use HOST:PORT, as in 127.0.0.1:7420, and commas between several"),
+            _ => Failure::unreachable(error.to_string()),
+        })
     }
 
     pub fn admin(&self, client: &Client) -> Admin {

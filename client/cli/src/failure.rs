@@ -59,8 +59,8 @@ impl Failure {
         self
     }
 
-    pub fn unreachable(broker: &str, why: &str) -> Self {
-        Self::new(Exit::Unreachable, format!("cannot reach a broker at {broker}: {why}")).fix(
+    pub fn unreachable(what: String) -> Self {
+        Self::new(Exit::Unreachable, what).fix(
             "start a broker with `corelogd`, or set its address with --broker or CORELOG_BROKER",
         )
     }
@@ -125,7 +125,14 @@ impl Failure {
             }
             Error::Unfinished { .. } => Self::new(Exit::Unknown, what(&error.to_string()))
                 .fix("see the progress with `corelog cluster status`"),
-            Error::Unreachable => Self::unreachable(broker, "no answer before the timeout"),
+            Error::Unreachable(tried) if tried.attempts.iter().any(|it| it.advertised_by.is_some()) => {
+                Self::new(Exit::Unreachable, what(&tried.to_string()))
+                    .fix("see which brokers run with `corelog cluster status`")
+            }
+            Error::Unreachable(tried) if tried.attempts.is_empty() => {
+                Self::new(Exit::Unreachable, what(&format!("{tried} through {broker}")))
+            }
+            Error::Unreachable(tried) => Self::unreachable(tried.to_string()),
             Error::DeadlineExceeded { sent: false } => {
                 Self::new(Exit::Unreachable, what(&error.to_string()))
                     .fix("allow more time with --timeout")
@@ -214,6 +221,16 @@ impl Failure {
             io::Write::write_fmt(&mut stderr, format_args!("corelog: {}\n{fix}", self.what))
         };
     }
+}
+
+/// Prints a problem on stderr that does not end the command.
+pub fn warn(json: bool, message: &str) {
+    let line = match json {
+        true => serde_json::json!({ "warning": { "message": message } }).to_string(),
+        false => format!("corelog: warning: {message}"),
+    };
+    // Stderr may be closed.
+    let _ = io::Write::write_fmt(&mut io::stderr(), format_args!("{line}\n"));
 }
 
 /// Errors of writing the output.

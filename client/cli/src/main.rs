@@ -7,6 +7,7 @@ mod arguments;
 mod cluster;
 mod consume;
 mod context;
+mod diagnosis;
 mod failure;
 mod output;
 mod place;
@@ -55,6 +56,7 @@ fn run(arguments: Arguments) -> Result<(), Failure> {
         timeout: timeout.unwrap_or(Duration::from_secs(10)),
         delivery_timeout: timeout,
     };
+    diagnosis::start(context.broker.clone(), json);
     let mut output = Output::new(json);
     match command {
         Command::Topic { command } => topic::run(&context, &mut output, command)?,

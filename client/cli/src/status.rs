@@ -24,7 +24,9 @@ pub fn run(context: &Context, output: &mut Output, command: &Status) -> Result<(
             .fix("see all counters with `corelog status --counters`"));
     }
     let space = context.admin(&client).space().map_err(|error| context.of_broker(&error))?;
-    let brokers = brokers(&context.admin(&client));
+
+    // Without a quorum no broker lists topics, and the counters must not wait for that.
+    let brokers = brokers(&client.admin().timeout(context.timeout.min(Duration::from_secs(2))));
     if output.json {
         let mut reply = object(context, &status);
         reply["space"] = space_json(&space);

@@ -135,13 +135,22 @@ fn describe(context: &Context, output: &mut Output, topic: &str) -> Result<(), F
     let info = admin.describe_topic(topic).map_err(context.of_topic(topic))?;
     let mut bounds = Vec::new();
     let is_cluster = !info.brokers.places.is_empty();
+    // Each unreachable leader costs one timeout, not one per partition.
+    let mut unreachable = std::collections::BTreeMap::new();
     for (number, place) in (0u32..).zip(&info.places) {
         // An error of one partition must not hide the rest.
         let has_leader = !is_cluster || place.broker != BrokerId(0);
-        bounds.push(match has_leader {
-            true => admin.offsets(topic, number, Position::End).map_err(|error| error.to_string()),
-            false => Err("no leader".to_owned()),
-        });
+        let found = match unreachable.get(&place.broker) {
+            _ if !has_leader => Err("no leader".to_owned()),
+            Some(first) => Err(format!("unreachable, as partition {first}")),
+            None => admin.offsets(topic, number, Position::End).map_err(|error| {
+                if matches!(error, corelog::Error::Unreachable(_)) {
+                    unreachable.insert(place.broker, number);
+                }
+                error.to_string()
+            }),
+        };
+        bounds.push(found);
     }
     if output.json {
         let place = |(number, place): (usize, &corelog::PartitionPlace)| {

@@ -178,6 +178,11 @@ impl Requests {
         request.is_some_and(|it| it.topic.is_none() && it.request.is_read_only())
     }
 
+    /// Whether the request must not be sent twice.
+    pub(super) fn is_change(&self, id: RequestId) -> bool {
+        self.pending.get(&id).is_some_and(|it| !it.request.is_read_only())
+    }
+
     /// Requests about partitions of this topic, with the partition.
     pub(super) fn about(&self, topic: usize) -> Vec<(RequestId, u32)> {
         let about = self.pending.iter().filter(|(_, it)| it.topic == Some(topic));
@@ -373,7 +378,14 @@ impl Context {
         let late = self.requests.pending.iter().filter(|(_, it)| it.deadline <= self.now);
         for id in late.map(|(&id, _)| id).collect::<Vec<_>>() {
             let was_sent = self.connections.iter().any(|it| it.carries_request(id));
-            let is_connected = self.connections.iter().any(ShardConnection::is_open);
+            let waits_at = self
+                .connections
+                .iter()
+                .find(|it| it.control_requests.contains(&ControlRequest::Admin(id)));
+            let is_connected = match waits_at {
+                Some(connection) => connection.is_open(),
+                None => self.connections.iter().any(ShardConnection::is_open),
+            };
             let Some(pending) = self.requests.pending.get_mut(&id) else { continue };
             let may_be_done = was_sent && !pending.request.is_read_only();
             let error = match pending.refusal.take() {

@@ -105,6 +105,8 @@ impl Buffer {
     pub(super) fn push(&mut self, batch: FetchedBatch) {
         self.bytes += batch.bytes();
         self.batches.push_back(batch);
+        // An outage that the user has not seen yet is over.
+        self.error.take_if(|error| matches!(error, Error::Unreachable(_)));
     }
 
     pub(super) fn put_back(&mut self, batch: FetchedBatch) {

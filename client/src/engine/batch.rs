@@ -1,7 +1,7 @@
 //! A batch of records on its way to the broker.
 
 use super::pool::Builder;
-use super::sequencer::BatchSequence;
+use super::sequencer::{BatchSequence, EarlierSequences};
 use super::time::Monotonic;
 use crate::{Durability, Error};
 use std::sync::Arc;
@@ -27,6 +27,7 @@ pub(super) struct Batch<T> {
     /// Sequence by which the broker recognizes the batch. Set on the first send. None at level `none`, which is never
     /// sent again.
     pub sequence: Option<BatchSequence>,
+    pub earlier: EarlierSequences,
     /// An earlier attempt may have been appended: the answer was lost, or left the outcome open.
     pub outcome_unknown: bool,
 }

@@ -39,6 +39,10 @@ impl Cluster {
         self.brokers.get(broker)
     }
 
+    pub(super) fn advertiser_of(&self, address: std::net::SocketAddr) -> Option<BrokerId> {
+        self.brokers.places.iter().find(|place| place.address == address).map(|place| place.id)
+    }
+
     /// Whether the list contains another broker.
     pub(super) fn has_other_broker(&self, broker: BrokerId) -> bool {
         self.brokers.places.iter().any(|place| place.id != broker)

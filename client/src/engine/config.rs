@@ -9,8 +9,10 @@ use std::net::SocketAddr;
 /// Settings of one client. Created by [`Config::new`], then changed field by field.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Bootstrap addresses, tried in turn. At least one. The brokers report the rest of the cluster.
+    /// Bootstrap addresses, tried in turn. At least one, unless there are `names`. The brokers report the rest of the cluster.
     pub addresses: Vec<SocketAddr>,
+    /// Further bootstrap addresses, as `host:port`. They are resolved every 30 s, and whenever a broker does not answer.
+    pub names: Vec<String>,
     /// Client name that brokers show in their logs. At most 249 bytes.
     pub client_name: String,
     /// For tests: every connection asks for this shard, which forwards requests for other shards.
@@ -28,6 +30,9 @@ pub struct Config {
     /// Time without a word from a broker that owes an answer, after which the client suspects it and asks another
     /// broker for the current leaders. Default 500 ms.
     pub suspect_nanos: u64,
+    /// Time without a byte from the broker while something is in flight, after which the client tries a second
+    /// connection. It sends a ping after half of the time. At least 1 ms. Default 1.2 s.
+    pub silence_nanos_max: u64,
     /// Maximum age of a topic's metadata. Older metadata is still used, and refreshed in the background, so that added
     /// partitions are found. Kafka calls this `metadata.max.age.ms`. Default 60 s.
     pub topic_nanos_max: u64,
@@ -60,7 +65,8 @@ pub struct ProducerConfig {
     pub window_batches: usize,
     /// Maximum unanswered bytes per connection. Default 8 MiB. One batch may always leave.
     pub window_bytes: usize,
-    /// Maximum time from `produce` to delivery or failure. Default 30 s.
+    /// Maximum time from `produce` to delivery or failure. Default 30 s. Also the time after which a consumer
+    /// reports that it reaches no broker.
     pub delivery_nanos_max: u64,
     /// Memory budget: maximum bytes accepted and not yet delivered or failed. Beyond it `produce` returns `Full`.
     /// Default 64 MiB.
@@ -75,6 +81,7 @@ impl Config {
     pub fn new(addresses: Vec<SocketAddr>) -> Self {
         Self {
             addresses,
+            names: Vec::new(),
             client_name: String::from("corelog"),
             insist_on_shard: None,
             frame_bytes_max: 16 << 20,
@@ -82,6 +89,7 @@ impl Config {
             reconnect_nanos_max: 2_000 * MILLIS,
             request_nanos_max: 30_000 * MILLIS,
             suspect_nanos: 500 * MILLIS,
+            silence_nanos_max: 1_200 * MILLIS,
             topic_nanos_max: 60_000 * MILLIS,
             rack: None,
             producer: ProducerConfig::default(),

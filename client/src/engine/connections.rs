@@ -2,6 +2,7 @@
 //! waits to be sent there. Its [`Link`] is the current TCP connection. When the link is lost, the `ShardConnection`
 //! remains and gets a new one. `dispatch.rs` drives them.
 
+use super::addresses::{RESOLVE_NANOS_MIN, Route};
 use super::assignment::AssignmentId;
 use super::cluster::{BOOTSTRAP, Cluster};
 use super::context::Context;
@@ -31,7 +32,10 @@ pub(super) struct ShardConnection {
     /// Address and incarnation from the list of brokers. None: the connection uses the bootstrap addresses.
     pub address: Option<SocketAddr>,
     pub incarnation: Option<Incarnation>,
+    pub route: Route,
     pub link: Option<Link>,
+    /// A link in its handshake that is to replace the silent `link`: see `silence.rs`.
+    pub second: Option<Link>,
     /// Reason for which the broker rejected the last connection. Cleared by the next successful handshake.
     pub rejection: Option<Refusal>,
     /// Links lost in a row without an answered request in between, not counting the hello. Determines the reconnect
@@ -56,7 +60,9 @@ impl ShardConnection {
             shard,
             address: None,
             incarnation: None,
+            route: Route::Unproven,
             link: None,
+            second: None,
             rejection: None,
             failures: 0,
             not_before: Monotonic(0),
@@ -96,6 +102,9 @@ impl ShardConnection {
     /// Updates the broker's address from the list. A broker that is no longer listed keeps its last address.
     pub(super) fn refresh_address(&mut self, cluster: &Cluster) {
         if let Some(place) = cluster.get(self.broker) {
+            if self.address != Some(place.address) {
+                self.route = Route::Unproven;
+            }
             self.address = Some(place.address);
             self.incarnation = Some(place.incarnation);
         }
@@ -108,8 +117,6 @@ pub(super) struct Connections {
     /// One per broker shard that was ever used. Searched linearly, since there are few.
     list: Vec<ShardConnection>,
     next_link: u64,
-    /// Index into the configured addresses of the one to try next. Wraps.
-    next_address: usize,
 }
 
 impl Index<usize> for Connections {
@@ -128,7 +135,7 @@ impl IndexMut<usize> for Connections {
 
 impl Connections {
     pub(super) fn new() -> Self {
-        Self { list: Vec::new(), next_link: 1, next_address: 0 }
+        Self { list: Vec::new(), next_link: 1 }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -151,9 +158,8 @@ impl Connections {
         self.iter().position(|it| it.link.as_ref().is_some_and(|link| link.id == id))
     }
 
-    /// Uses the next bootstrap address from now on.
-    pub(super) fn skip_address(&mut self) {
-        self.next_address = self.next_address.wrapping_add(1);
+    pub(super) fn find_second(&self, id: LinkId) -> Option<usize> {
+        self.iter().position(|it| it.second.as_ref().is_some_and(|link| link.id == id))
     }
 }
 
@@ -183,24 +189,37 @@ impl Context {
 
     /// Opens a link if there is none, something waits to be sent, and the reconnect delay is over.
     pub(super) fn connect<T>(&mut self, connection: usize, effects: &mut Effects<T>) {
-        let Self { connections, config, .. } = self;
-        let at = &mut connections.list[connection];
+        let at = &self.connections[connection];
         if at.link.is_some() || !at.wants_link() || at.not_before > self.now {
             return;
         }
-        let link = LinkId(connections.next_link);
-        connections.next_link += 1;
-        let addresses = &config.addresses;
-        let open_nanos = match addresses.len() > 1 || self.cluster.is_known() {
+        let open_nanos = match self.addresses.bootstrap.len() > 1 || self.cluster.is_known() {
             true => OPEN_NANOS_OF_SEVERAL,
             false => OPEN_NANOS_MAX,
         };
-        let handshake_deadline = self.now.after(open_nanos.min(config.request_nanos_max));
-        at.link = Some(Link::new(link, self.now, handshake_deadline));
-        let bootstrap = addresses[connections.next_address % addresses.len()];
-        let address = at.address.unwrap_or(bootstrap);
+        match self.new_link(connection, open_nanos, effects) {
+            Some(link) => self.connections[connection].link = Some(link),
+            None => {
+                self.addresses.resolve_soon();
+                self.connections[connection].not_before = self.now.after(RESOLVE_NANOS_MIN);
+            }
+        }
+    }
+
+    /// Orders a TCP connection, with this much time for its handshake. None: no name has an address.
+    pub(super) fn new_link<T>(
+        &mut self,
+        connection: usize,
+        open_nanos: u64,
+        effects: &mut Effects<T>,
+    ) -> Option<Link> {
+        let address = self.address_of(connection)?;
+        let link = LinkId(self.connections.next_link);
+        self.connections.next_link += 1;
         self.counters.connects += 1;
-        effects.push(Effect::Connect { link, address, shard: at.shard });
+        effects.push(Effect::Connect { link, address, shard: self.connections[connection].shard });
+        let deadline = self.now.after(open_nanos.min(self.config.request_nanos_max));
+        Some(Link::new(link, address, self.now, deadline))
     }
 
     /// Sends the frames of one request.
@@ -240,7 +259,11 @@ impl Context {
     pub(super) fn next_wake_of_connections(&self) -> Option<Monotonic> {
         let wake = |it: &ShardConnection| match &it.link {
             Some(link) => {
-                [self.next_suspicion(it), link.next_deadline()].into_iter().flatten().min()
+                let second = it.second.as_ref().and_then(Link::next_deadline);
+                [self.next_suspicion(it), link.next_deadline(), link.liveness.next_check(), second]
+                    .into_iter()
+                    .flatten()
+                    .min()
             }
             None => it.wants_link().then_some(it.not_before),
         };
@@ -252,6 +275,6 @@ impl Context {
     pub(super) fn unreachable(&self) -> Error {
         let mut wanted = self.connections.iter().filter(|it| it.wants_link());
         let refusal = wanted.find_map(|it| it.rejection.clone());
-        refusal.map_or(Error::Unreachable, Error::Refused)
+        refusal.map_or_else(|| Error::Unreachable(self.failed_attempts()), Error::Refused)
     }
 }

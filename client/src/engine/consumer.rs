@@ -5,6 +5,7 @@ use super::accept::FetchedBatch;
 use super::assignment::{Assignment, AssignmentId, Stage};
 use super::connections::ShardConnection;
 use super::context::Context;
+use super::time::Monotonic;
 use super::{ConsumerConfig, Effect, Effects};
 use crate::Error;
 use corelog_protocol::compression::Codec;
@@ -22,7 +23,8 @@ pub struct ConsumerId(pub u32);
 pub enum Fetched {
     /// The next records of one assignment.
     Batch(FetchedBatch),
-    /// An error of one assignment, which stops until it is sought or ended.
+    /// An error of one assignment, which stops until it is sought or ended. After [`Error::Unreachable`] it continues by
+    /// itself.
     Error { assignment: AssignmentId, topic: Arc<str>, partition: u32, error: Error },
 }
 
@@ -40,6 +42,8 @@ pub(super) struct Consumer {
     /// Assignments with a batch or error to take, served in turn.
     pub readable: VecDeque<AssignmentId>,
     pub paused: BTreeSet<AssignmentId>,
+    /// Consecutive checks that found a partition unreachable.
+    pub outage_checks: u64,
     /// The user has dropped the consumer. Its slot is reused once no fetch is in flight.
     is_ended: bool,
 }
@@ -53,6 +57,7 @@ impl Consumer {
             starved: Vec::new(),
             readable: VecDeque::new(),
             paused: BTreeSet::new(),
+            outage_checks: 0,
             is_ended: false,
         }
     }
@@ -78,6 +83,7 @@ pub(super) struct Consumers {
     pub next_assignment: u64,
     /// Assignments by topic.
     pub readers: BTreeMap<usize, TopicReaders>,
+    pub outages_checked_at: Monotonic,
     codec: Codec,
 }
 
@@ -270,8 +276,19 @@ impl Consumers {
         cx: &Context,
         consumer: ConsumerId,
     ) -> Option<(Arc<str>, u32)> {
-        let answers = |at: &ShardConnection| at.is_open() && !at.is_suspect();
-        let is_unreachable = |at: &&Assignment| match at.stage {
+        let at = self.assignments.get(&self.unreachable_assignment(cx, consumer)?)?;
+        Some((Arc::clone(&at.name), at.partition))
+    }
+
+    pub(super) fn unreachable_assignment(
+        &self,
+        cx: &Context,
+        consumer: ConsumerId,
+    ) -> Option<AssignmentId> {
+        let answers = |at: &ShardConnection| {
+            at.is_open() && !at.is_suspect() && at.link.iter().all(|it| !it.liveness.is_silent())
+        };
+        let is_unreachable = |at: &Assignment| match at.stage {
             _ if at.consumer != consumer || at.is_paused => false,
             Stage::AwaitingMetadata(_) | Stage::ResolvingOffset(_) => true,
             Stage::Fetching => {
@@ -280,7 +297,6 @@ impl Consumers {
             }
             Stage::Failed => false,
         };
-        let at = self.assignments.values().find(is_unreachable)?;
-        Some((Arc::clone(&at.name), at.partition))
+        self.assignments.iter().find(|(_, at)| is_unreachable(at)).map(|(&id, _)| id)
     }
 }

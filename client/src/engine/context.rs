@@ -1,6 +1,7 @@
 //! State that all parts of the engine share: settings, time, counters, and the control plane (connections, brokers,
 //! topics, admin requests). The producer and the consumers borrow it for each call, but never each other.
 
+use super::addresses::Addresses;
 use super::admin::Requests;
 use super::assignment::AssignmentId;
 use super::cluster::Cluster;
@@ -30,6 +31,7 @@ pub(super) struct Context {
     pub counters: Counters,
     pub retries: BTreeSet<(Monotonic, Retry)>,
     pub connections: Connections,
+    pub addresses: Addresses,
     pub cluster: Cluster,
     pub topics: Topics,
     pub requests: Requests,
@@ -51,6 +53,7 @@ pub(super) enum Retry {
 impl Context {
     pub(super) fn new(config: Config, random: Random) -> Self {
         Self {
+            addresses: Addresses::new(&config),
             config,
             now: Monotonic(0),
             random,

@@ -1,13 +1,15 @@
 //! Life of links: handshake, sending, loss, reconnect. [`Engine::on_frame`] is the only place that matches an answer to
 //! its request.
 
+use super::addresses::Route;
 use super::cluster::BOOTSTRAP;
 use super::connections::ShardConnection;
 use super::link::{Frame, HELLO_REPLY_BYTES_MAX, LinkState, UNANSWERED};
 use super::outcomes::Acked;
 use super::request_table::{ControlRequest, ProduceRequest, Request};
+use super::silence::PING;
 use super::wire::{self, ProtocolViolation};
-use super::{Effect, Effects, Engine, LinkId};
+use super::{Effect, Effects, Engine, LinkId, Outgoing};
 use crate::Refusal;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
@@ -36,11 +38,12 @@ impl<T> Engine<T> {
         } else {
             self.context.connect(connection, effects);
         }
+        self.context.watch_link(connection, effects);
     }
 
     fn send_control_requests(&mut self, connection: usize, effects: &mut Effects<T>) {
         let Self { context: cx, consumers, .. } = self;
-        while let Some(request) = cx.connections[connection].control_requests.pop_front() {
+        while let Some(request) = cx.next_control_request(connection, effects) {
             let answer_by = cx.now.after(cx.config.request_nanos_max);
             let Some(link) = cx.connections[connection].open_link() else { return };
             let correlation = link.begin(Request::Control(request.clone()), answer_by);
@@ -69,10 +72,19 @@ impl<T> Engine<T> {
 
     pub(super) fn on_connected(&mut self, id: LinkId, effects: &mut Effects<T>) {
         let cx = &mut self.context;
-        let Some(connection) = cx.connections.find_link(id) else { return };
+        let Some(connection) =
+            cx.connections.find_link(id).or_else(|| cx.connections.find_second(id))
+        else {
+            return;
+        };
         let ShardConnection { shard, incarnation, .. } = cx.connections[connection];
         let answer_by = cx.now.after(cx.config.request_nanos_max);
-        let Some(link) = cx.connections[connection].link.as_mut() else { return };
+        let at = &mut cx.connections[connection];
+        // The first link has no name yet if this is its own hello.
+        let replaces = at.link.as_ref().map_or(0, |first| first.liveness.name);
+        let Some(link) = at.link.iter_mut().chain(&mut at.second).find(|it| it.id == id) else {
+            return;
+        };
         if link.state != LinkState::Connecting {
             return;
         }
@@ -80,13 +92,18 @@ impl<T> Engine<T> {
         let correlation = link.begin(Request::Hello, answer_by);
         let mut bytes = Preamble { shard }.encode().to_vec();
         let (name, cluster) = (&cx.config.client_name, cx.cluster.id);
-        wire::hello(correlation, name, cluster, incarnation, &mut bytes);
-        cx.send_frames(connection, correlation, bytes, effects);
+        wire::hello(correlation, name, cluster, incarnation, replaces, &mut bytes);
+        link.order(correlation, bytes.len());
+        cx.counters.bytes_sent += bytes.len() as u64;
+        effects.push(Effect::Send { link: id, bytes: Outgoing::frames(bytes) });
     }
 
     pub(super) fn on_sent(&mut self, id: LinkId, bytes: u64, effects: &mut Effects<T>) {
         let Self { context: cx, producer, .. } = self;
-        let Some(connection) = cx.connections.find_link(id) else { return };
+        let Some(connection) = cx.connections.find_link(id) else {
+            let seconds = cx.connections.iter_mut().filter_map(|it| it.second.as_mut());
+            return seconds.filter(|it| it.id == id).for_each(|it| it.on_sent(bytes));
+        };
         let Some(link) = cx.connections[connection].link.as_mut() else { return };
         link.on_sent(bytes);
         while let Some(link) = cx.connections[connection].link.as_mut()
@@ -100,13 +117,17 @@ impl<T> Engine<T> {
     }
 
     pub(super) fn on_received(&mut self, id: LinkId, mut bytes: &[u8], effects: &mut Effects<T>) {
-        let Some(connection) = self.context.connections.find_link(id) else { return };
+        let Some(connection) = self.context.connections.find_link(id) else {
+            return self.on_second_received(id, bytes, effects);
+        };
+        self.context.close_second(connection, effects);
         self.context.counters.bytes_received += bytes.len() as u64;
         let frame_bytes_max = self.context.config.frame_bytes_max as u32;
         // An answer can end this link, and the connection may already have a new one.
         while let Some(link) = &mut self.context.connections[connection].link
             && link.id == id
         {
+            link.liveness.on_received(self.context.now, link.ordered);
             let bytes_max = match link.state {
                 LinkState::Open => frame_bytes_max,
                 _ => HELLO_REPLY_BYTES_MAX,
@@ -122,6 +143,7 @@ impl<T> Engine<T> {
             if let Err(wrong) = outcome {
                 tracing::warn!(wrong, "closing the connection: the broker violated the protocol");
                 self.context.counters.protocol_errors += 1;
+                self.context.note_link_failure(connection, wrong);
                 self.close_link(connection, effects);
                 return;
             }
@@ -139,6 +161,9 @@ impl<T> Engine<T> {
         let control = header.control(frame.bytes()).map_err(|_| "corrupt control part")?;
         let at = &mut self.context.connections[connection];
         let link = at.link.as_mut().ok_or("no connection")?;
+        if header.correlation == PING && std::mem::take(&mut link.liveness.awaits_pong) {
+            return Ok(());
+        }
         link.on_contact(self.context.now);
         if header.correlation & UNANSWERED != 0 {
             if header.kind != FrameKind::Error || link.state != LinkState::Open {
@@ -215,7 +240,10 @@ impl<T> Engine<T> {
         link.state = LinkState::Open;
         link.cluster = Some(hello.cluster);
         link.peer_frame_bytes = hello.frame_bytes_max as usize;
+        link.liveness.name = hello.connection;
+        let address = link.address;
         at.rejection = None;
+        self.context.on_address_answered(connection, address);
         self.producer.pool.limit_batches(hello.frame_bytes_max as usize);
         tracing::debug!(shard = hello.shard.0, shards = hello.shards, "connected");
         Ok(())
@@ -226,9 +254,14 @@ impl<T> Engine<T> {
     /// address.
     fn on_rejected(&mut self, connection: usize, refusal: Refusal, effects: &mut Effects<T>) {
         let at = &mut self.context.connections[connection];
+        if matches!(at.route, Route::Fallback(_)) && refusal.code == ErrorCode::WrongCluster {
+            // This bootstrap address belongs to another broker.
+            return self.close_link(connection, effects);
+        }
         let (address, code, message) = (at.address, refusal.code, &refusal.message);
         tracing::warn!(?address, %code, %message, "the broker rejected the connection");
         let not_before = self.context.now.after(self.context.hint_nanos(&refusal));
+        self.context.note_link_failure(connection, &refusal.message);
         self.context.connections[connection].rejection = Some(refusal);
         self.close_link(connection, effects);
         let at = &mut self.context.connections[connection];
@@ -297,9 +330,12 @@ impl<T> Engine<T> {
         outcome
     }
 
-    pub(super) fn on_closed(&mut self, id: LinkId, effects: &mut Effects<T>) {
+    pub(super) fn on_closed(&mut self, id: LinkId, cause: &str, effects: &mut Effects<T>) {
         if let Some(connection) = self.context.connections.find_link(id) {
+            self.context.note_link_failure(connection, cause);
             self.on_link_lost(connection, effects);
+        } else if let Some(connection) = self.context.connections.find_second(id) {
+            self.context.fail_second(connection, cause, effects);
         }
     }
 
@@ -315,11 +351,12 @@ impl<T> Engine<T> {
     fn on_link_lost(&mut self, connection: usize, effects: &mut Effects<T>) {
         let Self { context: cx, producer, consumers, .. } = self;
         let Some(mut link) = cx.connections[connection].link.take() else { return };
+        cx.close_second(connection, effects);
         consumers.fall_back_from(cx, connection);
         let was_open = link.state == LinkState::Open;
         let broker = cx.on_disconnected(connection);
-        if !was_open && broker == BOOTSTRAP {
-            cx.connections.skip_address();
+        if !was_open {
+            cx.choose_next_address(connection, link.address);
         }
         if broker == cx.cluster.metadata_broker {
             cx.switch_metadata_broker();
@@ -367,12 +404,12 @@ impl<T> Engine<T> {
                 | ErrorCode::NoQuorum
                 | ErrorCode::Stopping
         ) && !cx.cluster.is_known();
-        if !is_early || cx.config.addresses.len() < 2 {
+        if !is_early || cx.addresses.bootstrap.len() < 2 {
             return;
         }
         let connection = cx.metadata_connection();
         if cx.connections[connection].link.is_some() {
-            cx.connections.skip_address();
+            cx.addresses.skip();
             self.close_link(connection, effects);
         }
     }

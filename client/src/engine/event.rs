@@ -26,6 +26,10 @@ pub enum Event<'a> {
     Sent { link: LinkId, bytes: u64 },
     /// The connection could not be established, was lost, or was closed by the broker.
     Closed { link: LinkId },
+    /// Like `Closed`, with the reason for which the connection could not be established.
+    ConnectFailed { link: LinkId, cause: &'a str },
+    /// The answer to [`Effect::Resolve`]: the addresses of the name, or why there are none.
+    Resolved { name: &'a str, found: Result<Vec<SocketAddr>, String> },
     /// The time returned by [`Engine::next_wake`](super::Engine::next_wake) has come.
     Timer,
 }
@@ -41,6 +45,8 @@ pub enum Effect<T> {
     Send { link: LinkId, bytes: Outgoing },
     /// Close at once and drop unsent bytes. No event need follow.
     Close { link: LinkId },
+    /// Look up one of [`Config::names`](super::Config::names) without blocking, and report [`Event::Resolved`].
+    Resolve { name: String },
     /// A batch of records has reached its durability level.
     Delivered(Delivered<T>),
     /// A batch of records has failed, or its outcome is unknown.

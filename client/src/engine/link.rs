@@ -3,11 +3,13 @@
 
 use super::LinkId;
 use super::fetch::FetchRequest;
+use super::liveness::Liveness;
 use super::request_table::{ControlRequest, Request, RequestTable};
 use super::time::Monotonic;
 use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader};
 use corelog_protocol::ids::ClusterId;
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 
 /// Bit in the correlation id of batches of level `none`, which are not acknowledged. The broker may still answer with
 /// an error.
@@ -29,17 +31,17 @@ pub(super) enum LinkState {
 #[derive(Debug)]
 pub(super) struct Link {
     pub id: LinkId,
+    pub address: SocketAddr,
+    pub liveness: Liveness,
     pub state: LinkState,
     /// Deadline for the TCP connection and the hello.
     handshake_deadline: Monotonic,
     /// Time of the last frame from the broker; initially the start of the connection.
     last_contact: Monotonic,
-    /// Time at which the silent broker was last suspected. None: not suspected.
-    suspected_at: Option<Monotonic>,
     /// Cluster id from the broker's hello.
     pub cluster: Option<ClusterId>,
     /// Positions in the outgoing byte stream: end of the bytes ordered to be sent, and of those taken by the socket.
-    ordered: u64,
+    pub ordered: u64,
     pub sent: u64,
     /// Unanswered bytes of produce requests.
     pub produce_bytes: usize,
@@ -86,13 +88,19 @@ impl Frame<'_> {
 }
 
 impl Link {
-    pub(super) fn new(id: LinkId, now: Monotonic, handshake_deadline: Monotonic) -> Self {
+    pub(super) fn new(
+        id: LinkId,
+        address: SocketAddr,
+        now: Monotonic,
+        handshake_deadline: Monotonic,
+    ) -> Self {
         Self {
             id,
+            address,
+            liveness: Liveness::default(),
             state: LinkState::Connecting,
             handshake_deadline,
             last_contact: now,
-            suspected_at: None,
             cluster: None,
             ordered: 0,
             sent: 0,
@@ -132,7 +140,7 @@ impl Link {
     /// Records a frame from the broker.
     pub(super) fn on_contact(&mut self, now: Monotonic) {
         self.last_contact = now;
-        self.suspected_at = None;
+        self.liveness.suspected_at = None;
     }
 
     /// Deadline of the oldest unanswered request, or of the handshake.
@@ -153,7 +161,7 @@ impl Link {
     }
 
     pub(super) fn is_suspect(&self) -> bool {
-        self.suspected_at.is_some()
+        self.liveness.suspected_at.is_some()
     }
 
     /// Time at which the link will be suspected, or suspected again. That is `suspect_nanos` after the last frame from
@@ -164,7 +172,7 @@ impl Link {
         suspect_nanos: u64,
         request_nanos_max: u64,
     ) -> Option<Monotonic> {
-        let last = self.suspected_at.unwrap_or(self.last_contact);
+        let last = self.liveness.suspected_at.unwrap_or(self.last_contact);
         if self.state != LinkState::Open {
             return Some(last.after(suspect_nanos));
         }
@@ -184,7 +192,7 @@ impl Link {
         let next = self.next_suspicion(suspect_nanos, request_nanos_max);
         let is_due = next.is_some_and(|at| at <= now);
         if is_due {
-            self.suspected_at = Some(now);
+            self.liveness.suspected_at = Some(now);
         }
         is_due
     }

@@ -31,14 +31,16 @@
 //!
 //! | owner | state | files |
 //! | --- | --- | --- |
-//! | `Context` | settings, time, connections, list of brokers, topics, admin requests | `context`, `connections`, `link`, `request_table`, `cluster`, `topics`, `admin` |
-//! | `Producer` | records until they are delivered or failed | `produce`, `pending`, `queue`, `batch`, `sequencer`, `outcomes`, `flushes`, `deadlines`, `pool`, `latency`, `objective/` |
-//! | `Consumers` | positions, fetch budgets, fetched batches | `consumer`, `assignment`, `fetch`, `accept`, `follower_fetch` |
+//! | `Context` | settings, time, connections, list of brokers, topics, admin requests | `context`, `addresses`, `connections`, `link`, `liveness`, `request_table`, `cluster`, `topics`, `admin` |
+//! | `Producer` | records until they are delivered or failed | `produce`, `pending`, `queue`, `batch`, `sequencer`, `split`, `outcomes`, `flushes`, `deadlines`, `pool`, `latency`, `objective/` |
+//! | `Consumers` | positions, fetch budgets, fetched batches | `consumer`, `assignment`, `fetch`, `accept`, `follower_fetch`, `outage` |
 //!
 //! Producer and consumers borrow the context for each call, but never each other. Only these files see all three:
-//! `dispatch` (events of connections, answers), `metadata_update` (new leaders), `suspect` (silent brokers) and `timers`.
+//! `dispatch` (events of connections, answers), `metadata_update` (new leaders), `suspect` (silent brokers), `silence` (dead
+//! connections) and `timers`.
 
 mod accept;
+mod addresses;
 mod admin;
 mod assignment;
 mod batch;
@@ -56,8 +58,10 @@ mod flushes;
 mod follower_fetch;
 mod latency;
 mod link;
+mod liveness;
 mod metadata_update;
 mod objective;
+mod outage;
 mod outcomes;
 mod pending;
 mod pool;
@@ -66,6 +70,8 @@ mod queue;
 mod redirects;
 mod request_table;
 mod sequencer;
+mod silence;
+mod split;
 mod suspect;
 pub mod time;
 mod timers;
@@ -139,6 +145,8 @@ pub struct Counters {
     pub bytes_received: u64,
     /// Connection attempts, including failed ones.
     pub connects: u64,
+    /// Connections that went silent and were replaced by a second one.
+    pub connections_replaced: u64,
     /// Records of level `none` whose batch was refused. They count as delivered, too. Producers are not notified of them.
     pub records_refused_unanswered: u64,
     /// Connections closed because the broker broke the protocol.
@@ -176,7 +184,7 @@ impl<T> Engine<T> {
     /// If there is no address, or a bound of the settings is 0 where that makes no sense.
     #[must_use]
     pub fn new(mut config: Config, seed: u64) -> Self {
-        assert!(!config.addresses.is_empty(), "at least one address");
+        assert!(!config.addresses.is_empty() || !config.names.is_empty(), "at least one address");
         assert!(config.producer.window_batches > 0);
         assert!(config.reconnect_nanos_min > 0);
         assert!(config.reconnect_nanos_max >= config.reconnect_nanos_min);
@@ -201,7 +209,9 @@ impl<T> Engine<T> {
             Event::Connected { link } => self.on_connected(link, effects),
             Event::Received { link, bytes } => self.on_received(link, bytes, effects),
             Event::Sent { link, bytes } => self.on_sent(link, bytes, effects),
-            Event::Closed { link } => self.on_closed(link, effects),
+            Event::Closed { link } => self.on_closed(link, "the connection was closed", effects),
+            Event::ConnectFailed { link, cause } => self.on_closed(link, cause, effects),
+            Event::Resolved { name, found } => self.context.on_resolved(name, found),
             Event::Timer => self.on_timer(effects),
         }
         self.producer.evaluate_objective(&self.context, effects);
@@ -350,6 +360,11 @@ impl<T> Engine<T> {
     #[must_use]
     pub fn unreachable_partition(&self, consumer: ConsumerId) -> Option<(Arc<str>, u32)> {
         self.consumers.unreachable_partition(&self.context, consumer)
+    }
+
+    /// Tries this bootstrap address next, since the driver knows that it answers. Other addresses are ignored.
+    pub fn prefer_address(&mut self, address: std::net::SocketAddr) {
+        self.context.addresses.prefer(address);
     }
 
     /// Sends an admin request. [`Effect::Answered`] follows by `deadline`.

@@ -98,8 +98,7 @@ impl<T> Producer<T> {
         let is_stale = means_stale_metadata(code, has_peers);
         // The batch may have been appended, on this leader or its successor. The next leader recognizes it by its
         // producer sequence, so sending it again is safe.
-        let is_outcome_unknown = has_peers
-            && batch.sequence.is_some()
+        let is_outcome_unknown = batch.sequence.is_some()
             && matches!(code, ErrorCode::OutcomeUnknown | ErrorCode::StorageFailed);
         let is_gap = matches!(
             code,
@@ -107,6 +106,12 @@ impl<T> Producer<T> {
         );
         if is_gap && batch.sequence.is_some() {
             return self.on_out_of_sequence(cx, at, id, refusal, effects);
+        }
+        if code == ErrorCode::BatchMissing && batch.outcome_unknown {
+            // Sequences have no gaps, so all later batches are missing too.
+            queue.query_through = queue.query_through.min(id - 1);
+            self.lose_answer(cx, at, id, effects);
+            return self.reschedule_queue(cx, at);
         }
         let may_have_new_leader = is_stale || is_outcome_unknown;
         // Batches refused together count as one refusal.
@@ -158,15 +163,19 @@ impl<T> Producer<T> {
         effects: &mut Effects<T>,
     ) {
         let queue = &mut self.queues[at];
-        let Some(batch) = queue.in_flight.iter().find(|batch| batch.id == id) else { return };
-        let Some(sequence) = batch.sequence else { return };
-        let is_expired = batch.state == BatchState::Expired;
         let is_fenced = refusal.code == ErrorCode::ProducerFenced;
-        // A retry with a new sequence also names the previous one, and the leader checks both. That is possible once.
-        let is_final = batch.outcome_unknown && (is_fenced || sequence.previous.is_some());
         let waits_for_earlier = !is_fenced && queue.has_earlier(id);
-        if queue.sequencer.is_current(sequence.current) && !waits_for_earlier {
-            queue.sequencer.begin_epoch(&mut cx.random);
+        let Some(batch) = queue.in_flight.iter_mut().find(|batch| batch.id == id) else { return };
+        let Some(sequence) = batch.sequence.map(|it| it.current) else { return };
+        let is_expired = batch.state == BatchState::Expired;
+        // The first batch of an epoch follows no gap: the leader could not judge the previous sequence that it named.
+        let is_unjudged = refusal.code == ErrorCode::UnknownProducer
+            && sequence.sequence == 0
+            && batch.earlier.named().is_some();
+        let names_another = is_unjudged && batch.earlier.try_next();
+        let is_final = batch.outcome_unknown && (is_fenced || is_unjudged && !names_another);
+        if queue.sequencer.is_current(sequence) && !waits_for_earlier && !names_another {
+            queue.begin_epoch(&mut cx.random);
             cx.counters.producer_epochs += 1;
         }
         if is_expired || (is_final && !waits_for_earlier) {
@@ -190,7 +199,7 @@ impl<T> Producer<T> {
             match batch.state {
                 // The batch was not sent completely, so the broker cannot have appended it.
                 BatchState::Sent { end } if end > sent => {
-                    batch.state = BatchState::Refused { error: Error::Unreachable, retry_nanos: 0 };
+                    batch.state = BatchState::Refused { error: cx.unreachable(), retry_nanos: 0 };
                 }
                 BatchState::Sent { .. } | BatchState::Expired => lost.push(batch.id),
                 BatchState::Refused { .. } | BatchState::Waiting => {}
@@ -270,7 +279,7 @@ impl<T> Producer<T> {
         let is_connected = !has_leader || cx.connections[self.queues[at].connection].is_open();
         match &batch.refusal {
             _ if batch.outcome_unknown => Error::DeadlineExceeded { sent: true },
-            Some(refusal) if *refusal != Error::Unreachable => refusal.clone(),
+            Some(refusal) if !matches!(refusal, Error::Unreachable(_)) => refusal.clone(),
             _ if is_connected => Error::DeadlineExceeded { sent: false },
             _ => cx.unreachable(),
         }

@@ -18,7 +18,7 @@ const BATCH_BYTES_MAX: usize = super::produce::FRAME_BYTES_HARD - 4096;
 
 /// Maximum records per batch. 65,536 records of the smallest size are 384 KiB; more would only enlarge the unit of
 /// failure.
-const RECORDS_PER_BATCH: u32 = 1 << 16;
+pub(super) const RECORDS_PER_BATCH: u32 = 1 << 16;
 
 #[derive(Debug)]
 pub(super) struct BatchPool<T> {

@@ -8,16 +8,17 @@ use super::flushes::Flushes;
 use super::link::{UNANSWERED, UnansweredBatch};
 use super::objective::Objective;
 use super::pending::Pending;
-use super::pool::{BatchPool, Builder};
+use super::pool::{BatchPool, Builder, RECORDS_PER_BATCH};
 use super::queue::Queue;
 use super::request_table::{ProduceRequest, Request};
+use super::sequencer::EarlierSequences;
 use super::time::{MILLIS, Monotonic, Wall};
 use super::{Effect, Effects, FlushId, Outgoing, ProducerConfig};
 use crate::{Durability, Error, Partitioner, Record, partition_of_key};
 use corelog_protocol::batch::{BATCH_HEADER_BYTES, NewRecord, PushError, record_bytes_max};
 use corelog_protocol::compression::Codec;
 use corelog_protocol::ids::ProducerId;
-use corelog_protocol::produce::{PreviousSequence, Produce};
+use corelog_protocol::produce::Produce;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ use std::sync::Arc;
 pub(super) const FRAME_BYTES_HARD: usize = 16 << 20;
 
 /// Memory counted per batch besides its bytes: entries in queues and maps.
-const BATCH_OVERHEAD_BYTES: usize = 256;
+pub(super) const BATCH_OVERHEAD_BYTES: usize = 256;
 
 /// All records accepted and not yet delivered or failed.
 #[derive(Debug)]
@@ -239,7 +240,8 @@ impl<T> Producer<T> {
     ) {
         self.prune_timers();
         let id = self.next_batch;
-        self.next_batch += 1;
+        // Leaves an id for each record, in case the batch must be split.
+        self.next_batch += u64::from(RECORDS_PER_BATCH);
         let linger_nanos = match &self.objective {
             Some(objective) => objective.linger(),
             None => cx.config.producer.linger_nanos,
@@ -263,6 +265,7 @@ impl<T> Producer<T> {
             state: BatchState::Waiting,
             refusal: None,
             sequence: None,
+            earlier: EarlierSequences::default(),
             outcome_unknown: false,
         });
         if linger_nanos > 0 {
@@ -348,8 +351,8 @@ impl<T> Producer<T> {
             *saved += codec.pack(compression, bytes) as u64;
         });
         if bytes.len() + Produce::CONTROL_BYTES > frame_bytes_max {
-            let error = Error::InvalidRecord("larger than the frames that the broker accepts");
-            return self.conclude(cx, at, batch, Err(error), effects);
+            let bytes_max = frame_bytes_max.saturating_sub(Produce::CONTROL_BYTES);
+            return self.split_or_fail(cx, at, batch, &bytes, bytes_max, effects);
         }
         if let Some(sequence) = sequence {
             self.queues[at].sequencer.assign(&mut batch, sequence);
@@ -374,7 +377,6 @@ impl<T> Producer<T> {
             true if !batch.kind.level.is_acknowledged() => Durability::LeaderMemory,
             _ => batch.kind.level,
         };
-        let previous = batch.sequence.and_then(|it| it.previous);
         let remaining_ms = batch.deadline.since(cx.now) / MILLIS;
         let produce = Produce {
             partition: partition.id,
@@ -382,9 +384,11 @@ impl<T> Producer<T> {
             durability,
             want_stages: batch.kind.stages,
             sent_before: batch.outcome_unknown,
-            former: previous.map(|it| PreviousSequence { epoch: it.epoch, sequence: it.sequence }),
+            former: batch.earlier.named(),
         };
-        let frame_bytes = Produce::HEAD_BYTES + bytes.len();
+        let is_query = queue.must_query(&batch);
+        let frame_bytes =
+            Produce::HEAD_BYTES + if is_query { BATCH_HEADER_BYTES } else { bytes.len() };
         let end;
         let correlation;
         if durability.is_acknowledged() {
@@ -408,14 +412,17 @@ impl<T> Producer<T> {
             });
         }
         link.produce_bytes += frame_bytes;
-        let head = produce.encode_head(correlation, bytes.len());
+        let bytes = match is_query {
+            true => Outgoing::frames(produce.encode_query(correlation, &bytes)),
+            false => Outgoing::produce(produce.encode_head(correlation, bytes.len()), bytes),
+        };
         cx.counters.batches_sent += 1;
         cx.counters.batches_retried += u64::from(batch.refusal.is_some());
         cx.counters.bytes_sent += frame_bytes as u64;
         batch.state = BatchState::Sent { end };
         batch.sent_at = cx.now;
         queue.in_flight.push_back(batch);
-        effects.push(Effect::Send { link: link.id, bytes: Outgoing::produce(head, bytes) });
+        effects.push(Effect::Send { link: link.id, bytes });
     }
 
     /// Closes all open batches, so that they are sent at once, and returns the flush that waits for them.

@@ -19,6 +19,7 @@ use super::time::Monotonic;
 use super::topics::Partition;
 use crate::Error;
 use corelog_protocol::ids::ProducerId;
+use corelog_protocol::random::Random;
 use std::collections::VecDeque;
 
 #[derive(Debug)]
@@ -38,6 +39,8 @@ pub(super) struct Queue<T> {
     /// may not have read it yet, so batches on another connection could overtake it. Reset when a later batch is
     /// acknowledged.
     pub unconfirmed: u64,
+    /// Id of the last batch that was in flight on a silent connection, 0 if none. See [`Self::must_query`].
+    pub query_through: u64,
     pub sequencer: Sequencer,
 }
 
@@ -52,6 +55,7 @@ impl<T> Queue<T> {
             one_at_a_time: false,
             redirects: Redirects::default(),
             unconfirmed: 0,
+            query_through: 0,
             sequencer: Sequencer::new(producer),
         }
     }
@@ -88,6 +92,9 @@ impl<T> Queue<T> {
     /// Whether sending the batch now keeps the order: no unanswered batch can end up behind it, and the broker still
     /// remembers the oldest one.
     fn keeps_order(&self, batch: &Batch<T>) -> bool {
+        if !self.must_query(batch) && self.in_flight.iter().any(|it| self.must_query(it)) {
+            return false;
+        }
         let mut unanswered = self
             .in_flight
             .iter()
@@ -98,6 +105,19 @@ impl<T> Queue<T> {
         // Answered batches leave `in_flight`, but still take up room in the broker's memory of this producer.
         let oldest = unanswered.find_map(|it| it.sequence);
         batch.sequence.is_some() || oldest.is_none_or(|it| self.sequencer.has_room_after(it))
+    }
+
+    /// Whether the broker is asked for the batch, before its records are sent again.
+    pub(super) fn must_query(&self, batch: &Batch<T>) -> bool {
+        batch.id <= self.query_through && batch.outcome_unknown
+    }
+
+    /// Begins a new producer epoch. Batches that were sent remember their sequence in the one that ends.
+    pub(super) fn begin_epoch(&mut self, random: &mut Random) {
+        for batch in self.in_flight.iter_mut().chain(&mut self.waiting) {
+            self.sequencer.remember_epoch(batch);
+        }
+        self.sequencer.begin_epoch(random);
     }
 
     /// Whether the batch has no sequence, or one of the current epoch. Batches of a former epoch must return to

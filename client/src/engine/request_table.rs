@@ -84,6 +84,10 @@ impl RequestTable {
         correlation
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.free.len() == self.slots.len()
+    }
+
     pub(super) fn set_end(&mut self, correlation: u64, end: u64) {
         if let Some(slot) = self.slots.get_mut(correlation as u32 as usize)
             && u64::from(slot.generation) == correlation >> 32

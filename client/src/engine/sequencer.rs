@@ -8,8 +8,8 @@
 //! sequences.
 //!
 //! A batch may already have been appended under its previous sequence. Its retry therefore names the previous sequence
-//! as well, and the leader checks both at once. That works only once: a batch whose outcome is unknown under two
-//! sequences gets no third one and fails with an unknown outcome.
+//! as well, and the leader checks both at once. After several epochs there are several previous sequences. The leader can
+//! judge only the one of the last epoch in its log, so the retries name them in turn.
 //!
 //! After the last epoch (32,767) the partition continues with a new producer id, for which the previous sequences mean
 //! nothing.
@@ -18,6 +18,7 @@ use super::batch::Batch;
 use super::new_producer_id;
 use corelog_protocol::batch::{PRODUCER_EPOCH_MAX, advance_sequence};
 use corelog_protocol::ids::ProducerId;
+use corelog_protocol::produce::PreviousSequence;
 use corelog_protocol::random::Random;
 
 /// Maximum batches in flight per partition. Brokers remember as many per producer: they could not
@@ -37,11 +38,35 @@ pub(super) struct ProducerSequence {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BatchSequence {
     pub current: ProducerSequence,
-    /// Sequence of an earlier attempt with an unknown outcome. The next attempt names it as well, so that the leader
-    /// finds the batch if it was appended.
-    pub previous: Option<ProducerSequence>,
     /// Ordinal among the partition's batches with a sequence.
     ordinal: u64,
+}
+
+/// Maximum number of epochs that a batch with an unknown outcome lives through. Each needs another loss of data.
+const EARLIER_EPOCHS_MAX: usize = 256;
+
+/// Sequences under which a batch may be in the log: one for each ended epoch since its outcome became unknown.
+#[derive(Debug, Default)]
+pub(super) struct EarlierSequences {
+    oldest_first: Vec<ProducerSequence>,
+    /// Retries in the current epoch whose previous sequence the leader could not judge.
+    misses: usize,
+}
+
+impl EarlierSequences {
+    /// The sequence that the next retry names.
+    pub(super) fn named(&self) -> Option<PreviousSequence> {
+        let at = self.misses.checked_rem(self.oldest_first.len())?;
+        let ProducerSequence { epoch, sequence, .. } = self.oldest_first[at];
+        Some(PreviousSequence { epoch, sequence, has_older: at > 0 })
+    }
+
+    /// Turns to the next sequence. Returns false if the leader has forgotten the producer, so that none will do.
+    pub(super) fn try_next(&mut self) -> bool {
+        self.misses += 1;
+        // Two rounds, since the leader may change during one.
+        self.misses + 1 < 2 * self.oldest_first.len()
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,11 +89,13 @@ impl Sequencer {
         (it.producer, it.epoch) == (self.producer, self.epoch)
     }
 
-    /// Sequence to send a batch with. None if the batch must not get a new one: its outcome is unknown under two
-    /// sequences already, or under one of another producer id.
+    /// Sequence to send a batch with. None if the batch must not get a new one: its outcome is unknown in too
+    /// many epochs, or under another producer id.
     pub(super) fn sequence_for<T>(&self, batch: &Batch<T>) -> Option<ProducerSequence> {
-        let is_last =
-            |it: BatchSequence| it.previous.is_some() || it.current.producer != self.producer;
+        let is_last = |it: BatchSequence| {
+            batch.earlier.oldest_first.len() > EARLIER_EPOCHS_MAX
+                || it.current.producer != self.producer
+        };
         match batch.sequence {
             Some(it) if self.is_current(it.current) => Some(it.current),
             Some(it) if batch.outcome_unknown && is_last(it) => None,
@@ -84,8 +111,11 @@ impl Sequencer {
     pub(super) fn assign<T>(&mut self, batch: &mut Batch<T>, current: ProducerSequence) {
         let old = batch.sequence.map(|it| it.current);
         if old != Some(current) {
-            let previous = old.filter(|_| batch.outcome_unknown);
-            batch.sequence = Some(BatchSequence { current, previous, ordinal: self.count });
+            batch.earlier.misses = 0;
+            if !batch.outcome_unknown {
+                batch.earlier.oldest_first.clear();
+            }
+            batch.sequence = Some(BatchSequence { current, ordinal: self.count });
             self.count += 1;
             self.next = advance_sequence(current.sequence, batch.record_count);
         }
@@ -94,6 +124,15 @@ impl Sequencer {
     /// Whether another batch may get a sequence while the broker still remembers that of `oldest`.
     pub(super) fn has_room_after(&self, oldest: BatchSequence) -> bool {
         self.count - oldest.ordinal < WINDOW_MAX as u64
+    }
+
+    /// Adds the current epoch to the earlier sequences of a batch that was sent.
+    pub(super) fn remember_epoch<T>(&self, batch: &mut Batch<T>) {
+        let Some(BatchSequence { current, .. }) = batch.sequence else { return };
+        // A batch that was not sent in this epoch names a sequence that no batch had.
+        let unused =
+            ProducerSequence { producer: self.producer, epoch: self.epoch, sequence: self.next };
+        batch.earlier.oldest_first.push(if self.is_current(current) { current } else { unused });
     }
 
     /// Begins a new epoch, since the sequence has a gap that no batch will fill.

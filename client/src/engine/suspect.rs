@@ -1,7 +1,9 @@
 //! Failure detection. A broker that owes an answer and is silent is *suspected*: it may be dead or partitioned from the
 //! cluster. The client then asks another broker for the current leaders. The connection is closed only when a partition
-//! has a new leader, because the batches in flight can then be sent there.
+//! has a new leader, because the batches in flight can then be sent there. `silence.rs` finds out whether only the
+//! connection is dead.
 
+use super::addresses::NO_ANSWER;
 use super::request_table::ControlRequest;
 use super::{Effects, Engine};
 
@@ -14,8 +16,10 @@ impl<T> Engine<T> {
                 && link.is_overdue(self.context.now)
             {
                 tracing::warn!("closing the connection: an answer is overdue");
+                self.context.note_link_failure(connection, NO_ANSWER);
                 self.close_link(connection, effects);
             }
+            self.context.check_silence(connection, effects);
         }
     }
 

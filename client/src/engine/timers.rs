@@ -21,6 +21,8 @@ impl<T> Engine<T> {
             self.context.retries.first().map(|&(at, _)| at),
             self.context.next_wake_of_connections(),
             self.context.requests.next_deadline(),
+            self.context.addresses.next_wake(),
+            self.consumers.next_outage_check(&self.context),
         ]
         .into_iter()
         .flatten()
@@ -44,7 +46,9 @@ impl<T> Engine<T> {
         }
         producer.on_deadlines(cx, effects);
         cx.expire_requests(effects);
+        consumers.report_outages(cx, effects);
         self.check_links(effects);
+        self.context.addresses.resolve_if_due(self.context.now, effects);
     }
 }
 

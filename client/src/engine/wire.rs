@@ -16,9 +16,10 @@ pub(super) fn hello(
     client_name: &str,
     cluster: Option<ClusterId>,
     incarnation: Option<Incarnation>,
+    replaces: u64,
     out: &mut Vec<u8>,
 ) {
-    Hello { cluster, incarnation, ..Hello::new(client_name) }.encode(correlation, out);
+    Hello { cluster, incarnation, replaces, ..Hello::new(client_name) }.encode(correlation, out);
 }
 
 pub(super) fn hello_reply(

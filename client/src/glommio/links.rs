@@ -9,6 +9,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -118,30 +119,42 @@ impl Link {
 /// Opens a connection, and reads and writes until it ends.
 pub(super) async fn serve(core: Rc<RefCell<Core>>, link: Rc<Link>) {
     let id = link.id;
-    if let Ok(mut stream) = TcpStream::connect_timeout(link.address, CONNECT_TIME_MAX).await {
-        if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%error, "no TCP_NODELAY");
+    let mut stream = match TcpStream::connect_timeout(link.address, CONNECT_TIME_MAX).await {
+        Ok(stream) => stream,
+        Err(error) => {
+            core.borrow_mut().links.remove(&id);
+            return report(&core, Event::ConnectFailed { link: id, cause: &error.to_string() });
         }
-        let mut buffer = vec![0; IO_BYTES];
-        let (mut staged, mut written) = (Vec::new(), 0);
-        report(&core, Event::Connected { link: id });
-        loop {
-            let woken = poll_fn(|context| {
-                link.poll(context, &mut stream, &mut staged, &mut written, &mut buffer)
-            });
-            match woken.await {
-                Woken::Sent(bytes) => report(&core, Event::Sent { link: id, bytes: bytes as u64 }),
-                Woken::Read(bytes) => {
-                    let bytes = buffer.get(..bytes).unwrap_or_default();
-                    report(&core, Event::Received { link: id, bytes });
-                }
-                Woken::Ended => break,
-                Woken::Closed => return,
+    };
+    // SAFETY: the stream owns the descriptor and outlives its use here.
+    let descriptor = unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) };
+    crate::net::set_options(&(&descriptor).into());
+    let mut buffer = vec![0; IO_BYTES];
+    let (mut staged, mut written) = (Vec::new(), 0);
+    report(&core, Event::Connected { link: id });
+    loop {
+        let woken = poll_fn(|context| {
+            link.poll(context, &mut stream, &mut staged, &mut written, &mut buffer)
+        });
+        match woken.await {
+            Woken::Sent(bytes) => report(&core, Event::Sent { link: id, bytes: bytes as u64 }),
+            Woken::Read(bytes) => {
+                let bytes = buffer.get(..bytes).unwrap_or_default();
+                report(&core, Event::Received { link: id, bytes });
             }
+            Woken::Ended => break,
+            Woken::Closed => return,
         }
     }
     core.borrow_mut().links.remove(&id);
     report(&core, Event::Closed { link: id });
+}
+
+/// Looks up a name on the executor's blocking pool.
+pub(super) async fn resolve(core: Rc<RefCell<Core>>, name: String) {
+    let owned = name.clone();
+    let found = ::glommio::executor().spawn_blocking(move || crate::net::resolve(&owned)).await;
+    report(&core, Event::Resolved { name: &name, found });
 }
 
 fn report(core: &Rc<RefCell<Core>>, event: Event<'_>) {

@@ -58,6 +58,8 @@ struct Core {
     consumers: BTreeMap<ConsumerId, Option<Waker>>,
     /// Connections to open when the core is no longer borrowed.
     to_open: Vec<Rc<Link>>,
+    /// Names to look up then.
+    to_resolve: Vec<String>,
     /// Waker of the timer task.
     timer: Option<Waker>,
     is_closed: bool,
@@ -79,6 +81,7 @@ impl GlommioClient {
             requests: BTreeMap::new(),
             consumers: BTreeMap::new(),
             to_open: Vec::new(),
+            to_resolve: Vec::new(),
             timer: None,
             is_closed: false,
             started: Instant::now(),
@@ -256,7 +259,11 @@ fn step<R>(shared: &Rc<RefCell<Core>>, act: impl FnOnce(&mut Core, Now) -> R) ->
         core.timer.take().into_iter().for_each(Waker::wake);
     }
     let to_open = std::mem::take(&mut core.to_open);
+    let to_resolve = std::mem::take(&mut core.to_resolve);
     drop(core);
+    for name in to_resolve {
+        ::glommio::spawn_local(links::resolve(Rc::clone(shared), name)).detach();
+    }
     for link in to_open {
         ::glommio::spawn_local(links::serve(Rc::clone(shared), link)).detach();
     }
@@ -299,6 +306,7 @@ impl Core {
                     link.close();
                 }
             }
+            Effect::Resolve { name } => self.to_resolve.push(name),
             Effect::Delivered(mut batch) => {
                 for (index, token) in (0u64..).zip(batch.tokens.drain(..)) {
                     if let Some(cell) = token {

@@ -50,6 +50,9 @@ pub struct Consumer {
 
 /// An error of one assigned partition. Other partitions are not affected. This one stops until it is
 /// [sought](Consumer::seek) or [unassigned](Consumer::unassign).
+///
+/// The exception is [`Error::Unreachable`], which is repeated once per delivery timeout: reading continues by itself
+/// when a broker answers again.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConsumeError {
     /// Name of the topic.
@@ -338,8 +341,7 @@ impl<C: std::borrow::BorrowMut<Consumer>> Iterator for Records<C> {
     fn next(&mut self) -> Option<Self::Item> {
         let consumer = self.consumer.borrow_mut();
         let Some(patience) = self.patience else { return consumer.record_until(None).transpose() };
-        let begun = Instant::now();
-        let mut until = begun.checked_add(patience);
+        let mut until = Instant::now().checked_add(patience);
         let mut was_reachable = consumer.unreachable_partition().is_none();
         loop {
             match consumer.record_until(until) {
@@ -352,11 +354,6 @@ impl<C: std::borrow::BorrowMut<Consumer>> Iterator for Records<C> {
                 return None;
             }
             was_reachable = unreachable.is_none();
-            if let Some((topic, partition)) = unreachable
-                && begun.elapsed() >= consumer.inner.delivery_max
-            {
-                return Some(Err(ConsumeError { topic, partition, error: Error::Unreachable }));
-            }
             until = Instant::now().checked_add(patience.max(IDLE_CHECK_MIN));
         }
     }

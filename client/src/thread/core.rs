@@ -31,6 +31,8 @@ pub(super) struct Core {
     pub engine: Engine<Token>,
     pub effects: Effects<Token>,
     sockets: Sockets,
+    /// Names to look up. Only timers order that, so the IO thread finds them right away.
+    pub lookups: Vec<String>,
     pub notifications: Notifications,
     pub io: IoState,
     /// Number of threads that wait for memory budget.
@@ -95,6 +97,7 @@ impl Shared {
             engine,
             effects: Vec::new(),
             sockets: Sockets::new(registry),
+            lookups: Vec::new(),
             notifications: Notifications::default(),
             io: IoState::default(),
             waiting_for_room: 0,
@@ -211,13 +214,18 @@ impl Core {
                         }
                     }
                     Effect::Close { link } => self.sockets.close(link),
+                    Effect::Resolve { name } => self.lookups.push(name),
                     effect => self.notifications.add(effect),
                 }
             }
             self.effects = effects;
             self.write(now);
-            for link in self.sockets.take_failed() {
-                self.engine.on_event(now, Event::Closed { link }, &mut self.effects);
+            for (link, cause) in self.sockets.take_failed() {
+                let event = match &cause {
+                    Some(cause) => Event::ConnectFailed { link, cause },
+                    None => Event::Closed { link },
+                };
+                self.engine.on_event(now, event, &mut self.effects);
             }
             if self.effects.is_empty() {
                 return;
@@ -271,14 +279,14 @@ impl Core {
         match (socket.stream.take_error(), socket.stream.peer_addr()) {
             (Ok(None), Ok(_)) => {
                 socket.is_connected = true;
-                if let Err(error) = socket.stream.set_nodelay(true) {
-                    tracing::debug!(%error, "no TCP_NODELAY");
-                }
+                crate::net::set_options(&(&*socket.stream).into());
                 self.engine.on_event(now, Event::Connected { link }, &mut self.effects);
             }
             // Not connected yet: there will be another event.
             (Ok(None), Err(error)) if error.kind() == std::io::ErrorKind::NotConnected => {}
-            _ => self.sockets.fail(link),
+            (Ok(Some(error)) | Err(error), _) | (_, Err(error)) => {
+                self.sockets.fail_connect(link, &error)
+            }
         }
     }
 

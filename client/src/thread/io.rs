@@ -113,6 +113,11 @@ impl IoThread {
         if core.is_stopping {
             return None;
         }
+        if let Some(name) = core.lookups.pop() {
+            drop(core);
+            super::lookup::resolve(&self.shared, &name);
+            return Some(Some(Duration::ZERO));
+        }
         let wake = core.engine.next_wake();
         let spinning = !self.spin.is_zero() && Instant::now() < busy_until;
         if spinning || !pending.is_empty() {

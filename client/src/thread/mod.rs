@@ -6,6 +6,7 @@ mod consumer;
 mod core;
 mod delivery;
 mod io;
+mod lookup;
 mod notifications;
 mod producer;
 mod signal;
@@ -24,8 +25,9 @@ use core::Shared;
 use corelog_protocol::ids::ShardId;
 use delivery::Listener;
 use signal::Signal;
+use std::fmt::Display;
 use std::io::{Error as IoError, ErrorKind};
-use std::net::ToSocketAddrs;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -72,7 +74,7 @@ struct Inner {
 #[derive(Clone, Debug)]
 pub struct Builder {
     config: Config,
-    address: Result<(), String>,
+    connect_timeout: Duration,
     spin: Duration,
     listener: Option<Listener>,
 }
@@ -82,8 +84,12 @@ impl Client {
     #[must_use]
     pub fn builder() -> Builder {
         let config = Config::new(Vec::new());
-        let address = Err(String::from("no broker address given"));
-        Builder { config, address, spin: Duration::ZERO, listener: None }
+        Builder {
+            config,
+            connect_timeout: Duration::from_millis(1_800),
+            spin: Duration::ZERO,
+            listener: None,
+        }
     }
 
     /// Creates a producer. All producers of a client share its batches, windows and memory budget.
@@ -176,20 +182,31 @@ impl Drop for Inner {
 }
 
 impl Builder {
-    /// Address of a broker, as `"host:port"`. Call it once per broker to add several bootstrap addresses.
+    /// A builder with the addresses of the environment variable `CORELOG_BROKER`, as for [`address`](Self::address).
+    /// Without the variable: `127.0.0.1:7420`.
     #[must_use]
-    pub fn address(mut self, address: impl ToSocketAddrs) -> Self {
-        match address.to_socket_addrs() {
-            Ok(addresses) => {
-                self.config.addresses.extend(addresses);
-                self.address = Ok(());
+    pub fn from_env() -> Self {
+        let list = std::env::var_os("CORELOG_BROKER").unwrap_or_else(|| "127.0.0.1:7420".into());
+        Client::builder().address(list.display())
+    }
+
+    /// Adds bootstrap addresses: `"host:port"`, several separated by commas, or a [`SocketAddr`]. Host names are resolved
+    /// again every 30 s, and whenever a broker does not answer.
+    #[must_use]
+    pub fn address(mut self, list: impl Display) -> Self {
+        for text in list.to_string().split(',').map(str::trim).filter(|text| !text.is_empty()) {
+            match text.parse() {
+                Ok(address) => self.config.addresses.push(address),
+                Err(_) => self.config.names.push(text.to_owned()),
             }
-            // One unresolvable address does not matter if there are more.
-            Err(error) if self.config.addresses.is_empty() => {
-                self.address = Err(error.to_string());
-            }
-            Err(error) => tracing::warn!(%error, "a broker address cannot be resolved"),
         }
+        self
+    }
+
+    /// Maximum time that [`connect`](Self::connect) takes, including name lookups. Default 1.8 s.
+    #[must_use]
+    pub fn connect_timeout(mut self, timeout: Duration) -> Self {
+        self.connect_timeout = timeout;
         self
     }
 
@@ -244,7 +261,8 @@ impl Builder {
         self
     }
 
-    /// Maximum time from `send` to delivery or failure. Default 30 s.
+    /// Maximum time from `send` to delivery or failure. Default 30 s. Also the time after which a consumer reports
+    /// that it reaches no broker.
     #[must_use]
     pub fn delivery_timeout(mut self, timeout: Duration) -> Self {
         self.config.producer.delivery_nanos_max = timeout.as_nanos() as u64;
@@ -295,25 +313,52 @@ impl Builder {
         self
     }
 
-    /// Starts the IO thread. Does not wait for a broker: connections are opened on first use.
+    /// Checks that one of the addresses accepts connections, and starts the IO thread.
     ///
     /// # Errors
-    /// If no address was given or resolved, or the operating system refuses a thread or descriptors.
+    /// If none does: the error names each address and the cause. Otherwise as [`connect_lazy`](Self::connect_lazy).
     pub fn connect(self) -> Result<Client, IoError> {
-        let Self { config, address, spin, listener } = self;
-        address.map_err(|error| IoError::new(ErrorKind::InvalidInput, error))?;
-        if config.addresses.is_empty() {
-            return Err(IoError::new(
-                ErrorKind::NotFound,
-                "the broker address resolves to no host",
-            ));
-        }
+        self.check_addresses()?;
+        let listener = lookup::find_listener(&self.config, self.connect_timeout)?;
+        self.start(Some(listener))
+    }
+
+    /// Starts the IO thread without waiting for a broker, for a program that may start before its brokers.
+    ///
+    /// # Errors
+    /// `InvalidInput` if there is no address, or one is not `host:port`. Other kinds if the operating system refuses a
+    /// thread or descriptors.
+    pub fn connect_lazy(self) -> Result<Client, IoError> {
+        self.check_addresses()?;
+        self.start(None)
+    }
+
+    fn check_addresses(&self) -> Result<(), IoError> {
+        let Config { addresses, names, .. } = &self.config;
+        let lacks_port = |name: &&String| {
+            name.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err())
+        };
+        let wrong = match names.iter().find(lacks_port) {
+            Some(name) => format!("{name} is not a broker address: it has no valid port"),
+            None if names.is_empty() && addresses.is_empty() => "no broker address given".into(),
+            None => return Ok(()),
+        };
+        Err(IoError::new(ErrorKind::InvalidInput, wrong))
+    }
+
+    /// `first`: the bootstrap address to begin with, as configured and resolved.
+    fn start(self, first: Option<(String, SocketAddr)>) -> Result<Client, IoError> {
+        let Self { config, spin, listener, .. } = self;
         let delivery_max = Duration::from_nanos(config.producer.delivery_nanos_max);
         let poll = mio::Poll::new()?;
         let waker = mio::Waker::new(poll.registry(), io::WAKER)?;
         let engine = Engine::new(config, crate::seed::fresh());
         let shared = Arc::new(Shared::new(engine, poll.registry().try_clone()?, waker));
         shared.lock().notifications.listener = listener;
+        if let Some((name, address)) = first {
+            lookup::report(&shared, &name, Ok(vec![address]));
+            shared.lock().engine.prefer_address(address);
+        }
         let thread = io::IoThread { shared: Arc::clone(&shared), poll, spin };
         let thread =
             std::thread::Builder::new().name("corelog-io".into()).spawn(move || thread.run())?;

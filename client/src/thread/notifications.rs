@@ -50,7 +50,10 @@ impl Notifications {
     /// Adds the result that an effect contains. Effects of connections contain none.
     pub(super) fn add(&mut self, effect: Effect<Token>) {
         match effect {
-            Effect::Connect { .. } | Effect::Send { .. } | Effect::Close { .. } => {}
+            Effect::Connect { .. }
+            | Effect::Send { .. }
+            | Effect::Close { .. }
+            | Effect::Resolve { .. } => {}
             Effect::Delivered(delivered) => self.outcomes.push(Outcome::Delivered(delivered)),
             Effect::Failed(failed) => self.outcomes.push(Outcome::Failed(failed)),
             Effect::Flushed { flush } => {

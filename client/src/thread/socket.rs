@@ -16,8 +16,8 @@ const PIECES_MAX: usize = 64;
 pub(super) struct Sockets {
     list: Vec<Socket>,
     registry: Registry,
-    /// Links that have failed. To be reported to the engine as `Closed`.
-    failed: Vec<LinkId>,
+    /// Links that have failed. To be reported to the engine, with the cause if they were never established.
+    failed: Vec<(LinkId, Option<String>)>,
 }
 
 impl Sockets {
@@ -37,7 +37,7 @@ impl Sockets {
     pub(super) fn connect(&mut self, link: LinkId, address: SocketAddr) {
         if let Err(error) = self.try_connect(link, address) {
             tracing::debug!(%error, %address, "cannot connect");
-            self.fail(link);
+            self.fail_connect(link, &error);
         }
     }
 
@@ -55,13 +55,17 @@ impl Sockets {
 
     /// Records that a link has ended.
     pub(super) fn fail(&mut self, link: LinkId) {
-        self.failed.push(link);
+        self.failed.push((link, None));
+    }
+
+    pub(super) fn fail_connect(&mut self, link: LinkId, error: &io::Error) {
+        self.failed.push((link, Some(error.to_string())));
     }
 
     /// Closes the failed links, and returns them.
-    pub(super) fn take_failed(&mut self) -> Vec<LinkId> {
+    pub(super) fn take_failed(&mut self) -> Vec<(LinkId, Option<String>)> {
         let failed = std::mem::take(&mut self.failed);
-        failed.iter().for_each(|&link| self.close(link));
+        failed.iter().for_each(|&(link, _)| self.close(link));
         failed
     }
 }

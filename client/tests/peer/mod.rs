@@ -80,8 +80,12 @@ impl Peer {
                     shards: PARTITIONS as u16,
                     frame_bytes_max: 1 << 20,
                     software: "peer".into(),
+                    connection: 0,
                 };
                 encoder.encode(&hello, correlation).to_vec()
+            }
+            FrameKind::Ping => {
+                FrameHeader::new(FrameKind::Pong, correlation, &[], 0).encode().to_vec()
             }
             FrameKind::TopicDescribe => {
                 encoder.encode(&TopicDescribeReply { topic: topic() }, correlation).to_vec()

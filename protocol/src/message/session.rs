@@ -38,6 +38,8 @@ pub struct Hello {
     pub mechanism: String,
     /// Reserved for authentication. At most [`CREDENTIALS_BYTES_MAX`].
     pub credentials: Vec<u8>,
+    /// [`HelloReply::connection`] of a silent connection that this one is to replace. 0: none.
+    pub replaces: u64,
 }
 
 impl Hello {
@@ -53,6 +55,7 @@ impl Hello {
             incarnation: None,
             mechanism: String::new(),
             credentials: Vec::new(),
+            replaces: 0,
         }
     }
 
@@ -79,6 +82,7 @@ impl Hello {
             incarnation: table.incarnation().map(Incarnation),
             mechanism: text(table.mechanism(), "hello: length of mechanism")?,
             credentials: credentials.to_vec(),
+            replaces: table.replaces(),
         })
     }
 }
@@ -110,6 +114,7 @@ impl sealed::Table for Hello {
             incarnation: self.incarnation.map(|incarnation| incarnation.0),
             mechanism: Some(builder.create_string(&self.mechanism)),
             credentials: Some(builder.create_vector(&self.credentials)),
+            replaces: self.replaces,
         };
         wire::Hello::create(builder, &args).as_union_value()
     }
@@ -132,6 +137,8 @@ pub struct HelloReply {
     pub frame_bytes_max: u32,
     /// Name and version of the broker.
     pub software: String,
+    /// Names this connection within its shard, for [`Hello::replaces`]. 0: no name.
+    pub connection: u64,
 }
 
 impl HelloReply {
@@ -152,6 +159,7 @@ impl HelloReply {
             shards: table.shards(),
             frame_bytes_max: table.frame_bytes_max(),
             software: text(table.software(), "hello reply: length of software")?,
+            connection: table.connection(),
         })
     }
 }
@@ -166,6 +174,7 @@ impl sealed::Table for HelloReply {
             shards: self.shards,
             frame_bytes_max: self.frame_bytes_max,
             software: Some(builder.create_string(&self.software)),
+            connection: self.connection,
         };
         wire::HelloReply::create(builder, &args).as_union_value()
     }

@@ -139,6 +139,7 @@ pub fn hello() -> Hello {
         incarnation: Some(Incarnation(11)),
         mechanism: "none".into(),
         credentials: vec![1, 2, 3],
+        replaces: 0,
     }
 }
 
@@ -155,6 +156,7 @@ pub fn hello_reply() -> HelloReply {
         shards: 2,
         frame_bytes_max: 1 << 20,
         software: "corelogd 0.1.0".into(),
+        connection: 0,
     }
 }
 

@@ -130,7 +130,7 @@ impl Corelog {
     /// A client for a producer, which has found the topics.
     fn sender(&self, names: &[String]) -> Result<Client> {
         let linger = Duration::from_micros(self.messages.linger_us);
-        let client = self.builder().linger(linger).connect()?;
+        let client = self.builder().linger(linger).connect_lazy()?;
         let mut finder = client.consumer_with(ConsumerConfig::default());
         for name in names {
             finder.assign(name, 0, Position::Offset(Offset(0)));
@@ -210,7 +210,7 @@ impl Driver for Corelog {
 
     fn reader(&self, plan: &TopicPlan) -> Result<Box<dyn Reader>> {
         let topics = self.topics()?;
-        let client = self.builder().connect()?;
+        let client = self.builder().connect_lazy()?;
         let mut consumer = client.consumer_with(ConsumerConfig::default());
         for name in &topics.names {
             for partition in 0..plan.partitions {

@@ -130,7 +130,8 @@ fn clock_that_jumps_days_ahead_does_not_expire_recent_producers() {
 fn batch_resent_in_a_later_epoch_is_found_by_its_previous_sequence() {
     let mut producers = Producers::new(2, 1_000);
     let deduplicate_resent = |producers: &Producers, info: &ProducerInfo, epoch, sequence| {
-        producers.deduplicate_resequenced(info, PreviousSequence { epoch, sequence })
+        producers
+            .deduplicate_resequenced(info, PreviousSequence { epoch, sequence, has_older: false })
     };
     let new = batch(1, 1, 0, 3);
     assert_eq!(

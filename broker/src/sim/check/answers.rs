@@ -22,6 +22,16 @@ impl Request {
         let produce = || {
             let control = header.control(frame).ok()?;
             let produce = Produce::decode(control).ok()?;
+            if header.kind == FrameKind::ProduceQuery {
+                let Produce { partition, durability, .. } = produce;
+                let batch = crate::log::ProducerInfo::read(partition, header.payload(frame).ok()?)?;
+                return Some(Request::Produce {
+                    partition,
+                    durability,
+                    body_crc: batch.crc,
+                    record_count: batch.record_count,
+                });
+            }
             let batch = BatchView::check_header(header.payload(frame).ok()?).ok()?;
             Some(Request::Produce {
                 partition: produce.partition,
@@ -31,7 +41,9 @@ impl Request {
             })
         };
         match header.kind {
-            FrameKind::Produce => produce().unwrap_or(Request::Other(FrameKind::Produce)),
+            FrameKind::Produce | FrameKind::ProduceQuery => {
+                produce().unwrap_or(Request::Other(header.kind))
+            }
             kind => Request::Other(kind),
         }
     }

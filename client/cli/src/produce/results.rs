@@ -147,8 +147,8 @@ mod tests {
         let mut state = State::default();
         state.note_failure(7, Error::Full);
         state.note_failure(9, Error::ConnectionLost);
-        state.note_failure(5, Error::Unreachable);
-        assert_eq!(state.first_failure, Some((5, Error::Unreachable)));
+        state.note_failure(5, Error::Closed);
+        assert_eq!(state.first_failure, Some((5, Error::Closed)));
         assert!(state.outcome_unknown);
     }
 

@@ -27,7 +27,9 @@ fn record_that_waited_for_metadata_keeps_its_deadline() {
     scene.sleep(499);
     assert_eq!(scene.reports(), []);
     scene.sleep(1);
-    assert_eq!(scene.reports(), [Report::failed(Error::Unreachable, 1)]);
+    assert!(
+        matches!(&scene.reports()[..], [Report::Failed { error: Error::Unreachable(_), tokens }] if *tokens == [1])
+    );
     scene.sleep(1_500);
     let error = Error::DeadlineExceeded { sent: true };
     assert_eq!(scene.reports(), [Report::failed(error, 2)]);

@@ -22,6 +22,8 @@ pub struct Scene {
     /// Results that the engine reported, in order.
     pub reports: Vec<Report>,
     pub readable: u64,
+    /// Names that the engine wanted resolved, in order.
+    pub lookups: Vec<String>,
     pub objectives: Vec<ObjectiveReport>,
     /// Sockets take no bytes, so `Sent` is not reported.
     pub is_send_blocked: bool,
@@ -83,6 +85,8 @@ impl ClientRequest {
 pub fn config() -> Config {
     let mut config = Config::new(vec!["127.0.0.1:7000".parse().unwrap()]);
     config.producer.window_batches = 2;
+    // Scripts leave requests unanswered for long. `silence.rs` tests the default.
+    config.silence_nanos_max = 3_600_000_000_000;
     config
 }
 
@@ -95,6 +99,7 @@ impl Scene {
             links: BTreeMap::new(),
             reports: Vec::new(),
             readable: 0,
+            lookups: Vec::new(),
             objectives: Vec::new(),
             is_send_blocked: false,
         }
@@ -246,6 +251,7 @@ impl Scene {
                         .push(Report::Failed { error: failed.error, tokens: failed.tokens }),
                     Effect::Flushed { flush } => self.reports.push(Report::Flushed(flush)),
                     Effect::Answered { answer, .. } => self.reports.push(Report::Answered(answer)),
+                    Effect::Resolve { name } => self.lookups.push(name),
                     Effect::Readable { .. } => self.readable += 1,
                     Effect::Objective(report) => self.objectives.push(report),
                 }
@@ -373,6 +379,7 @@ pub fn hello_reply(shard: ShardId) -> HelloReply {
         shards: 4,
         frame_bytes_max: 1 << 20,
         software: "scripted".into(),
+        connection: 0,
     }
 }
 

@@ -344,8 +344,10 @@ fn unreachable_broker_is_retried_with_backoff_until_the_deadline() {
         scene.now.monotonic = scene.now.monotonic.max(wake);
         scene.tick();
     }
-    assert_eq!(scene.reports(), [Report::failed(Error::Unreachable, 1)]);
-    assert!(Error::Unreachable.is_definite());
+    assert!(
+        matches!(&scene.reports()[..], [Report::Failed { error: Error::Unreachable(_), tokens }] if *tokens == [1])
+    );
+    assert!(Error::Unreachable(Default::default()).is_definite());
     // The delay doubles from 10 ms to 2 s, minus up to half: 10 to 25 tries in 10 s.
     assert!((10..25).contains(&tries), "{tries} tries at {waits:?}");
 }

@@ -1,0 +1,77 @@
+//! Tells the user why a command waits, long before its timeout: a lost quorum, a refusal, an advertised address that
+//! does not answer. The command goes on, since the cause may pass. Quick commands end before the first look.
+
+use std::net::TcpStream;
+use std::thread;
+use std::time::Duration;
+
+use corelog::cluster::ClusterStatusReply;
+use corelog::{Client, Error, FailedAttempt};
+
+use crate::failure::warn;
+
+/// Time between two looks. A problem is reported if two in a row find it: an election is over sooner.
+const INTERVAL: Duration = Duration::from_millis(800);
+
+/// Maximum time for an answer.
+const PATIENCE: Duration = Duration::from_millis(500);
+
+/// Watches the cluster on a thread of its own until the process ends.
+pub fn start(brokers: String, json: bool) {
+    // The command works without the thread.
+    let _ = thread::Builder::new().spawn(move || watch(&brokers, json));
+}
+
+fn watch(brokers: &str, json: bool) {
+    thread::sleep(INTERVAL);
+    let Ok(client) = Client::builder().address(brokers).name("corelog-cli").connect() else {
+        return;
+    };
+    let admin = client.admin().timeout(PATIENCE);
+    let (mut looks, mut are_addresses_proven) = (0u64, false);
+    loop {
+        let problem = match admin.cluster() {
+            Ok(status) if status.brokers.len() == 1 => return,
+            Ok(status) => lost_quorum(&status).or_else(|| {
+                let wrong = (!are_addresses_proven).then(|| wrong_address(&status)).flatten();
+                are_addresses_proven = wrong.is_none();
+                wrong
+            }),
+            Err(Error::Refused(refusal)) => Some(refusal.message.into()),
+            // The command reports that by itself.
+            Err(_) => None,
+        };
+        looks = if problem.is_some() { looks + 1 } else { 0 };
+        if let Some(problem) = problem.filter(|_| looks == 2) {
+            warn(json, &problem);
+        }
+        thread::sleep(INTERVAL);
+    }
+}
+
+fn lost_quorum(status: &ClusterStatusReply) -> Option<String> {
+    const FIX: &str = "see `corelog cluster status`, and start the missing brokers";
+    if status.metadata_leader.is_none() {
+        let (me, voters) = (status.me, status.voters.len());
+        return Some(format!(
+            "no quorum: broker {me} reaches no majority of the {voters} voting brokers; {FIX}"
+        ));
+    }
+    let is_down = |id| status.brokers.iter().any(|it| it.id == id && it.is_alive == Some(false));
+    status.lanes.iter().find_map(|lane| {
+        let (id, all) = (lane.lane, lane.replicas.len());
+        let down = lane.replicas.iter().filter(|it| is_down(it.broker)).count();
+        (2 * down >= all).then(|| {
+            format!("no quorum: {down} of the {all} replicas of lane {id} are down; {FIX}")
+        })
+    })
+}
+
+/// A running broker that cannot be reached from here at the address that it advertises.
+fn wrong_address(status: &ClusterStatusReply) -> Option<String> {
+    status.brokers.iter().filter(|it| it.is_alive == Some(true)).find_map(|broker| {
+        let cause = TcpStream::connect_timeout(&broker.address, PATIENCE).err()?.to_string();
+        let address = broker.address.to_string();
+        Some(FailedAttempt { address, advertised_by: Some(broker.id), cause }.to_string())
+    })
+}

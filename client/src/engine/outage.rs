@@ -1,0 +1,38 @@
+//! Tells consumers that they reach no broker, once per delivery timeout. Their assignments keep trying.
+
+use super::Effects;
+use super::consumer::Consumers;
+use super::context::Context;
+use super::time::{MILLIS, Monotonic};
+use crate::Error;
+use std::collections::BTreeSet;
+
+/// Checks per delivery timeout. An outage is reported if all of them have seen it.
+const CHECKS: u64 = 8;
+
+impl Consumers {
+    pub(super) fn next_outage_check(&self, cx: &Context) -> Option<Monotonic> {
+        let interval = (cx.config.producer.delivery_nanos_max / CHECKS).max(MILLIS);
+        (!self.assignments.is_empty()).then(|| self.outages_checked_at.after(interval))
+    }
+
+    pub(super) fn report_outages<T>(&mut self, cx: &Context, effects: &mut Effects<T>) {
+        if self.next_outage_check(cx).is_none_or(|at| at > cx.now) {
+            return;
+        }
+        self.outages_checked_at = cx.now;
+        for consumer in self.assignments.values().map(|at| at.consumer).collect::<BTreeSet<_>>() {
+            // A consumer that has something to take may have no reason to connect.
+            let is_waiting = self[consumer].readable.is_empty();
+            let unreachable = self.unreachable_assignment(cx, consumer).filter(|_| is_waiting);
+            let checks = &mut self[consumer].outage_checks;
+            *checks = unreachable.map_or(0, |_| *checks + 1);
+            if let Some(id) = unreachable.filter(|_| checks.is_multiple_of(CHECKS))
+                && let Some(at) = self.assignments.get_mut(&id)
+            {
+                at.buffer.error = Some(Error::Unreachable(cx.failed_attempts()));
+                self.note_readable(id, effects);
+            }
+        }
+    }
+}

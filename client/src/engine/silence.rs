@@ -1,0 +1,154 @@
+//! Replaces connections that die without an error, as when a NAT gateway forgets them.
+//!
+//! ```text
+//! request ── 0.6 s ──► ping ── 0.6 s ──► second link ── its hello is answered ──► first link closed
+//! ```
+//! Any byte on the first link ends this, so a slow answer costs only pings. The broker refuses the second link if it is
+//! itself the reason for the silence. After the replacement the producer asks which of its batches have arrived, and
+//! sends only the missing ones.
+
+use super::addresses::NO_ANSWER;
+use super::context::Context;
+use super::link::{HELLO_REPLY_BYTES_MAX, LinkState};
+use super::request_table::ControlRequest;
+use super::time::MILLIS;
+use super::{Effect, Effects, Engine, LinkId};
+use corelog_protocol::frame::{FrameHeader, FrameKind};
+
+/// Correlation id of pings. They are not in the request table: a pong does not show that the broker still leads.
+pub(super) const PING: u64 = u64::MAX;
+
+/// Maximum time for the handshake of a second link, in periods. Below that it gets as long as the silence has lasted.
+const HANDSHAKE_PERIODS_MAX: u32 = 8;
+
+impl Context {
+    /// Time from the last bytes to the ping, and from the ping to the second link, ns.
+    fn period_nanos(&self) -> u64 {
+        self.config.silence_nanos_max.max(MILLIS) / 2
+    }
+
+    /// Measures the silence if something is in flight, including batches of level `none`. Follows a broker that has moved.
+    pub(super) fn watch_link<T>(&mut self, connection: usize, effects: &mut Effects<T>) {
+        let end = self.now.after(self.period_nanos());
+        let at = &mut self.connections[connection];
+        let Some(link) = &mut at.link else { return };
+        let has_sent = link.liveness.awaits_pong || link.ordered > link.liveness.ordered_then;
+        if has_sent || !link.requests.is_empty() || link.state != LinkState::Open {
+            link.liveness.expect_bytes_by(end);
+        }
+        if let Some(address) = at.second.as_ref().map(|second| second.address)
+            && self.has_moved_from(connection, address)
+        {
+            self.close_second(connection, effects);
+            self.open_second(connection, effects);
+        }
+    }
+
+    pub(super) fn check_silence<T>(&mut self, connection: usize, effects: &mut Effects<T>) {
+        if self.connections[connection].second.as_mut().is_some_and(|it| it.is_overdue(self.now)) {
+            self.fail_second(connection, NO_ANSWER, effects);
+        }
+        let at = &mut self.connections[connection];
+        let Some(link) = &mut at.link else { return };
+        if !link.liveness.check(self.now) {
+            return;
+        }
+        if !link.liveness.is_silent() {
+            self.ping(connection, effects);
+        } else {
+            self.addresses.resolve_soon();
+            if at.second.is_none() {
+                self.open_second(connection, effects);
+            }
+        }
+    }
+
+    fn ping<T>(&mut self, connection: usize, effects: &mut Effects<T>) {
+        if let Some(link) = self.connections[connection].open_link()
+            && !std::mem::replace(&mut link.liveness.awaits_pong, true)
+        {
+            let ping = FrameHeader::new(FrameKind::Ping, PING, &[], 0).encode();
+            self.send_frames(connection, PING, ping.to_vec(), effects);
+        }
+    }
+
+    /// Takes the next control request to send. A change cannot be repeated, so after an idle time it waits for a pong.
+    pub(super) fn next_control_request<T>(
+        &mut self,
+        connection: usize,
+        effects: &mut Effects<T>,
+    ) -> Option<ControlRequest> {
+        let at = &mut self.connections[connection];
+        if let ControlRequest::Admin(id) = at.control_requests.front()?
+            && self.requests.is_change(*id)
+            && self.now.since(at.link.as_ref()?.liveness.received_at)
+                > self.config.silence_nanos_max
+        {
+            self.ping(connection, effects);
+            return None;
+        }
+        at.control_requests.pop_front()
+    }
+
+    fn open_second<T>(&mut self, connection: usize, effects: &mut Effects<T>) {
+        let Some(link) = &self.connections[connection].link else { return };
+        let periods = link.liveness.periods().min(HANDSHAKE_PERIODS_MAX);
+        let open_nanos = self.period_nanos().saturating_mul(u64::from(periods));
+        self.connections[connection].second = self.new_link(connection, open_nanos, effects);
+    }
+
+    pub(super) fn close_second<T>(&mut self, connection: usize, effects: &mut Effects<T>) {
+        if let Some(second) = &self.connections[connection].second {
+            effects.push(Effect::Close { link: second.id });
+            self.connections[connection].second = None;
+        }
+    }
+
+    /// Gives up the second link. The next period of silence opens another one.
+    pub(super) fn fail_second<T>(
+        &mut self,
+        connection: usize,
+        cause: &str,
+        effects: &mut Effects<T>,
+    ) {
+        if let Some(address) = self.connections[connection].second.as_ref().map(|it| it.address) {
+            self.note_failure(address, cause);
+            self.choose_next_address(connection, address);
+            self.close_second(connection, effects);
+        }
+    }
+}
+
+impl<T> Engine<T> {
+    /// Reads the answer to the hello of a second link. If the broker accepts the link, it replaces the first one.
+    pub(super) fn on_second_received(
+        &mut self,
+        id: LinkId,
+        mut bytes: &[u8],
+        effects: &mut Effects<T>,
+    ) {
+        let cx = &mut self.context;
+        let Some(connection) = cx.connections.find_second(id) else { return };
+        let Some(second) = &mut cx.connections[connection].second else { return };
+        let reply = match second.next_frame(&mut bytes, HELLO_REPLY_BYTES_MAX) {
+            Ok(None) => return,
+            Ok(Some(frame)) if frame.header().kind == FrameKind::HelloReply => frame,
+            _ => {
+                return cx.fail_second(
+                    connection,
+                    "the broker refused a second connection",
+                    effects,
+                );
+            }
+        };
+        tracing::info!(address = %second.address, "replacing a silent connection");
+        cx.counters.connections_replaced += 1;
+        let second = cx.connections[connection].second.take();
+        for queue in self.producer.queues.iter_mut().filter(|it| it.connection == connection) {
+            queue.query_through = queue.in_flight.back().map_or(0, |batch| batch.id);
+        }
+        self.close_link(connection, effects);
+        self.context.connections[connection].link = second;
+        self.on_received(id, &[reply.bytes(), bytes].concat(), effects);
+    }
+}

@@ -1,0 +1,25 @@
+//! Socket options and name lookups, for both drivers.
+
+use socket2::{SockRef, TcpKeepalive};
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::time::Duration;
+
+/// The kernel probes an idle connection at this interval, which also keeps it in the tables of NAT gateways.
+const KEEPALIVE: Duration = Duration::from_secs(15);
+
+/// Sets TCP_NODELAY, keep-alive and the user timeout. The connection works without them.
+pub(crate) fn set_options(socket: &SockRef<'_>) {
+    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
+    let set = socket.set_tcp_nodelay(true).and_then(|()| socket.set_tcp_keepalive(&keepalive));
+    // Longer than a request may take: the timeout also ends a connection that the broker holds back on purpose.
+    #[cfg(target_os = "linux")]
+    let set = set.and_then(|()| socket.set_tcp_user_timeout(Some(3 * KEEPALIVE)));
+    if let Err(error) = set {
+        tracing::debug!(%error, "cannot set the options of a socket");
+    }
+}
+
+/// Looks up `host:port`. Blocks for as long as the name server takes.
+pub(crate) fn resolve(name: &str) -> Result<Vec<SocketAddr>, String> {
+    name.to_socket_addrs().map(Iterator::collect).map_err(|error| error.to_string())
+}

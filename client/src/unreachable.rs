@@ -1,0 +1,48 @@
+//! The addresses that a client has tried in vain.
+
+use corelog_protocol::ids::BrokerId;
+use std::fmt;
+
+/// Details of [`Error::Unreachable`](crate::Error::Unreachable).
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Unreachable {
+    /// The last failure of each address. Empty if brokers answer, but none as the leader.
+    pub attempts: Vec<FailedAttempt>,
+}
+
+/// An address at which no broker answered.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FailedAttempt {
+    /// `host:port`.
+    pub address: String,
+    /// The broker that advertises the address. None: the address is from the client's settings.
+    pub advertised_by: Option<BrokerId>,
+    /// Cause of the failure, for people.
+    pub cause: String,
+}
+
+impl fmt::Display for FailedAttempt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { address, advertised_by, cause } = self;
+        match advertised_by {
+            None => write!(f, "cannot reach a broker at {address}: {cause}"),
+            Some(broker) => write!(
+                f,
+                "cannot reach broker {broker} at {address}, which it advertises: {cause} (if the broker runs, see its \
+                 setting `cluster.advertise`)"
+            ),
+        }
+    }
+}
+
+impl fmt::Display for Unreachable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some((first, rest)) = self.attempts.split_first() else {
+            return f.write_str("no leader could be reached");
+        };
+        write!(f, "{first}")?;
+        rest.iter().try_for_each(|attempt| write!(f, "; {attempt}"))
+    }
+}
+
+impl std::error::Error for Unreachable {}
