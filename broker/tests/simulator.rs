@@ -38,6 +38,21 @@ fn thirty_seeds_violate_no_invariant() {
     }
 }
 
+#[test]
+fn producers_pause_less_than_three_seconds_after_silent_deaths_and_new_addresses() {
+    for brokers in [1, 3] {
+        let (mut paused, mut moves) = (0, 0);
+        for seed in FIRST..FIRST + 8 {
+            let plan = Plan::silence(seed, brokers, length_default(3));
+            let outcome = corelog_broker::sim::world::World::new(plan, false).run();
+            assert_eq!(outcome.violation, None, "seed {seed}, {brokers} brokers");
+            paused += outcome.tally.get("checked pauses after a silent death");
+            moves += outcome.tally.get("fault new address");
+        }
+        assert!(paused > 0 && moves > 0, "{paused} records paused, {moves} moves");
+    }
+}
+
 /// Maximum number of seeds until a bug must be caught. `simulate --planted` prints how many it takes.
 const SEEDS_MAX: usize = 150;
 

@@ -80,6 +80,9 @@ struct Options {
     /// space and the write amplification of each day.
     #[arg(long, conflicts_with_all = ["calm", "blackout", "decay"])]
     month: bool,
+    /// Only connections that go silent and addresses that change. No producer may pause for 3 s.
+    #[arg(long)]
+    silence: bool,
     /// Prints seed and hash of each run. A hash covers every event, effect and disk image, so two builds with equal
     /// lines behave alike.
     #[arg(long)]
@@ -102,6 +105,7 @@ impl Options {
         match self {
             Self { calm: true, .. } => (" --calm", Plan::calm),
             Self { blackout: true, .. } => (" --blackout", Plan::blackout),
+            Self { silence: true, .. } => (" --silence", Plan::silence),
             Self { decay: true, .. } => (" --decay", Plan::decay),
             Self { month: true, .. } => (" --month", Plan::month),
             _ => ("", Plan::draw),
@@ -119,7 +123,7 @@ impl Options {
 
     /// Coverage counters that must be above zero after `COVERED_FROM` seeds.
     fn minimum(&self) -> Vec<&'static str> {
-        match self.calm || self.blackout || self.month {
+        match self.silence || self.calm || self.blackout || self.month {
             true => Vec::new(),
             false => coverage::minimum(self.brokers, self.decay),
         }

@@ -8,6 +8,7 @@
 
 pub mod answers;
 pub mod commits;
+pub mod deliveries;
 pub mod disks;
 pub mod entries;
 pub mod epochs;
@@ -49,6 +50,7 @@ use rotten::Rotten;
 #[derive(Debug)]
 pub struct Checks {
     pub history: History,
+    pub deliveries: deliveries::DeliveryCheck,
     pub order: OrderCheck,
     pub answers: AnswerCheck,
     pub memory: MemoryCheck,
@@ -68,6 +70,7 @@ impl Checks {
     pub fn new(brokers: usize, replicas: usize) -> Self {
         Self {
             history: History::default(),
+            deliveries: deliveries::DeliveryCheck::default(),
             order: OrderCheck::default(),
             answers: AnswerCheck::default(),
             memory: MemoryCheck::default(),
@@ -253,6 +256,7 @@ impl Checks {
 
     /// How much each checker looked at.
     pub fn count(&self, tally: &mut Tally) {
+        tally.add("checked pauses after a silent death", self.deliveries.paused);
         tally.add("checked I1 records read back", self.history.read_back);
         tally.add("checked I1 committed entries", self.commits.looked);
         tally.add("checked I1 gaps", self.disks.gaps_looked);

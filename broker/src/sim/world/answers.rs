@@ -5,7 +5,7 @@ use corelog_protocol::batch::BatchView;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::LaneId;
 use corelog_protocol::message::ErrorReply;
-use corelog_protocol::produce::ProduceAck;
+use corelog_protocol::produce::{Produce, ProduceAck};
 
 use super::World;
 use super::streams::Owner;
@@ -24,6 +24,13 @@ impl World {
             if header.kind == FrameKind::Produce {
                 let batch =
                     header.payload(frame).ok().and_then(|batch| BatchView::parse(batch).ok());
+                let former =
+                    header.control(frame).ok().and_then(|it| Produce::decode(it).ok()?.former);
+                if let (Some(batch), Some(former)) = (&batch, former)
+                    && batch.header().producer_epoch > former.epoch + 1
+                {
+                    self.tally.one("batches of unknown outcome in a third epoch");
+                }
                 for id in batch.iter().flat_map(record_ids) {
                     self.checks.order.on_sent(id, stream as u64, self.now);
                 }
@@ -128,6 +135,7 @@ fn refusal_name(code: Option<ErrorCode>) -> &'static str {
         Some(ErrorCode::OutcomeUnknown) => "refusals OutcomeUnknown",
         Some(ErrorCode::Recovering) => "refusals Recovering",
         Some(ErrorCode::Overloaded) => "refusals Overloaded",
+        Some(ErrorCode::BatchMissing) => "refusals BatchMissing",
         Some(ErrorCode::Stopping) => "refusals Stopping",
         Some(ErrorCode::StorageFull) => "refusals StorageFull",
         Some(ErrorCode::StorageFailed) => "refusals StorageFailed",

@@ -10,6 +10,7 @@ use corelog::engine::{
 use corelog_protocol::ids::ShardId;
 
 use super::machine::address;
+use super::network::host_name;
 use super::operations::Operator;
 use super::plan::{ConsumerPlan, ProducerPlan, Theme};
 use super::streams::Owner;
@@ -121,7 +122,7 @@ impl World {
         if self.plan.hostile > 0 {
             self.add_client(Role::Hostile { left: self.plan.hostile }, |_| {});
         }
-        if self.plan.brokers > 1 && self.random.chance(3, 4) {
+        if self.plan.brokers > 1 && self.plan.theme != Theme::Silence && self.random.chance(3, 4) {
             self.add_client(Role::Operator(Operator::default()), |_| {});
         }
         self.plan_work(0, 1);
@@ -135,8 +136,12 @@ impl World {
         let known = if self.random.chance(1, 4) && !self.ending.has_begun() { 1 } else { brokers };
         let first_of = if known == 1 { self.plan.first() } else { brokers };
         let first = self.random.below(first_of as u64) as usize;
-        let addresses = (0..known).map(|step| address((first + step) % brokers)).collect();
-        let mut config = Config::new(addresses);
+        let known = (0..known).map(|step| (first + step) % brokers);
+        let mut config = Config::new(Vec::new());
+        match self.plan.theme {
+            Theme::Silence => config.names = known.map(host_name).collect(),
+            _ => config.addresses = known.map(address).collect(),
+        }
         config.request_nanos_max = 5_000_000_000;
         config.reconnect_nanos_max = 500_000_000;
         config.topic_nanos_max = 100_000_000 << self.random.below(6);
@@ -208,6 +213,12 @@ impl World {
         }
     }
 
+    pub(super) fn client_resolved(&mut self, client: usize, name: &str) {
+        let named = (0..self.plan.brokers).filter(|broker| host_name(*broker) == name);
+        let found = Ok(named.map(|broker| self.address_of(broker)).collect());
+        self.client_event(client, Event::Resolved { name, found });
+    }
+
     /// The client at the end of a stream that it dialed.
     fn client_of(&self, stream: usize) -> Option<(usize, LinkId)> {
         let state = &self.streams[stream];
@@ -264,6 +275,10 @@ impl World {
                     self.client_closes(stream);
                 }
             }
+            Effect::Resolve { name } => {
+                let delay = self.draw_delay(50_000_000);
+                self.after(delay, Action::Resolved { client, name });
+            }
             Effect::Delivered(delivered) => {
                 let Some(topic) = topic_number(&delivered.topic) else { return };
                 let place = PartitionRef { topic, partition: delivered.partition };
@@ -284,6 +299,8 @@ impl World {
                     self.tally.add("records of weaker levels that must stay", count);
                 }
                 for (index, id) in delivered.tokens.iter().enumerate() {
+                    let checked = self.checks.deliveries.on_finished(*id, self.now);
+                    self.check(checked);
                     let offset = delivered.base_offset.map(|base| base.0 + index as u64);
                     let checked = self.checks.history.on_delivered(*id, place, offset, durable);
                     self.check(checked);
@@ -299,7 +316,15 @@ impl World {
                 let name =
                     if definite { "records failed for certain" } else { "records of unknown fate" };
                 self.tally.add(name, failed.tokens.len() as u64);
+                // Brokers forget producers when their batches are damaged.
+                let may_be_forgotten =
+                    matches!(self.plan.theme, Theme::Medium | Theme::Rot | Theme::Decay);
                 for id in &failed.tokens {
+                    let checked = match definite || may_be_forgotten {
+                        true => self.checks.deliveries.on_finished(*id, self.now),
+                        false => self.checks.deliveries.on_outcome_unknown(*id, self.now),
+                    };
+                    self.check(checked);
                     let checked = self.checks.history.on_failed(*id, definite);
                     self.check(checked);
                 }

@@ -218,6 +218,8 @@ impl World {
                 let text = format!("a consumer was served nonsense: {error}");
                 self.violated(Violation::new("I10", text));
             }
+            // The consumer continues by itself.
+            Error::Unreachable(_) => {}
             // The partition may not exist yet.
             _ => {
                 let pause = 1 + self.random.below(50_000_000);

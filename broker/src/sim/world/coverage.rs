@@ -43,6 +43,11 @@ const ALL: &[&str] = &[
     "refusals StorageFull",
     "connections broken by silence",
     "dials refused",
+    "fault links half open",
+    "fault links silent in one direction",
+    "fault new address",
+    "refusals BatchMissing",
+    "checked pauses after a silent death",
 ];
 
 const SINGLE: &[&str] = &[
@@ -57,7 +62,6 @@ const SINGLE: &[&str] = &[
     "fault read refused",
     "fault write lost",
     "fault write misdirected",
-    "fault links half open",
     "fault bit flipped on the network",
     "fault bit flipped on disk",
     "fault sector misplaced on disk",

@@ -103,6 +103,8 @@ impl World {
     }
 
     pub(super) fn end(&mut self) {
+        let checked = self.checks.deliveries.end_pauses(self.now);
+        self.check(checked);
         self.ending.began = self.now;
         self.heal();
         self.leave_broken();
@@ -154,7 +156,7 @@ impl World {
         }
         self.mend_everything();
         for stream in 0..self.streams.len() {
-            if std::mem::take(&mut self.streams[stream].faults.is_silent) {
+            if std::mem::take(&mut self.streams[stream].faults.is_silent).contains(&true) {
                 self.reset_stream(stream);
             }
         }

@@ -81,7 +81,11 @@ impl World {
                     }
                 }
             }
-            FaultKind::HalfOpen => self.some_clients(|stream| stream.faults.is_silent = true),
+            FaultKind::HalfOpen(ways) => {
+                self.checks.deliveries.on_silent_death(self.now);
+                self.some_clients(|stream| stream.faults.silence(ways));
+            }
+            FaultKind::NewAddress { broker } => self.change_address(broker),
             FaultKind::CorruptUp => self.some_clients(|stream| stream.faults.corrupts = true),
             FaultKind::FailDials { broker, length } => {
                 self.network.dials_fail_until.insert(broker, self.now + length);

@@ -156,7 +156,7 @@ impl Machine {
     }
 }
 
-/// Where a broker listens.
+/// Where a broker listens at first.
 pub fn address(broker: usize) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::new(10, 0, 0, broker as u8 + 1), 7420))
 }
@@ -211,7 +211,7 @@ impl World {
         config.memory_bytes = self.plan.memory_bytes;
         config.frame_bytes_max = self.plan.frame_bytes;
         config.broker = number(broker);
-        config.advertise = address(broker);
+        config.advertise = self.address_of(broker);
         config.life = seed | 1;
         config.age = self.machines[broker].lives as u32;
         if self.plan.brokers > 1 {
@@ -220,7 +220,7 @@ impl World {
             config.join = !first.contains(&broker);
             let knows = first.chain(config.join.then_some(broker));
             config.cluster_brokers =
-                knows.map(|other| (number(other), Some(address(other)))).collect();
+                knows.map(|other| (number(other), Some(self.address_of(other)))).collect();
             config.rack = self.plan.racks[broker].map(rack_name).unwrap_or_default().into();
             config.replicas_default = self.plan.replicas as u8;
             config.balance = self.plan.balances.then_some(BALANCE);

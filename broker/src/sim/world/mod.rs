@@ -97,6 +97,11 @@ enum Action {
     ClientWork {
         client: usize,
     },
+    /// A name server answers a client.
+    Resolved {
+        client: usize,
+        name: String,
+    },
     /// A consumer continues after an error.
     Seek {
         client: usize,
@@ -217,6 +222,7 @@ impl World {
         if self.plan.theme == Theme::Medium {
             self.checks.disks.remember_records();
         }
+        self.checks.deliveries.limits_pauses = self.plan.theme == Theme::Silence;
         self.add_clients();
         for (at, fault) in self.plan.faults.clone() {
             self.queue.at(at, Action::Fault(fault));
@@ -285,6 +291,7 @@ impl World {
             Action::Break { stream, way, stall } => self.break_stalled(stream, way, stall),
             Action::ClientTimer { client, at } => self.client_timer(client, at),
             Action::ClientWork { client } => self.client_work(client),
+            Action::Resolved { client, name } => self.client_resolved(client, &name),
             Action::Seek { client, assignment } => self.seek_next(client, assignment),
             Action::Fault(fault) => self.on_fault(fault),
             Action::Mend { ways, heals } => self.mend(&ways, heals),

@@ -1,9 +1,13 @@
 //! Which ways between hosts pass, and which do not.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
+use super::machine::{address, number};
 use super::plan::CutWay;
+use super::streams::Owner;
 use super::{Action, World};
+use crate::shard::event::Event;
 
 /// Ways from one host to another. Brokers are the first hosts, clients follow.
 #[derive(Debug, Default)]
@@ -14,9 +18,44 @@ pub struct Network {
     heals: u32,
     /// End of the time in which half of the dials to a broker fail, by broker.
     pub dials_fail_until: BTreeMap<usize, u64>,
+    /// Current addresses of the brokers that have moved.
+    moved: BTreeMap<usize, SocketAddr>,
+}
+
+pub fn host_name(broker: usize) -> String {
+    format!("broker-{broker}:7420")
 }
 
 impl World {
+    pub(super) fn address_of(&self, broker: usize) -> SocketAddr {
+        self.network.moved.get(&broker).copied().unwrap_or(address(broker))
+    }
+
+    /// Moves a running broker. Its connections to clients go silent, and those to brokers break.
+    pub(super) fn change_address(&mut self, broker: usize) {
+        let old = self.address_of(broker);
+        let new = SocketAddr::new(old.ip(), old.port() + 1);
+        self.network.moved.insert(broker, new);
+        self.checks.deliveries.on_silent_death(self.now);
+        for stream in 0..self.streams.len() {
+            let state = &mut self.streams[stream];
+            match state.ends[0].owner {
+                _ if state.is_over() || state.ends[1].host != broker => {}
+                Owner::Client { .. } => state.faults.silence([true, true]),
+                _ => self.reset_stream(stream),
+            }
+        }
+        for other in 0..self.plan.brokers {
+            for shard in 0..self.machines[other].process.as_ref().map_or(0, |it| it.shards.len()) {
+                self.step(
+                    other,
+                    shard,
+                    Event::AddressesResolved { brokers: vec![(number(broker), new)] },
+                );
+            }
+        }
+    }
+
     pub(super) fn host_of_client(&self, client: usize) -> usize {
         self.plan.brokers + client
     }

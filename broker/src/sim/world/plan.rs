@@ -2,6 +2,7 @@
 //! are reached soon.
 
 mod faults;
+mod silence;
 
 use std::fmt;
 
@@ -30,6 +31,8 @@ pub enum Theme {
     Mixed,
     /// Power cuts in quick succession, also during recovery.
     Power,
+    /// Only connections that go silent and addresses that change, so that the pauses of producers can be checked.
+    Silence,
     /// Small segments that expire soon, so that their files are reused, full of old bytes.
     Recycling,
     /// More requests than the memory of a shard may hold.
@@ -207,8 +210,12 @@ pub enum FaultKind {
         broker: usize,
         share: u64,
     },
-    /// Half of the client connections pass no bytes any more, and neither end is told.
-    HalfOpen,
+    /// Half of the client connections pass no bytes any more, to the broker, from it, or both. Neither end is told.
+    HalfOpen([bool; 2]),
+    /// The name of the broker leads to another address, and nothing answers at the old one.
+    NewAddress {
+        broker: usize,
+    },
     /// One bit flips in the next bytes that half of the clients send.
     CorruptUp,
     /// Half of the connection attempts to the broker fail.
@@ -257,7 +264,9 @@ impl FaultKind {
             Self::Isolate { way: CutWay::OneWay, .. } => "fault one-way isolation",
             Self::CutClients { .. } => "fault clients cut off",
             Self::Reset { .. } => "fault links reset",
-            Self::HalfOpen => "fault links half open",
+            Self::HalfOpen([true, true]) => "fault links half open",
+            Self::HalfOpen(_) => "fault links silent in one direction",
+            Self::NewAddress { .. } => "fault new address",
             Self::CorruptUp => "fault bit flipped on the network",
             Self::FailDials { .. } => "fault dials failing",
             Self::WallJump { .. } => "fault wall clock jump",
@@ -394,6 +403,9 @@ impl Plan {
 
     /// Draws the run of a seed with one broker, or with 3 or more, and a workload of `length` ns.
     pub fn draw(seed: u64, brokers: usize, length: u64) -> Self {
+        if seed % 16 == 15 {
+            return Self::silence(seed, brokers, length);
+        }
         let mut random = Random::new(seed ^ 0x000f_1ee7 ^ ((brokers as u64) << 56));
         if brokers == 1 {
             let theme = match random.below(16) {

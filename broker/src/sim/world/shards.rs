@@ -252,6 +252,6 @@ impl World {
 
     /// The broker that listens at an address.
     pub(super) fn broker_at(&self, address: std::net::SocketAddr) -> Option<usize> {
-        (0..self.plan.brokers).find(|broker| super::machine::address(*broker) == address)
+        (0..self.plan.brokers).find(|broker| self.address_of(*broker) == address)
     }
 }

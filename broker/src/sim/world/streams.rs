@@ -129,10 +129,16 @@ pub struct Stream {
 pub struct StreamFaults {
     /// The client reads nothing.
     pub is_deaf: bool,
-    /// No byte passes, and neither end is told.
-    pub is_silent: bool,
+    /// No byte passes on this way, and neither end is told.
+    pub is_silent: [bool; 2],
     /// One bit of the client's next bytes flips.
     pub corrupts: bool,
+}
+
+impl StreamFaults {
+    pub fn silence(&mut self, ways: [bool; 2]) {
+        self.is_silent = [0, 1].map(|way| self.is_silent[way] || ways[way]);
+    }
 }
 
 impl Stream {
@@ -407,7 +413,7 @@ impl World {
     /// The network takes bytes from the socket to the other end.
     fn carry(&mut self, stream: usize, way: usize) -> bool {
         let state = &self.streams[stream];
-        if state.faults.is_silent {
+        if state.faults.is_silent[way] {
             return false;
         }
         let [from, to] = [state.ends[way].host, state.ends[1 - way].host];
@@ -610,7 +616,7 @@ impl World {
             self.streams[stream].ways[0].socket.clear();
         }
         self.checks.order.on_given_up(stream as u64, self.now);
-        if self.plan.brokers == 1 {
+        if self.plan.brokers == 1 && !self.streams[stream].faults.is_silent[1] {
             // A request that the shard dropped without an answer ends here.
             let checked = self.checks.answers.on_given_up(stream as u64, self.now, ANSWER);
             self.check(checked);

@@ -183,11 +183,18 @@ impl World {
             (record.value, record.headers) = (None, &identity);
         }
         self.tally.one("records sent");
+        if let Role::Producer { plan, .. } = self.clients[client].role
+            && level.is_acknowledged()
+        {
+            self.checks.deliveries.on_accepted(id, self.now, plan.delivery);
+        }
         let refused = self.with_client(client, |engine, now, effects| {
             engine.produce(now, &record, id, effects).err()
         });
         if let Some((error, id)) = refused {
             self.tally.one("records refused by the client");
+            let checked = self.checks.deliveries.on_finished(id, self.now);
+            self.check(checked);
             let definite = error.is_definite();
             let checked = self.checks.history.on_failed(id, definite);
             self.check(checked);

@@ -149,16 +149,18 @@ impl Faults<'_> {
         /// Faults of a single broker, in the order in which themes add them.
         const SINGLE: [u64; 18] = [1, 1, 1, 1, 1, 1, 0, 4, 5, 18, 18, 19, 17, 9, 10, 20, 21, 12];
         match self.theme {
+            Theme::Silence => pick(self.random, &[20, 20, 23]),
             Theme::Power if self.brokers == 1 => SINGLE[self.random.below(11) as usize],
             Theme::Recycling => SINGLE[self.random.below(13) as usize],
             Theme::Medium if self.random.chance(1, 3) => 22,
             _ if self.brokers == 1 => pick(self.random, &SINGLE),
             Theme::Mixed if self.random.chance(1, 12) => 17,
+            Theme::Mixed if self.random.chance(1, 12) => 20,
             Theme::Aimed => pick(self.random, &[15, 15, 15, 0, 1, 3, 7, 8]),
             Theme::Rot if self.random.chance(1, 3) => 16,
             Theme::Decay => self.random.below(5),
             Theme::Power => pick(self.random, &[1, 1, 1, 2, 2, 0, 9, 5]),
-            Theme::Network => pick(self.random, &[3, 7, 7, 8, 8, 9, 10, 11, 12]),
+            Theme::Network => pick(self.random, &[3, 7, 7, 8, 8, 9, 10, 11, 12, 20, 20]),
             Theme::Kills => pick(self.random, &[0, 0, 0, 1, 4, 3, 7]),
             _ => self.random.below(16),
         }
@@ -210,7 +212,10 @@ impl Faults<'_> {
                 FaultKind::Disk { broker, fault }
             }
             19 => FaultKind::Disk { broker, fault: DiskFault::RefuseRead },
-            20 => FaultKind::HalfOpen,
+            20 => FaultKind::HalfOpen(
+                [[true, true], [true, false], [false, true]][length as usize % 3],
+            ),
+            23 => FaultKind::NewAddress { broker },
             21 => FaultKind::CorruptUp,
             22 => {
                 let fault = pick(self.random, &[DiskFault::Lose, DiskFault::Misdirect]);
