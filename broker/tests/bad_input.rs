@@ -86,13 +86,16 @@ fn connections_per_address_are_limited_and_slots_are_freed() {
     let mut welcome: Vec<TcpStream> = (0..3).map(|_| greet(address)).collect();
     for _ in 0..5 {
         let mut one_more = connect(address);
-        one_more.write_all(&preamble()).expect("sent");
-        assert!(is_ended(&mut one_more));
+        let mut bytes = preamble().to_vec();
+        corelog_protocol::message::Hello::new("one more").encode(1, &mut bytes);
+        one_more.write_all(&bytes).expect("sent");
+        one_more.read_to_end(&mut bytes).expect("an answer, then the end");
+        assert!(String::from_utf8_lossy(&bytes).contains("too many connections from 127.0.0.1"));
     }
     assert_eq!(broker.counters().total("connections_refused"), 5);
     drop(welcome.pop());
     support::eventually(PATIENCE, || {
-        (broker.counters().total("connections_closed") > 0).then_some(()).ok_or("open")
+        (broker.counters().total("connections_closed") > 5).then_some(()).ok_or("open")
     });
     drop(greet(address));
     broker.stop();

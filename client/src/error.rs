@@ -21,8 +21,13 @@ pub enum Error {
     Full,
     /// The record can never be sent: too large, or a field out of bounds.
     InvalidRecord(&'static str),
-    /// The batch of this record alone has `bytes`, after compression. The broker accepts `bytes_max`.
-    RecordTooLarge { bytes: usize, bytes_max: usize },
+    /// The record exceeds a limit of the broker.
+    RecordTooLarge {
+        /// Size of a batch with this record alone, after compression.
+        bytes: usize,
+        /// Largest batch that the broker accepts.
+        bytes_max: usize,
+    },
     /// The caller has passed an invalid name or number.
     InvalidArgument(&'static str),
     /// No topic has this name.

@@ -19,7 +19,10 @@ fn run<F: Future<Output = ()> + 'static>(make: impl FnOnce() -> F + Send + 'stat
 fn producing_consuming_and_closing_work_on_one_executor() {
     let (peer, address) = Peer::start();
     run(move || async move {
-        let client = GlommioClient::new(Config::new(vec![address]));
+        let client = GlommioClient::new(Config {
+            names: vec![format!("localhost:{}", address.port())],
+            ..Config::new(Vec::new())
+        });
         let mut deliveries = Vec::new();
         for number in 0..500u32 {
             let value = format!("value {number}");

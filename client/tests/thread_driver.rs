@@ -226,3 +226,19 @@ fn callback_that_waits_for_its_own_client_gets_an_error() {
     let answer = results.recv_timeout(PATIENCE).unwrap();
     assert!(matches!(answer, Err(Error::InvalidArgument(_))), "{answer:?}");
 }
+
+#[test]
+fn connect_names_each_dead_address_of_a_list_and_finds_the_live_one() {
+    let (dead, (_peer, live)) = (nobody(), Peer::start());
+    let named = format!("localhost:{}", dead.port());
+    let error =
+        Client::builder().address(format!("{dead}, {named}")).connect().unwrap_err().to_string();
+    assert!(
+        error.contains(&format!("{dead}: Connection refused")) && error.contains(&named),
+        "{error}"
+    );
+    let builder = Client::builder().address(format!("{dead},localhost:{}", live.port()));
+    for client in [builder.clone().connect(), builder.connect_lazy()] {
+        client.unwrap().producer().send(&record(0, "a")).unwrap().wait().unwrap();
+    }
+}

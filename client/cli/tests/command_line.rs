@@ -1,5 +1,7 @@
 //! The real binary against a real broker: arguments, output and exit codes.
 
+mod lossless;
+mod networks;
 mod support;
 
 use std::io::{BufRead, BufReader, Read, Write};
@@ -22,7 +24,12 @@ struct Host {
 impl Host {
     /// Starts the broker. None, with a message, if the file system has no direct I/O.
     fn start() -> Option<Self> {
-        let (directory, config) = small_broker()?;
+        Self::with_segments(2 << 20)
+    }
+
+    fn with_segments(segment_bytes: u64) -> Option<Self> {
+        let (directory, mut config) = small_broker()?;
+        config.log.segment_bytes = segment_bytes;
         let broker = Broker::start(config).expect("it starts");
         let address = broker.address().to_string();
         Some(Self { _broker: broker, address, directory })

@@ -27,9 +27,19 @@ pub enum Event<'a> {
     /// The connection could not be established, was lost, or was closed by the broker.
     Closed { link: LinkId },
     /// Like `Closed`, with the reason for which the connection could not be established.
-    ConnectFailed { link: LinkId, cause: &'a str },
+    ConnectFailed {
+        /// The connection.
+        link: LinkId,
+        /// Error of the operating system, for people.
+        cause: &'a str,
+    },
     /// The answer to [`Effect::Resolve`]: the addresses of the name, or why there are none.
-    Resolved { name: &'a str, found: Result<Vec<SocketAddr>, String> },
+    Resolved {
+        /// The name, as ordered.
+        name: &'a str,
+        /// Result of the lookup.
+        found: Result<Vec<SocketAddr>, String>,
+    },
     /// The time returned by [`Engine::next_wake`](super::Engine::next_wake) has come.
     Timer,
 }
@@ -46,7 +56,10 @@ pub enum Effect<T> {
     /// Close at once and drop unsent bytes. No event need follow.
     Close { link: LinkId },
     /// Look up one of [`Config::names`](super::Config::names) without blocking, and report [`Event::Resolved`].
-    Resolve { name: String },
+    Resolve {
+        /// `host:port`.
+        name: String,
+    },
     /// A batch of records has reached its durability level.
     Delivered(Delivered<T>),
     /// A batch of records has failed, or its outcome is unknown.

@@ -237,3 +237,11 @@ fn producer_info_is_read_from_the_batch_header_alone() {
     assert_eq!(ProducerInfo::read(P, &batch[..44]), Some(expected));
     assert_eq!(ProducerInfo::read(P, &batch[..43]), None);
 }
+
+#[test]
+fn batch_that_may_be_in_an_older_epoch_is_not_judged_by_a_later_one() {
+    let mut producers = Producers::new(2, 1_000);
+    record(&mut producers, &batch(1, 0, 0, 3), 0, 0);
+    let later = PreviousSequence { epoch: 1, sequence: 0, has_older: true };
+    assert_eq!(producers.deduplicate_resequenced(&batch(1, 2, 0, 3), later), DedupResult::Unknown);
+}

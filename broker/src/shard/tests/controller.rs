@@ -259,3 +259,35 @@ fn metadata_leader_with_a_stalled_disk_steps_down() {
     cluster.pass(Nanos::from_secs(2));
     assert!((0..3).all(|at| made.iter().all(|name| state(&cluster, at).topic(name).is_some())));
 }
+
+#[test]
+fn broker_that_may_have_missed_changes_refuses_to_list_topics() {
+    use corelog_protocol::message::{ClusterStatus, Status, TopicDescribe, TopicList};
+    let list = TopicList { after: String::new(), count_max: 0 };
+    let mut cluster = begun();
+    create_at(&mut cluster, 0, "old");
+    (1..3).for_each(|other| cluster.cut(0, other));
+    cluster.pass(Nanos::from_secs(3));
+    create_at(&mut cluster, 1, "new");
+    let client = ask(&mut cluster, 0, &list);
+    assert_eq!(refusal(&mut cluster, 0, client), ErrorCode::NoQuorum);
+
+    cluster.kill(0);
+    cluster.restart(0);
+    cluster.pass(Nanos::from_secs(1));
+    assert!(state(&cluster, 0).topic("new").is_none());
+    for client in [
+        ask(&mut cluster, 0, &list),
+        ask(&mut cluster, 0, &TopicDescribe { name: "old".into() }),
+        ask(&mut cluster, 0, &Status { prefix: String::new() }),
+        ask(&mut cluster, 0, &ClusterStatus),
+    ] {
+        assert_eq!(refusal(&mut cluster, 0, client), ErrorCode::Recovering);
+    }
+
+    (1..3).for_each(|other| cluster.mend(0, other));
+    cluster.pass(Nanos::from_secs(5));
+    let client = ask(&mut cluster, 0, &list);
+    assert_eq!(cluster.world(0).take_one(client).kind, FrameKind::TopicListReply);
+    assert!(state(&cluster, 0).topic("new").is_some());
+}

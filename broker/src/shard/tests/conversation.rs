@@ -239,11 +239,16 @@ fn connection_limit_per_address_is_enforced() {
     let first = world.client(0);
     world.client(0);
     let third = world.connect(0);
+    world.ask(third, 1, &Hello::new("third"));
+    let reason = world.take_one(third).error().message;
+    assert!(reason.ends_with("(2: `network.connections_per_address_max`)"), "{reason}");
     assert!(world.is_closed(third));
     world.hang_up(first);
-    let fourth = world.connect(0);
+    let fourth = world.client(0);
     assert!(!world.is_closed(fourth));
     assert_eq!(world.counter(0, "connections_refused"), 1);
+    let silent: Vec<_> = (0..65).map(|_| world.connect(0)).collect();
+    assert!(world.is_closed(silent[64]), "only a few wait above the limit");
 }
 
 #[test]

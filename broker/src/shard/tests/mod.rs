@@ -22,6 +22,7 @@ mod reassignment;
 mod rebuilding;
 mod repair;
 mod replication;
+mod silence;
 mod status;
 
 use crate::sim::scene as world;

@@ -183,3 +183,14 @@ fn first_connection_waiting_for_a_lane_keeps_its_position_after_a_failed_retry()
     assert_eq!(world.take(first).len() as u64, sent);
     assert_eq!(world.take_one(others[4]).ack().base_offset, Offset(sent + 4));
 }
+
+#[test]
+fn fetch_of_one_byte_waits_and_then_gets_a_whole_batch() {
+    let (mut world, client, partitions) = world_with_topic(1);
+    let mut fetch = fetch_of(&[(partitions[0], 0)], 30_000, 1);
+    (fetch.bytes_max, fetch.partitions[0].bytes_max) = (1, 1);
+    world.ask(client, 1, &fetch);
+    assert!(world.take(client).is_empty());
+    world.send(client, &produce(partitions[0], Durability::None, 2, &batch("x", 1_000)));
+    assert!(world.take_one(client).payload.len() > 1_000);
+}

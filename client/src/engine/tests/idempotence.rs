@@ -130,7 +130,7 @@ fn possibly_appended_batch_names_its_previous_sequence_in_the_new_epoch() {
 }
 
 #[test]
-fn batch_with_unknown_outcome_gets_one_new_sequence_only() {
+fn batch_of_a_forgotten_producer_fails_and_the_next_one_continues() {
     let mut scene = scene();
     scene.produce("r1", 1);
     assert_eq!(scene.requests().len(), 1);
@@ -319,4 +319,62 @@ fn window_waits_for_the_oldest_unanswered_batch() {
     assert_eq!(reports[4], delivered(1, 1));
     let requests = scene.requests();
     assert_eq!(requests.iter().map(|request| request.values().len()).sum::<usize>(), 5);
+}
+
+#[test]
+fn batch_with_unknown_outcome_survives_two_leaders_that_lose_earlier_batches() {
+    let mut scene = scene();
+    scene.produce("r1", 1);
+    scene.produce("r2", 2);
+    scene.cut();
+    for request in scene.resent() {
+        scene.refuse(&request, ErrorCode::OutOfOrder, 0);
+    }
+    let requests = scene.requests();
+    assert_eq!(sequences(&requests), [(1, 0), (1, 1)]);
+    // The second leader is lost with this batch, too.
+    scene.ack(&requests[0], 0);
+    scene.cut();
+    let mut request = scene.resent().remove(0);
+    for (code, named) in
+        [(ErrorCode::OutOfOrder, (0, 2, false)), (ErrorCode::UnknownProducer, (1, 1, true))]
+    {
+        scene.refuse(&request, code, 0);
+        request = scene.requests().remove(0);
+        let former = request.produce().former.unwrap();
+        assert_eq!(
+            (sequence(&request), (former.epoch, former.sequence, former.has_older)),
+            ((2, 0), named)
+        );
+    }
+    scene.ack(&request, 0);
+    assert_eq!(scene.reports(), [delivered(0, 1), delivered(0, 2)]);
+}
+
+#[test]
+fn batch_too_large_for_the_next_broker_is_split_in_order() {
+    let mut scene = scene();
+    scene.cut();
+    let values: Vec<String> = (0..41).map(|it| format!("{it:1000}")).collect();
+    (0..).zip(&values).for_each(|(token, value)| scene.produce(value, token));
+    scene.sleep(20);
+    scene.event(Event::Connected { link: scene.open_links()[0] });
+    let (hello, mut reply) = (scene.requests().remove(0), hello_reply(crate::ShardId(0)));
+    reply.frame_bytes_max = 8_000;
+    scene.answer(&hello, &reply);
+    let mut stored = Vec::new();
+    for _ in 0..values.len() {
+        for request in scene.requests().iter().filter(|it| !it.payload.is_empty()) {
+            assert!(request.payload.len() < 8_000);
+            assert_eq!(sequence(request), (0, 1 + stored.len() as u32));
+            scene.ack(request, stored.len() as u64);
+            stored.extend(request.values());
+        }
+    }
+    assert_eq!((stored, scene.engine.memory_used()), (values, 0));
+    for report in scene.reports() {
+        assert!(
+            matches!(report, Report::Delivered { base, tokens, .. } if base == Some(tokens[0]))
+        );
+    }
 }

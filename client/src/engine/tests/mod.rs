@@ -13,5 +13,6 @@ mod idempotence;
 pub mod peer;
 mod producing;
 mod sharing;
+mod silence;
 mod stale_metadata;
 mod three_brokers;

@@ -349,6 +349,14 @@ impl Scene {
         self.bytes(request.link, &bytes);
     }
 
+    pub fn pong(&mut self, ping: &ClientRequest) {
+        assert_eq!(ping.header.kind, FrameKind::Ping);
+        self.bytes(
+            ping.link,
+            &FrameHeader::new(FrameKind::Pong, ping.header.correlation, &[], 0).encode(),
+        );
+    }
+
     pub fn refuse(&mut self, request: &ClientRequest, code: ErrorCode, retry_after_ms: u32) {
         let mut error = ErrorReply::new(code, request.header.kind.to_wire(), "no");
         error.retry_after_ms = retry_after_ms;

@@ -227,6 +227,7 @@ impl ThreeBrokers {
                 let shard = self.scene.links[&request.link].shard;
                 self.scene.answer(&request, &HelloReply { incarnation, ..hello_reply(shard) });
             }
+            FrameKind::Ping => self.scene.pong(&request),
             FrameKind::TopicDescribe | FrameKind::TopicList if self.broker(id).is_joining => {
                 self.scene.refuse(&request, ErrorCode::Recovering, 0);
             }

@@ -1,0 +1,148 @@
+//! Connections that die without an error, and brokers that move.
+
+use super::peer::*;
+use crate::engine::*;
+use crate::{Durability, Error, Offset};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::frame::FrameKind;
+
+fn scene() -> Scene {
+    Scene::with_topic(Config::new(config().addresses), &[0])
+}
+
+/// Lets the link stay silent until it is replaced. Returns the requests of this kind on the new one.
+fn replace(scene: &mut Scene, kind: FrameKind) -> Vec<ClientRequest> {
+    let first = scene.open_links()[0];
+    scene.sleep(1_200);
+    let mut requests = scene.handshake();
+    assert!(scene.links[&first].closed);
+    requests.retain(|it| it.link != first && it.header.kind == kind);
+    requests
+}
+
+#[test]
+fn only_missing_batches_are_sent_over_the_second_connection() {
+    let mut scene = scene();
+    scene.produce("arrived", 1);
+    scene.produce("missing", 2);
+    let sent = scene.requests();
+    let queries = replace(&mut scene, FrameKind::ProduceQuery);
+    scene.produce("later", 3);
+    scene.refuse(&queries[1], ErrorCode::BatchMissing, 0);
+    assert!(scene.requests().is_empty(), "the disk is still busy with the first batch");
+    scene.bytes(queries[0].link, &ack_of(&sent[0], 1).encode_frame(queries[0].header.correlation));
+    let values: Vec<_> = scene.requests().iter().flat_map(ClientRequest::values).collect();
+    assert_eq!(values, ["missing", "later"]);
+    assert_eq!(
+        scene.reports(),
+        [Report::Delivered { partition: 0, base: Some(1), tokens: vec![1] }]
+    );
+}
+
+#[test]
+fn slow_answer_costs_only_pings() {
+    let mut scene = scene();
+    scene.produce("slow", 1);
+    scene.requests();
+    for _ in 0..20 {
+        scene.sleep(600);
+        scene.requests().iter().for_each(|ping| scene.pong(ping));
+    }
+    assert_eq!(scene.links.len(), 1);
+}
+
+#[test]
+fn late_answer_keeps_the_first_connection() {
+    let mut scene = scene();
+    scene.produce("slow", 1);
+    let sent = scene.requests().remove(0);
+    scene.sleep(1_200);
+    assert_eq!(scene.open_links().len(), 2);
+    scene.ack(&sent, 1);
+    assert_eq!(scene.open_links(), [sent.link]);
+}
+
+#[test]
+fn dead_connection_is_noticed_at_level_none_and_in_a_long_poll() {
+    let mut scene = scene();
+    scene.send("t", Some(0), "lost", Durability::None, 1).unwrap();
+    assert!(replace(&mut scene, FrameKind::Produce).is_empty());
+
+    let mut scene = self::scene();
+    let consumer =
+        scene.engine.consumer(ConsumerConfig { wait_ms_max: 20_000, ..ConsumerConfig::default() });
+    scene.engine.assign(
+        scene.now,
+        consumer,
+        "t",
+        0,
+        Position::Offset(Offset(0)),
+        &mut scene.effects,
+    );
+    scene.apply_effects();
+    assert_eq!(replace(&mut scene, FrameKind::Fetch).len(), 1);
+}
+
+#[test]
+fn change_after_an_idle_time_is_not_lost_in_a_dead_connection() {
+    let mut scene = scene();
+    scene.sleep(60_000);
+    let delete = AdminRequest::DeleteTopic { name: "t".into() };
+    scene.engine.request(scene.now, delete, Monotonic(u64::MAX), &mut scene.effects);
+    scene.apply_effects();
+    assert_eq!(replace(&mut scene, FrameKind::TopicDelete).len(), 1);
+    assert_eq!(scene.reports(), []);
+}
+
+#[test]
+fn name_is_resolved_again_every_thirty_seconds_and_when_its_address_fails() {
+    let name = "broker.test:1";
+    let mut scene = Scene::new(Config { names: vec![name.into()], ..Config::new(Vec::new()) });
+    let [old, new] = [2, 3].map(|host| ([127, 0, 0, host], 1).into());
+    let answer = |scene: &mut Scene, after_ms, found| {
+        scene.sleep(after_ms);
+        assert_eq!(std::mem::take(&mut scene.lookups), [name]);
+        scene.event(Event::Resolved { name, found });
+    };
+    answer(&mut scene, 0, Ok(vec![old]));
+    answer(&mut scene, 30_000, Err("the name server is down".into()));
+    scene.produce("r1", 1);
+    assert_eq!(scene.links[&scene.open_links()[0]].address, old);
+    scene.cut();
+    answer(&mut scene, 500, Ok(vec![new]));
+    scene.cut();
+    scene.sleep(50);
+    assert_eq!(scene.links[&scene.open_links()[0]].address, new);
+}
+
+#[test]
+fn consumer_reports_an_outage_within_its_timeout_and_continues_by_itself() {
+    let mut scene = scene();
+    let consumer = scene.engine.consumer(ConsumerConfig::default());
+    scene.engine.assign(
+        scene.now,
+        consumer,
+        "t",
+        0,
+        Position::Offset(Offset(0)),
+        &mut scene.effects,
+    );
+    scene.apply_effects();
+    for _ in 0..300 {
+        scene.cut();
+        scene.sleep(100);
+    }
+    let taken = scene.engine.take(scene.now, consumer, &mut scene.effects);
+    let Some(Fetched::Error { error: Error::Unreachable(tried), .. }) = taken else {
+        panic!("{taken:?}")
+    };
+    assert_eq!(tried.attempts[0].address, "127.0.0.1:7000");
+    scene.sleep(2_000);
+    let fetch =
+        scene.handshake().into_iter().find(|it| it.header.kind == FrameKind::Fetch).unwrap();
+    scene.bytes(fetch.link, &fetch_reply(&fetch, 1, &[(100, entry(100, 0, &["a"]))]));
+    assert!(matches!(
+        scene.engine.take(scene.now, consumer, &mut scene.effects),
+        Some(Fetched::Batch(_))
+    ));
+}
