@@ -7,6 +7,7 @@ mod demo;
 mod faults;
 mod floor;
 mod forwarded;
+mod groups;
 mod harness;
 mod history;
 mod hostile;
@@ -62,6 +63,11 @@ enum Command {
     Hostile(OnDisk<hostile::Arguments>),
     /// Compare brokers with 1, 100, 1,000 and 10,000 topics: throughput, latency, memory, boot
     Topics(OnDisk<topics::Arguments>),
+    /// Disturb the members of a consumer group, then measure 10,000 idle groups and their failover
+    Groups(OnDisk<groups::Arguments>),
+    /// Run one member for `groups`
+    #[command(hide = true)]
+    GroupMember { brokers: Vec<std::net::SocketAddr> },
     /// Measure what a paused or slow follower costs the leader and its producers
     SlowFollower(OnDisk<slow_follower::Arguments>),
     /// Compare one broker and a local cluster of three: what three copies cost
@@ -103,6 +109,8 @@ fn run(command: Command) -> Result<bool> {
         Command::ClusterFaults(arguments) => faults::cluster::run(&arguments),
         Command::Hostile(command) => command.run(hostile::run),
         Command::Topics(command) => command.run(topics::run),
+        Command::Groups(command) => command.run(groups::run),
+        Command::GroupMember { brokers } => groups::member::run(&brokers),
         Command::SlowFollower(command) => command.run(slow_follower::run),
         Command::Replicated(command) => command.run(replicated::run),
         Command::Space(arguments) => arguments.run(space::run),

@@ -9,6 +9,7 @@ pub mod controller;
 #[cfg(feature = "driver")]
 pub mod driver;
 pub mod fatal;
+pub mod group;
 pub mod io;
 pub mod limits;
 pub mod log;

@@ -74,6 +74,36 @@ pub enum Bug {
     ResentFirstBatchAccepted,
     /// A batch is appended under its new sequence although the log has it under its previous sequence.
     PreviousSequenceIgnored,
+    /// A member of a group gains a partition that another member still owns.
+    OwnedPartitionGranted,
+    /// A revoked partition counts as released before its owner reports that.
+    ReleaseNotAwaited,
+    /// A member gains partitions without a new epoch.
+    GrantKeepsEpoch,
+    /// A static member replaces a living one with the same instance id.
+    InstanceStolen,
+    /// A member that was removed from its group may still commit.
+    FencedMemberCommits,
+    /// A commit with an earlier epoch of the member is accepted.
+    StaleEpochCommits,
+    /// A commit replaces a higher offset.
+    CommitGoesBack,
+    /// A commit stores the offset after the requested one.
+    CommitOneTooHigh,
+    /// A coordinator answers before the group's records are committed.
+    GroupAnswerBeforeCommit,
+    /// A new coordinator forgets the owners of partitions.
+    OwnersNotReplayed,
+    /// A new coordinator forgets committed offsets.
+    OffsetsNotReplayed,
+    /// A snapshot of groups lacks their offsets.
+    SnapshotOmitsOffsets,
+    /// A dead member keeps its partitions.
+    SessionNeverExpires,
+    /// The removal of a member starts no rebalance.
+    OrphansNotReassigned,
+    /// Partitions that are added to a topic start no rebalance.
+    NewPartitionsIgnored,
     /// A member of the metadata group sends its vote before it is durable.
     VoteBeforeDurable,
     /// A follower of the metadata group acknowledges entries before they are durable.
@@ -146,6 +176,25 @@ pub enum Bug {
 }
 
 impl Bug {
+    /// Bugs of consumer groups, caught by the simulator with `--groups`.
+    pub const GROUPS: &[Bug] = &[
+        Bug::OwnedPartitionGranted,
+        Bug::ReleaseNotAwaited,
+        Bug::GrantKeepsEpoch,
+        Bug::InstanceStolen,
+        Bug::FencedMemberCommits,
+        Bug::StaleEpochCommits,
+        Bug::CommitGoesBack,
+        Bug::CommitOneTooHigh,
+        Bug::GroupAnswerBeforeCommit,
+        Bug::OwnersNotReplayed,
+        Bug::OffsetsNotReplayed,
+        Bug::SnapshotOmitsOffsets,
+        Bug::SessionNeverExpires,
+        Bug::OrphansNotReassigned,
+        Bug::NewPartitionsIgnored,
+    ];
+
     /// Bugs of the metadata group. Its own random test must catch them, since the simulator of one broker has no
     /// elections.
     pub const CONSENSUS: &[Bug] = &[

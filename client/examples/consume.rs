@@ -12,11 +12,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let topic = arguments.next().unwrap_or_else(|| "greetings".into());
 
     let client = Client::builder().address(&address).connect()?;
-    let partitions = client.admin().describe_topic(&topic)?.settings.partitions;
     let mut consumer = client.consumer();
-    for partition in 0..partitions {
-        consumer.assign(&topic, partition, Position::Beginning);
-    }
+    consumer.subscribe(&topic, Position::Beginning);
     for record in consumer {
         let record = record?;
         let value = String::from_utf8_lossy(record.value().unwrap_or_default());

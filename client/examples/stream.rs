@@ -12,12 +12,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
 async fn read(address: String, topic: String) -> Result<(), Box<dyn std::error::Error>> {
-    let client = Client::builder().address(&address).connect()?;
-    let partitions = client.admin().describe_topic(&topic)?.settings.partitions;
-    let mut consumer = client.consumer();
-    for partition in 0..partitions {
-        consumer.assign(&topic, partition, Position::Beginning);
-    }
+    let client = Client::builder().address(&address).connect_async().await?;
+    let mut consumer = client.consumer_with(Default::default());
+    consumer.subscribe(&topic, Position::Beginning);
     // With futures-util in scope: `while let Some(record) = consumer.next().await`.
     while let Some(record) = poll_fn(|context| Pin::new(&mut consumer).poll_next(context)).await {
         let record = record?;

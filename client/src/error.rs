@@ -34,6 +34,8 @@ pub enum Error {
     UnknownTopic(Arc<str>),
     /// The topic has fewer partitions.
     UnknownPartition { topic: Arc<str>, partition: u32 },
+    /// The member of a group does not own this partition, or no longer.
+    NotAssigned { topic: Arc<str>, partition: u32 },
     /// The topic was deleted and recreated while it was read, so the position belongs to the old topic. Seek to
     /// continue.
     TopicRecreated(Arc<str>),
@@ -146,6 +148,9 @@ impl fmt::Display for Error {
             Self::UnknownTopic(topic) => write!(f, "topic {topic:?} does not exist"),
             Self::UnknownPartition { topic, partition } => {
                 write!(f, "topic {topic:?} has no partition {partition}")
+            }
+            Self::NotAssigned { topic, partition } => {
+                write!(f, "partition {partition} of topic {topic:?} is not assigned to this member")
             }
             Self::TopicRecreated(topic) => {
                 write!(

@@ -19,6 +19,7 @@ pub mod engine;
 mod error;
 #[cfg(feature = "glommio")]
 pub mod glommio;
+pub mod group;
 mod leader;
 #[cfg(any(feature = "thread", feature = "glommio"))]
 mod net;
@@ -51,8 +52,8 @@ pub use partition::{Partitioner, murmur2, partition_of_key};
 pub use record::Record;
 #[cfg(feature = "thread")]
 pub use thread::{
-    Admin, Batches, Builder, CallbackProducer, Client, ConsumeError, Consumer, Delivery, Producer,
-    Records, Report,
+    Admin, AsyncAdmin, AsyncClient, AsyncProducer, Batches, Builder, CallbackProducer, Client,
+    ConsumeError, Consumer, Delivery, Producer, Records, Report,
 };
 pub use unreachable::{FailedAttempt, Unreachable};
 

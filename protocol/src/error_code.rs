@@ -148,7 +148,25 @@ error_codes! {
     /// The leader does not have the batch that a `ProduceQuery` names. Send the batch itself.
     BatchMissing = 85, definite, retry;
 
-    // 96 to 127 are reserved for groups, 128 to 159 for queues.
+    // Groups.
+    /// The group has no such member: it has left or was removed. Join again.
+    UnknownMember = 96, definite, final_;
+    /// The heartbeat's epoch is outdated. Drop all partitions and join again.
+    FencedMemberEpoch = 97, definite, final_;
+    /// The commit's epoch is not the member's current one. Send a heartbeat, then commit again.
+    StaleMemberEpoch = 98, definite, final_;
+    /// Another member has this instance id, and has neither left nor expired.
+    UnreleasedInstance = 99, definite, final_;
+    /// The group does not use the requested assigner.
+    UnsupportedAssigner = 100, definite, final_;
+    /// No group has this name.
+    UnknownGroup = 101, definite, final_;
+    /// The request needs a group without members.
+    GroupNotEmpty = 102, definite, final_;
+    /// The member does not own a partition of its commit. Nothing was committed.
+    PartitionNotOwned = 103, definite, final_;
+
+    // 104 to 127 are reserved for groups, 128 to 159 for queues.
     /// A code that this version does not know. Never sent.
     Unrecognized = 65535, indefinite, final_;
 }

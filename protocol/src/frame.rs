@@ -27,7 +27,7 @@ pub const FRAME_VERSION: u8 = 1;
 macro_rules! frame_kinds {
     ($( $(#[$doc:meta])* $name:ident = $number:literal, )*) => {
         /// Type of a frame. Reserved ranges: 6 to 15 session, 23 to 31 data, 44 to 47 topics, 56 to 63 administration,
-        /// 64 to 95 groups, 96 to 127 queues, 137 to 175 replication and metadata.
+        /// 76 to 95 groups, 96 to 127 queues, 137 to 175 replication and metadata.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[repr(u8)]
         pub enum FrameKind {
@@ -119,6 +119,30 @@ frame_kinds! {
     Space = 54,
     /// Disk space by cause and by topic.
     SpaceReply = 55,
+    /// Request to join a group, stay in it, report owned partitions, or leave.
+    GroupHeartbeat = 64,
+    /// Epoch and partitions of the member.
+    GroupHeartbeatReply = 65,
+    /// Request to advance a group's offsets.
+    GroupCommit = 66,
+    /// Request to set the offsets of a group without members.
+    GroupReset = 67,
+    /// Request to delete a group without members.
+    GroupDelete = 68,
+    /// Confirms a commit, reset or deletion.
+    GroupChanged = 69,
+    /// Request for a group's partitions.
+    GroupOffsets = 70,
+    /// Owners and committed offsets of partitions.
+    GroupOffsetsReply = 71,
+    /// Request for a group's members.
+    GroupDescribe = 72,
+    /// State and members of a group.
+    GroupDescribeReply = 73,
+    /// Request for the groups of one home.
+    GroupList = 74,
+    /// Names and states of groups.
+    GroupListReply = 75,
     /// The first frame between two brokers. Fixed control.
     PeerHello = 128,
     /// The answer to a `PeerHello`. Fixed control.

@@ -273,3 +273,9 @@ fn allocation_for_a_table_is_bounded_by_its_length() {
     }
     assert!(decoded > 1_000, "{decoded}");
 }
+
+#[test]
+fn full_page_of_small_group_partitions_passes_the_verifier() {
+    let page = support::group_page_with_shortest_names();
+    assert_eq!(GroupOffsetsReply::decode(&support::control(&page)), Ok(page));
+}

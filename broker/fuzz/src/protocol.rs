@@ -11,8 +11,10 @@ use corelog_protocol::ids::{
 };
 use corelog_protocol::message::{
     BrokerStatus, ClusterStatus, ClusterStatusReply, DeleteRecords, DeleteRecordsReply, Encoder,
-    ErrorReply, FailedPrecondition, Fetch, FetchPartition, FetchReply, FetchedPartition, Hello,
-    HelloReply, LaneLoad, LaneStatus, Message, Offsets, OffsetsReply, Operate, OperateReply,
+    ErrorReply, FailedPrecondition, Fetch, FetchPartition, FetchReply, FetchedPartition,
+    GroupChanged, GroupCommit, GroupDelete, GroupDescribe, GroupDescribeReply, GroupHeartbeat,
+    GroupHeartbeatReply, GroupList, GroupListReply, GroupOffsets, GroupOffsetsReply, GroupReset,
+    Hello, HelloReply, LaneLoad, LaneStatus, Message, Offsets, OffsetsReply, Operate, OperateReply,
     Operation, ReplicaStatus, Space, SpaceReply, Status, StatusReply, TopicAlter, TopicAlterReply,
     TopicCreate, TopicCreateReply, TopicDelete, TopicDeleteReply, TopicDescribe,
     TopicDescribeReply, TopicList, TopicListReply, TopicSettings,
@@ -113,6 +115,18 @@ pub fn message(input: &[u8]) {
         Some(FrameKind::ClusterStatusReply) => decode!(ClusterStatusReply),
         Some(FrameKind::Operate) => decode!(Operate),
         Some(FrameKind::OperateReply) => decode!(OperateReply),
+        Some(FrameKind::GroupHeartbeat) => decode!(GroupHeartbeat),
+        Some(FrameKind::GroupHeartbeatReply) => decode!(GroupHeartbeatReply),
+        Some(FrameKind::GroupCommit) => decode!(GroupCommit),
+        Some(FrameKind::GroupReset) => decode!(GroupReset),
+        Some(FrameKind::GroupDelete) => decode!(GroupDelete),
+        Some(FrameKind::GroupChanged) => decode!(GroupChanged),
+        Some(FrameKind::GroupOffsets) => decode!(GroupOffsets),
+        Some(FrameKind::GroupOffsetsReply) => decode!(GroupOffsetsReply),
+        Some(FrameKind::GroupDescribe) => decode!(GroupDescribe),
+        Some(FrameKind::GroupDescribeReply) => decode!(GroupDescribeReply),
+        Some(FrameKind::GroupList) => decode!(GroupList),
+        Some(FrameKind::GroupListReply) => decode!(GroupListReply),
         Some(FrameKind::PeerHello) => decode!(fixed PeerHello),
         Some(FrameKind::PeerHelloReply) => decode!(fixed PeerHelloReply),
         // These use the broker's own codecs.
@@ -205,6 +219,17 @@ pub fn message_seeds() -> Vec<Vec<u8>> {
             }],
             voters: vec![BrokerId(1), BrokerId(2)],
             learners: vec![BrokerId(3)],
+        }),
+        seed(GroupHeartbeat {
+            group: "g".into(),
+            member: "m".into(),
+            subscription: Some(Default::default()),
+            ..Default::default()
+        }),
+        seed(GroupCommit {
+            group: "g".into(),
+            offsets: vec![Default::default()],
+            ..Default::default()
         }),
         seed(Operate {
             operation: Operation::Transfer { lane: LaneId(1), to: BrokerId(1) },

@@ -83,6 +83,9 @@ struct Options {
     /// Only connections that go silent and addresses that change. No producer may pause for 3 s.
     #[arg(long)]
     silence: bool,
+    /// Adds consumer groups to the workload. With --planted: plants the bugs of groups.
+    #[arg(long)]
+    groups: bool,
     /// Prints seed and hash of each run. A hash covers every event, effect and disk image, so two builds with equal
     /// lines behave alike.
     #[arg(long)]
@@ -113,7 +116,8 @@ impl Options {
     }
 
     fn plan(&self, seed: u64, length: u64) -> Plan {
-        self.kind().1(seed, self.brokers, length)
+        let plan = self.kind().1(seed, self.brokers, length);
+        if self.groups { plan.with_groups() } else { plan }
     }
 
     /// Length of a seed's workload, virtual ns.
@@ -125,6 +129,9 @@ impl Options {
     fn minimum(&self) -> Vec<&'static str> {
         match self.silence || self.calm || self.blackout || self.month {
             true => Vec::new(),
+            false if self.groups => {
+                [&coverage::minimum(self.brokers, self.decay), coverage::GROUPS].concat()
+            }
             false => coverage::minimum(self.brokers, self.decay),
         }
     }
@@ -203,7 +210,7 @@ fn exhaust(options: &Options) -> ExitCode {
 
 fn known_bugs() -> impl Iterator<Item = Bug> {
     let replicas = [Bug::REPLICA, Bug::REPLICA_LOG, Bug::READERS, Bug::CLEANING];
-    let lists = [Bug::ALL, Bug::CONSENSUS, Bug::LEADERS].into_iter().chain(replicas);
+    let lists = [Bug::ALL, Bug::CONSENSUS, Bug::GROUPS, Bug::LEADERS].into_iter().chain(replicas);
     lists.into_iter().flatten().copied()
 }
 
@@ -335,7 +342,7 @@ fn report(options: &Options, totals: &Totals, seconds: f64) -> ExitCode {
         );
         let lines = options.run(*seed, length, bug, true).lines;
         lines.iter().skip(lines.len().saturating_sub(40)).for_each(|line| println!("{line}"));
-        let (kind, _) = options.kind();
+        let kind = [options.kind().0, if options.groups { " --groups" } else { "" }].concat();
         println!("--- again: simulate --brokers {}{kind} --seed {seed} --trace", options.brokers);
     }
     let minimum = options.minimum();
@@ -361,7 +368,11 @@ fn planted(options: &Options) -> ExitCode {
     const STARTS: [u64; 5] = [1, 10_001, 20_001, 30_001, 40_001];
     let bound = options.seeds.unwrap_or(500);
     std::panic::set_hook(Box::new(|_| {}));
-    let bugs = if options.brokers == 1 { Bug::ALL } else { CLUSTER_BUGS };
+    let bugs = match options.brokers {
+        _ if options.groups => Bug::GROUPS,
+        1 => Bug::ALL,
+        _ => CLUSTER_BUGS,
+    };
     let lines = Mutex::new(vec![None; bugs.len()]);
     share_out(options.jobs, bugs.len() as u64, |index| {
         let bug = bugs[index as usize];

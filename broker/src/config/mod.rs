@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub use cluster::{ClusterSettings, NamedBroker};
 
+use crate::group::GroupSettings;
 use crate::limits::{
     CONNECTIONS_DEFAULT, CONNECTIONS_PER_ADDRESS_DEFAULT, FRAME_BYTES_DEFAULT, FRAME_BYTES_HARD,
     LANES_PER_SHARD_DEFAULT, LANES_PER_SHARD_MAX, PORT_DEFAULT, SCRUB_BYTES_DEFAULT,
@@ -43,6 +44,7 @@ pub struct Config {
     /// Minimum severity of log lines: error, warn, info, debug or trace. `corelogd` reads it again at SIGHUP.
     pub log_level: String,
     pub cluster: ClusterSettings,
+    pub groups: GroupSettings,
     pub log: LogSettings,
     pub memory: MemorySettings,
     pub network: NetworkSettings,
@@ -114,6 +116,7 @@ impl Default for Config {
             free_bytes_min: 1 << 30,
             log_level: "info".into(),
             cluster: ClusterSettings::default(),
+            groups: GroupSettings::default(),
             log: LogSettings::default(),
             memory: MemorySettings::default(),
             network: NetworkSettings::default(),
@@ -269,6 +272,10 @@ impl Config {
         within!(runtime.spin_us, 0, 1_000_000);
         within!(runtime.watchdog_ms, 1_000, 3_600_000);
         within!(runtime.stop_ms_max, 100, 3_600_000);
+        within!(groups.heartbeat_interval_ms, 10, 60_000);
+        within!(groups.session_timeout_ms, 500, 3_600_000);
+        within!(groups.offsets_retention_ms, 1_000, 1 << 50);
+        within!(groups.snapshot_bytes, 1 << 10, 1 << 30);
         Ok(())
     }
 }

@@ -142,10 +142,15 @@ pub struct Topic {
 impl Topic {
     /// The lane that stores new records of the partition. `None` if the topic does not have this partition.
     pub fn assignment(&self, partition: PartitionId) -> Option<LaneAssignment> {
+        self.assignments.get(self.index_of(partition)? as usize).copied()
+    }
+
+    /// Number of a partition in this topic.
+    pub fn index_of(&self, partition: PartitionId) -> Option<u32> {
         let mut before = 0;
         for range in &self.ranges {
             if let Some(index) = range.index_of(partition) {
-                return self.assignments.get((before + index) as usize).copied();
+                return Some(before + index);
             }
             before += range.count;
         }

@@ -103,6 +103,7 @@ impl Broker {
             replicas_default: config.cluster.replicas as u8,
             detect: Nanos::from_millis(config.cluster.detect_ms),
             balance: config.cluster.balance_leaders.then(BalanceConfig::default),
+            groups: config.groups,
             ..ShardConfig::new(
                 ShardId(shard as u16),
                 shards as u16,

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use corelog_protocol::ids::{BrokerId, ClusterId, Incarnation, ShardId};
 
 use crate::controller::balance::BalanceConfig;
+use crate::group::GroupSettings;
 use crate::io::time::Nanos;
 use crate::limits;
 
@@ -65,6 +66,7 @@ pub struct ShardConfig {
     pub detect: Nanos,
     /// How this broker balances lane leaders by load while it leads the metadata. `None`: not at all.
     pub balance: Option<BalanceConfig>,
+    pub groups: GroupSettings,
 }
 
 impl ShardConfig {
@@ -97,6 +99,7 @@ impl ShardConfig {
             replicas_default: limits::REPLICAS_DEFAULT,
             detect: Nanos::from_millis(limits::DETECT_MS_DEFAULT),
             balance: None,
+            groups: GroupSettings::default(),
         }
     }
 

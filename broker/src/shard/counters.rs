@@ -47,6 +47,13 @@ counters! {
     batches_out_of_sequence,
     acks_out,
     errors_out,
+    group_heartbeats,
+    group_commits,
+    /// Homes of groups that were replayed after a start or an election.
+    group_loads,
+    /// Loads that skipped records which no replica can read.
+    group_losses,
+    group_snapshots,
     fetches,
     fetch_waits,
     /// Reads of a partition that this broker served as a follower.

@@ -43,6 +43,12 @@ impl Parts {
             self.reads().run_offsets(cx, id);
             has_read = true;
         }
+        if self.groups().finish_step(cx) {
+            while let Some(lane) = self.groups.take_damaged_lane() {
+                self.steps_down_for_damage(cx, lane);
+            }
+            has_read = true;
+        }
         if has_read {
             self.handle_log_events(cx);
         }
@@ -95,6 +101,9 @@ impl Parts {
             LogEvent::ReadDone { read, answer, pieces } => {
                 match self.lanes[lane].reads.remove(&read) {
                     Some(ReadOwner::Fetch(id)) => self.on_fetch_read(cx, id, answer, pieces),
+                    Some(ReadOwner::Groups) => {
+                        self.groups.on_read(cx.memory, (lane, read), answer, pieces)
+                    }
                     _ => {
                         for piece in pieces {
                             cx.memory.release(piece.slot);
@@ -250,6 +259,7 @@ impl Parts {
             match reader {
                 ReadOwner::Fetch(id) => self.fetches.retry_fetch(id),
                 ReadOwner::Offsets(id) => self.reads().run_offsets(cx, id),
+                ReadOwner::Groups => {}
             }
         }
     }
@@ -290,6 +300,7 @@ impl Parts {
         // A stopping broker dials no other brokers.
         if !self.lifecycle.is_stopping() {
             next = next.min(self.connections.links.due_at);
+            next = next.min(self.groups.next_tick().unwrap_or(never));
         }
         next = next.min(self.timers.replica_tick_at);
         next = self.deletions.iter().fold(next, |next, deletion| next.min(deletion.deadline));

@@ -78,6 +78,8 @@ pub struct PendingAck {
 pub enum ReadOwner {
     Fetch(JobId),
     Offsets(JobId),
+    /// The replay of a home of consumer groups.
+    Groups,
 }
 
 pub struct Lane {

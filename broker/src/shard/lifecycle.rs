@@ -184,6 +184,7 @@ impl Parts {
             }
         }
         self.apply_view_to_lanes(cx, &lanes);
+        self.groups.on_view(&new, cx.now.monotonic);
         if new.is_self_removed() && !old.is_self_removed() {
             self.connections.must_disconnect_clients = true;
         }

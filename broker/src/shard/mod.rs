@@ -28,6 +28,7 @@
 //! | requests for another shard's partitions | `forward` (one other shard), `fan_out` (several) |
 //! | topics and cluster requests | `topics`, `topic_info`, `cluster`, `status` |
 //! | disk space | `space` (use, pause of the cleaner), `delete_records` |
+//! | consumer groups | `groups` |
 //! | lanes and their partitions | `lane`, `lanes`, `partitions`, `assignment` |
 //! | other brokers | `links` (connections), `replication`, `controller` (metadata, on shard 0) |
 //! | start, new metadata, stop | `lifecycle`; `finish_step` for the end of each step |
@@ -54,6 +55,7 @@ mod fetch;
 mod finish_step;
 mod forward;
 mod freshness;
+mod groups;
 mod hello;
 mod lane;
 mod lanes;
@@ -104,6 +106,7 @@ use event::Event;
 use fan_out::FanOut;
 use fetch::{FetchHandler, Fetches};
 use forward::{Forward, ForwardKind};
+use groups::{Groups, GroupsHandler};
 use lane::ReplyTarget;
 use lanes::Lanes;
 use lifecycle::Lifecycle;
@@ -142,6 +145,7 @@ pub(crate) struct Parts {
     space: DiskSpace,
     /// Decompresses batches of compacted topics, to check their keys.
     codec: Codec,
+    groups: Groups,
     /// Requests with parts on several shards.
     fan_outs: Jobs<FanOut>,
     /// Requests to other shards that are not answered yet.
@@ -274,6 +278,7 @@ impl Parts {
         ProduceHandler {
             codec: &mut self.codec,
             lifecycle: &self.lifecycle,
+            groups: &self.groups,
             connections: &mut self.connections,
             lanes: &mut self.lanes,
             partitions: &mut self.partitions,
@@ -306,6 +311,16 @@ impl Parts {
         }
     }
 
+    /// Borrows what group requests may change.
+    fn groups(&mut self) -> GroupsHandler<'_> {
+        GroupsHandler {
+            groups: &mut self.groups,
+            connections: &mut self.connections,
+            lanes: &mut self.lanes,
+            partitions: &self.partitions,
+        }
+    }
+
     /// Borrows what changes when partitions come and go.
     fn assignment(&mut self) -> Assignment<'_> {
         Assignment {
@@ -318,6 +333,7 @@ impl Parts {
     fn counters(&self) -> Counters<'_> {
         Counters {
             connections: &self.connections,
+            groups: &self.groups,
             lanes: &self.lanes,
             partitions: &self.partitions,
             fetches: &self.fetches,

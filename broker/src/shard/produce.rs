@@ -16,6 +16,7 @@ use super::batch::{CheckedBatch, NewBatch, check_keys, deadline_of};
 use super::connections::Connections;
 use super::fetch::Fetches;
 use super::forward::{Forward, ForwardKind, NOT_LEADER};
+use super::groups::{Groups, INTERNAL_TOPIC};
 use super::lane::ReplyTarget;
 use super::lanes::Lanes;
 use super::lifecycle::Lifecycle;
@@ -42,6 +43,7 @@ enum NotAppended {
 /// Handles produce requests and their acknowledgments.
 pub(super) struct ProduceHandler<'a> {
     pub lifecycle: &'a Lifecycle,
+    pub groups: &'a Groups,
     pub connections: &'a mut Connections,
     pub lanes: &'a mut Lanes,
     pub partitions: &'a mut Partitions,
@@ -233,6 +235,9 @@ impl ProduceHandler<'_> {
         if cx.now.monotonic > new.deadline() {
             cx.counters.requests_expired += 1;
             return Err(NotAppended::Refused(EXPIRED));
+        }
+        if self.groups.is_home(produce.partition) {
+            return Err(NotAppended::Refused(INTERNAL_TOPIC));
         }
         if self.lanes[lane].is_refusing_batches() {
             return Err(NotAppended::Refused(NOT_LEADER));

@@ -6,14 +6,15 @@
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::{FrameError, FrameHeader, FrameKind};
 use corelog_protocol::message::{
-    ClusterStatus, DeleteRecords, Fetch, Hello, Offsets, Operate, Space, Status, TopicAlter,
-    TopicCreate, TopicDelete, TopicDescribe, TopicList,
+    ClusterStatus, DeleteRecords, Fetch, GroupRequest, Hello, Offsets, Operate, Space, Status,
+    TopicAlter, TopicCreate, TopicDelete, TopicDescribe, TopicList,
 };
 use corelog_protocol::peer::PeerHello;
 use corelog_protocol::produce::Produce;
 
 use super::effect::Effect;
 use super::fetch::has_duplicates;
+use super::groups::Requester;
 use super::lane::ReplyTarget;
 use super::message::Refusal;
 use super::produce::{EXPIRED, KIND};
@@ -408,6 +409,10 @@ impl Parts {
                 let describe = read!(self, cx, conn, header, TopicDescribe, control);
                 let is_leading = self.is_leading_metadata();
                 self.admin().on_topic_describe(cx, conn, header.correlation, &describe, is_leading);
+                self.apply_local_change(
+                    cx,
+                    super::groups::topic_on_demand(cx.view, &describe.name),
+                );
             }
             _ if self.lifecycle.is_stopping() => {
                 self.connections.refuse(
@@ -481,6 +486,21 @@ impl Parts {
                 let change = self.admin().on_operate(cx, conn, header.correlation, operate);
                 self.apply_local_change(cx, change);
             }
+            FrameKind::GroupHeartbeat
+            | FrameKind::GroupCommit
+            | FrameKind::GroupReset
+            | FrameKind::GroupDelete
+            | FrameKind::GroupOffsets
+            | FrameKind::GroupDescribe
+            | FrameKind::GroupList => {
+                let from = Requester { conn, correlation: header.correlation, kind: header.kind };
+                match GroupRequest::decode(header.kind, control) {
+                    Ok(request) => self.groups().on_request(cx, from, request),
+                    Err(error) => {
+                        return self.connections.on_malformed(cx, conn, header, error.reason);
+                    }
+                }
+            }
             // Replies are never sent to a broker by a client.
             FrameKind::HelloReply
             | FrameKind::Error
@@ -500,6 +520,11 @@ impl Parts {
             | FrameKind::StatusReply
             | FrameKind::ClusterStatusReply
             | FrameKind::OperateReply
+            | FrameKind::GroupHeartbeatReply
+            | FrameKind::GroupChanged
+            | FrameKind::GroupOffsetsReply
+            | FrameKind::GroupDescribeReply
+            | FrameKind::GroupListReply
             | FrameKind::PeerHello
             | FrameKind::PeerHelloReply
             | FrameKind::PeerMetadata

@@ -6,6 +6,7 @@ use corelog_protocol::message::{COUNTERS_MAX, ShardCounters as WireCounters, Sta
 use super::Cx;
 use super::connections::Connections;
 use super::fetch::{FetchHandler, Fetches};
+use super::groups::Groups;
 use super::lanes::Lanes;
 use super::partitions::Partitions;
 use crate::io::connection::Conn;
@@ -26,6 +27,7 @@ pub(super) struct Counters<'a> {
     pub lanes: &'a Lanes,
     pub partitions: &'a Partitions,
     pub fetches: &'a Fetches,
+    pub groups: &'a Groups,
 }
 
 impl Counters<'_> {
@@ -44,6 +46,11 @@ impl Counters<'_> {
         visit("partitions", self.partitions.count() as u64);
         visit("peer_links_up", self.connections.links.links_up());
         visit("fetches_open", self.fetches.jobs.len() as u64);
+        let usage = self.groups.usage();
+        visit("group_topic_exists", self.groups.next_tick().is_some().into());
+        visit("groups", usage.groups as u64);
+        visit("group_members", usage.members as u64);
+        visit("group_bytes", usage.bytes as u64);
         // Over the last one to two minutes. 0 if there was no commit.
         visit("commit_write_p50_us", self.lanes.commit_writes.percentile_us(now, 500));
         visit("commit_write_p99_us", self.lanes.commit_writes.percentile_us(now, 990));

@@ -8,14 +8,15 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{PartitionId, ShardId, TopicId};
 use corelog_protocol::message::{
-    Cleanup, TOPIC_LIST_MAX, TopicAlter, TopicAlterReply, TopicCreate, TopicCreateReply,
-    TopicDelete, TopicDeleteReply, TopicDescribe, TopicDescribeReply, TopicInfo, TopicList,
-    TopicListReply, TopicSummary,
+    Cleanup, GROUPS_TOPIC, TOPIC_LIST_MAX, TopicAlter, TopicAlterReply, TopicCreate,
+    TopicCreateReply, TopicDelete, TopicDeleteReply, TopicDescribe, TopicDescribeReply, TopicInfo,
+    TopicList, TopicListReply, TopicSummary,
 };
 
 use super::Cx;
 use super::connections::Connections;
 use super::forward::{Forward, ForwardKind};
+use super::groups::{INTERNAL_TOPIC, TOPIC_PENDING};
 use super::lane::ReplyTarget;
 use super::lanes::Lanes;
 use super::message::{Answer, Change, Refusal, ShardMessage};
@@ -126,6 +127,15 @@ impl AdminHandler<'_> {
             kind => unreachable!("{kind:?} is no change"),
         };
         let kind_number = kind_number.to_wire();
+        if let Change::TopicCreate { name, .. }
+        | Change::TopicDelete { name }
+        | Change::TopicAlter { name, .. } = &change
+            && &**name == GROUPS_TOPIC
+        {
+            self.connections.end_request(conn);
+            self.connections.refuse_conn(cx, conn, correlation, kind_number, INTERNAL_TOPIC);
+            return None;
+        }
         let forward = Forward { shard, kind, held_bytes: 512 };
         if cx.config.shard == shard {
             *cx.held_bytes += forward.held_bytes;
@@ -214,7 +224,8 @@ impl AdminHandler<'_> {
             let kind = FrameKind::TopicList.to_wire();
             return self.connections.refuse_conn(cx, conn, correlation, kind, OVERLOADED);
         }
-        let mut after = cx.view.state().topics_after(&list.after);
+        let mut after =
+            cx.view.state().topics_after(&list.after).filter(|it| &*it.name != GROUPS_TOPIC);
         let summary = |topic: &Arc<Topic>| TopicSummary {
             id: topic.id,
             name: topic.name.to_string(),
@@ -243,6 +254,7 @@ impl AdminHandler<'_> {
                 }
                 OVERLOADED
             }
+            None if describe.name == GROUPS_TOPIC => TOPIC_PENDING,
             None => Refusal {
                 code: ErrorCode::UnknownTopic,
                 // Only the metadata leader is certainly up to date. The hint makes clients ask again before they

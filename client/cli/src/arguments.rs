@@ -48,6 +48,11 @@ pub enum Command {
     },
     Produce(Produce),
     Consume(Consume),
+    /// List, describe, reset and delete consumer groups, and show their lag.
+    Group {
+        #[command(subcommand)]
+        command: crate::group::GroupCommand,
+    },
     Status(Status),
     /// Show, pause or resume the cleaner, which gives disk space back and compacts topics.
     Cleaner {
@@ -330,6 +335,10 @@ pub struct Produce {
 pub struct Consume {
     /// Topic to read.
     pub topic: String,
+    /// Read as a member of this consumer group: share the partitions, continue at the committed offsets, and commit what
+    /// is printed. --from applies to partitions without a committed offset.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["partitions", "until"])]
+    pub group: Option<String>,
     /// Read only this partition. Can be repeated.
     #[arg(long = "partition", value_name = "NUMBER")]
     pub partitions: Vec<u32>,

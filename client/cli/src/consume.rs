@@ -1,6 +1,7 @@
 //! `corelog consume`: prints the records between two positions.
 
 mod format;
+mod member;
 mod span;
 
 use std::collections::BTreeSet;
@@ -24,6 +25,9 @@ const PARTITION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const PARTITION_CHECK_TIME_MAX: Duration = Duration::from_secs(1);
 
 pub fn run(context: &Context, output: &mut Output, command: &Consume) -> Result<(), Failure> {
+    if let Some(group) = &command.group {
+        return member::run(context, output, command, group);
+    }
     let client = context.connect_with(|builder| builder.delivery_timeout(context.timeout))?;
     let partitions = selected_partitions(context, &client, command)?;
     let mut spans = Spans::find(context, &client, command, &partitions)?;

@@ -9,6 +9,7 @@ mod consume;
 mod context;
 mod diagnosis;
 mod failure;
+mod group;
 mod output;
 mod place;
 mod produce;
@@ -62,6 +63,7 @@ fn run(arguments: Arguments) -> Result<(), Failure> {
         Command::Topic { command } => topic::run(&context, &mut output, command)?,
         Command::Produce(command) => produce::run(&context, &mut output, &command)?,
         Command::Consume(command) => consume::run(&context, &mut output, &command)?,
+        Command::Group { command } => group::run(&context, &mut output, command)?,
         Command::Status(command) => status::run(&context, &mut output, &command)?,
         Command::Cleaner { action } => space::cleaner(&context, &mut output, action)?,
         Command::Cluster { command } => cluster::run(&context, &mut output, command)?,

@@ -27,12 +27,19 @@ pub fn run(context: &Context, output: &mut Output, command: &Status) -> Result<(
 
     // Without a quorum no broker lists topics, and the counters must not wait for that.
     let brokers = brokers(&client.admin().timeout(context.timeout.min(Duration::from_secs(2))));
+
+    // Asking for groups would create their internal topic.
+    let has_groups = command.counters.is_none() && status.total("group_topic_exists") > Some(0);
+    let groups = has_groups.then(|| crate::group::overview(&context.admin(&client)));
     if output.json {
         let mut reply = object(context, &status);
         reply["space"] = space_json(&space);
         if let Some(brokers) = brokers {
             reply["me"] = json!(brokers.me.0);
             reply["brokers"] = brokers_json(&brokers);
+        }
+        if let Some(groups) = groups {
+            reply["groups"] = groups;
         }
         return output.json(&reply);
     }
@@ -41,6 +48,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Status) -> Result<(
     } else {
         summary(context, output, &status)?;
         print_space(output, &space)?;
+        groups.iter().try_for_each(|groups| crate::group::print_overview(output, groups))?;
         match brokers {
             None => Ok(()),
             Some(brokers) => {

@@ -494,3 +494,31 @@ fn completion_scripts_work_and_help_lists_the_exit_codes() {
     }
     assert_eq!(seen, 9);
 }
+
+#[test]
+fn group_continues_where_it_stopped_and_can_be_reset() {
+    let Some(host) = Host::start() else { return };
+    let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
+    let (ok, json) = (|line| host.ok(&words(line), ""), |line| host.json(&words(line), ""));
+    ok("topic create t");
+    host.ok(&["produce", "t"], "a\nb\nc\n");
+    assert_eq!(ok("consume t --group g --count 1"), "a\n");
+    assert_eq!(json("group lag g --json")[0]["lag"], 2);
+    assert_eq!(json("status --json")["groups"]["first"][0]["lag"], 2);
+    assert_eq!([(); 2].map(|()| ok("consume t --group g")), ["b\nc\n", ""]);
+    assert_eq!(json("group reset g t --to beginning --dry-run --json")[0]["to"], 0);
+    ok("group reset g t --shift -1");
+    let mut follower = host
+        .command(&words("consume t --group g -f"))
+        .stdout(std::process::Stdio::piped())
+        .spawn()
+        .unwrap();
+    assert_eq!(lines(&mut follower, 1), ["c"]);
+    assert_eq!(json("group describe g --json")["members"][0]["assigned"], 1);
+    assert_eq!(host.run(&words("group delete g")).code, Some(1));
+    Command::new("sh").args(["-c", &format!("kill {}", follower.id())]).status().unwrap();
+    assert!(follower.wait().unwrap().success());
+    assert_eq!(ok("group list"), "GROUP  STATE  MEMBERS\ng      empty        0\n");
+    ok("group delete g");
+    assert_eq!(host.run(&words("group lag g")).code, Some(4));
+}

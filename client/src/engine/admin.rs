@@ -8,19 +8,19 @@ use super::request_table::ControlRequest;
 use super::time::{MILLIS, Monotonic};
 use super::topics::DENIALS_MAX;
 use super::wire::ProtocolViolation;
-use super::{Effect, Effects, Engine, Position, RequestId};
+use super::{ConsumerId, Effect, Effects, Engine, Position, RequestId};
 use crate::{Error, Refusal};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{
     ClusterStatus, ClusterStatusReply, DeleteRecords, DeleteRecordsReply, FailedPrecondition,
-    Offsets, OffsetsQuery, Operate, OperateReply, Operation, Space, SpaceReply, Status,
-    StatusReply, TopicAlter, TopicAlterReply, TopicChanges, TopicCreate, TopicCreateReply,
-    TopicDelete, TopicDeleteReply, TopicDescribe, TopicInfo, TopicList, TopicListReply,
-    TopicSettings, TopicSummary,
+    GROUPS_TOPIC, GroupReply, GroupRequest, Offsets, OffsetsQuery, Operate, OperateReply,
+    Operation, Space, SpaceReply, Status, StatusReply, TopicAlter, TopicAlterReply, TopicChanges,
+    TopicCreate, TopicCreateReply, TopicDelete, TopicDeleteReply, TopicDescribe, TopicInfo,
+    TopicList, TopicListReply, TopicSettings, TopicSummary,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// A request to the cluster, not to a partition's data.
@@ -47,6 +47,8 @@ pub enum AdminRequest {
     Status { prefix: String },
     /// Status of the cluster's brokers and lanes.
     Cluster,
+    /// A request to the coordinator of a consumer group.
+    Group(Box<GroupRequest>),
     /// Begins a planned change of the cluster, or only checks whether it is possible now.
     Operate {
         /// The requested change.
@@ -81,6 +83,10 @@ pub enum AdminReply {
     Cluster(ClusterStatusReply),
     /// Metadata version in which the operation has begun. 0: it was only checked, and is possible.
     Operated(u64),
+    /// The answer of a group's coordinator.
+    Group(GroupReply),
+    /// The commit or the leave of a group's member is complete.
+    Done,
 }
 
 /// First and last offsets of a partition.
@@ -101,7 +107,9 @@ const TOPICS_LISTED_MAX: usize = 1_000_000;
 struct PendingRequest {
     request: AdminRequest,
     deadline: Monotonic,
-    /// Topic of a request about a partition, which needs the topic's metadata first.
+    /// The member of a group that gets the answer, instead of the driver.
+    member: Option<ConsumerId>,
+    /// Topic of a request to a partition's leader, which needs the topic's metadata first.
     topic: Option<usize>,
     /// Topics received so far, for `ListTopics`.
     listed: Vec<TopicSummary>,
@@ -117,12 +125,16 @@ impl AdminRequest {
         match self {
             Self::Offsets { topic, partition, .. }
             | Self::DeleteRecords { topic, partition, .. } => Some((topic, *partition)),
+            Self::Group(request) => Some((GROUPS_TOPIC, request.home())),
             _ => None,
         }
     }
 
     /// Whether the request changes nothing, so that it may be sent twice.
     fn is_read_only(&self) -> bool {
+        if let Self::Group(request) = self {
+            return request.is_read_only();
+        }
         !matches!(
             self,
             Self::CreateTopic { .. }
@@ -154,7 +166,11 @@ impl AdminRequest {
 pub(super) struct Requests {
     pending: BTreeMap<RequestId, PendingRequest>,
     last_id: u64,
+    /// Members of groups that must run, each with an answer or because of its timer.
+    pub for_members: VecDeque<(ConsumerId, Option<Answered>)>,
 }
+
+type Answered = (RequestId, Result<AdminReply, Error>);
 
 impl Requests {
     pub(super) fn next_id(&mut self) -> RequestId {
@@ -189,16 +205,20 @@ impl Requests {
         about.filter_map(|(&id, it)| Some((id, it.request.partition()?.1))).collect()
     }
 
-    /// Ends all requests, and returns them.
+    /// Ends all requests, and returns those of the driver.
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = RequestId> {
-        std::mem::take(&mut self.pending).into_keys()
+        std::mem::take(&mut self.pending)
+            .into_iter()
+            .filter(|(_, it)| it.member.is_none())
+            .map(|(id, _)| id)
     }
 }
 
 impl Context {
-    /// Begins an admin request.
+    /// Begins an admin request, for the driver or for the member of a group.
     pub(super) fn request<T>(
         &mut self,
+        member: Option<ConsumerId>,
         request: AdminRequest,
         deadline: Monotonic,
         effects: &mut Effects<T>,
@@ -215,7 +235,8 @@ impl Context {
             }
         }
         let (listed, redirects, refusal) = (Vec::new(), 0, None);
-        let pending = PendingRequest { request, deadline, topic, listed, redirects, refusal };
+        let pending =
+            PendingRequest { request, deadline, member, topic, listed, redirects, refusal };
         self.requests.pending.insert(id, pending);
         self.enqueue_request(id, effects);
         id
@@ -341,6 +362,7 @@ impl Context {
             AdminRequest::Status { prefix } => {
                 Status { prefix: prefix.clone() }.encode(correlation, out);
             }
+            AdminRequest::Group(request) => request.encode(correlation, out),
             AdminRequest::Cluster => ClusterStatus.encode(correlation, out),
             AdminRequest::Operate { operation, check_only } => {
                 let (operation, check_only) = (operation.clone(), *check_only);
@@ -404,8 +426,10 @@ impl Context {
         answer: Result<AdminReply, Error>,
         effects: &mut Effects<T>,
     ) {
-        if self.requests.pending.remove(&id).is_some() {
-            effects.push(Effect::Answered { request: id, answer });
+        let Some(pending) = self.requests.pending.remove(&id) else { return };
+        match pending.member {
+            Some(member) => self.requests.for_members.push_back((member, Some((id, answer)))),
+            None => effects.push(Effect::Answered { request: id, answer }),
         }
     }
 }
@@ -576,6 +600,9 @@ fn read_answer(
         }
         (AdminRequest::Space(_), FrameKind::SpaceReply) => {
             AdminReply::Space(SpaceReply::decode(control).map_err(|_| MALFORMED)?)
+        }
+        (AdminRequest::Group(_), kind) => {
+            AdminReply::Group(GroupReply::decode(kind, control).map_err(|_| MALFORMED)?)
         }
         (AdminRequest::Cluster, FrameKind::ClusterStatusReply) => {
             AdminReply::Cluster(ClusterStatusReply::decode(control).map_err(|_| MALFORMED)?)

@@ -93,6 +93,7 @@ pub(super) struct TopicReaders {
     pub all: Vec<AssignmentId>,
     /// Assignments that wait for the topic's metadata.
     pub waiting: Vec<AssignmentId>,
+    pub subscribers: Vec<super::subscription::Subscriber>,
 }
 
 /// Result of one step of [`Consumers::take`].
@@ -139,6 +140,9 @@ impl Consumers {
     /// Ends a consumer without assignments.
     pub(super) fn end(&mut self, consumer: ConsumerId) {
         self[consumer].is_ended = true;
+        for readers in self.readers.values_mut() {
+            readers.subscribers.retain(|it| it.consumer != consumer);
+        }
         self.free_slot(consumer);
     }
 

@@ -8,7 +8,7 @@ use super::cluster::Cluster;
 use super::connections::Connections;
 use super::time::{MILLIS, Monotonic};
 use super::topics::Topics;
-use super::{Config, Counters, RequestId};
+use super::{Config, ConsumerId, Counters, RequestId};
 use crate::{Error, Refusal};
 use corelog_protocol::random::Random;
 use std::collections::BTreeSet;
@@ -45,6 +45,10 @@ pub(super) enum Retry {
     Topic(usize),
     Assignment(AssignmentId),
     Request(RequestId),
+    /// The timer of a group's member.
+    Member(ConsumerId),
+    /// Looks for new partitions of the topic with this index.
+    Subscribers(usize),
     /// Index of a connection whose fetches were throttled. The timer alone is enough: every event pumps all
     /// connections.
     Fetches(usize),

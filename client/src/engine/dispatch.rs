@@ -18,6 +18,7 @@ use corelog_protocol::produce::ProduceAck;
 
 impl<T> Engine<T> {
     pub(super) fn pump_all(&mut self, effects: &mut Effects<T>) {
+        self.advance_members(effects);
         let mut connection = 0;
         // Pumping may add connections.
         while connection < self.context.connections.len() {

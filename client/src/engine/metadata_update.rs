@@ -110,6 +110,7 @@ impl<T> Engine<T> {
         let Self { context: cx, producer, consumers, .. } = self;
         producer.append_pending(cx, topic, effects);
         consumers.start_waiting(cx, topic, effects);
+        consumers.assign_to_subscribers(cx, topic, effects);
         cx.enqueue_waiting_requests(topic, effects);
         cx.topics[topic].end_update() && is_new
     }

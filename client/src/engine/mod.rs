@@ -33,7 +33,8 @@
 //! | --- | --- | --- |
 //! | `Context` | settings, time, connections, list of brokers, topics, admin requests | `context`, `addresses`, `connections`, `link`, `liveness`, `request_table`, `cluster`, `topics`, `admin` |
 //! | `Producer` | records until they are delivered or failed | `produce`, `pending`, `queue`, `batch`, `sequencer`, `split`, `outcomes`, `flushes`, `deadlines`, `pool`, `latency`, `objective/` |
-//! | `Consumers` | positions, fetch budgets, fetched batches | `consumer`, `assignment`, `fetch`, `accept`, `follower_fetch`, `outage` |
+//! | `Consumers` | positions, fetch budgets, fetched batches | `consumer`, `assignment`, `fetch`, `accept`, `follower_fetch`, `outage`, `subscription` |
+//! | `Members` | sessions, partitions and commits in consumer groups | `group/` |
 //!
 //! Producer and consumers borrow the context for each call, but never each other. Only these files see all three:
 //! `dispatch` (events of connections, answers), `metadata_update` (new leaders), `suspect` (silent brokers), `silence` (dead
@@ -56,6 +57,7 @@ pub mod event;
 mod fetch;
 mod flushes;
 mod follower_fetch;
+mod group;
 mod latency;
 mod link;
 mod liveness;
@@ -72,6 +74,7 @@ mod request_table;
 mod sequencer;
 mod silence;
 mod split;
+mod subscription;
 mod suspect;
 pub mod time;
 mod timers;
@@ -85,6 +88,7 @@ pub use config::{Config, ConsumerConfig, OutOfRange, ProducerConfig};
 pub use consumed::{BatchRecords, ConsumedRecord};
 pub use consumer::{ConsumerId, Fetched};
 pub use event::{Delivered, Effect, Effects, Event, Failed, Outgoing};
+pub use group::{Commits, GroupConfig, GroupError, GroupEvent, Member, Rebalance, TopicPartition};
 pub use objective::{ObjectiveReport, ObjectiveState};
 pub use time::{Monotonic, Now, Wall};
 
@@ -173,6 +177,7 @@ pub struct Engine<T> {
     context: Context,
     producer: Producer<T>,
     consumers: Consumers,
+    members: group::Members,
     is_closed: bool,
 }
 
@@ -195,6 +200,7 @@ impl<T> Engine<T> {
             context: Context::new(config, random),
             producer,
             consumers: Consumers::default(),
+            members: group::Members::new(),
             is_closed: false,
         }
     }
@@ -381,7 +387,7 @@ impl<T> Engine<T> {
             effects.push(Effect::Answered { request, answer: Err(Error::Closed) });
             return request;
         }
-        let id = self.context.request(request, deadline, effects);
+        let id = self.context.request(None, request, deadline, effects);
         self.pump_all(effects);
         id
     }
@@ -397,6 +403,7 @@ impl<T> Engine<T> {
             self.close_link(connection, effects);
         }
         self.is_closed = true;
+        self.close_members(effects);
         self.producer.fail_all(&mut self.context, &Error::Closed, effects);
         for request in self.context.requests.take_all() {
             effects.push(Effect::Answered { request, answer: Err(Error::Closed) });

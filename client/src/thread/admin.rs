@@ -1,14 +1,15 @@
 //! Blocking admin client: topics, partition offsets, status, and cluster operations.
 
-use super::Inner;
-use super::signal::Signal;
+use super::{AsyncAdmin, Inner};
 use crate::cluster::{ClusterStatusReply, NoPlan, Operation, Standing, standing};
-use crate::engine::{AdminReply, AdminRequest, PartitionOffsets, Position};
-use crate::{
-    Error, Offset, SpaceReply, StatusReply, TopicChanges, TopicId, TopicInfo, TopicSettings,
-    TopicSpace, TopicSummary,
+use crate::engine::{PartitionOffsets, Position};
+use crate::group::{
+    GroupDescribeReply, GroupPartition, GroupSummary, PartitionLag, Reset, ResetTo,
 };
-use corelog_protocol::message::Space;
+use crate::{
+    Error, Offset, SpaceReply, StatusReply, TopicChanges, TopicInfo, TopicSettings, TopicSpace,
+    TopicSummary,
+};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -27,8 +28,7 @@ use std::time::{Duration, Instant};
 /// ```
 #[derive(Clone, Debug)]
 pub struct Admin {
-    inner: Arc<Inner>,
-    timeout: Duration,
+    requests: AsyncAdmin,
 }
 
 /// Progress of a plan.
@@ -42,231 +42,51 @@ pub struct PlanProgress<'a> {
     pub standing: &'a Standing,
 }
 
+/// Defines the blocking form of methods of [`AsyncAdmin`].
+macro_rules! blocking {
+    ($( $name:ident($( $argument:ident: $type:ty ),*) -> $result:ty; )*) => { $(
+        #[doc = concat!("Blocking form of [`AsyncAdmin::", stringify!($name), "`], with the same errors.")]
+        pub fn $name(&self, $( $argument: $type ),*) -> Result<$result, Error> {
+            self.requests.inner.block_on(self.requests.$name($( $argument ),*))
+        }
+    )* };
+}
+
 impl Admin {
     pub(super) fn new(inner: Arc<Inner>) -> Self {
-        Self { inner, timeout: Duration::from_secs(30) }
+        Self { requests: AsyncAdmin::new(inner) }
     }
 
-    /// Maximum time per call. Default 30 s.
+    /// Maximum time per request. Default 30 s.
     #[must_use]
-    pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
-        self
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { requests: self.requests.timeout(timeout) }
     }
 
-    /// Creates a topic that keeps its records for 30 days. [`Self::create_topic_with`] takes other settings.
-    ///
-    /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked.
-    pub fn create_topic(&self, name: &str, partitions: u32) -> Result<TopicInfo, Error> {
-        self.create_topic_with(name, TopicSettings::new(partitions))
-    }
-
-    /// Creates a topic with these settings.
-    ///
-    /// ```no_run
-    /// # use corelog::{Client, TopicSettings};
-    /// # let admin = Client::builder().address("127.0.0.1:7420").connect()?.admin();
-    /// admin.create_topic_with("audit", TopicSettings::unlimited(1))?;
-    /// admin.create_topic_with("prices", TopicSettings::compacted(4))?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    ///
-    /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked.
-    pub fn create_topic_with(
-        &self,
-        name: &str,
-        settings: TopicSettings,
-    ) -> Result<TopicInfo, Error> {
-        match self.ask(AdminRequest::CreateTopic { name: name.to_owned(), settings })? {
-            AdminReply::Created(topic) => Ok(topic),
-            _ => Err(Error::Protocol("answer of the wrong kind")),
-        }
-    }
-
-    /// Lists all topics, sorted by name.
-    ///
-    /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked.
-    pub fn list_topics(&self) -> Result<Vec<TopicSummary>, Error> {
-        match self.ask(AdminRequest::ListTopics)? {
-            AdminReply::Topics(topics) => Ok(topics),
-            _ => Err(Error::Protocol("answer of the wrong kind")),
-        }
-    }
-
-    /// Returns a topic's settings, partitions and leaders.
-    ///
-    /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked.
-    pub fn describe_topic(&self, name: &str) -> Result<TopicInfo, Error> {
-        match self.ask(AdminRequest::DescribeTopic { name: name.to_owned() })? {
-            AdminReply::Topic(topic) => Ok(topic),
-            _ => Err(Error::Protocol("answer of the wrong kind")),
-        }
-    }
-
-    /// Changes the settings of a topic that `changes` contains, also while the topic is in use. Returns the changed
-    /// topic, effective on every shard.
-    ///
-    /// The number of partitions can only grow. Existing records stay in their partitions, but a key may map to another
-    /// partition from then on. This client uses new partitions at once. Other clients find them when a record names
-    /// one, or within [`Config::topic_nanos_max`](crate::engine::Config::topic_nanos_max).
-    ///
-    /// # Errors
-    /// [`Error::UnknownTopic`]; a refusal by the broker (`InvalidConfig` for fewer partitions or a value out of
-    /// bounds); or the reason for which no broker could be asked.
-    pub fn alter_topic(&self, name: &str, changes: TopicChanges) -> Result<TopicInfo, Error> {
-        match self.ask(AdminRequest::AlterTopic { name: name.to_owned(), changes })? {
-            AdminReply::Altered(topic) => Ok(topic),
-            _ => Err(Error::Protocol("answer of the wrong kind")),
-        }
-    }
-
-    /// Deletes a topic and its data.
-    ///
-    /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked.
-    pub fn delete_topic(&self, name: &str) -> Result<(), Error> {
-        self.ask(AdminRequest::DeleteTopic { name: name.to_owned() }).map(drop)
-    }
-
-    /// Returns the first and last offsets of a partition, and the offset of a position in it.
-    ///
-    /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked.
-    pub fn offsets(
-        &self,
-        topic: &str,
-        partition: u32,
-        at: Position,
-    ) -> Result<PartitionOffsets, Error> {
-        let topic = topic.to_owned();
-        match self.ask(AdminRequest::Offsets { topic, partition, at })? {
-            AdminReply::Offsets(offsets) => Ok(offsets),
-            _ => Err(Error::Protocol("answer of the wrong kind")),
-        }
-    }
-
-    /// Deletes the records of a partition below an offset, and returns the new log start once it is committed. Their
-    /// disk space is given back in the background. Repeating the call is safe.
-    ///
-    /// ```no_run
-    /// # use corelog::{Client, Position};
-    /// # let admin = Client::builder().address("127.0.0.1:7420").connect()?.admin();
-    /// let end = admin.offsets("orders", 0, Position::End)?.found;
-    /// admin.delete_records("orders", 0, end)?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    ///
-    /// # Errors
-    /// A refusal by the broker (`OffsetOutOfRange` above the high watermark, `OutcomeUnknown` after a change of the
-    /// leader), or the reason for which no broker could be asked.
-    pub fn delete_records(
-        &self,
-        topic: &str,
-        partition: u32,
-        before: Offset,
-    ) -> Result<Offset, Error> {
-        match self.ask(AdminRequest::DeleteRecords {
-            topic: topic.to_owned(),
-            partition,
-            before,
-        })? {
-            AdminReply::RecordsDeleted(log_start) => Ok(log_start),
-            _ => Err(Error::Protocol("answer of the wrong kind")),
-        }
-    }
-
-    /// Returns the disk space of the broker that answers, by cause and without topics. To ask a certain broker, use a
-    /// new client with its address only.
-    ///
-    /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked.
-    pub fn space(&self) -> Result<SpaceReply, Error> {
-        self.ask_space(Space::default())
-    }
-
-    /// Returns the bytes of each topic that has data on the broker that answers, ordered by id.
-    ///
-    /// # Errors
-    /// As [`Self::space`].
-    pub fn topic_space(&self) -> Result<Vec<TopicSpace>, Error> {
-        /// The most topics of a cluster take fewer pages, even with the smallest frames.
-        const PAGES_MAX: usize = 1_000;
-        let (mut topics, mut topics_from) = (Vec::new(), Some(TopicId(0)));
-        for _ in 0..PAGES_MAX {
-            let page = self.ask_space(Space { topics_from, ..Space::default() })?;
-            topics.extend(page.topics);
-            topics_from = page.topics_next;
-            if topics_from.is_none() {
-                return Ok(topics);
-            }
-        }
-        Err(Error::Protocol("endless list of topics"))
-    }
-
-    /// Pauses or resumes the cleaner of the broker that answers, and returns [its space](Self::space). A paused cleaner
-    /// neither rewrites nor compacts segments. A restart of the broker ends the pause.
-    ///
-    /// # Errors
-    /// As [`Self::space`].
-    pub fn pause_cleaner(&self, is_paused: bool) -> Result<SpaceReply, Error> {
-        self.ask_space(Space { pause_cleaner: Some(is_paused), ..Space::default() })
-    }
-
-    fn ask_space(&self, request: Space) -> Result<SpaceReply, Error> {
-        match self.ask(AdminRequest::Space(request))? {
-            AdminReply::Space(space) => Ok(space),
-            _ => Err(Error::Protocol("answer of the wrong kind")),
-        }
-    }
-
-    /// Returns the broker's counters whose names start with `prefix`, by shard.
-    ///
-    /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked.
-    pub fn status(&self, prefix: &str) -> Result<StatusReply, Error> {
-        match self.ask(AdminRequest::Status { prefix: prefix.to_owned() })? {
-            AdminReply::Status(status) => Ok(status),
-            _ => Err(Error::Protocol("answer of the wrong kind")),
-        }
-    }
-
-    /// Returns the status of the cluster's brokers and lanes, as known to the broker that answers.
-    ///
-    /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked.
-    pub fn cluster(&self) -> Result<ClusterStatusReply, Error> {
-        match self.ask(AdminRequest::Cluster)? {
-            AdminReply::Cluster(status) => Ok(status),
-            _ => Err(Error::Protocol("answer of the wrong kind")),
-        }
-    }
-
-    /// Checks whether an operation is possible now. Changes nothing.
-    ///
-    /// # Errors
-    /// [`Error::FailedPrecondition`] names the failed precondition; a refusal by the broker; or the reason for which no
-    /// broker could be asked.
-    pub fn check(&self, operation: &Operation) -> Result<(), Error> {
-        let operation = operation.clone();
-        self.ask(AdminRequest::Operate { operation, check_only: true }).map(drop)
-    }
-
-    /// Begins an operation, and returns the metadata version in which it began. The operation is done when a status of
-    /// that version or a later one shows it: see [`standing`]. [`Self::carry_out`] does all of that.
-    ///
-    /// # Errors
-    /// [`Error::FailedPrecondition`] names the failed precondition; a refusal by the broker; or the reason for which no
-    /// broker could be asked.
-    pub fn operate(&self, operation: &Operation) -> Result<u64, Error> {
-        let operation = operation.clone();
-        match self.ask(AdminRequest::Operate { operation, check_only: false })? {
-            AdminReply::Operated(version) => Ok(version),
-            _ => Err(Error::Protocol("answer of the wrong kind")),
-        }
+    blocking! {
+        create_topic(name: &str, partitions: u32) -> TopicInfo;
+        create_topic_if_missing(name: &str, partitions: u32) -> TopicInfo;
+        create_topic_with(name: &str, settings: TopicSettings) -> TopicInfo;
+        list_topics() -> Vec<TopicSummary>;
+        describe_topic(name: &str) -> TopicInfo;
+        alter_topic(name: &str, changes: TopicChanges) -> TopicInfo;
+        delete_topic(name: &str) -> ();
+        offsets(topic: &str, partition: u32, at: Position) -> PartitionOffsets;
+        delete_records(topic: &str, partition: u32, before: Offset) -> Offset;
+        space() -> SpaceReply;
+        topic_space() -> Vec<TopicSpace>;
+        pause_cleaner(is_paused: bool) -> SpaceReply;
+        status(prefix: &str) -> StatusReply;
+        cluster() -> ClusterStatusReply;
+        check(operation: &Operation) -> ();
+        operate(operation: &Operation) -> u64;
+        list_groups() -> Vec<GroupSummary>;
+        describe_group(group: &str) -> GroupDescribeReply;
+        group_offsets(group: &str) -> Vec<GroupPartition>;
+        group_lag(group: &str) -> Vec<PartitionLag>;
+        plan_reset(group: &str, topic: &str, to: ResetTo) -> Vec<Reset>;
+        reset_group(group: &str, plan: &[Reset]) -> ();
+        delete_group(group: &str) -> ();
     }
 
     /// Begins an operation and returns when it is done. Retries while a precondition fails temporarily, and begins a
@@ -421,22 +241,5 @@ impl Admin {
                 Err(error) => return Err(error),
             }
         }
-    }
-
-    fn ask(&self, request: AdminRequest) -> Result<AdminReply, Error> {
-        let signal = Arc::new(Signal::default());
-        let mut step = self.inner.shared.step();
-        let now = step.now;
-        let core = &mut *step.core;
-        if core.is_io_thread() {
-            return Err(Error::InvalidArgument(
-                "a callback cannot make blocking requests with its own client",
-            ));
-        }
-        let deadline = now.monotonic.after(self.timeout.as_nanos() as u64);
-        let id = core.engine.request(now, request, deadline, &mut core.effects);
-        core.notifications.requests.insert(id, Arc::clone(&signal));
-        step.finish();
-        signal.wait_until(None).unwrap_or(Err(Error::Closed))
     }
 }

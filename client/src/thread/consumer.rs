@@ -105,10 +105,20 @@ impl Consumer {
         self.assignments.insert((topic.into(), partition), assignment);
     }
 
+    /// Reads all partitions of a topic, without a group: every consumer that does so gets every record. Partitions that are
+    /// added later are found within 5 s, and read from their beginning. Returns at once, like [`assign`](Self::assign).
+    pub fn subscribe(&mut self, topic: &str, position: Position) {
+        self.step(|Step { core, now, .. }| {
+            let core = &mut **core;
+            core.engine.subscribe(*now, self.id, topic, position, &mut core.effects);
+        });
+    }
+
     /// Stops reading a partition and drops its fetched records.
     pub fn unassign(&mut self, topic: &str, partition: u32) {
         self.give_back();
-        if let Some(assignment) = self.assignments.remove(&(topic.into(), partition)) {
+        if let Some(assignment) = self.assignment(topic, partition) {
+            self.assignments.remove(&(topic.into(), partition));
             self.step(|Step { core, now, .. }| {
                 let core = &mut **core;
                 core.engine.unassign(*now, assignment, &mut core.effects);
@@ -160,7 +170,8 @@ impl Consumer {
     }
 
     fn assignment(&self, topic: &str, partition: u32) -> Option<AssignmentId> {
-        self.assignments.get(&(topic.into(), partition)).copied()
+        let named = self.assignments.get(&(topic.into(), partition)).copied();
+        named.or_else(|| self.inner.shared.lock().engine.assignment(self.id, topic, partition))
     }
 
     /// Returns the next batch. Waits at most `timeout`; None if there was no batch by then.

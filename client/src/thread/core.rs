@@ -4,6 +4,7 @@
 
 use super::delivery::Token;
 use super::notifications::{Notifications, PendingNotifications, Ticket};
+use super::signal::Signal;
 use super::socket::Sockets;
 use crate::engine::{Effect, Effects, Engine, Event, LinkId, Monotonic, Now, Wall};
 use mio::net::TcpStream;
@@ -180,6 +181,8 @@ impl<'a> Step<'a> {
 
     fn carry_out(&mut self) {
         self.core.carry_out(self.now);
+        let memory_used = self.core.engine.memory_used();
+        self.core.notifications.on_memory_used(memory_used);
         if self.core.notifications.has_outcomes() && self.core.waiting_for_room > 0 {
             self.shared.room.notify_all();
         }
@@ -258,6 +261,13 @@ impl Core {
     /// Whether this is the IO thread. A callback runs on it and must not wait for its own client.
     pub(super) fn is_io_thread(&self) -> bool {
         self.io.thread == Some(std::thread::current().id())
+    }
+
+    /// Returns a signal for the next time that records leave the memory budget.
+    pub(super) fn await_room(&mut self) -> Arc<Signal<()>> {
+        let signal = Arc::default();
+        self.notifications.senders.push(Arc::clone(&signal));
+        signal
     }
 
     /// Whether this thread may wait for results.

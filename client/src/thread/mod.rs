@@ -2,9 +2,14 @@
 //! explains which thread does what.
 
 mod admin;
+mod async_admin;
+mod async_client;
+mod completion;
 mod consumer;
 mod core;
 mod delivery;
+mod group;
+mod group_admin;
 mod io;
 mod lookup;
 mod notifications;
@@ -14,8 +19,13 @@ mod socket;
 mod stream;
 
 pub use admin::{Admin, PlanProgress};
+pub use async_admin::AsyncAdmin;
+pub use async_client::{AsyncClient, AsyncProducer};
+pub use completion::Completion;
 pub use consumer::{ConsumeError, Consumer, Records};
 pub use delivery::{Delivery, Report};
+pub use group::{GroupConsumer, Membership};
+pub use group_admin::{PartitionLag, Reset, ResetTo};
 pub use producer::{CallbackProducer, Producer};
 pub use stream::Batches;
 
@@ -29,6 +39,7 @@ use std::fmt::Display;
 use std::io::{Error as IoError, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -54,6 +65,8 @@ struct Inner {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
     delivery_max: Duration,
+    /// The client may be dropped on an async runtime, so another thread waits for its end.
+    is_async: AtomicBool,
 }
 
 /// Settings of a [`Client`]. Only the address has no default.
@@ -135,15 +148,22 @@ const DROP_WAIT_MAX: Duration = Duration::from_secs(3);
 impl Inner {
     /// Sends lingering batches and waits until all records sent before are delivered or failed, at most until `until`.
     fn flush(&self, until: Option<Instant>) {
+        if let Some(flushed) = self.begin_flush() {
+            flushed.wait_until(until);
+        }
+    }
+
+    /// Sends lingering batches. Returns the signal of the flush's end, unless this thread must not wait for it.
+    fn begin_flush(&self) -> Option<Arc<Signal<()>>> {
         if self.shared.is_stepping_here() {
-            return;
+            return None;
         }
         let signal = Arc::new(Signal::default());
         let mut step = self.shared.step();
         let now = step.now;
         let core = &mut *step.core;
         if core.is_stopping {
-            return;
+            return None;
         }
         let flush = core.engine.flush(now, &mut core.effects);
         let is_io_thread = core.is_io_thread();
@@ -151,9 +171,7 @@ impl Inner {
             core.notifications.flushes.insert(flush, Arc::clone(&signal));
         }
         step.finish();
-        if !is_io_thread {
-            signal.wait_until(until);
-        }
+        (!is_io_thread).then_some(signal)
     }
 
     fn records_in_flight(&self) -> u64 {
@@ -163,12 +181,25 @@ impl Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
+        if *self.is_async.get_mut() {
+            let (shared, thread) = (Arc::clone(&self.shared), self.thread.take());
+            let blocking =
+                Self { shared, thread, delivery_max: self.delivery_max, is_async: false.into() };
+            // If there is no thread to be had, the closure is dropped here, and the client ends as a blocking one.
+            return drop(std::thread::Builder::new().spawn(move || drop(blocking)));
+        }
+        let until = Instant::now() + DROP_WAIT_MAX;
         if self.records_in_flight() > 0 && !std::thread::panicking() {
-            self.flush(Some(Instant::now() + DROP_WAIT_MAX));
+            self.flush(Some(until));
             let records = self.records_in_flight();
             if records > 0 {
                 tracing::warn!(records, "client dropped with undelivered records");
             }
+        }
+        // All members of groups are leaving by now, since each held a share of the client.
+        let has_members = |core: &core::Core| core.may_wait() && core.engine.member_count() > 0;
+        while has_members(&self.shared.lock()) && Instant::now() < until {
+            std::thread::sleep(Duration::from_millis(1));
         }
         self.shared.lock().is_stopping = true;
         self.shared.wake();
@@ -362,6 +393,13 @@ impl Builder {
         let thread = io::IoThread { shared: Arc::clone(&shared), poll, spin };
         let thread =
             std::thread::Builder::new().name("corelog-io".into()).spawn(move || thread.run())?;
-        Ok(Client { inner: Arc::new(Inner { shared, thread: Some(thread), delivery_max }) })
+        Ok(Client {
+            inner: Arc::new(Inner {
+                shared,
+                thread: Some(thread),
+                delivery_max,
+                is_async: false.into(),
+            }),
+        })
     }
 }

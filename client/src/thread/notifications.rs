@@ -16,6 +16,9 @@ pub(super) struct Notifications {
     pub flushes: BTreeMap<FlushId, Arc<Signal<()>>>,
     pub requests: BTreeMap<RequestId, Arc<Signal<Result<AdminReply, Error>>>>,
     pub consumers: BTreeMap<ConsumerId, Arc<Signal<()>>>,
+    /// Tasks that wait for memory budget, and the bytes in use after the last step.
+    pub senders: Vec<Arc<Signal<()>>>,
+    memory_used: usize,
     /// Callback for changes of the latency objective.
     pub listener: Option<Listener>,
     outcomes: Vec<Outcome>,
@@ -79,6 +82,13 @@ impl Notifications {
         }
     }
 
+    /// Wakes the tasks that wait for memory budget, if the step has freed some.
+    pub(super) fn on_memory_used(&mut self, bytes: usize) {
+        if bytes < std::mem::replace(&mut self.memory_used, bytes) {
+            self.answers.extend(self.senders.drain(..).map(Answer::Readable));
+        }
+    }
+
     /// Whether records were delivered or failed, which frees memory.
     pub(super) fn has_outcomes(&self) -> bool {
         !self.outcomes.is_empty()
@@ -139,7 +149,7 @@ pub(super) struct Ticket(u64);
 #[derive(Debug)]
 pub(super) enum Answer {
     Request(Arc<Signal<Result<AdminReply, Error>>>, Result<AdminReply, Error>),
-    /// A consumer has a batch or error to take.
+    /// A consumer has a batch or error to take, or a sender has room.
     Readable(Arc<Signal<()>>),
 }
 

@@ -17,6 +17,9 @@ pub(crate) mod cluster;
 #[rustfmt::skip]
 #[path = "data_generated.rs"]
 pub(crate) mod data;
+#[rustfmt::skip]
+#[path = "groups_generated.rs"]
+pub(crate) mod groups;
 #[cfg(test)]
 #[rustfmt::skip]
 #[path = "produce_generated.rs"]

@@ -12,6 +12,7 @@ mod brokers;
 mod cleanup;
 mod cluster;
 mod data;
+mod groups;
 mod session;
 mod space;
 mod status;
@@ -35,6 +36,7 @@ pub use data::{
     FETCH_PARTITIONS_MAX, Fetch, FetchPartition, FetchReply, FetchedPartition, Offsets,
     OffsetsAnswer, OffsetsQuery, OffsetsReply,
 };
+pub use groups::*;
 pub use session::{
     CREDENTIALS_BYTES_MAX, ErrorReply, Hello, HelloReply, PROTOCOL_VERSION_MAX,
     PROTOCOL_VERSION_MIN,

@@ -4,6 +4,11 @@
 
 use std::fmt::Write as _;
 
+mod groups;
+
+#[allow(unused_imports, reason = "each test uses a part")]
+pub use groups::*;
+
 use corelog_protocol::batch::{BatchBuilder, Header, NewRecord};
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::frame::FrameHeader;
@@ -551,6 +556,18 @@ macro_rules! for_each_message {
         $call!(SpaceReply: space_reply);
         $call!(Status: status);
         $call!(StatusReply: status_reply);
+        $call!(GroupHeartbeat: group_heartbeat, group_heartbeat_bare);
+        $call!(GroupHeartbeatReply: group_heartbeat_reply);
+        $call!(GroupCommit: group_commit);
+        $call!(GroupReset: group_reset);
+        $call!(GroupDelete: group_delete);
+        $call!(GroupChanged: group_changed);
+        $call!(GroupOffsets: group_offsets);
+        $call!(GroupOffsetsReply: group_offsets_reply);
+        $call!(GroupDescribe: group_describe);
+        $call!(GroupDescribeReply: group_describe_reply);
+        $call!(GroupList: group_list);
+        $call!(GroupListReply: group_list_reply);
         $call!(ClusterStatus: cluster_status);
         $call!(ClusterStatusReply: cluster_status_reply, cluster_status_reply_members, cluster_status_reply_load);
         $call!(Operate: operate, operate_drain, operate_replace, operate_remove, operate_add_lanes);

@@ -190,6 +190,8 @@ impl Parts {
             match read {
                 ReadOwner::Fetch(id) => self.on_fetch_read(cx, id, Read::Failed, Vec::new()),
                 ReadOwner::Offsets(id) => self.reads().run_offsets(cx, id),
+                // A coordinator ends with its leadership.
+                ReadOwner::Groups => {}
             }
         }
         true

@@ -13,6 +13,7 @@ pub mod disks;
 pub mod entries;
 pub mod epochs;
 pub mod expired;
+pub mod groups;
 pub mod history;
 pub mod logs;
 pub mod medium;

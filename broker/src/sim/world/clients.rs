@@ -50,6 +50,10 @@ pub enum Role {
     },
     /// Has lanes and brokers moved about.
     Operator(Operator),
+    /// Starts and disturbs the members of groups, and reads their offsets.
+    Auditor,
+    /// The member of a group.
+    Member,
     /// Writes to each partition after the faults.
     Probe {
         number: u32,
@@ -124,6 +128,9 @@ impl World {
         }
         if self.plan.brokers > 1 && self.plan.theme != Theme::Silence && self.random.chance(3, 4) {
             self.add_client(Role::Operator(Operator::default()), |_| {});
+        }
+        if self.plan.groups > 0 {
+            self.add_client(Role::Auditor, |_| {});
         }
         self.plan_work(0, 1);
     }
@@ -346,6 +353,8 @@ impl World {
             Role::Churn { .. } => self.churn_work(client),
             Role::Hostile { .. } => self.hostile_work(client),
             Role::Operator(_) => self.operator_work(client),
+            Role::Auditor => self.auditor_work(client),
+            Role::Member => self.member_work(client),
             Role::Probe { .. } => self.probe_work(client),
             Role::Verifier { .. } => self.verifier_work(client),
         }

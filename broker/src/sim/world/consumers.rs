@@ -157,7 +157,7 @@ impl World {
         seen
     }
 
-    fn may_expire(&self, place: PartitionRef) -> bool {
+    pub(super) fn may_expire(&self, place: PartitionRef) -> bool {
         self.plan.topics.get(place.topic).is_none_or(|topic| topic.kept != Kept::default())
     }
 

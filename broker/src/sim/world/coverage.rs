@@ -174,6 +174,22 @@ const DECAY: &[&str] = &[
     "stops in good order",
 ];
 
+/// Further counters for runs with consumer groups.
+pub const GROUPS: &[&str] = &[
+    "checked I11 commits",
+    "checked group reads by owners",
+    "checked group records not skipped",
+    "checked groups not stuck",
+    "group requests repeated",
+    "members left",
+    "members crashed",
+    "members cut off",
+    "memberships lost",
+    "revocations",
+    "group_loads",
+    "group_snapshots",
+];
+
 /// Returns the counters that must be above zero.
 pub fn minimum(brokers: usize, decays: bool) -> Vec<&'static str> {
     match brokers {

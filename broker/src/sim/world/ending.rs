@@ -229,9 +229,12 @@ impl World {
             let checked = self.checks.answers.check_patience(self.now, ANSWER);
             self.check(checked);
         }
-        match self.ending.phase {
+        let phase = self.ending.phase;
+        match phase {
             Phase::Progress => self.watch_progress(waited),
-            Phase::Settling if self.is_settled() => self.ask_bounds(),
+            Phase::Settling if self.is_settled() && self.have_groups_recovered(waited) => {
+                self.ask_bounds()
+            }
             Phase::Bounds if self.ending.bounds.len() == self.ending.asked.len() => self.read_all(),
             Phase::CatchingUp => self.watch_catching_up(waited),
             Phase::Stopping => self.watch_stopping(waited),

@@ -19,6 +19,7 @@ pub mod coverage;
 mod damage;
 mod ending;
 mod faults;
+mod groups;
 mod hostile;
 mod machine;
 pub mod month;
@@ -162,6 +163,7 @@ pub struct World {
     aimed: Vec<Aimed>,
     streams: Vec<Stream>,
     clients: Vec<Client>,
+    groups: groups::Groups,
     ending: ending::Ending,
     curve: month::Curve,
     violation: Option<Violation>,
@@ -200,6 +202,7 @@ impl World {
             aimed: Vec::new(),
             streams: Vec::new(),
             clients: Vec::new(),
+            groups: groups::Groups::default(),
             ending: ending::Ending::default(),
             curve: month::Curve::default(),
             violation: None,

@@ -357,6 +357,8 @@ pub struct Plan {
     pub disk_bytes: u64,
     pub producers: Vec<ProducerPlan>,
     pub consumers: Vec<ConsumerPlan>,
+    /// Number of consumer groups, up to 3.
+    pub groups: usize,
     /// Slowest ordinary disk order, and network hop, ns.
     pub disk_latency: u64,
     pub net_latency: u64,
@@ -515,6 +517,7 @@ impl Plan {
             faults,
             left: Left::Nothing,
             balances: false,
+            groups: 0,
             end,
         }
     }
@@ -595,6 +598,7 @@ impl Plan {
             faults,
             left,
             balances: random.chance(1, 2),
+            groups: 0,
             end: QUIET_START + length,
         }
     }

@@ -39,10 +39,12 @@ pub fn seeds_until_caught(
     bound: u64,
 ) -> Option<(u64, Violation)> {
     (0..bound).find_map(|count| {
-        let outcome = run_seed(first + count, brokers, bug, false);
+        let plan = Plan::draw(first + count, brokers, length_default(brokers));
+        let plan = if Bug::GROUPS.contains(&bug) { plan.with_groups() } else { plan };
+        let outcome = run_plan(plan.clone(), bug, false);
         // A violation that the seed finds without the bug is no sign of it.
         let sign = outcome.violation?;
-        let sound = run_seed(first + count, brokers, Bug::None, false);
+        let sound = run_plan(plan, Bug::None, false);
         sound.violation.is_none().then_some((count + 1, sign))
     })
 }

@@ -1,0 +1,94 @@
+//! `corelog consume --group`: prints a share of a topic as a member of a group, and commits what it has printed.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use corelog::group::{Commits, GroupConfig, GroupError, ResetTo, TopicPartition};
+use corelog::{ConsumeError, Position};
+use signal_hook::consts::{SIGINT, SIGTERM};
+
+use super::POLL_INTERVAL;
+use super::format::Printer;
+use crate::arguments::Consume;
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::group::of_group;
+use crate::output::Output;
+
+pub fn run(
+    context: &Context,
+    output: &mut Output,
+    command: &Consume,
+    group: &str,
+) -> Result<(), Failure> {
+    let client = context.connect()?;
+    let (admin, failure) = (context.admin(&client), of_group(context, group));
+    let offsets = |to| admin.plan_reset(group, &command.topic, to).map_err(&failure);
+    let ends = offsets(ResetTo::Position(Position::End))?;
+    let is_interrupted = catch_interrupt()?;
+    let mut config = GroupConfig::new(group, [&command.topic]);
+    (config.start, config.commits) = (command.from.position(), Commits::Manual);
+    config.consumer.rack.clone_from(&command.rack);
+    let mut consumer = client.join(config).map_err(&failure)?;
+    let printer = Printer::new(output.json, command);
+    let mut left = command.count.unwrap_or(u64::MAX);
+    let mut checked_at = Instant::now();
+    while left > 0 && !is_interrupted.load(Ordering::Relaxed) {
+        match consumer.recv_batch_blocking(POLL_INTERVAL) {
+            Ok(Some(batch)) => {
+                let mut records = batch.records();
+                while left > 0
+                    && let Some(record) = records.next()
+                {
+                    printer.print(output, &batch, &record)?;
+                    left -= 1;
+                }
+                output.flush()?;
+                match records.next() {
+                    Some(next) => {
+                        consumer.commit_offset(&batch.topic, batch.partition, next.offset, "")
+                    }
+                    None => consumer.commit(),
+                };
+            }
+            // Commits the start positions of partitions without records.
+            Ok(None) => _ = consumer.commit(),
+            Err(outage) if command.follow && outage.error.may_retry() => {
+                crate::failure::warn(output.json, &format!("{outage}; still trying"))
+            }
+            Err(GroupError {
+                partition: Some(TopicPartition { topic, partition }), error, ..
+            }) => {
+                let fix = "to skip records, set the group's offset with `corelog group reset`";
+                return Err(Failure::of_read(
+                    &context.broker,
+                    &ConsumeError { topic, partition, error },
+                )
+                .fix(fix));
+            }
+            Err(GroupError { error, .. }) => return Err(failure(error)),
+        }
+        if !command.follow && checked_at.elapsed() >= POLL_INTERVAL {
+            let start = offsets(ResetTo::Position(command.from.position()))?;
+            let committed = offsets(ResetTo::Shift(0))?.into_iter().zip(start);
+            let reached = committed.map(|(it, start)| it.from.map_or(start.to, |_| it.to));
+            if reached.zip(&ends).all(|(reached, end)| reached >= end.to) {
+                break;
+            }
+            checked_at = Instant::now();
+        }
+    }
+    consumer.close().wait().map_err(&failure)
+}
+
+/// Lets the first Ctrl-C leave the group, so that its partitions need not wait for the session timeout. The second one
+/// ends the process.
+fn catch_interrupt() -> std::io::Result<Arc<AtomicBool>> {
+    let flag = Arc::default();
+    for signal in [SIGINT, SIGTERM] {
+        signal_hook::flag::register_conditional_default(signal, Arc::clone(&flag))?;
+        signal_hook::flag::register(signal, Arc::clone(&flag))?;
+    }
+    Ok(flag)
+}

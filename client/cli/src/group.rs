@@ -1,0 +1,220 @@
+//! `corelog group`: lists, describes, resets and deletes consumer groups, and shows their lag.
+
+use clap::{ArgGroup, Args, Subcommand};
+use corelog::group::{GroupState, GroupSummary, ResetTo};
+use corelog::{Admin, Error, ErrorCode};
+use serde_json::{Value, json};
+
+use crate::context::Context;
+use crate::failure::{Exit, Failure};
+use crate::output::{Column, Output};
+use crate::place::Place;
+
+/// Groups whose lag `corelog status` looks up.
+const OVERVIEW_MAX: usize = 20;
+
+#[derive(Subcommand, Debug)]
+pub enum GroupCommand {
+    /// List all groups.
+    List,
+    /// Show the state of a group, and its members.
+    Describe {
+        /// Name of the group.
+        group: String,
+    },
+    /// Show the owner, the committed offset and the lag of each partition.
+    Lag {
+        /// Name of the group.
+        group: String,
+    },
+    Reset(Reset),
+    /// Delete a group without members, and its committed offsets.
+    Delete {
+        /// Name of the group.
+        group: String,
+    },
+}
+
+/// Set the committed offsets of a group without members.
+#[derive(Args, Debug)]
+#[command(group(ArgGroup::new("target").required(true)))]
+pub struct Reset {
+    /// Name of the group. It is created if necessary.
+    group: String,
+    /// Topic whose offsets are set.
+    topic: String,
+    /// Set only this partition. Can be repeated.
+    #[arg(long = "partition", value_name = "NUMBER")]
+    partitions: Vec<u32>,
+    /// New position: beginning, end, offset:42, time:2026-01-31T12:00:00Z or time:-10m (ten minutes ago).
+    #[arg(long, value_name = "PLACE", group = "target")]
+    to: Option<Place>,
+    /// Skip so many records of each partition, or repeat them if negative.
+    #[arg(long, value_name = "COUNT", group = "target", allow_negative_numbers = true)]
+    shift: Option<i64>,
+    /// Show what would change, without changing anything.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub fn run(context: &Context, output: &mut Output, command: GroupCommand) -> Result<(), Failure> {
+    let admin = context.admin(&context.connect()?);
+    match command {
+        GroupCommand::List => {
+            let groups = admin.list_groups().map_err(|error| context.of_broker(&error))?;
+            print(output, &["group", "state", "members"], groups.iter().map(summary).collect())
+        }
+        GroupCommand::Describe { group } => describe(context, output, &admin, &group),
+        GroupCommand::Lag { group } => {
+            let lags = admin.group_lag(&group).map_err(of_group(context, &group))?;
+            let rows = lags.iter().map(|it| {
+                let (at, committed) = (&it.partition, it.partition.committed.as_ref());
+                json!({
+                    "topic": at.topic, "partition": at.index, "committed": committed.map(|it| it.offset.0),
+                    "end": it.end.0, "lag": it.lag, "owner": at.owner, "text": committed.map(|it| &it.text),
+                })
+            });
+            print(
+                output,
+                &["topic", "partition", "committed", "end", "lag", "owner", "text"],
+                rows.collect(),
+            )
+        }
+        GroupCommand::Reset(command) => reset(context, output, &admin, &command),
+        GroupCommand::Delete { group } => {
+            admin.delete_group(&group).map_err(of_group(context, &group))?;
+            match output.json {
+                true => output.json(&json!({ "deleted": group })),
+                false => output.line(&format!("deleted group {group}")),
+            }
+        }
+    }
+}
+
+fn describe(
+    context: &Context,
+    output: &mut Output,
+    admin: &Admin,
+    group: &str,
+) -> Result<(), Failure> {
+    let reply = admin.describe_group(group).map_err(of_group(context, group))?;
+    let members = reply.members.into_iter().map(|it| {
+        let subscription = it.subscription.unwrap_or_default();
+        json!({
+            "member": it.id, "instance": it.instance, "rack": it.rack, "epoch": it.epoch, "assigned": it.assigned,
+            "revoking": it.revoking, "target": it.target, "topics": subscription.topics, "pattern": subscription.pattern,
+        })
+    });
+    let (members, state, epoch): (Vec<_>, _, _) =
+        (members.collect(), reply.state.to_string(), reply.epoch);
+    if output.json {
+        return output
+            .json(&json!({ "group": group, "state": state, "epoch": epoch, "members": members }));
+    }
+    output.line(&format!("group {group} is {state}, in epoch {epoch}"))?;
+    print(
+        output,
+        &["member", "instance", "rack", "assigned", "revoking", "target", "topics", "pattern"],
+        members,
+    )
+}
+
+fn reset(
+    context: &Context,
+    output: &mut Output,
+    admin: &Admin,
+    command: &Reset,
+) -> Result<(), Failure> {
+    let Reset { group, topic, partitions, .. } = command;
+    let failure = of_group(context, group);
+    let shift = ResetTo::Shift(command.shift.unwrap_or(0));
+    let to = command.to.map_or(shift, |place| ResetTo::Position(place.position()));
+    let mut plan = admin.plan_reset(group, topic, to).map_err(&failure)?;
+    if let Some(&partition) = partitions.iter().find(|it| **it as usize >= plan.len()) {
+        return Err(failure(Error::UnknownPartition { topic: topic.as_str().into(), partition }));
+    }
+    plan.retain(|it| partitions.is_empty() || partitions.contains(&it.partition.partition));
+    match command.dry_run {
+        true => output.progress().say("dry run: nothing is changed".into()),
+        false => admin.reset_group(group, &plan).map_err(failure)?,
+    }
+    let rows = plan.iter().map(|it| {
+        json!({ "partition": it.partition.partition, "from": it.from.map(|it| it.0), "to": it.to.0 })
+    });
+    print(output, &["partition", "from", "to"], rows.collect())
+}
+
+/// The groups of the cluster for `corelog status`, stuck ones first. The status is shown even if this fails.
+pub fn overview(admin: &Admin) -> Value {
+    let mut groups = match admin.list_groups() {
+        Ok(groups) => groups,
+        Err(error) => return json!({ "error": error.to_string() }),
+    };
+    groups.sort_by_key(|it| std::cmp::Reverse(it.state));
+    let mut first: Vec<_> = groups.iter().take(OVERVIEW_MAX).map(summary).collect();
+    for (row, group) in first.iter_mut().zip(&groups) {
+        let Ok(lags) = admin.group_lag(&group.name) else { break };
+        row["lag"] = json!(lags.iter().map(|it| it.lag).sum::<u64>());
+    }
+    let stuck = groups.iter().filter(|it| it.state == GroupState::Stuck).count();
+    json!({ "count": groups.len(), "stuck": stuck, "first": first })
+}
+
+pub fn print_overview(output: &mut Output, overview: &Value) -> Result<(), Failure> {
+    let Some(first) = overview["first"].as_array() else {
+        return output.line(&format!("groups cannot be listed: {}", cell(&overview["error"])));
+    };
+    let (count, stuck, shown) = (&overview["count"], &overview["stuck"], first.len());
+    output.line(&format!("groups of the cluster: {count}, stuck {stuck}, shown {shown}"))?;
+    print(output, &["group", "state", "members", "lag"], first.clone())
+}
+
+fn summary(group: &GroupSummary) -> Value {
+    json!({ "group": group.name, "state": group.state.to_string(), "members": group.members })
+}
+
+/// Prints objects as a JSON array, or some of their fields as a table.
+fn print(output: &mut Output, fields: &[&str], rows: Vec<Value>) -> Result<(), Failure> {
+    if output.json {
+        return output.json(&rows);
+    }
+    let titles: Vec<_> = fields.iter().map(|field| field.to_uppercase()).collect();
+    let kind = |field| {
+        if rows.iter().any(|row| row[field].is_number()) { Column::Number } else { Column::Text }
+    };
+    let columns: Vec<_> = titles.iter().map(String::as_str).zip(fields.iter().map(kind)).collect();
+    output.table(
+        &columns,
+        rows.iter().map(|row| fields.iter().map(|field| cell(&row[field])).collect()),
+    )
+}
+
+/// Names and texts come from other clients, so control characters are not passed to the terminal.
+fn cell(value: &Value) -> String {
+    match value {
+        Value::String(text) if !text.is_empty() => text.replace(char::is_control, "?"),
+        Value::Array(items) if !items.is_empty() => {
+            items.iter().map(cell).collect::<Vec<_>>().join(",")
+        }
+        Value::Number(number) => number.to_string(),
+        _ => "-".into(),
+    }
+}
+
+/// Converts the error of a request about a group.
+pub fn of_group(context: &Context, group: &str) -> impl Fn(Error) -> Failure {
+    move |error| match &error {
+        Error::Refused(refusal) if refusal.code == ErrorCode::UnknownGroup => {
+            Failure::new(Exit::NotFound, format!("group {group} does not exist"))
+                .fix("list the groups with `corelog group list`")
+        }
+        Error::Refused(refusal) if refusal.code == ErrorCode::GroupNotEmpty => {
+            Failure::new(Exit::Refused, format!("group {group} has members"))
+                .fix(format!("stop them first; `corelog group describe {group}` lists them"))
+        }
+        _ => {
+            let failure = context.of_broker(&error);
+            Failure { what: format!("group {group}: {}", failure.what), ..failure }
+        }
+    }
+}

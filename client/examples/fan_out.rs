@@ -1,0 +1,26 @@
+//! Three readers that each get every record of `orders`: two groups, which remember their positions, and a consumer
+//! without a group, which begins anew at each start.
+
+use corelog::group::GroupConfig;
+use corelog::{Builder, ConsumedRecord, Position};
+use std::fmt::Display;
+
+pub fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let client = Builder::from_env().connect()?;
+    client.admin().create_topic_if_missing("orders", 8)?;
+    for group in ["billing", "shipping"] {
+        let mut member = client.join(GroupConfig::new(group, ["orders"]))?;
+        std::thread::spawn(move || member.iter_blocking().for_each(|order| show(group, order)));
+    }
+    let mut dashboard = client.consumer();
+    dashboard.subscribe("orders", Position::Beginning);
+    dashboard.records().for_each(|order| show("dashboard", order));
+    Ok(())
+}
+
+fn show(reader: &str, order: Result<ConsumedRecord, impl Display>) {
+    match order {
+        Ok(order) => println!("{reader}: {}", order.value().unwrap_or_default().escape_ascii()),
+        Err(error) => eprintln!("{reader}: {error}"),
+    }
+}

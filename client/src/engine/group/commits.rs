@@ -1,0 +1,169 @@
+//! Commits of a member. Each partition has at most one offset that waits, so a later commit replaces an earlier one.
+
+use super::Commits;
+use super::member::{InProgress, Member};
+use super::session::nanos;
+use crate::Error;
+use crate::engine::{AdminReply, AssignmentId, Effect, Monotonic, RequestId};
+use corelog_protocol::ids::Offset;
+use corelog_protocol::message::{CommittedOffset, GroupCommit};
+use std::collections::VecDeque;
+
+/// Bytes of offsets in one request, which must fit the smallest frame limit of a broker. And of one offset, without text.
+const COMMIT_BYTES_MAX: usize = 48 << 10;
+const OFFSET_BYTES: usize = 64;
+
+#[derive(Debug, Default)]
+pub(super) struct Committer {
+    /// Time of the next automatic commit.
+    automatic_at: Monotonic,
+    /// Number of the latest wanted offset.
+    ticket: u64,
+    /// Calls of the application that wait, each for all tickets up to its own, until a deadline.
+    calls: VecDeque<(RequestId, u64, Monotonic)>,
+}
+
+/// An offset that is not committed yet.
+#[derive(Debug)]
+pub(super) struct Wanted {
+    offset: CommittedOffset,
+    /// The oldest and the latest ticket that it stands for.
+    oldest: u64,
+    latest: u64,
+}
+
+/// The partitions of a commit in flight, and the latest ticket when it was sent.
+#[derive(Debug)]
+pub(super) struct SentCommit {
+    offsets: Vec<(AssignmentId, Offset)>,
+    ticket: u64,
+}
+
+impl<T> Member<'_, T> {
+    /// Commits all records that were returned so far. [`Effect::Answered`] follows.
+    pub fn commit(&mut self) -> RequestId {
+        if let InProgress::Records(..) = self.state.in_progress {
+            self.state.in_progress = InProgress::Nothing;
+        }
+        self.want_processed();
+        self.await_commits(self.unreported_loss().map_or(Ok(()), Err))
+    }
+
+    /// Commits one partition up to `offset`, the next record to process, with a text of up to 4 KiB.
+    /// [`Effect::Answered`] follows.
+    pub fn commit_offset(
+        &mut self,
+        topic: &str,
+        partition: u32,
+        offset: Offset,
+        text: &str,
+    ) -> RequestId {
+        let offset =
+            CommittedOffset { offset, text: text.to_owned(), ..CommittedOffset::default() };
+        let checked = offset.check().map_err(|error| Error::InvalidArgument(error.reason));
+        let wanted = checked.and(self.reader(topic, partition)).map(|it| self.want(it, offset));
+        self.await_commits(wanted)
+    }
+
+    /// Registers a call that ends when all wanted offsets are committed.
+    fn await_commits(&mut self, accepted: Result<(), Error>) -> RequestId {
+        let request = self.cx.requests.next_id();
+        let deadline = self.cx.now.after(self.cx.config.request_nanos_max);
+        let committer = &mut self.state.committer;
+        match accepted {
+            Ok(()) => committer.calls.push_back((request, committer.ticket, deadline)),
+            Err(error) => self.effects.push(Effect::Answered { request, answer: Err(error) }),
+        }
+        self.advance();
+        request
+    }
+
+    pub(super) fn commit_automatically(&mut self) {
+        if let Commits::Every(interval) = self.state.config.commits {
+            self.state.committer.automatic_at = self.cx.now.after(nanos(interval).max(1_000_000));
+            self.want_processed();
+        }
+    }
+
+    fn want_processed(&mut self) {
+        let processed = self.state.owned.iter().filter_map(|(&reader, owned)| {
+            let offset = match self.state.in_progress {
+                InProgress::Records(of, first) if of == reader => first,
+                _ => owned.position(self.consumers, reader)?,
+            };
+            let known = owned.wanted.as_ref().map(|it| it.offset.offset).max(owned.committed);
+            (Some(offset) > known).then_some((reader, offset))
+        });
+        for (reader, offset) in processed.collect::<Vec<_>>() {
+            self.want(reader, CommittedOffset { offset, ..CommittedOffset::default() });
+        }
+    }
+
+    fn want(&mut self, reader: AssignmentId, offset: CommittedOffset) {
+        let Some(owned) = self.state.owned.get_mut(&reader) else { return };
+        if owned.wanted.as_ref().is_none_or(|it| it.offset.offset <= offset.offset) {
+            self.state.committer.ticket += 1;
+            let latest = self.state.committer.ticket;
+            let oldest = owned.wanted.as_ref().map_or(latest, |it| it.oldest);
+            let offset = CommittedOffset { partition: owned.id, ..offset };
+            owned.wanted = Some(Wanted { offset, oldest, latest });
+        }
+    }
+
+    /// Begins a due automatic commit, and ends the calls that are done or late. Returns when that is next necessary.
+    pub(super) fn advance_commits(&mut self) -> Option<Monotonic> {
+        let now = self.cx.now;
+        if self.state.committer.automatic_at <= now {
+            self.commit_automatically();
+        }
+        let wanted = self.state.owned.values().filter_map(|it| it.wanted.as_ref());
+        let open = wanted.map(|it| it.oldest).min().unwrap_or(u64::MAX);
+        let Committer { calls, automatic_at, .. } = &mut self.state.committer;
+        while let Some((request, ticket, _)) = calls.pop_front_if(|it| it.1 < open || it.2 <= now) {
+            let answer = (ticket < open).then_some(AdminReply::Done);
+            let answer = answer.ok_or(Error::DeadlineExceeded { sent: true });
+            self.effects.push(Effect::Answered { request, answer });
+        }
+        let automatic = Some(*automatic_at).filter(|at| *at > now);
+        calls.front().map(|it| it.2).into_iter().chain(automatic).min()
+    }
+
+    /// Builds a request with the offsets that have waited longest. None: there are none.
+    pub(super) fn next_commit(&self) -> Option<(GroupCommit, SentCommit)> {
+        let owned = self.state.owned.iter();
+        let mut wanted: Vec<_> =
+            owned.filter_map(|(id, it)| Some((*id, it.wanted.as_ref()?))).collect();
+        wanted.sort_unstable_by_key(|(_, it)| it.oldest);
+        let mut bytes = 0;
+        wanted.retain(|(_, it)| {
+            bytes += OFFSET_BYTES + it.offset.text.len();
+            bytes <= COMMIT_BYTES_MAX
+        });
+        wanted.first()?;
+        let commit = GroupCommit {
+            group: self.state.config.group.clone(),
+            member: self.state.session.id.clone(),
+            epoch: self.state.session.epoch,
+            offsets: wanted.iter().map(|(_, it)| it.offset.clone()).collect(),
+        };
+        let offsets = wanted.iter().map(|(reader, it)| (*reader, it.offset.offset)).collect();
+        Some((commit, SentCommit { offsets, ticket: self.state.committer.ticket }))
+    }
+
+    pub(super) fn on_committed(&mut self, sent: SentCommit) {
+        for (reader, offset) in sent.offsets {
+            let Some(owned) = self.state.owned.get_mut(&reader) else { continue };
+            owned.committed = owned.committed.max(Some(offset));
+            owned.wanted.take_if(|it| it.latest <= sent.ticket);
+            owned.wanted.iter_mut().for_each(|it| it.oldest = sent.ticket + 1);
+        }
+    }
+
+    /// Gives up all wanted offsets.
+    pub(super) fn fail_commits(&mut self, error: &Error) {
+        self.state.owned.values_mut().for_each(|it| it.wanted = None);
+        for (request, ..) in self.state.committer.calls.drain(..) {
+            self.effects.push(Effect::Answered { request, answer: Err(error.clone()) });
+        }
+    }
+}

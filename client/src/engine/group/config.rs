@@ -1,0 +1,68 @@
+//! Settings of a group's member.
+
+use crate::engine::{ConsumerConfig, OutOfRange, Position};
+use corelog_protocol::message::Subscription;
+use std::time::Duration;
+
+/// Settings of one member of a consumer group. The heartbeat interval and the session timeout are the broker's.
+///
+/// ```
+/// use corelog::group::{Commits, GroupConfig};
+///
+/// let orders = GroupConfig::new("billing", ["orders"]);
+/// let events = GroupConfig { commits: Commits::Manual, ..GroupConfig::matching("audit", "events-.*") };
+/// ```
+#[derive(Clone, Debug)]
+pub struct GroupConfig {
+    /// Name of the group: any UTF-8 of 1 to 249 bytes.
+    pub group: String,
+    /// The topics to read. Topics and partitions that are created later are picked up.
+    pub subscription: Subscription,
+    /// Makes the member static. If it closes and joins again under this name within the session timeout, it gets its
+    /// partitions back without a rebalance. At most 249 bytes. Default none.
+    pub instance: Option<String>,
+    /// Where to begin in a partition without a committed offset. Default: the beginning.
+    pub start: Position,
+    /// When offsets are committed. Default: automatically, every 5 s.
+    pub commits: Commits,
+    /// Maximum time until the application asks for the next record. A slower member loses its partitions, and joins again
+    /// when it asks. Kafka calls this `max.poll.interval.ms`. Default 5 minutes.
+    pub processing_max: Duration,
+    /// How records are fetched. Its rack also guides the assignment. By default a position that retention has removed
+    /// continues at the oldest record.
+    pub consumer: ConsumerConfig,
+}
+
+/// When a member commits its offsets.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Commits {
+    /// At this interval, before a partition is released, and when the member leaves. Only processed records are covered:
+    /// a record or batch counts as processed when the application asks for the next one.
+    Every(Duration),
+    /// Only when the application says so. Needed if it works on several records at once.
+    Manual,
+}
+
+impl GroupConfig {
+    /// Defaults, for a member that reads these topics.
+    pub fn new(group: &str, topics: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        let topics = topics.into_iter().map(Into::into).collect();
+        Self {
+            group: group.to_owned(),
+            subscription: Subscription { topics, pattern: String::new() },
+            instance: None,
+            start: Position::Beginning,
+            commits: Commits::Every(Duration::from_secs(5)),
+            processing_max: Duration::from_secs(300),
+            consumer: ConsumerConfig { out_of_range: OutOfRange::Earliest, ..Default::default() },
+        }
+    }
+
+    /// Defaults, for a member that reads every topic whose whole name matches a regular expression of up to 256 bytes.
+    #[must_use]
+    pub fn matching(group: &str, pattern: &str) -> Self {
+        let mut config = Self::new(group, None::<String>);
+        pattern.clone_into(&mut config.subscription.pattern);
+        config
+    }
+}

@@ -1,0 +1,357 @@
+//! The state of a member, and the calls of the application.
+
+use super::commits::{Committer, Wanted};
+use super::session::{Life, Session};
+use super::{
+    ConsumedRecord, FetchedBatch, GroupConfig, GroupError, GroupEvent, Rebalance, TopicPartition,
+};
+use crate::Error;
+use crate::engine::consumer::{Consumers, Taken};
+use crate::engine::context::Context;
+use crate::engine::{
+    AssignmentId, BatchRecords, ConsumerId, Effect, Effects, Fetched, Monotonic, Position,
+};
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::GroupPartition;
+use std::collections::{BTreeMap, VecDeque};
+
+#[derive(Debug)]
+pub(in crate::engine) struct MemberState {
+    pub(super) config: GroupConfig,
+    pub(super) session: Session,
+    pub(super) committer: Committer,
+    /// The partitions that the member has not released, by their reader.
+    pub(super) owned: BTreeMap<AssignmentId, Owned>,
+    /// Returned before any further record.
+    notices: VecDeque<Result<Rebalance, GroupError>>,
+    /// Batch that is being returned record by record.
+    current: Option<BatchRecords>,
+    pub(super) in_progress: InProgress,
+    /// Since when the application has had work without asking for more.
+    pub(super) busy_since: Option<Monotonic>,
+}
+
+/// The last event that the application got. Its next call finishes it.
+#[derive(Debug, Default)]
+pub(super) enum InProgress {
+    #[default]
+    Nothing,
+    /// Records from this offset on.
+    Records(AssignmentId, Offset),
+    Revocation(Vec<TopicPartition>),
+}
+
+#[derive(Debug)]
+pub(super) struct Owned {
+    pub id: PartitionId,
+    pub name: TopicPartition,
+    pub stage: Stage,
+    /// Where reading began, or was last sought.
+    pub start: Position,
+    /// Offset after the last record that was returned since then.
+    pub returned: Option<Offset>,
+    pub committed: Option<Offset>,
+    pub wanted: Option<Wanted>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Stage {
+    Reading,
+    /// A broker did not know the partition. The next heartbeat revokes it, or reading starts again.
+    Unknown,
+    /// Waits until the application has handled the revocation.
+    Revoking,
+    /// Waits for its last commit.
+    Releasing,
+}
+
+/// A member of a group, borrowed from its engine by [`Engine::member`](crate::engine::Engine::member).
+#[derive(Debug)]
+pub struct Member<'a, T> {
+    pub(super) id: ConsumerId,
+    pub(super) state: &'a mut MemberState,
+    pub(super) cx: &'a mut Context,
+    pub(super) consumers: &'a mut Consumers,
+    pub(super) effects: &'a mut Effects<T>,
+}
+
+impl MemberState {
+    pub(super) fn new(config: GroupConfig, cx: &mut Context) -> Self {
+        Self {
+            config,
+            session: Session::new(cx),
+            committer: Committer::default(),
+            owned: BTreeMap::new(),
+            notices: VecDeque::new(),
+            current: None,
+            in_progress: InProgress::Nothing,
+            busy_since: None,
+        }
+    }
+
+    pub(super) fn has_left(&self) -> bool {
+        self.session.life == Life::Left
+    }
+}
+
+impl<T> Member<'_, T> {
+    /// Counts the previous event as processed, and returns the next one, with a single record as its data.
+    pub fn next_record(&mut self) -> Option<GroupEvent<ConsumedRecord>> {
+        self.next(|member| {
+            loop {
+                if let Some(records) = &mut member.state.current
+                    && let Some(record) = records.next()
+                {
+                    let reader = records.batch().assignment;
+                    member.on_returned(reader, record.offset(), record.offset().next());
+                    return Some(record);
+                }
+                member.state.current = None;
+                member.state.current = Some(member.take()?.into_iter());
+            }
+        })
+    }
+
+    /// Like [`next_record`](Self::next_record), with a whole batch as its data.
+    pub fn next_batch(&mut self) -> Option<GroupEvent<FetchedBatch>> {
+        self.next(|member| {
+            member.give_back();
+            let batch = member.take()?;
+            member.on_returned(batch.assignment, batch.first_offset, batch.end_offset);
+            Some(batch)
+        })
+    }
+
+    fn next<D>(&mut self, take: impl FnOnce(&mut Self) -> Option<D>) -> Option<GroupEvent<D>> {
+        self.finish_event();
+        // Without a valid session, other members may own the partitions by now.
+        let may_read =
+            self.state.notices.is_empty() && self.cx.now < self.state.session.valid_until;
+        let event = match may_read.then(|| take(self)).flatten() {
+            Some(data) => GroupEvent::Data(data),
+            None => self
+                .state
+                .notices
+                .pop_front()?
+                .map_or_else(GroupEvent::Error, GroupEvent::Rebalance),
+        };
+        if let GroupEvent::Rebalance(Rebalance::Revoked(names)) = &event {
+            self.state.in_progress = InProgress::Revocation(names.clone());
+        }
+        self.state.busy_since = Some(self.cx.now);
+        Some(event)
+    }
+
+    /// Counts the previous event as processed.
+    pub fn finish_event(&mut self) {
+        self.state.busy_since = None;
+        if let InProgress::Revocation(names) = std::mem::take(&mut self.state.in_progress) {
+            let revoked = self.state.owned.values_mut().filter(|it| it.stage == Stage::Revoking);
+            let handled = revoked.filter(|it| names.binary_search(&it.name).is_ok());
+            handled.for_each(|it| it.stage = Stage::Releasing);
+            self.commit_automatically();
+            self.advance();
+        }
+        if self.state.session.life == Life::Stalled {
+            self.state.session.life = Life::Active;
+            self.advance();
+        }
+    }
+
+    fn take(&mut self) -> Option<FetchedBatch> {
+        loop {
+            match self.consumers.take(self.cx, self.id, self.effects)? {
+                Taken::Fetched(Fetched::Batch(batch)) => return Some(batch),
+                Taken::Fetched(Fetched::Error {
+                    assignment,
+                    error:
+                        Error::UnknownTopic(_)
+                        | Error::UnknownPartition { .. }
+                        | Error::TopicRecreated(_),
+                    ..
+                }) => {
+                    _ = self
+                        .state
+                        .owned
+                        .entry(assignment)
+                        .and_modify(|it| it.stage = Stage::Unknown)
+                }
+                Taken::Fetched(Fetched::Error { topic, partition, error, .. }) => {
+                    self.report(Some(TopicPartition { topic, partition }), error);
+                    return None;
+                }
+                Taken::Damaged => {}
+            }
+        }
+    }
+
+    fn on_returned(&mut self, reader: AssignmentId, first: Offset, end: Offset) {
+        self.state.in_progress = InProgress::Records(reader, first);
+        self.state.owned.entry(reader).and_modify(|it| it.returned = Some(end));
+    }
+
+    /// Returns the unread rest of the current batch to its reader, which applies pauses, seeks and its end.
+    fn give_back(&mut self) {
+        if let Some(records) = self.state.current.take().filter(|it| it.len() > 0) {
+            self.consumers.give_back(records.into_batch(), self.effects);
+        }
+    }
+
+    /// The id under which the member appears in its group. It changes when the member joins again.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        &self.state.session.id
+    }
+
+    /// The partitions that the member reads, sorted.
+    #[must_use]
+    pub fn assignment(&self) -> Vec<TopicPartition> {
+        let read = self
+            .state
+            .owned
+            .values()
+            .filter(|it| matches!(it.stage, Stage::Reading | Stage::Unknown));
+        sorted(read.map(|it| it.name.clone()).collect())
+    }
+
+    /// Continues a partition from `position`, and clears its error. The committed offset does not go back by that.
+    ///
+    /// # Errors
+    /// [`Error::NotAssigned`].
+    pub fn seek(&mut self, topic: &str, partition: u32, position: Position) -> Result<(), Error> {
+        let reader = self.reader(topic, partition)?;
+        self.give_back();
+        self.state.owned.entry(reader).and_modify(|it| (it.start, it.returned) = (position, None));
+        self.consumers.seek(self.cx, reader, position, self.effects);
+        Ok(())
+    }
+
+    /// Pauses (true) or resumes a partition. The member keeps it meanwhile.
+    ///
+    /// # Errors
+    /// [`Error::NotAssigned`].
+    pub fn pause(&mut self, topic: &str, partition: u32, is_paused: bool) -> Result<(), Error> {
+        let reader = self.reader(topic, partition)?;
+        self.give_back();
+        self.consumers.pause(self.cx, reader, is_paused, self.effects);
+        Ok(())
+    }
+
+    pub(super) fn reader(&self, topic: &str, partition: u32) -> Result<AssignmentId, Error> {
+        let mut owned = self.state.owned.iter();
+        let found =
+            owned.find(|(_, it)| it.name.partition == partition && &*it.name.topic == topic);
+        found
+            .map(|(id, _)| *id)
+            .ok_or_else(|| Error::NotAssigned { topic: topic.into(), partition })
+    }
+
+    /// Stops the partitions that an assignment lacks, and starts its new ones.
+    pub(super) fn on_assignment(&mut self, assignment: Vec<GroupPartition>) {
+        self.give_back();
+        let mut new: BTreeMap<_, _> = assignment.into_iter().map(|it| (it.id, it)).collect();
+        let (mut revoked, mut assigned) = (Vec::new(), Vec::new());
+        for (&reader, owned) in &mut self.state.owned {
+            if new.remove(&owned.id).is_none()
+                && matches!(owned.stage, Stage::Reading | Stage::Unknown)
+            {
+                owned.stage = Stage::Revoking;
+                owned.returned = owned.position(self.consumers, reader);
+                self.consumers.unassign(self.cx, reader);
+                revoked.push(owned.name.clone());
+            }
+        }
+        for GroupPartition { id, topic, index, committed, .. } in new.into_values() {
+            let committed = committed.map(|it| it.offset);
+            let start = committed.map_or(self.state.config.start, Position::Offset);
+            let reader =
+                self.consumers.assign(self.cx, self.id, &topic, index, start, self.effects);
+            let name = TopicPartition { topic: topic.into(), partition: index };
+            assigned.push(name.clone());
+            let (stage, returned, wanted) = (Stage::Reading, None, None);
+            self.state
+                .owned
+                .insert(reader, Owned { id, name, stage, start, returned, committed, wanted });
+        }
+        self.announce(Rebalance::Revoked, revoked);
+        self.announce(Rebalance::Assigned, assigned);
+    }
+
+    /// Starts the partitions again that the coordinator knows and another broker did not.
+    pub(super) fn restart_unknown(&mut self) {
+        for (&reader, owned) in
+            self.state.owned.iter_mut().filter(|it| it.1.stage == Stage::Unknown)
+        {
+            owned.stage = Stage::Reading;
+            let position = owned.returned.map_or(owned.start, Position::Offset);
+            self.consumers.seek(self.cx, reader, position, self.effects);
+        }
+    }
+
+    /// Drops all partitions without a commit.
+    pub(super) fn lose_partitions(&mut self, error: &Error) {
+        self.stop_reading();
+        self.fail_commits(error);
+        self.state.in_progress = InProgress::Nothing;
+        // A revocation that is handled later must not release the partition of the next session.
+        self.state.notices.retain(|it| !matches!(it, Ok(Rebalance::Revoked(_))));
+        let lost = std::mem::take(&mut self.state.owned).into_values();
+        self.announce(Rebalance::Lost, lost.map(|it| it.name).collect());
+    }
+
+    /// The error for a commit of records whose partition was lost, which the application does not know yet.
+    pub(super) fn unreported_loss(&self) -> Option<Error> {
+        self.state.notices.iter().find_map(|notice| {
+            let Ok(Rebalance::Lost(names)) = notice else { return None };
+            let TopicPartition { topic, partition } = names.first()?.clone();
+            Some(Error::NotAssigned { topic, partition })
+        })
+    }
+
+    pub(super) fn stop_reading(&mut self) {
+        self.state.current = None;
+        self.state.owned.keys().for_each(|reader| self.consumers.unassign(self.cx, *reader));
+    }
+
+    fn announce(
+        &mut self,
+        change: fn(Vec<TopicPartition>) -> Rebalance,
+        names: Vec<TopicPartition>,
+    ) {
+        if !names.is_empty() {
+            self.state.notices.push_back(Ok(change(sorted(names))));
+            self.effects.push(Effect::Readable { consumer: self.id });
+        }
+    }
+
+    pub(super) fn report(&mut self, partition: Option<TopicPartition>, error: Error) {
+        let notice =
+            Err(GroupError { group: self.state.config.group.as_str().into(), partition, error });
+        if !self.state.notices.contains(&notice) {
+            self.state.notices.push_back(notice);
+            self.effects.push(Effect::Readable { consumer: self.id });
+        }
+    }
+
+    /// Whether the next call of the application would return something.
+    pub(super) fn has_events(&self) -> bool {
+        let has_data = self.state.current.is_some() || !self.consumers[self.id].readable.is_empty();
+        !self.state.notices.is_empty() || has_data && self.cx.now < self.state.session.valid_until
+    }
+}
+
+impl Owned {
+    /// The offset to commit once all returned records are processed.
+    ///
+    /// Before the first record that is the resolved start: otherwise a successor that also starts at the end would skip
+    /// records. An offset from the application may not exist, so it does not count.
+    pub fn position(&self, consumers: &Consumers, reader: AssignmentId) -> Option<Offset> {
+        let is_resolved = !matches!(self.start, Position::Offset(_));
+        self.returned.or_else(|| consumers.position(reader).filter(|_| is_resolved))
+    }
+}
+
+fn sorted(mut names: Vec<TopicPartition>) -> Vec<TopicPartition> {
+    names.sort_unstable();
+    names
+}

@@ -1,0 +1,270 @@
+//! Admin requests as futures. `admin.rs` has their blocking forms, `group_admin.rs` those about groups.
+
+use super::{Completion, Inner};
+use crate::cluster::{ClusterStatusReply, Operation};
+use crate::engine::{AdminReply, AdminRequest, PartitionOffsets, Position};
+use crate::{
+    Error, ErrorCode, Offset, SpaceReply, StatusReply, TopicChanges, TopicId, TopicInfo,
+    TopicSettings, TopicSpace, TopicSummary,
+};
+use corelog_protocol::message::Space;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) const WRONG_KIND: Error = Error::Protocol("answer of the wrong kind");
+
+/// Manages topics and consumer groups from async code. [`AsyncClient`](crate::AsyncClient) has an example.
+#[derive(Clone, Debug)]
+pub struct AsyncAdmin {
+    pub(super) inner: Arc<Inner>,
+    timeout: Duration,
+}
+
+impl AsyncAdmin {
+    pub(super) fn new(inner: Arc<Inner>) -> Self {
+        Self { inner, timeout: Duration::from_secs(30) }
+    }
+
+    /// Maximum time per request. Default 30 s.
+    #[must_use]
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+
+    /// Creates a topic that keeps its records for 30 days. [`Self::create_topic_with`] takes other settings.
+    ///
+    /// # Errors
+    /// A refusal by the broker, or the reason for which no broker could be asked.
+    pub async fn create_topic(&self, name: &str, partitions: u32) -> Result<TopicInfo, Error> {
+        self.create_topic_with(name, TopicSettings::new(partitions)).await
+    }
+
+    /// Returns a topic, after creating it with a retention of 30 days if necessary. An existing topic keeps its settings.
+    ///
+    /// # Errors
+    /// A refusal by the broker, or the reason for which no broker could be asked.
+    pub async fn create_topic_if_missing(
+        &self,
+        name: &str,
+        partitions: u32,
+    ) -> Result<TopicInfo, Error> {
+        match self.create_topic(name, partitions).await {
+            Err(Error::Refused(refusal)) if refusal.code == ErrorCode::TopicExists => {
+                self.describe_topic(name).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Creates a topic with these settings, such as [`TopicSettings::unlimited`] or [`TopicSettings::compacted`].
+    ///
+    /// # Errors
+    /// A refusal by the broker, or the reason for which no broker could be asked.
+    pub async fn create_topic_with(
+        &self,
+        name: &str,
+        settings: TopicSettings,
+    ) -> Result<TopicInfo, Error> {
+        match self.ask(AdminRequest::CreateTopic { name: name.to_owned(), settings }).await? {
+            AdminReply::Created(topic) => Ok(topic),
+            _ => Err(WRONG_KIND),
+        }
+    }
+
+    /// Lists all topics, sorted by name.
+    ///
+    /// # Errors
+    /// A refusal by the broker, or the reason for which no broker could be asked.
+    pub async fn list_topics(&self) -> Result<Vec<TopicSummary>, Error> {
+        match self.ask(AdminRequest::ListTopics).await? {
+            AdminReply::Topics(topics) => Ok(topics),
+            _ => Err(WRONG_KIND),
+        }
+    }
+
+    /// Returns a topic's settings, partitions and leaders.
+    ///
+    /// # Errors
+    /// A refusal by the broker, or the reason for which no broker could be asked.
+    pub async fn describe_topic(&self, name: &str) -> Result<TopicInfo, Error> {
+        match self.ask(AdminRequest::DescribeTopic { name: name.to_owned() }).await? {
+            AdminReply::Topic(topic) => Ok(topic),
+            _ => Err(WRONG_KIND),
+        }
+    }
+
+    /// Changes the settings of a topic that `changes` contains, also while the topic is in use. Returns the changed
+    /// topic, effective on every shard.
+    ///
+    /// The number of partitions can only grow. Existing records stay in their partitions, but a key may map to another
+    /// partition from then on. This client uses new partitions at once. Other clients find them when a record names
+    /// one, or within [`Config::topic_nanos_max`](crate::engine::Config::topic_nanos_max).
+    ///
+    /// # Errors
+    /// [`Error::UnknownTopic`]; a refusal by the broker (`InvalidConfig` for fewer partitions or a value out of
+    /// bounds); or the reason for which no broker could be asked.
+    pub async fn alter_topic(&self, name: &str, changes: TopicChanges) -> Result<TopicInfo, Error> {
+        match self.ask(AdminRequest::AlterTopic { name: name.to_owned(), changes }).await? {
+            AdminReply::Altered(topic) => Ok(topic),
+            _ => Err(WRONG_KIND),
+        }
+    }
+
+    /// Deletes a topic and its data.
+    ///
+    /// # Errors
+    /// A refusal by the broker, or the reason for which no broker could be asked.
+    pub async fn delete_topic(&self, name: &str) -> Result<(), Error> {
+        self.ask(AdminRequest::DeleteTopic { name: name.to_owned() }).await.map(drop)
+    }
+
+    /// Returns the first and last offsets of a partition, and the offset of a position in it.
+    ///
+    /// # Errors
+    /// A refusal by the broker, or the reason for which no broker could be asked.
+    pub async fn offsets(
+        &self,
+        topic: &str,
+        partition: u32,
+        at: Position,
+    ) -> Result<PartitionOffsets, Error> {
+        let topic = topic.to_owned();
+        match self.ask(AdminRequest::Offsets { topic, partition, at }).await? {
+            AdminReply::Offsets(offsets) => Ok(offsets),
+            _ => Err(WRONG_KIND),
+        }
+    }
+
+    /// Deletes the records of a partition below an offset, and returns the new log start once it is committed. Their
+    /// disk space is given back in the background. Repeating the call is safe.
+    ///
+    /// ```no_run
+    /// # use corelog::{Client, Position};
+    /// # let admin = Client::builder().address("127.0.0.1:7420").connect()?.admin();
+    /// let end = admin.offsets("orders", 0, Position::End)?.found;
+    /// admin.delete_records("orders", 0, end)?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// A refusal by the broker (`OffsetOutOfRange` above the high watermark, `OutcomeUnknown` after a change of the
+    /// leader), or the reason for which no broker could be asked.
+    pub async fn delete_records(
+        &self,
+        topic: &str,
+        partition: u32,
+        before: Offset,
+    ) -> Result<Offset, Error> {
+        match self
+            .ask(AdminRequest::DeleteRecords { topic: topic.to_owned(), partition, before })
+            .await?
+        {
+            AdminReply::RecordsDeleted(log_start) => Ok(log_start),
+            _ => Err(WRONG_KIND),
+        }
+    }
+
+    /// Returns the disk space of the broker that answers, by cause and without topics. To ask a certain broker, use a
+    /// new client with its address only.
+    ///
+    /// # Errors
+    /// A refusal by the broker, or the reason for which no broker could be asked.
+    pub async fn space(&self) -> Result<SpaceReply, Error> {
+        self.ask_space(Space::default()).await
+    }
+
+    /// Returns the bytes of each topic that has data on the broker that answers, ordered by id.
+    ///
+    /// # Errors
+    /// As [`Self::space`].
+    pub async fn topic_space(&self) -> Result<Vec<TopicSpace>, Error> {
+        /// The most topics of a cluster take fewer pages, even with the smallest frames.
+        const PAGES_MAX: usize = 1_000;
+        let (mut topics, mut topics_from) = (Vec::new(), Some(TopicId(0)));
+        for _ in 0..PAGES_MAX {
+            let page = self.ask_space(Space { topics_from, ..Space::default() }).await?;
+            topics.extend(page.topics);
+            topics_from = page.topics_next;
+            if topics_from.is_none() {
+                return Ok(topics);
+            }
+        }
+        Err(Error::Protocol("endless list of topics"))
+    }
+
+    /// Pauses or resumes the cleaner of the broker that answers, and returns [its space](Self::space). A paused cleaner
+    /// neither rewrites nor compacts segments. A restart of the broker ends the pause.
+    ///
+    /// # Errors
+    /// As [`Self::space`].
+    pub async fn pause_cleaner(&self, is_paused: bool) -> Result<SpaceReply, Error> {
+        self.ask_space(Space { pause_cleaner: Some(is_paused), ..Space::default() }).await
+    }
+
+    async fn ask_space(&self, request: Space) -> Result<SpaceReply, Error> {
+        match self.ask(AdminRequest::Space(request)).await? {
+            AdminReply::Space(space) => Ok(space),
+            _ => Err(WRONG_KIND),
+        }
+    }
+
+    /// Returns the broker's counters whose names start with `prefix`, by shard.
+    ///
+    /// # Errors
+    /// A refusal by the broker, or the reason for which no broker could be asked.
+    pub async fn status(&self, prefix: &str) -> Result<StatusReply, Error> {
+        match self.ask(AdminRequest::Status { prefix: prefix.to_owned() }).await? {
+            AdminReply::Status(status) => Ok(status),
+            _ => Err(WRONG_KIND),
+        }
+    }
+
+    /// Returns the status of the cluster's brokers and lanes, as known to the broker that answers.
+    ///
+    /// # Errors
+    /// A refusal by the broker, or the reason for which no broker could be asked.
+    pub async fn cluster(&self) -> Result<ClusterStatusReply, Error> {
+        match self.ask(AdminRequest::Cluster).await? {
+            AdminReply::Cluster(status) => Ok(status),
+            _ => Err(WRONG_KIND),
+        }
+    }
+
+    /// Checks whether an operation is possible now. Changes nothing.
+    ///
+    /// # Errors
+    /// [`Error::FailedPrecondition`] names the failed precondition; a refusal by the broker; or the reason for which no
+    /// broker could be asked.
+    pub async fn check(&self, operation: &Operation) -> Result<(), Error> {
+        let operation = operation.clone();
+        self.ask(AdminRequest::Operate { operation, check_only: true }).await.map(drop)
+    }
+
+    /// Begins an operation, and returns the metadata version in which it began. The operation is done when a status of
+    /// that version or a later one shows it: see [`standing`](crate::cluster::standing).
+    /// [`Admin::carry_out`](crate::Admin::carry_out) does all of that.
+    ///
+    /// # Errors
+    /// [`Error::FailedPrecondition`] names the failed precondition; a refusal by the broker; or the reason for which no
+    /// broker could be asked.
+    pub async fn operate(&self, operation: &Operation) -> Result<u64, Error> {
+        let operation = operation.clone();
+        match self.ask(AdminRequest::Operate { operation, check_only: false }).await? {
+            AdminReply::Operated(version) => Ok(version),
+            _ => Err(WRONG_KIND),
+        }
+    }
+
+    /// Sends a request now, and returns the future of its answer.
+    pub(super) fn ask(
+        &self,
+        request: AdminRequest,
+    ) -> impl Future<Output = Result<AdminReply, Error>> + use<> {
+        let timeout = self.timeout.as_nanos() as u64;
+        Completion::begin(&self.inner, |engine, now, effects| {
+            Some(engine.request(now, request, now.monotonic.after(timeout), effects))
+        })
+        .answer()
+    }
+}

@@ -1,0 +1,135 @@
+//! The client for async programs, on any runtime. Sockets and timers stay with the client's own IO thread.
+
+use super::signal::Signal;
+use super::{AsyncAdmin, Builder, Client, Consumer, Delivery, GroupConsumer, Inner, Producer};
+use crate::engine::{ConsumerConfig, Counters, GroupConfig};
+use crate::{Error, Record};
+use std::future::poll_fn;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// A [`Client`] whose calls wait as futures. Cheap to clone.
+///
+/// Dropping it or its handles never blocks: records in flight get 3 s in the background, unless the process ends
+/// first. So await [`AsyncProducer::flush`] and [`GroupConsumer::close`] before `main` returns.
+///
+/// ```no_run
+/// # use corelog::{Client, Record};
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let client = Client::builder().address("127.0.0.1:7420").connect_async().await?;
+/// client.admin().create_topic_if_missing("orders", 4).await?;
+/// let delivery = client.producer().send(&Record::to("orders").value("3 apples")).await?;
+/// println!("stored at {:?}", delivery.await?.offset);
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct AsyncClient {
+    client: Client,
+}
+
+/// Sends records from async code. Cheap to clone. Records sent by one task keep their order within a partition.
+#[derive(Clone, Debug)]
+pub struct AsyncProducer {
+    producer: Producer,
+    inner: Arc<Inner>,
+}
+
+impl Builder {
+    /// Like [`connect`](Self::connect), for async programs.
+    ///
+    /// # Errors
+    /// As for [`connect`](Self::connect).
+    pub async fn connect_async(self) -> io::Result<AsyncClient> {
+        let connected = Arc::new(Signal::default());
+        let signal = Arc::clone(&connected);
+        let connect = std::panic::AssertUnwindSafe(|| self.connect().map(AsyncClient::from));
+        std::thread::Builder::new().spawn(move || signal.set(std::panic::catch_unwind(connect)))?;
+        let outcome = poll_fn(|context| connected.poll(context)).await;
+        outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+}
+
+/// From now on no handle of this client blocks when it is dropped.
+impl From<Client> for AsyncClient {
+    fn from(client: Client) -> Self {
+        client.inner.is_async.store(true, Ordering::Relaxed);
+        Self { client }
+    }
+}
+
+impl AsyncClient {
+    /// Creates a producer. All producers of a client share its batches, windows and memory budget.
+    #[must_use]
+    pub fn producer(&self) -> AsyncProducer {
+        AsyncProducer { producer: self.client.producer(), inner: Arc::clone(&self.client.inner) }
+    }
+
+    /// Creates an admin client, for topics and groups.
+    #[must_use]
+    pub fn admin(&self) -> AsyncAdmin {
+        AsyncAdmin::new(Arc::clone(&self.client.inner))
+    }
+
+    /// Joins a consumer group.
+    ///
+    /// # Errors
+    /// As for [`Client::join`].
+    pub fn join(&self, config: GroupConfig) -> Result<GroupConsumer, Error> {
+        self.client.join(config)
+    }
+
+    /// Creates a consumer without a group. Read it as a stream or with [`Consumer::next_batch`]: its iterators, and its
+    /// methods with a timeout, block.
+    #[must_use]
+    pub fn consumer_with(&self, config: ConsumerConfig) -> Consumer {
+        self.client.consumer_with(config)
+    }
+
+    /// Counters since the client was created.
+    #[must_use]
+    pub fn counters(&self) -> Counters {
+        self.client.counters()
+    }
+
+    /// The same client with blocking calls, for other threads.
+    #[must_use]
+    pub fn blocking(&self) -> &Client {
+        &self.client
+    }
+}
+
+impl AsyncProducer {
+    /// Waits until the memory budget has room, then sends the record. Await the [`Delivery`] for its acknowledgment.
+    /// A call that is canceled has sent nothing.
+    ///
+    /// # Errors
+    /// If the record was not accepted; then nothing happened.
+    pub async fn send(&self, record: &Record<'_>) -> Result<Delivery, Error> {
+        let mut room: Option<Arc<Signal<()>>> = None;
+        loop {
+            match (self.producer.try_send(record), room.take()) {
+                // Tries once more after it has asked for the signal, since room may have come in between.
+                (Err(Error::Full), None) => room = Some(self.inner.shared.lock().await_room()),
+                (Err(Error::Full), Some(room)) => poll_fn(|context| room.poll(context)).await,
+                (outcome, _) => return outcome,
+            }
+        }
+    }
+
+    /// Like [`send`](Self::send), but returns [`Error::Full`] instead of waiting.
+    ///
+    /// # Errors
+    /// If the record was not accepted.
+    pub fn try_send(&self, record: &Record<'_>) -> Result<Delivery, Error> {
+        self.producer.try_send(record)
+    }
+
+    /// Sends lingering batches, and waits until all records sent before are delivered or failed.
+    pub async fn flush(&self) {
+        if let Some(flushed) = self.inner.begin_flush() {
+            poll_fn(|context| flushed.poll(context)).await;
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Requests in flight as futures, and waiting for a future on a plain thread.
+
+use super::Inner;
+use super::delivery::Token;
+use super::signal::Signal;
+use crate::Error;
+use crate::engine::{AdminReply, Effects, Engine, Now, RequestId};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Instant;
+
+/// A commit or a leave in progress. Await it, [`wait`](Self::wait) for it, or drop it: the request goes on in any case.
+#[derive(Debug)]
+pub struct Completion {
+    inner: Arc<Inner>,
+    answer: Arc<Signal<Result<AdminReply, Error>>>,
+}
+
+impl Completion {
+    /// Begins a request. `begin` returns None if the client is closed.
+    pub(super) fn begin(
+        inner: &Arc<Inner>,
+        begin: impl FnOnce(&mut Engine<Token>, Now, &mut Effects<Token>) -> Option<RequestId>,
+    ) -> Self {
+        let answer = Arc::new(Signal::default());
+        let mut step = inner.shared.step();
+        let core = &mut *step.core;
+        match begin(&mut core.engine, step.now, &mut core.effects) {
+            Some(id) => drop(core.notifications.requests.insert(id, Arc::clone(&answer))),
+            None => answer.set(Err(Error::Closed)),
+        }
+        step.finish();
+        Self { inner: Arc::clone(inner), answer }
+    }
+
+    pub(super) async fn answer(self) -> Result<AdminReply, Error> {
+        std::future::poll_fn(|context| self.answer.poll(context)).await
+    }
+
+    /// Blocks until the request is durable on a quorum, or has failed. That takes at most about 30 s.
+    ///
+    /// # Errors
+    /// [`Error::NotAssigned`] or a refusal with `UnknownMember` if the partitions belong to another member by now, or the
+    /// reason for which the coordinator could not be asked.
+    pub fn wait(self) -> Result<(), Error> {
+        Arc::clone(&self.inner).block_on(self)
+    }
+}
+
+impl Future for Completion {
+    type Output = Result<(), Error>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.answer.poll(context).map_ok(drop)
+    }
+}
+
+impl Inner {
+    /// Runs requests to their end on this thread.
+    pub(super) fn block_on<R>(
+        &self,
+        requests: impl Future<Output = Result<R, Error>>,
+    ) -> Result<R, Error> {
+        if self.shared.lock().is_io_thread() {
+            return Err(Error::InvalidArgument(
+                "a callback cannot make blocking requests with its own client",
+            ));
+        }
+        block_until(None, requests).unwrap_or(Err(Error::Closed))
+    }
+}
+
+impl Wake for Signal<()> {
+    fn wake(self: Arc<Self>) {
+        self.set(());
+    }
+}
+
+/// Runs a future on this thread. None: it was not ready by `until`.
+pub(super) fn block_until<R>(until: Option<Instant>, future: impl Future<Output = R>) -> Option<R> {
+    let woken = Arc::new(Signal::default());
+    let (waker, mut future) = (Waker::from(Arc::clone(&woken)), pin!(future));
+    loop {
+        if let Poll::Ready(result) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
+            return Some(result);
+        }
+        woken.wait_until(until)?;
+    }
+}

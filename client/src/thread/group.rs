@@ -1,0 +1,265 @@
+//! The member of a consumer group, for blocking code, iterators, futures and streams.
+
+use super::completion::{Completion, block_until};
+use super::delivery::Token;
+use super::signal::Signal;
+use super::{Client, Inner};
+use crate::engine::{
+    ConsumerId, GroupConfig, GroupError, GroupEvent, Member, Rebalance, RequestId, TopicPartition,
+};
+use crate::{ConsumedRecord, Error, FetchedBatch, Offset, Position};
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+/// Reads a share of the partitions of its group, from the group's committed offsets on.
+///
+/// Every record is processed at least once: after a crash, the records since the last commit are returned again. The
+/// client's IO thread sends the heartbeats. Commits, seeks and pauses are methods of [`Membership`], to which the
+/// consumer dereferences.
+///
+/// ```no_run
+/// # use corelog::{Client, group::GroupConfig};
+/// # let client = Client::builder().address("127.0.0.1:7420").connect()?;
+/// let mut consumer = client.join(GroupConfig::new("billing", ["orders"]))?;
+/// for record in consumer.iter_blocking() {
+///     println!("{:?}", record?.value());
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// Async code calls [`recv`](Self::recv), or uses the consumer as a `futures_core::Stream`. Dropping the consumer leaves
+/// the group in the background. The last record then does not count as processed, since it may be the reason for the
+/// drop. [`close`](Self::close) counts it.
+pub struct GroupConsumer {
+    membership: Membership,
+    group: Arc<str>,
+    readable: Arc<Signal<()>>,
+    listener: Box<Listener>,
+    has_left: bool,
+}
+
+type Listener = dyn FnMut(&Membership, &Rebalance) + Send + Sync;
+type Next<D> = fn(&mut Member<'_, Token>) -> Option<GroupEvent<D>>;
+
+/// The partitions of a [`GroupConsumer`]. No method blocks.
+#[derive(Debug)]
+pub struct Membership {
+    inner: Arc<Inner>,
+    id: ConsumerId,
+}
+
+impl Client {
+    /// Joins a consumer group. Returns at once: partitions are assigned in the background.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if a name or the subscription is out of bounds.
+    pub fn join(&self, config: GroupConfig) -> Result<GroupConsumer, Error> {
+        let (group, readable) = (config.group.as_str().into(), Arc::new(Signal::default()));
+        let mut step = self.inner.shared.step();
+        let core = &mut *step.core;
+        let id = core.engine.join(step.now, config, &mut core.effects)?;
+        core.notifications.consumers.insert(id, Arc::clone(&readable));
+        step.finish();
+        let membership = Membership { inner: Arc::clone(&self.inner), id };
+        Ok(GroupConsumer {
+            membership,
+            group,
+            readable,
+            listener: Box::new(|_, _| {}),
+            has_left: false,
+        })
+    }
+}
+
+impl GroupConsumer {
+    /// Sets a callback for assigned, revoked and lost partitions. It runs inside the call that asks for the next record.
+    /// A commit that it begins for revoked partitions completes before another member gets them, even if it is not awaited.
+    #[must_use]
+    pub fn on_rebalance(
+        mut self,
+        callback: impl FnMut(&Membership, &Rebalance) + Send + Sync + 'static,
+    ) -> Self {
+        self.listener = Box::new(callback);
+        self
+    }
+
+    /// Counts the previous record or batch as processed, and waits for the next record. Canceling loses no record.
+    ///
+    /// # Errors
+    /// An error of one partition, a refusal by the coordinator, or a minute without contact to it.
+    pub async fn recv(&mut self) -> Result<ConsumedRecord, GroupError> {
+        poll_fn(|context| self.poll(context, |member| member.next_record())).await
+    }
+
+    /// Like [`recv`](Self::recv), for a whole batch. That is faster for small records.
+    ///
+    /// # Errors
+    /// As for [`recv`](Self::recv).
+    pub async fn recv_batch(&mut self) -> Result<FetchedBatch, GroupError> {
+        poll_fn(|context| self.poll(context, |member| member.next_batch())).await
+    }
+
+    /// Blocks for [`recv`](Self::recv). None if there was no record within `timeout`.
+    ///
+    /// # Errors
+    /// As for [`recv`](Self::recv).
+    pub fn recv_blocking(
+        &mut self,
+        timeout: Duration,
+    ) -> Result<Option<ConsumedRecord>, GroupError> {
+        block_until(Instant::now().checked_add(timeout), self.recv()).transpose()
+    }
+
+    /// Blocks for [`recv_batch`](Self::recv_batch). None if there was no batch within `timeout`.
+    ///
+    /// # Errors
+    /// As for [`recv`](Self::recv).
+    pub fn recv_batch_blocking(
+        &mut self,
+        timeout: Duration,
+    ) -> Result<Option<FetchedBatch>, GroupError> {
+        block_until(Instant::now().checked_add(timeout), self.recv_batch()).transpose()
+    }
+
+    /// An endless iterator that blocks for each record.
+    pub fn iter_blocking(&mut self) -> impl Iterator<Item = Result<ConsumedRecord, GroupError>> {
+        std::iter::from_fn(|| block_until(None, self.recv()))
+    }
+
+    /// Counts the last record as processed, completes the commits, and leaves the group. The callback is not called.
+    pub fn close(mut self) -> Completion {
+        self.act(|member| member.finish_event());
+        self.leave()
+    }
+
+    fn leave(&mut self) -> Completion {
+        self.has_left = true;
+        self.inner.shared.lock().notifications.consumers.remove(&self.id);
+        self.begin(|member| member.leave())
+    }
+
+    fn poll<D>(&mut self, context: &mut Context<'_>, next: Next<D>) -> Poll<Result<D, GroupError>> {
+        loop {
+            match self.act(next) {
+                Some(Some(GroupEvent::Data(data))) => return Poll::Ready(Ok(data)),
+                Some(Some(GroupEvent::Error(error))) => return Poll::Ready(Err(error)),
+                Some(Some(GroupEvent::Rebalance(change))) => {
+                    (self.listener)(&self.membership, &change)
+                }
+                Some(None) => ready!(self.readable.poll(context)),
+                None => {
+                    let group = Arc::clone(&self.group);
+                    return Poll::Ready(Err(GroupError {
+                        group,
+                        partition: None,
+                        error: Error::Closed,
+                    }));
+                }
+            }
+        }
+    }
+}
+
+impl Membership {
+    /// Commits all records that were returned so far.
+    pub fn commit(&self) -> Completion {
+        self.begin(|member| member.commit())
+    }
+
+    /// Commits one partition up to `offset`, the next record to process, with a text of up to 4 KiB. An offset below the
+    /// committed one changes nothing: only [`Admin::reset_group`](crate::Admin::reset_group) goes back.
+    pub fn commit_offset(
+        &self,
+        topic: &str,
+        partition: u32,
+        offset: Offset,
+        text: &str,
+    ) -> Completion {
+        self.begin(|member| member.commit_offset(topic, partition, offset, text))
+    }
+
+    /// The partitions that the member reads now, sorted.
+    #[must_use]
+    pub fn assignment(&self) -> Vec<TopicPartition> {
+        self.act(|member| member.assignment()).unwrap_or_default()
+    }
+
+    /// The id under which the member appears in its group. It changes when the member joins again.
+    #[must_use]
+    pub fn member_id(&self) -> String {
+        self.act(|member| member.id().to_owned()).unwrap_or_default()
+    }
+
+    /// Continues a partition from `position`, and clears its error.
+    ///
+    /// # Errors
+    /// [`Error::NotAssigned`].
+    pub fn seek(&self, topic: &str, partition: u32, position: Position) -> Result<(), Error> {
+        self.act(|member| member.seek(topic, partition, position)).ok_or(Error::Closed)?
+    }
+
+    /// Returns no records of a partition until it is resumed or revoked.
+    ///
+    /// # Errors
+    /// [`Error::NotAssigned`].
+    pub fn pause(&self, topic: &str, partition: u32) -> Result<(), Error> {
+        self.act(|member| member.pause(topic, partition, true)).ok_or(Error::Closed)?
+    }
+
+    /// Resumes a paused partition.
+    ///
+    /// # Errors
+    /// [`Error::NotAssigned`].
+    pub fn resume(&self, topic: &str, partition: u32) -> Result<(), Error> {
+        self.act(|member| member.pause(topic, partition, false)).ok_or(Error::Closed)?
+    }
+
+    fn act<R>(&self, act: impl FnOnce(&mut Member<'_, Token>) -> R) -> Option<R> {
+        let mut step = self.inner.shared.step();
+        let core = &mut *step.core;
+        let result = core.engine.member(step.now, self.id, &mut core.effects, act);
+        step.finish();
+        result
+    }
+
+    fn begin(&self, begin: impl FnOnce(&mut Member<'_, Token>) -> RequestId) -> Completion {
+        Completion::begin(&self.inner, |engine, now, effects| {
+            engine.member(now, self.id, effects, begin)
+        })
+    }
+}
+
+impl std::ops::Deref for GroupConsumer {
+    type Target = Membership;
+
+    fn deref(&self) -> &Membership {
+        &self.membership
+    }
+}
+
+/// An endless stream of records. Each poll counts the previous record as processed, so adapters that read ahead need
+/// [`Commits::Manual`](crate::group::Commits::Manual).
+impl futures_core::Stream for GroupConsumer {
+    type Item = Result<ConsumedRecord, GroupError>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.get_mut().poll(context, |member| member.next_record()).map(Some)
+    }
+}
+
+impl Drop for GroupConsumer {
+    fn drop(&mut self) {
+        if !self.has_left {
+            self.leave();
+        }
+    }
+}
+
+impl std::fmt::Debug for GroupConsumer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("GroupConsumer").field("group", &self.group).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,212 @@
+//! Administration of consumer groups: list, describe, lag, reset, delete.
+
+use super::async_admin::{AsyncAdmin, WRONG_KIND};
+use crate::engine::{AdminReply, AdminRequest, PartitionOffsets, TopicPartition};
+use crate::{Error, ErrorCode, Offset, Position};
+use corelog_protocol::ids::PartitionId;
+use corelog_protocol::message::{
+    CommittedOffset, GROUP_HOMES, GROUP_PAGE_MAX, GroupDelete, GroupDescribe, GroupDescribeReply,
+    GroupList, GroupOffsets, GroupPartition, GroupReply, GroupRequest, GroupReset, GroupSummary,
+};
+use std::collections::BTreeMap;
+
+/// Offset lookups in flight at once. A broker takes 256 waiting requests per connection.
+const LOOKUPS_MAX: usize = 64;
+
+/// How far a group is behind in one partition.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PartitionLag {
+    /// The partition, its owner and its committed offset.
+    pub partition: GroupPartition,
+    /// High watermark of the partition.
+    pub end: Offset,
+    /// Number of retained offsets from the committed one to the end. Without a committed offset: all.
+    pub lag: u64,
+}
+
+/// Target of a reset. The result is clamped to the offsets that the partition has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ResetTo {
+    /// The beginning, the end, a time or an offset.
+    Position(Position),
+    /// So many offsets after the committed one, or before it if negative. Without one, from the beginning.
+    Shift(i64),
+}
+
+/// The change of one committed offset.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Reset {
+    /// The partition.
+    pub partition: TopicPartition,
+    /// The committed offset when the reset was planned.
+    pub from: Option<Offset>,
+    /// The new offset.
+    pub to: Offset,
+    id: PartitionId,
+}
+
+impl AsyncAdmin {
+    /// Lists all groups, sorted by name.
+    ///
+    /// # Errors
+    /// The reason for which one of the coordinators could not be asked.
+    pub async fn list_groups(&self) -> Result<Vec<GroupSummary>, Error> {
+        let mut all = Vec::new();
+        for home in 0..GROUP_HOMES {
+            let mut next = Some(String::new());
+            while let Some(after) = next {
+                let request = GroupRequest::List(GroupList { home, after: after.clone() });
+                let GroupReply::List(page) = self.ask_group(request).await? else {
+                    return Err(WRONG_KIND);
+                };
+                next = page
+                    .groups
+                    .last()
+                    .map(|it| it.name.clone())
+                    .filter(|it| page.more && *it > after);
+                all.extend(page.groups);
+            }
+        }
+        all.sort_unstable();
+        Ok(all)
+    }
+
+    /// Returns the state and the members of a group.
+    ///
+    /// # Errors
+    /// A refusal with `UnknownGroup`, or the reason for which the coordinator could not be asked.
+    pub async fn describe_group(&self, group: &str) -> Result<GroupDescribeReply, Error> {
+        match self.ask_group(GroupRequest::Describe(GroupDescribe { group: group.into() })).await? {
+            GroupReply::Describe(reply) => Ok(reply),
+            _ => Err(WRONG_KIND),
+        }
+    }
+
+    /// Returns the partitions that have an owner or a committed offset in a group, sorted by topic and number.
+    ///
+    /// # Errors
+    /// As for [`describe_group`](Self::describe_group).
+    pub async fn group_offsets(&self, group: &str) -> Result<Vec<GroupPartition>, Error> {
+        let (mut all, mut next) = (Vec::new(), Some(PartitionId(0)));
+        while let Some(first) = next {
+            let request = GroupRequest::Offsets(GroupOffsets { group: group.into(), first });
+            let GroupReply::Offsets(page) = self.ask_group(request).await? else {
+                return Err(WRONG_KIND);
+            };
+            let last = page.partitions.last().filter(|it| page.more && it.id >= first);
+            next = last.and_then(|it| it.id.0.checked_add(1)).map(PartitionId);
+            all.extend(page.partitions);
+        }
+        all.sort_unstable_by(|a, b| (&a.topic, a.index).cmp(&(&b.topic, b.index)));
+        Ok(all)
+    }
+
+    /// Like [`group_offsets`](Self::group_offsets), with the end of each partition and the distance to it.
+    ///
+    /// # Errors
+    /// As for [`describe_group`](Self::describe_group), or the reason for which a leader could not be asked.
+    pub async fn group_lag(&self, group: &str) -> Result<Vec<PartitionLag>, Error> {
+        let partitions = self.group_offsets(group).await?;
+        let names: Vec<_> = partitions.iter().map(|it| (&*it.topic, it.index)).collect();
+        let bounds = self.look_up(&names, Position::End).await?;
+        let lags = partitions.into_iter().zip(bounds).map(|(partition, bounds)| {
+            let committed = partition.committed.as_ref().map(|it| it.offset).unwrap_or_default();
+            let lag = bounds.committed_end.0.saturating_sub(committed.max(bounds.log_start).0);
+            PartitionLag { partition, end: bounds.committed_end, lag }
+        });
+        Ok(lags.collect())
+    }
+
+    /// Computes a reset of all partitions of a topic, and changes nothing. Pass the result, or a part of it, to
+    /// [`reset_group`](Self::reset_group). The group need not exist.
+    ///
+    /// # Errors
+    /// [`Error::UnknownTopic`], or the reason for which the coordinator or a leader could not be asked.
+    pub async fn plan_reset(
+        &self,
+        group: &str,
+        topic: &str,
+        to: ResetTo,
+    ) -> Result<Vec<Reset>, Error> {
+        let places = self.describe_topic(topic).await?.places;
+        let known = match self.group_offsets(group).await {
+            Err(Error::Refused(refusal)) if refusal.code == ErrorCode::UnknownGroup => Vec::new(),
+            known => known?,
+        };
+        let known: BTreeMap<_, _> =
+            known.into_iter().filter_map(|it| Some((it.id, it.committed?.offset))).collect();
+        let names: Vec<_> = (0..places.len() as u32).map(|index| (topic, index)).collect();
+        let at = if let ResetTo::Position(at) = to { at } else { Position::Beginning };
+        let bounds = self.look_up(&names, at).await?;
+        let resets = (0..).zip(places).zip(bounds).map(|((partition, place), bounds)| {
+            let from = known.get(&place.partition).copied();
+            let wanted = match to {
+                ResetTo::Position(_) => bounds.found,
+                ResetTo::Shift(by) => {
+                    Offset(from.unwrap_or(bounds.found).0.saturating_add_signed(by))
+                }
+            };
+            let to = wanted.max(bounds.log_start).min(bounds.committed_end);
+            Reset {
+                partition: TopicPartition { topic: topic.into(), partition },
+                from,
+                to,
+                id: place.partition,
+            }
+        });
+        Ok(resets.collect())
+    }
+
+    /// Sets committed offsets, also backwards. The group must have no members.
+    ///
+    /// # Errors
+    /// A refusal with `GroupNotEmpty`, or the reason for which the coordinator could not be asked. A part of the offsets
+    /// may be set then: repeat the call with the same plan.
+    pub async fn reset_group(&self, group: &str, plan: &[Reset]) -> Result<(), Error> {
+        for part in plan.chunks(GROUP_PAGE_MAX) {
+            let offset = |it: &Reset| CommittedOffset {
+                partition: it.id,
+                offset: it.to,
+                ..Default::default()
+            };
+            let offsets = part.iter().map(offset).collect();
+            self.ask_group(GroupRequest::Reset(GroupReset { group: group.into(), offsets }))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes a group without members, and its offsets.
+    ///
+    /// # Errors
+    /// A refusal with `UnknownGroup` or `GroupNotEmpty`, or the reason for which the coordinator could not be asked.
+    pub async fn delete_group(&self, group: &str) -> Result<(), Error> {
+        self.ask_group(GroupRequest::Delete(GroupDelete { group: group.into() })).await.map(drop)
+    }
+
+    async fn ask_group(&self, request: GroupRequest) -> Result<GroupReply, Error> {
+        match self.ask(AdminRequest::Group(Box::new(request))).await? {
+            AdminReply::Group(reply) => Ok(reply),
+            _ => Err(WRONG_KIND),
+        }
+    }
+
+    async fn look_up(
+        &self,
+        partitions: &[(&str, u32)],
+        at: Position,
+    ) -> Result<Vec<PartitionOffsets>, Error> {
+        let mut all = Vec::new();
+        for part in partitions.chunks(LOOKUPS_MAX) {
+            let mut asked = Vec::new();
+            for &(topic, partition) in part {
+                asked.push(self.ask(AdminRequest::Offsets { topic: topic.into(), partition, at }));
+            }
+            for answer in asked {
+                let AdminReply::Offsets(offsets) = answer.await? else { return Err(WRONG_KIND) };
+                all.push(offsets);
+            }
+        }
+        Ok(all)
+    }
+}

@@ -1,0 +1,180 @@
+//! Converts between the structs of group messages and their flatbuffers tables, field by field.
+
+use flatbuffers::{FlatBufferBuilder, Follow, ForwardsUOffset, Vector, WIPOffset};
+
+use super::{Assigner, GroupState};
+use crate::ids::{Epoch, Offset, PartitionId};
+use crate::malformed::MalformedError;
+
+/// A type that a field of a table can have.
+pub(super) trait Field: Sized {
+    /// Result of the generated accessor.
+    type Read<'a>;
+    /// Argument of the generated builder.
+    type Written<'a>;
+
+    fn read(value: Self::Read<'_>) -> Result<Self, MalformedError>;
+    fn write<'a>(&self, builder: &mut FlatBufferBuilder<'a>) -> Self::Written<'a>;
+}
+
+/// A struct with the same fields as a table.
+pub(super) trait Mirror: Sized {
+    type Table<'a>: Follow<'a, Inner = Self::Table<'a>> + 'a;
+
+    fn from_table(table: Self::Table<'_>) -> Result<Self, MalformedError>;
+    fn to_table<'a>(&self, builder: &mut FlatBufferBuilder<'a>) -> WIPOffset<Self::Table<'a>>;
+}
+
+macro_rules! field {
+    ([$($generics:tt)*] $type:ty, $in:ty, $out:ty, |$value:ident| $read:expr, |$own:ident, $builder:tt| $write:expr) => {
+        impl<$($generics)*> Field for $type {
+            type Read<'a> = $in;
+            type Written<'a> = $out;
+
+            fn read($value: Self::Read<'_>) -> Result<Self, MalformedError> {
+                $read
+            }
+
+            fn write<'a>(&self, $builder: &mut FlatBufferBuilder<'a>) -> Self::Written<'a> {
+                let $own = self;
+                $write
+            }
+        }
+    };
+}
+
+type List<'a, T> = Vector<'a, ForwardsUOffset<T>>;
+
+fn variant<T: Copy>(all: &[T], number: u8) -> Result<T, MalformedError> {
+    all.get(usize::from(number)).copied().ok_or(MalformedError::new("group: unknown enum value"))
+}
+
+field!([] bool, bool, bool, |value| Ok(value), |own, _| *own);
+field!([] i32, i32, i32, |value| Ok(value), |own, _| *own);
+field!([] u32, u32, u32, |value| Ok(value), |own, _| *own);
+field!([] PartitionId, u32, u32, |value| Ok(Self(value)), |own, _| own.0);
+field!([] Offset, u64, u64, |value| Ok(Self(value)), |own, _| own.0);
+field!([] Epoch, u64, u64, |value| Ok(Self(value)), |own, _| own.0);
+field!([] Assigner, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
+field!([] GroupState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
+field!(
+    [] String, Option<&'a str>, Option<WIPOffset<&'a str>>,
+    |value| Ok(value.unwrap_or_default().to_owned()),
+    |own, builder| (!own.is_empty()).then(|| builder.create_string(own))
+);
+field!(
+    [] Vec<String>, Option<List<'a, &'a str>>, Option<WIPOffset<List<'a, &'a str>>>,
+    |value| Ok(value.iter().flatten().map(str::to_owned).collect()),
+    |own, builder| {
+        let texts: Vec<_> = own.iter().map(|text| builder.create_string(text)).collect();
+        Some(builder.create_vector(&texts))
+    }
+);
+field!(
+    [] Option<Vec<PartitionId>>, Option<Vector<'a, u32>>, Option<WIPOffset<Vector<'a, u32>>>,
+    |value| Ok(value.map(|ids| ids.iter().map(PartitionId).collect())),
+    |own, builder| Some(builder.create_vector_from_iter(own.as_ref()?.iter().map(|id| id.0)))
+);
+field!(
+    [T: Mirror] Option<T>, Option<T::Table<'a>>, Option<WIPOffset<T::Table<'a>>>,
+    |value| value.map(T::from_table).transpose(),
+    |own, builder| Some(own.as_ref()?.to_table(builder))
+);
+field!(
+    [T: Mirror] Vec<T>, Option<List<'a, T::Table<'a>>>, Option<WIPOffset<List<'a, T::Table<'a>>>>,
+    |value| value.iter().flatten().map(T::from_table).collect(),
+    |own, builder| {
+        let tables: Vec<_> = own.iter().map(|item| item.to_table(builder)).collect();
+        Some(builder.create_vector(&tables))
+    }
+);
+field!(
+    [T: Mirror] Option<Vec<T>>, <Vec<T> as Field>::Read<'a>, <Vec<T> as Field>::Written<'a>,
+    |value| value.is_some().then(|| <Vec<T>>::read(value)).transpose(),
+    |own, builder| own.as_ref()?.write(builder)
+);
+
+/// Defines structs that mirror the tables of the same names. The rules after `where` are checked by decoding.
+macro_rules! tables {
+    ($(
+        $(#[$doc:meta])*
+        $name:ident, $args:ident { $( $(#[$field_doc:meta])* $field:ident: $type:ty, )* }
+        $( where $it:ident { $( $rule:expr => $reason:literal, )* } )?;
+    )*) => { $(
+        $(#[$doc])*
+        #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+        pub struct $name {
+            $( $(#[$field_doc])* pub $field: $type, )*
+        }
+
+        impl $name {
+            /// Checks the bounds of the fields, as the receiver does. Nested tables have their own check.
+            pub fn check(&self) -> Result<(), MalformedError> {
+                $( let $it = self; $( check($rule, $reason)?; )* )?
+                Ok(())
+            }
+        }
+
+        impl Mirror for $name {
+            type Table<'a> = wire::$name<'a>;
+
+            fn from_table(table: wire::$name<'_>) -> Result<Self, MalformedError> {
+                let value = Self { $( $field: <$type as Field>::read(table.$field())?, )* };
+                value.check().map(|()| value)
+            }
+
+            fn to_table<'a>(&self, builder: &mut FlatBufferBuilder<'a>) -> WIPOffset<wire::$name<'a>> {
+                let args = wire::$args { $( $field: self.$field.write(builder), )* };
+                wire::$name::create(builder, &args)
+            }
+        }
+    )* };
+}
+
+/// Defines an enum of messages, and makes each of their structs a message. The number bounds its nested tables.
+macro_rules! messages {
+    ($(#[$doc:meta])* $enum:ident { $( $variant:ident($name:ident, $tables:expr), )* }) => {
+        $(#[$doc])*
+        #[derive(Clone, PartialEq, Eq, Debug)]
+        #[allow(missing_docs, reason = "each variant is documented by its message")]
+        pub enum $enum {
+            $( $variant($name), )*
+        }
+
+        impl $enum {
+            /// Reads the control part of a frame. Fails if the kind is none of this enum.
+            pub fn decode(kind: FrameKind, control: &[u8]) -> Result<Self, MalformedError> {
+                match kind {
+                    $( FrameKind::$name => $name::decode(control).map(Self::$variant), )*
+                    _ => Err(MalformedError::new("group: a frame of the wrong kind")),
+                }
+            }
+
+            /// Appends the frame to `out`.
+            pub fn encode(&self, correlation: u64, out: &mut Vec<u8>) {
+                match self {
+                    $( Self::$variant(message) => message.encode(correlation, out), )*
+                }
+            }
+        }
+
+        $(
+            impl $name {
+                /// Reads a control part.
+                pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
+                    Self::from_table(read_root::<wire::$name>(control, TABLES_MAX + $tables)?)
+                }
+            }
+
+            impl sealed::Table for $name {
+                fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
+                    self.to_table(builder).as_union_value()
+                }
+            }
+
+            message!($name);
+        )*
+    };
+}
+
+pub(super) use {messages, tables};

@@ -1,0 +1,369 @@
+//! Messages of consumer groups.
+//!
+//! A group lives in one partition of the internal topic [`GROUPS_TOPIC`], its *home*. The leader of that partition is
+//! the group's *coordinator*, and gets all its requests.
+
+mod fields;
+
+use std::fmt;
+
+use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
+
+use super::{RACK_BYTES_MAX, TABLES_MAX, check, check_topic_name, message, read_root, sealed};
+use crate::checksum::crc32c;
+use crate::frame::FrameKind;
+use crate::generated::groups as wire;
+use crate::ids::{Epoch, Offset, PartitionId};
+use crate::malformed::MalformedError;
+use fields::{Field, Mirror, messages, tables};
+
+/// The internal topic with the state of all groups. Brokers create it when a client first describes it.
+pub const GROUPS_TOPIC: &str = "__groups";
+/// Partitions of [`GROUPS_TOPIC`]. A constant, so that a group keeps its home when the cluster grows.
+pub const GROUP_HOMES: u32 = 16;
+/// Maximum length of a group name, a member id and an instance id.
+pub const GROUP_NAME_BYTES_MAX: usize = 249;
+/// Maximum number of members of a group.
+pub const GROUP_MEMBERS_MAX: usize = 1_000;
+/// Maximum number of offsets in one request, and of groups or partitions in one page of an answer.
+pub const GROUP_PAGE_MAX: usize = 1_024;
+/// Maximum number of partitions that one member owns.
+pub const MEMBER_PARTITIONS_MAX: usize = 12_000;
+/// Maximum length of the text of a committed offset.
+pub const OFFSET_TEXT_BYTES_MAX: usize = 4 << 10;
+/// Maximum of [`Subscription::bytes`].
+pub const SUBSCRIPTION_BYTES_MAX: usize = 12 << 10;
+/// Maximum length of [`Subscription::pattern`].
+pub const PATTERN_BYTES_MAX: usize = 256;
+
+/// Returns the number of the partition of [`GROUPS_TOPIC`] that holds a group.
+#[must_use]
+pub fn group_home(group: &str) -> u32 {
+    crc32c(group.as_bytes()) % GROUP_HOMES
+}
+
+fn is_name(name: &str) -> bool {
+    (1..=GROUP_NAME_BYTES_MAX).contains(&name.len())
+}
+
+/// How a group assigns partitions to its members.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum Assigner {
+    /// The coordinator gives each partition to one member, incrementally.
+    #[default]
+    Broker,
+    /// A member assigns, with data that is opaque to the coordinator. Reserved: brokers refuse it.
+    Member,
+    /// Several members may read a partition. Reserved: brokers refuse it.
+    Shared,
+}
+
+impl Assigner {
+    /// All assigners, by their number on the wire.
+    pub const ALL: [Self; 3] = [Self::Broker, Self::Member, Self::Shared];
+}
+
+/// Progress of a group towards its target assignment.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum GroupState {
+    /// The group has no members.
+    #[default]
+    Empty,
+    /// Every member owns exactly its target.
+    Stable,
+    /// Partitions are moving between members.
+    Rebalancing,
+    /// The rebalance has made no progress for a whole session timeout.
+    Stuck,
+}
+
+impl GroupState {
+    /// All states, by their number on the wire.
+    pub const ALL: [Self; 4] = [Self::Empty, Self::Stable, Self::Rebalancing, Self::Stuck];
+}
+
+impl fmt::Display for GroupState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Empty => "empty",
+            Self::Stable => "stable",
+            Self::Rebalancing => "rebalancing",
+            Self::Stuck => "stuck",
+        })
+    }
+}
+
+tables! {
+    /// The topics that a member reads: the listed ones, and those that match the pattern. They need not exist yet.
+    Subscription, SubscriptionArgs {
+        /// Names of topics.
+        topics: Vec<String>,
+        /// Regular expression that a whole topic name must match. Empty: none.
+        pattern: String,
+    } where it {
+        it.topics.iter().all(|name| check_topic_name(name).is_ok()) => "subscription: invalid topic name",
+        it.pattern.len() <= PATTERN_BYTES_MAX => "subscription: the pattern has more than 256 bytes",
+        it.bytes() <= SUBSCRIPTION_BYTES_MAX => "subscription: the topic names have more than 12 KiB",
+    };
+
+    /// The position of a group in a partition.
+    CommittedOffset, CommittedOffsetArgs {
+        /// The partition.
+        partition: PartitionId,
+        /// Offset of the next record to process.
+        offset: Offset,
+        /// Leader epoch of the last processed record, stored for the client. 0: unknown.
+        leader_epoch: Epoch,
+        /// Text that is stored for the application. At most [`OFFSET_TEXT_BYTES_MAX`] bytes.
+        text: String,
+    } where it {
+        it.text.len() <= OFFSET_TEXT_BYTES_MAX => "the text of an offset has more than 4 KiB",
+    };
+
+    /// A partition as a group sees it.
+    GroupPartition, GroupPartitionArgs {
+        /// Id in the cluster. A recreated topic has other ids, and so no committed offsets.
+        id: PartitionId,
+        /// Name of the topic.
+        topic: String,
+        /// Number of the partition in its topic.
+        index: u32,
+        /// Id of the owning member. Empty without an owner, and in an assignment.
+        owner: String,
+        /// The committed offset. An assignment omits its text.
+        committed: Option<CommittedOffset>,
+    };
+
+    /// Request to join a group, stay in it, report owned partitions, or leave.
+    GroupHeartbeat, GroupHeartbeatArgs {
+        /// Name of the group: any UTF-8 of 1 to 249 bytes.
+        group: String,
+        /// Id of the member, chosen at random by the client.
+        member: String,
+        /// Epoch of the last answer, or [`Self::JOIN`], [`Self::LEAVE`], [`Self::RESTART`].
+        epoch: i32,
+        /// Identity of a static member, which survives restarts. Empty: none. Read at the join.
+        instance: String,
+        /// Rack of the member. Empty: none. Read at the join.
+        rack: String,
+        /// Must equal the assigner of the group. Read at the join.
+        assigner: Assigner,
+        /// Time that the member may take to release a partition. Read at the join.
+        rebalance_timeout_ms: u32,
+        /// `None`: unchanged. A join must have one.
+        subscription: Option<Subscription>,
+        /// The partitions that the member has not released, ascending. `None`: unchanged.
+        owned: Option<Vec<PartitionId>>,
+    } where it {
+        is_name(&it.group) => "a group name has 1 to 249 bytes",
+        is_name(&it.member) => "a member id has 1 to 249 bytes",
+        it.instance.len() <= GROUP_NAME_BYTES_MAX => "an instance id has at most 249 bytes",
+        it.rack.len() <= RACK_BYTES_MAX => "a rack name has at most 249 bytes",
+        it.epoch >= Self::RESTART => "group heartbeat: epoch",
+        it.epoch != Self::JOIN || it.subscription.is_some() => "group heartbeat: a join without a subscription",
+        it.owned.iter().all(|ids| ids.len() <= MEMBER_PARTITIONS_MAX) => "group heartbeat: too many partitions",
+        it.owned.iter().all(|ids| ids.is_sorted_by(|a, b| a < b)) => "group heartbeat: partitions out of order",
+    };
+
+    /// The answer to a [`GroupHeartbeat`].
+    GroupHeartbeatReply, GroupHeartbeatReplyArgs {
+        /// The member's epoch. It changes whenever the member gains partitions.
+        epoch: i32,
+        /// Time until the next heartbeat.
+        interval_ms: u32,
+        /// The member is removed after this time without a heartbeat, or without releasing its revoked partitions.
+        session_timeout_ms: u32,
+        /// All partitions that the member may read. It must release the rest. `None`: as reported.
+        assignment: Option<Vec<GroupPartition>>,
+    };
+
+    /// Request to advance committed offsets. An offset below the committed one changes nothing.
+    GroupCommit, GroupCommitArgs {
+        /// Name of the group.
+        group: String,
+        /// The member that owns the partitions. Empty: none, which only a group without members accepts.
+        member: String,
+        /// The member's current epoch.
+        epoch: i32,
+        /// At most [`GROUP_PAGE_MAX`].
+        offsets: Vec<CommittedOffset>,
+    } where it {
+        is_name(&it.group) => "a group name has 1 to 249 bytes",
+        it.offsets.len() <= GROUP_PAGE_MAX => "group commit: too many offsets",
+    };
+
+    /// Request to set offsets of a group without members, also backwards. Creates the group if necessary.
+    GroupReset, GroupResetArgs {
+        /// Name of the group.
+        group: String,
+        /// At most [`GROUP_PAGE_MAX`].
+        offsets: Vec<CommittedOffset>,
+    } where it {
+        is_name(&it.group) => "a group name has 1 to 249 bytes",
+        it.offsets.len() <= GROUP_PAGE_MAX => "group reset: too many offsets",
+    };
+
+    /// Request to delete a group without members, and its offsets.
+    GroupDelete, GroupDeleteArgs {
+        /// Name of the group.
+        group: String,
+    };
+
+    /// Confirms that a commit, reset or deletion is durable on a quorum.
+    GroupChanged, GroupChangedArgs {
+        /// Epoch of the group at the change.
+        epoch: i32,
+    };
+
+    /// Request for the partitions that have an owner or a committed offset in a group.
+    GroupOffsets, GroupOffsetsArgs {
+        /// Name of the group.
+        group: String,
+        /// Lowest partition id to return.
+        first: PartitionId,
+    };
+
+    /// One page of a group's partitions.
+    GroupOffsetsReply, GroupOffsetsReplyArgs {
+        /// Ordered by id.
+        partitions: Vec<GroupPartition>,
+        /// More partitions follow the last one.
+        more: bool,
+    };
+
+    /// Request for the members of a group.
+    GroupDescribe, GroupDescribeArgs {
+        /// Name of the group.
+        group: String,
+    };
+
+    /// A member in the description of its group.
+    GroupMember, GroupMemberArgs {
+        /// Id of the member.
+        id: String,
+        /// Identity of a static member. Empty: none.
+        instance: String,
+        /// Rack of the member. Empty: none.
+        rack: String,
+        /// The member's epoch.
+        epoch: i32,
+        /// The topics that the member reads.
+        subscription: Option<Subscription>,
+        /// Number of partitions that the member may read.
+        assigned: u32,
+        /// Number of partitions that the member still has to release.
+        revoking: u32,
+        /// Number of partitions that the member will own after the rebalance.
+        target: u32,
+    };
+
+    /// State and members of a group.
+    GroupDescribeReply, GroupDescribeReplyArgs {
+        /// The latest epoch that a member of the group was given.
+        epoch: i32,
+        /// Progress of the rebalance.
+        state: GroupState,
+        /// Ordered by id.
+        members: Vec<GroupMember>,
+    };
+
+    /// Request for the groups of one home.
+    GroupList, GroupListArgs {
+        /// Below [`GROUP_HOMES`].
+        home: u32,
+        /// Return only names after this one.
+        after: String,
+    } where it {
+        it.home < GROUP_HOMES => "group list: home",
+    };
+
+    /// A group in a list.
+    GroupSummary, GroupSummaryArgs {
+        /// Name of the group.
+        name: String,
+        /// Progress of the rebalance.
+        state: GroupState,
+        /// Number of members.
+        members: u32,
+    };
+
+    /// One page of a home's groups.
+    GroupListReply, GroupListReplyArgs {
+        /// Ordered by name.
+        groups: Vec<GroupSummary>,
+        /// More groups follow the last one.
+        more: bool,
+    };
+}
+
+messages! {
+    /// Any request to a coordinator.
+    GroupRequest {
+        Heartbeat(GroupHeartbeat, 1),
+        Commit(GroupCommit, GROUP_PAGE_MAX),
+        Reset(GroupReset, GROUP_PAGE_MAX),
+        Delete(GroupDelete, 0),
+        Offsets(GroupOffsets, 0),
+        Describe(GroupDescribe, 0),
+        List(GroupList, 0),
+    }
+}
+
+messages! {
+    /// Any answer of a coordinator, except an error.
+    GroupReply {
+        Heartbeat(GroupHeartbeatReply, 2 * MEMBER_PARTITIONS_MAX),
+        Changed(GroupChanged, 0),
+        Offsets(GroupOffsetsReply, 2 * GROUP_PAGE_MAX),
+        Describe(GroupDescribeReply, 2 * GROUP_MEMBERS_MAX),
+        List(GroupListReply, GROUP_PAGE_MAX),
+    }
+}
+
+impl Subscription {
+    /// Length of the pattern and of all names, plus 2 for each name.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.pattern.len() + self.topics.iter().map(|name| name.len() + 2).sum::<usize>()
+    }
+}
+
+impl GroupHeartbeat {
+    /// Epoch of a member that joins.
+    pub const JOIN: i32 = 0;
+    /// Epoch of a member that leaves.
+    pub const LEAVE: i32 = -1;
+    /// Epoch of a static member that leaves. Its partitions wait a session timeout for the same instance.
+    pub const RESTART: i32 = -2;
+}
+
+impl GroupRequest {
+    /// Name of the group. Empty for a list.
+    #[must_use]
+    pub fn group(&self) -> &str {
+        match self {
+            Self::Heartbeat(GroupHeartbeat { group, .. })
+            | Self::Commit(GroupCommit { group, .. })
+            | Self::Reset(GroupReset { group, .. })
+            | Self::Delete(GroupDelete { group })
+            | Self::Offsets(GroupOffsets { group, .. })
+            | Self::Describe(GroupDescribe { group }) => group,
+            Self::List(_) => "",
+        }
+    }
+
+    /// The partition of [`GROUPS_TOPIC`] whose leader answers the request.
+    #[must_use]
+    pub fn home(&self) -> u32 {
+        match self {
+            Self::List(list) => list.home,
+            _ => group_home(self.group()),
+        }
+    }
+
+    /// Whether the request only reads.
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        matches!(self, Self::Offsets(_) | Self::Describe(_) | Self::List(_))
+    }
+}

@@ -1,0 +1,110 @@
+//! Samples of the messages of consumer groups.
+
+use corelog_protocol::ids::{Epoch, Offset, PartitionId};
+use corelog_protocol::message::*;
+
+fn subscription() -> Option<Subscription> {
+    Some(Subscription { topics: vec!["orders".into()], pattern: "events-.*".into() })
+}
+
+fn offset() -> CommittedOffset {
+    CommittedOffset {
+        partition: PartitionId(7),
+        offset: Offset(42),
+        leader_epoch: Epoch(3),
+        text: "note".into(),
+    }
+}
+
+fn partitions(owner: &str) -> Vec<GroupPartition> {
+    vec![GroupPartition {
+        id: PartitionId(7),
+        topic: "orders".into(),
+        index: 2,
+        owner: owner.into(),
+        committed: Some(offset()),
+    }]
+}
+
+pub fn group_heartbeat() -> GroupHeartbeat {
+    GroupHeartbeat {
+        instance: "host-1".into(),
+        rack: "east".into(),
+        assigner: Assigner::Shared,
+        rebalance_timeout_ms: 300_000,
+        subscription: subscription(),
+        owned: Some(vec![PartitionId(7), PartitionId(9)]),
+        ..group_heartbeat_bare()
+    }
+}
+
+pub fn group_heartbeat_bare() -> GroupHeartbeat {
+    GroupHeartbeat { group: "billing".into(), member: "m".into(), epoch: 5, ..Default::default() }
+}
+
+pub fn group_heartbeat_reply() -> GroupHeartbeatReply {
+    GroupHeartbeatReply {
+        epoch: 6,
+        interval_ms: 5_000,
+        session_timeout_ms: 45_000,
+        assignment: Some(partitions("")),
+    }
+}
+
+pub fn group_commit() -> GroupCommit {
+    GroupCommit { group: "billing".into(), member: "m".into(), epoch: 6, offsets: vec![offset()] }
+}
+
+pub fn group_reset() -> GroupReset {
+    GroupReset { group: "billing".into(), offsets: vec![offset()] }
+}
+
+pub fn group_delete() -> GroupDelete {
+    GroupDelete { group: "billing".into() }
+}
+
+pub fn group_changed() -> GroupChanged {
+    GroupChanged { epoch: 6 }
+}
+
+pub fn group_offsets() -> GroupOffsets {
+    GroupOffsets { group: "billing".into(), first: PartitionId(4) }
+}
+
+pub fn group_offsets_reply() -> GroupOffsetsReply {
+    GroupOffsetsReply { partitions: partitions("m"), more: true }
+}
+
+pub fn group_describe() -> GroupDescribe {
+    GroupDescribe { group: "billing".into() }
+}
+
+pub fn group_describe_reply() -> GroupDescribeReply {
+    let member = GroupMember {
+        id: "m".into(),
+        instance: "host-1".into(),
+        rack: "east".into(),
+        epoch: 5,
+        subscription: subscription(),
+        assigned: 2,
+        revoking: 1,
+        target: 3,
+    };
+    GroupDescribeReply { epoch: 6, state: GroupState::Rebalancing, members: vec![member] }
+}
+
+pub fn group_list() -> GroupList {
+    GroupList { home: 15, after: "audit".into() }
+}
+
+pub fn group_list_reply() -> GroupListReply {
+    let group = GroupSummary { name: "billing".into(), state: GroupState::Stuck, members: 2 };
+    GroupListReply { groups: vec![group], more: true }
+}
+
+pub fn group_page_with_shortest_names() -> GroupOffsetsReply {
+    let committed = Some(CommittedOffset { partition: PartitionId(1), ..Default::default() });
+    let partition =
+        GroupPartition { id: PartitionId(1), topic: "t".into(), committed, ..Default::default() };
+    GroupOffsetsReply { partitions: vec![partition; GROUP_PAGE_MAX], more: false }
+}
