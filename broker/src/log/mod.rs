@@ -18,8 +18,7 @@
 //! - Durable blocks of a segment are never overwritten, except by `repair`, which restores damaged entries.
 //! - A start never continues an old segment. It begins a new one.
 //!
-//! [`Log`] only connects its parts. Each part owns its state, gets the other parts that it needs as arguments, and returns
-//! the work of others:
+//! [`Log`] only connects its parts. Each part owns its state, and gets the other parts that it needs as arguments:
 //!
 //! | topic | modules |
 //! | --- | --- |
@@ -583,6 +582,8 @@ impl Log {
             self.write_commit(io);
         }
         let is_idle = self.writer.open.is_none() && self.writer.pipeline.is_empty();
+        // A last, empty commit records that the entries before it were flushed. So recovery takes damage in them for
+        // corruption, not for a torn write.
         if is_idle && self.writer.unattested {
             self.write_padding(io);
         }

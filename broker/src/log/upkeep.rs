@@ -93,7 +93,8 @@ impl Log {
         self.upkeep.compactor.has_partitions() || !self.tail.upkeep.compactions.is_empty()
     }
 
-    /// The round of compaction up to which deleted values have left this disk. `None`: no tombstone waits for that.
+    /// The round of compaction up to which deleted values have left this disk. A round is named by the end LSN of its
+    /// lane checkpoint. `None`: no tombstone waits for the answer.
     pub fn purged_round(&self) -> Option<Lsn> {
         let mut points = self.tail.upkeep.compactions.iter();
         let is_awaited = points.any(|point| matches!(point.tombstones, Tombstones::Purging { .. }));
@@ -138,7 +139,7 @@ impl Log {
         }
     }
 
-    /// End of the committed entries, once all that recovery has folded is among them.
+    /// End of the committed entries. `None` while a recovered entry is uncommitted: recovery has applied its log starts.
     fn settled_end(&self) -> Option<Lsn> {
         match is_planted(Bug::CleanedBeforeCommit) {
             true => Some(self.tail.durable_end),
@@ -315,7 +316,7 @@ impl Log {
         self.upkeep.checkpoint_at = io.now.monotonic + self.common.config.ticks(CHECKPOINT_TICKS);
     }
 
-    /// Takes over the state in a leader's lane checkpoint. It changes partitions and producers only behind gaps.
+    /// Takes over the state in a leader's lane checkpoint. A follower that got no gaps has that state already.
     pub(super) fn install_lane_checkpoint(&mut self, lsn: Lsn, image: CheckpointImage) {
         self.tail.upkeep = image.upkeep;
         if is_planted(Bug::LaneCheckpointIgnored) {

@@ -9,6 +9,8 @@
 //! follower B  has flushed entries 0 to 6   → 0 to 6 are committed, if entry 6 is of the leader's own epoch
 //! follower C  has flushed entries 0 to 3
 //! ```
+//! `is_planted` marks deliberate bugs for the simulator to catch. It is always false in a real broker.
+//!
 //! A [`Leader`] sends nothing and reads no log. [`super::Replica`] (`member.rs`) feeds it acknowledgments and ticks,
 //! and turns its answers into orders. What the leader knows of each follower is in `follower_progress.rs`.
 //! `shard/replication/sending.rs` sends the entries.
@@ -168,7 +170,8 @@ impl Leader {
         true
     }
 
-    /// Every entry below this LSN was sent to enough followers for a quorum. Only for the stage times of acknowledgments.
+    /// Every entry below this LSN was sent to enough followers for a quorum. Only for the breakdown of latency that
+    /// a producer can ask for.
     /// `end`: the end of the leader's log.
     pub fn quorum_sent_end(&self, end: Lsn) -> Lsn {
         self.quorum_lsn(end, |follower| follower.sent)
@@ -187,9 +190,9 @@ impl Leader {
         with_room < self.voter_count / 2 && reachable().any(|it| it.is_disk_full)
     }
 
-    /// Whether this follower may store the next entries in its disk reserve. The reserve is kept free of batches, so that a
-    /// full cluster can still commit the entry that lets all replicas delete expired segments. `is_disk_full`: the leader's
-    /// own disk has no room for batches.
+    /// Whether this follower may store the next entries in its disk reserve. The reserve lets a full cluster commit
+    /// the entry that frees space, and the batches in front of that entry. New batches never use it. `is_disk_full`: the
+    /// leader's own disk has no room for batches now; the field of that name is from the last tick.
     pub fn may_use_reserve(&self, broker: BrokerId, is_disk_full: bool) -> bool {
         (is_disk_full || self.quorum_lacks_disk_space()) && self.is_in_most_advanced_quorum(broker)
     }

@@ -9,6 +9,7 @@ use corelog_protocol::message::{DeleteRecords, DeleteRecordsReply};
 use super::Cx;
 use super::connections::Connections;
 use super::forward::{Forward, ForwardKind, NOT_LEADER};
+use super::groups::{Groups, INTERNAL_TOPIC};
 use super::lane::{LaneState, ReplyTarget};
 use super::lanes::Lanes;
 use super::message::{Answer, Refusal, ShardMessage};
@@ -42,6 +43,7 @@ pub(super) struct DeletionHandler<'a> {
     pub connections: &'a mut Connections,
     pub lanes: &'a mut Lanes,
     pub partitions: &'a Partitions,
+    pub groups: &'a Groups,
     pub forwards: &'a mut Jobs<Forward>,
     pub waiting: &'a mut Vec<Deletion>,
 }
@@ -97,6 +99,9 @@ impl DeletionHandler<'_> {
 
     /// Returns the index of the partition's lane, if its log can take the request.
     fn check(&self, cx: &Cx<'_, impl Memory>, request: DeleteRecords) -> Result<usize, Refusal> {
+        if self.groups.is_home(request.partition) {
+            return Err(INTERNAL_TOPIC);
+        }
         let found = self.partitions.get(request.partition);
         let at = usize::from(found.ok_or_else(|| cx.unknown_partition(request.partition))?.lane);
         let lane = &self.lanes[at];

@@ -17,7 +17,7 @@
 //!
 //! State belongs to **owners**: `Connections`, `Lanes`, `Fetches`, `Controller` and the other fields of `Parts`.
 //! Each has its own methods. Work that needs several owners is done by a **handler** that borrows just these, such as
-//! `ProduceHandler`. A handler returns the work of other parts. All of them get the `Cx` of the step: time, memory, effects,
+//! `ProduceHandler`. Owners and handlers get the `Cx` of the step: time, memory, effects,
 //! configuration, metadata, counters. Only `Parts` sees all owners; its methods pass events on.
 //!
 //! | To read about | see |
@@ -307,6 +307,7 @@ impl Parts {
             lanes: &mut self.lanes,
             partitions: &self.partitions,
             forwards: &mut self.forwards,
+            groups: &self.groups,
             waiting: &mut self.deletions,
         }
     }

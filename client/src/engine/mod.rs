@@ -36,9 +36,10 @@
 //! | `Consumers` | positions, fetch budgets, fetched batches | `consumer`, `assignment`, `fetch`, `accept`, `follower_fetch`, `outage`, `subscription` |
 //! | `Members` | sessions, partitions and commits in consumer groups | `group/` |
 //!
-//! Producer and consumers borrow the context for each call, but never each other. Only these files see all three:
-//! `dispatch` (events of connections, answers), `metadata_update` (new leaders), `suspect` (silent brokers), `silence` (dead
-//! connections) and `timers`.
+//! Producer and consumers borrow the context for each call, but never each other. A member drives one consumer.
+//! Only these files see several owners:
+//! `dispatch` (events of connections, answers), `metadata_update` (new leaders), `suspect` (asks other brokers
+//! whether a leader has failed), `silence` (replaces a dead connection to the same broker) and `timers`.
 
 mod accept;
 mod addresses;
@@ -368,7 +369,7 @@ impl<T> Engine<T> {
         self.consumers.unreachable_partition(&self.context, consumer)
     }
 
-    /// Tries this bootstrap address next, since the driver knows that it answers. Other addresses are ignored.
+    /// Tries this bootstrap address next, since the driver knows that it answers. Does nothing for any other address.
     pub fn prefer_address(&mut self, address: std::net::SocketAddr) {
         self.context.addresses.prefer(address);
     }

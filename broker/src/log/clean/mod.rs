@@ -7,7 +7,7 @@
 //! The cleaner never decides that a record is dead. Committed log starts, deleted topics and compaction points do. It
 //! drops the oldest segment if nothing in it is alive, and rewrites other segments below the latest lane checkpoint.
 //!
-//! Read next: `plan` chooses segments, `rewrite` replaces them, `removal` removes old files. Decision 10 has the reasons.
+//! Read next: `plan` chooses segments, `rewrite` replaces them, `removal` removes old files. `broker/decisions/0010` has the reasons.
 
 mod output;
 mod plan;
@@ -46,7 +46,7 @@ const WAIT_TICKS: u64 = 120;
 const RETRY_TICKS: u64 = 5;
 /// Ticks for which the file of a removed segment waits for reuse.
 const SPARE_TICKS: u64 = 120;
-/// Time for which a repair waits until its segment may be rewritten. Elections may wait for the repair.
+/// A repair is given up if its segment may not be rewritten within this time. Short, since elections may wait for it.
 const REPAIR_WAIT: Nanos = Nanos::from_secs(2);
 
 #[derive(Debug, Default)]
@@ -165,7 +165,7 @@ impl Cleaner {
             self.drop_segment(cx, 0);
         }
         self.watch_space(cx);
-        // The header of a rewritten segment voids old files. So they must be gone before it is rewritten again.
+        // Only the header of a rewritten segment tells recovery to ignore the files that it replaces. So they go first.
         if !self.removals.is_empty() {
             return;
         }
@@ -183,7 +183,7 @@ impl Cleaner {
         let sealed = &cx.segments.sealed;
 
         let Some(oldest) = sealed.front() else { return false };
-        // The first segment of a replicated log stays as long as the next one with batches: a log that still has all
+        // The first segment of a replicated log stays until the first one with batches has expired: a log that still has all
         // its batches can send them to a new follower without a snapshot.
         let decisive = match cx.common.config.replicated && oldest.first_lsn == Lsn(0) {
             true => sealed.iter().find(|sealed| !sealed.parts.is_empty()),
@@ -199,7 +199,7 @@ impl Cleaner {
         self.spares_until = cx.io.now.monotonic + cx.common.config.ticks(SPARE_TICKS);
     }
 
-    /// Gives up spare files that other lanes may need, and asks for the free space while this lane could add to it.
+    /// Gives up spare files that other lanes may need, and polls the free space while this lane has files to give back.
     fn watch_space<M: Memory>(&mut self, cx: &mut CleanContext<'_, '_, M>) {
         if self.is_space_low || cx.io.now.monotonic >= self.spares_until {
             cx.segments

@@ -3,7 +3,8 @@
 //! 1. The leader begins a *round*: it moves the partition's [`CompactionPoint`] in a lane checkpoint.
 //! 2. When that is committed, each replica scans its own copy for superseded records (`scan`).
 //! 3. The cleaner counts these as dead, and leaves them out when it rewrites their segment. In a *strict* round it
-//!    rewrites every such segment at once.
+//!    rewrites every such segment at once. Rounds are strict with a greatest lag (Kafka's `max.compaction.lag.ms`), and
+//!    when they prepare the removal of tombstones.
 //!
 //! A tombstone goes only after all replicas have reported that the values before it have left their disks, and the grace
 //! period has passed since. Otherwise a replica that was away could miss the tombstone and bring a value back.
@@ -27,7 +28,7 @@ use crate::planted::{Bug, is_planted};
 use scan::{Findings, Scan, ScanState};
 
 /// Ticks between the end of a partition's scan and its next round, at least, unless the greatest lag is shorter.
-const REST_TICKS: u64 = 10;
+const COOLDOWN_TICKS: u64 = 10;
 
 #[derive(Debug, Default)]
 pub struct Compactor {
@@ -48,8 +49,8 @@ struct Progress {
     purged_round: u64,
     /// Result of the last scan, less the records that are gone since.
     findings: Findings,
-    /// End of the rest after the last scan.
-    rested_at: Monotonic,
+    /// Earliest time for a round that no greatest lag demands.
+    cooldown_end: Monotonic,
     /// Earliest time for the next scan, after one has failed.
     retry_at: Monotonic,
 }
@@ -156,7 +157,7 @@ impl Compactor {
             self.scan.take_if(|it| matches!(it.state, ScanState::Done | ScanState::Failed))
             && let Some(progress) = self.partitions.get_mut(&scan.partition())
         {
-            progress.on_scanned(*scan, log_first, now, config.ticks(REST_TICKS));
+            progress.on_scanned(*scan, log_first, now, config.ticks(COOLDOWN_TICKS));
         }
         self.by_segment.clear();
         let mut next: Option<&CompactionPoint> = None;
@@ -231,7 +232,7 @@ impl Compactor {
                     .filter(|it| it.round > 0)
             })
             .collect();
-        // A partition that is no longer compacted keeps its point, which explains the jumps in its offsets.
+        // A partition that is no longer compacted keeps its point. Without it, reads would take jumps in its offsets for corruption.
         for point in &image.compactions {
             let id = PartitionId(point.partition);
             if !self.partitions.contains_key(&id) && existing(id).is_some() {
@@ -249,8 +250,8 @@ impl Compactor {
 
 impl Progress {
     fn new(policy: Compaction) -> Self {
-        let (findings, rested_at, retry_at) = Default::default();
-        Self { policy, scanned_round: 0, purged_round: 0, findings, rested_at, retry_at }
+        let (findings, cooldown_end, retry_at) = Default::default();
+        Self { policy, scanned_round: 0, purged_round: 0, findings, cooldown_end, retry_at }
     }
 
     fn superseded_bytes(&self) -> u64 {
@@ -262,7 +263,7 @@ impl Progress {
             return self.retry_at = now + rest;
         }
         scan.findings.superseded_bytes.retain(|lsn, _| *lsn >= log_first);
-        self.rested_at = now + Nanos(rest.0.max(now.0.saturating_sub(scan.began_at.0)));
+        self.cooldown_end = now + Nanos(rest.0.max(now.0.saturating_sub(scan.began_at.0)));
         (self.scanned_round, self.findings) = (scan.point.round, scan.findings);
     }
 
@@ -321,7 +322,8 @@ impl Progress {
         let scanned_bytes = self.findings.clean_bytes + self.superseded_bytes();
         let is_dirty =
             partition.bytes >= 2 * scanned_bytes || partition.log_start.0 >= self.findings.end;
-        let has_rested = now >= self.rested_at && since_last_ms >= lag_ms_min / 4;
-        is_overdue && (has_new || self.superseded_bytes() > 0) || has_new && is_dirty && has_rested
+        let has_cooled_down = now >= self.cooldown_end && since_last_ms >= lag_ms_min / 4;
+        is_overdue && (has_new || self.superseded_bytes() > 0)
+            || has_new && is_dirty && has_cooled_down
     }
 }

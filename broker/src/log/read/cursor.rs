@@ -263,6 +263,9 @@ impl SegmentCursor {
                 return self.end(end);
             }
         }
+        // No checksum covers the padding, and readers expect zeros there.
+        let padding = at + ENTRY_HEADER_BYTES + header.body_len as usize..at + entry_bytes;
+        memory.bytes_mut(part.slot)[padding].fill(0);
         if is_corrected {
             // The corrected header is served, not the damaged one.
             let target = &mut memory.bytes_mut(part.slot)[at..at + ENTRY_HEADER_BYTES];

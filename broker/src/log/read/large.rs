@@ -50,6 +50,7 @@ impl Large {
         let stored = &mut memory.bytes_mut(self.slot)[..ENTRY_HEADER_BYTES];
         stored.copy_from_slice(&self.header.encode());
         let body_end = ENTRY_HEADER_BYTES + self.header.body_len as usize;
+        memory.bytes_mut(self.slot)[body_end..self.header.entry_bytes()].fill(0);
         let body = &memory.bytes(self.slot)[ENTRY_HEADER_BYTES..body_end];
         self.header.check_body(body).is_ok() || is_planted(Bug::BodyChecksumNotChecked)
     }

@@ -7,7 +7,7 @@ use super::producers::batch;
 use super::replica::{
     dormant, follow, follower_of, leader, leader_of, replica, report, resume, resumed,
 };
-use super::rig::{Disk, P, Q, Rig, body, config};
+use super::rig::{Disk, P, Rig, body, config};
 use crate::io::disk::DiskOrder;
 use crate::io::time::{Monotonic, Nanos};
 use crate::limits::FULL_FOLLOWER_RETRY_NS;

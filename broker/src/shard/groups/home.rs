@@ -137,7 +137,7 @@ impl Home {
         let Some(bounds) = lane.log.partition(self.partition) else { return };
         if let Some(snapshot) = self.snapshot.take_if(|it| it.end <= bounds.committed_end) {
             cx.counters.group_snapshots += 1;
-            let _ = snapshot.start; // DELETE_BEFORE
+            lane.log.delete_before(self.partition, snapshot.start);
         }
         let is_true = |it: &Waiting| {
             it.end <= bounds.committed_end || is_planted(Bug::GroupAnswerBeforeCommit)

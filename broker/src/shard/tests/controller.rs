@@ -269,7 +269,7 @@ fn broker_that_may_have_missed_changes_refuses_to_list_topics() {
     (1..3).for_each(|other| cluster.cut(0, other));
     cluster.pass(Nanos::from_secs(3));
     create_at(&mut cluster, 1, "new");
-    let client = ask(&mut cluster, 0, &list);
+    let client = cluster.ask(0, &list);
     assert_eq!(refusal(&mut cluster, 0, client), ErrorCode::NoQuorum);
 
     cluster.kill(0);
@@ -277,17 +277,17 @@ fn broker_that_may_have_missed_changes_refuses_to_list_topics() {
     cluster.pass(Nanos::from_secs(1));
     assert!(state(&cluster, 0).topic("new").is_none());
     for client in [
-        ask(&mut cluster, 0, &list),
-        ask(&mut cluster, 0, &TopicDescribe { name: "old".into() }),
-        ask(&mut cluster, 0, &Status { prefix: String::new() }),
-        ask(&mut cluster, 0, &ClusterStatus),
+        cluster.ask(0, &list),
+        cluster.ask(0, &TopicDescribe { name: "old".into() }),
+        cluster.ask(0, &Status { prefix: String::new() }),
+        cluster.ask(0, &ClusterStatus),
     ] {
         assert_eq!(refusal(&mut cluster, 0, client), ErrorCode::Recovering);
     }
 
     (1..3).for_each(|other| cluster.mend(0, other));
     cluster.pass(Nanos::from_secs(5));
-    let client = ask(&mut cluster, 0, &list);
+    let client = cluster.ask(0, &list);
     assert_eq!(cluster.world(0).take_one(client).kind, FrameKind::TopicListReply);
     assert!(state(&cluster, 0).topic("new").is_some());
 }

@@ -227,7 +227,7 @@ impl World {
                     member.seek(&at.topic, at.partition, Position::Offset(end))
                 });
             }
-            (_, cause) if cause.may_retry() || self.is_damaged => {}
+            (_, cause) if cause.may_retry() || self.checks.disks.is_damaged => {}
             (None, Error::Refused(it)) if it.code == corelog::ErrorCode::UnreleasedInstance => {}
             _ => self.violated(Violation::new("groups", error.to_string())),
         }
@@ -246,7 +246,7 @@ impl World {
     }
 
     fn check_unless_lost(&mut self, checked: Checked) {
-        if !self.is_damaged && !self.groups.has_lost_state {
+        if !self.checks.disks.is_damaged && !self.groups.has_lost_state {
             self.check(checked);
         }
     }
@@ -327,7 +327,7 @@ impl World {
         let is_done = |it: &GroupPartition| {
             let place = place_of(&it.topic, it.index);
             let offset = it.committed.as_ref().map_or(0, |committed| committed.offset.0);
-            let is_excused = self.is_damaged || self.may_expire(place);
+            let is_excused = self.checks.disks.is_damaged || self.may_expire(place);
             living.contains(&it.owner)
                 && (is_excused || offset >= self.checks.history.end_at_least(place))
         };

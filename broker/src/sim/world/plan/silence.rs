@@ -14,7 +14,7 @@ impl Plan {
         let count = length.div_ceil(SPACING).max(1);
         let (theme, end) = (Theme::Silence, QUIET_START + count * SPACING);
         let mut plan = match brokers {
-            1 => Self::draw_single(seed, length, random),
+            1 => Self::draw_single(seed, length, Theme::Mixed, random),
             _ => Self::draw_cluster(seed, brokers, length, Theme::Calm, random),
         };
         let producer =
