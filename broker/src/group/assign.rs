@@ -18,13 +18,22 @@ pub struct Candidate<'a> {
     pub may_gain: bool,
 }
 
+/// Partitions by topic. No list is empty.
+type Pool = BTreeMap<TopicId, Vec<PartitionId>>;
+
+/// Topics, and partitions of each, that are compared for one move.
+const SEARCHED_MAX: usize = 16;
+/// Bounds the searches of one balancing. A huge group of very different subscriptions may stay uneven.
+const BALANCE_SEARCHES_MAX: usize = 1 << 20;
+
 struct Plan<'a, F> {
     members: &'a [Candidate<'a>],
-    partitions: &'a BTreeMap<PartitionId, TopicId>,
     is_in_rack: F,
-    targets: Vec<Vec<PartitionId>>,
-    /// Number of partitions and index of each member that may gain some.
-    by_load: BTreeSet<(usize, usize)>,
+    /// The target of each member, and last the free partitions.
+    pools: Vec<Pool>,
+    loads: Vec<usize>,
+    /// Load and index of each member that may gain partitions.
+    takers: BTreeSet<(usize, usize)>,
 }
 
 /// Returns the partitions of each member, ascending. `is_in_rack`: whether a partition has a replica in a rack.
@@ -33,52 +42,48 @@ pub fn assign(
     partitions: &BTreeMap<PartitionId, TopicId>,
     is_in_rack: impl Fn(PartitionId, &str) -> bool,
 ) -> Vec<Vec<PartitionId>> {
-    let mut free = partitions.clone();
-    let keep = |member: &Candidate<'_>| {
-        let mut kept = member.assigned.clone();
-        kept.retain(|id| {
-            free.get(id).is_some_and(|it| member.topics.contains(it)) && free.remove(id).is_some()
-        });
-        kept
-    };
-    let targets: Vec<_> = members.iter().map(keep).collect();
-    let gaining = (0..members.len()).filter(|&at| members[at].may_gain);
-    let by_load = gaining.map(|at| (targets[at].len(), at)).collect();
-    let mut plan = Plan { members, partitions, is_in_rack, targets, by_load };
-    plan.place(free.into_keys().collect());
+    let free = members.len();
+    let owners: BTreeMap<_, _> =
+        (0..free).flat_map(|at| members[at].assigned.iter().map(move |id| (id, at))).collect();
+    let (mut pools, mut loads) = (vec![Pool::new(); free + 1], vec![0; free + 1]);
+    for (id, topic) in partitions {
+        let owner = owners.get(id).copied().filter(|at| members[*at].topics.contains(topic));
+        pools[owner.unwrap_or(free)].entry(*topic).or_default().push(*id);
+        loads[owner.unwrap_or(free)] += 1;
+    }
+    let takers = (0..free).filter(|&at| members[at].may_gain).map(|at| (loads[at], at)).collect();
+    let mut plan = Plan { members, is_in_rack, pools, loads, takers };
+    plan.place(free);
     plan.balance();
-    plan.targets.iter_mut().for_each(|target| target.sort_unstable());
-    plan.targets
+    let sorted = |pool: Pool| Vec::from_iter(BTreeSet::from_iter(pool.into_values().flatten()));
+    plan.pools.into_iter().take(free).map(sorted).collect()
 }
-
-/// Number of partitions that are searched for one in a member's rack. Bounds the work for each partition that moves.
-const RACK_SEARCH_MAX: usize = 32;
 
 impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
     /// Lets the member with the fewest partitions choose a free one, until none is left.
-    fn place(&mut self, mut free: Vec<PartitionId>) {
-        let mut choosing = self.by_load.clone();
-        while let Some((load, member)) = choosing.pop_first() {
-            if let Some(at) = self.choose(member, &free) {
-                self.change(member, |target| target.push(free.swap_remove(at)));
-                choosing.insert((load + 1, member));
+    fn place(&mut self, free: usize) {
+        let mut choosing = self.takers.clone();
+        while let Some((load, taker)) = choosing.pop_first() {
+            if let Some(choice) = self.choose(free, taker) {
+                self.transfer(free, taker, choice);
+                choosing.insert((load + 1, taker));
             }
         }
     }
 
-    /// Moves partitions from the fullest members to the emptiest. Each move lowers the sum of the squared loads, so the
-    /// loop ends.
+    /// Moves partitions from the fullest members to the emptiest.
     fn balance(&mut self) {
-        let mut has_moved = true;
+        let (mut has_moved, mut searches) = (true, 0..BALANCE_SEARCHES_MAX);
         while std::mem::take(&mut has_moved) {
-            let mut donors: BTreeSet<_> = self.targets.iter().map(Vec::len).zip(0..).collect();
+            let mut donors: BTreeSet<_> =
+                (0..self.members.len()).map(|at| (self.loads[at], at)).collect();
             while let Some((load, donor)) = donors.pop_last() {
-                let mut poorer = self.by_load.iter().take_while(|(other, _)| other + 1 < load);
-                let offered: &Vec<_> = &self.targets[donor];
-                let found = poorer.find_map(|it| Some((*it, self.choose(it.1, offered)?)));
-                let Some(((other, taker), at)) = found else { continue };
-                let partition = self.change(donor, |target| target.swap_remove(at));
-                self.change(taker, |target| target.push(partition));
+                let poorer = self.takers.iter().take_while(|(other, _)| other + 1 < load);
+                let found = poorer
+                    .zip(&mut searches)
+                    .find_map(|(it, _)| Some((*it, self.choose(donor, it.1)?)));
+                let Some(((other, taker), choice)) = found else { continue };
+                self.transfer(donor, taker, choice);
                 donors.remove(&(other, taker));
                 donors.extend([(load - 1, donor), (other + 1, taker)]);
                 has_moved = true;
@@ -86,22 +91,53 @@ impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
         }
     }
 
-    /// Index of the offered partition that suits a member best. Searches from the end, where the latest additions are.
-    fn choose(&self, member: usize, offered: &[PartitionId]) -> Option<usize> {
-        let Candidate { topics, rack, .. } = self.members[member];
-        let is_wanted = |at: &usize| topics.contains(&self.partitions[&offered[*at]]);
-        let mut wanted = (0..offered.len()).rev().filter(is_wanted).peekable();
-        let first = *wanted.peek()?;
-        let mut searched = wanted.take(if rack.is_empty() { 0 } else { RACK_SEARCH_MAX });
-        searched.find(|&at| (self.is_in_rack)(offered[at], rack)).or(Some(first))
+    /// The donor's partition that suits the taker best, as topic and index: in its rack, and of a topic that it lacks.
+    fn choose(&self, donor: usize, taker: usize) -> Option<(TopicId, usize)> {
+        let Candidate { topics, rack, .. } = self.members[taker];
+        let rated =
+            common(&self.pools[donor], topics).take(SEARCHED_MAX).map(|(topic, offered)| {
+                let mut searched =
+                    (0..offered.len()).rev().take(if rack.is_empty() { 0 } else { SEARCHED_MAX });
+                let near = searched.find(|&at| (self.is_in_rack)(offered[at], rack));
+                let own = self.pools[taker].get(&topic).map_or(0, Vec::len);
+                (
+                    (near.is_some(), offered.len() / (own + 1)),
+                    (topic, near.unwrap_or(offered.len() - 1)),
+                )
+            });
+        rated.max().map(|(_, choice)| choice)
     }
 
-    fn change<R>(&mut self, member: usize, change: impl FnOnce(&mut Vec<PartitionId>) -> R) -> R {
-        let may_gain = self.by_load.remove(&(self.targets[member].len(), member));
-        let result = change(&mut self.targets[member]);
-        self.by_load.extend(may_gain.then_some((self.targets[member].len(), member)));
-        result
+    fn transfer(&mut self, donor: usize, taker: usize, (topic, at): (TopicId, usize)) {
+        let offered = self.pools[donor].get_mut(&topic).expect("just chosen");
+        let partition = offered.swap_remove(at);
+        if offered.is_empty() {
+            self.pools[donor].remove(&topic);
+        }
+        self.pools[taker].entry(topic).or_default().push(partition);
+        for (member, load) in [(donor, self.loads[donor] - 1), (taker, self.loads[taker] + 1)] {
+            if self.takers.remove(&(std::mem::replace(&mut self.loads[member], load), member)) {
+                self.takers.insert((load, member));
+            }
+        }
     }
+}
+
+/// The entries of a pool whose topics are wanted. Jumps over the runs that only one side has.
+fn common<'a>(
+    pool: &'a Pool,
+    wanted: &'a BTreeSet<TopicId>,
+) -> impl Iterator<Item = (TopicId, &'a Vec<PartitionId>)> {
+    let mut from = TopicId(0);
+    std::iter::from_fn(move || {
+        loop {
+            let (&topic, partitions) = pool.range(wanted.range(from..).next()?..).next()?;
+            from = TopicId(topic.0.checked_add(1)?);
+            if wanted.contains(&topic) {
+                return Some((topic, partitions));
+            }
+        }
+    })
 }
 
 #[cfg(test)]
@@ -146,6 +182,14 @@ mod tests {
         let members = [member(&both, &[]), member(&second, &[PartitionId(0)])];
         let targets = assign(&members, &partitions(6, 2), |_, _| false);
         assert_eq!(targets, [[0, 2, 4].map(PartitionId), [1, 3, 5].map(PartitionId)]);
+    }
+
+    #[test]
+    fn new_member_gets_a_share_of_each_topic() {
+        let (topics, all) = ([TopicId(0), TopicId(1)].into(), partitions(16, 2));
+        let members = [member(&topics, &Vec::from_iter(all.keys().copied())), member(&topics, &[])];
+        let targets = assign(&members, &all, |_, _| false);
+        assert_eq!(targets[1].iter().filter(|id| all[id] == TopicId(0)).count(), 4);
     }
 
     #[test]

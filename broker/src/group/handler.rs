@@ -10,7 +10,7 @@ use super::assign::{Candidate, assign};
 use super::journal::Journal;
 use super::record::{Header, Ownership, Record};
 use super::state::{Group, Rebalance};
-use super::{Context, GroupError, topics};
+use super::{Context, GroupError, Room, topics};
 use crate::io::time::Monotonic;
 use crate::planted::{Bug, is_planted};
 
@@ -56,7 +56,8 @@ impl GroupHandler<'_> {
             }
         }
         let idle_ms = self.cx.now.wall.0.saturating_sub(self.group.header.used_at.0);
-        let is_expired = idle_ms > self.cx.settings.offsets_retention_ms.cast_signed();
+        let is_expired = self.cx.is_wall_trusted
+            && idle_ms > self.cx.settings.offsets_retention_ms.cast_signed();
         if is_expired && self.group.members.is_empty() && !self.group.is_void() {
             tracing::info!(group = &*self.group.name, idle_ms, "deleted an expired group");
             self.write(Record::Deleted);
@@ -186,12 +187,17 @@ impl GroupHandler<'_> {
         Ok(())
     }
 
+    pub fn may_grow(&self) -> bool {
+        self.cx.room == Room::Plenty
+            || self.cx.room == Room::ForExistingGroups && !self.group.is_void()
+    }
+
     /// Without memory to grow, existing offsets may still advance.
     fn check_memory(&self, offsets: &[CommittedOffset]) -> Result<(), GroupError> {
         let fits = |new: &CommittedOffset| {
             self.group.offsets.get(&new.partition).is_some_and(|it| new.text.len() <= it.text.len())
         };
-        let is_allowed = self.cx.may_grow || !self.group.is_void() && offsets.iter().all(fits);
+        let is_allowed = self.may_grow() || !self.group.is_void() && offsets.iter().all(fits);
         if is_allowed { Ok(()) } else { Err(NO_MEMORY) }
     }
 }

@@ -62,7 +62,7 @@ impl GroupHandler<'_> {
         if let Some(subscription) = request.subscription
             && subscription != registration.subscription
         {
-            if !self.cx.may_grow {
+            if !self.may_grow() {
                 return Err(NO_MEMORY);
             }
             self.amend(&id, |it| it.subscription = subscription);
@@ -92,7 +92,7 @@ impl GroupHandler<'_> {
             None if self.group.members.len() >= GROUP_MEMBERS_MAX => {
                 return Err((ErrorCode::LimitReached, "a group has at most 1,000 members"));
             }
-            None if !self.cx.may_grow => return Err(NO_MEMORY),
+            None if !self.may_grow() => return Err(NO_MEMORY),
             None => {}
         }
         let id: Arc<str> = request.member.into();
@@ -144,7 +144,7 @@ impl GroupHandler<'_> {
         let surplus = assigned.filter(|it| member.target.binary_search(it).is_err()).collect();
         self.set_ownership(id, surplus, Some(Ownership::Revoking));
         self.release(id, if is_planted(Bug::ReleaseNotAwaited) { &[] } else { reported });
-        if self.member(id).revoke_deadline.is_none() && self.cx.may_grow {
+        if self.member(id).revoke_deadline.is_none() && self.may_grow() {
             self.grant(id);
         }
         self.rebalance();

@@ -21,7 +21,10 @@ mod journal;
 mod record;
 mod settings;
 mod state;
+#[cfg(test)]
+mod tests;
 mod topics;
+mod wall_watch;
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
@@ -34,6 +37,7 @@ use corelog_protocol::message::{GroupChanged, GroupListReply, GroupReply, GroupR
 
 pub use journal::Journal;
 pub use settings::GroupSettings;
+pub use wall_watch::WallWatch;
 
 use crate::codec::DecodeError;
 use crate::controller::State;
@@ -54,15 +58,24 @@ const SNAPSHOT_BACKLOG: usize = 256;
 pub type GroupError = (ErrorCode, &'static str);
 
 /// The surroundings of a coordinator during one call.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct Context<'a> {
     pub now: Now,
     pub metadata: &'a State,
     pub settings: GroupSettings,
     /// Heartbeat interval of a stable group.
     pub interval: Nanos,
-    /// Whether there is memory for more groups, members, partitions and offsets.
-    pub may_grow: bool,
+    pub room: Room,
+    /// Whether offsets may expire, see [`WallWatch`].
+    pub is_wall_trusted: bool,
+}
+
+/// How the state may still grow. New groups are refused first, so that existing ones can still replace their members.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Room {
+    Plenty,
+    ForExistingGroups,
+    None,
 }
 
 /// The size of a coordinator's state.

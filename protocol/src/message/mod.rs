@@ -168,12 +168,23 @@ fn read_root<'a, T>(control: &'a [u8], tables_max: usize) -> Result<T::Inner, Ma
 where
     T: 'a + Follow<'a> + Verifiable,
 {
+    // Tables that share a vtable are each charged for it. Twice the length is enough unless the tables are tiny.
+    read_root_within::<T>(control, tables_max, 2)
+}
+
+/// `visits_max`: how many times the length of the control the verifier may visit. The first 256 bytes are free.
+fn read_root_within<'a, T>(
+    control: &'a [u8],
+    tables_max: usize,
+    visits_max: usize,
+) -> Result<T::Inner, MalformedError>
+where
+    T: 'a + Follow<'a> + Verifiable,
+{
     let options = VerifierOptions {
         max_depth: DEPTH_MAX,
         max_tables: tables_max,
-        // Tables that share a vtable are each charged for it. Twice the length is enough for all valid messages, and
-        // the first 256 bytes are free.
-        max_apparent_size: 2 * control.len() + 256,
+        max_apparent_size: visits_max * control.len() + 256,
         ignore_missing_null_terminator: false,
     };
     flatbuffers::root_with_opts::<T>(&options, control)

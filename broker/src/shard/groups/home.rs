@@ -12,7 +12,7 @@ use corelog_protocol::ids::{Epoch, Offset, PartitionId};
 use corelog_protocol::message::{GroupPartition, GroupReply, GroupRequest};
 
 use crate::codec::DecodeError;
-use crate::group::{Context, Coordinator, GroupError, Usage};
+use crate::group::{Context, Coordinator, GroupError, Room, Usage};
 use crate::io::connection::Conn;
 use crate::io::memory::{Memory, Piece};
 use crate::io::time::{Monotonic, Nanos};
@@ -250,7 +250,9 @@ impl Home {
         if let Some(refusal) = self.load.as_ref().map(|_| LOADING).or(refusal) {
             return from.refuse(cx, connections, refusal);
         }
-        let answer = self.coordinator.handle(context, request);
+        // A new epoch that cannot be committed would end the member's session.
+        let room = if self.blocked.is_some() { Room::None } else { context.room };
+        let answer = self.coordinator.handle(&Context { room, ..*context }, request);
         // Such an answer repeats a committed one.
         if let Ok(reply @ GroupReply::Heartbeat(it)) = &answer
             && (it.epoch > 0 && Some(it.epoch) == member_epoch && it.assignment.is_none())

@@ -19,7 +19,7 @@ use super::partitions::Partitions;
 use super::topics::LocalChange;
 use crate::controller::TopicSettings;
 use crate::controller::view::View;
-use crate::group::{Context, Usage};
+use crate::group::{Context, Room, Usage, WallWatch};
 use crate::io::memory::{Memory, Piece};
 use crate::io::time::{Monotonic, Nanos, Now};
 use crate::log::{Read, ReadId};
@@ -28,8 +28,6 @@ pub(super) use home::Requester;
 
 /// Interval at which new homes are loaded, idle groups are swept, and refused reads and appends are repeated.
 const TICK: Nanos = Nanos::from_millis(200);
-/// Groups may fill this fraction of a shard's memory budget: a quarter.
-const MEMORY_PARTS: usize = 4;
 
 pub(super) const INTERNAL_TOPIC: Refusal =
     Refusal::new(ErrorCode::InvalidTopic, "the topic __groups is internal: only brokers change it");
@@ -55,6 +53,7 @@ pub(super) struct Groups {
     tick_at: Monotonic,
     /// Total time by which ticks were late. Sessions do not run while the process is paused.
     paused: Nanos,
+    wall: WallWatch,
     /// Bytes that count against the shard's budget for the state of groups.
     held_bytes: usize,
 }
@@ -115,7 +114,13 @@ impl Groups {
             metadata: view.state(),
             settings,
             interval: settings.interval(usage.members),
-            may_grow: usage.bytes < cx.config.memory_bytes / MEMORY_PARTS,
+            // New groups may fill a quarter of the shard's budget, and existing ones another eighth.
+            room: match usage.bytes / (cx.config.memory_bytes / 8) {
+                0 | 1 => Room::Plenty,
+                2 => Room::ForExistingGroups,
+                _ => Room::None,
+            },
+            is_wall_trusted: self.wall.is_trusted(cx.now),
         }
     }
 }
@@ -166,6 +171,7 @@ impl GroupsHandler<'_> {
         if is_tick {
             self.groups.paused.0 += cx.now.monotonic.since(self.groups.tick_at);
             self.groups.tick_at = cx.now.monotonic + TICK;
+            self.groups.wall.observe(cx.now, &cx.config.groups);
         }
         let view = Arc::clone(cx.view);
         let context = self.groups.context(cx, &view);

@@ -5,12 +5,12 @@ use super::session::{Life, Session};
 use super::{
     ConsumedRecord, FetchedBatch, GroupConfig, GroupError, GroupEvent, Rebalance, TopicPartition,
 };
-use crate::Error;
 use crate::engine::consumer::{Consumers, Taken};
 use crate::engine::context::Context;
 use crate::engine::{
     AssignmentId, BatchRecords, ConsumerId, Effect, Effects, Fetched, Monotonic, Position,
 };
+use crate::{Error, ErrorCode, Refusal};
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::GroupPartition;
 use std::collections::{BTreeMap, VecDeque};
@@ -57,7 +57,8 @@ pub(super) struct Owned {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stage {
     Reading,
-    /// A broker did not know the partition. The next heartbeat revokes it, or reading starts again.
+    /// A broker did not know the partition, or got a damaged fetch. The next heartbeat revokes the partition,
+    /// or reading starts again.
     Unknown,
     /// Waits until the application has handled the revocation.
     Revoking,
@@ -167,7 +168,8 @@ impl<T> Member<'_, T> {
                     error:
                         Error::UnknownTopic(_)
                         | Error::UnknownPartition { .. }
-                        | Error::TopicRecreated(_),
+                        | Error::TopicRecreated(_)
+                        | Error::Refused(Refusal { code: ErrorCode::Malformed, .. }),
                     ..
                 }) => {
                     _ = self

@@ -226,11 +226,18 @@ impl<T> Member<'_, T> {
         session.not_before = now.after(self.cx.redirect_nanos(session.failures));
         session.failures = session.failures.saturating_add(1);
         let code = if let Error::Refused(refusal) = &error { Some(refusal.code) } else { None };
-        // A predecessor that has crashed holds the instance id until its session expires.
+        // A predecessor that has crashed holds the instance id until its session expires. Requests are checked before
+        // they are sent, so a malformed one was damaged in transit.
         let is_temporary = code.is_none_or(|it| {
             it.may_retry()
                 || !it.is_definite()
-                || [UnreleasedInstance, StaleMemberEpoch, ErrorCode::BrokerRemoved].contains(&it)
+                || [
+                    UnreleasedInstance,
+                    StaleMemberEpoch,
+                    ErrorCode::BrokerRemoved,
+                    ErrorCode::Malformed,
+                ]
+                .contains(&it)
         });
         match (code, session.life) {
             (_, Life::Leaving(_, deadline)) if deadline <= now || !is_temporary => {

@@ -162,7 +162,8 @@ macro_rules! messages {
             impl $name {
                 /// Reads a control part.
                 pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-                    Self::from_table(read_root::<wire::$name>(control, TABLES_MAX + $tables)?)
+                    // An offset of 0 is a table of 8 bytes, smaller than the work for its vtable.
+                    Self::from_table(read_root_within::<wire::$name>(control, TABLES_MAX + $tables, 4)?)
                 }
             }
 

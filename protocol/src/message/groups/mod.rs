@@ -9,7 +9,9 @@ use std::fmt;
 
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
-use super::{RACK_BYTES_MAX, TABLES_MAX, check, check_topic_name, message, read_root, sealed};
+use super::{
+    RACK_BYTES_MAX, TABLES_MAX, check, check_topic_name, message, read_root_within, sealed,
+};
 use crate::checksum::crc32c;
 use crate::frame::FrameKind;
 use crate::generated::groups as wire;
