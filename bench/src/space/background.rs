@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use corelog::{Producer, Record, TopicChanges, TopicSettings};
+use corelog_broker::limits::SCRUB_BYTES_DEFAULT;
 
 use super::{Arguments, client_of, config};
 use crate::brokers::{Brokers, Program};
@@ -95,7 +96,14 @@ fn measure(background: Background, folder: &Path, options: &Options) -> Result<(
     for (topic, settings) in [("kept", kept), ("expiring", expiring), ("keyed", keyed)] {
         client.admin().create_topic_with(topic, settings)?;
     }
-    let (producer, begin, mut ticks) = (client.producer(), Instant::now(), 0);
+    // The scrub rests for a minute when it has read everything. These old records keep it busy throughout.
+    let (producer, old) = (client.producer(), vec![7; 256 << 10]);
+    let scrub_seconds = 2 * (LEAD_TIME + options.span.measured).as_secs();
+    for _ in 0..scrub_seconds * SCRUB_BYTES_DEFAULT / old.len() as u64 {
+        producer.send_and_forget(&Record::to("kept").value(&old))?;
+    }
+    producer.flush();
+    let (begin, mut ticks) = (Instant::now(), 0);
     let neighbors = move || {
         while TICK * ticks < begin.elapsed() {
             write_neighbors(&producer, ticks)?;
