@@ -31,9 +31,9 @@ fn world_with_topic() -> (World, Client, PartitionId) {
 }
 
 fn is_served(world: &mut World, client: Client) -> bool {
-    world.ask(client, 99, &TopicList::default());
+    world.send(client, &frame(FrameKind::Ping, 99, &[], &[]));
     let frames = world.take(client);
-    frames.iter().any(|frame| (frame.kind, frame.correlation) == (FrameKind::TopicListReply, 99))
+    frames.iter().any(|frame| (frame.kind, frame.correlation) == (FrameKind::Pong, 99))
 }
 
 #[test]
@@ -89,6 +89,9 @@ fn frame_above_the_size_limit_is_refused_without_allocating_memory() {
 fn empty_or_one_byte_control_part_is_malformed_for_every_frame_kind() {
     for &kind in FrameKind::ALL {
         for control in [&[][..], &[1]] {
+            if kind == FrameKind::Ping && control.is_empty() {
+                continue;
+            }
             let mut world = World::unstarted(1, |_| {});
             let client = world.client(0);
             world.send(client, &frame(kind, 5, control, &[]));

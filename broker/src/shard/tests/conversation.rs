@@ -94,7 +94,7 @@ fn invalid_input_before_hello_closes_the_connection_and_leaves_no_memory() {
 
 #[test]
 fn unknown_frame_kinds_close_the_connection_only_before_hello() {
-    let mut world = World::unstarted(1, |_| {});
+    let mut world = World::new(1);
     let unknown = forged(frame(FrameKind::Status, 8, &[0; 24], &[1; 100]), |bytes| bytes[5] = 200);
     let client = world.client(0);
     for _ in 0..20 {

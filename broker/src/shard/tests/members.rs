@@ -447,7 +447,8 @@ fn broker_with_failed_metadata_does_not_reject_a_removed_voter() {
     let (mut story, keeper, other) = removed_and_needed();
     story.cluster.world(other).fail_writes = true;
     story.run_under_load(20);
-    assert!(story.members(other).0.is_empty(), "it takes no part");
+    let status = story.cluster.call(other, &corelog_protocol::message::ClusterStatus, Nanos(0));
+    assert_eq!(status.error().code, ErrorCode::StorageUnavailable, "it takes no part");
     story.cluster.kill(3);
     story.cluster.restart(3);
     story.run_under_load(40);

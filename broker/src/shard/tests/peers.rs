@@ -305,6 +305,7 @@ fn links_to_brokers_do_not_count_towards_client_limits() {
     // The limit is four clients per address.
     let clients: Vec<Client> = (0..4).map(|_| world.client(0)).collect();
     let fifth = world.connect(0);
+    world.ask(fifth, 1, &Hello::new("fifth"));
     assert!(world.is_closed(fifth));
     for client in brokers.into_iter().chain(clients) {
         assert!(!world.is_closed(client));

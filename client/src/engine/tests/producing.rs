@@ -397,7 +397,7 @@ fn record_above_batch_size_travels_alone_and_above_frame_size_fails() {
     assert_eq!(requests[0].values(), [value]);
     // The scripted broker accepts frames up to 1 MiB.
     scene.produce(&"v".repeat(2 << 20), 2);
-    let [Report::Failed { error: Error::InvalidRecord(_), ref tokens }] = scene.reports()[..]
+    let [Report::Failed { error: Error::RecordTooLarge { .. }, ref tokens }] = scene.reports()[..]
     else {
         panic!()
     };

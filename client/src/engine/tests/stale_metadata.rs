@@ -93,6 +93,7 @@ impl Pair {
                     self.scene.answer(request, &offsets(partition.0, 0, 0));
                 }
                 FrameKind::Fetch => self.fetched.push(request.fetch().partitions[0].partition),
+                FrameKind::Ping => self.scene.pong(request),
                 kind => panic!("{kind}"),
             }
         }
