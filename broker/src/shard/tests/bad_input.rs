@@ -92,7 +92,7 @@ fn empty_or_one_byte_control_part_is_malformed_for_every_frame_kind() {
             if kind == FrameKind::Ping && control.is_empty() {
                 continue;
             }
-            let mut world = World::unstarted(1, |_| {});
+            let mut world = World::new(1);
             let client = world.client(0);
             world.send(client, &frame(kind, 5, control, &[]));
             let expected = match kind.is_between_brokers() {
