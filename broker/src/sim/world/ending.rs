@@ -218,9 +218,10 @@ impl World {
         let waited = self.now - self.ending.since;
         if self.now - self.ending.began > PATIENCE {
             let text = format!(
-                "{:?} has not come to an end; {} records have no fate; {}",
+                "{:?} has not come to an end; {} records have no fate; requests: {:?}; {}",
                 self.ending.phase,
                 self.checks.history.open(),
+                self.checks.answers.check_patience(self.now, WAITING),
                 self.describe_brokers()
             );
             self.violated(Violation::new("liveness", text));

@@ -72,6 +72,9 @@ impl World {
                 let state = &self.streams[stream].ends[end];
                 if state.host == broker && !state.is_over {
                     self.owner_died(stream, end, keeps_socket);
+                } else if state.host == broker {
+                    // A paused process may not have heard of the end yet.
+                    self.checks.answers.on_closed(stream as u64);
                 }
             }
         }
