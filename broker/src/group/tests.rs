@@ -22,7 +22,12 @@ impl Scene {
         let mut metadata = State::default();
         let lane = [LaneReplica { broker: BrokerId(1), directory: DirectoryId(0) }].into();
         metadata.apply(&Command::Boot { lanes: vec![lane] });
-        let settings = TopicSettings { partitions: 6, retention_ms: None, retention_bytes: None };
+        let settings = TopicSettings {
+            cleanup: Default::default(),
+            partitions: 6,
+            retention_ms: None,
+            retention_bytes: None,
+        };
         metadata.apply(&metadata.topic_create("t", settings).unwrap());
         Self { coordinator: Coordinator::default(), metadata, ms: 0, room: Room::Plenty }
     }

@@ -85,6 +85,11 @@ impl Sessions {
         (session.conn == conn).then_some(session)
     }
 
+    /// The session that has this connection index now.
+    pub fn at_index(&self, index: usize) -> Option<&Session> {
+        self.slots.get(index)?.as_deref()
+    }
+
     /// The session, unless it is closing.
     #[inline]
     pub fn answerable(&mut self, conn: Conn) -> Option<&mut Session> {

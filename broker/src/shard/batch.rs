@@ -4,8 +4,8 @@
 //! waits for space or is forwarded.
 
 use corelog_protocol::ErrorCode;
-use corelog_protocol::batch::{BatchError, BatchView};
-use corelog_protocol::compression::Codec;
+use corelog_protocol::batch::{BatchError, BatchView, Compression};
+use corelog_protocol::compression::{Codec, PackFault, UNPACKED_BYTES_MAX};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::produce::Produce;
@@ -64,19 +64,42 @@ impl CheckedBatch {
     }
 }
 
-/// Checks that every record has a key, as a compacted topic requires. Decompresses the batch if need be.
-pub fn check_keys(codec: &mut Codec, batch: &[u8]) -> Result<(), Refusal> {
-    let mut has_keys = true;
-    match codec.visit(batch, |record| has_keys &= record.key.is_some()) {
-        Ok(()) if has_keys => Ok(()),
-        Ok(()) => Err(Refusal::new(
-            ErrorCode::KeyRequired,
-            "the topic is compacted, and a record of the batch has no key; nothing was appended",
-        )),
-        Err(_) => Err(Refusal::new(
-            ErrorCode::InvalidBatch,
-            "the batch cannot be decompressed; nothing was appended",
-        )),
+/// Checks the keys of batches for compacted topics, and counts the work.
+#[derive(Default)]
+pub struct KeyCheck {
+    codec: Codec,
+    /// Bytes decompressed so far. Sessions and steps are charged for them as for received bytes.
+    pub inflated_bytes: i64,
+}
+
+impl KeyCheck {
+    fn has_keys(&mut self, batch: &[u8]) -> Result<bool, PackFault> {
+        let view = BatchView::check_header(batch).map_err(PackFault::Records)?;
+        let mut plain = None;
+        if view.header().compression != Compression::None {
+            let unpacked = self.codec.unpack(batch);
+            // A fault may have shown only in the last byte.
+            self.inflated_bytes += unpacked.as_ref().map_or(UNPACKED_BYTES_MAX, Vec::len) as i64;
+            plain = Some(unpacked?);
+        }
+        let mut has_keys = true;
+        self.codec.visit(plain.as_deref().unwrap_or(batch), |it| has_keys &= it.key.is_some())?;
+        Ok(has_keys)
+    }
+
+    /// Checks that every record has a key. Decompresses the batch if need be.
+    pub fn check(&mut self, batch: &[u8]) -> Result<(), Refusal> {
+        match self.has_keys(batch) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(Refusal::new(
+                ErrorCode::KeyRequired,
+                "the topic is compacted, and a record of the batch has no key; nothing was appended",
+            )),
+            Err(_) => Err(Refusal::new(
+                ErrorCode::InvalidBatch,
+                "the batch cannot be decompressed; nothing was appended",
+            )),
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::message::{Status, TopicDescribe};
+use corelog_protocol::message::{Status, TopicCreate, TopicDescribe};
 
 use super::controller::{Controller, REMOVED};
 use super::forward::METADATA_LOST;
@@ -32,8 +32,8 @@ impl Parts {
         kind: FrameKind,
         control: &[u8],
     ) -> Option<Refusal> {
-        // Only a current view can say that a topic does not exist.
-        let denies_topics = match kind {
+        // Only a current view can say that a topic does not exist, or that its name is taken.
+        let needs_current_view = match kind {
             FrameKind::TopicList => true,
             FrameKind::TopicDescribe => {
                 let is_known = cx.view.topic(&TopicDescribe::decode(control).ok()?.name).is_some();
@@ -42,6 +42,11 @@ impl Parts {
                     return None;
                 }
                 !is_known
+            }
+            FrameKind::TopicCreate if cx.config.is_clustered() && cx.is_view_caught_up() => {
+                // The controller decides about a name that is not in the view.
+                cx.view.topic(&TopicCreate::decode(control).ok()?.name)?;
+                true
             }
             FrameKind::ClusterStatus => false,
             // Counters that are asked for by name are true in any state, and help to find the cause.
@@ -56,7 +61,7 @@ impl Parts {
                 Some(METADATA_LOST)
             }
             () if !cx.is_view_caught_up() => Some(NOT_CAUGHT_UP),
-            () if denies_topics && member.is_some_and(|it| !it.knows_leader()) => {
+            () if needs_current_view && member.is_some_and(|it| !it.knows_leader()) => {
                 Some(NO_CONTROLLER)
             }
             () => None,

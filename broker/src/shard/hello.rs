@@ -1,6 +1,7 @@
 //! Hello: the first request of a client connection. Checks protocol version and cluster, and enforces connection
 //! limits.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::Ipv6Addr;
 
 use corelog_protocol::ErrorCode;
@@ -9,6 +10,7 @@ use corelog_protocol::message::{ErrorReply, Hello, HelloReply};
 use corelog_protocol::produce::Produce;
 
 use super::Cx;
+use super::config::ShardConfig;
 use super::connections::Connections;
 use super::controller::REMOVED;
 use super::log_config::entry_body_bytes_max;
@@ -18,23 +20,35 @@ use crate::io::connection::{Conn, RemoteAddr};
 use crate::io::memory::Memory;
 use crate::io::time::Nanos;
 use crate::limits::RETRY_AFTER_MS;
-use crate::session::{Phase, Wait};
+use crate::session::{Phase, Role, Session, Wait};
 
 const SOFTWARE: &str = concat!("corelogd ", env!("CARGO_PKG_VERSION"));
 
+/// Has no time to retry, by which clients tell it from a connection limit.
 const ONLY_SLOW: Refusal =
     Refusal::new(ErrorCode::Overloaded, "the connection to be replaced is slow, not dead: keep it");
 
 /// A frame counts as arriving for this long after its latest bytes.
 const ARRIVING: Nanos = Nanos::from_millis(500);
 
-/// Name of a connection for its client. Inverted, so that 0 names none.
-fn name_of(conn: Conn) -> u64 {
-    !(u64::from(conn.generation) << 32 | u64::from(conn.index))
+/// The bits of a connection's name that hold its index.
+const INDEX_MASK: u64 = (1 << 24) - 1;
+
+/// Name of a connection for its client, never 0. Whoever knows it can close the connection, so the bits above the index
+/// are a hash that includes the random number of this process.
+fn name_of(config: &ShardConfig, conn: Conn) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (config.life, config.broker.0, config.shard.0, conn.index, conn.generation).hash(&mut hasher);
+    (hasher.finish() & !INDEX_MASK).max(INDEX_MASK + 1) | u64::from(conn.index)
 }
 
-fn named(name: u64) -> Conn {
-    Conn { index: !name as u32, generation: (!name >> 32) as u32 }
+/// Whether a connection has a reason to leave a ping unanswered: the batch before the ping waits for the disk, or is
+/// still arriving. A new connection would only carry the same bytes again.
+fn is_only_slow(cx: &Cx<'_, impl Memory>, session: &Session) -> bool {
+    let incoming = &session.incoming;
+    let is_arriving =
+        incoming.held_bytes() > 0 && cx.now.monotonic < incoming.last_byte_at + ARRIVING;
+    is_arriving || matches!(session.wait, Wait::Lane(_) | Wait::Turn)
 }
 
 impl Connections {
@@ -73,13 +87,17 @@ impl Connections {
         let Some(peer) = self.sessions.answerable(conn).map(|session| session.peer) else {
             return Flow::Done;
         };
-        if self.is_only_slow(cx, hello.replaces) {
+        let replaced = self.named(cx.config, hello.replaces);
+        if replaced.is_some_and(|it| is_only_slow(cx, it)) {
             self.refuse_conn(cx, conn, header.correlation, kind, ONLY_SLOW);
             self.close(cx, conn, true);
             return Flow::Done;
         }
-        // The count includes this connection.
-        if self.is_at_connection_limit(cx, peer, 1) {
+        // The counts include this connection and the replaced one. A replacement from the same address raises neither.
+        let is_exchange = replaced.is_some_and(|it| it.peer.address == peer.address);
+        let replaced = replaced.map(|it| it.conn);
+        if !is_exchange && self.is_at_connection_limit(cx, peer, 1 + u32::from(replaced.is_some()))
+        {
             cx.counters.connections_refused += 1;
             let reason = self.report_connection_limit(cx, peer);
             let mut error = ErrorReply::new(ErrorCode::Overloaded, kind, &reason);
@@ -87,6 +105,10 @@ impl Connections {
             self.send_error(cx, conn, header.correlation, &error);
             self.close(cx, conn, true);
             return Flow::Done;
+        }
+        if let Some(replaced) = replaced {
+            // Its late bytes would put batches of level `none` behind newer ones.
+            self.close(cx, replaced, false);
         }
         if let Some(session) = self.sessions.answerable(conn) {
             session.phase = Phase::Open;
@@ -101,21 +123,17 @@ impl Connections {
             shards: cx.config.shards,
             frame_bytes_max: cx.config.frame_bytes_max.min(fits) as u32,
             software: SOFTWARE.to_owned(),
-            connection: name_of(conn),
+            connection: name_of(cx.config, conn),
         };
         self.send_message(cx, conn, header.correlation, &reply);
         Flow::Done
     }
 
-    /// Whether a connection has a reason to leave a ping unanswered: the batch before the ping waits for the disk, or is
-    /// still arriving. A new connection would only carry the same bytes again.
-    fn is_only_slow(&self, cx: &Cx<'_, impl Memory>, name: u64) -> bool {
-        self.sessions.get(named(name)).is_some_and(|session| {
-            let incoming = &session.incoming;
-            let is_arriving =
-                incoming.held_bytes() > 0 && cx.now.monotonic < incoming.last_byte_at + ARRIVING;
-            is_arriving || matches!(session.wait, Wait::Lane(_) | Wait::Turn)
-        })
+    /// The open client session with this name.
+    fn named(&self, config: &ShardConfig, name: u64) -> Option<&Session> {
+        let session = self.sessions.at_index((name & INDEX_MASK) as usize)?;
+        let is_open = session.role == Role::Client && session.phase == Phase::Open;
+        (is_open && name_of(config, session.conn) == name).then_some(session)
     }
 
     /// Returns the limit that keeps this client out, as a sentence, and logs it once a minute.

@@ -82,7 +82,6 @@ mod tests;
 
 use std::sync::Arc;
 
-use corelog_protocol::compression::Codec;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{LaneId, ShardId};
 
@@ -98,6 +97,7 @@ use crate::io::random::Random;
 use crate::io::time::{Monotonic, Now};
 use crate::log::OpIds;
 use assignment::Assignment;
+use batch::KeyCheck;
 use connections::Connections;
 use controller::Controller;
 use delete_records::{Deletion, DeletionHandler};
@@ -143,8 +143,7 @@ pub(crate) struct Parts {
     offsets: OffsetsJobs,
     deletions: Vec<Deletion>,
     space: DiskSpace,
-    /// Decompresses batches of compacted topics, to check their keys.
-    codec: Codec,
+    keys: KeyCheck,
     groups: Groups,
     /// Requests with parts on several shards.
     fan_outs: Jobs<FanOut>,
@@ -276,7 +275,7 @@ impl Parts {
     /// Borrows what produce requests may change.
     fn produce(&mut self) -> ProduceHandler<'_> {
         ProduceHandler {
-            codec: &mut self.codec,
+            keys: &mut self.keys,
             lifecycle: &self.lifecycle,
             groups: &self.groups,
             connections: &mut self.connections,

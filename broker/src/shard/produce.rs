@@ -3,7 +3,6 @@
 //! Every refusal in this file is definite: the batch was not appended.
 
 use corelog_protocol::batch::BatchError;
-use corelog_protocol::compression::Codec;
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::ids::ShardId;
@@ -12,7 +11,7 @@ use corelog_protocol::{Durability, ErrorCode};
 
 use super::Cx;
 use super::acks::saturating_ns;
-use super::batch::{CheckedBatch, NewBatch, check_keys, deadline_of};
+use super::batch::{CheckedBatch, KeyCheck, NewBatch, deadline_of};
 use super::connections::Connections;
 use super::fetch::Fetches;
 use super::forward::{Forward, ForwardKind, NOT_LEADER};
@@ -49,7 +48,7 @@ pub(super) struct ProduceHandler<'a> {
     pub partitions: &'a mut Partitions,
     pub fetches: &'a mut Fetches,
     pub forwards: &'a mut Jobs<Forward>,
-    pub codec: &'a mut Codec,
+    pub keys: &'a mut KeyCheck,
 }
 
 impl ProduceHandler<'_> {
@@ -204,8 +203,11 @@ impl ProduceHandler<'_> {
     ) -> i64 {
         let Some(&adopted) = self.lanes[lane].waiting.forwarded.front() else { return 0 };
         let NewBatch { origin, batch, .. } = adopted;
-        match self.append_batch(cx, lane, &adopted) {
-            Err(NotAppended::Wait) => return 0,
+        let inflated_before = self.keys.inflated_bytes;
+        let outcome = self.append_batch(cx, lane, &adopted);
+        let inflated = self.keys.inflated_bytes - inflated_before;
+        match outcome {
+            Err(NotAppended::Wait) => return inflated,
             // The producer gets no acknowledgment at level `none`, but the forwarding shard waits for an answer.
             Ok(()) if adopted.produce.durability == Durability::None => {
                 self.connections.answer(cx, origin, Answer::AppendedWithoutAck);
@@ -217,7 +219,7 @@ impl ProduceHandler<'_> {
         }
         self.lanes[lane].waiting.forwarded.pop_front();
         cx.memory.release(batch.slot);
-        i64::from(batch.len)
+        i64::from(batch.len) + inflated
     }
 
     fn append_batch<M: Memory>(
@@ -282,7 +284,7 @@ impl ProduceHandler<'_> {
             return Err(NotAppended::Refused(FOLLOWER_DISKS_FULL));
         }
         if found.is_some_and(|found| found.requires_keys)
-            && let Err(refusal) = check_keys(self.codec, cx.memory.piece(batch))
+            && let Err(refusal) = self.keys.check(cx.memory.piece(batch))
         {
             cx.counters.batches_invalid += 1;
             return Err(NotAppended::Refused(refusal));

@@ -228,12 +228,14 @@ impl Parts {
             }
             session.incoming.frame_is_whole(frame_bytes);
             let frame = Piece { len: frame_bytes as u32, ..frame };
+            let inflated_before = self.keys.inflated_bytes;
             match self.on_frame(cx, conn, &header, frame) {
                 Flow::Done => {
                     cx.counters.frames_in += 1;
                     used += frame_bytes;
                     if let Some(session) = self.connections.sessions.get_mut(conn) {
-                        session.credit -= frame_bytes as i64;
+                        let inflated = self.keys.inflated_bytes - inflated_before;
+                        session.credit -= frame_bytes as i64 + inflated;
                         session.timeouts.ticks_frame = 0;
                         session.incoming.first_byte_at = session.incoming.last_byte_at;
                     }
@@ -335,11 +337,13 @@ impl Parts {
         }
         session.wait = Wait::No;
         let before = session.incoming.held_bytes();
+        let inflated_before = self.keys.inflated_bytes;
         self.parse_held_frames(cx, conn);
+        let inflated = self.keys.inflated_bytes - inflated_before;
         let after =
             self.connections.sessions.get(conn).map_or(0, |session| session.incoming.held_bytes());
         // Reports at least 1 byte, so that a long list of sessions without progress ends the step, too.
-        (before.saturating_sub(after).max(1) as i64, after < before)
+        (before.saturating_sub(after).max(1) as i64 + inflated, after < before)
     }
 
     /// Handles a complete frame whose control part matches its checksum.

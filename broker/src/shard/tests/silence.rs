@@ -76,3 +76,14 @@ fn producer_continues_its_sequence_after_twelve_idle_minutes() {
         world.pass(Nanos::from_secs(720));
     }
 }
+
+#[test]
+fn only_the_right_name_closes_a_connection_and_drops_its_late_bytes() {
+    for (wrong_bits, appended) in [(1 << 40, 1), (0, 0)] {
+        let (mut world, partition, first, name) = connected();
+        let observer = world.client(0);
+        assert!(may_replace(&mut world, name ^ wrong_bits));
+        world.send(first, &produce(partition, DURABLE, 1, &batch("late", 1)));
+        assert_eq!(world.committed_end(observer, partition), appended);
+    }
+}
