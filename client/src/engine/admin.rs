@@ -419,6 +419,12 @@ impl Context {
         }
     }
 
+    /// Whether the refusing broker has left the cluster, and the client may know one that has not.
+    pub(super) fn must_ask_another_broker(&self, refusal: &Refusal) -> bool {
+        refusal.code == ErrorCode::BrokerRemoved
+            && (self.cluster.is_known() || self.addresses.bootstrap.len() > 1)
+    }
+
     /// Ends a request.
     fn answer<T>(
         &mut self,
@@ -538,7 +544,8 @@ impl<T> Engine<T> {
         // A broker that may be behind adds a hint. The metadata leader knows the topic if it exists.
         let is_behind =
             refusal.code == ErrorCode::UnknownTopic && hint > 0 && redirects < DENIALS_MAX;
-        let may_retry = refusal.code.may_retry() || is_stale || is_behind;
+        let is_for_another = topic.is_none() && cx.must_ask_another_broker(&refusal);
+        let may_retry = refusal.code.may_retry() || is_stale || is_behind || is_for_another;
         let Some(pending) = cx.requests.pending.get_mut(&id) else { return };
         if !may_retry || cx.now.after(wait) >= deadline {
             let error = pending.request.error(refusal);

@@ -280,7 +280,7 @@ impl Consumers {
         cx: &Context,
         consumer: ConsumerId,
     ) -> Option<(Arc<str>, u32)> {
-        let at = self.assignments.get(&self.unreachable_assignment(cx, consumer)?)?;
+        let at = self.assignments.get(&self.unreachable_assignment(cx, consumer, |_, _| true)?)?;
         Some((Arc::clone(&at.name), at.partition))
     }
 
@@ -288,6 +288,7 @@ impl Consumers {
         &self,
         cx: &Context,
         consumer: ConsumerId,
+        is_wanted: impl Fn(AssignmentId, &Assignment) -> bool,
     ) -> Option<AssignmentId> {
         let answers = |at: &ShardConnection| {
             at.is_open() && !at.is_suspect() && at.link.iter().all(|it| !it.liveness.is_silent())
@@ -301,6 +302,9 @@ impl Consumers {
             }
             Stage::Failed => false,
         };
-        self.assignments.iter().find(|(_, at)| is_unreachable(at)).map(|(&id, _)| id)
+        self.assignments
+            .iter()
+            .find(|&(&id, at)| is_unreachable(at) && is_wanted(id, at))
+            .map(|(&id, _)| id)
     }
 }

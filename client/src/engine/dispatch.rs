@@ -334,6 +334,10 @@ impl<T> Engine<T> {
     pub(super) fn on_closed(&mut self, id: LinkId, cause: &str, effects: &mut Effects<T>) {
         if let Some(connection) = self.context.connections.find_link(id) {
             self.context.note_link_failure(connection, cause);
+            if self.context.connections[connection].second.is_some() {
+                // The broker closes a replaced link, and that may overtake its answer on the second one.
+                self.query_batches_in_flight(connection);
+            }
             self.on_link_lost(connection, effects);
         } else if let Some(connection) = self.context.connections.find_second(id) {
             self.context.fail_second(connection, cause, effects);
@@ -404,6 +408,7 @@ impl<T> Engine<T> {
                 | ErrorCode::StorageUnavailable
                 | ErrorCode::NoQuorum
                 | ErrorCode::Stopping
+                | ErrorCode::BrokerRemoved
         ) && !cx.cluster.is_known();
         if !is_early || cx.addresses.bootstrap.len() < 2 {
             return;

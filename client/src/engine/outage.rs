@@ -1,7 +1,7 @@
 //! Tells consumers that they reach no broker, once per delivery timeout. Their assignments keep trying.
 
 use super::Effects;
-use super::consumer::Consumers;
+use super::consumer::{Consumer, Consumers};
 use super::context::Context;
 use super::time::{MILLIS, Monotonic};
 use crate::Error;
@@ -22,9 +22,11 @@ impl Consumers {
         }
         self.outages_checked_at = cx.now;
         for consumer in self.assignments.values().map(|at| at.consumer).collect::<BTreeSet<_>>() {
-            // A consumer that has something to take may have no reason to connect.
-            let is_waiting = self[consumer].readable.is_empty();
-            let unreachable = self.unreachable_assignment(cx, consumer).filter(|_| is_waiting);
+            // A partition may have no reason to connect while it has something to take, or others hold the budget.
+            let Consumer { readable, starved, .. } = &self[consumer];
+            let unreachable = self.unreachable_assignment(cx, consumer, |id, at| {
+                at.buffer.is_empty() && (readable.is_empty() || !starved.contains(&id))
+            });
             let checks = &mut self[consumer].outage_checks;
             *checks = unreachable.map_or(0, |_| *checks + 1);
             if let Some(id) = unreachable.filter(|_| checks.is_multiple_of(CHECKS))

@@ -111,6 +111,8 @@ impl<T> Producer<T> {
             // Sequences have no gaps, so all later batches are missing too.
             queue.query_through = queue.query_through.min(id - 1);
             self.lose_answer(cx, at, id, effects);
+            // `send_batch` must see that the query is answered.
+            self.queues[at].on_refused(id, Error::Refused(refusal), 0);
             return self.reschedule_queue(cx, at);
         }
         let may_have_new_leader = is_stale || is_outcome_unknown;

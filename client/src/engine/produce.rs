@@ -15,6 +15,7 @@ use super::sequencer::EarlierSequences;
 use super::time::{MILLIS, Monotonic, Wall};
 use super::{Effect, Effects, FlushId, Outgoing, ProducerConfig};
 use crate::{Durability, Error, Partitioner, Record, partition_of_key};
+use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::{BATCH_HEADER_BYTES, NewRecord, PushError, record_bytes_max};
 use corelog_protocol::compression::Codec;
 use corelog_protocol::ids::ProducerId;
@@ -351,8 +352,14 @@ impl<T> Producer<T> {
             *saved += codec.pack(compression, bytes) as u64;
         });
         if bytes.len() + Produce::CONTROL_BYTES > frame_bytes_max {
-            let bytes_max = frame_bytes_max.saturating_sub(Produce::CONTROL_BYTES);
-            return self.split_or_fail(cx, at, batch, &bytes, bytes_max, effects);
+            let is_missing = matches!(&batch.refusal, Some(Error::Refused(it)) if it.code == ErrorCode::BatchMissing);
+            if !batch.outcome_unknown || is_missing {
+                let bytes_max = frame_bytes_max.saturating_sub(Produce::CONTROL_BYTES);
+                return self.split_or_fail(cx, at, batch, &bytes, bytes_max, effects);
+            }
+            // This leader may have the batch from its predecessor, and a query carries only the header.
+            let queue = &mut self.queues[at];
+            queue.query_through = queue.query_through.max(batch.id);
         }
         if let Some(sequence) = sequence {
             self.queues[at].sequencer.assign(&mut batch, sequence);

@@ -12,7 +12,9 @@ use super::context::Context;
 use super::link::{HELLO_REPLY_BYTES_MAX, LinkState};
 use super::request_table::ControlRequest;
 use super::time::MILLIS;
-use super::{Effect, Effects, Engine, LinkId};
+use super::{Effect, Effects, Engine, LinkId, wire};
+use crate::Refusal;
+use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
 
 /// Correlation id of pings. They are not in the request table: a pong does not show that the broker still leads.
@@ -104,6 +106,19 @@ impl Context {
         }
     }
 
+    fn on_second_refused<T>(
+        &mut self,
+        connection: usize,
+        refusal: &Refusal,
+        effects: &mut Effects<T>,
+    ) {
+        match (refusal.code, refusal.retry_after_ms) {
+            // The first link is only slow, and the address works. A connection limit comes with a time to retry.
+            (ErrorCode::Overloaded, 0) => self.close_second(connection, effects),
+            _ => self.fail_second(connection, &refusal.message, effects),
+        }
+    }
+
     /// Gives up the second link. The next period of silence opens another one.
     pub(super) fn fail_second<T>(
         &mut self,
@@ -120,6 +135,13 @@ impl Context {
 }
 
 impl<T> Engine<T> {
+    /// Makes the producer ask for the unanswered batches of a connection before it sends them again.
+    pub(super) fn query_batches_in_flight(&mut self, connection: usize) {
+        for queue in self.producer.queues.iter_mut().filter(|it| it.connection == connection) {
+            queue.query_through = queue.in_flight.back().map_or(0, |batch| batch.id);
+        }
+    }
+
     /// Reads the answer to the hello of a second link. If the broker accepts the link, it replaces the first one.
     pub(super) fn on_second_received(
         &mut self,
@@ -133,20 +155,19 @@ impl<T> Engine<T> {
         let reply = match second.next_frame(&mut bytes, HELLO_REPLY_BYTES_MAX) {
             Ok(None) => return,
             Ok(Some(frame)) if frame.header().kind == FrameKind::HelloReply => frame,
-            _ => {
-                return cx.fail_second(
-                    connection,
-                    "the broker refused a second connection",
-                    effects,
-                );
+            Ok(Some(frame)) if frame.header().kind == FrameKind::Error => {
+                let control = frame.header().control(frame.bytes());
+                return match control.map_err(|_| "corrupt control part").and_then(wire::refusal) {
+                    Ok(refusal) => cx.on_second_refused(connection, &refusal, effects),
+                    Err(wrong) => cx.fail_second(connection, wrong, effects),
+                };
             }
+            _ => return cx.fail_second(connection, "invalid answer to a hello", effects),
         };
         tracing::info!(address = %second.address, "replacing a silent connection");
         cx.counters.connections_replaced += 1;
         let second = cx.connections[connection].second.take();
-        for queue in self.producer.queues.iter_mut().filter(|it| it.connection == connection) {
-            queue.query_through = queue.in_flight.back().map_or(0, |batch| batch.id);
-        }
+        self.query_batches_in_flight(connection);
         self.close_link(connection, effects);
         self.context.connections[connection].link = second;
         self.on_received(id, &[reply.bytes(), bytes].concat(), effects);

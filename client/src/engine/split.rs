@@ -8,11 +8,11 @@ use super::pool::{Builder, RECORDS_PER_BATCH};
 use super::produce::{BATCH_OVERHEAD_BYTES, FRAME_BYTES_HARD, Producer};
 use super::sequencer::EarlierSequences;
 use crate::Error;
-use corelog_protocol::batch::{BatchView, NewRecord};
+use corelog_protocol::batch::{BatchView, NewRecord, PushError};
 
 impl<T> Producer<T> {
-    /// Puts the two halves of a batch at the front of its queue. Fails a single record, and a batch that may be stored
-    /// already: the broker would not recognize its halves.
+    /// Puts the parts of a batch at the front of its queue. Fails a single record, and a batch that may be stored
+    /// already: the broker would not recognize its parts.
     pub(super) fn split_or_fail(
         &mut self,
         cx: &mut Context,
@@ -23,13 +23,13 @@ impl<T> Producer<T> {
         effects: &mut Effects<T>,
     ) {
         let half = batch.record_count / 2;
-        let halves = (half > 0 && !batch.outcome_unknown).then(|| split(bytes, half)).flatten();
-        let Some([first, second]) = halves else {
+        let parts = (half > 0 && !batch.outcome_unknown).then(|| split(bytes, half)).flatten();
+        let Some(parts) = parts else {
             let error = Error::RecordTooLarge { bytes: bytes.len(), bytes_max };
             return self.conclude(cx, at, batch, Err(error), effects);
         };
         self.memory_used -= batch.bytes;
-        for (start, builder) in [(half, second), (0, first)] {
+        for (start, builder) in parts.into_iter().rev() {
             let (id, tokens) =
                 (batch.id + u64::from(start), batch.tokens.split_off(start as usize));
             let bytes = builder.batch.len_bytes() + BATCH_OVERHEAD_BYTES + size_of_val(&tokens[..]);
@@ -52,10 +52,11 @@ impl<T> Producer<T> {
     }
 }
 
-/// Builders with the first `count` records of a batch, and with the rest.
-fn split(batch: &[u8], count: u32) -> Option<[Box<Builder>; 2]> {
+/// Builders with the first `count` records of a batch and with the rest, each with the index of its first record. A
+/// timestamp that is too far from the first of its part begins a further part.
+fn split(batch: &[u8], count: u32) -> Option<Vec<(u32, Box<Builder>)>> {
     let plain = crate::unpack_batch(batch).ok()?;
-    let mut halves = [(); 2].map(|()| Builder::new(FRAME_BYTES_HARD, RECORDS_PER_BATCH));
+    let mut parts: Vec<(u32, Box<Builder>)> = Vec::new();
     for (index, record) in (0..).zip(BatchView::check_header(&plain).ok()?.records()) {
         let record = record.ok()?;
         let headers: Vec<_> = record.headers().collect();
@@ -65,7 +66,30 @@ fn split(batch: &[u8], count: u32) -> Option<[Box<Builder>; 2]> {
             value: record.value,
             headers: &headers,
         };
-        halves[usize::from(index >= count)].batch.push(&copy).ok()?;
+        match parts.last_mut().filter(|_| index != count).map(|(_, it)| it.batch.push(&copy)) {
+            None | Some(Err(PushError::TimestampSpread)) => {
+                let mut builder = Builder::new(FRAME_BYTES_HARD, RECORDS_PER_BATCH);
+                builder.batch.push(&copy).ok()?;
+                parts.push((index, builder));
+            }
+            Some(pushed) => pushed.ok()?,
+        }
     }
-    Some(halves)
+    Some(parts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timestamp_too_far_from_its_half_begins_a_further_part() {
+        let mut builder = Builder::new(1_000, 4);
+        for timestamp in [0, 0, -2, i64::MAX] {
+            builder.batch.push(&NewRecord { timestamp, ..NewRecord::default() }).unwrap();
+        }
+        let parts = split(&builder.batch.take(Vec::new()), 2).unwrap();
+        let parts: Vec<_> = parts.iter().map(|(at, it)| (*at, it.batch.record_count())).collect();
+        assert_eq!(parts, [(0, 2), (2, 1), (3, 1)]);
+    }
 }

@@ -12,7 +12,7 @@ use super::POLL_INTERVAL;
 use super::format::Printer;
 use crate::arguments::Consume;
 use crate::context::Context;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::group::of_group;
 use crate::output::Output;
 
@@ -22,7 +22,7 @@ pub fn run(
     command: &Consume,
     group: &str,
 ) -> Result<(), Failure> {
-    let client = context.connect()?;
+    let client = context.connect_with(|builder| builder.delivery_timeout(context.timeout))?;
     let (admin, failure) = (context.admin(&client), of_group(context, group));
     let offsets = |to| admin.plan_reset(group, &command.topic, to).map_err(&failure);
     let ends = offsets(ResetTo::Position(Position::End))?;
@@ -61,11 +61,12 @@ pub fn run(
                 partition: Some(TopicPartition { topic, partition }), error, ..
             }) => {
                 let fix = "to skip records, set the group's offset with `corelog group reset`";
-                return Err(Failure::of_read(
-                    &context.broker,
-                    &ConsumeError { topic, partition, error },
-                )
-                .fix(fix));
+                let failure =
+                    Failure::of_read(&context.broker, &ConsumeError { topic, partition, error });
+                return Err(match failure.exit {
+                    Exit::Unreadable => failure.fix(fix),
+                    _ => failure,
+                });
             }
             Err(GroupError { error, .. }) => return Err(failure(error)),
         }

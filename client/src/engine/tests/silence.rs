@@ -5,6 +5,8 @@ use crate::engine::*;
 use crate::{Durability, Error, Offset};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
+use corelog_protocol::ids::ShardId;
+use corelog_protocol::message::HelloReply;
 
 fn scene() -> Scene {
     Scene::with_topic(Config::new(config().addresses), &[0])
@@ -145,4 +147,55 @@ fn consumer_reports_an_outage_within_its_timeout_and_continues_by_itself() {
         scene.engine.take(scene.now, consumer, &mut scene.effects),
         Some(Fetched::Batch(_))
     ));
+}
+
+#[test]
+fn outage_is_reported_while_another_partition_has_unread_records() {
+    let mut scene = Scene::with_topic(Config::new(config().addresses), &[0, 0]);
+    let consumer = scene.engine.consumer(ConsumerConfig::default());
+    scene.assign(consumer, 0, Position::Offset(Offset(0)));
+    let fetch = scene.requests().remove(0);
+    scene.answer_fetch(&fetch, 1, &[(100, entry(100, 0, &["unread"]))]);
+    scene.assign(consumer, 1, Position::Offset(Offset(0)));
+    for _ in 0..300 {
+        scene.cut();
+        scene.sleep(100);
+    }
+    let mut taken =
+        std::iter::from_fn(|| scene.engine.take(scene.now, consumer, &mut scene.effects));
+    assert!(taken.any(|it| matches!(it, Fetched::Error { partition: 1, .. })));
+}
+
+#[test]
+fn batch_in_doubt_that_no_longer_fits_fails_only_if_it_is_missing() {
+    let mut scene = scene();
+    scene.produce(&"a".repeat(2_000), 1);
+    scene.produce(&"b".repeat(2_000), 2);
+    let sent = scene.requests();
+    scene.cut();
+    scene.sleep(200);
+    scene.connect();
+    let hello = scene.requests().remove(0);
+    scene.answer(&hello, &HelloReply { frame_bytes_max: 1_000, ..hello_reply(ShardId(0)) });
+    let mut queries = scene.requests();
+    queries.retain(|it| it.header.kind == FrameKind::ProduceQuery);
+    scene.bytes(hello.link, &ack_of(&sent[0], 1).encode_frame(queries[0].header.correlation));
+    // The second query waits for the answer to the first.
+    queries.extend(scene.requests());
+    scene.refuse(&queries[1], ErrorCode::BatchMissing, 0);
+    let delivered = Report::Delivered { partition: 0, base: Some(1), tokens: vec![1] };
+    assert_eq!(scene.reports(), [delivered, Report::failed(Error::ConnectionLost, 2)]);
+}
+
+#[test]
+fn request_that_a_removed_broker_refuses_goes_to_the_next_address() {
+    let mut scene =
+        Scene::new(Config::new([2, 3].map(|host| ([127, 0, 0, host], 1).into()).to_vec()));
+    scene.ask(AdminRequest::ListTopics);
+    let first = scene.handshake().remove(0);
+    scene.refuse(&first, ErrorCode::BrokerRemoved, 0);
+    scene.sleep(300);
+    let second = scene.handshake().remove(0);
+    assert_eq!(second.header.kind, FrameKind::TopicList);
+    assert_ne!(scene.links[&first.link].address, scene.links[&second.link].address);
 }
