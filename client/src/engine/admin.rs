@@ -111,6 +111,8 @@ struct PendingRequest {
     member: Option<ConsumerId>,
     /// Topic of a request to a partition's leader, which needs the topic's metadata first.
     topic: Option<usize>,
+    /// The request is neither queued, in flight nor delayed: the next description of its topic sends it.
+    awaits_metadata: bool,
     /// Topics received so far, for `ListTopics`.
     listed: Vec<TopicSummary>,
     /// Consecutive retriable refusals.
@@ -235,22 +237,40 @@ impl Context {
             }
         }
         let (listed, redirects, refusal) = (Vec::new(), 0, None);
-        let pending =
-            PendingRequest { request, deadline, member, topic, listed, redirects, refusal };
+        let pending = PendingRequest {
+            request,
+            deadline,
+            member,
+            topic,
+            awaits_metadata: false,
+            listed,
+            redirects,
+            refusal,
+        };
         self.requests.pending.insert(id, pending);
         self.enqueue_request(id, effects);
         id
     }
 
+    /// Minimum delay of a retry, ns. Grows with the number of open requests up to about a second, so that the members of many
+    /// groups do not flood a new coordinator.
+    pub(super) fn crowd_nanos(&mut self) -> u64 {
+        match self.requests.pending.len().min(64) as u64 {
+            ..8 => 0,
+            open => open * 10 * MILLIS + self.random.below(open * 10 * MILLIS),
+        }
+    }
+
     /// Queues a request on the connection to the right broker, or waits for metadata.
     fn enqueue_request<T>(&mut self, id: RequestId, effects: &mut Effects<T>) {
-        let Some(request) = self.requests.pending.get(&id) else { return };
+        let Some(request) = self.requests.pending.get_mut(&id) else { return };
         let Some(topic) = request.topic else {
             let connection = self.metadata_connection();
             self.connections[connection].control_requests.push_back(ControlRequest::Admin(id));
             return;
         };
         let Some((_, partition)) = request.request.partition() else { return };
+        request.awaits_metadata = true;
         if self.topics[topic].must_wait_for(Some(partition)) {
             return self.describe_topic(topic);
         }
@@ -260,6 +280,7 @@ impl Context {
         }
         match self.topics.partition(topic, partition).and_then(|it| it.leader()) {
             Some(leader) => {
+                request.awaits_metadata = false;
                 self.connections[leader].control_requests.push_back(ControlRequest::Admin(id));
             }
             None => self.describe_topic(topic),
@@ -286,18 +307,16 @@ impl Context {
     }
 
     fn requests_waiting(&self, topic: usize) -> Vec<RequestId> {
-        let is_listed = |id: RequestId| {
-            let request = ControlRequest::Admin(id);
-            let mut connections = self.connections.iter();
-            connections.any(|it| it.control_requests.contains(&request) || it.carries_request(id))
-        };
         let pending = self.requests.pending.iter();
-        let waiting = pending.filter(|(_, it)| it.topic == Some(topic) && it.refusal.is_none());
-        waiting.map(|(&id, _)| id).filter(|&id| !is_listed(id)).collect()
+        let waiting = pending.filter(|(_, it)| it.topic == Some(topic) && it.awaits_metadata);
+        waiting.map(|(&id, _)| id).collect()
     }
 
     /// Moves waiting requests about partitions from their old leaders to the new ones.
     pub(super) fn move_requests<T>(&mut self, topic: usize, effects: &mut Effects<T>) {
+        if self.connections.iter().all(|it| it.control_requests.is_empty()) {
+            return;
+        }
         for (id, partition) in self.requests.about(topic) {
             let Some(partition) = self.topics.partition(topic, partition) else { continue };
             let leader = partition.connection;
@@ -537,7 +556,7 @@ impl<T> Engine<T> {
         // The broker may have reported this leader from stale metadata.
         let is_stale = topic.is_some() && means_stale_metadata(refusal.code, is_clustered);
         let hint = cx.hint_nanos(&refusal);
-        let mut wait = hint.max(RETRY_NANOS);
+        let mut wait = hint.max(RETRY_NANOS).max(cx.crowd_nanos());
         if is_clustered {
             wait = wait.max(cx.redirect_nanos(redirects));
         }

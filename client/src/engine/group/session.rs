@@ -223,7 +223,8 @@ impl<T> Member<'_, T> {
     fn on_failure(&mut self, error: Error) {
         use ErrorCode::{FencedMemberEpoch, StaleMemberEpoch, UnknownMember, UnreleasedInstance};
         let (now, session) = (self.cx.now, &mut self.state.session);
-        session.not_before = now.after(self.cx.redirect_nanos(session.failures));
+        session.not_before =
+            now.after(self.cx.redirect_nanos(session.failures).max(self.cx.crowd_nanos()));
         session.failures = session.failures.saturating_add(1);
         let code = if let Error::Refused(refusal) = &error { Some(refusal.code) } else { None };
         // A predecessor that has crashed holds the instance id until its session expires. Requests are checked before
