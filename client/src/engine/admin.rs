@@ -196,9 +196,9 @@ impl Requests {
         request.is_some_and(|it| it.topic.is_none() && it.request.is_read_only())
     }
 
-    /// Whether the request must not be sent twice.
+    /// Whether the request must not be sent twice. Members of groups may repeat theirs.
     pub(super) fn is_change(&self, id: RequestId) -> bool {
-        self.pending.get(&id).is_some_and(|it| !it.request.is_read_only())
+        self.pending.get(&id).is_some_and(|it| it.member.is_none() && !it.request.is_read_only())
     }
 
     /// Requests about partitions of this topic, with the partition.
