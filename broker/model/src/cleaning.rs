@@ -112,8 +112,11 @@ fn is_record(entry: &Entry) -> bool {
 impl Cleaning {
     pub const SMALL: Self =
         Self { replicas: 2, entries: 4, epochs: 2, truncations: 1, planted: None };
-    pub const LARGE: [Self; 2] =
-        [Self { entries: 5, ..Self::SMALL }, Self { replicas: 3, ..Self::SMALL }];
+    pub const LARGE: [Self; 3] = [
+        Self::SMALL,
+        Self { entries: 5, epochs: 1, truncations: 0, ..Self::SMALL },
+        Self { replicas: 3, epochs: 1, truncations: 0, ..Self::SMALL },
+    ];
 
     /// Returns the number of states.
     ///

@@ -8,7 +8,7 @@ use corelog_protocol::entry::{ENTRY_BODY_BYTES_MIN, EntryHeader, EntryKind, entr
 use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId};
 
 use super::cache::PartitionEnd;
-use super::clock::LaneClock;
+
 use super::event::{AppendError, Appended, Body, LogEvent, NO_PARTITION, NewEntry};
 use super::format::blocks;
 use super::format::checkpoint::{self, CheckpointImage};
@@ -415,7 +415,7 @@ impl Log {
         let mut body = [0; 16];
         body[8..].copy_from_slice(&before.0.to_le_bytes());
         seal_body(&mut body);
-        self.tail.clock = LaneClock::default();
+
         self.partitions.forget_ages();
         self.upkeep.retention.clear_wanted();
         self.set_purged_by_followers(Lsn(0));

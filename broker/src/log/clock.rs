@@ -18,14 +18,14 @@ use crate::planted::{Bug, is_planted};
 const DRIFT_MS_MAX: u64 = 2_000;
 /// A leader appends at least one entry in this time, in ms.
 pub const IDLE_MS_MAX: i64 = 24 * 3_600_000;
-/// A new leader cannot tell downtime from a clock that is ahead. Beyond this many ms it assumes the clock.
+/// After a restart, a leader cannot tell downtime from a clock that is ahead. Beyond this many ms it assumes the clock.
 const DOWNTIME_MS_MAX: i64 = 7 * IDLE_MS_MAX;
 const STEPS_MAX: usize = 64;
 
 /// The clock of a leader. It follows the wall clock, except for jumps that are not recorded yet.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LaneClock {
-    /// The lane's time minus the monotonic time, in ms. `None` before the first entry of this leader.
+    /// The lane's time minus the monotonic time, in ms. `None` until this replica has appended an entry, or got a fresh one.
     offset_ms: Option<i64>,
 }
 

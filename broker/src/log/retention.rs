@@ -21,6 +21,9 @@ use crate::io::disk::{DiskDone, DiskOrder};
 use crate::io::memory::{Memory, Slot};
 use crate::planted::{Bug, is_planted};
 
+/// Footers whose findings share one entry. So space comes back while a long search is still going on.
+const FOOTERS_PER_ENTRY: usize = 16;
+
 pub type LogStarts = Vec<(PartitionId, Offset)>;
 
 #[derive(Debug, Default)]
@@ -30,6 +33,8 @@ pub struct Retainer {
     /// Appended log starts with the LSN of their entry, until it is committed.
     uncommitted: VecDeque<(Lsn, LogStarts)>,
     footer: Footer,
+    /// Footers that were read since the first of `wanted`.
+    footers_read: usize,
 }
 
 /// The footer in which the oldest records of some partitions are looked up.
@@ -84,6 +89,7 @@ impl Retainer {
     /// Drops the wanted log starts: they are appended, or this replica does not lead.
     pub fn clear_wanted(&mut self) {
         self.wanted.clear();
+        self.footers_read = 0;
     }
 
     /// An entry with these log starts was appended, or copied from the leader.
@@ -132,11 +138,13 @@ impl Retainer {
                 needed = needed.min(sequence.unwrap_or(needed));
             }
         }
-        if let Some(sealed) = segments.find_sealed(needed)
+        if self.footers_read < FOOTERS_PER_ENTRY
+            && let Some(sealed) = segments.find_sealed(needed)
             && let IndexLocation::Footer(trailer) = &sealed.index_location
         {
             let (position, len) = (trailer.image_position, blocks(trailer.image_bytes) as u32);
             let (file, slot) = (sealed.file, io.memory.allocate(len as usize));
+            self.footers_read += usize::from(self.has_wanted());
             self.footer = Footer::Reading { sequence: needed, slot };
             common.order(io, Purpose::Retention, DiskOrder::Read { file, position, slot, len });
         }

@@ -341,6 +341,8 @@ pub struct SealedSegment {
     /// Sums of `bytes` and `expired_bytes` of all parts.
     pub batch_bytes: u64,
     pub expired_bytes: u64,
+    /// Share of `expired_bytes` that the last rewrite could not remove: a log start lies inside a batch.
+    pub stuck_bytes: u64,
     pub cleaning: CleaningState,
 }
 
@@ -376,6 +378,7 @@ impl SealedSegment {
             replaces_through: None,
             batch_bytes: index.partitions.iter().map(|part| part.bytes).sum(),
             expired_bytes: 0,
+            stuck_bytes: 0,
             cleaning: CleaningState::NotWorthwhile,
             index: Some(index),
             is_unused: is_empty,

@@ -18,7 +18,7 @@ use super::partitions::Partition;
 use super::retention::{LaneTime, Retainer};
 use super::{Compaction, Io, Log, State};
 use crate::io::memory::Memory;
-use crate::io::time::Monotonic;
+use crate::io::time::{Monotonic, Now, Wall};
 use crate::limits::BODY_BYTES_HARD;
 use crate::planted::{Bug, is_planted};
 
@@ -69,6 +69,34 @@ impl Log {
             self.upkeep.retention.request(partition, offset);
             self.upkeep.tick_before(Monotonic(0));
         }
+    }
+
+    /// The log starts of a leader that serves, for [`Self::adopt_log_starts`].
+    pub fn committed_log_starts(&self) -> Vec<u8> {
+        log_start::encode(
+            self.partitions()
+                .map(|(id, bounds)| (id, bounds.log_start))
+                .filter(|(_, start)| start.0 > 0),
+        )
+    }
+
+    /// Applies a leader's committed log starts ahead of their entries. A restart may forget them. That is safe: this
+    /// replica neither leads nor serves until it has those entries.
+    pub fn adopt_log_starts(&mut self, body: &[u8]) {
+        for (id, start) in log_start::decode(body).into_iter().flatten() {
+            if let Some(at) = self.partitions.find(id) {
+                let partition = &mut self.partitions.list[at as usize];
+                partition.log_start = partition.log_start.max(start.min(partition.committed_end));
+            }
+        }
+    }
+
+    /// A follower keeps its leader's time, so that it notices a different clock of its own when it takes over.
+    /// `appended_at`: when the leader appended the last entry, if that is known.
+    pub fn follow_leader_clock(&mut self, appended_at: Option<Now>) {
+        let wall = Wall(self.tail.append_time);
+        self.tail.clock =
+            appended_at.map(|now| LaneClock::at(Now { wall, ..now })).unwrap_or_default();
     }
 
     /// Pauses or resumes rewrites and compaction on this replica. Log starts still move.
@@ -313,7 +341,9 @@ impl Log {
         let entry = EntrySpec::own(EntryKind::LaneCheckpoint, NO_PARTITION, &body);
         self.append_entry(io, entry).expect("room was made for the entry");
         self.tail.upkeep = image.upkeep;
-        self.upkeep.checkpoint_at = io.now.monotonic + self.common.config.ticks(CHECKPOINT_TICKS);
+        // Large checkpoints are rarer: 64 KiB per tick, but at least one in 60 ticks.
+        let ticks = (bytes as u64 >> 16).clamp(CHECKPOINT_TICKS, 60);
+        self.upkeep.checkpoint_at = io.now.monotonic + self.common.config.ticks(ticks);
     }
 
     /// Takes over the state in a leader's lane checkpoint. A follower that got no gaps has that state already.

@@ -328,6 +328,7 @@ impl Replica {
             LaneMessage::Append(_)
             | LaneMessage::InstallSnapshot { .. }
             | LaneMessage::Heartbeat
+            | LaneMessage::LogStarts
             | LaneMessage::RepairRequest { .. }
             | LaneMessage::RepairData { .. }
             | LaneMessage::RepairMiss { .. } => {}
@@ -388,8 +389,13 @@ impl Replica {
         }
         let promised = self.vote.promised;
         let accepted = self.accepted(log);
-        let waits =
-            |it: &LeaderAnnounce| it.epoch == promised && waits_for_repair(it, log, accepted);
+        // Only the view of the epoch says whether this replica is a learner that has to discard its files.
+        let needs_view = log.has_compaction()
+            && self.view.epoch < promised
+            && !self.view.members.contains(&self.me);
+        let waits = |it: &LeaderAnnounce| {
+            it.epoch == promised && (needs_view || waits_for_repair(it, log, accepted))
+        };
         if self.announced.as_ref().is_some_and(waits) {
             return;
         }
@@ -483,9 +489,8 @@ impl Replica {
             return self.request_entries(log);
         }
         let epoch = leader.epoch;
-        let is_learner = self.view.epoch == epoch
-            && self.view.target_replicas.contains(&self.me)
-            && !self.view.members.contains(&self.me);
+        let is_learner =
+            self.view.target_replicas.contains(&self.me) && !self.view.members.contains(&self.me);
         let matching = match is_learner && log.has_compaction() && log.next_lsn() > Lsn(0) {
             // The files are from a time in which no leader waited for this replica. They may have values whose
             // tombstones are gone.

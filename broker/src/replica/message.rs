@@ -61,6 +61,9 @@ pub enum LaneMessage {
     RepairMiss { lsn: Lsn, had_it: bool },
     /// The follower's disk has no value left that a tombstone of this round of compaction, or an earlier one, deletes.
     Purged { round: Lsn },
+    /// For a follower whose disk is full, so that it cannot reach the entries with these log starts. They are committed.
+    /// The payload is the body of a log start entry.
+    LogStarts,
 }
 
 /// Fields of an `Append` message. The entries are the payload.
@@ -100,6 +103,7 @@ variants!(LaneMessage {
     8 => RepairData { lsn },
     9 => RepairMiss { lsn, had_it },
     10 => Purged { round },
+    11 => LogStarts,
 });
 
 fields!(Append { first, committed, wants_memory_acks, may_use_reserve });
@@ -126,6 +130,7 @@ mod tests {
             }),
             LaneMessage::Ack { received: Lsn(7), durable: Lsn(6), is_disk_full: true },
             LaneMessage::Heartbeat,
+            LaneMessage::LogStarts,
             LaneMessage::Purged { round: Lsn(7) },
             LaneMessage::InstallSnapshot { first: Lsn(7), end: Lsn(90) },
             LaneMessage::RepairRequest { lsn: Lsn(7) },

@@ -59,6 +59,8 @@ pub struct Cleaner {
     pub is_paused: bool,
     /// The disk had no room for another segment at the last look.
     is_space_low: bool,
+    /// Free bytes of the disk at the last look.
+    free_bytes: Option<u64>,
     /// When to remove the files that wait for reuse.
     spares_until: Monotonic,
     /// Bytes of the segments that wait for a rewrite.
@@ -219,6 +221,7 @@ impl Cleaner {
 
     pub fn on_space(&mut self, common: &Common, done: &DiskDone) {
         if let DiskDone::Space { free_bytes } = *done {
+            self.free_bytes = Some(free_bytes);
             self.is_space_low = free_bytes.saturating_sub(common.config.reserve_bytes)
                 < common.config.segment_bytes;
         }
@@ -230,7 +233,9 @@ impl Cleaner {
         let SealedSegment { first_lsn, end_lsn, file_bytes, .. } = *sealed;
         let superseded = cx.compactor.superseded_in(first_lsn..end_lsn);
         let kept_bytes = kept_bytes(sealed, superseded.bytes);
-        let is_cheap = superseded.bytes > 0 && file_bytes <= cx.common.config.segment_bytes / 64;
+        let is_cheap = superseded.bytes > 0
+            && !cx.compactor.is_scanning()
+            && file_bytes <= cx.common.config.segment_bytes / 64;
         let eighths_max = if self.is_space_low { 7 } else { 4 };
         let is_worthwhile =
             superseded.is_strict || is_cheap || 8 * kept_bytes <= eighths_max * file_bytes;
@@ -248,8 +253,12 @@ impl Cleaner {
         let is_possible = self.may_rewrite(cx, sealed)
             && (end_lsn <= cx.tail.upkeep.cleanable_end() || superseded.is_strict)
             && (!is_corrupt || sealed.is_expired(cx.partitions));
+        let room = self
+            .free_bytes
+            .map_or(u64::MAX, |free| free.saturating_sub(cx.common.config.reserve_least_bytes));
         let readiness = match state {
-            _ if !is_possible => Readiness::Pinned,
+            // The new file must fit, and only a tiny one may take from the metadata's reserve.
+            _ if !is_possible || kept_bytes > room.max(32 << 10) => Readiness::Pinned,
             CleaningState::RetryAt(_) => Readiness::Pinned,
             CleaningState::WorthwhileSince(since) if now >= since + wait => Readiness::Due,
             _ => Readiness::Idle,
@@ -290,7 +299,11 @@ impl Cleaner {
             rewrite.advance(cx, self.is_space_low || is_repair);
             let old = || cx.segments.sealed.range(cx.segments.indexes_of(&rewrite.run.sequences));
             match rewrite.stage() {
-                Stage::Done => !old().any(|sealed| cx.is_in_use(sealed)),
+                Stage::Done => {
+                    let is_in_use = old().any(|sealed| cx.is_in_use(sealed));
+                    cx.reads.hold_back(cx.common, is_in_use.then(|| rewrite.run.sequences.clone()));
+                    !is_in_use
+                }
                 stage => stage == Stage::Discarded,
             }
         });
@@ -327,7 +340,9 @@ impl Cleaner {
         for at in 0..new.parts.len() {
             let partition = cx.partitions.ensure_at(new.parts[at].partition);
             cx.partitions.add_bytes(partition, new.parts[at].bytes);
-            new.count_expired(&mut cx.partitions.list[partition as usize]);
+            if !new.count_expired(&mut cx.partitions.list[partition as usize]) {
+                new.stuck_bytes += new.parts[at].expired_bytes;
+            }
         }
         // The tail cache still has the removed records.
         cx.writer.evict(cx.io.memory, cx.partitions, |_, oldest| oldest.first_lsn < new.end_lsn);
@@ -354,7 +369,8 @@ impl Cleaner {
 
 /// Estimates the size of a segment after a rewrite.
 fn kept_bytes(sealed: &SealedSegment, superseded_bytes: u64) -> u64 {
-    let dead = (sealed.expired_bytes + superseded_bytes).min(sealed.batch_bytes);
+    let stuck = if sealed.expired_bytes < sealed.batch_bytes { sealed.stuck_bytes } else { 0 };
+    let dead = (sealed.expired_bytes - stuck + superseded_bytes).min(sealed.batch_bytes);
     if sealed.replaces_through.is_none() {
         return sealed.batch_bytes - dead;
     }

@@ -137,7 +137,7 @@ impl Rewrite {
             run,
             stage: Stage::Measure,
             wait: Wait::Nothing,
-            source: Source::new(unread, cleanable_end),
+            source: Source::new(unread, cx.tail.upkeep.clone()),
             unflushed_bytes: 0,
             sealed: None,
             repair: None,

@@ -15,6 +15,7 @@ use super::output::Output;
 use crate::io::memory::{Memory, Piece};
 use crate::limits::BODY_BYTES_HARD;
 use crate::log::Body;
+use crate::log::format::upkeep::UpkeepImage;
 use crate::planted::{Bug, is_planted};
 
 /// Entries that one rewrite takes from other replicas, at most, and their bytes.
@@ -27,8 +28,8 @@ pub struct Source {
     unread: VecDeque<Range<Lsn>>,
     /// Ranges in which this pass has found survivors. The second pass reads only these.
     surviving: VecDeque<Range<Lsn>>,
-    /// LSN of the committed lane checkpoint that justifies the gaps. All entries from there on survive.
-    cleanable_end: Lsn,
+    /// The committed lane checkpoint that justifies the gaps. All entries from there on survive.
+    committed: UpkeepImage,
     /// Entries of other replicas in place of unreadable ones.
     copies: BTreeMap<Lsn, Vec<u8>>,
     codec: Codec,
@@ -44,8 +45,8 @@ enum Fate {
 }
 
 impl Source {
-    pub fn new(unread: VecDeque<Range<Lsn>>, cleanable_end: Lsn) -> Self {
-        Self { unread, cleanable_end, ..Self::default() }
+    pub fn new(unread: VecDeque<Range<Lsn>>, committed: UpkeepImage) -> Self {
+        Self { unread, committed, ..Self::default() }
     }
 
     pub fn begin_second_pass(&mut self) {
@@ -123,7 +124,7 @@ impl Source {
         match header.kind {
             _ if header.is_local() => return Fate::Dropped,
             EntryKind::Gap => return Fate::Dropped,
-            _ if header.lsn >= self.cleanable_end => return Fate::Kept,
+            _ if header.lsn >= self.committed.cleanable_end() => return Fate::Kept,
             EntryKind::Batch => {}
             _ => return Fate::Dropped,
         }
@@ -150,7 +151,7 @@ impl Source {
             kept = thinned;
         }
         // The last batch stays, even without records. It leads consumers and followers to the end of the partition.
-        let is_last = offsets.end >= cx.tail.upkeep.compacted_end(header.partition)
+        let is_last = offsets.end >= self.committed.compacted_end(header.partition)
             && !is_planted(Bug::LastBatchCompacted);
         if !is_last
             && !header.is_lost(body)

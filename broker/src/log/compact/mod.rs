@@ -36,6 +36,8 @@ pub struct Compactor {
     scan: Option<Box<Scan>>,
     /// Sums of all partitions at the last tick, by the first LSN of a segment.
     by_segment: BTreeMap<Lsn, Superseded>,
+    /// Strict rewrites wait for the scans of all rounds up to this one, so that one rewrite serves many partitions.
+    gathered_round: u64,
     /// Lowest [`Self::purged_round`] of the followers, while this replica leads.
     pub purged_by_followers: u64,
 }
@@ -92,6 +94,10 @@ impl Compactor {
 
     pub fn has_partitions(&self) -> bool {
         !self.partitions.is_empty()
+    }
+
+    pub fn is_scanning(&self) -> bool {
+        self.scan.is_some()
     }
 
     /// Forgets all findings.
@@ -161,6 +167,7 @@ impl Compactor {
         }
         self.by_segment.clear();
         let mut next: Option<&CompactionPoint> = None;
+        let mut is_gathering = false;
         for point in &image.compactions {
             let Some(progress) = self.partitions.get_mut(&PartitionId(point.partition)) else {
                 continue;
@@ -174,9 +181,16 @@ impl Compactor {
                 *sum = sum.plus(&Superseded { bytes: *bytes, is_strict });
             }
             let is_purging = is_strict && progress.purged_round < progress.scanned_round;
+            is_gathering |= is_purging && progress.scanned_round <= self.gathered_round;
             if progress.scanned_round < point.round && !is_purging && now >= progress.retry_at {
                 next = next.filter(|older| older.round <= point.round).or(Some(point));
             }
+        }
+        if !is_gathering {
+            self.gathered_round = image.checkpoint_end;
+        }
+        if next.is_some_and(|point| point.round <= self.gathered_round) {
+            self.by_segment.values_mut().for_each(|sum| sum.is_strict = false);
         }
         if self.scan.is_none() && may_scan {
             self.scan = next.map(|point| Box::new(Scan::new(*point, now)));
@@ -282,8 +296,11 @@ impl Progress {
             self.is_round_due(partition, time_max.saturating_sub(point.time_max), at.now);
         let grace_ms =
             if is_planted(Bug::TombstoneDroppedEarly) { 0 } else { self.policy.tombstone_ms };
+        // Partitions begin to purge at common times, and so share the rewrites.
+        let period_ms = (self.policy.tombstone_ms / 4).clamp(1, i64::MAX as u64) as i64;
+        let is_new_period = time_max.div_euclid(period_ms) > point.time_max.div_euclid(period_ms);
         match point.tombstones {
-            Tombstones::None if self.findings.has_tombstones => {
+            Tombstones::None if self.findings.has_tombstones && is_new_period => {
                 point.tombstones = Tombstones::Purging { end: self.findings.end, round: at.round };
                 (point.strict_round, begins_round) = (at.round, true);
             }

@@ -85,6 +85,7 @@ impl Findings {
     fn remove(&mut self, version: Version) {
         if self.superseded.insert(version.offset) {
             *self.superseded_bytes.entry(version.segment).or_default() += u64::from(version.bytes);
+            self.clean_bytes = self.clean_bytes.saturating_sub(version.bytes.into());
         }
     }
 }
@@ -204,6 +205,9 @@ impl Scan {
         let sealed = cx.segments.sealed_with(header.lsn).map(|sealed| sealed.first_lsn);
         let segment =
             sealed.or(cx.segments.active_first_lsn()).map_or(header.lsn, |it| it.min(header.lsn));
+        if self.keys.first.is_empty() {
+            self.findings.clean_bytes += header.entry_bytes() as u64;
+        }
         let Ok(plain) = self.codec.unpack(body) else { return };
         let (keys, findings) = (&mut self.keys, &mut self.findings);
         let weight = |record: &Record<'_>| {
@@ -238,7 +242,6 @@ impl Scan {
                 self.findings.remove(version);
             } else {
                 self.findings.has_tombstones |= version.is_tombstone;
-                self.findings.clean_bytes += u64::from(version.bytes);
             }
         }
         if self.keys.latest.is_empty() {

@@ -14,6 +14,7 @@ mod partition;
 mod place;
 mod seek;
 
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use corelog_protocol::ids::{Lsn, Offset};
@@ -113,11 +114,21 @@ pub struct Reads {
     loaded: Vec<u64>,
     /// Latest last.
     lane_read_ends: Vec<ReadEnd>,
+    /// Sequences of segments that are replaced as soon as their last read is done.
+    held_back: Option<RangeInclusive<u64>>,
 }
 
 impl Reads {
     pub fn is_reading(&self, sequence: u64) -> bool {
         self.jobs.iter().any(|job| job.segment.sequence == sequence)
+    }
+
+    /// Refuses new reads of these segments as busy, or of none any more.
+    pub fn hold_back(&mut self, common: &mut Common, sequences: Option<RangeInclusive<u64>>) {
+        self.held_back = sequences;
+        if self.held_back.is_none() && std::mem::take(&mut self.has_refused) {
+            common.events.push_back(LogEvent::ReadRoom);
+        }
     }
 
     /// Forgets positions in this segment: a repair may have moved its entries.
@@ -293,7 +304,8 @@ impl Reads {
         target: Target,
     ) -> Option<ReadId> {
         let reads_max = reads_max(&cx.common.config);
-        if self.jobs.len() >= reads_max {
+        let is_held_back = self.held_back.as_ref().is_some_and(|it| it.contains(&segment.sequence));
+        if self.jobs.len() >= reads_max || is_held_back && cx.common.failure.is_none() {
             self.has_refused = true;
             return None;
         }

@@ -7,7 +7,7 @@ use super::producers::batch;
 use super::replica::{follow, follower_of, leader, replica, resume, started_at};
 use super::rig::{Disk, P, Q, Rig, body, config};
 use super::{clocks, compaction};
-use crate::log::{DedupResult, LogConfig, Read, Retention};
+use crate::log::{Body, DedupResult, LogConfig, NewEntry, Read, Retention};
 use crate::planted::{self, Bug};
 
 /// Lets seconds pass. A replica learns after each that all its entries are committed.
@@ -63,6 +63,27 @@ fn live_batch_in_every_segment_holds_no_space_of_its_neighbors() {
     settle(&mut rig, 200);
     assert_eq!(rig.log.counters().bytes_rewritten, rewritten, "the cleaner comes to rest");
     assert_survivors(&mut Rig::started(config(), rig.shut_down()));
+}
+
+#[test]
+fn segment_with_a_log_start_inside_its_only_batch_is_not_rewritten_again_and_again() {
+    let mut rig = Rig::fresh();
+    let bytes = body(1, 8_000);
+    let entry = NewEntry {
+        kind: EntryKind::Batch.to_wire(),
+        partition: Q,
+        partition_at: 0,
+        record_count: 100,
+        body: Body::Bytes(&bytes),
+        crc_checked: true,
+        producer: None,
+        awaited: true,
+    };
+    rig.call(|log, io| log.append(io, entry)).unwrap();
+    rig.commit_each(P, 0..20, 3_000);
+    rig.log.delete_before(Q, Offset(99));
+    trim(&mut rig, 20);
+    assert!(rig.log.counters().cleanings <= 2);
 }
 
 #[test]

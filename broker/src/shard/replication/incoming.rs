@@ -131,6 +131,11 @@ impl Lane {
             }
         }
         replica.on_entries_appended();
+        if used > 0 {
+            // An entry that is not committed yet has just been appended.
+            let is_fresh = Lsn(0) < append.committed && append.committed < self.log.next_lsn();
+            self.log.follow_leader_clock(is_fresh.then_some(cx.now));
+        }
         let committed = replica.committed(&self.log);
         self.log.set_committed(committed);
         AppendOutcome::All
@@ -190,6 +195,17 @@ impl Lane {
         let ack = context.replica_mut().and_then(|replica| replica.poll_ack(&self.log));
         if let Some((to, epoch, message)) = ack {
             self.send_message(cx, connections, to, epoch, &message, &[]);
+        }
+    }
+
+    /// The leader has sent its log starts, since this follower's disk is full.
+    pub(super) fn on_log_starts(&mut self, from: BrokerId, epoch: Epoch, body: &[u8]) {
+        let Some(replica) = self.replica_context.as_ref().and_then(|it| it.replica()) else {
+            return;
+        };
+        if replica.follower().is_some_and(|it| it.leader == from && it.epoch == epoch) {
+            self.log.set_committed(replica.committed(&self.log));
+            self.log.adopt_log_starts(body);
         }
     }
 

@@ -290,7 +290,11 @@ impl Parts {
             return Flow::Done;
         };
         let (target, connections) = (&mut self.lanes[lane], &mut self.connections);
+        if let LaneMessage::ReplicateFrom { is_disk_full: true, .. } = message {
+            target.send_log_starts(cx, connections, from);
+        }
         match message {
+            LaneMessage::LogStarts => target.on_log_starts(from, epoch, cx.memory.piece(payload)),
             LaneMessage::Append(append) => {
                 let entries = ReceivedEntries { from, epoch, append, piece: payload };
                 self.on_entries(cx, lane, entries);

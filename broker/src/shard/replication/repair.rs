@@ -359,7 +359,7 @@ impl Lane {
             self.send_repair_miss(cx, connections, to, lsn, true, Some(header));
         } else {
             let message = LaneMessage::RepairData { lsn };
-            self.send_repair_message(cx, connections, to, &message, entry);
+            self.send_with_bytes(cx, connections, to, Epoch(0), &message, entry);
         }
     }
 
@@ -375,25 +375,27 @@ impl Lane {
         let header = header.map(|header| header.encode());
         let header = header.as_ref().map_or(&[][..], |header| header);
         let message = LaneMessage::RepairMiss { lsn, had_it };
-        self.send_repair_message(cx, connections, to, &message, header);
+        self.send_with_bytes(cx, connections, to, Epoch(0), &message, header);
     }
 
-    fn send_repair_message<M: Memory>(
+    /// Sends a message with a copy of `payload`.
+    pub(super) fn send_with_bytes<M: Memory>(
         &mut self,
         cx: &mut Cx<'_, M>,
         connections: &mut Connections,
         to: BrokerId,
+        epoch: Epoch,
         message: &LaneMessage,
         payload: &[u8],
     ) {
         if payload.is_empty() {
-            self.send_message(cx, connections, to, Epoch(0), message, &[]);
+            self.send_message(cx, connections, to, epoch, message, &[]);
             return;
         }
         let slot = cx.memory.allocate(payload.len());
         cx.memory.bytes_mut(slot)[..payload.len()].copy_from_slice(payload);
         let piece = Piece::new(slot, 0, payload.len());
-        self.send_message(cx, connections, to, Epoch(0), message, &[piece]);
+        self.send_message(cx, connections, to, epoch, message, &[piece]);
         cx.memory.release(slot);
     }
 }

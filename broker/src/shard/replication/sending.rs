@@ -275,6 +275,19 @@ impl Lane {
         is_sent
     }
 
+    /// Tells a follower with a full disk which of its records have expired.
+    pub(super) fn send_log_starts<M: Memory>(
+        &mut self,
+        cx: &mut Cx<'_, M>,
+        connections: &mut Connections,
+        to: BrokerId,
+    ) {
+        if let Some(epoch) = self.replica_mut().and_then(|replica| replica.serving_epoch()) {
+            let body = self.log.committed_log_starts();
+            self.send_with_bytes(cx, connections, to, epoch, &LaneMessage::LogStarts, &body);
+        }
+    }
+
     /// Sends the committed LSN to followers that are due it.
     pub(super) fn send_commit_updates<M: Memory>(
         &mut self,

@@ -63,6 +63,31 @@ fn full_followers_free_disk_space_while_their_leader_has_room() {
     check_freed([32 << 20, 9 << 20, 10 << 20], 0);
 }
 
+#[test]
+fn follower_that_is_full_alone_frees_its_disk_although_the_lane_keeps_an_old_record() {
+    let (mut cluster, partitions) = begun_with(None, 0);
+    let kept = cluster.create_topic("kept", 6, None, Nanos::from_secs(1));
+    for place in &kept.places {
+        let at = place.broker.0 as usize - 1;
+        let client = cluster.world(at).client(0);
+        cluster.world(at).send(
+            client,
+            &produce(place.partition, Durability::QuorumDurable, 1, &batch("old", 1)),
+        );
+    }
+    let full = (leader(&mut cluster, partitions[0]) + 1) % 3;
+    cluster.world(full).disk_bytes_max = 12 << 20;
+    fill(&mut cluster, partitions[0], 0..600);
+    let committed = |cluster: &Cluster, at: usize| {
+        cluster.shard(at).committed_ends().map(|(_, end)| end.0).sum::<u64>()
+    };
+    let end = committed(&cluster, (full + 1) % 3);
+    assert!(committed(&cluster, full) + 100 < end);
+    let changes = TopicChanges { retention_bytes: Some(1_000_000), ..TopicChanges::default() };
+    cluster.call(0, &TopicAlter { name: "t".into(), changes, timeout_ms: 0 }, Nanos::from_secs(60));
+    assert!(committed(&cluster, full) >= end);
+}
+
 fn check_freed(disks: [u64; 3], restarts: usize) {
     let (mut cluster, partitions) = begun_with(None, 0);
     for (at, bytes) in disks.into_iter().enumerate() {
