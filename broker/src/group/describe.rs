@@ -14,13 +14,12 @@ use super::{Context, PAGE, topics};
 
 impl Group {
     fn state(&self, cx: &Context<'_>) -> GroupState {
+        let is_long_ago = |at| cx.now.monotonic - at > cx.settings.session_timeout();
         match self.rebalance {
             _ if self.members.is_empty() => GroupState::Empty,
             Rebalance::Done => GroupState::Stable,
-            Rebalance::Running(at) if cx.now.monotonic - at > cx.settings.session_timeout() => {
-                GroupState::Stuck
-            }
-            Rebalance::Due | Rebalance::Running(_) => GroupState::Rebalancing,
+            Rebalance::Running if self.progress_at.is_some_and(is_long_ago) => GroupState::Stuck,
+            Rebalance::Due | Rebalance::Running => GroupState::Rebalancing,
         }
     }
 

@@ -103,10 +103,12 @@ impl GroupHandler<'_> {
         }
         if self.group.rebalance == Rebalance::Due {
             self.compute_targets();
-            self.group.rebalance = Rebalance::Running(now);
+            self.group.rebalance = Rebalance::Running;
+            self.group.progress_at.get_or_insert(now);
         }
         if self.group.members.values().all(|member| member.is_at_target()) {
             self.group.rebalance = Rebalance::Done;
+            self.group.progress_at = None;
         }
     }
 
@@ -133,8 +135,9 @@ impl GroupHandler<'_> {
 
     /// I11: only the owner commits, in its current epoch, and only forwards.
     pub fn commit(&mut self, mut commit: GroupCommit) -> Result<(), GroupError> {
-        self.check_memory(&commit.offsets)?;
+        let memory = self.check_memory(&commit.offsets);
         if commit.member.is_empty() {
+            memory?;
             self.admit_outsider(&commit.offsets)?;
         } else if !is_planted(Bug::FencedMemberCommits) {
             let member = self.group.members.get(&*commit.member);
@@ -147,6 +150,8 @@ impl GroupHandler<'_> {
             }
         }
         commit.offsets.retain(|it| !self.cx.metadata.is_deleted(it.partition));
+        // An offset that needs memory must not hold back the member's other partitions.
+        commit.offsets.retain(|it| memory.is_ok() || self.fits(it));
         for mut new in commit.offsets {
             if is_planted(Bug::CommitOneTooHigh) {
                 new.offset = new.offset.next();
@@ -157,7 +162,7 @@ impl GroupHandler<'_> {
                 self.write(Record::Offset(Arc::new(new)));
             }
         }
-        Ok(())
+        memory
     }
 
     pub fn reset(&mut self, offsets: Vec<CommittedOffset>) -> Result<(), GroupError> {
@@ -192,12 +197,14 @@ impl GroupHandler<'_> {
             || self.cx.room == Room::ForExistingGroups && !self.group.is_void()
     }
 
+    fn fits(&self, new: &CommittedOffset) -> bool {
+        self.group.offsets.get(&new.partition).is_some_and(|it| new.text.len() <= it.text.len())
+    }
+
     /// Without memory to grow, existing offsets may still advance.
     fn check_memory(&self, offsets: &[CommittedOffset]) -> Result<(), GroupError> {
-        let fits = |new: &CommittedOffset| {
-            self.group.offsets.get(&new.partition).is_some_and(|it| new.text.len() <= it.text.len())
-        };
-        let is_allowed = self.may_grow() || !self.group.is_void() && offsets.iter().all(fits);
+        let is_allowed =
+            self.may_grow() || !self.group.is_void() && offsets.iter().all(|it| self.fits(it));
         if is_allowed { Ok(()) } else { Err(NO_MEMORY) }
     }
 }

@@ -14,7 +14,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
     CommittedOffset, GROUP_MEMBERS_MAX, GroupHeartbeat, GroupHeartbeatReply, GroupPartition,
-    MEMBER_PARTITIONS_MAX,
+    MEMBER_PARTITIONS_MAX, Subscription,
 };
 
 use super::handler::{GroupHandler, NO_MEMORY, UNKNOWN_MEMBER};
@@ -28,6 +28,8 @@ use crate::planted::{Bug, is_planted};
 const REBALANCE_SPEEDUP: u64 = 10;
 /// Time that a heartbeat may be overdue before free partitions go to other members.
 const LATE_AFTER: Nanos = Nanos::from_millis(500);
+/// Different subscriptions with a pattern in one group. A rebalance matches each against all topic names.
+const PATTERNS_MAX: usize = 8;
 
 impl GroupHandler<'_> {
     pub fn heartbeat(
@@ -52,19 +54,23 @@ impl GroupHandler<'_> {
             _ => return Err(UNKNOWN_MEMBER),
         };
         if request.epoch != registration.epoch {
-            if ![GroupHeartbeat::JOIN, registration.previous_epoch].contains(&request.epoch) {
+            if ![GroupHeartbeat::JOIN, registration.previous_epoch].contains(&request.epoch)
+                || !self.may_catch_up(&id)
+            {
                 return Err((ErrorCode::FencedMemberEpoch, "the epoch is outdated: join again"));
             }
             // The member has missed an answer.
             self.renew_session(&id);
             return Ok(self.reply(&id, None));
         }
+        self.member(&id).outdated_since = None;
         if let Some(subscription) = request.subscription
             && subscription != registration.subscription
         {
             if !self.may_grow() {
                 return Err(NO_MEMORY);
             }
+            self.check_patterns(&subscription)?;
             self.amend(&id, |it| it.subscription = subscription);
             self.group.rebalance = Rebalance::Due;
         }
@@ -74,15 +80,42 @@ impl GroupHandler<'_> {
         Ok(self.reply(&id, Some(&reported)))
     }
 
+    /// A member with an outdated epoch releases nothing, so it may renew its session for one session timeout only.
+    fn may_catch_up(&mut self, id: &str) -> bool {
+        let now = self.cx.now.monotonic;
+        let since = *self.member(id).outdated_since.get_or_insert(now);
+        now - since <= self.cx.settings.session_timeout()
+    }
+
+    fn check_patterns(&self, new: &Subscription) -> Result<(), GroupError> {
+        if new.pattern.is_empty() {
+            return Ok(());
+        }
+        let all = self.group.members.values().map(|it| &it.registration.subscription);
+        let others: BTreeSet<_> = all.filter(|it| !it.pattern.is_empty() && *it != new).collect();
+        if others.len() >= PATTERNS_MAX {
+            return Err((
+                ErrorCode::LimitReached,
+                "a group has at most 8 different subscriptions with a pattern",
+            ));
+        }
+        Ok(())
+    }
+
     fn join(&mut self, request: GroupHeartbeat) -> Result<GroupHeartbeatReply, GroupError> {
         let GroupHeartbeat { instance, rack, rebalance_timeout_ms, .. } = request;
         if request.assigner != self.group.header.assigner {
             return Err((ErrorCode::UnsupportedAssigner, "only the broker assigns partitions"));
         }
+        let subscription = request.subscription.unwrap_or_default();
+        self.check_patterns(&subscription)?;
         let mut members = self.group.members.iter().filter(|_| !instance.is_empty());
         let mut inherited = Vec::new();
         match members.find(|(_, member)| member.registration.instance == instance) {
             Some((id, old)) if old.registration.is_away || is_planted(Bug::InstanceStolen) => {
+                if !self.may_grow() && subscription != old.registration.subscription {
+                    return Err(NO_MEMORY);
+                }
                 inherited.extend(old.partitions(Ownership::Assigned));
                 self.remove_member(Arc::clone(id));
             }
@@ -101,7 +134,7 @@ impl GroupHandler<'_> {
             instance,
             rack,
             rebalance_timeout_ms,
-            subscription: request.subscription.unwrap_or_default(),
+            subscription,
             ..Registration::default()
         };
         self.write(Record::Member(Arc::clone(&id), Arc::new(registration)));
@@ -191,7 +224,7 @@ impl GroupHandler<'_> {
         // If another member is about to expire, this one returns just in time to take over.
         let interval = match self.group.rebalance {
             Rebalance::Done => (self.group.deadline_min - now).clamp(short, self.cx.interval),
-            Rebalance::Due | Rebalance::Running(_) => short,
+            Rebalance::Due | Rebalance::Running => short,
         };
         self.member(id).late_at = Some(now + interval + LATE_AFTER);
         let member = &self.group.members[id];
@@ -228,7 +261,7 @@ impl GroupHandler<'_> {
     fn set_ownership(&mut self, id: &Arc<str>, all: Vec<PartitionId>, to: Option<Ownership>) {
         for partition in all {
             self.write(Record::Ownership(Arc::clone(id), partition, to));
-            if let Rebalance::Running(progress_at) = &mut self.group.rebalance {
+            if let Some(progress_at) = &mut self.group.progress_at {
                 *progress_at = self.cx.now.monotonic;
             }
         }

@@ -25,6 +25,8 @@ pub struct Group {
     pub members: BTreeMap<Arc<str>, Box<Member>>,
     pub offsets: BTreeMap<PartitionId, Arc<CommittedOffset>>,
     pub rebalance: Rebalance,
+    /// When the rebalance began, or a partition last moved. `None`: no rebalance is running.
+    pub progress_at: Option<Monotonic>,
     /// Version of the metadata from which the targets were computed.
     pub metadata_version: u64,
     /// Lower bound of the deadlines of all members.
@@ -37,8 +39,8 @@ pub struct Group {
 pub enum Rebalance {
     /// The targets must be computed again.
     Due,
-    /// Members are moving to their targets. The last progress was at this time.
-    Running(Monotonic),
+    /// Members are moving to their targets.
+    Running,
     Done,
 }
 
@@ -53,6 +55,8 @@ pub struct Member {
     pub session_deadline: Monotonic,
     /// When the member is removed unless it has released its revoked partitions.
     pub revoke_deadline: Option<Monotonic>,
+    /// Since when all heartbeats have had an outdated epoch.
+    pub outdated_since: Option<Monotonic>,
 }
 
 impl Member {
@@ -88,6 +92,7 @@ impl Group {
             members: BTreeMap::new(),
             offsets: BTreeMap::new(),
             rebalance: Rebalance::Due,
+            progress_at: None,
             metadata_version: 0,
             deadline_min: Monotonic(0),
         }

@@ -1,7 +1,9 @@
 //! Rules of a coordinator that depend on exact times or limits. The simulator checks the rest.
 
 use corelog_protocol::ids::{BrokerId, PartitionId};
-use corelog_protocol::message::{GroupDelete, GroupHeartbeat, GroupHeartbeatReply, Subscription};
+use corelog_protocol::message::{
+    CommittedOffset, GroupCommit, GroupDelete, GroupHeartbeat, GroupHeartbeatReply, Subscription,
+};
 
 use super::*;
 use crate::controller::command::Command;
@@ -153,4 +155,57 @@ fn jump_of_the_wall_clock_suspends_expiry_for_a_retention_period() {
         watch.is_trusted(now)
     });
     assert_eq!(trusted, [false, true, false, false, true]);
+}
+
+#[test]
+fn ninth_pattern_is_refused() {
+    let mut scene = Scene::new();
+    let mut join = |id: u32, pattern: u32| {
+        let subscription = Some(Subscription { topics: Vec::new(), pattern: pattern.to_string() });
+        scene.beat(&mut GroupHeartbeat { subscription, ..member(&id.to_string()) }).map(drop)
+    };
+    (0..8).for_each(|id| join(id, id).unwrap());
+    assert_eq!((join(8, 8), join(9, 0)), (Err(ErrorCode::LimitReached), Ok(())));
+}
+
+#[test]
+fn member_that_never_adopts_its_epoch_loses_its_partitions() {
+    let (mut scene, mut other) = (Scene::new(), member("b"));
+    while owned(&other).is_empty() {
+        assert!(scene.ms < 120_000);
+        _ = scene.beat(&mut member("a"));
+        scene.beat(&mut other).unwrap();
+        scene.ms += 500;
+    }
+}
+
+#[test]
+fn new_targets_are_no_progress() {
+    let mut scene = Scene::new();
+    scene.stable(["a"]);
+    for (ms, id) in [(1, "b"), (2, "c")] {
+        scene.ms = ms;
+        scene.beat(&mut member(id)).unwrap();
+    }
+    assert_eq!(scene.coordinator.groups["g"].progress_at, Some(Monotonic(1_000_000)));
+}
+
+#[test]
+fn existing_offset_advances_beside_one_that_lacks_memory() {
+    let mut scene = Scene::new();
+    let [owner] = scene.stable(["a"]);
+    let commit = |count, offset| {
+        let at = |&partition| CommittedOffset { partition, offset, ..Default::default() };
+        let offsets = owned(&owner).iter().take(count).map(at).collect();
+        GroupRequest::Commit(GroupCommit {
+            group: "g".into(),
+            member: "a".into(),
+            epoch: owner.epoch,
+            offsets,
+        })
+    };
+    scene.ask(commit(1, Offset(1))).unwrap();
+    scene.room = Room::None;
+    assert_eq!(scene.ask(commit(2, Offset(2))), Err(ErrorCode::LimitReached));
+    assert!(scene.coordinator.groups["g"].offsets.values().map(|it| it.offset).eq([Offset(2)]));
 }

@@ -9,7 +9,7 @@ use corelog_protocol::batch::BatchView;
 use corelog_protocol::entry::{Entries, EntryKind};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Epoch, Offset, PartitionId};
-use corelog_protocol::message::{GroupPartition, GroupReply, GroupRequest};
+use corelog_protocol::message::{GroupHeartbeat, GroupPartition, GroupReply, GroupRequest};
 
 use crate::codec::DecodeError;
 use crate::group::{Context, Coordinator, GroupError, Room, Usage};
@@ -241,7 +241,11 @@ impl Home {
     ) {
         // Members keep their sessions on a full disk, and while memory is short.
         let member_epoch = match &request {
-            GroupRequest::Heartbeat(it) if it.subscription.is_none() => Some(it.epoch),
+            GroupRequest::Heartbeat(it)
+                if it.subscription.is_none() && it.epoch != GroupHeartbeat::JOIN =>
+            {
+                Some(it.epoch)
+            }
             _ => None,
         };
         let is_overloaded = self.coordinator.journal.backlog() >= BACKLOG_MAX || !cx.can_hold(0);
@@ -251,7 +255,8 @@ impl Home {
             return from.refuse(cx, connections, refusal);
         }
         // A new epoch that cannot be committed would end the member's session.
-        let room = if self.blocked.is_some() { Room::None } else { context.room };
+        // Without new partitions, the heartbeats that pass add only a bounded number of records.
+        let room = if self.blocked.is_some() || is_overloaded { Room::None } else { context.room };
         let answer = self.coordinator.handle(&Context { room, ..*context }, request);
         // Such an answer repeats a committed one.
         if let Ok(reply @ GroupReply::Heartbeat(it)) = &answer
