@@ -182,10 +182,8 @@ fn pattern_follows_new_and_recreated_topics() {
 fn group_that_starts_at_the_end_remembers_that_position() {
     let Some(host) = Host::start(1) else { return };
     host.send("t", 0, 3);
-    let (first, _) = host.join(|it| it.start = Position::End);
-    until(|| {
-        !first.assignment().is_empty() && first.commit().wait().is_ok() && host.committed() == [3]
-    });
+    let (first, _) = host.join(|it| (it.start, it.commits) = (Position::End, Commits::Manual));
+    until(|| !first.assignment().is_empty() && host.committed() == [3]);
     drop(first);
     host.send("t", 0, 1);
     assert_eq!(next(&mut host.join(|it| it.start = Position::End).0), (0, 3));
@@ -293,4 +291,28 @@ fn async_send_waits_for_room_and_drop_does_not_wait() {
         assert!(!last.is_done(), "a blocking drop would have failed the record");
         assert!(last.await.is_err());
     });
+}
+
+#[test]
+fn seek_keeps_processed_records_and_commit_beyond_the_end_shows_as_lag() {
+    let Some(host) = Host::start(1) else { return };
+    host.send("t", 0, 3);
+    let (mut member, _) = host.join(|it| it.commits = Commits::Manual);
+    assert_eq!([(); 3].map(|()| next(&mut member).1), [0, 1, 2]);
+    member.seek("t", 0, Position::Offset(Offset(2))).unwrap();
+    member.commit().wait().unwrap();
+    assert_eq!(host.committed(), [2]);
+    member.commit_offset("t", 0, Offset(9), "").wait().unwrap();
+    assert_eq!(host.admin().group_lag("g").unwrap()[0].lag, 3);
+}
+
+#[test]
+fn subscriber_reads_a_topic_that_is_created_later() {
+    let Some(host) = Host::start(1) else { return };
+    let mut consumer = host.client.consumer();
+    consumer.subscribe("later", Position::End);
+    assert!(consumer.next_record(PATIENCE).is_err());
+    host.admin().create_topic("later", 1).unwrap();
+    host.send("later", 0, 1);
+    assert_eq!(consumer.next_record(PATIENCE).unwrap().unwrap().offset(), Offset(0));
 }

@@ -67,6 +67,16 @@ pub fn run(context: &Context, output: &mut Output, command: GroupCommand) -> Res
         GroupCommand::Describe { group } => describe(context, output, &admin, &group),
         GroupCommand::Lag { group } => {
             let lags = admin.group_lag(&group).map_err(of_group(context, &group))?;
+            for lag in &lags {
+                let at = &lag.partition;
+                if at.committed.as_ref().is_some_and(|it| it.offset > lag.end) {
+                    let text = format!(
+                        "{} partition {} is committed beyond its end: use `corelog group reset`",
+                        at.topic, at.index
+                    );
+                    crate::failure::warn(output.json, &text);
+                }
+            }
             let rows = lags.iter().map(|it| {
                 let (at, committed) = (&it.partition, it.partition.committed.as_ref());
                 json!({

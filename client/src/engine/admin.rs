@@ -20,7 +20,7 @@ use corelog_protocol::message::{
     TopicCreate, TopicCreateReply, TopicDelete, TopicDeleteReply, TopicDescribe, TopicInfo,
     TopicList, TopicListReply, TopicSettings, TopicSummary,
 };
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// A request to the cluster, not to a partition's data.
@@ -180,6 +180,13 @@ impl Requests {
         RequestId(self.last_id)
     }
 
+    /// Lets a consumer run at the end of this event, if it is the member of a group.
+    pub(super) fn wake_member(&mut self, id: ConsumerId) {
+        if self.for_members.back().is_none_or(|(last, _)| *last != id) {
+            self.for_members.push_back((id, None));
+        }
+    }
+
     /// Earliest deadline.
     pub(super) fn next_deadline(&self) -> Option<Monotonic> {
         self.pending.values().map(|request| request.deadline).min()
@@ -314,24 +321,21 @@ impl Context {
 
     /// Moves waiting requests about partitions from their old leaders to the new ones.
     pub(super) fn move_requests<T>(&mut self, topic: usize, effects: &mut Effects<T>) {
-        if self.connections.iter().all(|it| it.control_requests.is_empty()) {
-            return;
+        let leader_of = |id| {
+            let pending = self.requests.pending.get(&id).filter(|it| it.topic == Some(topic))?;
+            Some(self.topics.partition(topic, pending.request.partition()?.1)?.connection)
+        };
+        let mut moved = BTreeSet::new();
+        for (at, connection) in self.connections.iter_mut().enumerate() {
+            connection.control_requests.retain(|request| match *request {
+                ControlRequest::Admin(id) if leader_of(id).is_some_and(|leader| leader != at) => {
+                    moved.insert(id);
+                    false
+                }
+                _ => true,
+            });
         }
-        for (id, partition) in self.requests.about(topic) {
-            let Some(partition) = self.topics.partition(topic, partition) else { continue };
-            let leader = partition.connection;
-            let mut was_waiting = false;
-            for (_, other) in
-                self.connections.iter_mut().enumerate().filter(|(at, _)| *at != leader)
-            {
-                let length = other.control_requests.len();
-                other.control_requests.retain(|request| *request != ControlRequest::Admin(id));
-                was_waiting |= other.control_requests.len() < length;
-            }
-            if was_waiting {
-                self.enqueue_request(id, effects);
-            }
-        }
+        moved.into_iter().for_each(|id| self.enqueue_request(id, effects));
     }
 
     /// Encodes a request. Returns false if it has ended.
@@ -428,12 +432,19 @@ impl Context {
                 None => self.connections.iter().any(ShardConnection::is_open),
             };
             let Some(pending) = self.requests.pending.get_mut(&id) else { continue };
+            let is_of_member = pending.member.is_some();
             let may_be_done = was_sent && !pending.request.is_read_only();
             let error = match pending.refusal.take() {
                 Some(refusal) => Error::Refused(refusal),
                 None if was_sent || is_connected => Error::DeadlineExceeded { sent: may_be_done },
                 None => self.unreachable(),
             };
+            if is_of_member {
+                // Members try for ever. Their old attempts would pile up, and keep the client connecting to a dead broker.
+                for connection in self.connections.iter_mut() {
+                    connection.control_requests.retain(|it| *it != ControlRequest::Admin(id));
+                }
+            }
             self.answer(id, Err(error), effects);
         }
     }

@@ -362,6 +362,9 @@ impl Consumers {
                 at.leader.redirects.count = 0;
                 at.follower_fetch.on_leader_end(committed_end);
                 at.offset_confirmed = !matches!(position, Position::Offset(_));
+                if matches!(position, Position::End | Position::Time(_)) {
+                    cx.requests.wake_member(at.consumer);
+                }
                 self.schedule_fetch(cx, id);
             }
             Ok(OffsetsAnswer { error: Some(code), .. }) => {

@@ -215,8 +215,13 @@ impl Consumers {
         }
     }
 
-    /// Reports a damaged batch, and drops the batches fetched after it.
-    fn fail_damaged<T>(&mut self, id: AssignmentId, error: Error, effects: &mut Effects<T>) {
+    /// Reports a batch that cannot be used, and drops the batches fetched after it.
+    pub(super) fn fail_damaged<T>(
+        &mut self,
+        id: AssignmentId,
+        error: Error,
+        effects: &mut Effects<T>,
+    ) {
         if let Some(at) = self.assignments.get_mut(&id) {
             let (consumer, bytes) = (at.consumer, at.buffer.clear());
             self[consumer].used -= bytes;

@@ -57,6 +57,9 @@ impl<T> Engine<T> {
     fn fail_topic(&mut self, topic: usize, refusal: Refusal, effects: &mut Effects<T>) {
         let Self { context: cx, producer, consumers, .. } = self;
         cx.topics[topic].on_denied();
+        if refusal.code == ErrorCode::UnknownTopic {
+            consumers.await_creation(topic);
+        }
         let error = match refusal.code {
             ErrorCode::UnknownTopic => Error::UnknownTopic(Arc::clone(&cx.topics[topic].name)),
             _ => Error::Refused(refusal),

@@ -1,5 +1,6 @@
 //! Consumers without a group that read all partitions of a topic, also those that are added later.
 
+use super::assignment::{Assignment, Stage};
 use super::consumer::Consumers;
 use super::context::{Context, Retry};
 use super::time::MILLIS;
@@ -11,7 +12,7 @@ const LOOK_NANOS_MAX: u64 = 5_000 * MILLIS;
 #[derive(Debug)]
 pub(super) struct Subscriber {
     pub consumer: ConsumerId,
-    /// Number of partitions that were assigned so far.
+    /// Number of partitions in the last description. 0: there was none yet.
     assigned: u32,
     /// Where the next partitions start.
     position: Position,
@@ -37,7 +38,7 @@ impl<T> Engine<T> {
         }
         if let Some(topic) = self.context.topics.find(name) {
             self.context.now = now.monotonic;
-            let subscriber = Subscriber { consumer, assigned: 1, position };
+            let subscriber = Subscriber { consumer, assigned: 0, position };
             self.consumers.readers.entry(topic).or_default().subscribers.push(subscriber);
             self.context.retries.retain(|(_, retry)| *retry != Retry::Subscribers(topic));
             self.consumers.look_for_partitions(&mut self.context, topic);
@@ -75,6 +76,12 @@ impl Consumers {
         }
     }
 
+    /// The topic does not exist, so all its partitions count as added later.
+    pub(super) fn await_creation(&mut self, topic: usize) {
+        let Some(readers) = self.readers.get_mut(&topic) else { return };
+        readers.subscribers.iter_mut().for_each(|it| it.position = Position::Beginning);
+    }
+
     /// Assigns the partitions that a new description has revealed.
     pub(super) fn assign_to_subscribers<T>(
         &mut self,
@@ -91,7 +98,15 @@ impl Consumers {
             )
         };
         for old in readers.subscribers.iter_mut().map(advance).collect::<Vec<_>>() {
-            for partition in old.assigned..count {
+            let never_began =
+                |it: &Assignment| it.stage == Stage::Failed && it.connection.is_none();
+            if old.assigned == 0
+                && let Some(first) = self.find(old.consumer, topic, 0)
+                && self.assignments.get(&first).is_some_and(never_began)
+            {
+                self.seek(cx, first, old.position, effects);
+            }
+            for partition in old.assigned.max(1)..count {
                 if self.find(old.consumer, topic, partition).is_none() {
                     self.assign(cx, old.consumer, &name, partition, old.position, effects);
                 }

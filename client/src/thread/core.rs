@@ -266,7 +266,13 @@ impl Core {
     /// Returns a signal for the next time that records leave the memory budget.
     pub(super) fn await_room(&mut self) -> Arc<Signal<()>> {
         let signal = Arc::default();
-        self.notifications.senders.push(Arc::clone(&signal));
+        let senders = &mut self.notifications.senders;
+        if senders.len() == senders.capacity() {
+            // Forgets canceled sends. The spare room keeps this rare.
+            senders.retain(|it| it.strong_count() > 0);
+            senders.reserve(senders.len());
+        }
+        senders.push(Arc::downgrade(&signal));
         signal
     }
 

@@ -54,6 +54,9 @@ pub struct Membership {
 impl Client {
     /// Joins a consumer group. Returns at once: partitions are assigned in the background.
     ///
+    /// Dropping the last handle of a blocking client waits up to 3 s for commits and the leave. Async programs use
+    /// [`AsyncClient::join`](super::AsyncClient::join), whose handles never wait.
+    ///
     /// # Errors
     /// [`Error::InvalidArgument`] if a name or the subscription is out of bounds.
     pub fn join(&self, config: GroupConfig) -> Result<GroupConsumer, Error> {

@@ -20,7 +20,8 @@ pub struct PartitionLag {
     pub partition: GroupPartition,
     /// High watermark of the partition.
     pub end: Offset,
-    /// Number of retained offsets from the committed one to the end. Without a committed offset: all.
+    /// Number of retained offsets from the committed one to the end. Without a committed offset, or with one beyond the
+    /// end: all.
     pub lag: u64,
 }
 
@@ -110,7 +111,8 @@ impl AsyncAdmin {
         let names: Vec<_> = partitions.iter().map(|it| (&*it.topic, it.index)).collect();
         let bounds = self.look_up(&names, Position::End).await?;
         let lags = partitions.into_iter().zip(bounds).map(|(partition, bounds)| {
-            let committed = partition.committed.as_ref().map(|it| it.offset).unwrap_or_default();
+            let committed = partition.committed.as_ref().map(|it| it.offset);
+            let committed = committed.filter(|it| *it <= bounds.committed_end).unwrap_or_default();
             let lag = bounds.committed_end.0.saturating_sub(committed.max(bounds.log_start).0);
             PartitionLag { partition, end: bounds.committed_end, lag }
         });

@@ -8,7 +8,7 @@ use super::signal::Signal;
 use crate::Error;
 use crate::engine::{AdminReply, ConsumerId, Effect, FlushId, RequestId};
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// Results that are not delivered yet, and the threads and tasks that wait for them. Protected by the lock.
 #[derive(Debug, Default)]
@@ -17,7 +17,7 @@ pub(super) struct Notifications {
     pub requests: BTreeMap<RequestId, Arc<Signal<Result<AdminReply, Error>>>>,
     pub consumers: BTreeMap<ConsumerId, Arc<Signal<()>>>,
     /// Tasks that wait for memory budget, and the bytes in use after the last step.
-    pub senders: Vec<Arc<Signal<()>>>,
+    pub senders: Vec<Weak<Signal<()>>>,
     memory_used: usize,
     /// Callback for changes of the latency objective.
     pub listener: Option<Listener>,
@@ -85,7 +85,8 @@ impl Notifications {
     /// Wakes the tasks that wait for memory budget, if the step has freed some.
     pub(super) fn on_memory_used(&mut self, bytes: usize) {
         if bytes < std::mem::replace(&mut self.memory_used, bytes) {
-            self.answers.extend(self.senders.drain(..).map(Answer::Readable));
+            self.answers
+                .extend(self.senders.drain(..).filter_map(|it| it.upgrade()).map(Answer::Readable));
         }
     }
 

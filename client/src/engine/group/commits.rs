@@ -4,7 +4,7 @@ use super::Commits;
 use super::member::{InProgress, Member};
 use super::session::nanos;
 use crate::Error;
-use crate::engine::{AdminReply, AssignmentId, Effect, Monotonic, RequestId};
+use crate::engine::{AdminReply, AssignmentId, Effect, Monotonic, Position, RequestId};
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{CommittedOffset, GroupCommit};
 use std::collections::VecDeque;
@@ -85,6 +85,30 @@ impl<T> Member<'_, T> {
         }
     }
 
+    /// Keeps the offsets that the end or a time has resolved to, since a second query may skip records. Commits the group's
+    /// first position in a partition, so that a successor does not query either.
+    fn keep_resolved_starts(&mut self) {
+        let resolved = self
+            .state
+            .owned
+            .iter()
+            .filter(|(_, it)| {
+                it.returned.is_none() && matches!(it.start, Position::End | Position::Time(_))
+            })
+            .filter(|(reader, _)| !self.is_recreated(**reader))
+            .filter_map(|(&reader, _)| Some((reader, self.consumers.position(reader)?)));
+        for (reader, offset) in resolved.collect::<Vec<_>>() {
+            let Some(owned) = self.state.owned.get_mut(&reader) else { continue };
+            owned.returned = Some(offset);
+            if owned.committed.is_none()
+                && owned.wanted.is_none()
+                && owned.start == self.state.config.start
+            {
+                self.want(reader, CommittedOffset { offset, ..CommittedOffset::default() });
+            }
+        }
+    }
+
     fn want_processed(&mut self) {
         let processed = self.state.owned.iter().filter_map(|(&reader, owned)| {
             let offset = match self.state.in_progress {
@@ -113,6 +137,7 @@ impl<T> Member<'_, T> {
     /// Begins a due automatic commit, and ends the calls that are done or late. Returns when that is next necessary.
     pub(super) fn advance_commits(&mut self) -> Option<Monotonic> {
         let now = self.cx.now;
+        self.keep_resolved_starts();
         if self.state.committer.automatic_at <= now {
             self.commit_automatically();
         }

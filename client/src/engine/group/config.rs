@@ -22,6 +22,9 @@ pub struct GroupConfig {
     /// partitions back without a rebalance. At most 249 bytes. Default none.
     pub instance: Option<String>,
     /// Where to begin in a partition without a committed offset. Default: the beginning.
+    ///
+    /// The offset of the end or of a time is committed at once, also with [`Commits::Manual`]. Partitions that are added later
+    /// begin here too: [`Position::End`] skips their first records, [`Position::Time`] does not.
     pub start: Position,
     /// When offsets are committed. Default: automatically, every 5 s.
     pub commits: Commits,

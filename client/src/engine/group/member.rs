@@ -48,8 +48,10 @@ pub(super) struct Owned {
     pub stage: Stage,
     /// Where reading began, or was last sought.
     pub start: Position,
-    /// Offset after the last record that was returned since then.
+    /// Offset after the last record that was returned since then. Before the first: the resolved end or time.
     pub returned: Option<Offset>,
+    /// How far records were returned before the last seek, at most up to its offset.
+    before_seek: Option<Offset>,
     pub committed: Option<Offset>,
     pub wanted: Option<Wanted>,
 }
@@ -103,12 +105,21 @@ impl<T> Member<'_, T> {
                 if let Some(records) = &mut member.state.current
                     && let Some(record) = records.next()
                 {
-                    let reader = records.batch().assignment;
-                    member.on_returned(reader, record.offset(), record.offset().next());
+                    let (reader, end) = (records.batch().assignment, records.offset());
+                    member.on_returned(reader, record.offset(), end);
                     return Some(record);
                 }
                 member.state.current = None;
-                member.state.current = Some(member.take()?.into_iter());
+                let records = member.take()?.into_iter();
+                if records.len() == 0 {
+                    // Compaction has left nothing to process.
+                    member.on_returned(
+                        records.batch().assignment,
+                        records.offset(),
+                        records.offset(),
+                    );
+                }
+                member.state.current = Some(records);
             }
         })
     }
@@ -162,6 +173,10 @@ impl<T> Member<'_, T> {
     fn take(&mut self) -> Option<FetchedBatch> {
         loop {
             match self.consumers.take(self.cx, self.id, self.effects)? {
+                Taken::Fetched(Fetched::Batch(batch)) if self.is_recreated(batch.assignment) => {
+                    let error = Error::TopicRecreated(batch.topic);
+                    self.consumers.fail_damaged(batch.assignment, error, self.effects);
+                }
                 Taken::Fetched(Fetched::Batch(batch)) => return Some(batch),
                 Taken::Fetched(Fetched::Error {
                     assignment,
@@ -185,6 +200,13 @@ impl<T> Member<'_, T> {
                 Taken::Damaged => {}
             }
         }
+    }
+
+    /// Whether the name of an owned partition leads to another one, since its topic was deleted and created again.
+    pub(super) fn is_recreated(&self, reader: AssignmentId) -> bool {
+        let read =
+            self.consumers.assignments.get(&reader).and_then(|it| it.partition_in(&self.cx.topics));
+        read.zip(self.state.owned.get(&reader)).is_some_and(|(read, owned)| read.id != owned.id)
     }
 
     fn on_returned(&mut self, reader: AssignmentId, first: Offset, end: Offset) {
@@ -223,7 +245,11 @@ impl<T> Member<'_, T> {
     pub fn seek(&mut self, topic: &str, partition: u32, position: Position) -> Result<(), Error> {
         let reader = self.reader(topic, partition)?;
         self.give_back();
-        self.state.owned.entry(reader).and_modify(|it| (it.start, it.returned) = (position, None));
+        let target = if let Position::Offset(offset) = position { Some(offset) } else { None };
+        self.state.owned.entry(reader).and_modify(|it| {
+            it.before_seek = it.returned.take().or(it.before_seek).min(target);
+            it.start = position;
+        });
         self.consumers.seek(self.cx, reader, position, self.effects);
         Ok(())
     }
@@ -271,9 +297,10 @@ impl<T> Member<'_, T> {
             let name = TopicPartition { topic: topic.into(), partition: index };
             assigned.push(name.clone());
             let (stage, returned, wanted) = (Stage::Reading, None, None);
-            self.state
-                .owned
-                .insert(reader, Owned { id, name, stage, start, returned, committed, wanted });
+            self.state.owned.insert(
+                reader,
+                Owned { id, name, stage, start, returned, before_seek: None, committed, wanted },
+            );
         }
         self.announce(Rebalance::Revoked, revoked);
         self.announce(Rebalance::Assigned, assigned);
@@ -349,7 +376,9 @@ impl Owned {
     /// records. An offset from the application may not exist, so it does not count.
     pub fn position(&self, consumers: &Consumers, reader: AssignmentId) -> Option<Offset> {
         let is_resolved = !matches!(self.start, Position::Offset(_));
-        self.returned.or_else(|| consumers.position(reader).filter(|_| is_resolved))
+        self.returned
+            .or(self.before_seek)
+            .or_else(|| consumers.position(reader).filter(|_| is_resolved))
     }
 }
 
