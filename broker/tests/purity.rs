@@ -42,11 +42,18 @@ const BANNED: &[(&str, &str)] = &[
 ];
 
 /// Exceptions: path prefix below `src/`, allowed words, and reason.
-const ALLOWED: &[(&str, &[&str], &str)] = &[(
-    "sim/threads.rs",
-    &["std::thread", "thread::", "Mutex"],
-    "simulations run side by side; each is on one thread and none sees another",
-)];
+const ALLOWED: &[(&str, &[&str], &str)] = &[
+    (
+        "sim/world/groups.rs",
+        &["std::time"],
+        "the settings of a member are durations, which read no clock",
+    ),
+    (
+        "sim/threads.rs",
+        &["std::thread", "thread::", "Mutex"],
+        "simulations run side by side; each is on one thread and none sees another",
+    ),
+];
 
 /// Folders that may do I/O: the driver and the binaries.
 const WORLD: &[&str] = &["driver/", "bin/"];

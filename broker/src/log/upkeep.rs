@@ -31,6 +31,8 @@ pub struct Upkeep {
     pub compactor: Compactor,
     pub cleaner: Cleaner,
     tick_at: Monotonic,
+    /// LSN of a committed lane checkpoint that this follower had no room to copy.
+    adopted_end: Lsn,
     /// Earliest time of the next lane checkpoint.
     checkpoint_at: Monotonic,
     /// The leader's log must not grow now, for example during a leadership transfer.
@@ -80,9 +82,10 @@ impl Log {
         )
     }
 
-    /// Applies a leader's committed log starts ahead of their entries. A restart may forget them. That is safe: this
-    /// replica neither leads nor serves until it has those entries.
-    pub fn adopt_log_starts(&mut self, body: &[u8]) {
+    /// Applies a leader's committed log starts and [`Self::cleanable_end`] ahead of their entries. A restart may forget
+    /// them. That is safe: this replica neither leads nor serves until it has those entries.
+    pub fn adopt_log_starts(&mut self, body: &[u8], cleanable_end: Lsn) {
+        self.upkeep.adopted_end = self.upkeep.adopted_end.max(cleanable_end);
         for (id, start) in log_start::decode(body).into_iter().flatten() {
             if let Some(at) = self.partitions.find(id) {
                 let partition = &mut self.partitions.list[at as usize];
@@ -112,9 +115,14 @@ impl Log {
         self.upkeep.are_appends_held = are_held;
     }
 
-    /// Segments with entries below this LSN can be rewritten.
+    /// Entries below this LSN may become gaps. 0 while the latest lane checkpoint is not committed.
     pub fn cleanable_end(&self) -> Lsn {
-        self.tail.upkeep.cleanable_end().min(self.committed_end())
+        let is_committed = self.settled_end() >= Some(Lsn(self.tail.upkeep.checkpoint_end));
+        if is_committed {
+            self.tail.upkeep.cleanable_end().max(self.upkeep.adopted_end)
+        } else {
+            Lsn(0)
+        }
     }
 
     pub fn has_compaction(&self) -> bool {
@@ -182,6 +190,7 @@ impl Log {
     ) -> (&'a mut Cleaner, CleanContext<'a, 'i, M>) {
         let cx = CleanContext {
             committed_end: self.settled_end(),
+            cleanable_end: self.cleanable_end(),
             reusable_bytes: self.segment_sizes().min(),
             io,
             common: &mut self.common,

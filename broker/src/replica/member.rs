@@ -328,7 +328,7 @@ impl Replica {
             LaneMessage::Append(_)
             | LaneMessage::InstallSnapshot { .. }
             | LaneMessage::Heartbeat
-            | LaneMessage::LogStarts
+            | LaneMessage::LogStarts { .. }
             | LaneMessage::RepairRequest { .. }
             | LaneMessage::RepairData { .. }
             | LaneMessage::RepairMiss { .. } => {}

@@ -62,8 +62,8 @@ pub enum LaneMessage {
     /// The follower's disk has no value left that a tombstone of this round of compaction, or an earlier one, deletes.
     Purged { round: Lsn },
     /// For a follower whose disk is full, so that it cannot reach the entries with these log starts. They are committed.
-    /// The payload is the body of a log start entry.
-    LogStarts,
+    /// The payload is the body of a log start entry. `cleanable_end`: LSN of a committed lane checkpoint, or 0.
+    LogStarts { cleanable_end: Lsn },
 }
 
 /// Fields of an `Append` message. The entries are the payload.
@@ -103,7 +103,7 @@ variants!(LaneMessage {
     8 => RepairData { lsn },
     9 => RepairMiss { lsn, had_it },
     10 => Purged { round },
-    11 => LogStarts,
+    11 => LogStarts { cleanable_end },
 });
 
 fields!(Append { first, committed, wants_memory_acks, may_use_reserve });
@@ -130,7 +130,7 @@ mod tests {
             }),
             LaneMessage::Ack { received: Lsn(7), durable: Lsn(6), is_disk_full: true },
             LaneMessage::Heartbeat,
-            LaneMessage::LogStarts,
+            LaneMessage::LogStarts { cleanable_end: Lsn(7) },
             LaneMessage::Purged { round: Lsn(7) },
             LaneMessage::InstallSnapshot { first: Lsn(7), end: Lsn(90) },
             LaneMessage::RepairRequest { lsn: Lsn(7) },

@@ -81,6 +81,8 @@ pub struct CleanContext<'a, 'i, M: Memory> {
     pub retention: &'a Retainer,
     /// Entries below this LSN are committed. `None` while recovered log starts may still be truncated.
     pub committed_end: Option<Lsn>,
+    /// See [`super::Log::cleanable_end`].
+    pub cleanable_end: Lsn,
     /// Smallest file that is worth reusing, in bytes.
     pub reusable_bytes: u64,
 }
@@ -137,8 +139,7 @@ impl Cleaner {
 
     fn may_rewrite<M: Memory>(&self, cx: &CleanContext<'_, '_, M>, sealed: &SealedSegment) -> bool {
         !self.is_pinned(cx, sealed)
-            && cx.committed_end >= Some(Lsn(cx.tail.upkeep.checkpoint_end))
-            && sealed.first_lsn < Lsn(cx.tail.upkeep.checkpoint_end)
+            && sealed.first_lsn < cx.cleanable_end
             && !sealed.is_empty()
             && cx.tail.epochs.of(sealed.first_lsn).is_some()
     }
@@ -251,7 +252,7 @@ impl Cleaner {
         };
         let is_corrupt = cx.damage.next_corrupt(first_lsn).is_some_and(|lsn| lsn < end_lsn);
         let is_possible = self.may_rewrite(cx, sealed)
-            && (end_lsn <= cx.tail.upkeep.cleanable_end() || superseded.is_strict)
+            && (end_lsn <= cx.cleanable_end || superseded.is_strict)
             && (!is_corrupt || sealed.is_expired(cx.partitions));
         let room = self
             .free_bytes

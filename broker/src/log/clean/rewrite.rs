@@ -126,7 +126,7 @@ impl Rewrite {
         let (sequences, lsns) =
             (first.sequence..=last.last_sequence(), first.first_lsn..last.end_lsn);
         let run = Run { sequences, lsns, file, file_bytes: 0, nonce };
-        let cleanable_end = cx.tail.upkeep.cleanable_end();
+        let cleanable_end = cx.cleanable_end;
         let with_survivors =
             cx.segments.sealed.range(indexes).filter(|sealed| {
                 !sealed.is_expired(cx.partitions) || sealed.end_lsn > cleanable_end
@@ -137,7 +137,7 @@ impl Rewrite {
             run,
             stage: Stage::Measure,
             wait: Wait::Nothing,
-            source: Source::new(unread, cx.tail.upkeep.clone()),
+            source: Source::new(unread, cleanable_end, cx.tail.upkeep.clone()),
             unflushed_bytes: 0,
             sealed: None,
             repair: None,

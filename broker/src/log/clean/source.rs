@@ -28,7 +28,9 @@ pub struct Source {
     unread: VecDeque<Range<Lsn>>,
     /// Ranges in which this pass has found survivors. The second pass reads only these.
     surviving: VecDeque<Range<Lsn>>,
-    /// The committed lane checkpoint that justifies the gaps. All entries from there on survive.
+    /// LSN of the lane checkpoint that justifies the gaps. All entries from there on survive.
+    cleanable_end: Lsn,
+    /// The compaction points at the start of the rewrite.
     committed: UpkeepImage,
     /// Entries of other replicas in place of unreadable ones.
     copies: BTreeMap<Lsn, Vec<u8>>,
@@ -45,8 +47,8 @@ enum Fate {
 }
 
 impl Source {
-    pub fn new(unread: VecDeque<Range<Lsn>>, committed: UpkeepImage) -> Self {
-        Self { unread, committed, ..Self::default() }
+    pub fn new(unread: VecDeque<Range<Lsn>>, cleanable_end: Lsn, committed: UpkeepImage) -> Self {
+        Self { unread, cleanable_end, committed, ..Self::default() }
     }
 
     pub fn begin_second_pass(&mut self) {
@@ -124,7 +126,7 @@ impl Source {
         match header.kind {
             _ if header.is_local() => return Fate::Dropped,
             EntryKind::Gap => return Fate::Dropped,
-            _ if header.lsn >= self.committed.cleanable_end() => return Fate::Kept,
+            _ if header.lsn >= self.cleanable_end => return Fate::Kept,
             EntryKind::Batch => {}
             _ => return Fate::Dropped,
         }

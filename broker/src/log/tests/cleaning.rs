@@ -186,6 +186,22 @@ fn follower_that_ends_inside_a_gap_gets_epochs_producers_and_log_starts() {
 }
 
 #[test]
+fn full_follower_cleans_by_log_starts_and_a_lane_checkpoint_that_it_could_not_copy() {
+    let (mut lead, mut rig) = (leader(1), follower_of(replica()));
+    fill(&mut lead);
+    follow(&mut rig, &mut lead, 1 << 20);
+    trim(&mut lead, 100);
+    let mut rig = rig.committed();
+    rig.log.adopt_log_starts(&lead.log.committed_log_starts(), lead.log.cleanable_end());
+    settle(&mut rig, 10);
+    assert!(rig.log.counters().bytes_reclaimed > 400_000);
+    let end = rig.log.next_lsn().0;
+    let mut rig = started_at(rig.shut_down(), resume(end, 1, None));
+    follow(&mut rig, &mut lead, 1 << 20);
+    assert_survivors(&mut rig.committed());
+}
+
+#[test]
 fn follower_truncated_inside_its_own_gap_catches_up_again() {
     let (mut lead, mut rig) = (leader(1), follower_of(replica()));
     fill(&mut lead);
@@ -212,6 +228,7 @@ fn truncated_entries_stay_void_when_the_segment_that_voided_them_is_rewritten() 
     let first = disk.segments()[0].to_owned();
     disk.flip(&first, (64 << 10) - 1);
     let mut rig = started_at(disk, resume(end, 2, None)).committed();
+    assert_eq!(rig.log.next_lsn().0, end);
     assert!(rig.read_all(Q, 0) == before);
 }
 

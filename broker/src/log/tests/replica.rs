@@ -327,11 +327,7 @@ fn follower_drops_segments_only_after_its_leader_moves_the_log_start() {
     rig.pass_times(5, 10_000);
     assert_eq!((rig.log.next_lsn(), rig.disk.segments().len()), (end, segments));
     leader.pass_times(5, 10_000);
-    assert_eq!(
-        leader.log.next_lsn(),
-        end.advance(2),
-        "a log start and a lane checkpoint wait for a quorum"
-    );
+    assert_eq!(leader.log.next_lsn(), end.next(), "it decides once, and waits for a quorum");
     // The follower's segments end elsewhere than the leader's. One may have to wait for the next log start.
     for _ in 0..4 {
         follow(&mut rig, &mut leader, 1 << 16);

@@ -199,13 +199,19 @@ impl Lane {
     }
 
     /// The leader has sent its log starts, since this follower's disk is full.
-    pub(super) fn on_log_starts(&mut self, from: BrokerId, epoch: Epoch, body: &[u8]) {
+    pub(super) fn on_log_starts(
+        &mut self,
+        from: BrokerId,
+        epoch: Epoch,
+        cleanable_end: Lsn,
+        body: &[u8],
+    ) {
         let Some(replica) = self.replica_context.as_ref().and_then(|it| it.replica()) else {
             return;
         };
         if replica.follower().is_some_and(|it| it.leader == from && it.epoch == epoch) {
             self.log.set_committed(replica.committed(&self.log));
-            self.log.adopt_log_starts(body);
+            self.log.adopt_log_starts(body, cleanable_end);
         }
     }
 

@@ -294,7 +294,9 @@ impl Parts {
             target.send_log_starts(cx, connections, from);
         }
         match message {
-            LaneMessage::LogStarts => target.on_log_starts(from, epoch, cx.memory.piece(payload)),
+            LaneMessage::LogStarts { cleanable_end } => {
+                target.on_log_starts(from, epoch, cleanable_end, cx.memory.piece(payload))
+            }
             LaneMessage::Append(append) => {
                 let entries = ReceivedEntries { from, epoch, append, piece: payload };
                 self.on_entries(cx, lane, entries);

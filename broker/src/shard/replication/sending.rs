@@ -284,7 +284,8 @@ impl Lane {
     ) {
         if let Some(epoch) = self.replica_mut().and_then(|replica| replica.serving_epoch()) {
             let body = self.log.committed_log_starts();
-            self.send_with_bytes(cx, connections, to, epoch, &LaneMessage::LogStarts, &body);
+            let message = LaneMessage::LogStarts { cleanable_end: self.log.cleanable_end() };
+            self.send_with_bytes(cx, connections, to, epoch, &message, &body);
         }
     }
 
