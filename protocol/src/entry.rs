@@ -507,7 +507,7 @@ mod tests {
         assert_eq!(decode_with(0, b'X'), Err(EntryError::Magic));
         assert_eq!(decode_with(2, 1), Err(EntryError::Version { version: 1 }));
         assert_eq!(decode_with(3, 0), Err(EntryError::Kind { kind: 0 }));
-        assert_eq!(decode_with(3, 13), Err(EntryError::Kind { kind: 13 }));
+        assert_eq!(decode_with(3, 200), Err(EntryError::Kind { kind: 200 }));
         assert_eq!(decode_with(44, 1), Err(EntryError::Reserved));
         // Kafka's fields: a negative length, a negative epoch, another magic byte.
         assert_eq!(decode_with(55, 0x80), Err(EntryError::Counts));

@@ -119,17 +119,10 @@ fn failed_write_is_logged_with_its_file() {
     // Writes beyond the first block of any file fail from now on.
     let limit = libc::rlimit { rlim_cur: 4096, rlim_max: 4096 };
     // SAFETY: the child is ours, and the limit outlives the call.
-    assert_eq!(
-        unsafe {
-            libc::prlimit(
-                broker.child.id() as i32,
-                libc::RLIMIT_FSIZE,
-                &limit,
-                std::ptr::null_mut(),
-            )
-        },
-        0
-    );
+    let result = unsafe {
+        libc::prlimit(broker.child.id() as i32, libc::RLIMIT_FSIZE, &limit, std::ptr::null_mut())
+    };
+    assert_eq!(result, 0);
     client.admin().timeout(Duration::from_secs(2)).create_topic("u", 1).unwrap_err();
     broker.logged("/data/lanes/");
     broker.logged("log failed");

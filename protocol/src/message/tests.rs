@@ -255,8 +255,12 @@ fn invalid_topic_names_are_rejected_with_a_reason() {
 fn message_code_contains_no_unchecked_access() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/src/message");
     let mut looked_at = 0;
-    for file in std::fs::read_dir(folder).unwrap() {
-        let path = file.unwrap().path();
+    let mut paths = vec![std::path::PathBuf::from(folder)];
+    while let Some(path) = paths.pop() {
+        if let Ok(files) = std::fs::read_dir(&path) {
+            paths.extend(files.map(|file| file.unwrap().path()));
+            continue;
+        }
         if path.ends_with("tests.rs") {
             continue;
         }

@@ -98,7 +98,8 @@ fn part_of<M: Memory>(
     let mut start = None;
     while let Ok(header) = EntryHeader::decode(bytes.get(at as usize..)?) {
         let len = header.entry_bytes() as u32;
-        if !header.is_before(from) && !(header.is_local() && start.is_none()) {
+        let is_skipped = header.is_before(from) || header.is_local() && start.is_none();
+        if !is_skipped {
             let begin = *start.get_or_insert(at);
             if at + len - begin > room && count >= least {
                 break;

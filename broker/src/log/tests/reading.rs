@@ -9,7 +9,7 @@ use crate::log::{LogConfig, LogEvent, Lookup, Read};
 
 /// 60 entries of 3 KB in each of two partitions: several segments of 64 KiB.
 fn filled(tail_cache_bytes: usize) -> Rig {
-    let config = LogConfig { tail_cache_bytes: tail_cache_bytes, ..config() };
+    let config = LogConfig { tail_cache_bytes, ..config() };
     let mut rig = Rig::started(config, Disk::new());
     for tag in 0..60 {
         rig.now.wall.0 = 1_000 + i64::from(tag) * 10;

@@ -323,9 +323,7 @@ impl World {
                 let name =
                     if definite { "records failed for certain" } else { "records of unknown fate" };
                 self.tally.add(name, failed.tokens.len() as u64);
-                // Brokers forget producers when their batches are damaged.
-                let may_be_forgotten =
-                    matches!(self.plan.theme, Theme::Medium | Theme::Rot | Theme::Decay);
+                let may_be_forgotten = self.plan.may_forget_producers();
                 for id in &failed.tokens {
                     let checked = match definite || may_be_forgotten {
                         true => self.checks.deliveries.on_finished(*id, self.now),

@@ -7,6 +7,7 @@ mod workload;
 
 use std::fmt;
 
+use crate::limits::PRODUCER_IMAGE_BYTES;
 use faults::Faults;
 
 use crate::io::random::Random;
@@ -399,6 +400,16 @@ pub fn length_default(brokers: usize) -> u64 {
 }
 
 impl Plan {
+    /// Whether a broker may forget a producer: its batches get damaged, or a lane with tiny segments has more producers
+    /// than fit into a checkpoint.
+    pub fn may_forget_producers(&self) -> bool {
+        let partitions: usize = self.topics.iter().map(|topic| topic.partitions as usize).sum();
+        // The probe writes too, and so does the client that creates and deletes topics.
+        let entries = (self.producers.len() + 1) * partitions + if self.churns { 24 } else { 0 };
+        matches!(self.theme, Theme::Medium | Theme::Rot | Theme::Decay)
+            || entries * PRODUCER_IMAGE_BYTES > self.segment_bytes as usize / 8
+    }
+
     /// Number of brokers that form the cluster.
     pub fn first(&self) -> usize {
         self.brokers - self.joins.len()
