@@ -194,7 +194,9 @@ fn full_follower_cleans_by_log_starts_and_a_lane_checkpoint_that_it_could_not_co
     let mut rig = rig.committed();
     rig.log.adopt_log_starts(&lead.log.committed_log_starts(), lead.log.cleanable_end());
     settle(&mut rig, 10);
-    assert!(rig.log.counters().bytes_reclaimed > 400_000);
+    // Of 300 kB of expired batches, only those in the active segment stay.
+    let reclaimed = rig.log.counters().bytes_reclaimed;
+    assert!(reclaimed > 300_000 - config().segment_bytes, "{reclaimed}");
     let end = rig.log.next_lsn().0;
     let mut rig = started_at(rig.shut_down(), resume(end, 1, None));
     follow(&mut rig, &mut lead, 1 << 20);
