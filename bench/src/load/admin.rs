@@ -67,6 +67,19 @@ impl Admin {
     }
 
     fn ask(&mut self, request: &impl Message, expected: FrameKind) -> Result<Vec<u8>> {
+        // A broker refuses requests until it has caught up with the metadata: wait for that up to 20 s.
+        for _ in 0..400 {
+            match self.ask_once(request, expected) {
+                Err(error) if wire::is_recovering(&error) => {
+                    std::thread::sleep(std::time::Duration::from_millis(50))
+                }
+                result => return result,
+            }
+        }
+        self.ask_once(request, expected)
+    }
+
+    fn ask_once(&mut self, request: &impl Message, expected: FrameKind) -> Result<Vec<u8>> {
         self.correlation += 1;
         let mut encoder = Encoder::new();
         self.socket.write_all(encoder.encode(request, self.correlation))?;

@@ -141,6 +141,11 @@ fn error_text(error: &ErrorReply) -> String {
     format!("the broker answered {:?}: {}", error.code, error.message)
 }
 
+/// Whether a broker has refused a request because it is still starting.
+pub fn is_recovering(error: &anyhow::Error) -> bool {
+    error.to_string().starts_with("the broker answered Recovering:")
+}
+
 /// The floor's answer to a hello.
 pub fn hello_reply(out: &mut Vec<u8>) {
     let reply = HelloReply {
