@@ -4,7 +4,7 @@
 //! The receiver drops them by a routing rule. The sender gets no error, as with a cut cable. Addresses in namespaces
 //! are from 198.18.0.0/15, which is reserved for benchmarks.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -12,8 +12,23 @@ use anyhow::{Context, Result, bail, ensure};
 const PORT: u16 = 7420;
 
 pub enum Network {
-    Loopback { ports: Vec<u16> },
+    Loopback { ports: Vec<ReservedPort> },
     Namespaces(Namespaces),
+}
+
+/// A TCP port on loopback that no other run of the bench takes, also while its broker is down.
+pub struct ReservedPort {
+    number: u16,
+    /// The UDP port of the same number serves as the lock. The kernel releases it however the process ends.
+    _lock: UdpSocket,
+}
+
+impl ReservedPort {
+    fn take(number: u16) -> Option<Self> {
+        let address = (Ipv4Addr::LOCALHOST, number);
+        let lock = UdpSocket::bind(address).ok()?;
+        TcpListener::bind(address).is_ok().then_some(Self { number, _lock: lock })
+    }
 }
 
 /// Removed when it is dropped.
@@ -29,8 +44,7 @@ impl Network {
     pub fn loopback(count: usize) -> Result<Self> {
         // Below the ephemeral ports, so that no outgoing connection takes the port of a broker that is down.
         let first = 20_000 + (std::process::id() % 10_000) as u16;
-        let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
-        let ports: Vec<u16> = (first..32_768).filter(is_free).take(count).collect();
+        let ports: Vec<_> = (first..32_768).filter_map(ReservedPort::take).take(count).collect();
         ensure!(ports.len() >= count, "every port from 20000 to 32767 is taken");
         Ok(Self::Loopback { ports })
     }
@@ -58,7 +72,9 @@ impl Network {
 
     pub fn address(&self, broker: usize) -> SocketAddr {
         match self {
-            Self::Loopback { ports } => SocketAddr::from((Ipv4Addr::LOCALHOST, ports[broker])),
+            Self::Loopback { ports } => {
+                SocketAddr::from((Ipv4Addr::LOCALHOST, ports[broker].number))
+            }
             Self::Namespaces(spaces) => SocketAddr::new(spaces.host(broker), PORT),
         }
     }
@@ -132,4 +148,15 @@ impl Drop for Namespaces {
 
 fn ip(arguments: &[&str]) -> Result<()> {
     crate::os::run(Command::new("ip").args(arguments))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn networks_share_no_port_while_their_brokers_are_down() {
+        let [one, other] = [3, 1].map(|count| Network::loopback(count).unwrap());
+        assert!((0..3).all(|broker| one.address(broker) != other.address(0)));
+    }
 }
