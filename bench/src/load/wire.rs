@@ -62,7 +62,7 @@ pub fn read_control(source: &mut impl Read, expected: FrameKind) -> Result<Vec<u
     bytes.resize(header.frame_bytes(), 0);
     source.read_exact(&mut bytes[FRAME_HEADER_BYTES..])?;
     let control = header.control(&bytes)?;
-    ensure!(header.kind != FrameKind::Error, error_text(&ErrorReply::decode(control)?));
+    ensure!(header.kind != FrameKind::Error, Refusal::from(&ErrorReply::decode(control)?));
     ensure!(header.kind == expected, "{expected} expected, got {}", header.kind);
     Ok(control.to_vec())
 }
@@ -128,7 +128,7 @@ pub fn reply(bytes: &[u8]) -> Result<Option<(Reply, usize)>> {
         }
         FrameKind::Error => {
             let error = ErrorReply::decode(frame.control)?;
-            let (code, text) = (error.code, error_text(&error));
+            let (code, text) = (error.code, Refusal::from(&error).to_string());
             Reply::Refused { correlation: frame.correlation, code, text }
         }
         kind => bail!("ack expected, got {kind}"),
@@ -136,14 +136,23 @@ pub fn reply(bytes: &[u8]) -> Result<Option<(Reply, usize)>> {
     Ok(Some((reply, frame.bytes)))
 }
 
-/// The text of a broker's error.
-fn error_text(error: &ErrorReply) -> String {
-    format!("the broker answered {:?}: {}", error.code, error.message)
+/// An error that a broker has sent.
+#[derive(Debug, thiserror::Error)]
+#[error("the broker answered {code:?}: {message}")]
+struct Refusal {
+    code: ErrorCode,
+    message: String,
+}
+
+impl From<&ErrorReply> for Refusal {
+    fn from(reply: &ErrorReply) -> Self {
+        Self { code: reply.code, message: reply.message.clone() }
+    }
 }
 
 /// Whether a broker has refused a request because it is still starting.
 pub fn is_recovering(error: &anyhow::Error) -> bool {
-    error.to_string().starts_with("the broker answered Recovering:")
+    error.downcast_ref().is_some_and(|refusal: &Refusal| refusal.code == ErrorCode::Recovering)
 }
 
 /// The floor's answer to a hello.
