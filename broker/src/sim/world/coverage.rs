@@ -73,6 +73,7 @@ const SINGLE: &[&str] = &[
     "requests_forwarded",
     "requests_adopted",
     "requests_overloaded",
+    "connections_timed_out",
     "frames_garbled",
     "frames_too_large",
     "frames_unsupported",

@@ -489,7 +489,10 @@ impl Plan {
             _ => 1 + random.below(6),
         };
         let mut faults = Faults { random, brokers: 1, theme, rotting: 0 };
-        let faults = faults.draw_some(count, length / 10, end - length / 10);
+        // In some long runs, hostile connections reach those deadlines before the first fault closes them.
+        let has_late_faults = end > length && seed.is_multiple_of(4);
+        let first_fault = if has_late_faults { end - length / 2 } else { length / 10 };
+        let faults = faults.draw_some(count, first_fault, end - first_fault);
         Self {
             seed,
             theme,
@@ -517,6 +520,7 @@ impl Plan {
             churns: random.chance(1, 2),
             hostile: match theme {
                 Theme::Flood => CROWD,
+                _ if has_late_faults => 40,
                 _ => pick(random, &[0, 0, 0, 5, 40]),
             },
             disk_bytes: ROOMY_BYTES,
