@@ -35,7 +35,7 @@ struct Pool<'a> {
     /// The processes that run, each with the number of its log.
     running: Vec<(usize, Child)>,
     started: usize,
-    /// From each disturbance until the group was stable again, and the member that it hit.
+    /// Time from each disturbance until the group was stable again, and the disturbed member.
     rebalances: Vec<(Range<u64>, usize)>,
     /// Members that have joined, or joined again, since the start of the measurement.
     joins: usize,

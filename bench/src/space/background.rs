@@ -24,7 +24,7 @@ const THROUGHPUT_RATIO_MIN: f64 = 0.9;
 const TICK: Duration = Duration::from_millis(10);
 /// Retention, and maximum compaction lag.
 const AGE_MS: u64 = 3_000;
-/// Until then the first records have expired, and the first segments are sealed.
+/// Time before the measurements, in which the first records expire and the first segments are sealed.
 const LEAD_TIME: Duration = Duration::from_millis(2 * AGE_MS);
 
 /// Counters that prove that each kind of work ran during the measurements.

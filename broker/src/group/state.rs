@@ -55,7 +55,7 @@ pub struct Member {
     pub session_deadline: Monotonic,
     /// When the member is removed unless it has released its revoked partitions.
     pub revoke_deadline: Option<Monotonic>,
-    /// Since when all heartbeats have had an outdated epoch.
+    /// Time of the first heartbeat in the member's current series with an outdated epoch.
     pub outdated_since: Option<Monotonic>,
 }
 

@@ -282,7 +282,7 @@ pub fn states(partitions: &Partitions) -> Vec<PartitionImage> {
     partitions.list.iter().filter(is_kept).map(image).collect()
 }
 
-/// As [`states`], without the effects of uncommitted entries.
+/// Returns the [`states`] without the effects of uncommitted entries.
 pub fn committed_states(partitions: &Partitions) -> Vec<PartitionImage> {
     let written = partitions.list.iter().filter(|it| !it.deleted && it.committed_end.0 > 0);
     written

@@ -34,7 +34,7 @@ const ARRIVING: Nanos = Nanos::from_millis(500);
 /// The bits of a connection's name that hold its index.
 const INDEX_MASK: u64 = (1 << 24) - 1;
 
-/// Name of a connection for its client, never 0. Whoever knows it can close the connection, so the bits above the index
+/// Name of a connection for its client, never 0. Any client that knows the name can close the connection, so the bits above the index
 /// are a hash that includes the random number of this process.
 fn name_of(config: &ShardConfig, conn: Conn) -> u64 {
     let mut hasher = DefaultHasher::new();
@@ -107,7 +107,7 @@ impl Connections {
             return Flow::Done;
         }
         if let Some(replaced) = replaced {
-            // Its late bytes would put batches of level `none` behind newer ones.
+            // Late bytes of the old connection would put batches of level `none` behind newer ones.
             self.close(cx, replaced, false);
         }
         if let Some(session) = self.sessions.answerable(conn) {

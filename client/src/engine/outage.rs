@@ -22,7 +22,7 @@ impl Consumers {
         }
         self.outages_checked_at = cx.now;
         for consumer in self.assignments.values().map(|at| at.consumer).collect::<BTreeSet<_>>() {
-            // A partition may have no reason to connect while it has something to take, or others hold the budget.
+            // A partition may have no reason to connect while it has buffered records, or other partitions hold the budget.
             let Consumer { readable, starved, .. } = &self[consumer];
             let unreachable = self.unreachable_assignment(cx, consumer, |id, at| {
                 at.buffer.is_empty() && (readable.is_empty() || !starved.contains(&id))

@@ -30,7 +30,7 @@ pub struct PartitionLag {
 pub enum ResetTo {
     /// The beginning, the end, a time or an offset.
     Position(Position),
-    /// So many offsets after the committed one, or before it if negative. Without one, from the beginning.
+    /// Distance from the committed offset, negative to go back. Counts from the log start if no offset is committed.
     Shift(i64),
 }
 

@@ -28,7 +28,7 @@ pub struct BatchBuilder {
     buffer: Vec<u8>,
     bytes_max: usize,
     records_max: u32,
-    /// Its `offsets` are set when the batch is finished.
+    /// The field `offsets` is set when the batch is finished.
     header: BatchHeader,
 }
 

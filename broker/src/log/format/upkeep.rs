@@ -47,7 +47,7 @@ pub struct CompactionPoint {
 pub enum Tombstones {
     #[default]
     None,
-    /// Since this round the replicas remove the values that the tombstones delete.
+    /// First round in which the replicas remove the values that the tombstones delete.
     Purging { end: u64, round: u64 },
     /// No replica has had these values since this time. Consumers that read one before can still read its tombstone.
     InGrace { end: u64, since: i64 },

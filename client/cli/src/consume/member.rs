@@ -1,4 +1,4 @@
-//! `corelog consume --group`: prints a share of a topic as a member of a group, and commits what it has printed.
+//! `corelog consume --group`: prints a share of a topic as a member of a group, and commits the printed records.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -27,7 +27,7 @@ pub(in crate::engine) struct MemberState {
     /// Batch that is being returned record by record.
     current: Option<BatchRecords>,
     pub(super) in_progress: InProgress,
-    /// Since when the application has had work without asking for more.
+    /// Time since which the application has had work without asking for more.
     pub(super) busy_since: Option<Monotonic>,
 }
 

@@ -167,7 +167,7 @@ fn outage_is_reported_while_another_partition_has_unread_records() {
 }
 
 #[test]
-fn batch_in_doubt_that_no_longer_fits_fails_only_if_it_is_missing() {
+fn oversized_batch_with_unknown_outcome_fails_only_if_the_broker_lacks_the_batch() {
     let mut scene = scene();
     scene.produce(&"a".repeat(2_000), 1);
     scene.produce(&"b".repeat(2_000), 2);

@@ -187,7 +187,7 @@ tables! {
         member: String,
         /// The member's current epoch.
         epoch: i32,
-        /// At most [`GROUP_PAGE_MAX`].
+        /// The new offsets, at most [`GROUP_PAGE_MAX`].
         offsets: Vec<CommittedOffset>,
     } where it {
         is_name(&it.group) => "a group name has 1 to 249 bytes",
@@ -198,7 +198,7 @@ tables! {
     GroupReset, GroupResetArgs {
         /// Name of the group.
         group: String,
-        /// At most [`GROUP_PAGE_MAX`].
+        /// The new offsets, at most [`GROUP_PAGE_MAX`].
         offsets: Vec<CommittedOffset>,
     } where it {
         is_name(&it.group) => "a group name has 1 to 249 bytes",
