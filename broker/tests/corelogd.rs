@@ -252,3 +252,18 @@ fn closed_log_pipe_does_not_prevent_a_graceful_stop() {
     assert_eq!(unsafe { libc::kill(child.id() as i32, libc::SIGTERM) }, 0);
     assert!(child.wait().expect("it ends").success());
 }
+
+#[test]
+fn single_broker_and_local_cluster_refuse_each_others_directory() {
+    let (single, cluster) = (&[][..], &["--local-cluster", "1"][..]);
+    for (first, second) in [(single, cluster), (cluster, single)] {
+        let Some(directory) = real_directory() else { return };
+        let config = write_config(directory.path(), "");
+        let mut child = corelogd(&config).args(first).spawn().expect("it runs");
+        let line = BufReader::new(child.stdout.take().expect("piped")).lines().next();
+        child.kill().and_then(|()| child.wait()).expect("ended");
+        assert!(line.is_some_and(|line| line.is_ok_and(|it| it.contains("listens"))));
+        let output = corelogd(&config).args(second).output().expect("it runs");
+        assert!(refusal(&output, FatalReason::ForeignDirectory).contains("--local-cluster"));
+    }
+}

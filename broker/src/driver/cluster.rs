@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use corelog_protocol::ids::ClusterId;
 
 use crate::config::{Config, ConfigError};
-use crate::driver::{Broker, StartError};
+use crate::driver::{Broker, StartError, identity, start};
 
 /// Maximum number of brokers in a local cluster.
 pub const LOCAL_BROKERS_MAX: usize = 9;
@@ -47,6 +47,10 @@ impl LocalCluster {
             let text =
                 format!("A local cluster has 1 to {LOCAL_BROKERS_MAX} brokers, not {count}.");
             return Err(StartError::Config(ConfigError(text)));
+        }
+        if folder.join(identity::FILE).exists() && !folder.join(start::LOCAL_CLUSTER_FILE).exists()
+        {
+            return Err(StartError::DirectoryOfSingleBroker { path: folder.to_owned() });
         }
         let addresses = addresses(settings.listen, count)?;
         let named = |(number, address): (usize, &SocketAddr)| format!("{number}@{address}");
@@ -170,7 +174,7 @@ fn addresses(listen: SocketAddr, count: usize) -> Result<Vec<SocketAddr>, StartE
 
 /// Reads the cluster's id from `folder`, or creates it there, so that the cluster can be started again.
 fn cluster_id(folder: &Path) -> Result<String, StartError> {
-    let path: PathBuf = folder.join("cluster.id");
+    let path: PathBuf = folder.join(start::LOCAL_CLUSTER_FILE);
     let failed = |action, error| StartError::Directory { path: path.clone(), action, error };
     if let Ok(id) = std::fs::read_to_string(&path) {
         return Ok(id.trim().to_owned());

@@ -21,6 +21,9 @@ use crate::driver::port;
 use crate::driver::start_error::StartError;
 use crate::fatal::FatalReason;
 
+/// File with the id of a local cluster, beside the folders of its brokers.
+pub const LOCAL_CLUSTER_FILE: &str = "cluster.id";
+
 /// Everything that a start needs.
 #[derive(Debug)]
 pub struct Prepared {
@@ -125,8 +128,11 @@ fn make_directory(path: &PathBuf) -> Result<PathBuf, StartError> {
 }
 
 /// Locks a data directory until the returned file is dropped. The kernel releases the lock when the process ends, also
-/// when it is killed.
+/// when it is killed. Refuses the folder of a local cluster, which would look like an empty broker.
 pub fn lock(path: &PathBuf) -> Result<File, StartError> {
+    if path.join(LOCAL_CLUSTER_FILE).exists() && !path.join(identity::FILE).exists() {
+        return Err(StartError::DirectoryOfLocalCluster { path: path.clone() });
+    }
     let fail = |error| StartError::directory(path, "lock data directory", error);
     let directory = File::open(path).map_err(fail)?;
     match directory.try_lock() {

@@ -28,6 +28,16 @@ pub enum StartError {
          directories of one broker, in their order."
     )]
     ForeignDirectory { path: PathBuf, found: String, expected: String },
+    #[error(
+        "Data directory {path} belongs to a local cluster: start it with --local-cluster, or name the folder of one \
+         broker, such as {path}/1."
+    )]
+    DirectoryOfLocalCluster { path: PathBuf },
+    #[error(
+        "Data directory {path} belongs to a single broker: start it without --local-cluster, or set `data` to another \
+         directory."
+    )]
+    DirectoryOfSingleBroker { path: PathBuf },
     /// The data belongs to another broker of the cluster.
     #[error(
         "Data directory {path} belongs to broker {found} of a cluster, and `cluster.broker` is {configured}: start it with \
@@ -74,6 +84,8 @@ impl StartError {
             Self::Listen { .. } => FatalReason::Listen,
             Self::DirectoryInUse { .. } => FatalReason::DirectoryInUse,
             Self::ForeignDirectory { .. }
+            | Self::DirectoryOfLocalCluster { .. }
+            | Self::DirectoryOfSingleBroker { .. }
             | Self::BrokerNumberMismatch { .. }
             | Self::OutdatedCopy { .. } => FatalReason::ForeignDirectory,
             Self::UnsupportedFormat { .. } => FatalReason::UnsupportedFormat,
