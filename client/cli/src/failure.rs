@@ -156,7 +156,8 @@ impl Failure {
                     match code {
                         ErrorCode::InvalidTopic => failure
                             .fix("use 1 to 249 letters, digits, dots, hyphens and underscores"),
-                        ErrorCode::StorageFull => {
+                        ErrorCode::KeyRequired => failure.fix("give keys with --key-separator or --key"),
+ErrorCode::StorageFull => {
                             failure.fix("free disk space on the broker; it resumes by itself")
                         }
                         ErrorCode::Unsupported => {
@@ -192,7 +193,7 @@ impl Failure {
             }
             Error::OffsetOutOfRange { log_start, .. } => {
                 Self::new(Exit::Unreadable, named(error.to_string())).fix(format!(
-                    "retention has removed it; the oldest record: --partition {partition} --from offset:{log_start}"
+                    "the record has expired or was deleted; the oldest record: --partition {partition} --from offset:{log_start}"
                 ))
             }
             Error::RangeCorrupt { end, .. } | Error::Unpack { end, .. } => {

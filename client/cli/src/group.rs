@@ -2,7 +2,7 @@
 
 use clap::{ArgGroup, Args, Subcommand};
 use corelog::group::{GroupState, GroupSummary, ResetTo};
-use corelog::{Admin, Error, ErrorCode};
+use corelog::{Admin, Error, ErrorCode, Position};
 use serde_json::{Value, json};
 
 use crate::context::Context;
@@ -144,6 +144,13 @@ fn reset(
         return Err(failure(Error::UnknownPartition { topic: topic.as_str().into(), partition }));
     }
     plan.retain(|it| partitions.is_empty() || partitions.contains(&it.partition.partition));
+    if let ResetTo::Position(Position::Offset(wanted)) = to {
+        for reset in plan.iter().filter(|it| it.to != wanted) {
+            let (partition, nearest) = (reset.partition.partition, reset.to);
+            let text = format!("partition {partition} has no offset {wanted}: using {nearest}");
+            crate::failure::warn(output.json, &text);
+        }
+    }
     match command.dry_run {
         true => output.progress().say("dry run: nothing is changed".into()),
         false => admin.reset_group(group, &plan).map_err(failure)?,
@@ -187,6 +194,9 @@ fn summary(group: &GroupSummary) -> Value {
 fn print(output: &mut Output, fields: &[&str], rows: Vec<Value>) -> Result<(), Failure> {
     if output.json {
         return output.json(&rows);
+    }
+    if rows.is_empty() {
+        return Ok(());
     }
     let titles: Vec<_> = fields.iter().map(|field| field.to_uppercase()).collect();
     let kind = |field| {

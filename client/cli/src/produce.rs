@@ -147,7 +147,7 @@ fn not_stored(
     };
     failure.exit = exit;
     failure.what = format!(
-        "{} of {} records are {outcome}; the first is line {line}: {}; lines after {} were not sent",
+        "{} of {} records are {outcome}; the first is line {line}: {}; any lines after line {} were not sent",
         count(state.failed),
         count(state.done()),
         failure.what,

@@ -62,7 +62,7 @@ pub fn topic_bytes(
 /// Figures of the cleaner's progress: key in JSON, and column.
 const PROGRESS: [(&str, &str); 5] = [
     ("dead_bytes", "DEAD"),
-    ("cleanable_bytes", "TO CLEAN"),
+    ("cleanable_bytes", "FILES TO CLEAN"),
     ("rewritten_bytes", "REWRITTEN"),
     ("reclaimed_bytes", "RECLAIMED"),
     ("records_compacted", "RECORDS COMPACTED"),

@@ -519,6 +519,11 @@ fn group_continues_where_it_stopped_and_can_be_reset() {
     Command::new("sh").args(["-c", &format!("kill {}", follower.id())]).status().unwrap();
     assert!(follower.wait().unwrap().success());
     assert_eq!(ok("group list"), "GROUP  STATE  MEMBERS\ng      empty        0\n");
+    let warning = |line| host.run(&words(line)).stderr;
+    assert!(warning("group reset g t --to 9999").contains("has no offset 9999: using 3"));
+    ok("group reset g t --to beginning");
+    ok("topic trim t --before 2 --yes");
+    assert!(warning("consume t --group g").contains("offsets 0 to 1 were deleted"));
     ok("group delete g");
     assert_eq!(host.run(&words("group lag g")).code, Some(4));
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use corelog::group::{Commits, GroupConfig, GroupError, ResetTo, TopicPartition};
 use corelog::{ConsumeError, Position};
@@ -12,9 +12,12 @@ use super::POLL_INTERVAL;
 use super::format::Printer;
 use crate::arguments::Consume;
 use crate::context::Context;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, warn};
 use crate::group::of_group;
 use crate::output::Output;
+
+/// A member that has no partition after this time says why.
+const ASSIGNMENT_WAIT: Duration = Duration::from_secs(3);
 
 pub fn run(
     context: &Context,
@@ -26,6 +29,16 @@ pub fn run(
     let (admin, failure) = (context.admin(&client), of_group(context, group));
     let offsets = |to| admin.plan_reset(group, &command.topic, to).map_err(&failure);
     let ends = offsets(ResetTo::Position(Position::End))?;
+    for start in offsets(ResetTo::Position(Position::Beginning))? {
+        if let Some(committed) = start.from.filter(|it| *it < start.to) {
+            let (topic, partition, last) =
+                (&command.topic, start.partition.partition, start.to.0 - 1);
+            let text = format!(
+                "topic {topic}, partition {partition}: offsets {committed} to {last} were deleted before group {group} read them"
+            );
+            warn(output.json, &text);
+        }
+    }
     let is_interrupted = catch_interrupt()?;
     let mut config = GroupConfig::new(group, [&command.topic]);
     (config.start, config.commits) = (command.from.position(), Commits::Manual);
@@ -34,7 +47,17 @@ pub fn run(
     let printer = Printer::new(output.json, command);
     let mut left = command.count.unwrap_or(u64::MAX);
     let mut checked_at = Instant::now();
+    let mut joined_at = Some(checked_at);
     while left > 0 && !is_interrupted.load(Ordering::Relaxed) {
+        if joined_at.take_if(|at| at.elapsed() >= ASSIGNMENT_WAIT).is_some()
+            && consumer.assignment().is_empty()
+        {
+            let text = format!(
+                "group {group} has assigned no partition to this member yet; a killed member keeps its partitions until \
+                 its session ends (45 s by default); see `corelog group describe {group}`"
+            );
+            warn(output.json, &text);
+        }
         match consumer.recv_batch_blocking(POLL_INTERVAL) {
             Ok(Some(batch)) => {
                 let mut records = batch.records();
@@ -55,7 +78,7 @@ pub fn run(
             // Commits the start positions of partitions without records.
             Ok(None) => _ = consumer.commit(),
             Err(outage) if command.follow && outage.error.may_retry() => {
-                crate::failure::warn(output.json, &format!("{outage}; still trying"))
+                warn(output.json, &format!("{outage}; still trying"))
             }
             Err(GroupError {
                 partition: Some(TopicPartition { topic, partition }), error, ..
@@ -80,7 +103,10 @@ pub fn run(
             checked_at = Instant::now();
         }
     }
-    consumer.close().wait().map_err(&failure)
+    consumer.close().wait().map_err(|error| {
+        failure(error)
+            .fix(format!("the last records may be printed again; see `corelog group lag {group}`"))
+    })
 }
 
 /// Lets the first Ctrl-C leave the group, so that its partitions need not wait for the session timeout. The second one

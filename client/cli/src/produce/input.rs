@@ -138,7 +138,7 @@ pub fn split<'a>(
             Exit::Input,
             format!("line {number} does not contain \"{text}\""),
         )
-        .fix("each line needs a key, the separator and a value; earlier lines were sent"));
+        .fix("each line needs a key, the separator and a value; any earlier lines were sent"));
     };
     let (key, rest) = line.split_at(at);
     Ok((Some(key), rest.get(separator.len()..).unwrap_or_default()))

@@ -28,7 +28,7 @@ impl JsonRecord {
     pub fn parse(line: &[u8], number: u64, keeps_partition: bool) -> Result<Self, Failure> {
         Self::read(line, keeps_partition).map_err(|why| {
             Failure::new(Exit::Input, format!("line {number} is not a record: {why}"))
-                .fix(r#"write one object per line, as in {"key":"k","value":"v"}; earlier lines were sent"#)
+                .fix(r#"write one object per line, as in {"key":"k","value":"v"}; any earlier lines were sent"#)
         })
     }
 
