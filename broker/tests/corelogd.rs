@@ -267,3 +267,43 @@ fn single_broker_and_local_cluster_refuse_each_others_directory() {
         assert!(refusal(&output, FatalReason::ForeignDirectory).contains("--local-cluster"));
     }
 }
+
+#[test]
+fn layout_places_the_threads_opens_segments_with_dsync_and_is_logged() {
+    let Some(directory) = real_directory() else { return };
+    let cores = corelog_tuning::allowed_cores();
+    let (first, last) = (cores[0], cores[cores.len() - 1]);
+    let layout = directory.path().join("layout.toml");
+    let text =
+        format!("cores = [{last}]\nlog.flush = 'dsync'\nruntime.housekeeping_cores = [{first}]");
+    std::fs::write(&layout, text).expect("written");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_corelogd"));
+    command.arg("--config").arg(write_config(directory.path(), "")).arg("--layout").arg(layout);
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it runs");
+    let mut line = String::new();
+    BufReader::new(child.stdout.as_mut().expect("piped")).read_line(&mut line).expect("a line");
+
+    let process = Path::new("/proc").join(child.id().to_string());
+    let entries =
+        |folder: &str| std::fs::read_dir(process.join(folder)).expect("it runs").flatten();
+    let field = |file: &Path, name: &str| {
+        let text = std::fs::read_to_string(file).ok()?;
+        text.lines().find_map(|line| Some(line.strip_prefix(name)?.trim().to_owned()))
+    };
+    let threads: Vec<(String, String)> = entries("task")
+        .map(|task| task.path().join("status"))
+        .filter_map(|file| field(&file, "Name:").zip(field(&file, "Cpus_allowed_list:")))
+        .collect();
+    let direct_flags: Vec<i32> = entries("fdinfo")
+        .filter_map(|file| i32::from_str_radix(&field(&file.path(), "flags:")?, 8).ok())
+        .filter(|flags| flags & libc::O_DIRECT != 0 && flags & libc::O_RDWR != 0)
+        .collect();
+    child.kill().expect("killed");
+    let log = String::from_utf8(child.wait_with_output().expect("it ends").stderr).expect("text");
+
+    assert!(log.contains(&format!("shard_cores=[{last}] housekeeping_cores=[{first}]")), "{log}");
+    assert!(threads.contains(&("corelog-0".into(), last.to_string())), "{threads:?}");
+    assert!(threads.contains(&("pool-0".into(), first.to_string())), "{threads:?}");
+    assert!(!direct_flags.is_empty());
+    assert!(direct_flags.iter().all(|flags| flags & libc::O_DSYNC != 0), "{direct_flags:?}");
+}

@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use rustix::process::{Resource, getrlimit};
-use rustix::thread::{CapabilitySet, CpuSet, capabilities, sched_getaffinity};
+use rustix::thread::{CapabilitySet, CpuSet, capabilities, sched_getaffinity, sched_setaffinity};
 use serde::{Serialize, Serializer};
 
 /// Block size with which direct I/O is tested.
@@ -109,6 +109,19 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
 pub fn allowed_cores() -> Vec<usize> {
     let set = sched_getaffinity(None).unwrap_or_default();
     (0..CpuSet::MAX_CPU).filter(|core| set.is_set(*core)).collect()
+}
+
+/// Restricts the calling thread to these cores. Threads and processes that it starts later inherit them.
+///
+/// # Errors
+/// If a core is above 1023, or none of the cores is online and in the cpuset of the process.
+pub fn pin_thread(cores: &[usize]) -> io::Result<()> {
+    if cores.iter().any(|core| *core >= CpuSet::MAX_CPU) {
+        return Err(io::ErrorKind::InvalidInput.into());
+    }
+    let mut set = CpuSet::new();
+    cores.iter().for_each(|core| set.set(*core));
+    Ok(sched_setaffinity(None, &set)?)
 }
 
 /// Formats a list of cores for people, as `0-3,8`.

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
-pub use facts::{DirectoryFacts, HostFacts, allowed_cores, free_bytes};
+pub use facts::{DirectoryFacts, HostFacts, allowed_cores, core_list, free_bytes, pin_thread};
 
 /// Minimum limit of locked memory with which the runtime can create its rings.
 pub const MEMLOCK_BYTES_MIN: u64 = 512 << 10;

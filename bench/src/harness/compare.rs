@@ -35,6 +35,12 @@ pub struct Arguments {
     /// Environment variable of B's broker
     #[arg(long, value_name = "NAME=VALUE")]
     b_env: Vec<String>,
+    /// Layouts of `corelog-tune plan` for the two brokers and their load
+    #[arg(long, num_args = 2, value_names = ["A", "B"])]
+    layouts: Vec<PathBuf>,
+    /// Before each measurement print `turn A` or `turn B`, and wait for a line on stdin
+    #[arg(long)]
+    step: bool,
     /// Folder on the disk to use (default: under target/)
     #[arg(long)]
     dir: Option<PathBuf>,
@@ -95,8 +101,12 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
              ratios to the floor",
         driver.name()
     );
-    let sides =
+    let mut sides =
         [side(arguments, &arguments.a, &[])?, side(arguments, &arguments.b, &arguments.b_env)?];
+    for (side, layout) in sides.iter_mut().zip(&arguments.layouts) {
+        side.name = format!("layout {}, {}", stem(&layout.to_string_lossy()), side.name);
+        side.target.layout = Some(layout.clone());
+    }
     let [a, b] = &sides;
     let is_open = a.scenario.schedule.is_open();
     ensure!(
@@ -117,6 +127,11 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
         let first = round % 2;
         let mut values = [vec![], vec![]];
         for at in [first, 1 - first] {
+            if arguments.step {
+                println!("turn {}", ["A", "B"][at]);
+                let bytes = std::io::stdin().read_line(&mut String::new())?;
+                ensure!(bytes > 0, "--step: stdin was closed");
+            }
             let scenario = &sides[at].scenario;
             let measured = sessions[at].measure(scenario, Progress::Hidden)?;
             is_clean &= measured.checked.is_clean();

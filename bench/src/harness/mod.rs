@@ -25,6 +25,7 @@ pub mod scenario;
 mod sweep;
 mod target;
 mod text;
+mod trial;
 mod verify;
 
 use std::path::{Path, PathBuf};
@@ -45,6 +46,8 @@ use target::{Session, Target};
 pub enum Command {
     /// Run a scenario, verify every message, and write a report
     Run(RunArguments),
+    /// Run scenarios briefly, without floor and report, and print their figures as JSON
+    Trial(trial::Arguments),
     /// Find the highest rate that meets an objective
     Sweep(sweep::Arguments),
     /// Measure two brokers in turns, and report whether they differ
@@ -105,6 +108,7 @@ pub struct RunArguments {
 pub fn run(command: Command) -> Result<bool> {
     match command {
         Command::Run(arguments) => run_scenario(arguments),
+        Command::Trial(arguments) => trial::run(&arguments),
         Command::Sweep(arguments) => sweep::run(&arguments),
         Command::Compare(arguments) => compare::run(&arguments),
         Command::Verify(arguments) => verify::run(&arguments),

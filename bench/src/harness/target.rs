@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use corelog_broker::config::Config;
 use corelog_protocol::checksum::crc32c;
@@ -27,6 +27,9 @@ pub struct Target {
     /// Start this corelogd instead of the broker that is linked into the bench
     #[arg(long, value_name = "PATH", conflicts_with = "broker")]
     pub binary: Option<PathBuf>,
+    /// Start the broker on this layout of `corelog-tune plan`, and the load on its client cores
+    #[arg(long, value_name = "FILE", conflicts_with = "broker")]
+    pub layout: Option<PathBuf>,
     /// Kind of broker
     #[arg(long, value_enum, default_value_t)]
     pub driver: Kind,
@@ -110,6 +113,29 @@ impl Cores {
         let (broker, load) = all.split_at(shards);
         Self { broker: broker.to_vec(), load: load.to_vec() }
     }
+
+    /// The load gets the client cores of the layout. Without any it gets the cores that have no shard, or else all.
+    fn of_layout(layout: &str, config: &Config) -> Result<Self> {
+        let mut broker = config.cores.clone();
+        if broker.is_empty() {
+            broker = all_cores().to_vec();
+        }
+        if config.shards > 0 {
+            broker.truncate(config.shards);
+        }
+        let table: toml::Table = toml::from_str(layout)?;
+        let mut load = match table.get("host").and_then(|host| host.get("client_cores")) {
+            Some(cores) => cores.clone().try_into::<Vec<usize>>().context("`host.client_cores`")?,
+            None => Vec::new(),
+        };
+        if load.is_empty() {
+            load = all_cores().iter().copied().filter(|core| !broker.contains(core)).collect();
+        }
+        if load.is_empty() {
+            load = all_cores().to_vec();
+        }
+        Ok(Self { broker, load })
+    }
 }
 
 /// Running brokers, for one measurement after another, each with topics of its own.
@@ -119,6 +145,8 @@ pub struct Session {
     brokers: Option<Brokers>,
     addresses: Vec<SocketAddr>,
     pub label: Label,
+    /// Cores of the load. Another session may have moved the calling thread since the start.
+    load_cores: Vec<usize>,
     /// Seed of the next run, also part of its topic names.
     seed: u64,
     // Last: the brokers end before their folder is removed.
@@ -145,11 +173,13 @@ impl Session {
         };
         // Brokers that were already running may have topics of other runs.
         let seed = crate::seed_from_clock() & 0xffff_ffff_ffff;
-        Ok(Self { kind: target.driver, brokers, addresses, label, seed, folder })
+        let load_cores = corelog_tuning::allowed_cores();
+        Ok(Self { kind: target.driver, brokers, addresses, label, load_cores, seed, folder })
     }
 
     pub fn measure(&mut self, scenario: &Scenario, progress: Progress) -> Result<Measured> {
         self.seed += 1;
+        os::pin_to_any(&self.load_cores)?;
         let driver = self.driver(scenario)?;
         run::measure(scenario, &*driver, self.brokers.as_mut(), self.seed, progress)
     }
@@ -174,14 +204,30 @@ impl Session {
 fn start_brokers(target: &Target, scenario: &Scenario, folder: &Path) -> Result<(Brokers, Label)> {
     let program = target.binary.clone().map_or(Program::Linked, Program::Binary);
     let wanted = &scenario.broker;
-    let cores = Cores::divide(wanted.count, wanted.shards);
-    let mut config =
-        Config::parse(&toml::to_string(&wanted.settings)?).context("`broker.settings`")?;
+    let text = toml::to_string(&wanted.settings)?;
+    let (mut config, cores) = match &target.layout {
+        None => {
+            let config = Config::parse(&text).context("`broker.settings`")?;
+            (config, Cores::divide(wanted.count, wanted.shards))
+        }
+        Some(path) => {
+            ensure!(
+                wanted.count == 1,
+                "a layout is for one broker per host: set `broker.count` to 1"
+            );
+            let name = || path.display().to_string();
+            let layout = std::fs::read_to_string(path).with_context(name)?;
+            let config = Config::load_with_layout(&text, &layout, []).with_context(name)?;
+            let cores = Cores::of_layout(&layout, &config).with_context(name)?;
+            (config, cores)
+        }
+    };
     if !wanted.settings.contains_key("free_bytes_min") {
         config.free_bytes_min = 0;
     }
     let settings = toml::to_string(&config)?;
     config.shards = match wanted.shards {
+        _ if target.layout.is_some() => cores.broker.len(),
         0 if wanted.count > 1 => 1,
         0 => cores.broker.len(),
         shards => shards,
@@ -189,6 +235,9 @@ fn start_brokers(target: &Target, scenario: &Scenario, folder: &Path) -> Result<
     let mut brokers = Brokers::new(program.clone(), folder, wanted.count, &config)?;
     for at in brokers.members() {
         brokers.set_variables(at, &target.variables);
+        if target.layout.is_some() {
+            brokers.config_mut(at).cores.clone_from(&cores.broker);
+        }
     }
     brokers.start_all()?;
     os::pin_to_any(&cores.load)?;

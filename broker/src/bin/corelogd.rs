@@ -25,6 +25,9 @@ struct Arguments {
     /// CORELOG_LOG_SEGMENT_BYTES for `log.segment_bytes`, and so on.
     #[arg(long)]
     config: Option<PathBuf>,
+    /// Layout from `corelog-tune plan`: cores, lanes, memory and flush method. Overrides the file.
+    #[arg(long, value_name = "FILE")]
+    layout: Option<PathBuf>,
     /// Data directory. Repeat the option for several disks. Overrides the file.
     #[arg(long, value_name = "DIRECTORY")]
     data: Vec<PathBuf>,
@@ -140,15 +143,17 @@ fn run_local_cluster(config: &Config, count: usize, signal: StopSignal, reload: 
 }
 
 fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
-    let text = match &arguments.config {
-        None => String::new(),
+    let read = |file: &Option<PathBuf>, kind: &str| match file {
+        None => Ok(String::new()),
         Some(path) => std::fs::read_to_string(path).map_err(|error| {
             ConfigError(format!(
-                "Cannot read the configuration {} ({error}): check the path and its permissions.",
+                "Cannot read the {kind} {} ({error}): check the path and its permissions.",
                 path.display()
             ))
-        })?,
+        }),
     };
+    let text = read(&arguments.config, "configuration")?;
+    let layout = read(&arguments.layout, "layout")?;
     let mut variables = Vec::new();
     for (name, value) in std::env::vars_os() {
         let Some(name) = name.to_str().filter(|name| name.starts_with(PREFIX)) else { continue };
@@ -157,7 +162,7 @@ fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
             .map_err(|_| ConfigError(format!("The variable `{name}` is not valid UTF-8.")))?;
         variables.push((name.to_owned(), value));
     }
-    let mut config = Config::load(&text, variables)?;
+    let mut config = Config::load_with_layout(&text, &layout, variables)?;
     if let Some(listen) = arguments.listen {
         config.listen = listen;
     }

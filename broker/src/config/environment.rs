@@ -82,8 +82,8 @@ fn insert(table: &mut Table, setting: &Setting<'_>, value: Value) {
     }
 }
 
-/// The only setting that is a list of numbers. Its default is empty and does not show the type of its elements.
-const NUMBERS: &str = "cores";
+/// The settings that are lists of numbers. Their defaults are empty and do not show the type of their elements.
+const NUMBERS: [&str; 2] = ["cores", "housekeeping_cores"];
 
 fn texts<'a>(parts: impl Iterator<Item = &'a str>) -> Value {
     Value::Array(parts.map(|part| Value::String(part.into())).collect())
@@ -103,7 +103,7 @@ fn read(key: &str, default: &Value, text: &str) -> Result<Value, String> {
         Value::Array(elements) => {
             let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
             match elements.first() {
-                None if key != NUMBERS => Ok(texts(parts)),
+                None if !NUMBERS.contains(&key) => Ok(texts(parts)),
                 Some(Value::String(_)) => Ok(texts(parts)),
                 _ => parts
                     .map(integer)

@@ -7,6 +7,7 @@
 
 mod cluster;
 pub mod environment;
+mod layout;
 mod suggest;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -18,10 +19,10 @@ pub use cluster::{ClusterSettings, NamedBroker};
 
 use crate::group::GroupSettings;
 use crate::limits::{
-    CONNECTIONS_DEFAULT, CONNECTIONS_PER_ADDRESS_DEFAULT, FRAME_BYTES_DEFAULT, FRAME_BYTES_HARD,
-    LANES_PER_SHARD_DEFAULT, LANES_PER_SHARD_MAX, PORT_DEFAULT, SCRUB_BYTES_DEFAULT,
-    SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SHARD_MEMORY_BYTES_DEFAULT,
-    SHARD_MEMORY_BYTES_MIN, SHARDS_MAX,
+    COMMITS_IN_FLIGHT_MAX, CONNECTIONS_DEFAULT, CONNECTIONS_PER_ADDRESS_DEFAULT,
+    FRAME_BYTES_DEFAULT, FRAME_BYTES_HARD, LANES_PER_SHARD_DEFAULT, LANES_PER_SHARD_MAX,
+    PORT_DEFAULT, SCRUB_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN,
+    SHARD_MEMORY_BYTES_DEFAULT, SHARD_MEMORY_BYTES_MIN, SHARDS_MAX,
 };
 
 /// The commented configuration file with the default of every key. It is shipped with the broker.
@@ -65,6 +66,20 @@ pub struct LogSettings {
     pub scrub_bytes_per_second: u64,
     /// Lanes led per shard. Fixed at the first start of a data directory.
     pub lanes_per_shard: u32,
+    /// Commits of one lane that are being written or flushed at the same time: 1 to 4.
+    pub commits_in_flight: u32,
+    /// How a commit becomes durable.
+    pub flush: FlushMethod,
+}
+
+/// How a commit becomes durable. Both methods give the same guarantee.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum FlushMethod {
+    /// A write, then `fdatasync`.
+    Fdatasync,
+    /// Files are opened with `O_DSYNC`, so a write is durable when it completes.
+    Dsync,
 }
 
 /// Memory limits.
@@ -97,6 +112,10 @@ pub struct NetworkSettings {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RuntimeSettings {
+    /// Cores for the threads that are no shards. Empty: they are not moved.
+    pub housekeeping_cores: Vec<usize>,
+    /// Allows `cores` to list a core more than once. For experiments: such shards delay each other.
+    pub share_cores: bool,
     /// Time for which an idle executor spins before it sleeps. Must not be used with durable writes: flushes run on the
     /// same core.
     pub spin_us: u64,
@@ -132,6 +151,8 @@ impl Default for LogSettings {
             segment_bytes: SEGMENT_BYTES_DEFAULT as u64,
             scrub_bytes_per_second: SCRUB_BYTES_DEFAULT,
             lanes_per_shard: u32::from(LANES_PER_SHARD_DEFAULT),
+            commits_in_flight: COMMITS_IN_FLIGHT_MAX as u32,
+            flush: FlushMethod::Fdatasync,
         }
     }
 }
@@ -157,7 +178,13 @@ impl Default for NetworkSettings {
 
 impl Default for RuntimeSettings {
     fn default() -> Self {
-        Self { spin_us: 0, watchdog_ms: 10_000, stop_ms_max: 30_000 }
+        Self {
+            housekeeping_cores: Vec::new(),
+            share_cores: false,
+            spin_us: 0,
+            watchdog_ms: 10_000,
+            stop_ms_max: 30_000,
+        }
     }
 }
 
@@ -187,12 +214,22 @@ impl Config {
         text: &str,
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, ConfigError> {
+        Self::load_with_layout(text, "", variables)
+    }
+
+    /// Like [`Self::load`], with the text of a layout. The layout overrides the file, and variables override both.
+    pub fn load_with_layout(
+        text: &str,
+        layout: &str,
+        variables: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<Self, ConfigError> {
         let mut table: toml::Table = toml::from_str(text)
             .map_err(|error| ConfigError(format!("The file is not valid TOML: {error}")))?;
         let known = known_keys();
         if let Some(unknown) = suggest::unknown_key(&table, &known) {
             return Err(ConfigError(unknown));
         }
+        layout::overlay(&mut table, &known, layout)?;
         environment::overlay(&mut table, &known, variables)?;
         if matches!(table.get("cluster"), Some(toml::Value::String(_))) {
             return Err(ConfigError(
@@ -246,7 +283,7 @@ impl Config {
             )));
         }
         for (index, core) in self.cores.iter().enumerate() {
-            if self.cores[..index].contains(core) {
+            if self.cores[..index].contains(core) && !self.runtime.share_cores {
                 return Err(ConfigError(format!(
                     "`cores` lists core {core} twice: give each shard a core of its own."
                 )));
@@ -262,6 +299,7 @@ impl Config {
         within!(log.segment_bytes, SEGMENT_BYTES_MIN as u64, SEGMENT_BYTES_MAX as u64);
         within!(log.scrub_bytes_per_second, 0, 1 << 30);
         within!(log.lanes_per_shard, 1, u64::from(LANES_PER_SHARD_MAX));
+        within!(log.commits_in_flight, 1, COMMITS_IN_FLIGHT_MAX as u64);
         within!(memory.io_bytes, 64 << 10, 1 << 30);
         within!(memory.shard_bytes, SHARD_MEMORY_BYTES_MIN as u64, 1 << 40);
         within!(network.frame_bytes_max, 64 << 10, FRAME_BYTES_HARD as u64);

@@ -18,6 +18,7 @@ use crate::driver::accept::AcceptConfig;
 use crate::driver::command::{Command, ShardHandle, ShardReport};
 use crate::driver::counters::{Counters, ShardCounters};
 use crate::driver::executor::Setup;
+use crate::driver::housekeeping::HousekeepingPin;
 use crate::driver::identity::{self, Identity};
 use crate::driver::machine::Machine;
 use crate::driver::mail::ShardChannels;
@@ -82,11 +83,14 @@ impl Broker {
             start::prepare(&config)?;
         let Resources { cores, directories, locks, listeners, address } = resources;
         let shards = cores.len();
+        // Each shard's thread moves on to its own core.
+        let _pin = HousekeepingPin::enter(&config.runtime.housekeeping_cores)?;
         let process = random_u128() as u64;
         let shard_config = |shard: usize| ShardConfig {
             directories: directories.len() as u16,
             lanes_per_shard: config.log.lanes_per_shard as u16,
             segment_bytes: config.log.segment_bytes,
+            commits_in_flight_max: config.log.commits_in_flight as usize,
             scrub_bytes_per_second: config.log.scrub_bytes_per_second,
             free_bytes_min: config.free_bytes_min,
             memory_bytes: usize::try_from(config.memory.shard_bytes).unwrap_or(usize::MAX),
@@ -136,6 +140,7 @@ impl Broker {
                 shard,
                 machine: machine(shard_config(shard)),
                 directories: directories.clone(),
+                flush: config.log.flush,
                 accept_config: AcceptConfig {
                     shard,
                     shards,
@@ -166,6 +171,15 @@ impl Broker {
             let age_thread = broker.start_age_thread(directories, config.cluster.broker);
             broker.age_thread = Some(age_thread.map_err(StartError::thread)?);
         }
+        tracing::info!(
+            shard_cores = ?cores,
+            housekeeping_cores = ?config.runtime.housekeeping_cores,
+            lanes_per_shard = config.log.lanes_per_shard,
+            commits_in_flight = config.log.commits_in_flight,
+            flush = ?config.log.flush,
+            shard_bytes = config.memory.shard_bytes,
+            "layout"
+        );
         tracing::info!(%address, shards, cluster = %format_args!("{:032x}", identity.cluster.0),
             "broker ready");
         Ok(broker)

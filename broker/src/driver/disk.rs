@@ -12,6 +12,7 @@ use std::rc::Rc;
 use glommio::GlommioError;
 use glommio::io::{DmaBuffer, DmaFile, OpenOptions};
 
+use crate::config::FlushMethod;
 use crate::driver::core::{Core, Life};
 use crate::driver::disks::OpenFile;
 use crate::driver::identity;
@@ -56,7 +57,10 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
         }
         DiskOrder::Flush { file } => {
             let file = file_of(core, file)?;
-            file.dma.fdatasync().await.map_err(disk_error)?;
+            if file.needs_flush.get() {
+                file.dma.fdatasync().await.map_err(disk_error)?;
+                file.needs_flush.set(core.with(|inner| inner.disks.flush) != FlushMethod::Dsync);
+            }
             Ok(DiskDone::Done)
         }
         DiskOrder::Read { file, position, slot, len } => {
@@ -65,21 +69,21 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
         DiskOrder::Zero { file, position, len } => zero(core, file, position, len as usize).await,
         DiskOrder::Open { file, place } => {
             let path = core.with(|inner| inner.disks.path(&place));
-            let dma = open(&path, false).await?;
+            let dma = open(core, &path, false).await?;
             let bytes = dma.file_size().await.map_err(disk_error)?;
-            insert_file(core, file, OpenFile { dma, path });
+            insert_file(core, file, OpenFile::new(dma, path));
             Ok(DiskDone::Opened { bytes })
         }
         DiskOrder::Create { file, place, bytes } => {
             let path = core.with(|inner| inner.disks.path(&place));
-            let dma = open(&path, true).await?;
+            let dma = open(core, &path, true).await?;
             if let Err(error) = dma.pre_allocate(bytes, false).await {
                 let error = disk_error(error);
                 _ = dma.close().await;
                 blocking(move || std::fs::remove_file(path)).await?;
                 return Err(error);
             }
-            insert_file(core, file, OpenFile { dma, path });
+            insert_file(core, file, OpenFile::new(dma, path));
             Ok(DiskDone::Done)
         }
         DiskOrder::Rename { file, to } => {
@@ -134,9 +138,14 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
     }
 }
 
-async fn open(path: &Path, is_new: bool) -> Result<DmaFile, DiskError> {
-    let opened = OpenOptions::new().read(true).write(true).create_new(is_new).dma_open(path).await;
-    opened.map_err(disk_error)
+async fn open(core: &Core, path: &Path, is_new: bool) -> Result<DmaFile, DiskError> {
+    let flags = match core.with(|inner| inner.disks.flush) {
+        FlushMethod::Fdatasync => 0,
+        FlushMethod::Dsync => libc::O_DSYNC,
+    };
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).create_new(is_new).custom_flags(flags);
+    options.dma_open(path).await.map_err(disk_error)
 }
 
 async fn write(core: &Core, file: FileId, position: u64, slot: Slot, len: usize) -> Outcome {
@@ -239,7 +248,7 @@ fn rename_open(core: &Core, file: FileId, path: PathBuf) -> Result<(), DiskError
             // Another order for this file is in flight and keeps the old path.
             None => {
                 let dma = open.dma.dup().map_err(disk_error)?;
-                *open = Rc::new(OpenFile { dma, path });
+                *open = Rc::new(OpenFile::new(dma, path));
             }
         }
         Ok(())

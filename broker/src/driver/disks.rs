@@ -1,5 +1,6 @@
 //! The disk orders of one shard that are not complete yet, and its open files.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -7,6 +8,7 @@ use std::task::{Context, Poll, Waker};
 
 use glommio::io::{DmaBuffer, DmaFile};
 
+use crate::config::FlushMethod;
 use crate::driver::log_limit::LogLimit;
 use crate::io::disk::{DirectoryId, DiskError, DiskOrder, DiskPath, FileId, OpId};
 
@@ -14,11 +16,21 @@ use crate::io::disk::{DirectoryId, DiskError, DiskOrder, DiskPath, FileId, OpId}
 pub struct OpenFile {
     pub dma: DmaFile,
     pub path: PathBuf,
+    /// False once a file with `O_DSYNC` was flushed: each later write is durable when it completes. The first flush is
+    /// needed for the file's allocation, and for writes of an earlier process.
+    pub needs_flush: Cell<bool>,
+}
+
+impl OpenFile {
+    pub fn new(dma: DmaFile, path: PathBuf) -> Self {
+        Self { dma, path, needs_flush: Cell::new(true) }
+    }
 }
 
 /// The queue of orders, and the open files.
 pub struct Disks {
     directories: Vec<PathBuf>,
+    pub flush: FlushMethod,
     pub files: BTreeMap<FileId, Rc<OpenFile>>,
     queue: VecDeque<(OpId, DiskOrder)>,
     idle_workers: Vec<Waker>,
@@ -31,9 +43,10 @@ pub struct Disks {
 }
 
 impl Disks {
-    pub fn new(directories: Vec<PathBuf>) -> Self {
+    pub fn new(directories: Vec<PathBuf>, flush: FlushMethod) -> Self {
         Self {
             directories,
+            flush,
             files: BTreeMap::new(),
             queue: VecDeque::new(),
             idle_workers: Vec::new(),

@@ -16,6 +16,7 @@ use glommio::channels::shared_channel::{SharedReceiver, SharedSender};
 use glommio::net::UnixStream;
 use glommio::timer::{Timer, sleep};
 
+use crate::config::FlushMethod;
 use crate::driver::accept::{self, AcceptConfig};
 use crate::driver::command::{Command, CommandReceiver, ShardReport};
 use crate::driver::core::{Core, Inner, Life};
@@ -41,6 +42,7 @@ pub struct Setup {
     /// Creates the state machine on the executor's thread.
     pub machine: Box<dyn FnOnce() -> Box<dyn Machine> + Send>,
     pub directories: Vec<PathBuf>,
+    pub flush: FlushMethod,
     pub accept_config: AcceptConfig,
     pub channels: ShardChannels,
     pub command_receiver: CommandReceiver,
@@ -60,7 +62,7 @@ pub async fn run(setup: Setup) {
             return;
         }
     }
-    let core = Core::new(machine(), Disks::new(directories), channels.senders.len());
+    let core = Core::new(machine(), Disks::new(directories, setup.flush), channels.senders.len());
     disk::spawn_workers(&core);
     glommio::spawn_local(turn_loop(Rc::clone(&core))).detach();
     glommio::spawn_local(timer_loop(Rc::clone(&core))).detach();

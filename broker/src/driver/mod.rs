@@ -25,6 +25,7 @@ mod dial_queue;
 mod disk;
 mod disks;
 mod executor;
+mod housekeeping;
 mod identity;
 mod inspect;
 mod log_limit;

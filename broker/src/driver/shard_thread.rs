@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use glommio::{LocalExecutorBuilder, Placement, PoolPlacement};
+use glommio::{CpuSet, LocalExecutorBuilder, Placement, PoolPlacement};
 
 use crate::config::Config;
 use crate::driver::command::{ShardHandle, ShardReport};
@@ -42,6 +42,7 @@ impl ShardThread {
         let shard = setup.shard;
         let io_bytes = config.memory.io_bytes as usize;
         let spin = Duration::from_micros(config.runtime.spin_us);
+        let pool = pool_placement(&config.runtime.housekeeping_cores)?;
         let end_reporter = EndReporter { shard, reports: setup.reports.clone() };
         let (result_sender, result) = mpsc::channel();
         let thread = std::thread::Builder::new()
@@ -51,7 +52,7 @@ impl ShardThread {
                 let mut builder = LocalExecutorBuilder::new(Placement::Fixed(core))
                     .name("corelog")
                     .io_memory(io_bytes)
-                    .blocking_thread_pool_placement(PoolPlacement::Unbound(BLOCKING_THREADS));
+                    .blocking_thread_pool_placement(pool);
                 if !spin.is_zero() {
                     builder = builder.spin_before_park(spin);
                 }
@@ -90,6 +91,17 @@ impl ShardThread {
             true => End::Ended,
         })
     }
+}
+
+/// Places a shard's blocking pool on the housekeeping cores. Without any, the pool inherits the shard's core.
+fn pool_placement(cores: &[usize]) -> Result<PoolPlacement, StartError> {
+    if cores.is_empty() {
+        return Ok(PoolPlacement::Unbound(BLOCKING_THREADS));
+    }
+    let online = CpuSet::online().map_err(|error| StartError::Runtime {
+        sentence: format!("Cannot list the cores ({error}): check that /sys is mounted."),
+    })?;
+    Ok(PoolPlacement::Fenced(BLOCKING_THREADS, online.filter(|it| cores.contains(&it.cpu))))
 }
 
 /// Reports on drop that a shard's thread has ended, so also after a panic.

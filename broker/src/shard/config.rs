@@ -29,6 +29,8 @@ pub struct ShardConfig {
     /// Batching while the disk is busy: with n commits of a lane in flight, the next one starts after n times this many
     /// bytes.
     pub gather_bytes: usize,
+    /// Commits of one lane that are being written or flushed: 1 to `COMMITS_IN_FLIGHT_MAX`.
+    pub commits_in_flight_max: usize,
     /// Rate at which the shard reads sealed segments to verify their checksums. 0: never.
     pub scrub_bytes_per_second: u64,
     /// Free space of each data directory that batches leave to the cleaner. The logs keep a smaller reserve in any case.
@@ -82,6 +84,7 @@ impl ShardConfig {
             segment_bytes: limits::SEGMENT_BYTES_DEFAULT as u64,
             has_small_metadata: false,
             gather_bytes: limits::GATHER_BYTES_DEFAULT,
+            commits_in_flight_max: limits::COMMITS_IN_FLIGHT_MAX,
             scrub_bytes_per_second: 0,
             free_bytes_min: 0,
             retention_every: Nanos::from_secs(1),

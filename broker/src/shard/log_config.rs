@@ -49,7 +49,7 @@ pub(super) fn log_config(
     let share = shard.memory_bytes / 4 / lanes as usize;
     // A commit is never larger than its segment.
     let commit_bytes = COMMIT_BYTES_TARGET.min(config.segment_bytes as usize);
-    config.commits_in_flight_max = (share / commit_bytes).clamp(1, config.commits_in_flight_max);
+    config.commits_in_flight_max = (share / commit_bytes).clamp(1, shard.commits_in_flight_max);
     config.key_table_bytes = shard.memory_bytes / 16 / lanes as usize;
     config.retention_every = shard.retention_every;
     config.gather_bytes = shard.gather_bytes;

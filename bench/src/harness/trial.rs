@@ -1,0 +1,57 @@
+//! One short measurement without floor and report, printed as JSON. `corelog-tune probe` reads it.
+
+use anyhow::{Context, Result};
+use clap::Args;
+
+use super::outcome::is_disturbed;
+use super::run::Progress;
+use super::scenario;
+use super::target::{Session, Target};
+use crate::os;
+
+#[derive(Args)]
+pub struct Arguments {
+    /// TOML files, or names of shipped scenarios. All run on the brokers of the first one
+    #[arg(required = true)]
+    scenarios: Vec<String>,
+    #[command(flatten)]
+    target: Target,
+    /// Length of each measurement
+    #[arg(long, default_value_t = 2.0)]
+    seconds: f64,
+}
+
+/// Prints one line per scenario. Returns whether every message was verified.
+pub fn run(arguments: &Arguments) -> Result<bool> {
+    let mut scenarios = Vec::new();
+    for name in &arguments.scenarios {
+        let scenario = scenario::read(name)?.as_trial(arguments.seconds);
+        scenario.check().context(name.clone())?;
+        scenarios.push(scenario);
+    }
+    let mut session = Session::start(&arguments.target, &scenarios[0])?;
+    let mut is_clean = true;
+    for scenario in &scenarios {
+        let cpu_before = os::cpu_seconds();
+        let measured = session.measure(scenario, Progress::Hidden)?;
+        let load_cpu_seconds = os::cpu_seconds() - cpu_before;
+        // Records, commits and processor times include the warm-up.
+        let records: u64 = measured.shards.iter().map(|shard| shard.records).sum();
+        let commits: u64 = measured.shards.iter().map(|shard| shard.commits).sum();
+        let figures = serde_json::json!({
+            "per_second": measured.per_second(scenario),
+            "response_p50_ns": measured.totals.response.at(0.5),
+            "response_p99_ns": measured.totals.response.at(0.99),
+            "service_p50_ns": measured.totals.service.at(0.5),
+            "records": records,
+            "commits": commits,
+            "seconds": measured.seconds,
+            "broker_cpu_seconds": measured.broker_cpu_seconds,
+            "load_cpu_seconds": load_cpu_seconds,
+            "is_disturbed": is_disturbed(scenario, &measured.conditions),
+        });
+        println!("{figures}");
+        is_clean &= measured.checked.is_clean();
+    }
+    Ok(is_clean)
+}
