@@ -103,16 +103,14 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
             // SAFETY: `open.dma` keeps the descriptor open until after this statement.
             let last = unsafe { BorrowedFd::borrow_raw(open.dma.as_raw_fd()) }.try_clone_to_owned();
             open.dma.close().await.map_err(disk_error)?;
-            _ = blocking(move || last.map(drop)).await;
+            let (reclaimer, path) = (core.with(|inner| inner.disks.reclaimer.clone()), open.path);
+            _ = blocking(move || last.map(|last| reclaimer.close(last.into(), &path))).await;
             Ok(DiskDone::Done)
         }
         DiskOrder::Remove { place } => {
             let path = core.with(|inner| inner.disks.path(&place));
-            blocking(move || match std::fs::remove_file(path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-                other => other,
-            })
-            .await?;
+            let reclaimer = core.with(|inner| inner.disks.reclaimer.clone());
+            blocking(move || reclaimer.remove(&path)).await?;
             Ok(DiskDone::Done)
         }
         DiskOrder::MakeFolder { place } => {

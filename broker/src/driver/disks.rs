@@ -10,6 +10,7 @@ use glommio::io::{DmaBuffer, DmaFile};
 
 use crate::config::FlushMethod;
 use crate::driver::log_limit::LogLimit;
+use crate::driver::reclaim::Reclaimer;
 use crate::io::disk::{DirectoryId, DiskError, DiskOrder, DiskPath, FileId, OpId};
 
 /// A file that the shard has open.
@@ -39,6 +40,7 @@ pub struct Disks {
     pub zeros: Option<Rc<DmaBuffer>>,
     /// The last file or folder that could not be opened or read.
     pub unreadable: Option<PathBuf>,
+    pub reclaimer: Reclaimer,
     failure_log: LogLimit,
 }
 
@@ -53,6 +55,7 @@ impl Disks {
             in_flight: 0,
             zeros: None,
             unreadable: None,
+            reclaimer: Reclaimer::start(),
             failure_log: LogLimit::default(),
         }
     }

@@ -37,6 +37,7 @@ mod open_files;
 mod periodic_thread;
 mod port;
 mod preambles;
+mod reclaim;
 mod schedule;
 mod serve;
 mod shard_thread;
