@@ -21,6 +21,7 @@ use super::common::{Common, Purpose};
 use super::compact::Compactor;
 use super::damage::Damage;
 use super::format::COMMITS_START;
+use super::pace::Priority;
 use super::partitions::Partitions;
 use super::read::{ReadContext, Reads};
 use super::repair::Tally;
@@ -63,6 +64,8 @@ pub struct Cleaner {
     free_bytes: Option<u64>,
     /// When to remove the files that wait for reuse.
     spares_until: Monotonic,
+    /// Time from which the longest-waiting segment has been due for a rewrite.
+    due_at: Monotonic,
     /// Bytes of the segments that wait for a rewrite.
     pub cleanable_bytes: u64,
 }
@@ -175,7 +178,7 @@ impl Cleaner {
         if let Some((lsn, since)) = cx.damage.needs_rewrite {
             return self.begin_repair(cx, lsn, since);
         }
-        self.cleanable_bytes = 0;
+        (self.cleanable_bytes, self.due_at) = (0, cx.io.now.monotonic);
         let candidates: Vec<_> =
             (0..cx.segments.sealed.len()).map(|at| self.assess(cx, at)).collect();
         let run = choose_run(&candidates, cx.common.config.segment_bytes, self.is_space_low);
@@ -261,7 +264,10 @@ impl Cleaner {
             // The new file must fit, and only a tiny one may take from the metadata's reserve.
             _ if !is_possible || kept_bytes > room.max(32 << 10) => Readiness::Pinned,
             CleaningState::RetryAt(_) => Readiness::Pinned,
-            CleaningState::WorthwhileSince(since) if now >= since + wait => Readiness::Due,
+            CleaningState::WorthwhileSince(since) if now >= since + wait => {
+                self.due_at = self.due_at.min(since + wait);
+                Readiness::Due
+            }
             _ => Readiness::Idle,
         };
         self.cleanable_bytes += if is_worthwhile && is_possible { file_bytes } else { 0 };
@@ -297,7 +303,11 @@ impl Cleaner {
             {
                 rewrite.discard();
             }
-            rewrite.advance(cx, self.is_space_low || is_repair);
+            let priority = match self.is_space_low || is_repair {
+                true => Priority::Urgent,
+                false => Priority::by_age(self.due_at, cx.io.now.monotonic, &cx.common.config),
+            };
+            rewrite.advance(cx, priority);
             let old = || cx.segments.sealed.range(cx.segments.indexes_of(&rewrite.run.sequences));
             match rewrite.stage() {
                 Stage::Done => {

@@ -23,7 +23,7 @@ use crate::log::footer::footer_blocks;
 use crate::log::format::footer::{self, SegmentIndex};
 use crate::log::format::segment_header::SegmentHeader;
 use crate::log::format::{COMMITS_START, is_possible, name};
-use crate::log::pace::Pace;
+use crate::log::pace::{Pace, Priority};
 use crate::log::repair::Tally;
 use crate::log::segment::{ActiveSegment, IndexLocation, SealedSegment, committed_states};
 use crate::log::{LaneRead, LogEvent, LogFailure, ReadId};
@@ -154,10 +154,10 @@ impl Rewrite {
         self.wait == Wait::Nothing && !matches!(self.stage, Stage::Done | Stage::Discarded)
     }
 
-    /// Gives the next disk order. `is_urgent`: without pauses for producers.
-    pub fn advance<M: Memory>(&mut self, cx: &mut CleanContext<'_, '_, M>, is_urgent: bool) {
+    /// Gives the next disk order, if the pace allows it.
+    pub fn advance<M: Memory>(&mut self, cx: &mut CleanContext<'_, '_, M>, priority: Priority) {
         while self.can_continue()
-            && self.pace.admit(cx.io.now.monotonic, cx.tail.next_lsn, is_urgent)
+            && self.pace.admit(cx.io.now.monotonic, cx.tail.next_lsn, priority)
         {
             if let Some(order) = self.next_order(cx) {
                 self.wait = Wait::Disk;

@@ -15,7 +15,7 @@ use crate::io::memory::{Memory, Piece};
 use crate::io::time::Monotonic;
 use crate::log::clock::corrected_time;
 use crate::log::format::upkeep::{CompactionPoint, Tombstones};
-use crate::log::pace::Pace;
+use crate::log::pace::{Pace, Priority};
 use crate::log::read::{ReadContext, Reads};
 use crate::log::{Read, ReadId};
 use crate::planted::{Bug, is_planted};
@@ -136,7 +136,8 @@ impl Scan {
     /// Reads the next batches, if it is time.
     pub fn advance<M: Memory>(&mut self, reads: &mut Reads, cx: &mut ReadContext<'_, '_, M>) {
         let now = cx.io.now.monotonic;
-        if self.state != ScanState::Ready || !self.pace.admit(now, cx.tail.next_lsn, false) {
+        let priority = Priority::by_age(self.began_at, now, &cx.common.config);
+        if self.state != ScanState::Ready || !self.pace.admit(now, cx.tail.next_lsn, priority) {
             return;
         }
         let Some(at) = cx.partitions.find_existing(self.partition(), 0) else {
