@@ -11,6 +11,7 @@ pub mod driver;
 pub mod fatal;
 pub mod group;
 pub mod io;
+pub mod journal;
 pub mod limits;
 pub mod log;
 pub mod planted;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::message::{CommittedOffset, GroupCommit};
 
+use super::Journal;
 use super::assign::{Candidate, assign};
-use super::journal::Journal;
 use super::record::{Header, Ownership, Record};
 use super::state::{Group, Rebalance};
 use super::{Context, GroupError, Room, topics};

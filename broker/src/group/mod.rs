@@ -17,7 +17,6 @@ mod assign;
 mod describe;
 mod handler;
 mod heartbeat;
-mod journal;
 mod record;
 mod settings;
 mod state;
@@ -35,7 +34,6 @@ use corelog_protocol::batch::BatchView;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{GroupChanged, GroupListReply, GroupReply, GroupRequest};
 
-pub use journal::Journal;
 pub use settings::GroupSettings;
 pub use wall_watch::WallWatch;
 
@@ -53,6 +51,9 @@ const PAGE: usize = 200;
 const SWEPT_GROUPS: usize = 16;
 /// A snapshot pauses while the journal has so many records.
 const SNAPSHOT_BACKLOG: usize = 256;
+
+/// The changes that a coordinator has not appended to its home yet.
+pub type Journal = crate::journal::Journal<Record>;
 
 /// Why a request was refused, with an explanation for people.
 pub type GroupError = (ErrorCode, &'static str);

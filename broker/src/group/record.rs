@@ -20,6 +20,7 @@ use corelog_protocol::message::{Assigner, CommittedOffset, Subscription};
 
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::io::time::Wall;
+use crate::journal::JournalRecord;
 
 const FORMAT: u8 = 1;
 
@@ -70,8 +71,8 @@ pub enum Ownership {
     Revoking = 2,
 }
 
-impl Record {
-    pub fn encode(&self) -> Vec<u8> {
+impl JournalRecord for Record {
+    fn encode(&self) -> Vec<u8> {
         let mut out = Writer::new(FORMAT, self.tag());
         match self {
             Self::Header(header) => {
@@ -108,7 +109,9 @@ impl Record {
         }
         out.finish()
     }
+}
 
+impl Record {
     fn tag(&self) -> u8 {
         match self {
             Self::Header(_) => 1,

@@ -65,6 +65,7 @@ mod links;
 mod log_config;
 pub mod message;
 mod offsets;
+mod own_batch;
 mod partitions;
 mod produce;
 mod receive;

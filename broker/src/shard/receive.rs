@@ -14,10 +14,10 @@ use corelog_protocol::produce::Produce;
 
 use super::effect::Effect;
 use super::fetch::has_duplicates;
-use super::groups::Requester;
 use super::lane::ReplyTarget;
 use super::message::Refusal;
 use super::produce::{EXPIRED, KIND};
+use super::replies::Requester;
 use super::space::SpaceQuery;
 use super::topics::LocalChange;
 use super::{Cx, Parts};

@@ -30,6 +30,25 @@ pub(super) const RECOVERING: Refusal = Refusal {
     message: "the lane is being recovered",
 };
 
+/// Where the answer to a waiting request goes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Requester {
+    pub conn: Conn,
+    pub correlation: u64,
+    pub kind: FrameKind,
+}
+
+impl Requester {
+    pub(super) fn refuse<M: Memory>(
+        self,
+        cx: &mut Cx<'_, M>,
+        connections: &mut Connections,
+        refusal: Refusal,
+    ) {
+        connections.refuse_conn(cx, self.conn, self.correlation, self.kind.to_wire(), refusal);
+    }
+}
+
 impl Connections {
     /// Sends the acknowledgment of a batch.
     #[inline]

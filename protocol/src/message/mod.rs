@@ -12,6 +12,7 @@ mod brokers;
 mod cleanup;
 mod cluster;
 mod data;
+mod fields;
 mod groups;
 mod session;
 mod space;

@@ -6,26 +6,24 @@ use std::ops::Range;
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::BatchView;
-use corelog_protocol::entry::{Entries, EntryKind};
-use corelog_protocol::frame::FrameKind;
+use corelog_protocol::entry::Entries;
 use corelog_protocol::ids::{Epoch, Offset, PartitionId};
 use corelog_protocol::message::{GroupHeartbeat, GroupPartition, GroupReply, GroupRequest};
 
 use crate::codec::DecodeError;
 use crate::group::{Context, Coordinator, GroupError, Room, Usage};
-use crate::io::connection::Conn;
 use crate::io::memory::{Memory, Piece};
 use crate::io::time::{Monotonic, Nanos};
 use crate::limits::{QUORUM_LOST_AFTER_NS, RECEIVE_BYTES};
-use crate::log::{AppendError, Body, NewEntry, Read, ReadId};
+use crate::log::{AppendError, Read, ReadId};
 use crate::planted::{Bug, is_planted};
-use crate::replica::Leader;
 use crate::shard::Cx;
 use crate::shard::connections::Connections;
 use crate::shard::lane::{Lane, ReadOwner};
 use crate::shard::message::Refusal;
+use crate::shard::own_batch;
 use crate::shard::produce::append_refusal;
-use crate::shard::replies::{OVERLOADED, RECOVERING};
+use crate::shard::replies::{OVERLOADED, RECOVERING, Requester};
 
 /// Maximum time that an answer waits for a commit.
 const COMMIT_WAIT_MAX: Nanos = Nanos::from_secs(3);
@@ -37,14 +35,6 @@ const NOT_COMMITTED: Refusal = Refusal::new(
     ErrorCode::OutcomeUnknown,
     "the coordinator could not commit the group's state: the request may or may not take effect",
 );
-
-/// Where the answer to a group request goes.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::shard) struct Requester {
-    pub conn: Conn,
-    pub correlation: u64,
-    pub kind: FrameKind,
-}
 
 #[derive(Debug)]
 pub(super) struct Home {
@@ -280,29 +270,15 @@ impl Home {
         lane: &mut Lane,
     ) -> Result<(), AppendError> {
         let journal = &mut self.coordinator.journal;
-        let is_paused = lane.is_refusing_batches() || lane.is_commit_backlog_full();
-        if journal.backlog() == 0 || lane.is_busy || is_paused {
+        if journal.backlog() == 0 || own_batch::must_wait(lane) {
             return Ok(());
-        }
-        if lane.leader().is_some_and(Leader::quorum_lacks_disk_space) {
-            return Err(AppendError::Full);
         }
         let bytes_max = RECEIVE_BYTES.min(lane.log.config().body_bytes_max as usize);
         let mut batch = journal.next_batch(cx.now.wall, bytes_max);
-        let entry = NewEntry {
-            kind: EntryKind::Batch.to_wire(),
-            partition: self.partition,
-            partition_at: 0,
-            record_count: batch.record_count(),
-            body: Body::Bytes(batch.finish()),
-            crc_checked: true,
-            producer: None,
-            awaited: true,
-        };
-        match lane.log.append(&mut cx.io(), entry) {
-            Ok(appended) => journal.on_appended(&batch, appended.base_offset),
-            Err(AppendError::Busy) => lane.is_busy = true,
-            Err(error) => return Err(error),
+        let appended =
+            own_batch::append(cx, lane, self.partition, batch.record_count(), batch.finish())?;
+        if let Some(appended) = appended {
+            journal.on_appended(&batch, appended.base_offset);
         }
         Ok(())
     }
@@ -368,15 +344,6 @@ impl Requester {
             GroupReply::Describe(it) => connections.send_message(cx, conn, correlation, it),
             GroupReply::List(it) => connections.send_message(cx, conn, correlation, it),
         }
-    }
-
-    pub(super) fn refuse<M: Memory>(
-        self,
-        cx: &mut Cx<'_, M>,
-        connections: &mut Connections,
-        refusal: Refusal,
-    ) {
-        connections.refuse_conn(cx, self.conn, self.correlation, self.kind.to_wire(), refusal);
     }
 }
 

@@ -16,6 +16,7 @@ use super::lane::{Lane, LaneState, ReplyTarget};
 use super::lanes::Lanes;
 use super::message::{Change, Refusal};
 use super::partitions::Partitions;
+use super::replies::Requester;
 use super::topics::LocalChange;
 use crate::controller::TopicSettings;
 use crate::controller::view::View;
@@ -24,7 +25,6 @@ use crate::io::memory::{Memory, Piece};
 use crate::io::time::{Monotonic, Nanos, Now};
 use crate::log::{Read, ReadId};
 use home::Home;
-pub(super) use home::Requester;
 
 /// Interval at which new homes are loaded, idle groups are swept, and refused reads and appends are repeated.
 const TICK: Nanos = Nanos::from_millis(200);

@@ -1,4 +1,4 @@
-//! Converts between the structs of group messages and their flatbuffers tables, field by field.
+//! Converts between the structs of messages and their flatbuffers tables, field by field.
 
 use flatbuffers::{FlatBufferBuilder, Follow, ForwardsUOffset, Vector, WIPOffset};
 
@@ -46,7 +46,7 @@ macro_rules! field {
 type List<'a, T> = Vector<'a, ForwardsUOffset<T>>;
 
 fn variant<T: Copy>(all: &[T], number: u8) -> Result<T, MalformedError> {
-    all.get(usize::from(number)).copied().ok_or(MalformedError::new("group: unknown enum value"))
+    all.get(usize::from(number)).copied().ok_or(MalformedError::new("unknown enum value"))
 }
 
 field!([] bool, bool, bool, |value| Ok(value), |own, _| *own);
@@ -146,7 +146,7 @@ macro_rules! messages {
             pub fn decode(kind: FrameKind, control: &[u8]) -> Result<Self, MalformedError> {
                 match kind {
                     $( FrameKind::$name => $name::decode(control).map(Self::$variant), )*
-                    _ => Err(MalformedError::new("group: a frame of the wrong kind")),
+                    _ => Err(MalformedError::new("a frame of the wrong kind")),
                 }
             }
 

@@ -3,12 +3,11 @@
 //! A group lives in one partition of the internal topic [`GROUPS_TOPIC`], its *home*. The leader of that partition is
 //! the group's *coordinator*, and gets all its requests.
 
-mod fields;
-
 use std::fmt;
 
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
+use super::fields::{Field, Mirror, messages, tables};
 use super::{
     RACK_BYTES_MAX, TABLES_MAX, check, check_topic_name, message, read_root_within, sealed,
 };
@@ -17,7 +16,6 @@ use crate::frame::FrameKind;
 use crate::generated::groups as wire;
 use crate::ids::{Epoch, Offset, PartitionId};
 use crate::malformed::MalformedError;
-use fields::{Field, Mirror, messages, tables};
 
 /// The internal topic with the state of all groups. Brokers create it when a client first describes it.
 pub const GROUPS_TOPIC: &str = "__groups";
