@@ -15,6 +15,7 @@ pub mod journal;
 pub mod limits;
 pub mod log;
 pub mod planted;
+pub mod queue;
 pub mod replica;
 pub mod session;
 pub mod shard;

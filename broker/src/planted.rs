@@ -104,6 +104,34 @@ pub enum Bug {
     OrphansNotReassigned,
     /// Partitions that are added to a topic start no rebalance.
     NewPartitionsIgnored,
+    /// A leader answers before the queue's records are committed.
+    QueueAnswerBeforeCommit,
+    /// A new leader forgets acceptances.
+    AcceptanceNotReplayed,
+    /// A new leader forgets the deliveries of leased records.
+    DeliveriesNotReplayed,
+    /// A snapshot of a queue lacks scattered finished offsets.
+    SnapshotOmitsFinished,
+    /// An answer under an old lease ends another worker's lease.
+    StaleLeaseAccepted,
+    /// A lease lasts half its time.
+    LeaseEndsEarly,
+    /// A dead worker keeps its records.
+    LeaseNeverExpires,
+    /// A renewal is confirmed, and extends nothing.
+    RenewalIgnored,
+    /// A record does not wait for earlier records of its key.
+    KeyOrderIgnored,
+    /// A delayed record is delivered at once.
+    DelayIgnored,
+    /// A released record is delivered again at once.
+    BackoffIgnored,
+    /// A record is delivered beyond the limit of its queue.
+    DeliveryLimitIgnored,
+    /// A rejected record is finished without its copy.
+    DeadLetterDropped,
+    /// Records that do not fit a queue's window are never read again.
+    SpilledRecordsForgotten,
     /// A member of the metadata group sends its vote before it is durable.
     VoteBeforeDurable,
     /// A follower of the metadata group acknowledges entries before they are durable.
@@ -193,6 +221,24 @@ impl Bug {
         Bug::SessionNeverExpires,
         Bug::OrphansNotReassigned,
         Bug::NewPartitionsIgnored,
+    ];
+
+    /// Bugs of work queues, caught by the simulator with `--queues`.
+    pub const QUEUES: &[Bug] = &[
+        Bug::QueueAnswerBeforeCommit,
+        Bug::AcceptanceNotReplayed,
+        Bug::DeliveriesNotReplayed,
+        Bug::SnapshotOmitsFinished,
+        Bug::StaleLeaseAccepted,
+        Bug::LeaseEndsEarly,
+        Bug::LeaseNeverExpires,
+        Bug::RenewalIgnored,
+        Bug::KeyOrderIgnored,
+        Bug::DelayIgnored,
+        Bug::BackoffIgnored,
+        Bug::DeliveryLimitIgnored,
+        Bug::DeadLetterDropped,
+        Bug::SpilledRecordsForgotten,
     ];
 
     /// Bugs of the metadata group. Its own random test must catch them, since the simulator of one broker has no

@@ -166,7 +166,11 @@ error_codes! {
     /// The member does not own a partition of its commit. Nothing was committed.
     PartitionNotOwned = 103, definite, final_;
 
-    // 104 to 127 are reserved for groups, 128 to 159 for queues.
+    // Queues.
+    /// The partition has no queue of this name.
+    UnknownQueue = 128, definite, final_;
+
+    // 104 to 127 are reserved for groups, 129 to 159 for queues.
     /// A code that this version does not know. Never sent.
     Unrecognized = 65535, indefinite, final_;
 }

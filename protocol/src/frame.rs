@@ -27,7 +27,7 @@ pub const FRAME_VERSION: u8 = 1;
 macro_rules! frame_kinds {
     ($( $(#[$doc:meta])* $name:ident = $number:literal, )*) => {
         /// Type of a frame. Reserved ranges: 6 to 15 session, 23 to 31 data, 44 to 47 topics, 56 to 63 administration,
-        /// 76 to 95 groups, 96 to 127 queues, 137 to 175 replication and metadata.
+        /// 76 to 95 groups, 103 to 127 queues, 137 to 175 replication and metadata.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[repr(u8)]
         pub enum FrameKind {
@@ -143,6 +143,20 @@ frame_kinds! {
     GroupList = 74,
     /// Names and states of groups.
     GroupListReply = 75,
+    /// Acknowledges and leases records of a queue.
+    QueueFetch = 96,
+    /// Refused acknowledgments, and leased records.
+    QueueFetchReply = 97,
+    /// Waits until a queue has a record.
+    QueueWatch = 98,
+    /// Creates a queue, or changes its settings.
+    QueueConfigure = 99,
+    /// Deletes a queue.
+    QueueDelete = 100,
+    /// Request for the status of a partition's queues.
+    QueueDescribe = 101,
+    /// Settings and counts of queues.
+    QueueDescribeReply = 102,
     /// The first frame between two brokers. Fixed control.
     PeerHello = 128,
     /// The answer to a `PeerHello`. Fixed control.

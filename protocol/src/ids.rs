@@ -96,6 +96,26 @@ position!(Offset);
 position!(Lsn);
 position!(Epoch);
 
+impl PartitionId {
+    /// Set in the ids of state partitions, which belong to no topic and which clients cannot name.
+    const QUEUE_STATE: u32 = 1 << 31;
+
+    /// The partitions of topics have lower ids.
+    pub const END: Self = Self(Self::QUEUE_STATE - 1);
+
+    /// The partition in the same lane that stores the state of this partition's queues.
+    #[must_use]
+    pub const fn queue_state(self) -> Self {
+        Self(self.0 | Self::QUEUE_STATE)
+    }
+
+    /// The inverse of [`Self::queue_state`]. The partition of a topic stays as it is.
+    #[must_use]
+    pub const fn without_queue_state(self) -> Self {
+        Self(self.0 & !Self::QUEUE_STATE)
+    }
+}
+
 impl ProducerId {
     /// In a batch that is not deduplicated. Kafka's -1.
     pub const NONE: Self = Self(u64::MAX);

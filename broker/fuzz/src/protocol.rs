@@ -15,8 +15,9 @@ use corelog_protocol::message::{
     GroupChanged, GroupCommit, GroupDelete, GroupDescribe, GroupDescribeReply, GroupHeartbeat,
     GroupHeartbeatReply, GroupList, GroupListReply, GroupOffsets, GroupOffsetsReply, GroupReset,
     Hello, HelloReply, LaneLoad, LaneStatus, Message, Offsets, OffsetsReply, Operate, OperateReply,
-    Operation, ReplicaStatus, Space, SpaceReply, Status, StatusReply, TopicAlter, TopicAlterReply,
-    TopicCreate, TopicCreateReply, TopicDelete, TopicDeleteReply, TopicDescribe,
+    Operation, QueueConfigure, QueueDelete, QueueDescribe, QueueDescribeReply, QueueFetch,
+    QueueFetchReply, QueueWatch, ReplicaStatus, Space, SpaceReply, Status, StatusReply, TopicAlter,
+    TopicAlterReply, TopicCreate, TopicCreateReply, TopicDelete, TopicDeleteReply, TopicDescribe,
     TopicDescribeReply, TopicList, TopicListReply, TopicSettings,
 };
 use corelog_protocol::peer::{PeerHello, PeerHelloReply};
@@ -127,6 +128,13 @@ pub fn message(input: &[u8]) {
         Some(FrameKind::GroupDescribeReply) => decode!(GroupDescribeReply),
         Some(FrameKind::GroupList) => decode!(GroupList),
         Some(FrameKind::GroupListReply) => decode!(GroupListReply),
+        Some(FrameKind::QueueFetch) => decode!(QueueFetch),
+        Some(FrameKind::QueueFetchReply) => decode!(QueueFetchReply),
+        Some(FrameKind::QueueWatch) => decode!(QueueWatch),
+        Some(FrameKind::QueueConfigure) => decode!(QueueConfigure),
+        Some(FrameKind::QueueDelete) => decode!(QueueDelete),
+        Some(FrameKind::QueueDescribe) => decode!(QueueDescribe),
+        Some(FrameKind::QueueDescribeReply) => decode!(QueueDescribeReply),
         Some(FrameKind::PeerHello) => decode!(fixed PeerHello),
         Some(FrameKind::PeerHelloReply) => decode!(fixed PeerHelloReply),
         // These use the broker's own codecs.
@@ -226,6 +234,12 @@ pub fn message_seeds() -> Vec<Vec<u8>> {
             subscription: Some(Default::default()),
             ..Default::default()
         }),
+        seed(QueueFetch {
+            queue: "q".into(),
+            acks: vec![Default::default()],
+            ..Default::default()
+        }),
+        seed(QueueFetchReply { records: vec![Default::default()], ..Default::default() }),
         seed(GroupCommit {
             group: "g".into(),
             offsets: vec![Default::default()],

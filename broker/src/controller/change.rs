@@ -12,6 +12,7 @@
 //! tag 8 Replace:        check_only u8, lane u32, count u32, count x broker u32
 //! tag 9 Remove:         check_only u8, broker u32
 //! tag 10 AddLanes:      check_only u8, lane u32, broker u32
+//! tag 11 TopicExtend:   name, lane u32
 //! tag 16 decided:       version u64, outcome u8, topic u32 (only for outcome 0, else 0), precondition (only for outcome 8)
 //! tag 17 refused:       code u16, retry_after_ms u32
 //! outcomes: 0 done, 1 applied, 2 topic exists, 3 unknown topic, 4 invalid, 5 fewer partitions, 6 limit reached,
@@ -21,7 +22,7 @@
 //! Names, settings and brokers are encoded as in commands, see `command.rs`.
 
 use corelog_protocol::ErrorCode;
-use corelog_protocol::ids::TopicId;
+use corelog_protocol::ids::{LaneId, TopicId};
 use corelog_protocol::message::{FailedPrecondition, Operation};
 
 use super::broker::BrokerRecord;
@@ -46,6 +47,11 @@ pub enum Change {
     TopicAlter {
         name: Box<str>,
         changes: TopicChanges,
+    },
+    /// Gives a dead-letter topic a partition in this lane, and creates the topic if necessary.
+    TopicExtend {
+        name: Box<str>,
+        lane: LaneId,
     },
     /// Registers a broker or updates its record.
     BrokerRegister {
@@ -99,6 +105,7 @@ impl Change {
                 None => Err(Outcome::UnknownTopic),
             },
             Self::TopicAlter { name, changes } => state.topic_alter(name, *changes),
+            Self::TopicExtend { name, lane } => state.topic_extend(name, *lane),
             Self::BrokerRegister { record } => state.broker_register(record),
             Self::Operate { operation, check_only } => {
                 match operation::command(operation, state, live) {
@@ -131,6 +138,7 @@ impl Variants for Change {
             Self::TopicDelete { .. } => 2,
             Self::TopicAlter { .. } => 3,
             Self::BrokerRegister { .. } => 4,
+            Self::TopicExtend { .. } => 11,
             Self::Operate { operation, .. } => operation.tag(),
         }
     }
@@ -147,6 +155,10 @@ impl Variants for Change {
                 writer.put(changes);
             }
             Self::BrokerRegister { record } => writer.put(record),
+            Self::TopicExtend { name, lane } => {
+                writer.put(name);
+                writer.put(lane);
+            }
             Self::Operate { operation, check_only } => {
                 writer.put(check_only);
                 operation.write_fields(writer);
@@ -160,6 +172,7 @@ impl Variants for Change {
             2 => Self::TopicDelete { name: read_name(reader)? },
             3 => Self::TopicAlter { name: read_name(reader)?, changes: reader.get()? },
             4 => Self::BrokerRegister { record: reader.get()? },
+            11 => Self::TopicExtend { name: read_name(reader)?, lane: reader.get()? },
             _ => Self::Operate {
                 check_only: reader.get()?,
                 operation: Operation::read_fields(tag, reader)?,
@@ -247,7 +260,7 @@ impl Field for Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use corelog_protocol::ids::{BrokerId, LaneId};
+    use corelog_protocol::ids::BrokerId;
 
     fn asked() -> Vec<ChangeRequest> {
         let settings = TopicSettings {

@@ -159,6 +159,30 @@ impl State {
         })
     }
 
+    /// Builds the command that gives a topic a partition in this lane. A new topic keeps its records for ever.
+    pub fn topic_extend(&self, name: &str, lane: LaneId) -> Result<Command, Outcome> {
+        let mut command = match self.topic(name) {
+            None => self.topic_create(name, TopicSettings::unlimited(1))?,
+            Some(topic) if topic.partition_in(lane).is_some() => return Err(Outcome::TopicExists),
+            Some(topic) => {
+                let partitions = Some(topic.settings.partitions + 1);
+                self.topic_alter(name, TopicChanges { partitions, ..TopicChanges::default() })?
+            }
+        };
+        if self.lane(lane).is_none() {
+            return Err(Outcome::Invalid);
+        }
+        // The sender repeats its request, so a command that must fail would fill the log.
+        if !self.has_room_for(1) || self.topic(name).is_none() && self.topics.size() >= TOPICS_MAX {
+            return Err(Outcome::LimitReached);
+        }
+        if let Command::TopicCreate { lanes, .. } | Command::TopicAlter { lanes, .. } = &mut command
+        {
+            *lanes = vec![lane];
+        }
+        Ok(command)
+    }
+
     /// Chooses lanes for new partitions. `assignments` are those of the topic's existing partitions.
     fn place_partitions(&self, links: &[LaneAssignment], partitions: u32) -> Vec<LaneId> {
         let lanes = self.lanes.iter().map(|lane| (lane.preferred_leader(), lane.id));
@@ -273,7 +297,11 @@ impl State {
     fn has_room_for(&self, partitions: u32) -> bool {
         let living: u64 = self.partition_counts.iter().map(|&count| u64::from(count)).sum();
         living + u64::from(partitions) <= u64::from(PARTITIONS_MAX)
-            && self.next_partition.max(1).checked_add(partitions).is_some()
+            && self
+                .next_partition
+                .max(1)
+                .checked_add(partitions)
+                .is_some_and(|end| end <= PartitionId::END.0)
     }
 
     /// Assigns new partition ids in these lanes. Id 0 is never assigned: zeroed bytes are no valid partition.
@@ -310,8 +338,9 @@ impl State {
         Outcome::Done(id)
     }
 
-    /// True if the partition belonged to a deleted topic.
+    /// True if the partition belonged to a deleted topic, or stored the queues of such a partition.
     pub fn is_deleted(&self, partition: PartitionId) -> bool {
+        let partition = partition.without_queue_state();
         let after = self.deleted.partition_point(|range| range.first <= partition);
         let Some(range) = after.checked_sub(1).and_then(|at| self.deleted.get(at)) else {
             return false;

@@ -157,6 +157,11 @@ impl Topic {
         None
     }
 
+    /// The first partition that a lane stores.
+    pub fn partition_in(&self, lane: LaneId) -> Option<PartitionId> {
+        self.partitions().find(|(_, it)| it.lane == lane).map(|(id, _)| id)
+    }
+
     /// All partitions, each with the lane that stores its new records.
     pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, LaneAssignment)> + '_ {
         let ids = self.ranges.iter().flat_map(|range| {

@@ -18,6 +18,7 @@ pub struct GroupSettings {
     /// A group is deleted with its offsets after this time without members and commits.
     pub offsets_retention_ms: u64,
     /// A home gets a new snapshot after this many bytes of changes, or after the size of its groups if that is more.
+    /// Also applies to the queues of a partition.
     pub snapshot_bytes: u32,
 }
 

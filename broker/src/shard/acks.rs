@@ -117,6 +117,7 @@ impl ProduceHandler<'_> {
             }
             target.pending.pop_front();
             self.fetches.wake_waiters(self.partitions, pending.partition, pending.bytes);
+            self.queues.wake(pending.partition, now);
             if pending.origin == ReplyTarget::None {
                 continue;
             }

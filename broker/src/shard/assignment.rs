@@ -45,7 +45,9 @@ impl Assignment<'_> {
     pub fn close_partitions(&mut self, topic: &Topic) {
         for (partition, _) in topic.partitions() {
             let Some(closed) = self.partitions.remove(partition) else { continue };
-            self.lanes[usize::from(closed.lane)].log.delete_partition(partition);
+            let log = &mut self.lanes[usize::from(closed.lane)].log;
+            log.delete_partition(partition);
+            log.delete_partition(partition.queue_state());
             // Waiting fetches learn that the partition is unknown.
             self.fetches.force_complete_waiters(closed.waiters);
         }

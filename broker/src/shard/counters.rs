@@ -54,6 +54,17 @@ counters! {
     /// Loads that skipped records which no replica can read.
     group_losses,
     group_snapshots,
+    /// Records that queues have sent to workers, and those among them that were delivered before.
+    queue_deliveries,
+    queue_redeliveries,
+    /// Answers of workers whose lease had ended.
+    queue_acks_refused,
+    queue_dead_letters,
+    /// Partitions whose queues were replayed.
+    queue_loads,
+    /// Times that a queue skipped unreadable records or state.
+    queue_losses,
+    queue_snapshots,
     fetches,
     fetch_waits,
     /// Reads of a partition that this broker served as a follower.

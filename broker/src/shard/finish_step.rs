@@ -7,7 +7,7 @@ use corelog_protocol::ids::{LaneId, ShardId};
 
 use super::effect::Effect;
 use super::fetch::DamagedRead;
-use super::lane::{LaneState, ReadOwner, ReadRole};
+use super::lane::{LaneState, ReadOwner, ReadRole, ReplyTarget};
 use super::lifecycle::Shutdown;
 use super::message::ShardMessage;
 use super::{Cx, Parts};
@@ -49,6 +49,10 @@ impl Parts {
             }
             has_read = true;
         }
+        if self.queues.is_due(cx.now.monotonic) {
+            self.run_queues(cx);
+            has_read = true;
+        }
         if has_read {
             self.handle_log_events(cx);
         }
@@ -65,6 +69,21 @@ impl Parts {
         self.connections.flush_dirty(cx);
         self.order_turn(cx);
         self.order_wake(cx);
+    }
+
+    fn run_queues<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+        let follow_up = self.queues().run_due(cx);
+        for lane in follow_up.damaged_lanes {
+            self.steps_down_for_damage(cx, lane);
+        }
+        for change in follow_up.changes {
+            if cx.config.shard == ShardId(0) {
+                self.on_change(cx, ReplyTarget::None, change);
+            } else {
+                let message = Box::new(ShardMessage::Propose(change));
+                cx.effects.push(Effect::SendToShard { to: ShardId(0), message });
+            }
+        }
     }
 
     fn handle_log_events<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
@@ -101,6 +120,9 @@ impl Parts {
             LogEvent::ReadDone { read, answer, pieces } => {
                 match self.lanes[lane].reads.remove(&read) {
                     Some(ReadOwner::Fetch(id)) => self.on_fetch_read(cx, id, answer, pieces),
+                    Some(ReadOwner::Queues(partition)) => {
+                        self.queues.on_read(cx, &self.lanes[lane], partition, read, answer, pieces)
+                    }
                     Some(ReadOwner::Groups) => {
                         self.groups.on_read(cx.memory, (lane, read), answer, pieces)
                     }
@@ -259,7 +281,7 @@ impl Parts {
             match reader {
                 ReadOwner::Fetch(id) => self.fetches.retry_fetch(id),
                 ReadOwner::Offsets(id) => self.reads().run_offsets(cx, id),
-                ReadOwner::Groups => {}
+                ReadOwner::Groups | ReadOwner::Queues(_) => {}
             }
         }
     }
@@ -271,6 +293,7 @@ impl Parts {
         let is_wanted = !self.connections.ready.is_empty()
             || !self.fetches.ready.is_empty()
             || !self.offsets.ready.is_empty()
+            || self.queues.is_due(cx.now.monotonic)
             || self.lanes.iter().any(|lane| lane.log.wants_turn() || lane.can_serve_waiting());
         if is_wanted {
             self.timers.is_turn_requested = true;
@@ -301,6 +324,9 @@ impl Parts {
         if !self.lifecycle.is_stopping() {
             next = next.min(self.connections.links.due_at);
             next = next.min(self.groups.next_tick().unwrap_or(never));
+            // Queues that are due get a turn instead.
+            next = next
+                .min(self.queues.next_run().filter(|at| *at > cx.now.monotonic).unwrap_or(never));
         }
         next = next.min(self.timers.replica_tick_at);
         next = self.deletions.iter().fold(next, |next, deletion| next.min(deletion.deadline));

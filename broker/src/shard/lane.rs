@@ -80,6 +80,8 @@ pub enum ReadOwner {
     Offsets(JobId),
     /// The replay of a home of consumer groups.
     Groups,
+    /// The work queues of this partition.
+    Queues(PartitionId),
 }
 
 pub struct Lane {

@@ -27,6 +27,8 @@ pub struct Token(pub u64);
 /// Clients that connect to the right shard cause no such messages, except for metadata changes and status requests.
 #[derive(Debug)]
 pub enum ShardMessage {
+    /// To shard 0: a change of the metadata that needs no answer.
+    Propose(Change),
     /// From shard 0: new metadata. Answered with `ViewApplied`.
     View(Arc<View>),
     /// To shard 0: this version is in force on the sender.

@@ -29,6 +29,7 @@
 //! | topics and cluster requests | `topics`, `topic_info`, `cluster`, `status` |
 //! | disk space | `space` (use, pause of the cleaner), `delete_records` |
 //! | consumer groups | `groups` |
+//! | work queues | `queues` |
 //! | lanes and their partitions | `lane`, `lanes`, `partitions`, `assignment` |
 //! | other brokers | `links` (connections), `replication`, `controller` (metadata, on shard 0) |
 //! | start, new metadata, stop | `lifecycle`; `finish_step` for the end of each step |
@@ -68,6 +69,7 @@ mod offsets;
 mod own_batch;
 mod partitions;
 mod produce;
+mod queues;
 mod receive;
 mod replication;
 mod replies;
@@ -115,6 +117,7 @@ use message::{Answer, ShardMessage, Token};
 use offsets::OffsetsJobs;
 use partitions::Partitions;
 use produce::ProduceHandler;
+use queues::{Queues, QueuesHandler};
 use space::DiskSpace;
 use status::Counters;
 use timers::Timers;
@@ -146,6 +149,7 @@ pub(crate) struct Parts {
     space: DiskSpace,
     keys: KeyCheck,
     groups: Groups,
+    queues: Queues,
     /// Requests with parts on several shards.
     fan_outs: Jobs<FanOut>,
     /// Requests to other shards that are not answered yet.
@@ -277,6 +281,7 @@ impl Parts {
     fn produce(&mut self) -> ProduceHandler<'_> {
         ProduceHandler {
             keys: &mut self.keys,
+            queues: &mut self.queues,
             lifecycle: &self.lifecycle,
             groups: &self.groups,
             connections: &mut self.connections,
@@ -322,6 +327,17 @@ impl Parts {
         }
     }
 
+    /// Borrows what queue requests may change.
+    fn queues(&mut self) -> QueuesHandler<'_> {
+        QueuesHandler {
+            queues: &mut self.queues,
+            connections: &mut self.connections,
+            lanes: &mut self.lanes,
+            partitions: &self.partitions,
+            groups: &self.groups,
+        }
+    }
+
     /// Borrows what changes when partitions come and go.
     fn assignment(&mut self) -> Assignment<'_> {
         Assignment {
@@ -334,6 +350,7 @@ impl Parts {
     fn counters(&self) -> Counters<'_> {
         Counters {
             connections: &self.connections,
+            queues: &self.queues,
             groups: &self.groups,
             lanes: &self.lanes,
             partitions: &self.partitions,
@@ -480,6 +497,7 @@ impl Parts {
                 cx.counters.requests_adopted += 1;
                 self.on_change(cx, origin(token), change);
             }
+            ShardMessage::Propose(change) => self.on_change(cx, ReplyTarget::None, change),
             ShardMessage::Status { token } => {
                 let values = self.counters().values(cx);
                 self.connections.answer(cx, origin(token), Answer::Counters(values));

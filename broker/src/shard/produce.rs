@@ -21,6 +21,7 @@ use super::lanes::Lanes;
 use super::lifecycle::Lifecycle;
 use super::message::{Answer, Refusal, ShardMessage};
 use super::partitions::Partitions;
+use super::queues::Queues;
 use super::receive::Flow;
 use super::replies::{OVERLOADED, RECOVERING, STOPPING};
 use crate::io::connection::Conn;
@@ -43,6 +44,7 @@ enum NotAppended {
 pub(super) struct ProduceHandler<'a> {
     pub lifecycle: &'a Lifecycle,
     pub groups: &'a Groups,
+    pub queues: &'a mut Queues,
     pub connections: &'a mut Connections,
     pub lanes: &'a mut Lanes,
     pub partitions: &'a mut Partitions,

@@ -6,8 +6,8 @@
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::{FrameError, FrameHeader, FrameKind};
 use corelog_protocol::message::{
-    ClusterStatus, DeleteRecords, Fetch, GroupRequest, Hello, Offsets, Operate, Space, Status,
-    TopicAlter, TopicCreate, TopicDelete, TopicDescribe, TopicList,
+    ClusterStatus, DeleteRecords, Fetch, GroupRequest, Hello, Offsets, Operate, QueueRequest,
+    Space, Status, TopicAlter, TopicCreate, TopicDelete, TopicDescribe, TopicList,
 };
 use corelog_protocol::peer::PeerHello;
 use corelog_protocol::produce::Produce;
@@ -505,6 +505,19 @@ impl Parts {
                     }
                 }
             }
+            FrameKind::QueueFetch
+            | FrameKind::QueueWatch
+            | FrameKind::QueueConfigure
+            | FrameKind::QueueDelete
+            | FrameKind::QueueDescribe => {
+                let from = Requester { conn, correlation: header.correlation, kind: header.kind };
+                match QueueRequest::decode(header.kind, control) {
+                    Ok(request) => self.queues().on_request(cx, from, request),
+                    Err(error) => {
+                        return self.connections.on_malformed(cx, conn, header, error.reason);
+                    }
+                }
+            }
             // Replies are never sent to a broker by a client.
             FrameKind::HelloReply
             | FrameKind::Error
@@ -529,6 +542,8 @@ impl Parts {
             | FrameKind::GroupOffsetsReply
             | FrameKind::GroupDescribeReply
             | FrameKind::GroupListReply
+            | FrameKind::QueueFetchReply
+            | FrameKind::QueueDescribeReply
             | FrameKind::PeerHello
             | FrameKind::PeerHelloReply
             | FrameKind::PeerMetadata

@@ -9,6 +9,7 @@ use super::fetch::{FetchHandler, Fetches};
 use super::groups::Groups;
 use super::lanes::Lanes;
 use super::partitions::Partitions;
+use super::queues::Queues;
 use crate::io::connection::Conn;
 use crate::io::memory::Memory;
 use crate::io::time::Monotonic;
@@ -28,6 +29,7 @@ pub(super) struct Counters<'a> {
     pub partitions: &'a Partitions,
     pub fetches: &'a Fetches,
     pub groups: &'a Groups,
+    pub queues: &'a Queues,
 }
 
 impl Counters<'_> {
@@ -51,6 +53,10 @@ impl Counters<'_> {
         visit("groups", usage.groups as u64);
         visit("group_members", usage.members as u64);
         visit("group_bytes", usage.bytes as u64);
+        let usage = self.queues.usage();
+        visit("queues_loaded", usage.queues as u64);
+        visit("queue_state_bytes", usage.state_bytes as u64);
+        visit("queue_cached_bytes", usage.cached_bytes as u64);
         // Over the last one to two minutes. 0 if there was no commit.
         visit("commit_write_p50_us", self.lanes.commit_writes.percentile_us(now, 500));
         visit("commit_write_p99_us", self.lanes.commit_writes.percentile_us(now, 990));

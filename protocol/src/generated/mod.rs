@@ -25,6 +25,9 @@ pub(crate) mod groups;
 #[path = "produce_generated.rs"]
 pub(crate) mod produce;
 #[rustfmt::skip]
+#[path = "queues_generated.rs"]
+pub(crate) mod queues;
+#[rustfmt::skip]
 #[path = "session_generated.rs"]
 pub(crate) mod session;
 #[rustfmt::skip]

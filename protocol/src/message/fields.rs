@@ -2,7 +2,7 @@
 
 use flatbuffers::{FlatBufferBuilder, Follow, ForwardsUOffset, Vector, WIPOffset};
 
-use super::{Assigner, GroupState};
+use super::{AckAction, Assigner, GroupState, PendingState};
 use crate::ids::{Epoch, Offset, PartitionId};
 use crate::malformed::MalformedError;
 
@@ -52,11 +52,25 @@ fn variant<T: Copy>(all: &[T], number: u8) -> Result<T, MalformedError> {
 field!([] bool, bool, bool, |value| Ok(value), |own, _| *own);
 field!([] i32, i32, i32, |value| Ok(value), |own, _| *own);
 field!([] u32, u32, u32, |value| Ok(value), |own, _| *own);
+field!([] i64, i64, i64, |value| Ok(value), |own, _| *own);
+field!([] u64, u64, u64, |value| Ok(value), |own, _| *own);
 field!([] PartitionId, u32, u32, |value| Ok(Self(value)), |own, _| own.0);
 field!([] Offset, u64, u64, |value| Ok(Self(value)), |own, _| own.0);
 field!([] Epoch, u64, u64, |value| Ok(Self(value)), |own, _| own.0);
 field!([] Assigner, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] GroupState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
+field!([] PendingState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
+field!([] AckAction, u8, u8, |value| variant(&Self::ALL, value.wrapping_sub(1)), |own, _| *own as u8);
+field!(
+    [] Option<Vec<u8>>, Option<Vector<'a, u8>>, Option<WIPOffset<Vector<'a, u8>>>,
+    |value| Ok(value.map(|it| it.bytes().to_vec())),
+    |own, builder| Some(builder.create_vector(own.as_deref()?))
+);
+field!(
+    [] Vec<u32>, Option<Vector<'a, u32>>, Option<WIPOffset<Vector<'a, u32>>>,
+    |value| Ok(value.iter().flatten().collect()),
+    |own, builder| (!own.is_empty()).then(|| builder.create_vector(own))
+);
 field!(
     [] String, Option<&'a str>, Option<WIPOffset<&'a str>>,
     |value| Ok(value.unwrap_or_default().to_owned()),
@@ -95,14 +109,17 @@ field!(
 );
 
 /// Defines structs that mirror the tables of the same names. The rules after `where` are checked by decoding.
+/// `= value` sets a field of `Default`, and has no meaning on the wire.
 macro_rules! tables {
+    (@default) => { Default::default() };
+    (@default $value:expr) => { $value };
     ($(
         $(#[$doc:meta])*
-        $name:ident, $args:ident { $( $(#[$field_doc:meta])* $field:ident: $type:ty, )* }
+        $name:ident, $args:ident { $( $(#[$field_doc:meta])* $field:ident: $type:ty $(= $default:expr)?, )* }
         $( where $it:ident { $( $rule:expr => $reason:literal, )* } )?;
     )*) => { $(
         $(#[$doc])*
-        #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+        #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub struct $name {
             $( $(#[$field_doc])* pub $field: $type, )*
         }
@@ -112,6 +129,12 @@ macro_rules! tables {
             pub fn check(&self) -> Result<(), MalformedError> {
                 $( let $it = self; $( check($rule, $reason)?; )* )?
                 Ok(())
+            }
+        }
+
+        impl Default for $name {
+            fn default() -> Self {
+                Self { $( $field: tables!(@default $($default)?), )* }
             }
         }
 

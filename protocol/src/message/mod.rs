@@ -14,6 +14,7 @@ mod cluster;
 mod data;
 mod fields;
 mod groups;
+mod queues;
 mod session;
 mod space;
 mod status;
@@ -38,6 +39,7 @@ pub use data::{
     OffsetsAnswer, OffsetsQuery, OffsetsReply,
 };
 pub use groups::*;
+pub use queues::*;
 pub use session::{
     CREDENTIALS_BYTES_MAX, ErrorReply, Hello, HelloReply, PROTOCOL_VERSION_MAX,
     PROTOCOL_VERSION_MIN,

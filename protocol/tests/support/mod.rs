@@ -5,9 +5,11 @@
 use std::fmt::Write as _;
 
 mod groups;
+mod queues;
 
 #[allow(unused_imports, reason = "each test uses a part")]
 pub use groups::*;
+pub use queues::*;
 
 use corelog_protocol::batch::{BatchBuilder, Header, NewRecord};
 use corelog_protocol::entry::{EntryHeader, EntryKind};
@@ -568,6 +570,13 @@ macro_rules! for_each_message {
         $call!(GroupDescribeReply: group_describe_reply);
         $call!(GroupList: group_list);
         $call!(GroupListReply: group_list_reply);
+        $call!(QueueFetch: queue_fetch);
+        $call!(QueueFetchReply: queue_fetch_reply);
+        $call!(QueueWatch: queue_watch);
+        $call!(QueueConfigure: queue_configure);
+        $call!(QueueDelete: queue_delete);
+        $call!(QueueDescribe: queue_describe);
+        $call!(QueueDescribeReply: queue_describe_reply);
         $call!(ClusterStatus: cluster_status);
         $call!(ClusterStatusReply: cluster_status_reply, cluster_status_reply_members, cluster_status_reply_load);
         $call!(Operate: operate, operate_drain, operate_replace, operate_remove, operate_add_lanes);

@@ -50,6 +50,7 @@ impl Inspection {
                 let name = match metadata.state().topic_of(partition) {
                     Some(topic) => topic.name.to_string(),
                     None if metadata.state().is_deleted(partition) => "(deleted topics)".to_owned(),
+                    None if partition == partition.queue_state() => "(state of queues)".to_owned(),
                     None => format!("(partition id {partition})"),
                 };
                 let sum = inspection.topics.entry(name).or_default();

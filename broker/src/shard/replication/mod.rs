@@ -191,8 +191,8 @@ impl Parts {
             match read {
                 ReadOwner::Fetch(id) => self.on_fetch_read(cx, id, Read::Failed, Vec::new()),
                 ReadOwner::Offsets(id) => self.reads().run_offsets(cx, id),
-                // A coordinator ends with its leadership.
-                ReadOwner::Groups => {}
+                // Coordinators and queues end with their leadership.
+                ReadOwner::Groups | ReadOwner::Queues(_) => {}
             }
         }
         true

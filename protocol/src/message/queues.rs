@@ -1,0 +1,360 @@
+//! Messages of work queues.
+//!
+//! A queue has a name within its topic. The leader of each partition leases that partition's records to workers, and
+//! gets all requests about them.
+
+use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
+
+use super::fields::{Field, Mirror, messages, tables};
+use super::{GROUPS_TOPIC, TABLES_MAX, check, check_topic_name, message, read_root_within, sealed};
+use crate::batch::{HEADERS_PER_RECORD_MAX, Header};
+use crate::frame::FrameKind;
+use crate::generated::queues as wire;
+use crate::ids::{Offset, PartitionId};
+use crate::malformed::MalformedError;
+
+/// Maximum number of records that one request leases, acknowledges or lists.
+pub const QUEUE_RECORDS_MAX: u32 = 1_000;
+/// Maximum number of queues on one topic.
+pub const QUEUES_PER_TOPIC_MAX: usize = 64;
+/// Maximum length of the reason of a rejection.
+pub const REASON_BYTES_MAX: usize = 200;
+/// Maximum length of a lease, and of one renewal: 12 hours.
+pub const LEASE_MS_MAX: u32 = 12 * 3_600_000;
+
+/// Names of the record headers that queues read and write. Numbers are decimal text.
+pub mod queue_headers {
+    /// Start of all these names. Such headers are not copied into a dead letter.
+    pub const PREFIX: &str = "corelog-";
+    /// The record is due so many ms after its append.
+    pub const DELAY_MS: &str = "corelog-delay-ms";
+    /// The record is due at this time, in ms since the Unix epoch.
+    pub const NOT_BEFORE_MS: &str = "corelog-not-before-ms";
+    /// Only the queue with this name delivers the record.
+    pub const ONLY_QUEUE: &str = "corelog-only-queue";
+    /// In a dead letter: `topic/queue/partition/offset` of the original.
+    pub const ORIGIN: &str = "corelog-origin";
+    /// In a dead letter: why the queue gave the record up.
+    pub const REASON: &str = "corelog-reason";
+    /// In a dead letter: how often the record was delivered.
+    pub const DELIVERIES: &str = "corelog-deliveries";
+    /// In a dead letter that lacks the original's key, value and headers, because they did not fit.
+    pub const TRUNCATED: &str = "corelog-truncated";
+}
+
+/// A worker's answer to a leased record. The numbers 1 to 4 are Kafka's.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum AckAction {
+    /// The record is processed.
+    #[default]
+    Accept = 1,
+    /// The record is to be delivered again, after a backoff.
+    Release,
+    /// The record cannot be processed, and becomes a dead letter.
+    Reject,
+    /// The worker needs more time.
+    Renew,
+    /// The application has not seen the record, so this delivery does not count.
+    Return,
+}
+
+impl AckAction {
+    /// All actions, in the order of their numbers.
+    pub const ALL: [Self; 5] =
+        [Self::Accept, Self::Release, Self::Reject, Self::Renew, Self::Return];
+}
+
+/// State of a record that a queue has not finished.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum PendingState {
+    /// The record was never delivered. It may be delayed, or wait for its key.
+    #[default]
+    Waiting,
+    /// A worker holds the record.
+    Leased,
+    /// The record waits for another delivery.
+    Retrying,
+    /// The record waits for its copy to the dead-letter topic.
+    Rejecting,
+}
+
+impl PendingState {
+    /// All states, by their number on the wire.
+    pub const ALL: [Self; 4] = [Self::Waiting, Self::Leased, Self::Retrying, Self::Rejecting];
+}
+
+fn is_name(name: &str) -> bool {
+    check_topic_name(name).is_ok()
+}
+
+tables! {
+    /// The settings of a queue. Brokers store them with each partition.
+    QueueSettings, QueueSettingsArgs {
+        /// Time that a worker has for a record, unless it renews the lease. Default 30 s.
+        lease_ms: u32 = 30_000,
+        /// A record is rejected after so many failed deliveries. Default 5. 0: no limit.
+        deliveries_max: u32 = 5,
+        /// Records of one partition that may be leased at a time. Default 2,000.
+        leases_max: u32 = 2_000,
+        /// Delay after a record's first release. It doubles with each delivery. Default 1 s.
+        backoff_ms: u32 = 1_000,
+        /// Upper bound of that delay. Default 1 minute.
+        backoff_ms_max: u32 = 60_000,
+        /// Delay of records without a delay header, from their append.
+        delay_ms: u32,
+        /// A record is delivered only after all earlier records of its key and partition are finished.
+        order_by_key: bool,
+        /// Gets a copy of each rejected record. Brokers create the topic, and add partitions to it. Empty: none.
+        dead_letter_topic: String,
+        /// Memory for the next records of one partition, if the shard can spare it. Default 32 MiB.
+        window_bytes: u32 = 32 << 20,
+    } where it {
+        (1..=LEASE_MS_MAX).contains(&it.lease_ms) => "queue: a lease lasts from 1 ms to 12 hours",
+        (1..=100_000).contains(&it.leases_max) => "queue: the limit of leases is from 1 to 100,000",
+        it.backoff_ms <= it.backoff_ms_max => "queue: the backoff is above its maximum",
+        it.dead_letter_topic.is_empty() || is_name(&it.dead_letter_topic) => "queue: invalid name of the dead-letter topic",
+        it.dead_letter_topic != GROUPS_TOPIC => "queue: the dead-letter topic is internal",
+        it.window_bytes >= 1 << 10 => "queue: the window has less than 1 KiB",
+    };
+
+    /// The answer to consecutive records of one lease.
+    QueueAck, QueueAckArgs {
+        /// The lease id of the reply that delivered the records.
+        lease: u64,
+        /// Offset of the first record.
+        first: Offset,
+        /// Number of records.
+        count: u32,
+        /// The answer.
+        action: AckAction,
+        /// Delay of a release, or length of a renewal. 0: the queue's setting.
+        time_ms: u32,
+        /// Reason of a rejection, for the dead letter.
+        reason: String,
+    } where it {
+        it.first.0.checked_add(it.count.into()).is_some() => "queue: an offset is out of range",
+        it.reason.len() <= REASON_BYTES_MAX => "queue: a reason has more than 200 bytes",
+    };
+
+    /// A header of a leased record.
+    QueueHeader, QueueHeaderArgs {
+        /// Names may repeat.
+        name: String,
+        /// `None` is null.
+        value: Option<Vec<u8>>,
+    };
+
+    /// A leased record.
+    QueueRecord, QueueRecordArgs {
+        /// Position in the partition.
+        offset: Offset,
+        /// Number of this delivery, from 1.
+        deliveries: u32,
+        /// Set by the producer, ms since the Unix epoch.
+        timestamp_ms: i64,
+        /// `None` is null.
+        key: Option<Vec<u8>>,
+        /// `None` is null.
+        value: Option<Vec<u8>>,
+        /// In the producer's order.
+        headers: Vec<QueueHeader>,
+    } where it {
+        it.offset.0 < u64::MAX => "queue: an offset is out of range",
+    };
+
+    /// A record that a queue has not finished.
+    QueuePending, QueuePendingArgs {
+        /// Position in the partition.
+        offset: Offset,
+        /// Deliveries so far.
+        deliveries: u32,
+        /// The record's state.
+        state: PendingState,
+    };
+
+    /// A queue in one partition, with its numbers of records by state.
+    QueueStatus, QueueStatusArgs {
+        /// Name of the queue.
+        queue: String,
+        /// Always present.
+        settings: Option<QueueSettings>,
+        /// Never delivered, including delayed records.
+        waiting: u64,
+        /// Held by workers.
+        leased: u64,
+        /// Waiting for another delivery.
+        retrying: u64,
+        /// Waiting for their copy to the dead-letter topic.
+        rejecting: u64,
+        /// Accepted since the queue was created.
+        accepted: u64,
+        /// Rejected by a worker, or at the limit of deliveries.
+        rejected: u64,
+        /// Removed unfinished by retention, compaction or trimming.
+        expired: u64,
+        /// Corrupt on every replica, impossible to decompress, or too large for the broker's memory.
+        unreadable: u64,
+        /// The unfinished records with the lowest offsets, as many as requested.
+        oldest: Vec<QueuePending>,
+    } where it {
+        it.settings.is_some() => "queue: no settings",
+    };
+
+    /// Acknowledges records, then leases records that are available now. One commit covers both.
+    QueueFetch, QueueFetchArgs {
+        /// The partition.
+        partition: PartitionId,
+        /// Name of the queue.
+        queue: String,
+        /// Applied in order.
+        acks: Vec<QueueAck>,
+        /// 0: the request only acknowledges.
+        records_max: u32,
+    } where it {
+        is_name(&it.queue) => "queue: invalid name",
+        it.records_max <= QUEUE_RECORDS_MAX => "queue: more than 1,000 records requested",
+        it.acks.iter().map(|ack| u64::from(ack.count)).sum::<u64>() <= u64::from(QUEUE_RECORDS_MAX)
+            => "queue: more than 1,000 records acknowledged",
+    };
+
+    /// Waits until a record is available, and leases nothing. A [`QueueFetchReply`] answers.
+    QueueWatch, QueueWatchArgs {
+        /// The partition.
+        partition: PartitionId,
+        /// Name of the queue.
+        queue: String,
+        /// Longest wait. Brokers lower it to 5 s.
+        wait_ms: u32,
+    } where it {
+        is_name(&it.queue) => "queue: invalid name",
+    };
+
+    /// The outcome of acknowledgments, and newly leased records.
+    QueueFetchReply, QueueFetchReplyArgs {
+        /// Records whose lease had ended: ascending positions among all offsets of the request's `acks`.
+        refused: Vec<u32>,
+        /// Id of the lease on `records`. Later leases of a partition have higher ids.
+        lease: u64,
+        /// Length of the lease, from the sending of this reply.
+        lease_ms: u32,
+        /// Redeliveries first, then by due time.
+        records: Vec<QueueRecord>,
+        /// Another fetch would probably get records.
+        more: bool,
+    };
+
+    /// Creates a queue in one partition, or changes its settings. A [`QueueDescribeReply`] answers.
+    QueueConfigure, QueueConfigureArgs {
+        /// The partition.
+        partition: PartitionId,
+        /// Name of the queue, with the rules of a topic's name.
+        queue: String,
+        /// Always present.
+        settings: Option<QueueSettings>,
+        /// False: an existing queue keeps its settings.
+        replace: bool,
+        /// A new queue skips the records that exist already.
+        start_at_end: bool,
+    } where it {
+        is_name(&it.queue) => "queue: a name has 1 to 249 letters, digits, dots, hyphens and underscores",
+        it.settings.is_some() => "queue: no settings",
+    };
+
+    /// Deletes a queue in one partition. A [`QueueDescribeReply`] answers with its last status, if it existed.
+    QueueDelete, QueueDeleteArgs {
+        /// The partition.
+        partition: PartitionId,
+        /// Name of the queue.
+        queue: String,
+    } where it {
+        is_name(&it.queue) => "queue: invalid name",
+    };
+
+    /// Asks for the status of queues in one partition.
+    QueueDescribe, QueueDescribeArgs {
+        /// The partition.
+        partition: PartitionId,
+        /// Empty: all queues.
+        queue: String,
+        /// Unfinished records to list. Ignored without a name.
+        oldest_max: u32,
+    } where it {
+        it.queue.is_empty() || is_name(&it.queue) => "queue: invalid name",
+        it.oldest_max <= QUEUE_RECORDS_MAX => "queue: more than 1,000 records requested",
+    };
+
+    /// The requested queues that exist in the partition.
+    QueueDescribeReply, QueueDescribeReplyArgs {
+        /// Ordered by name.
+        queues: Vec<QueueStatus>,
+    };
+}
+
+messages! {
+    /// Any request about a queue.
+    QueueRequest {
+        Fetch(QueueFetch, QUEUE_RECORDS_MAX as usize),
+        Watch(QueueWatch, 0),
+        Configure(QueueConfigure, 1),
+        Delete(QueueDelete, 0),
+        Describe(QueueDescribe, 0),
+    }
+}
+
+messages! {
+    /// Any answer about a queue, except an error.
+    QueueReply {
+        Fetch(QueueFetchReply, QUEUE_RECORDS_MAX as usize * (1 + HEADERS_PER_RECORD_MAX)),
+        Describe(QueueDescribeReply, QUEUE_RECORDS_MAX as usize + 2 * QUEUES_PER_TOPIC_MAX),
+    }
+}
+
+impl QueueAck {
+    /// The acknowledged offsets.
+    pub fn offsets(&self) -> impl Iterator<Item = Offset> + use<> {
+        (self.first.0..self.first.0.saturating_add(self.count.into())).map(Offset)
+    }
+}
+
+impl QueueRecord {
+    /// Value of the last header with this name, if it is text.
+    #[must_use]
+    pub fn header(&self, name: &str) -> Option<&str> {
+        str::from_utf8(self.headers.iter().rfind(|it| it.name == name)?.value.as_ref()?).ok()
+    }
+
+    /// The headers without those of [`queue_headers`].
+    pub fn application_headers(&self) -> impl Iterator<Item = Header<'_>> {
+        let own = self.headers.iter().filter(|it| !it.name.starts_with(queue_headers::PREFIX));
+        own.map(|it| Header { name: &it.name, value: it.value.as_deref() })
+    }
+}
+
+impl QueueStatus {
+    /// Number of records that the queue has not finished.
+    #[must_use]
+    pub fn unfinished(&self) -> u64 {
+        [self.leased, self.retrying, self.rejecting]
+            .into_iter()
+            .fold(self.waiting, u64::saturating_add)
+    }
+}
+
+impl QueueRequest {
+    /// The partition whose leader answers. Clients set it when they know the topic's metadata.
+    pub fn partition_mut(&mut self) -> &mut PartitionId {
+        match self {
+            Self::Fetch(QueueFetch { partition, .. })
+            | Self::Watch(QueueWatch { partition, .. })
+            | Self::Configure(QueueConfigure { partition, .. })
+            | Self::Delete(QueueDelete { partition, .. })
+            | Self::Describe(QueueDescribe { partition, .. }) => partition,
+        }
+    }
+
+    /// Whether the request only reads.
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        matches!(self, Self::Watch(_) | Self::Describe(_))
+    }
+}

@@ -1,0 +1,80 @@
+//! Samples of the messages of work queues.
+
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::*;
+
+fn settings() -> Option<QueueSettings> {
+    let dead_letter_topic = "jobs.dead".into();
+    Some(QueueSettings { delay_ms: 9, order_by_key: true, dead_letter_topic, ..Default::default() })
+}
+
+pub fn queue_fetch() -> QueueFetch {
+    let ack = QueueAck {
+        lease: 11,
+        first: Offset(42),
+        count: 3,
+        action: AckAction::Reject,
+        time_ms: 5,
+        reason: "no address".into(),
+    };
+    QueueFetch { partition: PartitionId(7), queue: "mail".into(), acks: vec![ack], records_max: 10 }
+}
+
+pub fn queue_watch() -> QueueWatch {
+    QueueWatch { partition: PartitionId(7), queue: "mail".into(), wait_ms: 400 }
+}
+
+pub fn queue_fetch_reply() -> QueueFetchReply {
+    let record = QueueRecord {
+        offset: Offset(45),
+        deliveries: 2,
+        timestamp_ms: 1_800_000_000_000,
+        key: Some(Vec::new()),
+        value: Some(b"hello".into()),
+        headers: vec![QueueHeader { name: "trace".into(), value: None }],
+    };
+    QueueFetchReply {
+        refused: vec![0, 2],
+        lease: 12,
+        lease_ms: 30_000,
+        records: vec![record],
+        more: true,
+    }
+}
+
+pub fn queue_configure() -> QueueConfigure {
+    QueueConfigure {
+        partition: PartitionId(7),
+        queue: "mail".into(),
+        settings: settings(),
+        replace: true,
+        start_at_end: true,
+    }
+}
+
+pub fn queue_delete() -> QueueDelete {
+    QueueDelete { partition: PartitionId(7), queue: "mail".into() }
+}
+
+pub fn queue_describe() -> QueueDescribe {
+    QueueDescribe { partition: PartitionId(7), queue: "mail".into(), oldest_max: 1 }
+}
+
+pub fn queue_describe_reply() -> QueueDescribeReply {
+    let oldest =
+        vec![QueuePending { offset: Offset(45), deliveries: 2, state: PendingState::Leased }];
+    let status = QueueStatus {
+        queue: "mail".into(),
+        settings: settings(),
+        waiting: 1,
+        leased: 2,
+        retrying: 3,
+        rejecting: 4,
+        accepted: 5,
+        rejected: 6,
+        expired: 7,
+        unreadable: 8,
+        oldest,
+    };
+    QueueDescribeReply { queues: vec![status] }
+}
