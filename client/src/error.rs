@@ -36,6 +36,8 @@ pub enum Error {
     UnknownPartition { topic: Arc<str>, partition: u32 },
     /// The member of a group does not own this partition, or no longer.
     NotAssigned { topic: Arc<str>, partition: u32 },
+    /// The answer to a job changed nothing: its lease had expired, was answered before, or ended with a change of leaders.
+    LeaseEnded { topic: Arc<str>, partition: u32, offset: Offset },
     /// The topic was deleted and recreated while it was read, so the position belongs to the old topic. Seek to
     /// continue.
     TopicRecreated(Arc<str>),
@@ -152,6 +154,10 @@ impl fmt::Display for Error {
             Self::NotAssigned { topic, partition } => {
                 write!(f, "partition {partition} of topic {topic:?} is not assigned to this member")
             }
+            Self::LeaseEnded { topic, partition, offset } => write!(
+                f,
+                "the lease on offset {offset} in partition {partition} of topic {topic:?} has ended: the job may be delivered again"
+            ),
             Self::TopicRecreated(topic) => {
                 write!(
                     f,

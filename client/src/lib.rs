@@ -24,6 +24,7 @@ mod leader;
 #[cfg(any(feature = "thread", feature = "glommio"))]
 mod net;
 mod partition;
+pub mod queue;
 mod record;
 #[cfg(any(feature = "thread", feature = "glommio"))]
 mod seed;

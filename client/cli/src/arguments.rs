@@ -53,6 +53,11 @@ pub enum Command {
         #[command(subcommand)]
         command: crate::group::GroupCommand,
     },
+    /// Send, receive and answer the jobs of work queues, and manage queues and their dead letters.
+    Queue {
+        #[command(subcommand)]
+        command: crate::queue::QueueCommand,
+    },
     Status(Status),
     /// Show, pause or resume the cleaner, which gives disk space back and compacts topics.
     Cleaner {

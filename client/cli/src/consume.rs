@@ -1,6 +1,6 @@
 //! `corelog consume`: prints the records between two positions.
 
-mod format;
+pub mod format;
 mod member;
 mod span;
 

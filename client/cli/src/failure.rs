@@ -13,7 +13,7 @@ Exit codes:
   1  rejected or failed; nothing was changed except what the message says
   2  invalid command line or input
   3  no broker answers
-  4  unknown topic, partition, group, lane or broker
+  4  unknown topic, partition, group, queue, lane or broker
   5  the topic exists already
   6  some records were definitely not stored
   7  the outcome of a change or record is unknown

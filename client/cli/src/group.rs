@@ -191,7 +191,7 @@ fn summary(group: &GroupSummary) -> Value {
 }
 
 /// Prints objects as a JSON array, or some of their fields as a table.
-fn print(output: &mut Output, fields: &[&str], rows: Vec<Value>) -> Result<(), Failure> {
+pub fn print(output: &mut Output, fields: &[&str], rows: Vec<Value>) -> Result<(), Failure> {
     if output.json {
         return output.json(&rows);
     }

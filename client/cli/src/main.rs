@@ -13,6 +13,7 @@ mod group;
 mod output;
 mod place;
 mod produce;
+mod queue;
 mod space;
 mod status;
 mod topic;
@@ -64,6 +65,7 @@ fn run(arguments: Arguments) -> Result<(), Failure> {
         Command::Produce(command) => produce::run(&context, &mut output, &command)?,
         Command::Consume(command) => consume::run(&context, &mut output, &command)?,
         Command::Group { command } => group::run(&context, &mut output, command)?,
+        Command::Queue { command } => queue::run(&context, &mut output, command)?,
         Command::Status(command) => status::run(&context, &mut output, &command)?,
         Command::Cleaner { action } => space::cleaner(&context, &mut output, action)?,
         Command::Cluster { command } => cluster::run(&context, &mut output, command)?,

@@ -62,7 +62,7 @@ impl FromStr for Place {
     }
 }
 
-fn time_of(text: &str) -> Result<i64, String> {
+pub fn time_of(text: &str) -> Result<i64, String> {
     if let Some(ms_ago) = text.strip_prefix('-') {
         let ms_ago = i64::try_from(span(ms_ago)?.as_millis()).unwrap_or(i64::MAX);
         return Ok(wall_ms().saturating_sub(ms_ago).max(0));

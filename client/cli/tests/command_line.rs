@@ -527,3 +527,44 @@ fn group_continues_where_it_stopped_and_can_be_reset() {
     ok("group delete g");
     assert_eq!(host.run(&words("group lag g")).code, Some(4));
 }
+
+#[test]
+fn queue_commands_lease_answer_peek_and_redrive() {
+    let Some(host) = Host::start() else { return };
+    let run = |line: &str| host.run(&line.split(' ').collect::<Vec<_>>());
+    let ok = |line: &str| host.ok(&line.split(' ').collect::<Vec<_>>(), "");
+    let json = |line: &str| serde_json::from_str::<Value>(&ok(&format!("{line} --json"))).unwrap();
+    ok("queue create t --lease 1h");
+    assert_eq!(run("queue create t --lease 2h").code, Some(1));
+    assert_eq!(json("queue alter t --order-by-key")["lease_ms"], 3_600_000);
+    host.ok(&["queue", "send", "t", "--delay", "1h"], "later\n");
+    host.ok(&["queue", "send", "t"], "a\nb\nc\n");
+    let printed = ok("queue receive t --count 3 --wait 1m");
+    let (receipts, values): (Vec<_>, Vec<_>) =
+        printed.lines().filter_map(|it| it.split_once('\t')).unzip();
+    assert_eq!(values, ["a", "b", "c"]);
+    assert_eq!(ok(&format!("queue ack t --renew {}", receipts.join(" "))), "renewed: 3\n");
+    assert_eq!(
+        [(); 2].map(|()| run(&format!("queue ack t {}", receipts[0])).code),
+        [Some(0), Some(1)]
+    );
+    ok(&format!("queue ack t {} --reject broken", receipts[1]));
+    ok(&format!("queue ack t {} --release=1ms", receipts[2]));
+    let again = json("queue receive t --wait 1m");
+    assert_eq!(json!([again["value"], again["deliveries"]]), json!(["c", 2]));
+    let begin = Instant::now();
+    while json("queue describe t")["partitions"][0]["rejected"] != 1 {
+        assert!(begin.elapsed() < PATIENCE, "no dead letter");
+    }
+    assert!(ok("consume t.dead --with headers").contains("corelog-reason=broken"));
+    let peeked = json("queue peek t");
+    assert_eq!(
+        json!([0, 1].map(|at| [&peeked[at]["value"], &peeked[at]["state"]])),
+        json!([["later", "waiting"], ["c", "leased"]])
+    );
+    assert_eq!(json("queue redrive t")["redriven"], 1);
+    assert_eq!(ok("queue receive t --accept --wait 1m"), "b\n");
+    assert_eq!(ok("queue list t"), "QUEUE\ndefault\n");
+    ok("queue delete t");
+    assert_eq!(run("queue describe t").code, Some(4));
+}

@@ -16,9 +16,9 @@ use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{
     ClusterStatus, ClusterStatusReply, DeleteRecords, DeleteRecordsReply, FailedPrecondition,
     GROUPS_TOPIC, GroupReply, GroupRequest, Offsets, OffsetsQuery, Operate, OperateReply,
-    Operation, Space, SpaceReply, Status, StatusReply, TopicAlter, TopicAlterReply, TopicChanges,
-    TopicCreate, TopicCreateReply, TopicDelete, TopicDeleteReply, TopicDescribe, TopicInfo,
-    TopicList, TopicListReply, TopicSettings, TopicSummary,
+    Operation, QueueReply, QueueRequest, Space, SpaceReply, Status, StatusReply, TopicAlter,
+    TopicAlterReply, TopicChanges, TopicCreate, TopicCreateReply, TopicDelete, TopicDeleteReply,
+    TopicDescribe, TopicInfo, TopicList, TopicListReply, TopicSettings, TopicSummary,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -49,6 +49,8 @@ pub enum AdminRequest {
     Cluster,
     /// A request to the coordinator of a consumer group.
     Group(Box<GroupRequest>),
+    /// A request about the queues of a partition. The engine fills in the partition's id.
+    Queue { topic: String, partition: u32, request: Box<QueueRequest> },
     /// Begins a planned change of the cluster, or only checks whether it is possible now.
     Operate {
         /// The requested change.
@@ -85,7 +87,9 @@ pub enum AdminReply {
     Operated(u64),
     /// The answer of a group's coordinator.
     Group(GroupReply),
-    /// The commit or the leave of a group's member is complete.
+    /// The answer about a queue.
+    Queue(QueueReply),
+    /// The commit or the leave of a group's member is complete, or the answer of a queue's worker.
     Done,
 }
 
@@ -107,7 +111,7 @@ const TOPICS_LISTED_MAX: usize = 1_000_000;
 struct PendingRequest {
     request: AdminRequest,
     deadline: Monotonic,
-    /// The member of a group that gets the answer, instead of the driver.
+    /// The member of a group or the worker of a queue that gets the answer, instead of the driver.
     member: Option<ConsumerId>,
     /// Topic of a request to a partition's leader, which needs the topic's metadata first.
     topic: Option<usize>,
@@ -126,6 +130,7 @@ impl AdminRequest {
     fn partition(&self) -> Option<(&str, u32)> {
         match self {
             Self::Offsets { topic, partition, .. }
+            | Self::Queue { topic, partition, .. }
             | Self::DeleteRecords { topic, partition, .. } => Some((topic, *partition)),
             Self::Group(request) => Some((GROUPS_TOPIC, request.home())),
             _ => None,
@@ -135,6 +140,9 @@ impl AdminRequest {
     /// Whether the request changes nothing, so that it may be sent twice.
     fn is_read_only(&self) -> bool {
         if let Self::Group(request) = self {
+            return request.is_read_only();
+        }
+        if let Self::Queue { request, .. } = self {
             return request.is_read_only();
         }
         !matches!(
@@ -386,6 +394,12 @@ impl Context {
                 Status { prefix: prefix.clone() }.encode(correlation, out);
             }
             AdminRequest::Group(request) => request.encode(correlation, out),
+            AdminRequest::Queue { partition, request, .. } => {
+                let Some(partition) = id_of(*partition) else { return false };
+                let mut request = QueueRequest::clone(request);
+                *request.partition_mut() = partition;
+                request.encode(correlation, out);
+            }
             AdminRequest::Cluster => ClusterStatus.encode(correlation, out),
             AdminRequest::Operate { operation, check_only } => {
                 let (operation, check_only) = (operation.clone(), *check_only);
@@ -640,6 +654,9 @@ fn read_answer(
         }
         (AdminRequest::Group(_), kind) => {
             AdminReply::Group(GroupReply::decode(kind, control).map_err(|_| MALFORMED)?)
+        }
+        (AdminRequest::Queue { .. }, kind) => {
+            AdminReply::Queue(QueueReply::decode(kind, control).map_err(|_| MALFORMED)?)
         }
         (AdminRequest::Cluster, FrameKind::ClusterStatusReply) => {
             AdminReply::Cluster(ClusterStatusReply::decode(control).map_err(|_| MALFORMED)?)

@@ -45,7 +45,7 @@ pub(super) enum Retry {
     Topic(usize),
     Assignment(AssignmentId),
     Request(RequestId),
-    /// The timer of a group's member.
+    /// The timer of a group's member, or of a queue's worker.
     Member(ConsumerId),
     /// Looks for new partitions of the topic with this index.
     Subscribers(usize),

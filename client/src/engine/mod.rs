@@ -35,6 +35,7 @@
 //! | `Producer` | records until they are delivered or failed | `produce`, `pending`, `queue`, `batch`, `sequencer`, `split`, `outcomes`, `flushes`, `deadlines`, `pool`, `latency`, `objective/` |
 //! | `Consumers` | positions, fetch budgets, fetched batches | `consumer`, `assignment`, `fetch`, `accept`, `follower_fetch`, `outage`, `subscription` |
 //! | `Members` | sessions, partitions and commits in consumer groups | `group/` |
+//! | `Workers` | leased records and their answers in queues | `worker/` |
 //!
 //! Producer and consumers borrow the context for each call, but never each other. A member drives one consumer.
 //! Only these files see several owners:
@@ -81,6 +82,7 @@ pub mod time;
 mod timers;
 mod topics;
 mod wire;
+mod worker;
 
 pub use accept::{FetchedBatch, FetchedRecord};
 pub use admin::{AdminReply, AdminRequest, PartitionOffsets};
@@ -92,6 +94,7 @@ pub use event::{Delivered, Effect, Effects, Event, Failed, Outgoing};
 pub use group::{Commits, GroupConfig, GroupError, GroupEvent, Member, Rebalance, TopicPartition};
 pub use objective::{ObjectiveReport, ObjectiveState};
 pub use time::{Monotonic, Now, Wall};
+pub use worker::{Ack, Leased, QueueConfig, QueueError, Receipt, Worker};
 
 use crate::{Error, Record};
 use consumer::{Consumers, Taken};
@@ -179,6 +182,7 @@ pub struct Engine<T> {
     producer: Producer<T>,
     consumers: Consumers,
     members: group::Members,
+    workers: worker::Workers,
     is_closed: bool,
 }
 
@@ -202,6 +206,7 @@ impl<T> Engine<T> {
             producer,
             consumers: Consumers::default(),
             members: group::Members::new(),
+            workers: worker::Workers::new(),
             is_closed: false,
         }
     }
@@ -405,6 +410,7 @@ impl<T> Engine<T> {
         }
         self.is_closed = true;
         self.close_members(effects);
+        self.close_workers(effects);
         self.producer.fail_all(&mut self.context, &Error::Closed, effects);
         for request in self.context.requests.take_all() {
             effects.push(Effect::Answered { request, answer: Err(Error::Closed) });

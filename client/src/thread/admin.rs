@@ -6,6 +6,7 @@ use crate::engine::{PartitionOffsets, Position};
 use crate::group::{
     GroupDescribeReply, GroupPartition, GroupSummary, PartitionLag, Reset, ResetTo,
 };
+use crate::queue::{QueueConfig, QueueSettings, QueueStart, QueueStatus};
 use crate::{
     Error, Offset, SpaceReply, StatusReply, TopicChanges, TopicInfo, TopicSettings, TopicSpace,
     TopicSummary,
@@ -87,6 +88,13 @@ impl Admin {
         plan_reset(group: &str, topic: &str, to: ResetTo) -> Vec<Reset>;
         reset_group(group: &str, plan: &[Reset]) -> ();
         delete_group(group: &str) -> ();
+        create_queue(config: &QueueConfig, start: QueueStart) -> QueueSettings;
+        alter_queue(config: &QueueConfig) -> ();
+        queue_settings(topic: &str, queue: &str) -> QueueSettings;
+        list_queues(topic: &str) -> Vec<String>;
+        describe_queue(topic: &str, queue: &str, oldest: u32) -> Vec<QueueStatus>;
+        delete_queue(topic: &str, queue: &str) -> ();
+        redrive(topic: &str, queue: &str) -> u64;
     }
 
     /// Begins an operation and returns when it is done. Retries while a precondition fails temporarily, and begins a

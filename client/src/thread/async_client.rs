@@ -3,6 +3,7 @@
 use super::signal::Signal;
 use super::{AsyncAdmin, Builder, Client, Consumer, Delivery, GroupConsumer, Inner, Producer};
 use crate::engine::{ConsumerConfig, Counters, GroupConfig};
+use crate::queue::{QueueConfig, QueueWorker};
 use crate::{Error, Record};
 use std::future::poll_fn;
 use std::io;
@@ -63,7 +64,7 @@ impl AsyncClient {
     /// Creates a producer. All producers of a client share its batches, windows and memory budget.
     #[must_use]
     pub fn producer(&self) -> AsyncProducer {
-        AsyncProducer { producer: self.client.producer(), inner: Arc::clone(&self.client.inner) }
+        AsyncProducer::new(&self.client.inner)
     }
 
     /// Creates an admin client, for topics and groups.
@@ -78,6 +79,14 @@ impl AsyncClient {
     /// As for [`Client::join`].
     pub fn join(&self, config: GroupConfig) -> Result<GroupConsumer, Error> {
         self.client.join(config)
+    }
+
+    /// Creates a worker of a queue.
+    ///
+    /// # Errors
+    /// As for [`Client::queue`].
+    pub fn queue(&self, config: QueueConfig) -> Result<QueueWorker, Error> {
+        self.client.queue(config)
     }
 
     /// Creates a consumer without a group. Read it as a stream or with [`Consumer::next_batch`]: its iterators, and its
@@ -101,6 +110,10 @@ impl AsyncClient {
 }
 
 impl AsyncProducer {
+    pub(super) fn new(inner: &Arc<Inner>) -> Self {
+        Self { producer: Producer::new(Arc::clone(inner)), inner: Arc::clone(inner) }
+    }
+
     /// Waits until the memory budget has room, then sends the record. Await the [`Delivery`] for its acknowledgment.
     /// A call that is canceled has sent nothing.
     ///

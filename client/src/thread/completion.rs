@@ -3,18 +3,22 @@
 use super::Inner;
 use super::delivery::Token;
 use super::signal::Signal;
+use super::worker::with_worker;
 use crate::Error;
-use crate::engine::{AdminReply, Effects, Engine, Now, RequestId};
+use crate::engine::{AdminReply, ConsumerId, Effects, Engine, Now, RequestId};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Instant;
 
-/// A commit or a leave in progress. Await it, [`wait`](Self::wait) for it, or drop it: the request goes on in any case.
+/// A commit, a leave or the answer to a job, in progress.
+/// Await it, [`wait`](Self::wait) for it, or drop it: the request goes on in any case.
 #[derive(Debug)]
 pub struct Completion {
     inner: Arc<Inner>,
     answer: Arc<Signal<Result<AdminReply, Error>>>,
+    /// The worker that holds the request back until the first poll.
+    lingers_in: Option<ConsumerId>,
 }
 
 impl Completion {
@@ -31,7 +35,11 @@ impl Completion {
             None => answer.set(Err(Error::Closed)),
         }
         step.finish();
-        Self { inner: Arc::clone(inner), answer }
+        Self { inner: Arc::clone(inner), answer, lingers_in: None }
+    }
+
+    pub(super) fn lingering_in(self, worker: ConsumerId) -> Self {
+        Self { lingers_in: Some(worker), ..self }
     }
 
     pub(super) async fn answer(self) -> Result<AdminReply, Error> {
@@ -42,7 +50,8 @@ impl Completion {
     ///
     /// # Errors
     /// [`Error::NotAssigned`] or a refusal with `UnknownMember` if the partitions belong to another member by now, or the
-    /// reason for which the coordinator could not be asked.
+    /// reason for which the coordinator could not be asked. For a job: [`Error::LeaseEnded`], or an error that is not
+    /// [definite](Error::is_definite) if the answer may have taken effect.
     pub fn wait(self) -> Result<(), Error> {
         Arc::clone(&self.inner).block_on(self)
     }
@@ -51,8 +60,12 @@ impl Completion {
 impl Future for Completion {
     type Output = Result<(), Error>;
 
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.answer.poll(context).map_ok(drop)
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let answer = self.answer.poll(context).map_ok(drop);
+        if let Some(id) = self.lingers_in.take().filter(|_| answer.is_pending()) {
+            with_worker(&self.inner, id, |worker| worker.flush());
+        }
+        answer
     }
 }
 

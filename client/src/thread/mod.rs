@@ -14,9 +14,11 @@ mod io;
 mod lookup;
 mod notifications;
 mod producer;
+mod queue_admin;
 mod signal;
 mod socket;
 mod stream;
+mod worker;
 
 pub use admin::{Admin, PlanProgress};
 pub use async_admin::AsyncAdmin;
@@ -27,7 +29,9 @@ pub use delivery::{Delivery, Report};
 pub use group::{GroupConsumer, Membership};
 pub use group_admin::{PartitionLag, Reset, ResetTo};
 pub use producer::{CallbackProducer, Producer};
+pub use queue_admin::QueueStart;
 pub use stream::Batches;
+pub use worker::{Job, QueueWorker};
 
 use crate::engine::{Config, ConsumerConfig, Counters, Engine, ObjectiveReport};
 use crate::{Compression, Durability, Partitioner};
@@ -196,7 +200,7 @@ impl Drop for Inner {
                 tracing::warn!(records, "client dropped with undelivered records");
             }
         }
-        // All members of groups are leaving by now, since each held a share of the client.
+        // All members of groups and workers of queues are leaving by now, since each held a share of the client.
         let has_members = |core: &core::Core| core.may_wait() && core.engine.member_count() > 0;
         while has_members(&self.shared.lock()) && Instant::now() < until {
             std::thread::sleep(Duration::from_millis(1));

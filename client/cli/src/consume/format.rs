@@ -65,7 +65,7 @@ impl<'a> Printer<'a> {
     }
 }
 
-fn object(batch: &FetchedBatch, record: &FetchedRecord<'_>) -> Value {
+pub fn object(batch: &FetchedBatch, record: &FetchedRecord<'_>) -> Value {
     let mut object = Map::new();
     object.insert("topic".into(), json!(*batch.topic));
     object.insert("partition".into(), json!(batch.partition));
@@ -86,7 +86,7 @@ fn object(batch: &FetchedBatch, record: &FetchedRecord<'_>) -> Value {
 
 /// Inserts bytes as text if they are UTF-8, otherwise as base64 under another name, so that a reader can tell them
 /// apart.
-fn insert(object: &mut Map<String, Value>, name: &str, bytes: Option<&[u8]>) {
+pub fn insert(object: &mut Map<String, Value>, name: &str, bytes: Option<&[u8]>) {
     match bytes.map(std::str::from_utf8) {
         None => object.insert(name.into(), Value::Null),
         Some(Ok(text)) => object.insert(name.into(), json!(text)),

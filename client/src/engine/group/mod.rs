@@ -128,10 +128,10 @@ impl<T> Engine<T> {
         result
     }
 
-    /// Number of members, including those that are still leaving.
+    /// Number of members and queue workers, including those that are still leaving.
     #[must_use]
     pub fn member_count(&self) -> usize {
-        self.members.len()
+        self.members.len() + self.workers.len()
     }
 
     fn with_member<R>(
@@ -150,9 +150,15 @@ impl<T> Engine<T> {
         Some(result)
     }
 
-    /// Passes answers and timers to their members.
+    /// Passes answers and timers to their members and queue workers.
     pub(super) fn advance_members(&mut self, effects: &mut Effects<T>) {
         while let Some((id, answer)) = self.context.requests.for_members.pop_front() {
+            if self.workers.contains_key(&id) {
+                self.with_worker(id, effects, |worker| {
+                    answer.map(|(request, answer)| worker.on_answer(request, answer))
+                });
+                continue;
+            }
             self.with_member(id, effects, |member| {
                 if let Some((request, answer)) = answer {
                     member.on_answer(request, answer);

@@ -1,0 +1,271 @@
+//! `corelog queue`: sends, receives and answers jobs, and manages queues.
+
+mod arguments;
+
+use std::time::Duration;
+
+use corelog::queue::{Ack, Due, Job, QueueConfig, QueueSettings, QueueStart};
+use corelog::{Error, ErrorCode, Position};
+use serde_json::{Map, Value, json};
+
+use crate::consume::format::{insert, object};
+use crate::context::Context;
+use crate::failure::{Exit, Failure};
+use crate::group::print;
+use crate::output::Output;
+pub use arguments::QueueCommand;
+use arguments::{Answer, Name, Receive};
+
+pub fn run(context: &Context, output: &mut Output, command: QueueCommand) -> Result<(), Failure> {
+    let admin = || context.connect().map(|client| context.admin(&client));
+    match command {
+        QueueCommand::Create { name, settings, partitions, from_end } => {
+            let (admin, failure, mut config) = (admin()?, of_queue(context, &name), name.config());
+            config.settings = settings.applied_to(config.settings);
+            config
+                .settings
+                .check()
+                .map_err(|error| failure(Error::InvalidArgument(error.reason)))?;
+            admin.create_topic_if_missing(&name.topic, partitions).map_err(&failure)?;
+            let start = if from_end { QueueStart::End } else { QueueStart::Beginning };
+            if admin.create_queue(&config, start).map_err(failure)? != config.settings {
+                let text = format!(
+                    "queue {} of topic {} exists with other settings",
+                    name.queue, name.topic
+                );
+                return Err(
+                    Failure::new(Exit::Refused, text).fix("change them with `corelog queue alter`")
+                );
+            }
+            report(
+                output,
+                &settings_json(&config.settings),
+                &settings_text(&name, &config.settings),
+            )
+        }
+        QueueCommand::Alter { name, settings } => {
+            let (admin, failure) = (admin()?, of_queue(context, &name));
+            let old = admin.queue_settings(&name.topic, &name.queue).map_err(&failure)?;
+            let config = QueueConfig { settings: settings.applied_to(old), ..name.config() };
+            admin.alter_queue(&config).map_err(failure)?;
+            report(
+                output,
+                &settings_json(&config.settings),
+                &settings_text(&name, &config.settings),
+            )
+        }
+        QueueCommand::Send { mut produce, delay, not_before } => {
+            for due in delay.map(Due::after).into_iter().chain(not_before.map(Due::at_ms)) {
+                let header = due.header();
+                produce.headers.push((
+                    header.name.into(),
+                    String::from_utf8_lossy(header.value.unwrap_or_default()).into(),
+                ));
+            }
+            crate::produce::run(context, output, &produce)
+        }
+        QueueCommand::Receive(command) => receive(context, output, &command),
+        QueueCommand::Ack(command) => answer(context, output, command),
+        QueueCommand::List { topic } => {
+            let names = admin()?.list_queues(&topic).map_err(context.of_topic(&topic))?;
+            print(output, &["queue"], names.iter().map(|it| json!({ "queue": it })).collect())
+        }
+        QueueCommand::Describe(name) => describe(context, output, &name),
+        QueueCommand::Peek { name, count } => peek(context, output, &name, count),
+        QueueCommand::Redrive(name) => {
+            let count =
+                admin()?.redrive(&name.topic, &name.queue).map_err(of_queue(context, &name))?;
+            report(
+                output,
+                &json!({ "redriven": count }),
+                &format!("dead letters sent back: {count}"),
+            )
+        }
+        QueueCommand::Delete(name) => {
+            admin()?.delete_queue(&name.topic, &name.queue).map_err(of_queue(context, &name))?;
+            report(
+                output,
+                &json!({ "deleted": name.queue }),
+                &format!("deleted queue {} of topic {}", name.queue, name.topic),
+            )
+        }
+    }
+}
+
+fn receive(context: &Context, output: &mut Output, command: &Receive) -> Result<(), Failure> {
+    let (client, config, failure) =
+        (context.connect()?, command.name.config(), of_queue(context, &command.name));
+    // Otherwise a cluster that does not answer would look like an empty queue.
+    context.admin(&client).create_queue(&config, QueueStart::Beginning).map_err(&failure)?;
+    let (mut worker, mut left) = (client.queue(config).map_err(&failure)?, command.count);
+    while left > 0 {
+        let jobs =
+            worker.recv_batch_blocking(left, command.wait).map_err(|it| failure(it.error))?;
+        if jobs.is_empty() {
+            break;
+        }
+        left -= jobs.len();
+        for job in &jobs {
+            let receipt =
+                if command.accept { String::new() } else { format!("{}\t", job.receipt()) };
+            match output.json {
+                true => output.json(&job_json(job))?,
+                false => output.bytes(
+                    &[receipt.as_bytes(), job.value().unwrap_or_default(), b"\n"].concat(),
+                )?,
+            }
+        }
+        output.flush()?;
+        let receipts: Vec<_> = jobs.into_iter().map(Job::detach).collect();
+        if command.accept {
+            worker.ack(receipts, &Ack::Accept).wait().map_err(&failure)?;
+        }
+    }
+    Ok(())
+}
+
+fn job_json(job: &Job) -> Map<String, Value> {
+    let (receipt, record) = (job.receipt(), job.record());
+    let headers = record.headers.iter().map(|header| {
+        let mut object = Map::from_iter([("name".into(), json!(header.name))]);
+        insert(&mut object, "value", header.value.as_deref());
+        Value::Object(object)
+    });
+    let mut object = Map::from_iter([
+        ("receipt".into(), json!(receipt.to_string())),
+        ("partition".into(), json!(receipt.partition)),
+        ("offset".into(), json!(receipt.offset.0)),
+        ("deliveries".into(), json!(record.deliveries)),
+        ("timestamp_ms".into(), json!(record.timestamp_ms)),
+        ("headers".into(), headers.collect()),
+    ]);
+    insert(&mut object, "key", job.key());
+    insert(&mut object, "value", job.value());
+    object
+}
+
+fn answer(context: &Context, output: &mut Output, command: Answer) -> Result<(), Failure> {
+    let Answer { name, receipts, release, reject, renew } = command;
+    let (ack, done) = match (release, reject, renew) {
+        (Some(delay), ..) => (Ack::Release(delay), "released"),
+        (_, Some(reason), _) => (Ack::Reject(reason), "rejected"),
+        (.., Some(length)) => (Ack::Renew(length), "renewed"),
+        _ => (Ack::Accept, "accepted"),
+    };
+    let (count, failure) = (receipts.len(), of_queue(context, &name));
+    let worker = context.connect()?.queue(name.config()).map_err(&failure)?;
+    let answers: Vec<_> = receipts.into_iter().map(|it| worker.ack([it], &ack)).collect();
+    let mut errors: Vec<_> = answers.into_iter().filter_map(|it| it.wait().err()).collect();
+    let count = count - errors.len();
+    report(output, &json!({ done: count }), &format!("{done}: {count}"))?;
+    let last = errors.pop();
+    errors.iter().for_each(|error| crate::failure::warn(output.json, &error.to_string()));
+    last.map_or(Ok(()), |error| Err(failure(error)))
+}
+
+fn describe(context: &Context, output: &mut Output, name: &Name) -> Result<(), Failure> {
+    let admin = context.admin(&context.connect()?);
+    let all = admin.describe_queue(&name.topic, &name.queue, 0).map_err(of_queue(context, name))?;
+    let settings = all.first().and_then(|it| it.settings.clone()).unwrap_or_default();
+    let rows = all.iter().enumerate().map(|(partition, it)| {
+        json!({
+            "partition": partition, "waiting": it.waiting, "leased": it.leased, "retrying": it.retrying,
+            "rejecting": it.rejecting, "accepted": it.accepted, "rejected": it.rejected, "expired": it.expired,
+            "unreadable": it.unreadable,
+        })
+    });
+    let rows: Vec<_> = rows.collect();
+    if output.json {
+        return output.json(&json!({ "settings": settings_json(&settings), "partitions": rows }));
+    }
+    output.line(&settings_text(name, &settings))?;
+    let fields = [
+        "partition",
+        "waiting",
+        "leased",
+        "retrying",
+        "rejecting",
+        "accepted",
+        "rejected",
+        "expired",
+        "unreadable",
+    ];
+    print(output, &fields, rows)
+}
+
+fn peek(context: &Context, output: &mut Output, name: &Name, count: u32) -> Result<(), Failure> {
+    let (client, failure, mut rows) = (context.connect()?, of_queue(context, name), Vec::new());
+    let all =
+        context.admin(&client).describe_queue(&name.topic, &name.queue, count).map_err(&failure)?;
+    for (partition, status) in (0..).zip(all) {
+        let mut wanted = &status.oldest[..];
+        while let Some(first) = wanted.first() {
+            let mut consumer = client.consumer();
+            consumer.assign(&name.topic, partition, Position::Offset(first.offset));
+            let batch = consumer
+                .poll(context.timeout)
+                .map_err(|error| Failure::of_read(&context.broker, &error))?;
+            let batch = batch.ok_or_else(|| failure(Error::DeadlineExceeded { sent: false }))?;
+            for record in batch.records() {
+                if let Ok(at) = wanted.binary_search_by_key(&record.offset, |it| it.offset) {
+                    let mut row = object(&batch, &record);
+                    row["state"] = json!(format!("{:?}", wanted[at].state).to_lowercase());
+                    row["deliveries"] = json!(wanted[at].deliveries);
+                    rows.push(row);
+                }
+            }
+            wanted = &wanted[wanted.partition_point(|it| it.offset < batch.end_offset).max(1)..];
+        }
+    }
+    print(output, &["partition", "offset", "state", "deliveries", "key", "value"], rows)
+}
+
+fn settings_json(it: &QueueSettings) -> Value {
+    json!({
+        "lease_ms": it.lease_ms, "deliveries_max": it.deliveries_max, "leases_max": it.leases_max,
+        "backoff_ms": it.backoff_ms, "backoff_ms_max": it.backoff_ms_max, "delay_ms": it.delay_ms,
+        "order_by_key": it.order_by_key, "dead_letter_topic": it.dead_letter_topic, "window_bytes": it.window_bytes,
+    })
+}
+
+fn settings_text(Name { topic, queue }: &Name, it: &QueueSettings) -> String {
+    let time = |ms: u32| humantime::format_duration(Duration::from_millis(ms.into())).to_string();
+    let lines = [
+        ("lease", format!("{}, at most {} per partition", time(it.lease_ms), it.leases_max)),
+        (
+            "deliveries",
+            if it.deliveries_max == 0 { "unlimited".into() } else { it.deliveries_max.to_string() },
+        ),
+        ("backoff", format!("{} to {}", time(it.backoff_ms), time(it.backoff_ms_max))),
+        ("delay", time(it.delay_ms)),
+        ("order by key", if it.order_by_key { "yes" } else { "no" }.into()),
+        (
+            "dead letters",
+            if it.dead_letter_topic.is_empty() { "none" } else { &it.dead_letter_topic }.into(),
+        ),
+    ];
+    format!(
+        "queue {queue} of topic {topic}{}",
+        lines.map(|(name, value)| format!("\n  {name:<14}{value}")).concat()
+    )
+}
+
+fn report(output: &mut Output, value: &Value, text: &str) -> Result<(), Failure> {
+    if output.json { output.json(value) } else { output.line(text) }
+}
+
+/// Converts the error of a request about a queue.
+fn of_queue(context: &Context, Name { topic, queue }: &Name) -> impl Fn(Error) -> Failure {
+    move |error| match &error {
+        Error::Refused(refusal) if refusal.code == ErrorCode::UnknownQueue => {
+            Failure::new(Exit::NotFound, format!("topic {topic} has no queue {queue}"))
+                .fix(format!("create it with `corelog queue create {topic} --queue {queue}`"))
+        }
+        Error::LeaseEnded { .. } => Failure::new(Exit::Refused, error.to_string())
+            .fix(format!("see the job's state with `corelog queue peek {topic} --queue {queue}`")),
+        _ => {
+            let failure = context.of_broker(&error);
+            Failure { what: format!("queue {queue} of topic {topic}: {}", failure.what), ..failure }
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! The answers of a worker, from the application's call to their outcome.
+
+use super::{Ack, Receipt};
+use crate::engine::{AdminReply, Effect, Effects, Monotonic, RequestId};
+use crate::{Error, Offset};
+use corelog_protocol::message::{AckAction, QUEUE_RECORDS_MAX, QueueAck, REASON_BYTES_MAX};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// The answers in one request have about this size at most, which every broker takes.
+const REQUEST_BYTES_MAX: usize = 12 << 10;
+const ACK_BYTES: usize = 64;
+
+#[derive(Debug, Default)]
+pub(super) struct Acks {
+    /// Answers by partition. No list is empty.
+    unsent: BTreeMap<u32, VecDeque<PendingAck>>,
+    /// The calls that have not ended: the number of their open answers, and their first error.
+    calls: BTreeMap<RequestId, (usize, Option<Error>)>,
+    /// Unsent answers wait until then for a fetch that can carry them.
+    pub linger_until: Monotonic,
+}
+
+/// The answer to one record.
+#[derive(Debug)]
+pub(super) struct PendingAck {
+    pub ack: QueueAck,
+    call: RequestId,
+    pub deadline: Monotonic,
+    /// The error of an attempt that may have taken effect. A later refusal proves nothing then.
+    pub unknown: Option<Error>,
+}
+
+impl Acks {
+    /// Begins a call with at least one receipt.
+    pub fn add(&mut self, call: RequestId, receipts: &[Receipt], ack: &Ack, deadline: Monotonic) {
+        let (action, time, reason) = match ack {
+            Ack::Accept => (AckAction::Accept, None, ""),
+            Ack::Release(delay) => (AckAction::Release, *delay, ""),
+            Ack::Reject(reason) => {
+                (AckAction::Reject, None, &reason[..reason.floor_char_boundary(REASON_BYTES_MAX)])
+            }
+            Ack::Renew(length) => (AckAction::Renew, *length, ""),
+            Ack::Return => (AckAction::Return, None, ""),
+        };
+        let time_ms = time.map_or(0, |it: Duration| {
+            it.as_nanos().div_ceil(1_000_000).clamp(1, u32::MAX.into()) as u32
+        });
+        self.calls.insert(call, (receipts.len(), None));
+        for &Receipt { partition, offset, lease } in receipts {
+            // A forged receipt must not make the whole request malformed.
+            let first = offset.min(Offset(u64::MAX - 1));
+            let ack = QueueAck { lease, first, count: 1, action, time_ms, reason: reason.into() };
+            self.push(partition, PendingAck { ack, call, deadline, unknown: None });
+        }
+    }
+
+    pub fn push(&mut self, partition: u32, pending: PendingAck) {
+        self.unsent.entry(partition).or_default().push_back(pending);
+    }
+
+    /// The partitions with unsent answers.
+    pub fn partitions(&self) -> impl Iterator<Item = u32> {
+        self.unsent.keys().copied()
+    }
+
+    pub fn has_unsent(&self, partition: u32) -> bool {
+        self.unsent.contains_key(&partition)
+    }
+
+    /// Takes the answers for one request: merged into ranges, and one by one.
+    pub fn take(&mut self, partition: u32) -> (Vec<QueueAck>, Vec<PendingAck>) {
+        let (mut ranges, mut taken, mut bytes) = (Vec::<QueueAck>::new(), Vec::new(), 0);
+        let Entry::Occupied(mut unsent) = self.unsent.entry(partition) else {
+            return (ranges, taken);
+        };
+        while bytes < REQUEST_BYTES_MAX
+            && taken.len() < QUEUE_RECORDS_MAX as usize
+            && let Some(pending) = unsent.get_mut().pop_front()
+        {
+            match ranges.last_mut().filter(|last| continues(last, &pending.ack)) {
+                Some(last) => last.count += 1,
+                None => {
+                    bytes += ACK_BYTES + pending.ack.reason.len();
+                    ranges.push(pending.ack.clone());
+                }
+            }
+            taken.push(pending);
+        }
+        if unsent.get().is_empty() {
+            unsent.remove();
+        }
+        (ranges, taken)
+    }
+
+    /// Ends one answer, and its call if it was the last one.
+    pub fn finish<T>(
+        &mut self,
+        pending: PendingAck,
+        error: Option<Error>,
+        effects: &mut Effects<T>,
+    ) {
+        let Entry::Occupied(mut call) = self.calls.entry(pending.call) else { return };
+        let (open, first_error) = call.get_mut();
+        *open -= 1;
+        *first_error = first_error.take().or(error.map(|error| pending.unknown.unwrap_or(error)));
+        if *open == 0 {
+            let answer = call.remove().1.map_or(Ok(AdminReply::Done), Err);
+            effects.push(Effect::Answered { request: pending.call, answer });
+        }
+    }
+
+    pub fn open_calls(&self) -> impl Iterator<Item = RequestId> {
+        self.calls.keys().copied()
+    }
+}
+
+fn continues(range: &QueueAck, next: &QueueAck) -> bool {
+    range.first.0.checked_add(range.count.into()) == Some(next.first.0)
+        && (range.lease, range.action, range.time_ms) == (next.lease, next.action, next.time_ms)
+        && range.reason == next.reason
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn receipt(offset: u64, lease: u64) -> Receipt {
+        Receipt { partition: 0, offset: Offset(offset), lease }
+    }
+
+    #[test]
+    fn only_consecutive_offsets_with_equal_lease_and_answer_form_a_range() {
+        let mut acks = Acks::default();
+        acks.add(
+            RequestId(1),
+            &[receipt(1, 7), receipt(2, 7), receipt(4, 7), receipt(5, 8)],
+            &Ack::Accept,
+            Monotonic(0),
+        );
+        acks.add(RequestId(2), &[receipt(6, 8)], &Ack::Release(None), Monotonic(0));
+        let ranges: Vec<_> = acks.take(0).0.iter().map(|it| (it.first.0, it.count)).collect();
+        assert_eq!(ranges, [(1, 2), (4, 1), (5, 1), (6, 1)]);
+    }
+
+    #[test]
+    fn refusal_after_an_unknown_outcome_stays_unknown() {
+        let (mut acks, mut effects) = (Acks::default(), Effects::<()>::new());
+        acks.add(RequestId(1), &[receipt(1, 7)], &Ack::Accept, Monotonic(0));
+        let pending =
+            PendingAck { unknown: Some(Error::ConnectionLost), ..acks.take(0).1.remove(0) };
+        acks.finish(
+            pending,
+            Some(Error::LeaseEnded { topic: "t".into(), partition: 0, offset: Offset(1) }),
+            &mut effects,
+        );
+        assert!(matches!(
+            effects[..],
+            [Effect::Answered { answer: Err(Error::ConnectionLost), .. }]
+        ));
+    }
+}

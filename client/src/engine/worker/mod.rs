@@ -1,0 +1,213 @@
+//! Workers of queues.
+//!
+//! A worker *watches* every partition, which leases nothing, and fetches from one that has records. It does both only while
+//! the application waits, so no record sits at a busy worker while another worker is idle.
+//!
+//! `state` has the application's side, `requests` the brokers' side, `acks` the answers that are not sent yet.
+
+mod acks;
+mod requests;
+mod state;
+
+pub use state::Worker;
+
+use super::{ConsumerConfig, ConsumerId, Effects, Engine, Now};
+use crate::{Error, Offset};
+use corelog_protocol::message::{QueueConfigure, QueueRecord, QueueRequest, QueueSettings};
+use state::WorkerState;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+/// Names a queue, and has the settings with which it is created.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct QueueConfig {
+    /// The topic with the records.
+    pub topic: String,
+    /// Name of the queue within its topic. Each queue gets every record.
+    pub queue: String,
+    /// An existing queue keeps its settings: `Admin::alter_queue` changes them.
+    pub settings: QueueSettings,
+}
+
+/// A worker's answer to a record.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Ack {
+    /// The record is processed.
+    Accept,
+    /// Delivers the record again after this delay, of at most 49 days. None: after the queue's backoff.
+    Release(Option<Duration>),
+    /// Makes the record a dead letter, with the first 200 bytes of this reason.
+    Reject(String),
+    /// Keeps the lease for this long from now, at most 12 hours. None: for the queue's lease time.
+    Renew(Option<Duration>),
+    /// Gives the record back untouched. This delivery does not count.
+    Return,
+}
+
+/// Identifies one delivery. Any worker of the queue can answer with it. As text: `partition:offset:lease`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Receipt {
+    /// Number of the partition in its topic.
+    pub partition: u32,
+    /// Position of the record.
+    pub offset: Offset,
+    /// Id of the lease.
+    pub lease: u64,
+}
+
+/// A record, and the receipt for its answer.
+pub type Leased = (Receipt, QueueRecord);
+
+/// An error of a worker. The worker stays usable, and keeps trying.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct QueueError {
+    /// Name of the topic.
+    pub topic: String,
+    /// Name of the queue.
+    pub queue: String,
+    /// The partition whose request has failed.
+    pub partition: Option<u32>,
+    /// The cause.
+    pub error: Error,
+}
+
+pub(super) type Workers = BTreeMap<ConsumerId, WorkerState>;
+
+impl QueueConfig {
+    /// The queue `default` of a topic, with dead letters in `<topic>.dead`.
+    #[must_use]
+    pub fn new(topic: &str) -> Self {
+        Self::named(topic, "default")
+    }
+
+    /// Like [`new`](Self::new), for one of several queues on a topic.
+    #[must_use]
+    pub fn named(topic: &str, queue: &str) -> Self {
+        let settings = QueueSettings {
+            dead_letter_topic: format!("{topic}.dead"),
+            ..QueueSettings::default()
+        };
+        Self { topic: topic.into(), queue: queue.into(), settings }
+    }
+
+    /// The request that creates the queue in a partition.
+    pub(crate) fn creation(&self) -> QueueConfigure {
+        QueueConfigure {
+            queue: self.queue.clone(),
+            settings: Some(self.settings.clone()),
+            ..QueueConfigure::default()
+        }
+    }
+
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        self.creation()
+            .check()
+            .and(self.settings.check())
+            .map_err(|error| Error::InvalidArgument(error.reason))
+    }
+
+    pub(crate) fn error(&self, partition: Option<u32>, error: Error) -> QueueError {
+        QueueError { topic: self.topic.clone(), queue: self.queue.clone(), partition, error }
+    }
+}
+
+impl super::AdminRequest {
+    /// A request about the queues of a partition.
+    #[must_use]
+    pub fn queue(topic: &str, partition: u32, request: QueueRequest) -> Self {
+        Self::Queue { topic: topic.into(), partition, request: Box::new(request) }
+    }
+}
+
+impl fmt::Display for Receipt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}:{:x}", self.partition, self.offset, self.lease)
+    }
+}
+
+impl FromStr for Receipt {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let mut parts = text.splitn(3, ':');
+        let mut parse = || {
+            let partition = parts.next()?.parse().ok()?;
+            let offset = Offset(parts.next()?.parse().ok()?);
+            Some(Self { partition, offset, lease: u64::from_str_radix(parts.next()?, 16).ok()? })
+        };
+        parse().ok_or(Error::InvalidArgument("a receipt has the form partition:offset:lease"))
+    }
+}
+
+impl fmt::Display for QueueError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "queue {} of topic {}", self.queue, self.topic)?;
+        if let Some(partition) = self.partition {
+            write!(f, ", partition {partition}")?;
+        }
+        write!(f, ": {}", self.error)
+    }
+}
+
+impl std::error::Error for QueueError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        Some(&self.error)
+    }
+}
+
+impl<T> Engine<T> {
+    /// Creates the worker of a queue. It sends nothing until it is used.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if a name or a setting is out of bounds.
+    pub fn add_worker(&mut self, config: QueueConfig) -> Result<ConsumerId, Error> {
+        if self.is_closed {
+            return Err(Error::Closed);
+        }
+        let topic = self.context.topic(&config.topic)?;
+        config.check()?;
+        // The consumer only lends its id, under which answers, timers and the driver find the worker.
+        let id = self.consumers.create(ConsumerConfig::default());
+        self.workers.insert(id, WorkerState::new(config, topic));
+        Ok(id)
+    }
+
+    /// Acts on a worker, then sends everything that may be sent. None: the worker has ended, or the engine is closed.
+    pub fn worker<R>(
+        &mut self,
+        now: Now,
+        id: ConsumerId,
+        effects: &mut Effects<T>,
+        act: impl FnOnce(&mut Worker<'_, T>) -> R,
+    ) -> Option<R> {
+        self.context.now = now.monotonic;
+        let result = self.with_worker(id, effects, act);
+        self.pump_all(effects);
+        result
+    }
+
+    pub(super) fn with_worker<R>(
+        &mut self,
+        id: ConsumerId,
+        effects: &mut Effects<T>,
+        act: impl FnOnce(&mut Worker<'_, T>) -> R,
+    ) -> Option<R> {
+        let mut worker =
+            Worker { id, state: self.workers.get_mut(&id)?, cx: &mut self.context, effects };
+        let result = act(&mut worker);
+        worker.advance();
+        if worker.state.has_ended() {
+            self.workers.remove(&id);
+            self.consumers.end(id);
+        }
+        Some(result)
+    }
+
+    pub(super) fn close_workers(&mut self, effects: &mut Effects<T>) {
+        for (id, state) in std::mem::take(&mut self.workers) {
+            state.close(id, effects);
+        }
+    }
+}

@@ -1,0 +1,278 @@
+//! Administration of queues: create, alter, describe, delete, redrive.
+//!
+//! Each partition stores its own part of a queue. A change goes through the partitions in order, and may be repeated if
+//! it fails on the way. Partitions that lack the queue take its settings from partition 0.
+
+use super::async_admin::{AsyncAdmin, WRONG_KIND};
+use super::async_client::AsyncProducer;
+use crate::engine::{AdminReply, AdminRequest, QueueConfig};
+use crate::{Durability, Error, ErrorCode, Header, Offset, Position, Record, Refusal};
+use corelog_protocol::message::queue_headers::{ONLY_QUEUE, ORIGIN, TRUNCATED};
+use corelog_protocol::message::{
+    AckAction, QUEUE_RECORDS_MAX, QueueAck, QueueConfigure, QueueDelete, QueueDescribe, QueueFetch,
+    QueuePending, QueueRecord, QueueReply, QueueRequest, QueueSettings, QueueStatus,
+};
+
+/// Dead letters that a redrive leases at a time.
+const REDRIVE_RECORDS: u32 = 200;
+
+/// The first record of a new queue.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum QueueStart {
+    /// The oldest record of the topic.
+    Beginning,
+    /// The next record that is sent.
+    End,
+}
+
+impl AsyncAdmin {
+    /// Creates a queue on an existing topic. Returns the settings in force: an existing queue keeps its own.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`], a refusal, or the reason for which a leader could not be asked.
+    pub async fn create_queue(
+        &self,
+        config: &QueueConfig,
+        start: QueueStart,
+    ) -> Result<QueueSettings, Error> {
+        self.configure_queue(
+            config,
+            QueueConfigure { start_at_end: start == QueueStart::End, ..config.creation() },
+        )
+        .await
+    }
+
+    /// Replaces the settings of a queue, also while it is in use. Running leases keep their deadlines.
+    ///
+    /// # Errors
+    /// As for [`create_queue`](Self::create_queue), and a refusal with `UnknownQueue`.
+    pub async fn alter_queue(&self, config: &QueueConfig) -> Result<(), Error> {
+        self.queue_settings(&config.topic, &config.queue).await?;
+        self.configure_queue(config, QueueConfigure { replace: true, ..config.creation() })
+            .await
+            .map(drop)
+    }
+
+    /// Returns the settings of a queue.
+    ///
+    /// # Errors
+    /// A refusal with `UnknownQueue`, or the reason for which a leader could not be asked.
+    pub async fn queue_settings(&self, topic: &str, queue: &str) -> Result<QueueSettings, Error> {
+        let status = self.ask_status(topic, 0, describe(queue, 0)?).await?.pop();
+        status.and_then(|it| it.settings).ok_or_else(|| unknown_queue(topic, queue))
+    }
+
+    /// Returns the names of a topic's queues, sorted.
+    ///
+    /// # Errors
+    /// The reason for which a leader could not be asked.
+    pub async fn list_queues(&self, topic: &str) -> Result<Vec<String>, Error> {
+        let all =
+            self.ask_status(topic, 0, QueueRequest::Describe(QueueDescribe::default())).await?;
+        Ok(all.into_iter().map(|it| it.queue).collect())
+    }
+
+    /// Returns the status of a queue by partition, each with its `oldest` unfinished records, at most 1,000.
+    ///
+    /// # Errors
+    /// As for [`queue_settings`](Self::queue_settings).
+    pub async fn describe_queue(
+        &self,
+        topic: &str,
+        queue: &str,
+        oldest: u32,
+    ) -> Result<Vec<QueueStatus>, Error> {
+        let mut all: Vec<QueueStatus> = Vec::new();
+        for partition in 0..self.describe_topic(topic).await?.settings.partitions {
+            if let Some(status) =
+                self.ask_status(topic, partition, describe(queue, oldest)?).await?.pop()
+            {
+                all.push(status);
+                continue;
+            }
+            // No worker has reached this partition yet, so all its records wait.
+            let settings = all.first().ok_or_else(|| unknown_queue(topic, queue))?.settings.clone();
+            let bounds = self.offsets(topic, partition, Position::End).await?;
+            let offsets = bounds.log_start.0..bounds.committed_end.0;
+            let waiting = offsets.end.saturating_sub(offsets.start);
+            let pending =
+                |offset| QueuePending { offset: Offset(offset), ..QueuePending::default() };
+            let oldest =
+                offsets.take(oldest.min(QUEUE_RECORDS_MAX) as usize).map(pending).collect();
+            all.push(QueueStatus {
+                queue: queue.into(),
+                settings,
+                waiting,
+                oldest,
+                ..QueueStatus::default()
+            });
+        }
+        Ok(all)
+    }
+
+    /// Deletes the state of a queue. The records stay in the topic, and running workers get an error.
+    ///
+    /// # Errors
+    /// As for [`queue_settings`](Self::queue_settings).
+    pub async fn delete_queue(&self, topic: &str, queue: &str) -> Result<(), Error> {
+        let (delete, mut deleted) =
+            (QueueDelete { queue: checked(queue)?, ..QueueDelete::default() }, 0);
+        for partition in 0..self.describe_topic(topic).await?.settings.partitions {
+            deleted += self
+                .ask_status(topic, partition, QueueRequest::Delete(delete.clone()))
+                .await?
+                .len();
+        }
+        if deleted > 0 { Ok(()) } else { Err(unknown_queue(topic, queue)) }
+    }
+
+    /// Sends the dead letters of a queue back to their partitions, for this queue only. Returns their number.
+    ///
+    /// A queue `redrive-…` on the dead-letter topic remembers which letters were sent back. An interrupted call may send
+    /// some twice. Truncated letters are skipped.
+    ///
+    /// # Errors
+    /// As for [`queue_settings`](Self::queue_settings), or the error of a record.
+    pub async fn redrive(&self, topic: &str, queue: &str) -> Result<u64, Error> {
+        let dead = self.queue_settings(topic, queue).await?.dead_letter_topic;
+        if dead.is_empty() {
+            return Err(Error::InvalidArgument("the queue has no dead-letter topic"));
+        }
+        let partitions = match self.describe_topic(&dead).await {
+            Err(Error::UnknownTopic(_)) => 0,
+            info => info?.settings.partitions,
+        };
+        let name = format!("redrive-{:08x}", crc32c::crc32c(format!("{topic}/{queue}").as_bytes()));
+        let settings = QueueSettings { deliveries_max: 0, ..QueueSettings::default() };
+        let (letters, mut count) = (QueueConfig { topic: dead, queue: name, settings }, 0);
+        for partition in 0..partitions {
+            count += self.redrive_partition(&letters, partition, topic, queue).await?;
+        }
+        Ok(count)
+    }
+
+    async fn redrive_partition(
+        &self,
+        letters: &QueueConfig,
+        partition: u32,
+        topic: &str,
+        queue: &str,
+    ) -> Result<u64, Error> {
+        self.ask_status(&letters.topic, partition, QueueRequest::Configure(letters.creation()))
+            .await?;
+        // Records that fail again during this call wait for the next one.
+        let end = self.offsets(&letters.topic, partition, Position::End).await?.committed_end;
+        let (mut acks, mut records_max, mut count) = (Vec::new(), REDRIVE_RECORDS, 0);
+        while records_max > 0 || !acks.is_empty() {
+            let fetch = QueueFetch {
+                queue: letters.queue.clone(),
+                acks,
+                records_max,
+                ..QueueFetch::default()
+            };
+            let request =
+                AdminRequest::queue(&letters.topic, partition, QueueRequest::Fetch(fetch));
+            let AdminReply::Queue(QueueReply::Fetch(reply)) = self.ask(request).await? else {
+                return Err(WRONG_KIND);
+            };
+            let old: Vec<_> = reply.records.iter().filter(|it| it.offset < end).collect();
+            count += self.send_back(&old, topic, queue).await?;
+            if !reply.more || old.len() < reply.records.len() {
+                records_max = 0;
+            }
+            let ack = |record: &QueueRecord| {
+                let action =
+                    if record.offset < end { AckAction::Accept } else { AckAction::Return };
+                QueueAck {
+                    lease: reply.lease,
+                    first: record.offset,
+                    count: 1,
+                    action,
+                    ..QueueAck::default()
+                }
+            };
+            acks = reply.records.iter().map(ack).collect();
+        }
+        Ok(count)
+    }
+
+    /// Sends the letters that come from this queue, and waits until they are durable.
+    async fn send_back(
+        &self,
+        letters: &[&QueueRecord],
+        topic: &str,
+        queue: &str,
+    ) -> Result<u64, Error> {
+        let (producer, prefix, mut deliveries) =
+            (AsyncProducer::new(&self.inner), format!("{topic}/{queue}/"), Vec::new());
+        for letter in letters {
+            let origin =
+                letter.header(ORIGIN).and_then(|it| it.strip_prefix(&prefix)?.split_once('/'));
+            let Some((partition, _)) = origin.filter(|_| letter.header(TRUNCATED).is_none()) else {
+                continue;
+            };
+            let mut headers: Vec<_> = letter.application_headers().collect();
+            headers.push(Header { name: ONLY_QUEUE, value: Some(queue.as_bytes()) });
+            let mut record = Record::to(topic)
+                .headers(&headers)
+                .timestamp_ms(letter.timestamp_ms)
+                .level(Durability::QuorumDurable);
+            (record.partition, record.key, record.value) =
+                (partition.parse().ok(), letter.key.as_deref(), letter.value.as_deref());
+            deliveries.push(producer.send(&record).await?);
+        }
+        let count = deliveries.len() as u64;
+        for delivery in deliveries {
+            delivery.await?;
+        }
+        Ok(count)
+    }
+
+    async fn configure_queue(
+        &self,
+        config: &QueueConfig,
+        mut request: QueueConfigure,
+    ) -> Result<QueueSettings, Error> {
+        config.check()?;
+        for partition in 0..self.describe_topic(&config.topic).await?.settings.partitions {
+            let mut status = self
+                .ask_status(&config.topic, partition, QueueRequest::Configure(request.clone()))
+                .await?;
+            if partition == 0 {
+                request.settings = status.pop().ok_or(WRONG_KIND)?.settings;
+            }
+        }
+        request.settings.ok_or(WRONG_KIND)
+    }
+
+    async fn ask_status(
+        &self,
+        topic: &str,
+        partition: u32,
+        request: QueueRequest,
+    ) -> Result<Vec<QueueStatus>, Error> {
+        match self.ask(AdminRequest::queue(topic, partition, request)).await? {
+            AdminReply::Queue(QueueReply::Describe(reply)) => Ok(reply.queues),
+            _ => Err(WRONG_KIND),
+        }
+    }
+}
+
+fn checked(queue: &str) -> Result<String, Error> {
+    let config = QueueConfig::named("", queue);
+    config.check().map(|()| config.queue)
+}
+
+fn describe(queue: &str, oldest: u32) -> Result<QueueRequest, Error> {
+    let oldest_max = oldest.min(QUEUE_RECORDS_MAX);
+    Ok(QueueRequest::Describe(QueueDescribe {
+        queue: checked(queue)?,
+        oldest_max,
+        ..QueueDescribe::default()
+    }))
+}
+
+fn unknown_queue(topic: &str, queue: &str) -> Error {
+    let message = format!("topic {topic} has no queue {queue}").into();
+    Error::Refused(Refusal { message, ..Refusal::new(ErrorCode::UnknownQueue) })
+}

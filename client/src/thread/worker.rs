@@ -1,0 +1,296 @@
+//! The worker of a queue and its jobs, for blocking code, iterators, futures and streams.
+
+use super::completion::{Completion, block_until};
+use super::delivery::Token;
+use super::signal::Signal;
+use super::{Client, Inner};
+use crate::Error;
+use crate::engine::{Ack, ConsumerId, QueueConfig, QueueError, Receipt, Worker};
+use corelog_protocol::message::QueueRecord;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+/// Leases the records of a queue. A topic may have more workers than partitions.
+///
+/// ```no_run
+/// # use corelog::{Builder, queue::QueueConfig};
+/// for job in Builder::from_env().connect()?.queue(QueueConfig::new("mails"))?.iter_blocking() {
+///     let job = job?;
+///     println!("{:?}", job.value());
+///     job.accept();
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// Async code calls [`recv`](Self::recv), or uses the worker as a `futures_core::Stream`:
+///
+/// ```no_run
+/// # use corelog::{Builder, queue::QueueConfig};
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let mut worker = Builder::from_env().connect_async().await?.queue(QueueConfig::new("mails"))?;
+/// let job = worker.recv().await?;
+/// println!("{:?}", job.value());
+/// job.accept().await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct QueueWorker {
+    handle: Arc<Handle>,
+    config: QueueConfig,
+    readable: Arc<Signal<()>>,
+}
+
+/// A leased record. It may move to another thread or task. Dropping it without an answer releases it.
+///
+/// Each answer returns a [`Completion`]. Awaiting that sends the answer at once, and tells whether it is durable.
+/// Otherwise the answer travels with the worker's next fetch, or after 5 ms.
+#[derive(Debug)]
+pub struct Job {
+    /// None once the job is answered.
+    handle: Option<Arc<Handle>>,
+    receipt: Receipt,
+    record: QueueRecord,
+}
+
+/// Keeps the engine's worker alive for its jobs.
+#[derive(Debug)]
+struct Handle {
+    inner: Arc<Inner>,
+    id: ConsumerId,
+}
+
+/// Ends the worker's demand if a wait is canceled.
+struct Waiting<'a>(Option<&'a Handle>);
+
+impl Client {
+    /// Creates a worker of a queue. Its first wait creates the queue, which then begins at the topic's oldest record.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if a name or a setting is out of bounds.
+    pub fn queue(&self, config: QueueConfig) -> Result<QueueWorker, Error> {
+        let readable = Arc::new(Signal::default());
+        let mut core = self.inner.shared.lock();
+        let id = core.engine.add_worker(config.clone())?;
+        core.notifications.consumers.insert(id, Arc::clone(&readable));
+        Ok(QueueWorker {
+            handle: Arc::new(Handle { inner: Arc::clone(&self.inner), id }),
+            config,
+            readable,
+        })
+    }
+}
+
+impl QueueWorker {
+    /// Waits for the next job. Canceling loses no job.
+    ///
+    /// # Errors
+    /// The topic or the queue was deleted, or a partition has failed for 30 s. The worker stays usable.
+    pub async fn recv(&mut self) -> Result<Job, QueueError> {
+        Ok(self.recv_batch(1).await?.remove(0))
+    }
+
+    /// Like [`recv`](Self::recv), for at least one job and at most `count` or 1,000. Their leases run at the same time.
+    ///
+    /// # Errors
+    /// As for [`recv`](Self::recv).
+    pub async fn recv_batch(&mut self, count: usize) -> Result<Vec<Job>, QueueError> {
+        let mut waiting = Waiting(Some(&self.handle));
+        let jobs = poll_fn(|context| self.poll(context, count)).await;
+        waiting.0.take();
+        jobs
+    }
+
+    /// Blocks for [`recv`](Self::recv). None if there was no job within `timeout`.
+    ///
+    /// # Errors
+    /// As for [`recv`](Self::recv).
+    pub fn recv_blocking(&mut self, timeout: Duration) -> Result<Option<Job>, QueueError> {
+        block_until(Instant::now().checked_add(timeout), self.recv()).transpose()
+    }
+
+    /// Blocks for [`recv_batch`](Self::recv_batch). Empty if there was no job within `timeout`.
+    ///
+    /// # Errors
+    /// As for [`recv`](Self::recv).
+    pub fn recv_batch_blocking(
+        &mut self,
+        count: usize,
+        timeout: Duration,
+    ) -> Result<Vec<Job>, QueueError> {
+        block_until(Instant::now().checked_add(timeout), self.recv_batch(count))
+            .unwrap_or(Ok(Vec::new()))
+    }
+
+    /// An endless iterator that blocks for each job.
+    pub fn iter_blocking(&mut self) -> impl Iterator<Item = Result<Job, QueueError>> {
+        std::iter::from_fn(|| block_until(None, self.recv()))
+    }
+
+    /// Gives one answer to many records of this queue: see [`Job::detach`]. Each succeeds or fails by itself, and the
+    /// completion has the first error.
+    pub fn ack(&self, receipts: impl IntoIterator<Item = Receipt>, ack: &Ack) -> Completion {
+        self.handle.ack(&receipts.into_iter().collect::<Vec<_>>(), ack)
+    }
+
+    /// Completes when all answers so far have ended. Async programs await this before they exit.
+    pub fn close(self) -> Completion {
+        Completion::begin(&self.handle.inner, |engine, now, effects| {
+            engine.worker(now, self.handle.id, effects, |it| it.drain())
+        })
+    }
+
+    fn poll(&self, context: &mut Context<'_>, count: usize) -> Poll<Result<Vec<Job>, QueueError>> {
+        let job =
+            |(receipt, record)| Job { handle: Some(Arc::clone(&self.handle)), receipt, record };
+        loop {
+            match self.handle.act(|worker| worker.take(count)) {
+                Some(Some(leased)) => {
+                    return Poll::Ready(leased.map(|all| all.into_iter().map(job).collect()));
+                }
+                Some(None) => ready!(self.readable.poll(context)),
+                None => return Poll::Ready(Err(self.config.error(None, Error::Closed))),
+            }
+        }
+    }
+}
+
+impl Job {
+    /// None: the record has no key.
+    #[must_use]
+    pub fn key(&self) -> Option<&[u8]> {
+        self.record.key.as_deref()
+    }
+
+    /// None is null, which differs from an empty value.
+    #[must_use]
+    pub fn value(&self) -> Option<&[u8]> {
+        self.record.value.as_deref()
+    }
+
+    /// Number of this delivery, from 1.
+    #[must_use]
+    pub fn deliveries(&self) -> u32 {
+        self.record.deliveries
+    }
+
+    /// The whole record, with headers and timestamp.
+    #[must_use]
+    pub fn record(&self) -> &QueueRecord {
+        &self.record
+    }
+
+    /// Partition, offset and lease.
+    #[must_use]
+    pub fn receipt(&self) -> Receipt {
+        self.receipt
+    }
+
+    /// The job is done. After a successful completion, the queue never delivers it again.
+    pub fn accept(self) -> Completion {
+        self.finish(&Ack::Accept)
+    }
+
+    /// The job has failed, and is delivered again after the queue's backoff. After its last delivery it is rejected.
+    pub fn release(self) -> Completion {
+        self.finish(&Ack::Release(None))
+    }
+
+    /// Like [`release`](Self::release), with another delay.
+    pub fn release_after(self, delay: Duration) -> Completion {
+        self.finish(&Ack::Release(Some(delay)))
+    }
+
+    /// The job can never succeed, and becomes a dead letter with this reason.
+    pub fn reject(self, reason: &str) -> Completion {
+        self.finish(&Ack::Reject(reason.into()))
+    }
+
+    /// Keeps the lease for at least `length` from now.
+    pub fn renew(&self, length: Duration) -> Completion {
+        self.send(&Ack::Renew(Some(length)))
+    }
+
+    /// Keeps the lease running without the job. [`QueueWorker::ack`] takes the receipt, also in another process.
+    #[must_use]
+    pub fn detach(mut self) -> Receipt {
+        self.handle = None;
+        self.receipt
+    }
+
+    fn finish(mut self, ack: &Ack) -> Completion {
+        let completion = self.send(ack);
+        self.handle = None;
+        completion
+    }
+
+    fn send(&self, ack: &Ack) -> Completion {
+        self.handle.as_ref().expect("an answer consumes its job").ack(&[self.receipt], ack)
+    }
+}
+
+impl Handle {
+    fn act<R>(&self, act: impl FnOnce(&mut Worker<'_, Token>) -> R) -> Option<R> {
+        with_worker(&self.inner, self.id, act)
+    }
+
+    fn ack(&self, receipts: &[Receipt], ack: &Ack) -> Completion {
+        Completion::begin(&self.inner, |engine, now, effects| {
+            engine.worker(now, self.id, effects, |it| it.ack(receipts, ack))
+        })
+        .lingering_in(self.id)
+    }
+}
+
+pub(super) fn with_worker<R>(
+    inner: &Inner,
+    id: ConsumerId,
+    act: impl FnOnce(&mut Worker<'_, Token>) -> R,
+) -> Option<R> {
+    let mut step = inner.shared.step();
+    let core = &mut *step.core;
+    let result = core.engine.worker(step.now, id, &mut core.effects, act);
+    step.finish();
+    result
+}
+
+/// An endless stream of jobs.
+impl futures_core::Stream for QueueWorker {
+    type Item = Result<Job, QueueError>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.poll(context, 1).map_ok(|mut jobs| jobs.remove(0)).map(Some)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        if let Some(handle) = self.0 {
+            handle.act(|worker| worker.cancel());
+        }
+    }
+}
+
+impl Drop for QueueWorker {
+    fn drop(&mut self) {
+        self.handle.inner.shared.lock().notifications.consumers.remove(&self.handle.id);
+        self.handle.act(|worker| worker.drain());
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        if self.handle.is_some() {
+            self.send(&Ack::Release(None));
+        }
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.act(|worker| worker.end());
+    }
+}
