@@ -86,6 +86,9 @@ struct Options {
     /// Adds consumer groups to the workload. With --planted: plants the bugs of groups.
     #[arg(long)]
     groups: bool,
+    /// Adds work queues to the workload. With --planted: plants the bugs of queues.
+    #[arg(long)]
+    queues: bool,
     /// Prints seed and hash of each run. A hash covers every event, effect and disk image, so two builds with equal
     /// lines behave alike.
     #[arg(long)]
@@ -117,7 +120,8 @@ impl Options {
 
     fn plan(&self, seed: u64, length: u64) -> Plan {
         let plan = self.kind().1(seed, self.brokers, length);
-        if self.groups { plan.with_groups() } else { plan }
+        let plan = if self.groups { plan.with_groups() } else { plan };
+        if self.queues { plan.with_queues() } else { plan }
     }
 
     /// Length of a seed's workload, virtual ns.
@@ -129,10 +133,11 @@ impl Options {
     fn minimum(&self) -> Vec<&'static str> {
         match self.silence || self.calm || self.blackout || self.month {
             true => Vec::new(),
-            false if self.groups => {
-                [&coverage::minimum(self.brokers, self.decay), coverage::GROUPS].concat()
+            false => {
+                let groups = if self.groups { coverage::GROUPS } else { &[] };
+                let queues = if self.queues { coverage::QUEUES } else { &[] };
+                [&coverage::minimum(self.brokers, self.decay), groups, queues].concat()
             }
-            false => coverage::minimum(self.brokers, self.decay),
         }
     }
 }
@@ -210,7 +215,9 @@ fn exhaust(options: &Options) -> ExitCode {
 
 fn known_bugs() -> impl Iterator<Item = Bug> {
     let replicas = [Bug::REPLICA, Bug::REPLICA_LOG, Bug::READERS, Bug::CLEANING];
-    let lists = [Bug::ALL, Bug::CONSENSUS, Bug::GROUPS, Bug::LEADERS].into_iter().chain(replicas);
+    let lists = [Bug::ALL, Bug::CONSENSUS, Bug::GROUPS, Bug::QUEUES, Bug::LEADERS]
+        .into_iter()
+        .chain(replicas);
     lists.into_iter().flatten().copied()
 }
 
@@ -342,7 +349,12 @@ fn report(options: &Options, totals: &Totals, seconds: f64) -> ExitCode {
         );
         let lines = options.run(*seed, length, bug, true).lines;
         lines.iter().skip(lines.len().saturating_sub(40)).for_each(|line| println!("{line}"));
-        let kind = [options.kind().0, if options.groups { " --groups" } else { "" }].concat();
+        let kind = [
+            options.kind().0,
+            if options.groups { " --groups" } else { "" },
+            if options.queues { " --queues" } else { "" },
+        ]
+        .concat();
         println!("--- again: simulate --brokers {}{kind} --seed {seed} --trace", options.brokers);
     }
     let minimum = options.minimum();
@@ -369,7 +381,9 @@ fn planted(options: &Options) -> ExitCode {
     let bound = options.seeds.unwrap_or(500);
     std::panic::set_hook(Box::new(|_| {}));
     let bugs = match options.brokers {
+        _ if options.groups && options.queues => &[Bug::GROUPS, Bug::QUEUES].concat()[..],
         _ if options.groups => Bug::GROUPS,
+        _ if options.queues => Bug::QUEUES,
         1 => Bug::ALL,
         _ => CLUSTER_BUGS,
     };

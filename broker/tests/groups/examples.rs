@@ -10,8 +10,12 @@ use super::{Host, PATIENCE, until};
 mod ack_latency;
 #[path = "../../../client/examples/fan_out.rs"]
 mod fan_out;
+#[path = "../../../client/examples/request_reply.rs"]
+mod request_reply;
 #[path = "../../../client/examples/web_service.rs"]
 mod web_service;
+#[path = "../../../client/examples/work_queue.rs"]
+mod work_queue;
 #[path = "../../../client/examples/worker_pool.rs"]
 mod worker_pool;
 
@@ -23,7 +27,7 @@ struct Example {
 impl Example {
     fn start(host: &Host, name: &str) -> Self {
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["examples::", "--nocapture", "--quiet"]).env("EXAMPLE", name);
+        command.args(["examples::orders_flow", "--nocapture", "--quiet"]).env("EXAMPLE", name);
         command.env("CORELOG_BROKER", host.config.listen.to_string());
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let mut output = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
@@ -50,6 +54,8 @@ fn orders_flow_from_the_web_service_to_every_reader() {
     match std::env::var("EXAMPLE").as_deref() {
         Ok("ack_latency") => return ack_latency::main().unwrap(),
         Ok("fan_out") => return fan_out::main().unwrap(),
+        Ok("request_reply") => return request_reply::main().unwrap(),
+        Ok("work_queue") => return work_queue::main().unwrap(),
         Ok("web_service") => return web_service::main().unwrap(),
         Ok("worker_pool") => return worker_pool::main().unwrap(),
         _ => {}
@@ -77,4 +83,17 @@ fn orders_flow_from_the_web_service_to_every_reader() {
     post("pears");
     assert_eq!(Example::start(&host, "worker_pool").line("packed"), "packed pears");
     pings.line("1000 acknowledged: p50");
+}
+
+#[test]
+fn queue_examples_report_dead_letters_and_replies() {
+    let Some(host) = Host::start(1) else { return };
+    let [mails, calls] = ["work_queue", "request_reply"].map(|it| Example::start(&host, it));
+    assert_eq!(
+        [(); 2].map(|()| mails.line("sent to")),
+        ["sent to ada@example.org", "sent to eve@example.org"]
+    );
+    mails.line("dead letter mails/default/0/1: the address has no domain");
+    mails.line("dead letter mails/default/0/2: delivery limit reached");
+    assert_eq!([(); 2].map(|()| calls.line("->")), ["hello -> HELLO", "goodbye -> GOODBYE"]);
 }

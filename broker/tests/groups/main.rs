@@ -1,7 +1,8 @@
-//! Consumer groups and the async client against a real broker, over real sockets and files.
+//! Consumer groups, work queues and the async client against a real broker, over real sockets and files.
 #![cfg(all(feature = "driver", feature = "sim"))]
 
 mod examples;
+mod queues;
 mod simulated;
 #[path = "../support/mod.rs"]
 mod support;

@@ -48,7 +48,7 @@ pub struct Offsets(BTreeMap<PartitionId, Offset>);
 #[derive(Debug, Default)]
 pub struct Processing(BTreeMap<PartitionId, u64>);
 
-fn demand(holds: bool, promise: &'static str, text: impl FnOnce() -> String) -> Checked {
+pub(super) fn demand(holds: bool, promise: &'static str, text: impl FnOnce() -> String) -> Checked {
     if holds { Ok(()) } else { Err(Violation::new(promise, text())) }
 }
 

@@ -20,6 +20,7 @@ pub mod medium;
 pub mod memory;
 pub mod metadata;
 pub mod order;
+pub mod queues;
 pub mod readers;
 pub mod record;
 pub mod rotten;

@@ -53,6 +53,7 @@ impl World {
             self.check(checked);
             self.record_honest(header.kind, frame);
             self.overhear_group_request(stream, &header, frame);
+            self.overhear_queue_request(stream, &header, frame);
         }
         self.streams[stream].ways[0].tap_arrived = tap;
     }
@@ -74,6 +75,7 @@ impl World {
             if is_client {
                 self.overhear_answer(stream, (broker, shard), &header, control, payload);
                 self.overhear_group_answer(stream, (broker, shard), &header, control);
+                self.overhear_queue_answer(stream, &header, control);
             } else if end == 0 {
                 let to = self.streams[stream].ends[1].host;
                 self.overhear_peer((broker, life), to, header.kind, control, payload);

@@ -54,6 +54,10 @@ pub enum Role {
     Auditor,
     /// The member of a group.
     Member,
+    /// Starts and disturbs the workers of queues, and reads the status of the queues.
+    Supervisor,
+    /// The worker of a queue.
+    Worker,
     /// Writes to each partition after the faults.
     Probe {
         number: u32,
@@ -131,6 +135,9 @@ impl World {
         }
         if self.plan.groups > 0 {
             self.add_client(Role::Auditor, |_| {});
+        }
+        if self.plan.queues > 0 {
+            self.add_client(Role::Supervisor, |_| {});
         }
         self.plan_work(0, 1);
     }
@@ -353,6 +360,8 @@ impl World {
             Role::Operator(_) => self.operator_work(client),
             Role::Auditor => self.auditor_work(client),
             Role::Member => self.member_work(client),
+            Role::Supervisor => self.supervisor_work(client),
+            Role::Worker => self.worker_work(client),
             Role::Probe { .. } => self.probe_work(client),
             Role::Verifier { .. } => self.verifier_work(client),
         }

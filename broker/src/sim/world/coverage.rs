@@ -190,6 +190,19 @@ pub const GROUPS: &[&str] = &[
     "group_snapshots",
 ];
 
+/// Further counters for runs with work queues.
+pub const QUEUES: &[&str] = &[
+    "checked I17 deliveries",
+    "checked dead letters",
+    "checked queues not stuck",
+    "leases renewed",
+    "workers crashed",
+    "workers left",
+    "queue_acks_refused",
+    "queue_redeliveries",
+    "queue_snapshots",
+];
+
 /// Returns the counters that must be above zero.
 pub fn minimum(brokers: usize, decays: bool) -> Vec<&'static str> {
     match brokers {

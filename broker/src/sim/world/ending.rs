@@ -233,7 +233,11 @@ impl World {
         let phase = self.ending.phase;
         match phase {
             Phase::Progress => self.watch_progress(waited),
-            Phase::Settling if self.is_settled() && self.have_groups_recovered(waited) => {
+            Phase::Settling
+                if self.is_settled()
+                    && self.have_groups_recovered(waited)
+                    && self.have_queues_recovered(waited) =>
+            {
                 self.ask_bounds()
             }
             Phase::Bounds if self.ending.bounds.len() == self.ending.asked.len() => self.read_all(),

@@ -28,6 +28,7 @@ mod operations;
 mod peers;
 pub mod plan;
 mod power;
+mod queues;
 mod rot;
 pub mod run;
 mod sectors;
@@ -164,6 +165,7 @@ pub struct World {
     streams: Vec<Stream>,
     clients: Vec<Client>,
     groups: groups::Groups,
+    queues: queues::Queues,
     ending: ending::Ending,
     curve: month::Curve,
     violation: Option<Violation>,
@@ -203,6 +205,7 @@ impl World {
             streams: Vec::new(),
             clients: Vec::new(),
             groups: groups::Groups::default(),
+            queues: queues::Queues::default(),
             ending: ending::Ending::default(),
             curve: month::Curve::default(),
             violation: None,

@@ -361,6 +361,8 @@ pub struct Plan {
     pub consumers: Vec<ConsumerPlan>,
     /// Number of consumer groups, up to 3.
     pub groups: usize,
+    /// Number of work queues, besides the one for their dead letters.
+    pub queues: usize,
     /// Slowest ordinary disk order, and network hop, ns.
     pub disk_latency: u64,
     pub net_latency: u64,
@@ -534,6 +536,7 @@ impl Plan {
             left: Left::Nothing,
             balances: false,
             groups: 0,
+            queues: 0,
             end,
         }
     }
@@ -615,6 +618,7 @@ impl Plan {
             left,
             balances: random.chance(1, 2),
             groups: 0,
+            queues: 0,
             end: QUIET_START + length,
         }
     }

@@ -41,6 +41,7 @@ pub fn seeds_until_caught(
     (0..bound).find_map(|count| {
         let plan = Plan::draw(first + count, brokers, length_default(brokers));
         let plan = if Bug::GROUPS.contains(&bug) { plan.with_groups() } else { plan };
+        let plan = if Bug::QUEUES.contains(&bug) { plan.with_queues() } else { plan };
         let outcome = run_plan(plan.clone(), bug, false);
         // A violation that the seed finds without the bug is no sign of it.
         let sign = outcome.violation?;

@@ -177,6 +177,10 @@ impl World {
         let is_compacted =
             self.plan.topics.get(topic).is_some_and(|it| it.kept.cleanup.policy.compacts());
         record.key = (is_compacted || id.sequence.is_multiple_of(2)).then_some(&key);
+        let due = self.draw_due();
+        let due =
+            due.as_ref().map(|(name, text)| corelog::Header { name, value: Some(text.as_bytes()) });
+        record.headers = due.as_slice();
         // A tombstone has its identity in a header.
         let identity = [corelog::Header { name: "id", value: Some(&value) }];
         if is_compacted && bytes.is_multiple_of(3) {
