@@ -15,6 +15,7 @@ mod latency;
 mod load;
 mod os;
 mod place;
+mod queues;
 mod replicated;
 mod report;
 mod rounds;
@@ -68,6 +69,11 @@ enum Command {
     /// Run one member for `groups`
     #[command(hide = true)]
     GroupMember { brokers: Vec<std::net::SocketAddr> },
+    /// Kill the workers and leaders of a queue, then measure its rate and a million delayed records
+    Queues(OnDisk<queues::Arguments>),
+    /// Run one worker for `queues`
+    #[command(hide = true)]
+    QueueWorker { brokers: Vec<std::net::SocketAddr> },
     /// Measure what a paused or slow follower costs the leader and its producers
     SlowFollower(OnDisk<slow_follower::Arguments>),
     /// Compare one broker and a local cluster of three: what three copies cost
@@ -111,6 +117,8 @@ fn run(command: Command) -> Result<bool> {
         Command::Topics(command) => command.run(topics::run),
         Command::Groups(command) => command.run(groups::run),
         Command::GroupMember { brokers } => groups::member::run(&brokers),
+        Command::Queues(command) => command.run(queues::run),
+        Command::QueueWorker { brokers } => queues::faults::work(&brokers),
         Command::SlowFollower(command) => command.run(slow_follower::run),
         Command::Replicated(command) => command.run(replicated::run),
         Command::Space(arguments) => arguments.run(space::run),

@@ -71,11 +71,11 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     Ok(bounds.report())
 }
 
-fn connect(addresses: &[SocketAddr]) -> Result<Client> {
+pub fn connect(addresses: &[SocketAddr]) -> Result<Client> {
     Ok(addresses.iter().fold(Client::builder(), |builder, it| builder.address(it)).connect()?)
 }
 
-fn until(awaited: &str, mut is_there: impl FnMut() -> bool) -> Result<()> {
+pub fn until(awaited: &str, mut is_there: impl FnMut() -> bool) -> Result<()> {
     let begin = Instant::now();
     while !is_there() {
         ensure!(begin.elapsed() < PATIENCE, "waited {PATIENCE:?} for {awaited}");

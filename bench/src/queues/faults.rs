@@ -1,0 +1,215 @@
+//! Workers and leaders are killed while a queue is worked off. The workers' logs then have to explain every redelivery.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use corelog::queue::{Ack, Job, QueueConfig, QueueStatus, Receipt};
+use corelog_protocol::random::Random;
+use serde::{Deserialize, Serialize};
+
+use super::{POLL, connect, create, fill, total};
+use crate::brokers::Brokers;
+use crate::groups::member::now;
+use crate::os;
+use crate::report::Bounds;
+
+const WORKERS: usize = 20;
+const BATCH: usize = 10;
+const WORK: Duration = Duration::from_millis(40);
+const LEASE: Duration = Duration::from_secs(2);
+/// A worker is killed in each round, and a leader in every tenth.
+const ROUND: Duration = Duration::from_millis(300);
+const PATIENCE: Duration = Duration::from_secs(600);
+
+/// A line of a worker's log.
+#[derive(Serialize, Deserialize)]
+enum Event {
+    /// Receipts with their delivery counts, and the time at which the worker began to wait for them.
+    Leased { jobs: Vec<(String, u32)>, since: u64 },
+    /// The outcome of accepting these jobs.
+    Answered { is_confirmed: bool, at: u64 },
+}
+
+struct Delivery {
+    count: u32,
+    since: u64,
+    /// `None`: the worker was killed first.
+    answer: Option<(bool, u64)>,
+}
+
+/// Between two times, a partition got a new epoch.
+struct Failover {
+    partition: u32,
+    after: u64,
+    before: u64,
+}
+
+fn config() -> QueueConfig {
+    let mut config = QueueConfig::new("jobs");
+    (config.settings.lease_ms, config.settings.deliveries_max) = (LEASE.as_millis() as u32, 0);
+    config
+}
+
+/// Runs one worker, until its stdin is closed. Now and then it takes longer than its lease.
+pub fn work(brokers: &[SocketAddr]) -> Result<bool> {
+    let input = std::thread::spawn(|| std::io::stdin().lines().count());
+    let log = |event| print!("{}", serde_json::json!(event).to_string() + "\n");
+    let (mut worker, mut random, mut since) =
+        (connect(brokers)?.queue(config())?, Random::new(now()), now());
+    while !input.is_finished() {
+        let jobs = worker.recv_batch_blocking(BATCH, POLL)?;
+        if jobs.is_empty() {
+            continue;
+        }
+        log(Event::Leased {
+            jobs: jobs.iter().map(|it| (it.receipt().to_string(), it.deliveries())).collect(),
+            since,
+        });
+        sleep(if random.below(500) == 0 { LEASE + WORK } else { WORK });
+        let is_confirmed =
+            worker.ack(jobs.into_iter().map(Job::detach), &Ack::Accept).wait().is_ok();
+        since = now();
+        log(Event::Answered { is_confirmed, at: since });
+    }
+    Ok(true)
+}
+
+fn start_worker(brokers: &Brokers, logs: &mut Vec<PathBuf>) -> Result<Child> {
+    let log = brokers.folder.join(format!("worker-{}.log", logs.len()));
+    let mut command = Command::new(std::env::current_exe()?);
+    command.arg("queue-worker").args(brokers.addresses().iter().map(ToString::to_string));
+    command.stdin(Stdio::piped()).stdout(File::create(&log)?);
+    os::end_with_parent(&mut command);
+    logs.push(log);
+    Ok(command.spawn()?)
+}
+
+pub(super) fn run(jobs: u64, brokers: &mut Brokers, bounds: &mut Bounds) -> Result<()> {
+    let (config, mut random, mut logs) = (config(), Random::new(1), Vec::new());
+    let client = create(brokers, &config, 6)?;
+    fill(&client, &config.topic, jobs, || None)?;
+    let (mut seen_at, mut places) = (now(), client.admin().describe_topic(&config.topic)?.places);
+    let mut workers =
+        (0..WORKERS).map(|_| start_worker(brokers, &mut logs)).collect::<Result<Vec<_>>>()?;
+    let (begin, mut failovers, mut leaders_killed, mut down) =
+        (Instant::now(), Vec::new(), 0, None);
+    while total(&client, &config, QueueStatus::unfinished)? > 0 {
+        ensure!(begin.elapsed() < PATIENCE, "the queue is not finished after {PATIENCE:?}");
+        let mut victim = workers.swap_remove(random.below(WORKERS as u64) as usize);
+        ensure!(victim.try_wait()?.is_none(), "a worker has failed");
+        _ = (victim.kill()?, victim.wait()?);
+        workers.push(start_worker(brokers, &mut logs)?);
+        if logs.len() % 10 == 3 {
+            down = brokers.index_of(places[random.below(places.len() as u64) as usize].broker);
+            leaders_killed += down.map(|at| brokers.kill(at)).transpose()?.iter().count();
+        } else if let Some(at) = down.take_if(|_| logs.len() % 10 == 6) {
+            brokers.start(at)?;
+        }
+        sleep(ROUND);
+        let after = std::mem::replace(&mut seen_at, now());
+        let old =
+            std::mem::replace(&mut places, client.admin().describe_topic(&config.topic)?.places);
+        let changed =
+            (0..).zip(old.iter().zip(&places)).filter(|(_, (old, new))| old.epoch != new.epoch);
+        failovers.extend(changed.map(|(partition, _)| Failover {
+            partition,
+            after,
+            before: now(),
+        }));
+    }
+    workers.iter_mut().for_each(|it| drop(it.stdin.take()));
+    for mut worker in workers {
+        ensure!(worker.wait()?.success(), "a worker has failed");
+    }
+    let killed = logs.len() - WORKERS;
+    println!(
+        "{jobs} jobs in {:.0?}: {killed} workers and {leaders_killed} leaders killed",
+        begin.elapsed()
+    );
+    let deliveries = read(&logs)?;
+    let processed: BTreeSet<_> = deliveries.keys().map(|it| (it.partition, it.offset)).collect();
+    let accepted = total(&client, &config, |it| it.accepted)?;
+    bounds.at_most("jobs that no worker got", jobs.abs_diff(processed.len() as u64), 0, |it| {
+        it.to_string()
+    });
+    bounds
+        .at_most("jobs not accepted exactly once", jobs.abs_diff(accepted), 0, |it| it.to_string());
+    explain(&deliveries, &failovers, killed, bounds);
+    Ok(())
+}
+
+fn read(logs: &[PathBuf]) -> Result<BTreeMap<Receipt, Delivery>> {
+    let mut deliveries = BTreeMap::new();
+    for log in logs {
+        let text = fs::read_to_string(log)?;
+        // A kill may cut the last line.
+        let mut events = text.lines().map_while(|line| serde_json::from_str(line).ok());
+        while let Some(Event::Leased { jobs, since }) = events.next() {
+            let answer = match events.next() {
+                Some(Event::Answered { is_confirmed, at }) => Some((is_confirmed, at)),
+                _ => None,
+            };
+            for (receipt, count) in jobs {
+                let earlier =
+                    deliveries.insert(receipt.parse()?, Delivery { count, since, answer });
+                ensure!(earlier.is_none(), "two workers got the receipt {receipt}");
+            }
+        }
+    }
+    Ok(deliveries)
+}
+
+fn explain(
+    deliveries: &BTreeMap<Receipt, Delivery>,
+    failovers: &[Failover],
+    killed: usize,
+    bounds: &mut Bounds,
+) {
+    let [
+        mut deaths,
+        mut timeouts,
+        mut by_failover,
+        mut after_acceptance,
+        mut unexplained,
+        mut unseen,
+    ] = [0; 6];
+    let mut previous = None;
+    for (receipt, delivery) in deliveries {
+        let job = (receipt.partition, receipt.offset);
+        let earlier = previous.replace((job, delivery)).filter(|it| it.0 == job).map(|it| it.1);
+        unseen += delivery.count.saturating_sub(earlier.map_or(0, |it| it.count) + 1) as usize;
+        let Some(earlier) = earlier else { continue };
+        let has_failed_over = |until| {
+            failovers
+                .iter()
+                .any(|it| it.partition == job.0 && it.after <= until && earlier.since <= it.before)
+        };
+        *match earlier.answer {
+            Some((true, _)) => &mut after_acceptance,
+            _ if delivery.count <= earlier.count => &mut unexplained,
+            None => &mut deaths,
+            Some((_, at)) if has_failed_over(at) => &mut by_failover,
+            Some((_, at)) if at - earlier.since >= LEASE.as_nanos() as u64 => &mut timeouts,
+            Some(_) => &mut unexplained,
+        } += 1;
+    }
+    println!(
+        "redeliveries: {deaths} after a worker's death, {timeouts} after a timeout, {by_failover} after a failover"
+    );
+    let show = |it: usize| it.to_string();
+    bounds.at_most("deliveries after an acceptance", after_acceptance, 0, show);
+    bounds.at_most("redeliveries without a cause", unexplained, 0, show);
+    // A death can lose one reply, and a failover one reply to each worker.
+    bounds.at_most(
+        "deliveries lost on their way",
+        unseen,
+        BATCH * (killed + WORKERS * failovers.len()),
+        show,
+    );
+}
