@@ -8,13 +8,12 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::{Resource, getrlimit};
 use rustix::thread::{CapabilitySet, CpuSet, capabilities, sched_getaffinity, sched_setaffinity};
-use serde::{Serialize, Serializer};
 
 /// Block size with which direct I/O is tested.
 const BLOCK_BYTES: usize = 4096;
 
 /// Facts about the kernel, and the limits of this process.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug)]
 pub struct HostFacts {
     /// Release of the kernel, as `uname -r` prints it.
     pub kernel: String,
@@ -47,10 +46,9 @@ impl HostFacts {
 }
 
 /// Facts about a data directory.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default)]
 pub struct DirectoryFacts {
     /// The directory, as it was given.
-    #[serde(serialize_with = "lossy")]
     pub path: PathBuf,
     /// Why the directory cannot be read or written. `None` if it can.
     pub error: Option<String>,
@@ -199,11 +197,6 @@ fn try_direct_write(folder: &Path) -> io::Result<()> {
         fs::remove_file(path)?;
     }
     written
-}
-
-/// A path need not be UTF-8, but JSON must be.
-fn lossy<S: Serializer>(path: &Path, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_str(&path.display())
 }
 
 #[cfg(test)]

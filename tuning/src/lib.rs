@@ -1,16 +1,13 @@
 //! Checks whether a host meets the requirements of the Corelog broker.
 //!
 //! Start reading at [`inspect`]. It returns facts and findings, and removes every file that it creates. The broker
-//! calls it at start and does not start if a finding is a refusal. `corelog-tune inspect` prints the findings.
+//! calls it at start and does not start if a finding is a refusal. `corelog-tune inspect` checks the same, and more.
 
 #![warn(missing_docs)]
 
 mod facts;
-mod table;
 
 use std::path::PathBuf;
-
-use serde::Serialize;
 
 pub use facts::{DirectoryFacts, HostFacts, allowed_cores, core_list, free_bytes, pin_thread};
 
@@ -33,7 +30,7 @@ pub struct Wanted {
 }
 
 /// Subject of a finding.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Topic {
     /// The kernel's support for io_uring.
     IoUring,
@@ -50,7 +47,7 @@ pub enum Topic {
 }
 
 /// A problem of the host: one sentence that includes the fix.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finding {
     /// The requirement that is not met.
     pub topic: Topic,
@@ -70,11 +67,10 @@ impl Topic {
     }
 }
 
-/// Facts about the host, and the findings that follow from them. Serializes as one object, for programs.
-#[derive(Clone, Debug, Serialize)]
+/// Facts about the host, and the findings that follow from them.
+#[derive(Clone, Debug)]
 pub struct Report {
     /// Facts about the kernel and this process.
-    #[serde(flatten)]
     pub host: HostFacts,
     /// Facts about each directory, in the order of [`Wanted::directories`].
     pub directories: Vec<DirectoryFacts>,
@@ -86,11 +82,6 @@ impl Report {
     /// Returns the first finding that prevents the broker from running.
     pub fn refusal(&self) -> Option<&Finding> {
         self.findings.iter().find(|finding| finding.refusal)
-    }
-
-    /// Formats the report for people.
-    pub fn to_table(&self) -> String {
-        table::render(self)
     }
 }
 
@@ -226,13 +217,5 @@ mod tests {
         }
         let wanted = Wanted { directories: vec![shm.into()], ..Wanted::default() };
         assert!(finding(Topic::DirectIo, wanted).refusal);
-    }
-
-    #[test]
-    fn json_report_is_escaped_and_balanced() {
-        let wanted = Wanted { directories: vec!["/no\"such\\dir".into()], ..Wanted::default() };
-        let json = serde_json::to_string(&inspect(&wanted)).unwrap();
-        assert!(json.contains(r#""path":"/no\"such\\dir""#), "{json}");
-        assert_eq!(json.matches('{').count(), json.matches('}').count());
     }
 }

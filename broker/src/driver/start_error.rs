@@ -12,7 +12,7 @@ use crate::fatal::FatalReason;
 pub enum StartError {
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The host is not suitable. The sentence is the one that `corelog-tune inspect` prints.
+    /// The host is not suitable. The sentence includes the fix.
     #[error("{sentence}")]
     Host { reason: FatalReason, sentence: String },
     /// The port is in use, or the process may not bind it.

@@ -1,0 +1,76 @@
+//! Writes the files that make a layout last across reboots. The operator reviews them and copies them to `/etc`.
+
+use std::path::Path;
+
+use crate::error::{Error, Result};
+use crate::host::{Device, Host};
+use crate::layout::Layout;
+use crate::{files, text};
+
+pub fn write(folder: &Path, host: &Host, layout: &Layout, layout_path: &Path) -> Result<()> {
+    let program =
+        std::env::current_exe().map_err(Error::file("find", Path::new("corelog-tune")))?;
+    let sysctls = layout.host.sysctl.iter().map(|(name, value)| format!("{name} = {value}\n"));
+    let rule = |disk| Some(udev_rule(host, disk, layout.host.scheduler.as_ref()?));
+    for (name, content) in [
+        (
+            "corelog/layout.toml",
+            files::read(layout_path).map_err(Error::file("read", layout_path))?,
+        ),
+        ("systemd/system/corelog-tune.service", unit(&program, layout)),
+        ("systemd/system/corelogd.service.d/layout.conf", drop_in(layout)),
+        ("sysctl.d/90-corelog.conf", sysctls.collect()),
+        ("udev/rules.d/90-corelog.rules", host.disks().into_iter().filter_map(rule).collect()),
+    ] {
+        // An empty file is written too: it replaces that of an earlier layout.
+        let path = folder.join(name);
+        files::create_folder(path.parent().unwrap_or(folder))?;
+        files::write(&path, &content)?;
+        text::say(&path.to_string_lossy());
+    }
+    text::say(&format!(
+        "\nThe service runs {} as root, so only root may be able to replace that file.\nTo install:\n  \
+         cp -r {}/. /etc/ && systemctl daemon-reload && systemctl enable --now corelog-tune\n\
+         Then start corelogd with --layout /etc/corelog/layout.toml.",
+        program.display(),
+        text::shell_word(&folder.to_string_lossy())
+    ));
+    Ok(())
+}
+
+/// Interrupt numbers change between boots, so the unit runs `apply` instead of writing fixed files.
+fn unit(program: &Path, layout: &Layout) -> String {
+    let quoted = |path: &Path| format!("{path:?}").replace('%', "%%");
+    let mounts: Vec<_> =
+        layout.host.data.iter().filter(|it| it.is_absolute()).map(|it| quoted(it)).collect();
+    let (program, mounts) = (quoted(program), mounts.join(" "));
+    format!(
+        "[Unit]\nDescription=Host settings for Corelog\nWants=network-online.target\n\
+         After=network-online.target\nBefore=corelogd.service\nRequiresMountsFor={mounts}\n\n\
+         [Service]\nType=oneshot\nRemainAfterExit=yes\n\
+         ExecStart={program} apply --yes /etc/corelog/layout.toml\nExecStop={program} revert\n\n\
+         [Install]\nWantedBy=multi-user.target\n"
+    )
+}
+
+fn drop_in(layout: &Layout) -> String {
+    let mut unit = String::from("[Service]\n");
+    if !layout.cores.is_empty() {
+        unit += &format!("CPUAffinity={}\n", text::cores(&layout.broker_cores()));
+    }
+    unit.extend(layout.host.open_files.map(|count| format!("LimitNOFILE={count}\n")));
+    unit.extend(layout.host.memlock_bytes.map(|bytes| format!("LimitMEMLOCK={bytes}\n")));
+    unit
+}
+
+/// Matches the disk by its identity if it has one, since kernel names can change between boots.
+fn udev_rule(host: &Host, disk: &Device, scheduler: &str) -> String {
+    let identity = ["wwid", "device/wwid", "serial"].into_iter().find_map(|name| {
+        let value = host.tree.text(&disk.file(name)).filter(|it| !it.is_empty())?;
+        Some(format!("ATTR{{{name}}}=={value:?}"))
+    });
+    let identity = identity.unwrap_or_else(|| format!("KERNEL=={:?}", disk.name));
+    format!(
+        "ACTION==\"add|change\", SUBSYSTEM==\"block\", {identity}, ATTR{{queue/scheduler}}=\"{scheduler}\"\n"
+    )
+}

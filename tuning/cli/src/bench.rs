@@ -1,0 +1,205 @@
+//! Runs `corelog-bench`, which starts brokers, loads them and verifies every record.
+
+use std::io::{BufRead, BufReader, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use serde::Deserialize;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use tempfile::TempDir;
+
+use crate::error::{Error, Result};
+use crate::files;
+use crate::host::{Host, ids};
+
+const NAME: &str = "corelog-bench";
+
+/// The option that selects the bench.
+#[derive(clap::Args)]
+pub struct BenchProgram {
+    /// Path of corelog-bench [default: beside this program, or in PATH]
+    #[arg(long, value_name = "PATH")]
+    bench: Option<PathBuf>,
+}
+
+pub struct Bench {
+    program: PathBuf,
+    /// On the data disk. Holds scenarios, results and the data of the brokers.
+    folder: TempDir,
+    /// Set by a signal. The program then ends in good order, which removes the folder and reverts the host.
+    is_interrupted: Arc<AtomicBool>,
+}
+
+/// A load of one client that produces, and one that consumes.
+#[derive(Clone, Copy)]
+pub struct Load {
+    pub pace: Pace,
+    pub record_bytes: u64,
+    pub partitions: u64,
+}
+
+#[derive(Clone, Copy)]
+pub enum Pace {
+    /// Durable records, as many as the broker takes.
+    Saturating,
+    /// Durable records per second.
+    Durable(u64),
+}
+
+/// One line of `corelog-bench trial`.
+#[derive(Deserialize)]
+pub struct Trial {
+    pub per_second: f64,
+    pub response_p50_ns: u64,
+    pub records: u64,
+    pub broker_cpu_seconds: f64,
+    pub load_cpu_seconds: f64,
+}
+
+impl BenchProgram {
+    pub fn find(&self) -> Result<PathBuf> {
+        let beside = std::env::current_exe().ok().map(|own| own.with_file_name(NAME));
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let mut candidates =
+            beside.into_iter().chain(std::env::split_paths(&path).map(|it| it.join(NAME)));
+        self.bench.clone().or_else(|| candidates.find(|it| it.is_file())).ok_or(Error::BenchMissing)
+    }
+}
+
+impl Bench {
+    /// Prepares runs in the first data directory of `host`. From now on a signal only ends [`Self::run`].
+    pub fn new(program: PathBuf, host: &Host) -> Result<Self> {
+        let is_interrupted = Arc::default();
+        for signal in [SIGINT, SIGTERM, SIGHUP] {
+            signal_hook::flag::register(signal, Arc::clone(&is_interrupted))
+                .map_err(Error::measuring("the broker"))?;
+        }
+        if host.tree.is_live() {
+            // The bench inherits this affinity, which includes isolated cores.
+            corelog_tuning::pin_thread(&ids(&host.usable_cores()))
+                .map_err(Error::measuring("the broker"))?;
+        }
+        let directory =
+            host.volumes.first().filter(|_| host.tree.is_live()).map_or(".", |it| &it.path);
+        Ok(Self { program, folder: files::temporary_folder(Path::new(directory))?, is_interrupted })
+    }
+
+    /// Returns a path in the temporary folder.
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    pub fn command(&self, name: &str, seconds: f64) -> Command {
+        let mut command = Command::new(&self.program);
+        command.args([name, "--seconds", &seconds.to_string(), "--dir"]).arg(self.folder.path());
+        command
+    }
+
+    /// Runs the bench to its end. `on_line` gets each line of its output, and may write to its input.
+    pub fn run(
+        &self,
+        command: &mut Command,
+        mut on_line: impl FnMut(&str, &mut dyn Write) -> Result<()>,
+    ) -> Result<()> {
+        let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let mut child = child.map_err(Error::file("run", &self.program))?;
+        let (mut input, output) =
+            child.stdin.take().zip(child.stdout.take()).expect("both are pipes");
+        let mut reason = "its message is above.".to_owned();
+        let outcome =
+            BufReader::new(output).lines().map_while(|line| line.ok()).try_for_each(|line| {
+                self.check_signal()?;
+                if line.starts_with("FAILED") {
+                    reason.clone_from(&line);
+                }
+                on_line(&line, &mut input)
+            });
+        if outcome.is_err() {
+            // The brokers end with the bench.
+            _ = child.kill();
+        }
+        let status = child.wait().map_err(Error::file("wait for", &self.program))?;
+        self.check_signal().and(outcome)?;
+        if status.success() { Ok(()) } else { Err(self.failure(format!("{status}; {reason}"))) }
+    }
+
+    /// Measures each load `rounds` times in turns. Returns the trials of each load.
+    pub fn trials(
+        &self,
+        layout: &Path,
+        loads: &[Load],
+        rounds: usize,
+        seconds: f64,
+        on_trial: impl Fn(),
+    ) -> Result<Vec<Vec<Trial>>> {
+        let mut scenarios = Vec::new();
+        for (index, load) in loads.iter().enumerate() {
+            files::write(
+                scenarios.push_mut(self.path(&format!("load-{index}.toml"))),
+                &load.scenario(),
+            )?;
+        }
+        let mut trials: Vec<Vec<Trial>> = loads.iter().map(|_| Vec::new()).collect();
+        // Each round has a new broker, so that the data of only one round is on the disk.
+        for _ in 0..rounds {
+            let mut lists = trials.iter_mut();
+            self.run(
+                self.command("trial", seconds).arg("--layout").arg(layout).args(&scenarios),
+                |line, _| {
+                    let trial = serde_json::from_str(line).map_err(|error| self.failure(error))?;
+                    lists
+                        .next()
+                        .ok_or_else(|| self.failure("it printed too many results."))?
+                        .push(trial);
+                    on_trial();
+                    Ok(())
+                },
+            )?;
+            if lists.next().is_some() {
+                return Err(self.failure("it printed too few results."));
+            }
+        }
+        Ok(trials)
+    }
+
+    fn check_signal(&self) -> Result<()> {
+        if self.is_interrupted.load(Ordering::Relaxed) { Err(Error::Interrupted) } else { Ok(()) }
+    }
+
+    pub fn failure(&self, reason: impl ToString) -> Error {
+        Error::Bench { program: self.program.clone(), reason: reason.to_string() }
+    }
+}
+
+impl Load {
+    /// A producer has five batches in flight per partition. With four partitions per lane, that is not the limit.
+    pub fn saturating(record_bytes: u64, lanes: u64) -> Self {
+        Self { pace: Pace::Saturating, record_bytes, partitions: lanes.saturating_mul(4).min(1000) }
+    }
+
+    fn scenario(&self) -> String {
+        let Self { pace, record_bytes, partitions } = *self;
+        let schedule = match pace {
+            // 8 MiB fill the commit pipelines of two lanes.
+            Pace::Saturating => format!(
+                "kind = 'closed', in_flight = {}",
+                ((8 << 20) / record_bytes.max(1)).min(16_384)
+            ),
+            Pace::Durable(rate) => {
+                format!("kind = 'poisson', per_second = {rate}")
+            }
+        };
+
+        format!(
+            "title = 'corelog-tune'\nseconds = 1\nschedule = {{ {schedule} }}\n\
+             messages = {{ bytes = {record_bytes} }}\ntopics.partitions = {partitions}\n"
+        )
+    }
+}
+
+/// Returns the median of a figure, rounded down.
+pub fn median(trials: &[Trial], figure: impl Fn(&Trial) -> f64) -> u64 {
+    crate::capacity::Latency::of(trials.iter().map(|trial| figure(trial) as u64).collect()).p50_ns
+}

@@ -1,0 +1,47 @@
+//! Reads and writes the tool's own files, with errors that name them.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::Path;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::error::{Error, Result};
+
+/// Above the largest real input, `/proc/interrupts` with 1,000 cores and 5,000 interrupts.
+pub const FILE_BYTES_MAX: usize = 64 << 20;
+
+/// Reads a file of less than [`FILE_BYTES_MAX`]. Bytes that are no UTF-8 are replaced.
+pub fn read(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    if File::open(path)?.take(FILE_BYTES_MAX as u64).read_to_end(&mut bytes)? == FILE_BYTES_MAX {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+pub fn read_toml<T: DeserializeOwned>(path: &Path) -> Result<T> {
+    let text = read(path).map_err(Error::file("read", path))?;
+    toml::from_str(&text).map_err(|error| Error::content(path, error))
+}
+
+pub fn write(path: &Path, text: &str) -> Result<()> {
+    fs::write(path, text).map_err(Error::file("write", path))
+}
+
+/// Writes `value` below a comment of one line.
+pub fn write_toml(path: &Path, comment: &str, value: &impl Serialize) -> Result<()> {
+    let text = toml::to_string(value).map_err(|error| Error::content(path, error))?;
+    write(path, &format!("# {comment}\n\n{text}"))
+}
+
+pub fn create_folder(path: &Path) -> Result<()> {
+    fs::create_dir_all(path).map_err(Error::file("create", path))
+}
+
+/// Creates a folder in `parent` that is removed on drop.
+pub fn temporary_folder(parent: &Path) -> Result<tempfile::TempDir> {
+    let folder = tempfile::Builder::new().prefix("corelog-tune-").tempdir_in(parent);
+    folder.map_err(Error::file("create a folder in", parent))
+}

@@ -1,0 +1,157 @@
+//! A machine as the kernel describes it: cores, cgroup, disks and network cards. This module judges nothing.
+//!
+//! A *core* is a processor that the kernel numbers. The SMT siblings of one *physical core* are several cores.
+
+mod cgroup;
+mod devices;
+mod observed;
+mod topology;
+mod tree;
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use procfs_core::process::MountInfo;
+
+use crate::error::{Error, Result};
+pub use cgroup::Cgroup;
+pub use devices::{Device, Interrupt, Volume};
+pub use topology::{CPU, Core, CoreKind, NODE, Topology};
+pub use tree::{Tree, active_choice, parse_cores};
+
+/// Cores that an affinity mask of the broker can name.
+const PINNABLE_CORES: usize = 1024;
+
+/// The options that select a machine.
+#[derive(clap::Args)]
+pub struct Source {
+    /// Data directory of the broker; repeat it for several disks [default: .]
+    #[arg(long, value_name = "DIRECTORY")]
+    pub data: Vec<PathBuf>,
+    /// Another machine: a file from `record`, or a folder with copies of sys and proc
+    #[arg(
+        long,
+        value_name = "PATH",
+        default_value = "/",
+        hide_default_value = true,
+        conflicts_with = "data"
+    )]
+    pub host: PathBuf,
+}
+
+impl Source {
+    pub fn read(&self) -> Result<Host> {
+        Host::read(&self.host, &self.data)
+    }
+}
+
+pub struct Host {
+    pub tree: Tree,
+    pub topology: Topology,
+    pub cgroup: Cgroup,
+    /// One per data directory.
+    pub volumes: Vec<Volume>,
+    /// Network cards that are not down.
+    pub cards: Vec<Device>,
+}
+
+impl Host {
+    /// Reads the machine at `path`. `data` applies only to the live one: a recording names its own directories.
+    pub fn read(path: &Path, data: &[PathBuf]) -> Result<Self> {
+        let tree = Tree::open(path)?;
+        if tree.is_live() {
+            observed::add(&tree, data);
+        }
+        let no_cores =
+            || Error::content(path, format!("{CPU}/online is missing or lists no core."));
+        let topology = Topology::read(&tree).ok_or_else(no_cores)?;
+        let mounts = tree.text("proc/self/mountinfo").unwrap_or_default();
+        let mounts: Vec<_> =
+            mounts.lines().filter_map(|line| MountInfo::from_line(line).ok()).collect();
+        let (volumes, cards) = devices::read(&tree, &mounts);
+        Ok(Self { cgroup: Cgroup::read(&tree, &mounts), topology, volumes, cards, tree })
+    }
+
+    pub fn model(&self) -> Option<String> {
+        let field = |name| self.tree.field("proc/cpuinfo", name);
+        let arm = || Some(format!("Arm {} part {}", field("CPU implementer")?, field("CPU part")?));
+        field("model name").or_else(arm)
+    }
+
+    /// Processor and number of cores. A capacity is accepted only for a host with the same title.
+    pub fn title(&self) -> String {
+        let model = self.model().unwrap_or_else(|| "unknown processor".into());
+        format!("{model}, {}", crate::text::plural(self.topology.cores.len(), "core"))
+    }
+
+    pub fn has_cpu_flag(&self, flag: &str) -> Option<bool> {
+        let field = |name| self.tree.field("proc/cpuinfo", name);
+        Some(field("flags").or_else(|| field("Features"))?.split(' ').any(|it| it == flag))
+    }
+
+    /// Cores on which a broker can run. Isolated ones count, although the default affinity leaves them out.
+    pub fn usable_cores(&self) -> Vec<&Core> {
+        let affinity = self.tree.field("proc/self/status", "Cpus_allowed_list");
+        let affinity = affinity.and_then(|list| parse_cores(&list));
+        let allows =
+            |set: &Option<Vec<usize>>, id| set.as_ref().is_none_or(|set| set.contains(&id));
+        let cores = self.topology.cores.iter().filter(|core| core.id < PINNABLE_CORES);
+        cores
+            .filter(|core| allows(&self.cgroup.cpuset, core.id))
+            .filter(|core| core.is_isolated || allows(&affinity, core.id))
+            .collect()
+    }
+
+    /// Installed memory, or the limit of the cgroup if that is lower.
+    pub fn memory_bytes(&self) -> Option<u64> {
+        self.meminfo("MemTotal").into_iter().chain(self.cgroup.memory_bytes).min()
+    }
+
+    pub fn meminfo(&self, name: &str) -> Option<u64> {
+        self.tree.quantity("proc/meminfo", name)
+    }
+
+    /// Name of the container runtime, if there is one.
+    pub fn container(&self) -> Option<String> {
+        // A machine that was made from a container image has the marker files too, but it shows the kernel's threads.
+        if self.tree.text("proc/2/comm").as_deref() == Some("kthreadd") {
+            return None;
+        }
+        let marked = |file, name: &str| self.tree.text(file).map(|_| name.to_owned());
+        marked("var/run/secrets/kubernetes.io/serviceaccount/namespace", "kubernetes")
+            .or_else(|| marked(".dockerenv", "docker"))
+            .or_else(|| marked("run/.containerenv", "podman"))
+            .or_else(|| self.tree.text("run/systemd/container"))
+    }
+
+    pub fn runs_irqbalance(&self) -> Option<bool> {
+        self.tree.number("observed/irqbalance")
+    }
+
+    /// Disks of all data directories, each once.
+    pub fn disks(&self) -> Vec<&Device> {
+        let mut seen = BTreeSet::new();
+        self.volumes.iter().flat_map(|it| &it.disks).filter(|it| seen.insert(&it.name)).collect()
+    }
+
+    /// Data disks, then network cards.
+    pub fn devices(&self) -> Vec<&Device> {
+        self.disks().into_iter().chain(&self.cards).collect()
+    }
+
+    /// Whether a disk has moving heads. Virtual disks claim that whatever their medium is.
+    pub fn is_spinning(&self, disk: &Device) -> bool {
+        self.tree.number(&disk.file("queue/rotational")) == Some(1)
+            && self.has_cpu_flag("hypervisor") != Some(true)
+            && !disk.path.contains("/virt")
+    }
+}
+
+/// Returns the items in ascending order, each once.
+pub fn distinct<T: Ord>(items: impl IntoIterator<Item = T>) -> Vec<T> {
+    items.into_iter().collect::<BTreeSet<T>>().into_iter().collect()
+}
+
+pub fn ids(cores: &[&Core]) -> Vec<usize> {
+    cores.iter().map(|core| core.id).collect()
+}

@@ -1,0 +1,32 @@
+//! Facts that need a system call on the live machine. They enter the tree below `observed/`, so recordings have them.
+
+use std::fs;
+use std::path::PathBuf;
+
+use corelog_tuning::{DirectoryFacts, HostFacts};
+
+use super::Tree;
+
+pub fn add(tree: &Tree, data: &[PathBuf]) {
+    let outcome = |error: Option<String>| error.unwrap_or_else(|| "works".into());
+    let facts = HostFacts::gather();
+    tree.insert("observed/io_uring", &outcome(facts.io_uring_error));
+    tree.insert("observed/may_lock_any", &facts.may_lock_any.to_string());
+    // Not read through the tree: a recording must not list the processes.
+    let name = |pid: &usize| fs::read_to_string(format!("/proc/{pid}/comm")).ok();
+    let runs =
+        tree.numbered("proc", "").iter().filter_map(name).any(|it| it.trim() == "irqbalance");
+    tree.insert("observed/irqbalance", &runs.to_string());
+
+    let default = [PathBuf::from(".")];
+    for (index, path) in if data.is_empty() { &default } else { data }.iter().enumerate() {
+        let insert = |name, text: &str| tree.insert(&format!("observed/data{index}/{name}"), text);
+        let facts = DirectoryFacts::gather(path);
+        insert("path", &path.canonicalize().unwrap_or(facts.path).to_string_lossy());
+        if facts.error.is_none() {
+            insert("direct_io", &outcome(facts.direct_io_error));
+            insert("free_bytes", &facts.free_bytes.to_string());
+        }
+        insert("access", &outcome(facts.error));
+    }
+}

@@ -1,0 +1,119 @@
+//! The parts of `layout.toml` that this tool reads. The broker validates the remaining keys.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+
+use crate::error::{Error, Result};
+use crate::files;
+use crate::host::{Host, distinct};
+
+pub const FILE: &str = "layout.toml";
+
+/// The kernel settings that a layout may change. `apply` runs as root, so this list is closed.
+const SYSCTLS: [&str; 5] = [
+    "vm.swappiness",
+    "vm.zone_reclaim_mode",
+    "kernel.numa_balancing",
+    "net.core.somaxconn",
+    "net.ipv4.tcp_slow_start_after_idle",
+];
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct Layout {
+    /// Core of each shard.
+    pub cores: Vec<usize>,
+    /// Limits `cores` to its first entries. 0: no limit.
+    shards: usize,
+    pub runtime: Runtime,
+    pub host: HostSettings,
+    pub sizing: Sizing,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct Runtime {
+    pub housekeeping_cores: Vec<usize>,
+}
+
+/// A missing key leaves the host as it is. `tuning/README.md` explains the keys.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct HostSettings {
+    pub data: Vec<PathBuf>,
+    pub interrupt_cores: Vec<usize>,
+    pub client_cores: Vec<usize>,
+    pub governor: Option<String>,
+    pub idle_exit_us_max: Option<u64>,
+    pub scheduler: Option<String>,
+    pub transparent_hugepages: Option<String>,
+    pub open_files: Option<u64>,
+    pub memlock_bytes: Option<u64>,
+    pub sysctl: BTreeMap<String, u32>,
+}
+
+/// The load that the layout was planned for, and the predictions that `verify` measures.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct Sizing {
+    pub records_per_second: u64,
+    pub record_bytes: u64,
+    pub partitions_min: u64,
+    pub local_records_per_second_max: Option<u64>,
+    pub durable_p50_us: Option<u64>,
+}
+
+impl Layout {
+    pub fn read(path: &Path) -> Result<Self> {
+        if !path.exists() {
+            return Err(Error::content(
+                path,
+                "it does not exist. `corelog-tune plan` writes a layout.",
+            ));
+        }
+        let mut layout: Self = files::read_toml(path)?;
+        if layout.shards > 0 {
+            layout.cores.truncate(layout.shards);
+        }
+        let HostSettings { governor, scheduler, transparent_hugepages, sysctl, .. } = &layout.host;
+        if let Some(name) = sysctl.keys().find(|name| !SYSCTLS.contains(&name.as_str())) {
+            let reason = format!("`host.sysctl` has {name:?}: choose from {}.", SYSCTLS.join(", "));
+            return Err(Error::content(path, reason));
+        }
+        let is_letter = |it: char| it.is_ascii_alphanumeric() || it == '-' || it == '_';
+        let mut words = governor.iter().chain(scheduler).chain(transparent_hugepages);
+        if let Some(word) = words.find(|word| word.is_empty() || !word.chars().all(is_letter)) {
+            return Err(Error::content(path, format!("{word:?} in [host] must be a single word.")));
+        }
+        Ok(layout)
+    }
+
+    /// Reads a layout and the machine at `root`, and checks that its cores are online there. `data` overrides the
+    /// directories of the layout.
+    pub fn read_with_host(path: &Path, root: &Path, data: &[PathBuf]) -> Result<(Self, Host)> {
+        let layout = Self::read(path)?;
+        let host = Host::read(root, if data.is_empty() { &layout.host.data } else { data })?;
+        let named =
+            [&layout.broker_cores()[..], &layout.host.interrupt_cores, &layout.host.client_cores]
+                .concat();
+        match named.iter().find(|id| host.topology.core(**id).is_none()) {
+            Some(id) => Err(Error::content(
+                path,
+                format!("core {id} is not online on this host. Plan again."),
+            )),
+            None => Ok((layout, host)),
+        }
+    }
+
+    /// Cores of all threads of the broker.
+    pub fn broker_cores(&self) -> Vec<usize> {
+        distinct(self.cores.iter().chain(&self.runtime.housekeeping_cores).copied())
+    }
+}
+
+/// Returns the path of a setting such as `vm.swappiness`.
+pub fn sysctl_path(name: &str) -> String {
+    format!("proc/sys/{}", name.replace('.', "/"))
+}

@@ -1,0 +1,77 @@
+//! `corelog-tune`: inspects and measures a host, proposes a per-core layout, and proves whether it helps.
+//!
+//! [`host`] reads a machine or its recording. [`probe`] writes a [`capacity`], and [`plan`] turns both into a
+//! [`layout`]. Only [`apply`] changes settings of the host. Brokers are started only through [`mod@bench`].
+
+mod apply;
+mod bench;
+mod capacity;
+mod error;
+mod files;
+mod host;
+mod inspect;
+mod layout;
+mod map;
+mod plan;
+mod probe;
+mod prove;
+mod text;
+mod verify;
+
+use std::process::ExitCode;
+
+use clap::Parser;
+
+use error::Result;
+
+/// Inspects and measures a host, proposes a per-core layout for Corelog, and proves whether it helps
+#[derive(Parser)]
+#[command(name = "corelog-tune", version)]
+#[command(after_help = "Usual order: inspect, probe, plan, prove default layout.toml, apply.")]
+enum Command {
+    /// Show the problems of this host, worst first. Exits with 1 if the broker cannot run
+    Inspect(inspect::Arguments),
+    /// Measure disk, cores and network, and write capacity.toml
+    Probe(probe::Arguments),
+    /// Propose a layout with a reason for every line, and write layout.toml
+    Plan(plan::Arguments),
+    /// Run a scenario on two layouts in turns, and say which is better
+    Prove(prove::Arguments),
+    /// Measure the predictions of a layout. Exits with 1 if one is off by more than 25 %
+    Verify(verify::Arguments),
+    /// List the changes of the host that a layout asks for; make them with --yes
+    Apply(apply::Arguments),
+    /// Restore every value that `apply` has changed
+    Revert(apply::Root),
+    /// Draw cores, caches, interrupts and shards, in the terminal or as an HTML page
+    Map(map::Arguments),
+    /// Print the files that `inspect` reads, for use with --host on another machine
+    Record(host::Source),
+}
+
+fn main() -> ExitCode {
+    run(Command::parse()).unwrap_or_else(|error| {
+        text::warn(&error.to_string());
+        ExitCode::from(2)
+    })
+}
+
+fn run(command: Command) -> Result<ExitCode> {
+    match command {
+        Command::Inspect(arguments) => return inspect::run(&arguments),
+        Command::Verify(arguments) => return verify::run(&arguments),
+        Command::Probe(arguments) => probe::run(&arguments)?,
+        Command::Plan(arguments) => plan::run(&arguments)?,
+        Command::Prove(arguments) => prove::run(&arguments)?,
+        Command::Apply(arguments) => apply::run(&arguments)?,
+        Command::Revert(root) => apply::revert(&root)?,
+        Command::Map(arguments) => map::run(&arguments)?,
+        Command::Record(source) => {
+            let host = source.read()?;
+            // The tree remembers each file that the inspection reads.
+            inspect::facts(&host, None);
+            text::say(&host.tree.recording());
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,232 @@
+//! Chooses the settings of the broker and of the host, each with its reason.
+
+use super::document::Document;
+use super::{Goal, IO_BYTES, Planner, RINGS_PER_SHARD, SHARD_BYTES};
+use crate::capacity::{COMMIT_BYTES_MAX, DEPTH_MAX, FlushMethod};
+use crate::host::Device;
+use crate::inspect::{HUGE_PAGES, IDLE_EXIT_US_MAX, OPEN_FILES_MIN};
+use crate::layout::sysctl_path;
+use crate::text::{bandwidth, bytes};
+
+/// Least ratio between two measurements that decides a setting. Smaller ones are noise.
+const GAIN_MIN: f64 = 1.1;
+
+/// The settings on which the predictions depend.
+#[derive(Clone, Copy)]
+pub struct LogSettings {
+    pub lanes_per_shard: u64,
+    pub flush: FlushMethod,
+}
+
+impl Planner<'_> {
+    pub fn write_log(&self, document: &mut Document) -> LogSettings {
+        document.section("log");
+        let for_disks = (self.host.volumes.len() as u64).div_ceil(self.shards());
+        let (lanes_per_shard, reason) = match self.wishes.goal {
+            Goal::Latency if for_disks <= 1 => {
+                (1, "With one lane, one flush covers all records of a shard.")
+            }
+            Goal::Throughput if for_disks <= 2 => {
+                (2, "With two lanes, a cluster can move half of a shard's load.")
+            }
+            _ => (for_disks, "Each data directory needs a lane."),
+        };
+        document.number(
+            "lanes_per_shard",
+            lanes_per_shard,
+            &format!("{reason} Fixed at the first start."),
+        );
+        let (flush, reason) = self.flush();
+        document.set("flush", format!("{flush:?}").to_lowercase(), &reason);
+
+        let rate = |depth| self.capacity?.disk.durable_bandwidth(flush, depth);
+        let (depth, reason) = match rate(1).zip(rate(DEPTH_MAX)) {
+            None => (DEPTH_MAX, "The default, since the disk was not measured.".into()),
+            Some((one, four)) => {
+                let figures = format!(
+                    "The disk commits {} with one in flight, {} with four.",
+                    bandwidth(one),
+                    bandwidth(four)
+                );
+                // Fewer than four make large commits wait for a flush that cannot cover them (decision 2).
+                match four as f64 * GAIN_MIN >= one as f64 {
+                    true => (DEPTH_MAX, figures),
+                    false => {
+                        (2, format!("{figures} Two still hide the flush behind the next write."))
+                    }
+                }
+            }
+        };
+        document.number("commits_in_flight", depth, &reason);
+        LogSettings { lanes_per_shard, flush }
+    }
+
+    fn flush(&self) -> (FlushMethod, String) {
+        let has = |disk: &Device, file, value| {
+            self.host.tree.text(&disk.file(file)).as_deref() == Some(value)
+        };
+        let is_direct = |disk: &&Device| {
+            has(disk, "queue/fua", "1") || has(disk, "queue/write_cache", "write through")
+        };
+        let disks = self.host.disks();
+        if disks.is_empty() || !disks.iter().all(is_direct) {
+            let reason = "The disk reports no FUA. O_DSYNC would flush in a kernel thread, which waits while its core is busy.";
+            return (FlushMethod::Fdatasync, reason.into());
+        }
+        let latency = |method| self.capacity?.disk.small_commit(method);
+        let Some((dsync, fdatasync)) =
+            latency(FlushMethod::Dsync).zip(latency(FlushMethod::Fdatasync))
+        else {
+            return (
+                FlushMethod::Fdatasync,
+                "The default. \"dsync\" may be faster on this disk: `probe` measures it.".into(),
+            );
+        };
+        let wins = dsync.p50_ns as f64 * GAIN_MIN <= fdatasync.p50_ns as f64
+            && dsync.p99_ns <= fdatasync.p99_ns;
+        let reason =
+            format!("A small commit takes {dsync} with O_DSYNC, and {fdatasync} with fdatasync.");
+        (if wins { FlushMethod::Dsync } else { FlushMethod::Fdatasync }, reason)
+    }
+
+    /// Returns the registered memory of one shard in bytes.
+    pub fn write_memory(&self, document: &mut Document, log: LogSettings) -> u64 {
+        document.section("memory");
+        let for_cache = self.workload.rate * self.workload.record_bytes / self.shards() / 10 * 32;
+        let memory = self.host.memory_bytes().unwrap_or(u64::MAX);
+        let share = (memory / 2 / self.shards()).min(1 << 40);
+        let (budget, reason) = if share < for_cache.max(SHARD_BYTES) {
+            (
+                share,
+                format!(
+                    "the shards divide half of {}. The rest is for indexes and sockets",
+                    bytes(memory)
+                ),
+            )
+        } else if for_cache > SHARD_BYTES {
+            (
+                for_cache,
+                "a 32nd of it caches new records for consumers, and holds 0.1 s of the rate".into(),
+            )
+        } else {
+            (
+                SHARD_BYTES,
+                "the default. Its cache of new records holds at least 0.1 s of the rate".into(),
+            )
+        };
+        // Whole MiB, and at least the broker's minimum.
+        let budget = (budget >> 20).max(8) << 20;
+        document.number("shard_bytes", budget, &format!("{}: {reason}.", bytes(budget)));
+        let io_bytes = (log.lanes_per_shard * (DEPTH_MAX + 1) * COMMIT_BYTES_MAX).max(IO_BYTES);
+        let reason = format!(
+            "{} hold the open commit and all commits in flight of each lane.",
+            bytes(io_bytes)
+        );
+        document.number("io_bytes", io_bytes, &reason);
+        io_bytes
+    }
+
+    pub fn write_host(&self, document: &mut Document, io_bytes: u64) {
+        let Self { host, placement, .. } = self;
+        document.section("host");
+        let data: Vec<_> = host.volumes.iter().map(|volume| volume.path.clone()).collect();
+        document.set("data", data, "`apply` and `prove` use the disks of these directories. The broker has its own `data`.");
+        document.cores(
+            "interrupt_cores",
+            &placement.interrupts.cores,
+            &placement.interrupts.reason,
+        );
+        document.cores("client_cores", &placement.clients.cores, &placement.clients.reason);
+        // The kernel's default for `fs.nr_open` bounds the limit.
+        let files = (self.shards() * 13_334).clamp(OPEN_FILES_MIN, 1 << 20);
+        document.number(
+            "open_files",
+            files,
+            "10,000 connections per shard and a quarter for segments, within 100,000 to 1,048,576.",
+        );
+        let memlock = self.shards() * (RINGS_PER_SHARD * io_bytes + (1 << 20));
+        document.number(
+            "memlock_bytes",
+            memlock,
+            "Each shard registers `io_bytes` in three rings, \
+             and gets 1 MiB for the rings themselves.",
+        );
+        if host.container().is_some() {
+            return document.comment("Kernel settings are left out: run `plan` and `apply` on the container's host for them.");
+        }
+        let cores: Vec<_> =
+            placement.shards.cores.iter().filter_map(|id| host.topology.core(*id)).collect();
+        let governors = host.tree.text(&cores[0].file("cpufreq/scaling_available_governors"));
+        if governors.is_some_and(|list| list.contains("performance")) {
+            document.set(
+                "governor",
+                "performance",
+                "A shard often waits for the disk, so other governors lower its frequency.",
+            );
+        }
+        let is_latency = self.wishes.goal == Goal::Latency;
+        let deepest =
+            cores.iter().flat_map(|core| &core.idle_states).map(|state| state.exit_us).max();
+        if let Some(us) = deepest.filter(|us| is_latency && *us > IDLE_EXIT_US_MAX) {
+            let reason =
+                format!("Waking from the deepest C-state takes {us} µs. Avoiding it costs power.");
+            document.number("idle_exit_us_max", IDLE_EXIT_US_MAX, &reason);
+        }
+        if host.disks().iter().any(|disk| host.is_spinning(disk)) {
+            document.set("scheduler", "mq-deadline", "A spinning disk gains from sorted requests.");
+        } else if !host.disks().is_empty() {
+            document.set(
+                "scheduler",
+                "none",
+                "The disk has no heads to move, so a scheduler only adds a queue.",
+            );
+        }
+        if let Some(mode) = host.tree.choice(HUGE_PAGES).filter(|_| is_latency) {
+            let mode = if mode == "never" { "never" } else { "madvise" };
+            document.set(
+                "transparent_hugepages",
+                mode,
+                "With \"always\", a shard can stall while the kernel assembles a huge page.",
+            );
+        }
+        self.write_sysctls(document);
+    }
+
+    fn write_sysctls(&self, document: &mut Document) {
+        document.section("host.sysctl");
+        let current = |name| self.host.tree.number::<u32>(&sysctl_path(name));
+        let is_numa = self.host.topology.count(|core| core.node) > 1;
+        let backlog = current("net.core.somaxconn").unwrap_or(0).max(4096);
+        for (applies, name, value, reason) in [
+            (
+                self.host.meminfo("SwapTotal") > Some(0),
+                "vm.swappiness",
+                1,
+                "The host has swap, and one swapped page stops a whole shard.",
+            ),
+            (
+                is_numa,
+                "kernel.numa_balancing",
+                0,
+                "Pinned shards have local memory, so balancing only adds page faults.",
+            ),
+            (
+                is_numa,
+                "vm.zone_reclaim_mode",
+                0,
+                "Remote memory is cheaper than a stall to free local memory.",
+            ),
+            (true, "net.core.somaxconn", backlog, "After a failover all clients connect at once."),
+            (
+                true,
+                "net.ipv4.tcp_slow_start_after_idle",
+                0,
+                "A large batch after a pause then needs no extra round trips.",
+            ),
+        ] {
+            if applies && current(name).is_some() {
+                document.set(&format!("{name:?}"), value, reason);
+            }
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Measures the disk of a data directory. The files have no names, so they vanish however the program ends.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use corelog_tuning::pin_thread;
+use rustix::fs::{FallocateFlags, OFlags};
+
+use super::Schedule;
+use super::ring::{Job, Operation, Pattern, RING_DEPTH, Ring};
+use crate::capacity::FileState::{Growing, Reserved, Written};
+use crate::capacity::FlushMethod::{Dsync, Fdatasync};
+use crate::capacity::{
+    BLOCK_BYTES, COMMIT_BYTES_MAX, Commit, DEPTH_MAX, Disk, FileState, FlushMethod, IdleCommit,
+};
+use crate::text;
+
+/// Steps of the schedule: the fill, five single jobs, the commits, and the commits after a pause.
+pub const STEPS: u64 = 1 + 5 + 26 + 1;
+
+/// Size of the file that is overwritten: one segment.
+const WRITTEN_BYTES_MAX: u64 = 256 << 20;
+const NEW_BYTES_MAX: u64 = 2 << 30;
+
+/// Measures from the first of `cores`, and commits after a pause from each.
+pub fn measure(directory: &str, cores: &[usize], schedule: &Schedule) -> io::Result<Disk> {
+    let path = Path::new(directory);
+    // Two files exist at a time, which leaves half of the free space.
+    let room = (corelog_tuning::free_bytes(path)? / 4).min(NEW_BYTES_MAX);
+    let file = create(path, Reserved, room.min(WRITTEN_BYTES_MAX))?;
+    let large = Job {
+        operation: Operation::Write,
+        pattern: Pattern::Cyclic,
+        bytes: COMMIT_BYTES_MAX,
+        depth: DEPTH_MAX,
+    };
+    let random = Job { pattern: Pattern::Random, bytes: BLOCK_BYTES, depth: RING_DEPTH, ..large };
+    let small =
+        Job { operation: Operation::Commit(Fdatasync), bytes: BLOCK_BYTES, depth: 1, ..large };
+    pin_thread(&cores[..1])?;
+    let mut ring = Ring::new()?;
+    let fill = Job { pattern: Pattern::Once, ..large };
+    let range = ring
+        .run(&file, room.min(WRITTEN_BYTES_MAX), fill, schedule.step("filling a file", 2.0))?
+        .bytes;
+    file.sync_all()?;
+
+    let time = schedule.step("commits after a pause", 4.0) / cores.len() as u32;
+    let mut idle_commits = Vec::new();
+    for &core in cores {
+        // The flush workers of io_uring belong to a thread, so each core gets a new one.
+        let paced =
+            || Ring::new()?.run(&file, range, Job { pattern: Pattern::Paced, ..small }, time);
+        idle_commits.push(IdleCommit { core, latency: super::on_core(core, paced)?.latency });
+    }
+    let mut run = |name, job| {
+        let outcome = ring.run(&file, range, job, schedule.step(name, 1.0))?;
+        file.sync_all().map(|()| outcome)
+    };
+    let reading = |job| Job { operation: Operation::Read, ..job };
+    let mut disk = Disk {
+        directory: directory.to_owned(),
+        flush: run("flushes", small)?.flush,
+        write_bytes_per_second: run("sequential writes", large)?.bytes_per_second,
+        read_bytes_per_second: run("sequential reads", reading(large))?.bytes_per_second,
+        random_reads_per_second: run("random reads", reading(random))?.bytes_per_second
+            / BLOCK_BYTES,
+        random_writes_per_second: run("random writes", random)?.bytes_per_second / BLOCK_BYTES,
+        commits: Vec::new(),
+        idle_commits,
+    };
+    for (state, bytes, depth, method) in commit_shapes() {
+        // The predicted throughput rests on this shape, so it gets more time.
+        let seconds = if (state, bytes, depth) == (Reserved, COMMIT_BYTES_MAX, DEPTH_MAX) {
+            3.0
+        } else {
+            0.5
+        };
+        let time = schedule.step(&format!("commits of {}", text::bytes(bytes)), seconds);
+        let job = Job { operation: Operation::Commit(method), bytes, depth, ..large };
+        let outcome = match state {
+            Written => ring.run(&file, range, job, time)?,
+            _ => ring.run(
+                &create(path, state, room)?,
+                room,
+                Job { pattern: Pattern::Once, ..job },
+                time,
+            )?,
+        };
+        let (latency, bytes_per_second) = (outcome.latency, outcome.bytes_per_second);
+        disk.commits.push(Commit { method, state, bytes, depth, bytes_per_second, latency });
+    }
+    Ok(disk)
+}
+
+/// Both methods of a shape are neighbours, so that they meet the disk in the same condition.
+fn commit_shapes() -> Vec<(FileState, u64, u64, FlushMethod)> {
+    let mut shapes = Vec::new();
+    for bytes in [BLOCK_BYTES, 64 << 10, COMMIT_BYTES_MAX] {
+        for (state, depth) in
+            [(Written, 1), (Written, DEPTH_MAX), (Reserved, 1), (Reserved, DEPTH_MAX), (Growing, 1)]
+        {
+            if state != Growing || bytes == BLOCK_BYTES {
+                shapes.extend([Fdatasync, Dsync].map(|method| (state, bytes, depth, method)));
+            }
+        }
+    }
+    shapes
+}
+
+fn create(directory: &Path, state: FileState, bytes: u64) -> io::Result<File> {
+    let file = tempfile::tempfile_in(directory)?;
+    rustix::fs::fcntl_setfl(&file, OFlags::DIRECT)?;
+    if state == Reserved {
+        rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
+    }
+    file.sync_all()?;
+    Ok(file)
+}

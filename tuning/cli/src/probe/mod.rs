@@ -1,0 +1,194 @@
+//! `probe`: measures the host. Each step has a time budget, so a slow disk or many cores cannot make the probe long.
+
+mod broker;
+mod disk;
+mod network;
+mod processor;
+mod report;
+mod ring;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use corelog_tuning::pin_thread;
+use indicatif::ProgressBar;
+
+use crate::bench::{Bench, BenchProgram};
+use crate::capacity::{self, Capacity, Latency};
+use crate::error::{Error, Result};
+use crate::host::{Core, Host, ids};
+use crate::{files, plan, text};
+pub use report::{Section, sections};
+
+/// Sleep before a measurement of an idle core or disk.
+const PAUSE: Duration = Duration::from_millis(1);
+
+/// Cores in the matrix of hops: 120 pairs.
+const SAMPLE_CORES_MAX: usize = 16;
+
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// Data directory of the broker. Its disk is loaded fully
+    #[arg(long, value_name = "DIRECTORY", default_value = ".")]
+    data: PathBuf,
+    /// File for the measurements
+    #[arg(long, value_name = "FILE", default_value = capacity::FILE)]
+    out: PathBuf,
+    /// Measure this many times as long; 1 takes about a minute
+    #[arg(long, default_value_t = 1.0, value_parser = text::number_within(0.001, 60.0))]
+    scale: f64,
+    /// Also measure the network to a host that runs `probe --listen`
+    #[arg(long, value_name = "HOST:PORT")]
+    peer: Option<String>,
+    /// Only answer `probe --peer`, without authentication [address: 127.0.0.1:7419]
+    #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, default_missing_value = "127.0.0.1:7419", exclusive = true)]
+    listen: Option<String>,
+    /// Measure only the hardware, and start no broker
+    #[arg(long, conflicts_with = "bench")]
+    no_broker: bool,
+    #[command(flatten)]
+    bench: BenchProgram,
+}
+
+/// Announces the steps, and scales their times.
+struct Schedule {
+    scale: f64,
+    progress: ProgressBar,
+}
+
+impl Schedule {
+    /// Begins a step that takes `seconds` at scale 1, and returns its time.
+    fn step(&self, name: &str, seconds: f64) -> Duration {
+        if self.progress.is_hidden() && self.progress.message() != name {
+            text::warn(&format!("measuring: {name}"));
+        }
+        self.progress.set_message(name.to_owned());
+        self.progress.inc(1);
+        Duration::from_secs_f64(seconds * self.scale)
+    }
+}
+
+pub fn run(arguments: &Arguments) -> Result<()> {
+    if let Some(address) = &arguments.listen {
+        return network::listen(address)
+            .map_err(Error::measuring(format!("the network on {address}")));
+    }
+    let host = Host::read(Path::new("/"), std::slice::from_ref(&arguments.data))?;
+    let volume = &host.volumes[0];
+    if let Some(problem) = volume.access.iter().chain(&volume.direct_io).find(|it| *it != "works") {
+        return Err(Error::content(
+            &arguments.data,
+            format!("{problem}. Name another directory with --data."),
+        ));
+    }
+    if cfg!(debug_assertions) {
+        text::warn("This is a debug build, which measures too low rates: build with --release.");
+    }
+    if let Some(busy) = crate::inspect::facts(&host, None)
+        .iter()
+        .find(|it| it.id == "cpu.pressure" && it.is_finding())
+    {
+        text::warn(&format!("Other programs may disturb the probe ({}).", busy.headline()));
+    }
+    let capacity = measure(arguments, &host)?;
+    for Section { title, header, rows } in sections(&host, &capacity) {
+        text::say(&format!("{}\n{}\n", console::style(title).bold(), text::table(&header, rows)));
+    }
+    files::write_toml(&arguments.out, "Measured by `corelog-tune probe`.", &capacity)?;
+    text::say(&format!(
+        "Wrote {}. Next: `corelog-tune plan`, with the same --data.",
+        arguments.out.display()
+    ));
+    Ok(())
+}
+
+fn measure(arguments: &Arguments, host: &Host) -> Result<Capacity> {
+    let skip =
+        |error: &Error| text::warn(&format!("{error} Until then `plan` gives only upper bounds."));
+    let program =
+        (!arguments.no_broker).then(|| arguments.bench.find().inspect_err(skip).ok()).flatten();
+    let optional =
+        u64::from(arguments.peer.is_some()) + program.as_ref().map_or(0, |_| broker::STEPS);
+    let progress = text::progress(processor::STEPS + 1 + disk::STEPS + optional);
+    let schedule = Schedule { scale: arguments.scale, progress };
+    let (usable, directory) = (host.usable_cores(), &host.volumes[0].path);
+    let pair = plan::shard_and_client(host)?;
+    let sample = sample(&usable, pair[0]);
+    // First, so that a wrong address fails at once.
+    let peer = arguments.peer.as_ref().map(|address| {
+        network::peer(address, schedule.step("the network to the peer", 4.0))
+            .map_err(Error::measuring(format!("the network to {address}")))
+    });
+    let broker = |program| broker::measure(&Bench::new(program, host)?, pair, &schedule);
+    Ok(Capacity {
+        host: host.title(),
+        peer: peer.transpose()?,
+        processor: processor::measure(&ids(&usable), &sample, &schedule)
+            .map_err(Error::measuring("the cores"))?,
+        loopback: network::loopback(pair, schedule.step("loopback", 1.0))
+            .map_err(Error::measuring("the loopback"))?,
+        disk: disk::measure(directory, &sample, &schedule)
+            .map_err(Error::measuring(format!("the disk of {directory}")))?,
+        broker: program.map(broker).transpose()?,
+    })
+}
+
+/// Chooses cores at every distance from `first`: itself, its siblings, a neighbour, then other nodes and caches.
+fn sample(usable: &[&Core], first: usize) -> Vec<usize> {
+    let group = |property| Core::grouped(usable, property).into_iter().map(|cores| ids(&cores));
+    let own = |property| group(property).filter(|ids| ids.contains(&first)).flatten();
+    let leaders = |property| group(property).map(|ids| ids[0]);
+    let near = own(|core| core.physical).chain(own(Core::cache_group).take(3));
+    let far = leaders(|core| core.node).chain(leaders(Core::cache_group));
+    let mut sample = vec![first];
+    for core in near.chain(far).chain(ids(usable).into_iter().rev()) {
+        if sample.len() < SAMPLE_CORES_MAX && !sample.contains(&core) {
+            sample.push(core);
+        }
+    }
+    sample
+}
+
+/// Times `act` again and again for `time`, and at least once.
+fn repeat(time: Duration, mut act: impl FnMut() -> io::Result<()>) -> io::Result<Latency> {
+    let (end, mut samples) = (Instant::now() + time, Vec::new());
+    while samples.is_empty() || Instant::now() < end {
+        let begin = Instant::now();
+        act()?;
+        samples.push(nanos_since(begin));
+    }
+    Ok(Latency::of(samples))
+}
+
+/// Runs `near` on the first core while `far` runs on the second. `far` must end when `near` has ended.
+fn beside<T>(
+    cores: [usize; 2],
+    far: impl FnOnce() -> io::Result<()> + Send,
+    near: impl FnOnce() -> io::Result<T>,
+) -> io::Result<T> {
+    std::thread::scope(|scope| {
+        pin_thread(&cores[1..])?;
+        let far = scope.spawn(far);
+        // `near` runs even if the pin fails, since only it can end `far`.
+        let result = pin_thread(&cores[..1]).and(near());
+        join(far).and(result)
+    })
+}
+
+/// Runs `act` on a new thread on `core`.
+fn on_core<T: Send>(core: usize, act: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    std::thread::scope(|scope| join(scope.spawn(|| pin_thread(&[core]).and_then(|()| act()))))
+}
+
+fn join<T>(thread: std::thread::ScopedJoinHandle<'_, T>) -> T {
+    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+fn nanos_since(begin: Instant) -> u64 {
+    begin.elapsed().as_nanos() as u64
+}
+
+fn per_second(amount: u64, nanos: u64) -> u64 {
+    (amount as f64 * 1e9 / nanos.max(1) as f64) as u64
+}

@@ -1,0 +1,221 @@
+//! `prove`: compares two layouts. `corelog-bench compare` measures them in turns and computes the intervals; this
+//! module switches the host between the turns, and draws the conclusion.
+
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::apply::{Changes, Journal, Root};
+use crate::bench::{Bench, BenchProgram};
+use crate::error::{Error, Result};
+use crate::host::Host;
+use crate::layout::Layout;
+use crate::{files, text};
+
+/// Stands for the broker without a layout.
+const DEFAULT: &str = "default";
+
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// Layout file, or `default` for the broker without a layout
+    a: PathBuf,
+    /// The same for the other side
+    b: PathBuf,
+    /// Scenario of the bench: a file, or a name from `corelog-bench scenarios`
+    #[arg(long, default_value = "fifty-keyed-producers")]
+    scenario: String,
+    /// The figure that decides [default: p50; throughput in a closed loop]
+    #[arg(long, value_parser = ["p50", "p99", "throughput"])]
+    by: Option<String>,
+    /// Pairs of measurements. More pairs find smaller differences
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(5..=10_000))]
+    rounds: u64,
+    /// Length of each measurement
+    #[arg(long, default_value_t = 0.5, value_parser = text::number_within(0.1, 3600.0))]
+    seconds: f64,
+    /// Smaller differences do not count
+    #[arg(long, value_name = "PERCENT", default_value_t = 5.0, value_parser = text::number_within(2.0, 100.0))]
+    threshold: f64,
+    /// Apply each layout's host settings during its turns, and revert them at the end. Needs root
+    #[arg(long)]
+    with_host: bool,
+    /// Directory on the disk to use [default: that of the layouts, else .]
+    #[arg(long, value_name = "DIRECTORY")]
+    data: Option<PathBuf>,
+    /// Keep the bench's report.html and compare.json in this folder
+    #[arg(long, value_name = "FOLDER")]
+    out: Option<PathBuf>,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    bench: BenchProgram,
+    #[command(flatten)]
+    root: Root,
+}
+
+/// The bench's `compare.json`.
+#[derive(Deserialize)]
+struct Comparison {
+    /// A sentence about disturbances by the machine.
+    quiet: String,
+    lines: Vec<Line>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Line {
+    figure: String,
+    a: String,
+    b: String,
+    ratio: Ratio,
+}
+
+/// B divided by A, with its 99 % interval.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct Ratio {
+    low: f64,
+    middle: f64,
+    high: f64,
+}
+
+#[derive(Clone, Copy, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Better {
+    A,
+    B,
+    Neither,
+}
+
+pub fn run(arguments: &Arguments) -> Result<()> {
+    let root = &arguments.root.root;
+    let mut data = Vec::from_iter(arguments.data.clone());
+    let mut layouts = Vec::new();
+    for path in [&arguments.a, &arguments.b] {
+        layouts.push(match path == Path::new(DEFAULT) {
+            true => Layout::default(),
+            false => Layout::read_with_host(path, root, &data)?.0,
+        });
+    }
+    data.extend(layouts.iter().flat_map(|it| it.host.data.clone()));
+    data.truncate(1);
+    let host = Host::read(root, &data)?;
+    let bench = Bench::new(arguments.bench.find()?, &host)?;
+    let changes: Vec<_> = layouts.iter().map(|layout| Changes::of(root, &host, layout)).collect();
+    let comparison = if arguments.with_host {
+        let mut journal = Journal::open(root)?;
+        journal.require_empty()?;
+        let comparison = compare(arguments, &bench, |side| {
+            journal.revert()?;
+            journal.apply(&changes[side].list).map(drop)
+        });
+        journal.revert()?;
+        comparison?
+    } else {
+        if changes[0].list != changes[1].list {
+            text::warn(
+                "Both sides run on the host as it is. --with-host also compares their host settings.",
+            );
+        }
+        compare(arguments, &bench, |_| Ok(()))?
+    };
+    let wanted = arguments.by.as_deref().unwrap_or_default();
+    let deciding = comparison.lines.iter().find(|line| line.figure.contains(wanted));
+    let missing = || {
+        bench.failure("it did not measure the deciding figure. A closed loop has no p50 or p99.")
+    };
+    report(arguments, &comparison, deciding.ok_or_else(missing)?);
+    Ok(())
+}
+
+/// Calls `before_turn` with 0 for A and 1 for B while the bench waits.
+fn compare(
+    arguments: &Arguments,
+    bench: &Bench,
+    mut before_turn: impl FnMut(usize) -> Result<()>,
+) -> Result<Comparison> {
+    let empty = bench.path("default.toml");
+    files::write(&empty, "")?;
+    let layouts =
+        [&arguments.a, &arguments.b].map(|it| if it == Path::new(DEFAULT) { &empty } else { it });
+    let out = arguments.out.clone().unwrap_or_else(|| bench.path("result"));
+    let mut command = bench.command("compare", arguments.seconds);
+    command
+        .args(["own", "own", "--step", "--scenario", &arguments.scenario, "--layouts"])
+        .args(layouts);
+    command.args(["--rounds", &arguments.rounds.to_string(), "--out"]).arg(&out);
+    // The first pair is a warm-up.
+    let progress = text::progress(2 * (arguments.rounds + 1));
+    bench.run(&mut command, |line, input| {
+        let Some(side) = ["turn A", "turn B"].iter().position(|turn| *turn == line) else {
+            return Ok(());
+        };
+        before_turn(side)?;
+        progress.inc(1);
+        writeln!(input).map_err(|error| bench.failure(error))
+    })?;
+    let path = out.join("compare.json");
+    let json = files::read(&path).map_err(Error::file("read", &path))?;
+    serde_json::from_str(&json).map_err(|error| Error::content(&path, error))
+}
+
+impl Line {
+    /// A side is better if the difference reaches the threshold, and the whole interval lies beyond half of it.
+    fn better(&self, threshold_percent: f64) -> Better {
+        let share = threshold_percent / 100.0;
+        let is_above = |ratio: Ratio| ratio.middle > 1.0 + share && ratio.low > 1.0 + share / 2.0;
+        match (is_above(self.ratio), is_above(self.ratio.inverse()), self.figure == "throughput") {
+            (false, false, _) => Better::Neither,
+            (true, _, true) | (_, true, false) => Better::B,
+            _ => Better::A,
+        }
+    }
+}
+
+impl Ratio {
+    fn inverse(self) -> Self {
+        Self { low: 1.0 / self.high, middle: 1.0 / self.middle, high: 1.0 / self.low }
+    }
+
+    /// Formats the change in percent, and its interval.
+    fn show(self) -> (String, String) {
+        let [low, middle, high] = [self.low, self.middle, self.high].map(|it| (it - 1.0) * 100.0);
+        (format!("{middle:+.1} %"), format!("{low:+.1} to {high:+.1} %"))
+    }
+}
+
+fn report(arguments: &Arguments, comparison: &Comparison, deciding: &Line) {
+    let (a, b) = (arguments.a.display(), arguments.b.display());
+    let (better, figure) = (deciding.better(arguments.threshold), &deciding.figure);
+    let (change, interval) =
+        if better == Better::A { deciding.ratio.inverse() } else { deciding.ratio }.show();
+    let conclusion = match better {
+        Better::Neither => format!(
+            "No difference in {figure} was found. With 99 % confidence B is within {interval} of A; more --rounds narrow that."
+        ),
+        _ => {
+            let name = if better == Better::A { &a } else { &b };
+            format!("{name} is better: {figure} {change} ({interval} with 99 % confidence).")
+        }
+    };
+    let Comparison { quiet, lines } = comparison;
+    if arguments.json {
+        let json = serde_json::json!({ "better": better, "conclusion": conclusion, "machine": quiet, "figures": lines });
+        return text::say(&json.to_string());
+    }
+    let row = |line: &Line| {
+        let better = match line.better(arguments.threshold) {
+            Better::A => "A",
+            Better::B => "B",
+            Better::Neither => "neither",
+        };
+        let (change, interval) = line.ratio.show();
+        vec![line.figure.clone(), line.a.clone(), line.b.clone(), change, interval, better.into()]
+    };
+    let table =
+        text::table(&["", "A", "B", "B to A", "99 % interval", "better"], lines.iter().map(row));
+    let Arguments { scenario, rounds, seconds, .. } = arguments;
+    text::say(&format!(
+        "A: {a}\nB: {b}\n{scenario}, {rounds} pairs of {seconds} s in turns\n\n{table}\n"
+    ));
+    text::say_wrapped(&format!("{quiet}\n{conclusion}"));
+}
