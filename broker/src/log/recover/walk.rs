@@ -202,7 +202,10 @@ impl Walker {
             self.begin_commit(Some(header), header.first_lsn, sink);
             return true;
         }
-        let behind = bytes.get(COMMIT_HEADER_BYTES..);
+        // A misdirected commit may reach into the place of the next one. Following its entries would skip that commit.
+        let is_misdirected =
+            CommitHeader::decode(bytes).is_some_and(|it| it.position != self.position);
+        let behind = bytes.get(COMMIT_HEADER_BYTES..).filter(|_| !is_misdirected);
         match self.expected {
             Some(expected)
                 if behind.is_some_and(|behind| self.entry(behind, expected).is_some()) =>

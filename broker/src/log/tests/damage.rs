@@ -126,3 +126,21 @@ fn forged_positions_with_valid_checksums_are_rejected_without_panic() {
         }
     }
 }
+
+#[test]
+fn misdirected_commit_does_not_hide_the_next_commit_from_recovery() {
+    let mut rig = Rig::fresh();
+    rig.commit_each(P, 0..3, 6_000);
+    let mut disk = rig.disk.after_power_cut(|_, _| false);
+    let (name, at) = disk.locate(&body(1, 6_000));
+    let first_block = at / 4096 * 4096..at / 4096 * 4096 + 4096;
+    // The second commit has landed one block late, and the third one has overwritten its end.
+    let file = disk.files.get_mut(&name).unwrap();
+    for bytes in [&mut file.live, &mut file.durable] {
+        bytes.copy_within(first_block.clone(), first_block.end);
+        bytes[first_block.clone()].fill(0);
+    }
+    let mut rig = Rig::started(config(), disk);
+    assert!(rig.commit(P, &body(3, 100)) >= Offset(3), "an acknowledged offset is used again");
+    rig.stop();
+}
