@@ -116,6 +116,14 @@ impl Damage {
         is_dormant: bool,
     ) {
         self.has_cleaner = !is_dormant;
+        // A repair may wait long for a replica that is down. Damage in an older segment goes first.
+        let first = self.next_repairable().filter(|_| !is_dormant);
+        let yields = |it: &mut Box<Repair>| {
+            it.is_waiting() && first.is_some_and(|lsn| lsn < it.target().first)
+        };
+        if let Some(mut repair) = self.repair.take_if(yields) {
+            repair.release(cx.io.memory);
+        }
         if self.repair.is_some() || self.needs_rewrite.is_some() {
             return;
         }

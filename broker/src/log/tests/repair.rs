@@ -357,3 +357,17 @@ fn repair_does_not_move_intact_entries() {
     rig.stop();
     leader.stop();
 }
+
+#[test]
+fn waiting_repair_yields_to_damage_in_an_older_segment() {
+    let (mut leader, mut rig) = followed(6_000);
+    for tag in [50, 7] {
+        let (name, at) = place_of(&rig, tag, 6_000);
+        spoil(&mut rig, &name, at + 100..at + 110);
+        scrub(&mut rig);
+    }
+    assert_eq!(repair_from(&mut rig, &mut leader), [8, 51]);
+    assert!(!rig.log.is_damaged());
+    rig.stop();
+    leader.stop();
+}
