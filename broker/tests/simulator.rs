@@ -42,7 +42,8 @@ fn thirty_seeds_violate_no_invariant() {
 fn producers_pause_less_than_three_seconds_after_silent_deaths_and_new_addresses() {
     for brokers in [1, 3] {
         let (mut paused, mut moves) = (0, 0);
-        for seed in FIRST..FIRST + 8 {
+        // In seed 41 a broker of three moves twice, so its peers know two dead addresses.
+        for seed in (FIRST..FIRST + 7).chain([41]) {
             let plan = Plan::silence(seed, brokers, length_default(3));
             let outcome = corelog_broker::sim::world::World::new(plan, false).run();
             assert_eq!(outcome.violation, None, "seed {seed}, {brokers} brokers");

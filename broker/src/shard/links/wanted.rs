@@ -106,7 +106,12 @@ impl Links {
             };
             let link = self.links.entry(place).or_insert_with(new);
             if link.addresses != addresses {
-                (link.address, link.addresses) = (address, addresses);
+                // A new address is tried first, and at once: each attempt at a former one takes a second to fail.
+                let learned = addresses.iter().copied().find(|it| !link.addresses.contains(it));
+                if learned.is_some() && matches!(link.state, LinkState::Dialing { .. }) {
+                    link.state = LinkState::Waiting { until: cx.now.monotonic };
+                }
+                (link.address, link.addresses) = (learned.unwrap_or(address), addresses);
             }
         }
         self.due_at = cx.now.monotonic;
