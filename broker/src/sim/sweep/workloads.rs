@@ -118,10 +118,14 @@ pub fn retention(seed: u64, length: usize) -> Checked<Trial> {
 pub fn truncation(seed: u64, length: usize) -> Checked<Trial> {
     let mut trial = appends(seed, 1)?;
     for life_number in 1..=2 {
-        let image = torn(&trial).ok_or("never two commits in flight")?;
-        let image = CowImage::from(image);
-        let (survey, _) = trial.surveyor.look(&image, seed)?;
-        demand(survey.report.commits_truncated > 0, "truncated commits")?;
+        let mut images = torn(&trial);
+        let (image, survey) = loop {
+            let image = CowImage::from(images.pop().ok_or("no crash truncates a commit")?);
+            let (survey, _) = trial.surveyor.look(&image, seed)?;
+            if survey.report.commits_truncated > 0 {
+                break (image, survey);
+            }
+        };
         let mut life = Life::after(&trial, &image, &survey, seed + life_number).recovered()?;
         write_some(&mut life, seed + life_number, 6 * length)?;
         life.durable()?;
@@ -130,10 +134,10 @@ pub fn truncation(seed: u64, length: usize) -> Checked<Trial> {
     Ok(trial)
 }
 
-/// Returns the image after a crash that kept only the last of several writes in flight.
-fn torn(trial: &Trial) -> Option<crate::sim::disk::Image> {
+/// Returns the images after crashes that kept only the last of several writes in flight.
+fn torn(trial: &Trial) -> Vec<crate::sim::disk::Image> {
     let mut files = Files::load(&trial.first);
-    let mut torn = None;
+    let mut torn = Vec::new();
     for step in &trial.steps {
         files.apply(step);
         let loose = files.loose();
@@ -150,7 +154,7 @@ fn torn(trial: &Trial) -> Option<crate::sim::disk::Image> {
                 .iter()
                 .all(|loose| matches!(loose, Loose::Sector { position, .. } if *position >= 8192));
         if all_sectors && near && first < last {
-            torn = Some(files.crash(|loose| writes(loose) == last));
+            torn.push(files.crash(|loose| writes(loose) == last));
         }
     }
     torn
