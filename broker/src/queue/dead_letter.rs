@@ -30,6 +30,8 @@ impl DeadLetter<'_> {
         let headers: Vec<_> =
             record.application_headers().chain(added.into_iter().take(3)).collect();
         build(record.key.as_deref(), record.value.as_deref(), &headers)
+            // The record may have no room for more headers.
+            .or_else(|| build(record.key.as_deref(), record.value.as_deref(), &added))
             .map(|it| if it.len() > bytes_max { pack_batch(Compression::Zstd, it) } else { it })
             .filter(|it| it.len() <= bytes_max)
             .or_else(|| build(None, None, &added))

@@ -225,6 +225,9 @@ impl Queue {
         }
         self.finish(cx, Outcome::Expired, &compacted);
         self.finish(cx, Outcome::Uncounted, &foreign);
+        if !oversized.is_empty() {
+            tracing::error!(queue = &*self.name, offsets = ?oversized, "a queue skips oversized records");
+        }
         self.finish(cx, Outcome::Unreadable, &oversized);
     }
 
