@@ -107,7 +107,7 @@ fn power_cut_after_any_disk_order_of_the_cleaner_keeps_the_survivors_once() {
     fill(&mut rig);
     settle(&mut rig, 5);
     rig.log.delete_before(P, Offset(100));
-    for _ in 0..150 {
+    for _ in 0..600 {
         rig.now.monotonic.0 += 1_000_000;
         rig.call(|log, io| log.on_turn(io));
         if !rig.orders.is_empty() {
