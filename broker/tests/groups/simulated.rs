@@ -17,6 +17,12 @@ fn queues_keep_their_promises_under_faults() {
     run_seeds(Plan::with_queues, coverage::QUEUES);
 }
 
+#[test]
+fn metadata_request_damaged_in_transit_fails_no_record() {
+    let plan = Plan::draw(10_054, 1, length_default(1)).with_groups();
+    assert_eq!(run_plan(plan, Bug::None, false).violation, None);
+}
+
 fn run_seeds(extend: fn(Plan) -> Plan, covered: &[&str]) {
     let mut tally = Tally::default();
     for (seed, brokers) in (7_000_000..7_000_012).zip([1, 3].into_iter().cycle()) {

@@ -40,7 +40,9 @@ impl<T> Engine<T> {
         };
         let cx = &mut self.context;
         let by = cx.connections[connection].broker;
-        if refusal.code.may_retry() || cx.must_ask_another_broker(&refusal) {
+        // The name was checked before it was sent, so a malformed request was damaged in transit.
+        let was_damaged = refusal.code == ErrorCode::Malformed;
+        if was_damaged || refusal.code.may_retry() || cx.must_ask_another_broker(&refusal) {
             let wait = cx.hint_nanos(&refusal).max(RETRY_NANOS);
             cx.retry_describe(topic, wait);
             self.try_next_address(&refusal, effects);
