@@ -469,6 +469,12 @@ impl World {
                 }
                 self.seek(client, assignment, Position::Offset(*log_start));
             }
+            // A deposed leader may still serve its old log (`LIMITS.md`). 2 s after the healing, the records must be there.
+            Error::OffsetOutOfRange { .. }
+                if self.plan.brokers > 1 && self.now - self.ending.since < 2_000_000_000 =>
+            {
+                self.seek(client, assignment, Position::Offset(Offset(next)));
+            }
             _ => {
                 let text = format!("{place:?} cannot be read back at {next}: {error}");
                 self.violated(Violation::new("I1", text));
