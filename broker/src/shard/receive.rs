@@ -390,7 +390,9 @@ impl Parts {
         }
         let origin = ReplyTarget::Conn { conn, correlation: header.correlation };
         let may_wait = requests < REQUESTS_PER_SESSION_MAX;
-        if let Some(refusal) = self.stale_view_refusal(cx, header.kind, control) {
+        if let Some(refusal) =
+            super::freshness::stale_view_refusal(self.controller.as_ref(), cx, header.kind, control)
+        {
             self.connections.refuse(cx, origin, header.kind.to_wire(), refusal);
             return Flow::Done;
         }
