@@ -9,8 +9,15 @@ use crate::ids::{BrokerId, ClusterId, Incarnation, ShardId};
 use crate::layout::{put, u16_at, u32_at, u64_at};
 use crate::malformed::MalformedError;
 
-/// The newest version of the broker-to-broker protocol that this crate supports. All versions since 1 are supported.
+/// The newest version of the broker-to-broker protocol that this crate supports. It grows with each release that
+/// changes a message between brokers or a command of the metadata.
 pub const PEER_VERSION: u16 = 2;
+
+/// The version for a link to a broker whose newest version is `other`. `None` if the two must not run together: a
+/// broker speaks its own version and the one before, so an upgrade cannot skip a version.
+pub fn common_peer_version(other: u16) -> Option<u16> {
+    (other.abs_diff(PEER_VERSION) <= 1).then(|| other.min(PEER_VERSION))
+}
 
 /// Identity of a broker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -6,7 +6,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::message::ErrorReply;
-use corelog_protocol::peer::{PEER_VERSION, PeerHello, PeerHelloReply, PeerRelation};
+use corelog_protocol::peer::{PeerHello, PeerHelloReply, PeerRelation, common_peer_version};
 
 use crate::io::connection::{Conn, DialId};
 use crate::io::memory::{Memory, Piece};
@@ -135,6 +135,10 @@ impl Parts {
         header: &FrameHeader,
         hello: &PeerHello,
     ) -> Flow {
+        if common_peer_version(hello.version).is_none() {
+            self.connections.refuse_version(cx, conn, header, hello);
+            return Flow::Done;
+        }
         let broker = hello.from.broker;
         let is_gone = self.is_gone(cx, broker);
         match self.connections.links.check_identity(cx, &hello.from, is_gone) {
@@ -164,7 +168,8 @@ impl Parts {
         reply: &PeerHelloReply,
     ) {
         let from = reply.from;
-        let is_wanted = (from.broker, from.shard) == place && reply.version <= PEER_VERSION;
+        let is_wanted = (from.broker, from.shard) == place
+            && common_peer_version(reply.version) == Some(reply.version);
         let (is_gone, relation) = (self.is_gone(cx, from.broker), self.relation_to(from.broker));
         let links = &mut self.connections.links;
         let known = if is_wanted { links.check_identity(cx, &from, is_gone).ok() } else { None };

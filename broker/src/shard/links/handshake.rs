@@ -4,6 +4,7 @@
 //! may have lost votes, so the broker could vote twice.
 
 use corelog_protocol::ErrorCode;
+use corelog_protocol::frame::FrameHeader;
 use corelog_protocol::ids::{BrokerId, Incarnation};
 use corelog_protocol::message::ErrorReply;
 use corelog_protocol::peer::{PEER_VERSION, PeerHello, PeerHelloReply, PeerIdentity, PeerRelation};
@@ -130,6 +131,29 @@ impl Connections {
     pub(super) fn send_hello<M: Memory>(&mut self, cx: &mut Cx<'_, M>, conn: Conn) {
         let hello = PeerHello { version: PEER_VERSION, from: identity(cx.config) };
         self.send_bytes(cx, conn, &hello.encode_frame());
+    }
+
+    /// Refuses a broker whose version is too old or too new. That broker logs the reason.
+    pub(super) fn refuse_version(
+        &mut self,
+        cx: &mut Cx<'_, impl Memory>,
+        conn: Conn,
+        header: &FrameHeader,
+        hello: &PeerHello,
+    ) {
+        cx.counters.peer_hellos_refused += 1;
+        let reason = format!(
+            "broker {} has version {} of the protocol between brokers, and broker {} (corelogd {}) has version \
+             {PEER_VERSION}: upgrade all brokers by one version at a time",
+            hello.from.broker,
+            hello.version,
+            cx.config.broker,
+            env!("CARGO_PKG_VERSION"),
+        );
+        let mut error = ErrorReply::new(ErrorCode::Unsupported, header.kind.to_wire(), &reason);
+        error.versions = (PEER_VERSION - 1, PEER_VERSION);
+        self.send_error(cx, conn, header.correlation, &error);
+        self.close(cx, conn, true);
     }
 
     /// Accepts an inbound link whose handshake was correct.

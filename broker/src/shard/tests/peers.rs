@@ -229,6 +229,17 @@ fn peer(world: &mut World, broker: u32) -> Client {
 }
 
 #[test]
+fn brokers_one_version_apart_use_the_older_one() {
+    for version in [PEER_VERSION - 1, PEER_VERSION + 1] {
+        let mut world = lone_member();
+        let other = world.connect(0);
+        world.send(other, &PeerHello { version, ..hello(2) }.encode_frame());
+        let reply = PeerHelloReply::decode(&world.take_one(other).control).expect("a reply");
+        assert_eq!(reply.version, version.min(PEER_VERSION));
+    }
+}
+
+#[test]
 fn invalid_broker_handshakes_are_refused() {
     let bad = |change: fn(&mut PeerHello)| {
         let mut hello = hello(2);
@@ -239,6 +250,7 @@ fn invalid_broker_handshakes_are_refused() {
     let used = world.nodes[0].memory.used_bytes();
     let first = peer(&mut world, 2);
     for (bytes, code) in [
+        (bad(|hello| hello.version = PEER_VERSION + 2), ErrorCode::Unsupported),
         (bad(|hello| hello.from.cluster = ClusterId(1)), ErrorCode::WrongCluster),
         (bad(|hello| hello.from.incarnation = Incarnation(51)), ErrorCode::WrongCluster),
         (bad(|hello| hello.from.broker = BrokerId(1)), ErrorCode::WrongCluster),
