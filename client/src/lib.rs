@@ -42,6 +42,7 @@ pub use corelog_protocol::message::{
     PARTITIONS_PER_TOPIC_MAX, PartitionPlace, ReplicaPlace, ShardCounters, SpaceReply, StatusReply,
     TopicChanges, TopicInfo, TopicSettings, TopicSpace, TopicSummary,
 };
+pub use corelog_protocol::message::{Disturbance, SlowOutcome, SlowRequest, SlowRequestsReply};
 pub use corelog_protocol::produce::StageTimes;
 pub use engine::{
     BatchRecords, ConsumedRecord, ConsumerConfig, FetchedBatch, FetchedRecord, ObjectiveReport,

@@ -159,6 +159,10 @@ pub struct StageTimes {
 }
 
 impl StageTimes {
+    /// Names of the stages, in the order of the wire format.
+    pub const NAMES: [&'static str; 8] =
+        ["socket", "queue", "append", "write", "flush", "replicate", "quorum", "reply"];
+
     /// Returns the times in the order of the wire format.
     pub const fn to_array(self) -> [u32; 8] {
         [

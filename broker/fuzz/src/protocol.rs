@@ -16,9 +16,9 @@ use corelog_protocol::message::{
     GroupHeartbeatReply, GroupList, GroupListReply, GroupOffsets, GroupOffsetsReply, GroupReset,
     Hello, HelloReply, LaneLoad, LaneStatus, Message, Offsets, OffsetsReply, Operate, OperateReply,
     Operation, QueueConfigure, QueueDelete, QueueDescribe, QueueDescribeReply, QueueFetch,
-    QueueFetchReply, QueueWatch, ReplicaStatus, Space, SpaceReply, Status, StatusReply, TopicAlter,
-    TopicAlterReply, TopicCreate, TopicCreateReply, TopicDelete, TopicDeleteReply, TopicDescribe,
-    TopicDescribeReply, TopicList, TopicListReply, TopicSettings,
+    QueueFetchReply, QueueWatch, ReplicaStatus, SlowRequests, SlowRequestsReply, Space, SpaceReply,
+    Status, StatusReply, TopicAlter, TopicAlterReply, TopicCreate, TopicCreateReply, TopicDelete,
+    TopicDeleteReply, TopicDescribe, TopicDescribeReply, TopicList, TopicListReply, TopicSettings,
 };
 use corelog_protocol::peer::{PeerHello, PeerHelloReply};
 use corelog_protocol::preamble::{PREAMBLE_BYTES, Preamble};
@@ -108,6 +108,8 @@ pub fn message(input: &[u8]) {
         Some(FrameKind::TopicAlterReply) => decode!(TopicAlterReply),
         Some(FrameKind::DeleteRecords) => decode!(DeleteRecords),
         Some(FrameKind::DeleteRecordsReply) => decode!(DeleteRecordsReply),
+        Some(FrameKind::SlowRequests) => decode!(SlowRequests),
+        Some(FrameKind::SlowRequestsReply) => decode!(SlowRequestsReply),
         Some(FrameKind::Space) => decode!(Space),
         Some(FrameKind::SpaceReply) => decode!(SpaceReply),
         Some(FrameKind::Status) => decode!(Status),

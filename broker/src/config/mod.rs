@@ -44,6 +44,8 @@ pub struct Config {
     pub free_bytes_min: u64,
     /// Minimum severity of log lines: error, warn, info, debug or trace. `corelogd` reads it again at SIGHUP.
     pub log_level: String,
+    /// Format of the log lines of `corelogd`.
+    pub log_format: LogFormat,
     pub cluster: ClusterSettings,
     pub groups: GroupSettings,
     pub log: LogSettings,
@@ -54,6 +56,18 @@ pub struct Config {
     /// when no newer copy exists.
     #[serde(skip)]
     pub accepts_outdated_copy: bool,
+    /// Not read from the file: accept data directories on tmpfs. See [`Config::make_volatile`].
+    #[serde(skip)]
+    pub is_volatile: bool,
+}
+
+/// Format of log lines.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LogFormat {
+    Text,
+    /// One object per line.
+    Json,
 }
 
 /// Settings of the log on disk.
@@ -123,6 +137,8 @@ pub struct RuntimeSettings {
     pub watchdog_ms: u64,
     /// Time limit for a graceful stop. Shards that are still running then are aborted.
     pub stop_ms_max: u64,
+    /// Keep histograms of stage times, and the slowest produce requests.
+    pub record_requests: bool,
 }
 
 impl Default for Config {
@@ -134,6 +150,7 @@ impl Default for Config {
             cores: Vec::new(),
             free_bytes_min: 1 << 30,
             log_level: "info".into(),
+            log_format: LogFormat::Text,
             cluster: ClusterSettings::default(),
             groups: GroupSettings::default(),
             log: LogSettings::default(),
@@ -141,6 +158,7 @@ impl Default for Config {
             network: NetworkSettings::default(),
             runtime: RuntimeSettings::default(),
             accepts_outdated_copy: false,
+            is_volatile: false,
         }
     }
 }
@@ -184,6 +202,7 @@ impl Default for RuntimeSettings {
             spin_us: 0,
             watchdog_ms: 10_000,
             stop_ms_max: 30_000,
+            record_requests: true,
         }
     }
 }
@@ -239,6 +258,22 @@ impl Config {
         let config: Self = table.clone().try_into().map_err(|error| wrong_value(table, &error))?;
         config.check()?;
         Ok(config)
+    }
+
+    /// For tests of applications: accepts data directories on tmpfs, where no acknowledgment is durable. Shrinks the
+    /// settings that still have their defaults, so that the broker fits a tmpfs of 256 MiB.
+    pub fn make_volatile(&mut self) {
+        let defaults = Self::default();
+        self.is_volatile = true;
+        if self.shards == defaults.shards && self.cores.is_empty() {
+            self.shards = 1;
+        }
+        if self.log.segment_bytes == defaults.log.segment_bytes {
+            self.log.segment_bytes = 8 << 20;
+        }
+        if self.free_bytes_min == defaults.free_bytes_min {
+            self.free_bytes_min = self.log.segment_bytes.saturating_mul(2);
+        }
     }
 
     /// Parses `log_level`.

@@ -108,6 +108,7 @@ impl Broker {
             detect: Nanos::from_millis(config.cluster.detect_ms),
             balance: config.cluster.balance_leaders.then(BalanceConfig::default),
             groups: config.groups,
+            records_requests: config.runtime.record_requests,
             ..ShardConfig::new(
                 ShardId(shard as u16),
                 shards as u16,
@@ -281,6 +282,12 @@ impl Broker {
     /// when the kernel has completed all writes of this broker, so that the directories can be opened again.
     pub fn abort(mut self) {
         self.end();
+    }
+
+    /// For tests: slows down the disks of this broker from now on.
+    #[cfg(feature = "delays")]
+    pub fn set_delays(&self, delays: super::Delays) {
+        self.shards.iter().for_each(|shard| shard.handle.send(Command::Delays(delays)));
     }
 
     /// For tests: lets the wall clock of this broker run ahead of the host's.

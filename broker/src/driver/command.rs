@@ -27,6 +27,8 @@ pub enum Command {
     Aged(u32),
     #[cfg(feature = "delays")]
     ClockAhead(std::time::Duration),
+    #[cfg(feature = "delays")]
+    Delays(super::Delays),
     /// Free bytes of each data directory.
     SpaceMeasured(Vec<u64>),
 }

@@ -4,7 +4,6 @@
 //! `CORELOG_DELAYS=write=50,flush=1000` adds these microseconds to each write and each flush.
 
 use std::cell::Cell;
-use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use crate::io::disk::DiskOrder;
@@ -15,24 +14,40 @@ const SPIN_MAX: Duration = Duration::from_micros(200);
 thread_local! {
     /// How far the wall clock of this thread's shard runs ahead.
     pub static CLOCK_AHEAD: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    pub static DELAYS: Cell<Delays> = {
+        let text = std::env::var("CORELOG_DELAYS").unwrap_or_default();
+        Cell::new(parse(&text).unwrap_or_else(|wrong| panic!("CORELOG_DELAYS: {wrong}")))
+    };
+    /// End of the delayed order that occupies the device.
+    static OCCUPIED_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// Additional time for each write and each flush.
+/// Additional time for each disk order of a kind.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-struct Delays {
-    write: Duration,
-    flush: Duration,
+pub struct Delays {
+    pub write: Duration,
+    pub flush: Duration,
+    pub create: Duration,
+    /// Reads and zeros occupy the device: writes wait behind them.
+    pub read: Duration,
+    pub zero: Duration,
 }
 
 /// Waits for the configured delay of this kind of order.
 pub async fn before(order: &DiskOrder) {
-    static DELAYS: OnceLock<Delays> = OnceLock::new();
-    let delays = DELAYS.get_or_init(|| {
-        let text = std::env::var("CORELOG_DELAYS").unwrap_or_default();
-        parse(&text).unwrap_or_else(|wrong| panic!("CORELOG_DELAYS: {wrong}"))
-    });
+    let delays = DELAYS.get();
+    let occupy = |delay: Duration| {
+        if !delay.is_zero() {
+            OCCUPIED_UNTIL.set(Some(Instant::now() + delay));
+        }
+        delay
+    };
+    let occupied = || OCCUPIED_UNTIL.get().map_or(Duration::ZERO, |until| until - Instant::now());
     let delay = match order {
-        DiskOrder::Write { .. } => delays.write,
+        DiskOrder::Read { .. } => occupy(delays.read),
+        DiskOrder::Zero { .. } => occupy(delays.zero),
+        DiskOrder::Create { .. } => delays.create,
+        DiskOrder::Write { .. } => delays.write + occupied(),
         DiskOrder::Flush { .. } => delays.flush,
         _ => return,
     };
@@ -67,7 +82,7 @@ mod tests {
     #[test]
     fn writes_and_flushes_have_their_own_delays() {
         let (write, flush) = (Duration::from_micros(50), Duration::from_millis(1));
-        assert_eq!(parse("flush=1000, write=50"), Ok(Delays { write, flush }));
+        assert_eq!(parse("flush=1000, write=50"), Ok(Delays { write, flush, ..Delays::default() }));
         assert_eq!(parse(""), Ok(Delays::default()));
     }
 

@@ -20,6 +20,7 @@ use crate::config::FlushMethod;
 use crate::driver::accept::{self, AcceptConfig};
 use crate::driver::command::{Command, CommandReceiver, ShardReport};
 use crate::driver::core::{Core, Inner, Life};
+use crate::driver::core_sampler::sample_loop;
 use crate::driver::counters::ShardCounters;
 use crate::driver::dial::dial_loop;
 use crate::driver::disk;
@@ -80,6 +81,7 @@ pub async fn run(setup: Setup) {
         }
     }
     core.deliver(Event::Start);
+    glommio::spawn_local(sample_loop(Rc::clone(&core))).detach();
 
     // SAFETY: a socket that was just given up by its owner.
     let mut wake_socket =
@@ -103,6 +105,8 @@ pub async fn run(setup: Setup) {
                 }
                 #[cfg(feature = "delays")]
                 Command::ClockAhead(time) => super::delays::CLOCK_AHEAD.set(time),
+                #[cfg(feature = "delays")]
+                Command::Delays(delays) => super::delays::DELAYS.set(delays),
                 Command::Aged(age) => core.deliver(Event::DirectoriesAged { age }),
                 // The receiver may have timed out.
                 Command::Counters(reply) => _ = reply.send(counters(&core, shard)),

@@ -17,6 +17,7 @@ mod cluster;
 mod command;
 mod conn;
 mod core;
+mod core_sampler;
 mod counters;
 #[cfg(feature = "delays")]
 mod delays;
@@ -52,6 +53,8 @@ mod watchdog;
 pub use broker::Broker;
 pub use cluster::{LOCAL_BROKERS_MAX, LocalCluster};
 pub use counters::{Counters, ShardCounters};
+#[cfg(feature = "delays")]
+pub use delays::Delays;
 pub use inspect::Inspection;
 pub use signal::{StopRequest, StopSignal};
 pub use start_error::StartError;

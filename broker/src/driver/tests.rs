@@ -322,6 +322,7 @@ impl Machine for TestMachine {
             Event::Sent { .. }
             | Event::AddressesResolved { .. }
             | Event::SpaceMeasured { .. }
+            | Event::CoreSampled(_)
             | Event::DirectoriesAged { .. } => {}
         }
     }

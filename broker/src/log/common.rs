@@ -73,6 +73,11 @@ impl Common {
         self.orders.iter().any(|(_, of)| *of == purpose)
     }
 
+    /// Purposes of the orders in flight.
+    pub fn purposes(&self) -> impl Iterator<Item = Purpose> {
+        self.orders.iter().map(|(_, purpose)| *purpose)
+    }
+
     /// Closes and removes a spare file. If that fails, the next start removes it, because of its `.new` name.
     pub fn discard_spare<M: Memory>(&mut self, io: &mut Io<'_, M>, spare: Spare) {
         self.order(io, Purpose::CloseSpare(spare.sequence), DiskOrder::Close { file: spare.file });

@@ -33,6 +33,7 @@
 //! | bytes on disk | `format`, and `FORMAT.md` beside this file |
 
 mod append;
+mod background;
 mod cache;
 mod clean;
 mod clock;

@@ -214,6 +214,10 @@ impl Preparer {
         }
     }
 
+    pub fn is_filling(&self) -> bool {
+        self.stage == Stage::Fill
+    }
+
     /// Ready, and no zeros are being written to it.
     pub fn can_take(&self) -> bool {
         self.stage == Stage::Ready

@@ -2,10 +2,12 @@
 //!
 //! Errors in this file are indefinite: the batch may survive a failed directory or a passed deadline.
 
+use std::mem::take;
 use std::ops::Range;
 
 use corelog_protocol::entry::entry_bytes;
 use corelog_protocol::ids::Lsn;
+use corelog_protocol::message::SlowOutcome;
 use corelog_protocol::produce::{ProduceAck, StageTimes};
 use corelog_protocol::{Durability, ErrorCode};
 
@@ -43,7 +45,7 @@ impl ProduceHandler<'_> {
             pending.deadline = Monotonic(u64::MAX);
             pending.origin = ReplyTarget::None;
             // A single replica is its own quorum. Levels below durable only need its memory.
-            self.acknowledge_now(cx, new, &pending, Durability::QuorumMemory);
+            self.acknowledge_now(cx, lane, new, &pending, Durability::QuorumMemory);
         }
         self.lanes[lane].push_pending(pending);
     }
@@ -84,19 +86,45 @@ impl ProduceHandler<'_> {
             true => Durability::QuorumDurable,
             false => Durability::QuorumMemory,
         };
-        self.acknowledge_now(cx, new, &pending, reached);
+        self.acknowledge_now(cx, lane, new, &pending, reached);
     }
 
     fn acknowledge_now<M: Memory>(
         &mut self,
         cx: &mut Cx<'_, M>,
+        lane: usize,
         new: &NewBatch,
         pending: &PendingAck,
         reached: Durability,
     ) {
         if new.produce.durability.is_acknowledged() {
-            self.connections.ack(cx, new.origin, &ack_of(pending, reached, early_stages(pending)));
+            let stages = self.record(cx, lane, pending, SlowOutcome::Acknowledged);
+            self.connections.ack(cx, new.origin, &ack_of(pending, reached, stages));
         }
+    }
+
+    /// Records a batch whose producer gets its answer now. Returns its stage times, if the recorder or the producer wants them.
+    #[inline]
+    fn record<M: Memory>(
+        &mut self,
+        cx: &Cx<'_, M>,
+        lane: usize,
+        pending: &PendingAck,
+        outcome: SlowOutcome,
+    ) -> StageTimes {
+        if !cx.config.records_requests && !pending.want_stages {
+            return StageTimes::default();
+        }
+        let lane = &mut self.lanes[lane];
+        let is_replicated = lane.replica_context.is_some();
+        let mut stages = lane.times.stages(pending, is_replicated, cx.now.monotonic);
+        if pending.level == Durability::QuorumMemory {
+            // This level waits for the followers, and not for the leader's disk.
+            let disk_ns = take(&mut stages.write_ns).saturating_add(take(&mut stages.flush_ns));
+            stages.quorum_ns = stages.quorum_ns.saturating_add(disk_ns);
+        }
+        self.recorder.on_answered(cx, lane, pending, stages, outcome);
+        stages
     }
 
     /// Every entry up to and including this LSN is committed: acknowledges the batches that waited for it.
@@ -105,8 +133,6 @@ impl ProduceHandler<'_> {
         cx: &mut Cx<'_, M>,
         lane: usize,
         through: Lsn,
-        write_done_at: Monotonic,
-        flush_done_at: Monotonic,
     ) {
         let now = cx.now.monotonic;
         loop {
@@ -121,26 +147,7 @@ impl ProduceHandler<'_> {
             if pending.origin == ReplyTarget::None {
                 continue;
             }
-            let mut stages = StageTimes::default();
-            if pending.want_stages {
-                let gathered_at = self.lanes[lane].turn_time_of(pending.lsn).unwrap_or(now);
-                let is_replicated = self.lanes[lane].replica_context.is_some();
-                // With several replicas, the time after the leader's flush has two parts. `replicate_ns` ends when the
-                // entry has been sent to a quorum, usually before the flush. `quorum_ns` ends when a quorum has flushed
-                // it.
-                let departed_at = self.lanes[lane].replication_time_of(pending.lsn);
-                let departed_at = departed_at.unwrap_or(flush_done_at).max(flush_done_at);
-                let after_flush = saturating_ns(now - departed_at);
-                stages = StageTimes {
-                    append_ns: saturating_ns(gathered_at.min(write_done_at) - pending.appended_at),
-                    write_ns: saturating_ns(write_done_at - gathered_at),
-                    flush_ns: saturating_ns(flush_done_at - write_done_at),
-                    replicate_ns: saturating_ns(departed_at - flush_done_at),
-                    quorum_ns: if is_replicated { after_flush } else { 0 },
-                    reply_ns: if is_replicated { 0 } else { after_flush },
-                    ..early_stages(&pending)
-                };
-            }
+            let stages = self.record(cx, lane, &pending, SlowOutcome::Acknowledged);
             let ack = ack_of(&pending, Durability::QuorumDurable, stages);
             self.connections.ack(cx, pending.origin, &ack);
         }
@@ -148,8 +155,7 @@ impl ProduceHandler<'_> {
         if target.pending.is_empty() {
             target.on_no_pending_acks();
         } else {
-            // Drops recorded times that no later acknowledgment needs.
-            _ = (target.turn_time_of(through), target.replication_time_of(through));
+            target.times.forget_below(through.next());
         }
     }
 
@@ -174,16 +180,15 @@ impl ProduceHandler<'_> {
         if is_reached {
             pending.deadline = Monotonic(u64::MAX);
             pending.origin = ReplyTarget::None;
-            self.acknowledge_now(cx, new, &pending, pending.level);
+            self.acknowledge_now(cx, lane, new, &pending, pending.level);
         }
         self.lanes[lane].push_pending(pending);
     }
 
     /// Replicated lane: more entries may be durable here, in the memory of a quorum, or committed.
     pub(super) fn on_replication_progress<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize) {
-        let (write_done_at, flush_done_at) = self.lanes[lane].times.last_flush;
         if let Some(through) = self.lanes[lane].log.committed_end().0.checked_sub(1) {
-            self.on_committed(cx, lane, Lsn(through), write_done_at, flush_done_at);
+            self.on_committed(cx, lane, Lsn(through));
         }
         if self.lanes[lane].pending.is_empty() {
             return;
@@ -213,11 +218,8 @@ impl ProduceHandler<'_> {
             let reached = *pending;
             pending.origin = ReplyTarget::None;
             pending.deadline = Monotonic(u64::MAX);
-            self.connections.ack(
-                cx,
-                reached.origin,
-                &ack_of(&reached, level, early_stages(&reached)),
-            );
+            let stages = self.record(cx, lane, &reached, SlowOutcome::Acknowledged);
+            self.connections.ack(cx, reached.origin, &ack_of(&reached, level, stages));
         }
     }
 
@@ -233,6 +235,9 @@ impl ProduceHandler<'_> {
         refusal: Refusal,
     ) {
         while let Some(pending) = self.lanes[lane].pending.pop_front() {
+            if pending.origin != ReplyTarget::None {
+                self.record(cx, lane, &pending, SlowOutcome::Failed);
+            }
             self.connections.refuse(cx, pending.origin, KIND, refusal);
         }
         self.lanes[lane].on_no_pending_acks();
@@ -253,6 +258,8 @@ impl ProduceHandler<'_> {
             }
             let origin = std::mem::replace(&mut pending.origin, ReplyTarget::None);
             pending.deadline = Monotonic(u64::MAX);
+            let expired = *pending;
+            self.record(cx, lane, &expired, SlowOutcome::Failed);
             cx.counters.requests_expired += 1;
             let late = "the deadline passed before the batch was durable";
             self.connections.refuse(
@@ -284,12 +291,6 @@ fn new_pending_ack(new: &NewBatch, place: &Appended, bytes: u32, now: Monotonic)
         appended_at: now,
         deadline: new.deadline(),
     }
-}
-
-/// Durations of the stages before the append.
-fn early_stages(pending: &PendingAck) -> StageTimes {
-    let PendingAck { socket_ns, queue_ns, .. } = *pending;
-    StageTimes { socket_ns, queue_ns, ..StageTimes::default() }
 }
 
 fn ack_of(pending: &PendingAck, level: Durability, stages: StageTimes) -> ProduceAck {

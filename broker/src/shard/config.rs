@@ -69,6 +69,8 @@ pub struct ShardConfig {
     /// How this broker balances lane leaders by load while it leads the metadata. `None`: not at all.
     pub balance: Option<BalanceConfig>,
     pub groups: GroupSettings,
+    /// Keep histograms of stage times, and the slowest requests.
+    pub records_requests: bool,
 }
 
 impl ShardConfig {
@@ -103,6 +105,7 @@ impl ShardConfig {
             detect: Nanos::from_millis(limits::DETECT_MS_DEFAULT),
             balance: None,
             groups: GroupSettings::default(),
+            records_requests: true,
         }
     }
 

@@ -42,6 +42,8 @@ counters! {
     batches_in,
     records_in,
     batch_bytes_in,
+    /// Commits that became durable while batches of producers waited: without padding, and without copies of a follower.
+    commits_led,
     batches_invalid,
     batches_duplicate,
     batches_out_of_sequence,

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use corelog_protocol::ids::{BrokerId, ShardId};
 
+use super::CoreSample;
 use super::message::ShardMessage;
 use crate::io::connection::{Conn, DialId, RemoteAddr};
 use crate::io::disk::{DiskDone, OpId};
@@ -38,6 +39,8 @@ pub enum Event {
     DirectoriesAged { age: u32 },
     /// Free space of each data directory, measured every few seconds. Only for reports to the operator.
     SpaceMeasured { free_bytes: Vec<u64> },
+    /// The shard's use of its core, sampled ten times per second. Only for reports to the operator.
+    CoreSampled(CoreSample),
     /// Answer to `Effect::Turn`: everything that was ready has been delivered. The shard does the work that it
     /// postponed.
     Turn,

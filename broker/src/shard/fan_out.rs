@@ -9,7 +9,7 @@ use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, ShardId};
 use corelog_protocol::message::{
     Fetch, FetchPartition, FetchReply, FetchedPartition, OffsetsAnswer, OffsetsQuery, OffsetsReply,
-    SpaceReply,
+    SlowRequests, SlowRequestsReply, SpaceReply,
 };
 
 use super::Cx;
@@ -18,6 +18,7 @@ use super::fetch::FetchHandler;
 use super::forward::{Forward, ForwardKind};
 use super::lane::ReplyTarget;
 use super::message::{Answer, Refusal, ShardMessage, Token};
+use super::recorder::merge_slowest;
 use super::space::{SpaceQuery, add_report};
 use super::status::CounterSelection;
 use crate::io::connection::Conn;
@@ -56,6 +57,7 @@ enum FanOutKind {
         /// Counter values of the shards that have answered.
         shards: Vec<(ShardId, Vec<u64>)>,
     },
+    SlowRequests(SlowRequestsReply),
     /// Sum of the reports so far, or why a shard could not be asked.
     Space(Result<SpaceReply, Refusal>),
 }
@@ -250,6 +252,18 @@ impl FetchHandler<'_> {
         self.ask_all_shards(cx, conn, correlation, what, |token| ShardMessage::Status { token });
     }
 
+    pub(super) fn fan_out_slow_requests<M: Memory>(
+        &mut self,
+        cx: &mut Cx<'_, M>,
+        conn: Conn,
+        correlation: u64,
+        query: &SlowRequests,
+        own: SlowRequestsReply,
+    ) {
+        let message = |token| ShardMessage::SlowRequests { token, query: query.clone() };
+        self.ask_all_shards(cx, conn, correlation, FanOutKind::SlowRequests(own), message);
+    }
+
     pub(super) fn fan_out_space<M: Memory>(
         &mut self,
         cx: &mut Cx<'_, M>,
@@ -413,11 +427,12 @@ impl FetchHandler<'_> {
                         Some(refused_offsets(queries[usize::from(at)], refusal.code));
                 }
             }
+            (Answer::SlowRequests(part), FanOutKind::SlowRequests(all)) => merge_slowest(all, part),
             (Answer::Space(part), FanOutKind::Space(Ok(sum))) => add_report(sum, part),
             (Answer::Space(_), FanOutKind::Space(Err(_))) => {}
             (Answer::Refused(refusal), FanOutKind::Space(sum)) => *sum = Err(refusal),
             // The reply omits shards that could not be asked.
-            (Answer::Refused(_), FanOutKind::Status { .. }) => {}
+            (Answer::Refused(_), FanOutKind::Status { .. } | FanOutKind::SlowRequests(_)) => {}
             (answer, _) => unreachable!("a part was answered with {answer:?}"),
         }
         self.part_done(cx, id);
@@ -455,6 +470,9 @@ impl FetchHandler<'_> {
             FanOutKind::Space(Err(refusal)) => {
                 let kind = FrameKind::Space.to_wire();
                 self.connections.refuse_conn(cx, conn, correlation, kind, refusal);
+            }
+            FanOutKind::SlowRequests(all) => {
+                self.connections.send_message(cx, conn, correlation, &all)
             }
             FanOutKind::Status { selection, shards } => {
                 self.send_status(cx, conn, correlation, selection, shards);

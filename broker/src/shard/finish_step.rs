@@ -67,6 +67,7 @@ impl Parts {
         self.deletions().answer_finished(cx);
         self.progress_stop(cx);
         self.connections.flush_dirty(cx);
+        self.recorder.on_step_end(cx, &self.lanes);
         self.order_turn(cx);
         self.order_wake(cx);
     }
@@ -101,13 +102,14 @@ impl Parts {
                 let now = cx.now.monotonic;
                 self.lanes.commit_writes.record(now, write_done_at - write_ordered_at);
                 self.lanes.commit_flushes.record(now, flush_done_at - write_done_at);
+                cx.counters.commits_led += u64::from(!self.lanes[lane].pending.is_empty());
+                self.lanes[lane].on_flushed(through, write_done_at, flush_done_at);
                 if is_metadata {
                     self.on_metadata_durable(cx, through);
                 } else if self.lanes[lane].replica_context.is_some() {
-                    self.lanes[lane].times.last_flush = (write_done_at, flush_done_at);
                     self.on_replica_durable(cx, lane);
                 } else {
-                    self.produce().on_committed(cx, lane, through, write_done_at, flush_done_at);
+                    self.produce().on_committed(cx, lane, through);
                 }
             }
             LogEvent::Room => {

@@ -4,12 +4,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId, ShardId};
+use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn, Offset, PartitionId, ShardId};
 use corelog_protocol::{Durability, ErrorCode};
 
 use super::batch::NewBatch;
 use super::message::Token;
+use super::recorder::Leaderless;
 use super::replication::ReplicaContext;
+use super::stage_clock::StageClock;
 use crate::controller::view::View;
 use crate::io::connection::Conn;
 use crate::io::jobs::JobId;
@@ -108,18 +110,6 @@ pub struct Lane {
     pub meter: Option<Meter>,
     /// State of replication. `None` for a lane with a single replica.
     pub replica_context: Option<Box<ReplicaContext>>,
-}
-
-/// When pending batches passed each stage, for the stage times of their acknowledgments.
-#[derive(Debug, Default)]
-pub struct StageClock {
-    /// Pairs (LSN, time): every entry below the LSN was ready to be written at that time. Oldest first.
-    pub turns: VecDeque<(Lsn, Monotonic)>,
-    /// Pairs (LSN, time): every entry below the LSN had been sent to enough followers for a quorum at that time. Oldest
-    /// first.
-    pub replications: VecDeque<(Lsn, Monotonic)>,
-    /// Completion times of the last write and the last flush, for stage times.
-    pub last_flush: (Monotonic, Monotonic),
 }
 
 /// Batches that wait for space in a lane's log.
@@ -260,20 +250,23 @@ impl Lane {
 
     /// The log writes everything appended so far. Records the time for the stage times.
     pub fn on_turn(&mut self, now: Monotonic) {
-        let end = self.log.next_lsn();
-        if self.pending.is_empty() || self.times.turns.back().is_some_and(|&(last, _)| last >= end)
-        {
-            return;
+        if !self.pending.is_empty() {
+            self.times.turns.reach(self.log.next_lsn(), now);
         }
-        self.times.turns.push_back((end, now));
     }
 
-    /// When the entry with this LSN was ready to be written. Callers ask in LSN order.
-    pub fn turn_time_of(&mut self, lsn: Lsn) -> Option<Monotonic> {
-        while self.times.turns.front().is_some_and(|&(end, _)| end <= lsn) {
-            self.times.turns.pop_front();
+    /// Entries up to and including this LSN are durable here. Records the times for the stage times.
+    pub fn on_flushed(&mut self, through: Lsn, write_done_at: Monotonic, flush_done_at: Monotonic) {
+        if !self.pending.is_empty() {
+            self.times.flushes.reach(through.next(), (write_done_at, flush_done_at));
         }
-        self.times.turns.front().map(|&(_, at)| at)
+    }
+
+    /// Records the time of a message if it came from this follower's leader.
+    pub fn record_leader_contact(&mut self, from: BrokerId, now: Monotonic) {
+        if self.replica_mut().and_then(|it| it.follower()).is_some_and(|it| it.leader == from) {
+            self.times.leaderless = Leaderless::LedAt(now);
+        }
     }
 
     /// Records the time if more entries have been sent to a quorum since the last call.
@@ -282,25 +275,14 @@ impl Lane {
         else {
             return;
         };
-        if !self.pending.is_empty()
-            && self.times.replications.back().is_none_or(|&(last, _)| last < end)
-        {
-            self.times.replications.push_back((end, now));
+        if !self.pending.is_empty() {
+            self.times.replications.reach(end, now);
         }
-    }
-
-    /// When the entry with this LSN had been sent to a quorum. Callers ask in LSN order. `None`: not in this epoch.
-    pub fn replication_time_of(&mut self, lsn: Lsn) -> Option<Monotonic> {
-        while self.times.replications.front().is_some_and(|&(end, _)| end <= lsn) {
-            self.times.replications.pop_front();
-        }
-        self.times.replications.front().map(|&(_, at)| at)
     }
 
     /// No batch waits for an acknowledgment: resets the state kept for them.
     pub fn on_no_pending_acks(&mut self) {
-        self.times.turns.clear();
-        self.times.replications.clear();
+        self.times.forget_below(Lsn(u64::MAX));
         // After a truncation, new entries may have lower LSNs.
         self.early_acked = (Lsn(0), Lsn(0));
         self.deadline_min = Monotonic(u64::MAX);

@@ -9,7 +9,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{Offset, TopicId};
 use corelog_protocol::message::{
     ClusterStatusReply, DeleteRecords, FailedPrecondition, Fetch, FetchedPartition, OffsetsAnswer,
-    OffsetsQuery, SpaceReply,
+    OffsetsQuery, SlowRequests, SlowRequestsReply, SpaceReply,
 };
 use corelog_protocol::produce::{Produce, ProduceAck};
 
@@ -74,6 +74,10 @@ pub enum ShardMessage {
     Status {
         token: Token,
     },
+    SlowRequests {
+        token: Token,
+        query: SlowRequests,
+    },
     /// To shard 0: report the status of brokers and lanes.
     ClusterStatus {
         token: Token,
@@ -112,6 +116,7 @@ pub enum Answer {
     ClusterStatus(Box<ClusterStatusReply>),
     /// Counter values, in the order of `Shard::each_counter`.
     Counters(Vec<u64>),
+    SlowRequests(SlowRequestsReply),
     Refused(Refusal),
 }
 

@@ -28,6 +28,7 @@
 //! | requests for another shard's partitions | `forward` (one other shard), `fan_out` (several) |
 //! | topics and cluster requests | `topics`, `topic_info`, `cluster`, `status` |
 //! | disk space | `space` (use, pause of the cleaner), `delete_records` |
+//! | stage times, slow requests | `stage_clock`, `recorder` |
 //! | consumer groups | `groups` |
 //! | work queues | `queues` |
 //! | lanes and their partitions | `lane`, `lanes`, `partitions`, `assignment` |
@@ -71,9 +72,11 @@ mod partitions;
 mod produce;
 mod queues;
 mod receive;
+mod recorder;
 mod replication;
 mod replies;
 mod space;
+mod stage_clock;
 mod status;
 mod timers;
 mod topic_info;
@@ -91,6 +94,7 @@ use corelog_protocol::ids::{LaneId, ShardId};
 pub use config::ShardConfig;
 pub(crate) use context::Cx;
 pub use counters::ShardCounters;
+pub use recorder::CoreSample;
 
 use crate::controller::view::View;
 use crate::io::disk::{DiskDone, OpId};
@@ -118,6 +122,7 @@ use offsets::OffsetsJobs;
 use partitions::Partitions;
 use produce::ProduceHandler;
 use queues::{Queues, QueuesHandler};
+use recorder::Recorder;
 use space::DiskSpace;
 use status::Counters;
 use timers::Timers;
@@ -148,6 +153,7 @@ pub(crate) struct Parts {
     deletions: Vec<Deletion>,
     space: DiskSpace,
     keys: KeyCheck,
+    recorder: Recorder,
     groups: Groups,
     queues: Queues,
     /// Requests with parts on several shards.
@@ -281,6 +287,7 @@ impl Parts {
     fn produce(&mut self) -> ProduceHandler<'_> {
         ProduceHandler {
             keys: &mut self.keys,
+            recorder: &mut self.recorder,
             queues: &mut self.queues,
             lifecycle: &self.lifecycle,
             groups: &self.groups,
@@ -355,6 +362,7 @@ impl Parts {
             lanes: &self.lanes,
             partitions: &self.partitions,
             fetches: &self.fetches,
+            recorder: &self.recorder,
         }
     }
 
@@ -383,6 +391,7 @@ impl Parts {
             Event::SpaceMeasured { free_bytes } => {
                 self.space.on_measured(cx, &self.lanes, free_bytes)
             }
+            Event::CoreSampled(sample) => self.recorder.on_core_sampled(cx.now.monotonic, sample),
             Event::Turn => self.on_turn(cx),
             Event::Woken => self.on_woken(cx),
             Event::Stop => self.on_stop(cx),
@@ -501,6 +510,10 @@ impl Parts {
             ShardMessage::Status { token } => {
                 let values = self.counters().values(cx);
                 self.connections.answer(cx, origin(token), Answer::Counters(values));
+            }
+            ShardMessage::SlowRequests { token, query } => {
+                let slowest = self.recorder.slowest(cx, &query);
+                self.connections.answer(cx, origin(token), Answer::SlowRequests(slowest));
             }
             ShardMessage::ClusterStatus { token } => {
                 cx.counters.requests_adopted += 1;

@@ -23,6 +23,7 @@ use super::message::{Answer, Refusal, ShardMessage};
 use super::partitions::Partitions;
 use super::queues::Queues;
 use super::receive::Flow;
+use super::recorder::Recorder;
 use super::replies::{OVERLOADED, RECOVERING, STOPPING};
 use crate::io::connection::Conn;
 use crate::io::jobs::Jobs;
@@ -51,6 +52,7 @@ pub(super) struct ProduceHandler<'a> {
     pub fetches: &'a mut Fetches,
     pub forwards: &'a mut Jobs<Forward>,
     pub keys: &'a mut KeyCheck,
+    pub recorder: &'a mut Recorder,
 }
 
 impl ProduceHandler<'_> {
@@ -91,12 +93,12 @@ impl ProduceHandler<'_> {
                 cx.counters.lane_busy += 1;
                 return Flow::Wait(Wait::Lane(lane));
             }
-            self.connections.refuse(cx, origin, KIND, OVERLOADED);
+            self.refuse_for_memory(cx, origin, &produce, batch.len);
             return Flow::Done;
         }
         // A commit holds a copy of the batch until it is durable, and the tail cache holds it a while longer.
         if !cx.can_hold(batch.len as usize) {
-            self.connections.refuse(cx, origin, KIND, OVERLOADED);
+            self.refuse_for_memory(cx, origin, &produce, batch.len);
             return Flow::Done;
         }
         let checked =
@@ -119,6 +121,17 @@ impl ProduceHandler<'_> {
                 Flow::Done
             }
         }
+    }
+
+    fn refuse_for_memory<M: Memory>(
+        &mut self,
+        cx: &mut Cx<'_, M>,
+        origin: ReplyTarget,
+        produce: &Produce,
+        bytes: u32,
+    ) {
+        self.recorder.on_memory_refusal(cx, Some(produce.partition), bytes);
+        self.connections.refuse(cx, origin, KIND, OVERLOADED);
     }
 
     fn refuse_batch<M: Memory>(
@@ -176,7 +189,7 @@ impl ProduceHandler<'_> {
             return self.connections.refuse(cx, origin, KIND, refusal);
         };
         if !cx.can_hold(2 * bytes.len()) {
-            return self.connections.refuse(cx, origin, KIND, OVERLOADED);
+            return self.refuse_for_memory(cx, origin, &produce, bytes.len() as u32);
         }
         let slot = cx.memory.allocate(bytes.len());
         cx.memory.bytes_mut(slot)[..bytes.len()].copy_from_slice(bytes);

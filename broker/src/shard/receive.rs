@@ -7,7 +7,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::{FrameError, FrameHeader, FrameKind};
 use corelog_protocol::message::{
     ClusterStatus, DeleteRecords, Fetch, GroupRequest, Hello, Offsets, Operate, QueueRequest,
-    Space, Status, TopicAlter, TopicCreate, TopicDelete, TopicDescribe, TopicList,
+    SlowRequests, Space, Status, TopicAlter, TopicCreate, TopicDelete, TopicDescribe, TopicList,
 };
 use corelog_protocol::peer::PeerHello;
 use corelog_protocol::produce::Produce;
@@ -217,6 +217,9 @@ impl Parts {
                     let session =
                         self.connections.sessions.answerable(conn).expect("looked up above");
                     session.incoming.skip = (frame_bytes - (len - used)) as u64;
+                    if header.kind == FrameKind::Produce {
+                        self.recorder.on_memory_refusal(cx, None, header.payload_len);
+                    }
                     self.connections.refuse_overloaded(cx, conn, &header);
                     return (len, ParseEnd::Empty);
                 }
@@ -480,6 +483,11 @@ impl Parts {
                 let own = counters.values(cx);
                 self.reads().fan_out_status(cx, conn, header.correlation, selection, own);
             }
+            FrameKind::SlowRequests => {
+                let query = read!(self, cx, conn, header, SlowRequests, control);
+                let own = self.recorder.slowest(cx, &query);
+                self.reads().fan_out_slow_requests(cx, conn, header.correlation, &query, own);
+            }
             FrameKind::ClusterStatus => {
                 let ClusterStatus = read!(self, cx, conn, header, ClusterStatus, control);
                 let reply_to = self.admin().on_cluster_status(cx, conn, header.correlation);
@@ -537,6 +545,7 @@ impl Parts {
             | FrameKind::DeleteRecordsReply
             | FrameKind::SpaceReply
             | FrameKind::StatusReply
+            | FrameKind::SlowRequestsReply
             | FrameKind::ClusterStatusReply
             | FrameKind::OperateReply
             | FrameKind::GroupHeartbeatReply

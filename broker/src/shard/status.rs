@@ -1,15 +1,17 @@
 //! Status requests: counters of all shards, filtered by a name prefix.
 
-use corelog_protocol::ids::ShardId;
+use corelog_protocol::ids::{LaneId, ShardId};
 use corelog_protocol::message::{COUNTERS_MAX, ShardCounters as WireCounters, StatusReply};
 
 use super::Cx;
 use super::connections::Connections;
 use super::fetch::{FetchHandler, Fetches};
 use super::groups::Groups;
+use super::lane::Lane;
 use super::lanes::Lanes;
 use super::partitions::Partitions;
 use super::queues::Queues;
+use super::recorder::Recorder;
 use crate::io::connection::Conn;
 use crate::io::memory::Memory;
 use crate::io::time::Monotonic;
@@ -30,6 +32,7 @@ pub(super) struct Counters<'a> {
     pub fetches: &'a Fetches,
     pub groups: &'a Groups,
     pub queues: &'a Queues,
+    pub recorder: &'a Recorder,
 }
 
 impl Counters<'_> {
@@ -45,6 +48,16 @@ impl Counters<'_> {
         visit("memory_budget_bytes", cx.config.memory_bytes as u64);
         visit("connections", u64::from(self.connections.sessions.count()));
         visit("lanes", self.lanes.len() as u64);
+        let sum = |of: fn(&Lane) -> usize| self.lanes.iter().map(of).sum::<usize>() as u64;
+        visit(
+            "lanes_led",
+            sum(|lane| (lane.id != LaneId::METADATA && lane.read_error().is_none()).into()),
+        );
+        visit("batches_pending", sum(|lane| lane.pending.len()));
+        visit(
+            "batches_waiting",
+            sum(|lane| lane.waiting.conns.len() + lane.waiting.forwarded.len()),
+        );
         visit("partitions", self.partitions.count() as u64);
         visit("peer_links_up", self.connections.links.links_up());
         visit("fetches_open", self.fetches.jobs.len() as u64);
@@ -68,6 +81,7 @@ impl Counters<'_> {
         for (name, value) in log.list() {
             visit(&format!("log_{name}"), value);
         }
+        self.recorder.each_counter(visit);
     }
 
     pub(super) fn select(&self, cx: &Cx<'_, impl Memory>, prefix: &str) -> CounterSelection {

@@ -16,6 +16,7 @@ pub fn event_number(event: &Event) -> u64 {
         Event::Closed { conn } => 5 + (u64::from(conn.index) << 8),
         Event::Disk { op, .. } => 6 + (op.0 << 8),
         Event::FromShard { from, .. } => 7 + (u64::from(from.0) << 8),
+        Event::CoreSampled(_) => 17,
         Event::Turn => 8,
         Event::Woken => 9,
         Event::Stop => 10,

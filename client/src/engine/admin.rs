@@ -16,9 +16,10 @@ use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{
     ClusterStatus, ClusterStatusReply, DeleteRecords, DeleteRecordsReply, FailedPrecondition,
     GROUPS_TOPIC, GroupReply, GroupRequest, Offsets, OffsetsQuery, Operate, OperateReply,
-    Operation, QueueReply, QueueRequest, Space, SpaceReply, Status, StatusReply, TopicAlter,
-    TopicAlterReply, TopicChanges, TopicCreate, TopicCreateReply, TopicDelete, TopicDeleteReply,
-    TopicDescribe, TopicInfo, TopicList, TopicListReply, TopicSettings, TopicSummary,
+    Operation, QueueReply, QueueRequest, SlowRequests, SlowRequestsReply, Space, SpaceReply,
+    Status, StatusReply, TopicAlter, TopicAlterReply, TopicChanges, TopicCreate, TopicCreateReply,
+    TopicDelete, TopicDeleteReply, TopicDescribe, TopicInfo, TopicList, TopicListReply,
+    TopicSettings, TopicSummary,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -45,6 +46,8 @@ pub enum AdminRequest {
     Space(Space),
     /// Counters of the broker whose names start with `prefix`. Empty: all.
     Status { prefix: String },
+    /// The slowest produce requests of the answering broker.
+    SlowRequests(SlowRequests),
     /// Status of the cluster's brokers and lanes.
     Cluster,
     /// A request to the coordinator of a consumer group.
@@ -81,6 +84,8 @@ pub enum AdminReply {
     Space(SpaceReply),
     /// Counters of one broker.
     Status(StatusReply),
+    /// The slowest produce requests of one broker.
+    SlowRequests(SlowRequestsReply),
     /// Status of the cluster, as known to the broker that answers.
     Cluster(ClusterStatusReply),
     /// Metadata version in which the operation has begun. 0: it was only checked, and is possible.
@@ -389,6 +394,7 @@ impl Context {
                 let Some(partition) = id_of(*partition) else { return false };
                 DeleteRecords { partition, before: *before, timeout_ms }.encode(correlation, out);
             }
+            AdminRequest::SlowRequests(request) => request.encode(correlation, out),
             AdminRequest::Space(space) => space.encode(correlation, out),
             AdminRequest::Status { prefix } => {
                 Status { prefix: prefix.clone() }.encode(correlation, out);
@@ -648,6 +654,9 @@ fn read_answer(
             AdminReply::RecordsDeleted(
                 DeleteRecordsReply::decode(control).map_err(|_| MALFORMED)?.log_start,
             )
+        }
+        (AdminRequest::SlowRequests(_), FrameKind::SlowRequestsReply) => {
+            AdminReply::SlowRequests(SlowRequestsReply::decode(control).map_err(|_| MALFORMED)?)
         }
         (AdminRequest::Space(_), FrameKind::SpaceReply) => {
             AdminReply::Space(SpaceReply::decode(control).map_err(|_| MALFORMED)?)

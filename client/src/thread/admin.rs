@@ -8,8 +8,8 @@ use crate::group::{
 };
 use crate::queue::{QueueConfig, QueueSettings, QueueStart, QueueStatus};
 use crate::{
-    Error, Offset, SpaceReply, StatusReply, TopicChanges, TopicInfo, TopicSettings, TopicSpace,
-    TopicSummary,
+    Error, Offset, SlowRequestsReply, SpaceReply, StatusReply, TopicChanges, TopicInfo,
+    TopicSettings, TopicSpace, TopicSummary,
 };
 use std::sync::Arc;
 use std::thread;
@@ -78,6 +78,7 @@ impl Admin {
         topic_space() -> Vec<TopicSpace>;
         pause_cleaner(is_paused: bool) -> SpaceReply;
         status(prefix: &str) -> StatusReply;
+        slow_requests(within: Duration) -> SlowRequestsReply;
         cluster() -> ClusterStatusReply;
         check(operation: &Operation) -> ();
         operate(operation: &Operation) -> u64;

@@ -7,7 +7,7 @@ use crate::{
     Error, ErrorCode, Offset, SpaceReply, StatusReply, TopicChanges, TopicId, TopicInfo,
     TopicSettings, TopicSpace, TopicSummary,
 };
-use corelog_protocol::message::Space;
+use corelog_protocol::message::{SlowRequests, SlowRequestsReply, Space};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -216,6 +216,18 @@ impl AsyncAdmin {
     pub async fn status(&self, prefix: &str) -> Result<StatusReply, Error> {
         match self.ask(AdminRequest::Status { prefix: prefix.to_owned() }).await? {
             AdminReply::Status(status) => Ok(status),
+            _ => Err(WRONG_KIND),
+        }
+    }
+
+    /// Returns the slowest produce requests of the broker that answers, of those that ended within this time.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn slow_requests(&self, within: Duration) -> Result<SlowRequestsReply, Error> {
+        let within_ms = u32::try_from(within.as_millis()).unwrap_or(u32::MAX);
+        match self.ask(AdminRequest::SlowRequests(SlowRequests { within_ms })).await? {
+            AdminReply::SlowRequests(reply) => Ok(reply),
             _ => Err(WRONG_KIND),
         }
     }

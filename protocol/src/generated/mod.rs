@@ -31,6 +31,9 @@ pub(crate) mod queues;
 #[path = "session_generated.rs"]
 pub(crate) mod session;
 #[rustfmt::skip]
+#[path = "slow_generated.rs"]
+pub(crate) mod slow;
+#[rustfmt::skip]
 #[path = "space_generated.rs"]
 pub(crate) mod space;
 #[rustfmt::skip]

@@ -2,8 +2,8 @@
 
 use flatbuffers::{FlatBufferBuilder, Follow, ForwardsUOffset, Vector, WIPOffset};
 
-use super::{AckAction, Assigner, GroupState, PendingState};
-use crate::ids::{Epoch, Offset, PartitionId};
+use super::{AckAction, Assigner, GroupState, PendingState, SlowOutcome};
+use crate::ids::{Epoch, Offset, PartitionId, ShardId};
 use crate::malformed::MalformedError;
 
 /// A type that a field of a table can have.
@@ -60,6 +60,8 @@ field!([] Epoch, u64, u64, |value| Ok(Self(value)), |own, _| own.0);
 field!([] Assigner, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] GroupState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] PendingState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
+field!([] ShardId, u16, u16, |value| Ok(Self(value)), |own, _| own.0);
+field!([] SlowOutcome, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] AckAction, u8, u8, |value| variant(&Self::ALL, value.wrapping_sub(1)), |own, _| *own as u8);
 field!(
     [] Option<Vec<u8>>, Option<Vector<'a, u8>>, Option<WIPOffset<Vector<'a, u8>>>,

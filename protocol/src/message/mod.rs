@@ -16,6 +16,7 @@ mod fields;
 mod groups;
 mod queues;
 mod session;
+mod slow;
 mod space;
 mod status;
 #[cfg(test)]
@@ -44,6 +45,7 @@ pub use session::{
     CREDENTIALS_BYTES_MAX, ErrorReply, Hello, HelloReply, PROTOCOL_VERSION_MAX,
     PROTOCOL_VERSION_MIN,
 };
+pub use slow::*;
 pub use space::{DeleteRecords, DeleteRecordsReply, DirectorySpace, Space, SpaceReply, TopicSpace};
 pub use status::{COUNTERS_MAX, SHARDS_MAX, ShardCounters, Status, StatusReply};
 pub use topics::{

@@ -388,6 +388,25 @@ pub fn space() -> Space {
     Space { pause_cleaner: Some(false), topics_from: Some(TopicId(0)) }
 }
 
+pub fn slow_requests() -> SlowRequests {
+    SlowRequests { within_ms: 300_000 }
+}
+
+pub fn slow_requests_reply() -> SlowRequestsReply {
+    let request = SlowRequest {
+        age_ms: 1_500,
+        shard: ShardId(2),
+        topic: "orders".into(),
+        partition: 3,
+        bytes: 4_096,
+        outcome: SlowOutcome::Failed,
+        total_us: 36,
+        stages_us: (1..=8).collect(),
+        coincided_us: (11..=17).collect(),
+    };
+    SlowRequestsReply { is_recording: true, requests: vec![request, SlowRequest::default()] }
+}
+
 pub fn space_reply() -> SpaceReply {
     let directory = DirectorySpace {
         live: 1,
@@ -558,6 +577,8 @@ macro_rules! for_each_message {
         $call!(SpaceReply: space_reply);
         $call!(Status: status);
         $call!(StatusReply: status_reply);
+        $call!(SlowRequests: slow_requests);
+        $call!(SlowRequestsReply: slow_requests_reply);
         $call!(GroupHeartbeat: group_heartbeat, group_heartbeat_bare);
         $call!(GroupHeartbeatReply: group_heartbeat_reply);
         $call!(GroupCommit: group_commit);

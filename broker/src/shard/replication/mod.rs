@@ -34,6 +34,7 @@ pub(super) use context::ReplicaContext;
 use super::lane::{Lane, LaneState, ReadOwner};
 use super::message::Refusal;
 use super::receive::Flow;
+use super::recorder::Leaderless;
 use super::{Cx, Parts};
 use crate::io::disk::{DirectoryId, DiskDone};
 use crate::io::memory::{Memory, Piece};
@@ -280,6 +281,7 @@ impl Parts {
                     && let Some(replica) = self.lanes[lane].replica_mut()
                 {
                     replica.on_contact(from, cx.now.monotonic);
+                    self.lanes[lane].record_leader_contact(from, cx.now.monotonic);
                 }
             }
             return Flow::Done;
@@ -298,6 +300,7 @@ impl Parts {
                 target.on_log_starts(from, epoch, cleanable_end, cx.memory.piece(payload))
             }
             LaneMessage::Append(append) => {
+                target.record_leader_contact(from, cx.now.monotonic);
                 let entries = ReceivedEntries { from, epoch, append, piece: payload };
                 self.on_entries(cx, lane, entries);
             }
@@ -550,6 +553,7 @@ impl Parts {
                 // Batches of a deleted topic may have arrived since this log was opened.
                 self.lanes[lane].drop_deleted_partitions(cx.view);
                 let target = &mut self.lanes[lane];
+                target.times.leaderless.on_elected(cx.now.monotonic);
                 target.meter = Some(Meter::new(target.traffic, cx.now.monotonic));
                 tracing::info!(lane = id.0, epoch = epoch.0, "became leader");
             }
@@ -605,6 +609,7 @@ impl Parts {
         cx.counters.lanes_yielded += 1;
         let target = &mut self.lanes[lane];
         if target.meter.take().is_some() {
+            target.times.leaderless = Leaderless::LedAt(cx.now.monotonic);
             tracing::info!(lane = target.id.0, epoch = epoch.0, reason, "stepped down as leader");
         }
         self.produce().fail_pending_with(cx, lane, LEADER_CHANGED);

@@ -2,6 +2,7 @@
 
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, Position};
+use corelog_protocol::message::{Disturbance, SlowRequest, SlowRequests, SlowRequestsReply};
 use corelog_protocol::produce::ProduceAck;
 use corelog_protocol::{Durability, ErrorCode};
 
@@ -12,6 +13,7 @@ use crate::limits::{
     DETECT_MS_DEFAULT, SHARD_MEMORY_BYTES_DEFAULT, SHARD_MEMORY_BYTES_MIN, STOP_DRAIN_MS,
     UNCOMMITTED_BYTES,
 };
+use crate::shard::CoreSample;
 use crate::shard::event::Event;
 use crate::sim::cluster::{Cluster, number};
 
@@ -304,4 +306,52 @@ fn former_leader_with_an_identical_log_follows_without_truncation() {
     }
     let truncated: u64 = (0..3).map(|at| cluster.counter(at, 0, "lane_truncations")).sum();
     assert_eq!(truncated, 0);
+}
+
+fn slowest_request(cluster: &mut Cluster, broker: usize) -> SlowRequest {
+    let reply = cluster.call(broker, &SlowRequests { within_ms: 60_000 }, Nanos::from_millis(1));
+    SlowRequestsReply::decode(&reply.control).expect("valid").requests.remove(0)
+}
+
+#[test]
+fn slow_followers_are_recorded_as_quorum_time_although_the_leader_flushes_later_batches() {
+    let (mut cluster, partition) = begun();
+    (1..3).for_each(|follower| cluster.world(follower).is_disk_held = true);
+    send(&mut cluster, 0, partition, Durability::QuorumDurable);
+    cluster.pass(Nanos::from_millis(200));
+    send(&mut cluster, 0, partition, Durability::QuorumDurable);
+    cluster.world(1).release_disk();
+    cluster.run();
+    let slowest = slowest_request(&mut cluster, 0);
+    assert_eq!((slowest.topic.as_str(), slowest.total_us / 1_000), ("t", 200));
+    let stages_ms: Vec<_> = slowest.stages_us.iter().map(|us| us / 1_000).collect();
+    assert_eq!(stages_ms, [0, 0, 0, 0, 0, 0, 200, 0]);
+}
+
+#[test]
+fn election_is_recorded_only_if_a_batch_may_have_waited_for_it() {
+    for (idle_secs, expected_ms) in [(2, DETECT_MS_DEFAULT / 2..2_000), (10, 0..1)] {
+        let (mut cluster, partition) = begun();
+        cluster.pass(Nanos::from_secs(10));
+        cluster.isolate(0);
+        cluster.pass(Nanos::from_secs(idle_secs));
+        let next = leader(&cluster, 1).expect("elected").0 as usize - 1;
+        send(&mut cluster, next, partition, Durability::QuorumDurable);
+        let waited_us = slowest_request(&mut cluster, next).coincided(Disturbance::Election);
+        assert!(expected_ms.contains(&u64::from(waited_us / 1_000)), "{waited_us} µs");
+    }
+}
+
+#[test]
+fn pause_of_the_core_is_recorded_only_if_a_batch_may_have_waited_for_it() {
+    for (idle_ms, expected_ms) in [(0, 20), (50, 0)] {
+        let (mut cluster, partition) = begun();
+        let (elapsed, stolen) = (Nanos::from_millis(100), Nanos::from_millis(20));
+        let sample = CoreSample { elapsed, stolen, ..CoreSample::default() };
+        cluster.world(0).act(0, |parts, cx| parts.on_event(cx, Event::CoreSampled(sample)));
+        cluster.pass(Nanos::from_millis(idle_ms));
+        send(&mut cluster, 0, partition, Durability::QuorumDurable);
+        let stolen_us = slowest_request(&mut cluster, 0).coincided(Disturbance::StolenCore);
+        assert_eq!(stolen_us / 1_000, expected_ms);
+    }
 }

@@ -1,0 +1,114 @@
+//! Messages for reading a broker's slowest produce requests.
+
+use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
+
+use super::fields::{Field, Mirror, messages, tables};
+use super::{TABLES_MAX, check, check_topic_name, message, read_root_within, sealed};
+use crate::frame::FrameKind;
+use crate::generated::slow as wire;
+use crate::ids::ShardId;
+use crate::malformed::MalformedError;
+
+/// Maximum number of requests in one answer.
+pub const SLOW_REQUESTS_MAX: usize = 64;
+
+/// A condition of a shard that can delay its requests.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Disturbance {
+    /// The lane had no leader.
+    Election,
+    /// The memory budget was used up.
+    MemoryPressure,
+    /// The shard was ready to run, but did not get its core.
+    StolenCore,
+    /// The shard used its core all the time.
+    BusyCore,
+    /// Zeros were being written to a future segment.
+    ZeroFilling,
+    /// Appends waited for the next segment.
+    SegmentRoll,
+    /// The cleaner used the disk.
+    Cleaning,
+}
+
+impl Disturbance {
+    /// Number of disturbances that this version knows.
+    pub const COUNT: usize = Self::Cleaning as usize + 1;
+}
+
+/// How a slow request ended.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum SlowOutcome {
+    /// The batch reached its durability level.
+    #[default]
+    Acknowledged,
+    /// The batch was appended, but its deadline passed, its leader stepped down, or its disk failed.
+    Failed,
+    /// The batch was refused for lack of memory. The time is that of all refusals in a row, up to the next retry.
+    Refused,
+    /// The shard stood still under load. The time is the longest that a request may have waited in its socket.
+    Unread,
+}
+
+impl SlowOutcome {
+    pub(super) const ALL: [Self; 4] =
+        [Self::Acknowledged, Self::Failed, Self::Refused, Self::Unread];
+}
+
+tables! {
+    /// Request for the slowest produce requests of the answering broker.
+    SlowRequests, SlowRequestsArgs {
+        /// Only requests that ended at most this long ago.
+        within_ms: u32,
+    };
+
+    /// The slowest produce request of one shard in a quarter of a second.
+    SlowRequest, SlowRequestArgs {
+        /// Time since the request ended.
+        age_ms: u32,
+        /// The shard that handled the request.
+        shard: ShardId = ShardId(0),
+        /// Empty if the topic is deleted, or the request was not read.
+        topic: String,
+        /// Number of the partition within its topic.
+        partition: u32,
+        /// Size of the batch.
+        bytes: u32,
+        /// How the request ended.
+        outcome: SlowOutcome,
+        /// The stages, and the wait for a leader or for memory before them.
+        total_us: u32,
+        /// In the order of [`StageTimes::NAMES`](crate::produce::StageTimes::NAMES).
+        stages_us: Vec<u32>,
+        /// Time of overlap with each [`Disturbance`]. Disturbances may overlap each other.
+        coincided_us: Vec<u32>,
+    } where it {
+        it.topic.is_empty() || check_topic_name(&it.topic).is_ok() => "slow request: name of topic",
+    };
+
+    /// The slowest produce requests of all shards of one broker.
+    SlowRequestsReply, SlowRequestsReplyArgs {
+        /// False if the broker's settings have turned the recording off.
+        is_recording: bool,
+        /// Slowest first.
+        requests: Vec<SlowRequest>,
+    } where it {
+        it.requests.len() <= SLOW_REQUESTS_MAX => "slow requests: too many",
+    };
+}
+
+messages! {
+    /// The request for slow requests, or its answer.
+    SlowMessage {
+        Request(SlowRequests, 0),
+        Reply(SlowRequestsReply, SLOW_REQUESTS_MAX),
+    }
+}
+
+impl SlowRequest {
+    /// Time of overlap with a disturbance, in microseconds.
+    #[must_use]
+    pub fn coincided(&self, disturbance: Disturbance) -> u32 {
+        self.coincided_us.get(disturbance as usize).copied().unwrap_or(0)
+    }
+}
