@@ -157,7 +157,7 @@ pub fn inspect(wanted: &Wanted) -> Report {
         if let Some(error) = &directory.direct_io_error {
             findings.push(Topic::DirectIo.refusal(format!(
                 "Directory {path} is on {}, which has no direct I/O ({error}): put the data on \
-                     ext4 or XFS.",
+                     ext4 or XFS, or for tests on tmpfs with `corelogd --volatile`.",
                 directory.file_system
             )));
         }

@@ -8,8 +8,11 @@ use std::process::exit;
 
 use clap::{Parser, Subcommand};
 use corelog_broker::config::environment::PREFIX;
-use corelog_broker::config::{Config, ConfigError};
-use corelog_broker::driver::{Broker, Inspection, LocalCluster, StartError, StopSignal};
+use corelog_broker::config::{Config, ConfigError, LogFormat};
+use corelog_broker::driver::{
+    Broker, Inspection, LocalCluster, StartError, StopRequest, StopSignal,
+};
+use sd_notify::NotifyState;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::prelude::*;
 
@@ -42,6 +45,10 @@ struct Arguments {
     /// the broker has stored or promised since the backup is lost.
     #[arg(long)]
     accept_copy: bool,
+    /// For tests of applications: accepts data directories on tmpfs, where no acknowledgment is durable. Defaults to one
+    /// shard and small segments.
+    #[arg(long)]
+    volatile: bool,
     /// Validates the configuration, and exits.
     #[arg(long)]
     check_config: bool,
@@ -85,6 +92,10 @@ fn main() {
         .with_ansi(std::io::stderr().is_terminal())
         // A line that cannot be written is lost. Reporting that on stderr as well would end the process.
         .log_internal_errors(false);
+    let lines = match config.log_format {
+        LogFormat::Text => lines.boxed(),
+        LogFormat::Json => lines.json().flatten_event(true).boxed(),
+    };
     // Also shows messages of the `log` crate, which glommio uses.
     tracing_subscriber::registry().with(filter).with(lines).init();
     if arguments.check_config {
@@ -106,12 +117,31 @@ fn main() {
         return run_local_cluster(&config, count, signal, reload);
     }
     let (broker, signal) = signal.during(|| Broker::start(config.clone()));
-    let broker = broker.unwrap_or_else(|error| refuse(&error));
-    say(&format!("corelogd listens on {} with {} shards.", broker.address(), broker.shards()));
-    let name = signal.wait(reload);
-    tracing::info!(signal = name, "stopping");
+    let broker = broker.unwrap_or_else(|error| refuse_start(&config, &error));
+    let status =
+        format!("corelogd listens on {} with {} shards.", broker.address(), broker.shards());
+    serve(&config, &[status], &signal, reload);
     broker.stop();
     tracing::info!("stopped");
+}
+
+/// Announces that the start is complete, and returns at the signal to stop.
+fn serve(config: &Config, status: &[String], signal: &StopRequest, reload: impl Fn()) {
+    // Container runtimes merge stdout into the log, where a plain line would break the JSON.
+    if config.log_format == LogFormat::Text {
+        status.iter().for_each(|line| say(line));
+    }
+    notify(&[NotifyState::Ready, NotifyState::Status(&status.join(" "))]);
+    let name = signal.wait(reload);
+    notify(&[NotifyState::Stopping]);
+    tracing::info!(signal = name, "stopping");
+}
+
+/// Reports to systemd, if that has started this process.
+fn notify(states: &[NotifyState<'_>]) {
+    if let Err(error) = sd_notify::notify(states) {
+        tracing::warn!(%error, "cannot notify systemd: check NOTIFY_SOCKET");
+    }
 }
 
 fn level_of(config: &Config) -> LevelFilter {
@@ -132,12 +162,10 @@ fn say(line: &str) {
 fn run_local_cluster(config: &Config, count: usize, signal: StopSignal, reload: impl Fn()) {
     let folder = config.data.first().cloned().unwrap_or_default();
     let (cluster, signal) = signal.during(|| LocalCluster::start(&folder, count, config));
-    let cluster = cluster.unwrap_or_else(|error| refuse(&error));
-    for (number, address) in (1..).zip(cluster.addresses()) {
-        say(&format!("broker {number} listens on {address}."));
-    }
-    let name = signal.wait(reload);
-    tracing::info!(signal = name, "stopping");
+    let cluster = cluster.unwrap_or_else(|error| refuse_start(config, &error));
+    let line = |(number, address)| format!("broker {number} listens on {address}.");
+    let status: Vec<String> = (1..).zip(cluster.addresses()).map(line).collect();
+    serve(config, &status, &signal, reload);
     cluster.stop();
     tracing::info!("stopped");
 }
@@ -173,8 +201,21 @@ fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
         config.log_level = level.as_str().to_lowercase();
     }
     config.accepts_outdated_copy = arguments.accept_copy;
+    if arguments.volatile {
+        config.make_volatile();
+    }
     config.check()?;
     Ok(config)
+}
+
+/// Like [`refuse`], in the format of the log.
+fn refuse_start(config: &Config, error: &StartError) -> ! {
+    notify(&[NotifyState::Status(&error.to_string())]);
+    if config.log_format == LogFormat::Text {
+        refuse(error);
+    }
+    tracing::error!(exit_code = error.exit_code(), "{error}");
+    exit(error.exit_code());
 }
 
 fn refuse(error: &StartError) -> ! {

@@ -75,13 +75,17 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
 fn acquire(config: &Config) -> Result<Resources, StartError> {
     config.check()?;
     let directories = config.data.iter().map(make_directory).collect::<Result<Vec<_>, _>>()?;
-    let report = corelog_tuning::inspect(&Wanted {
+    let mut report = corelog_tuning::inspect(&Wanted {
         directories: directories.clone(),
         shards: config.shards,
         cores: config.cores.clone(),
         io_bytes: config.memory.io_bytes,
         free_bytes_min: config.free_bytes_min,
     });
+    if config.is_volatile && report.directories.iter().all(|it| it.file_system == "tmpfs") {
+        report.findings.retain(|finding| finding.topic != Topic::DirectIo);
+        tracing::warn!("volatile: the data is on tmpfs, so no acknowledgment is durable");
+    }
     // A broker with existing data must start even if the disk is full: otherwise its records cannot be read, and
     // expired ones are never deleted.
     let has_started = directories.iter().any(|path| path.join(identity::FILE).exists());

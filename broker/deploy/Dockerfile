@@ -1,0 +1,19 @@
+# From the root of the repository: docker build --file broker/deploy/Dockerfile --tag corelog:0.1.0 .
+FROM rust:1.95-bookworm AS build
+WORKDIR /source
+COPY . .
+RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/source/target \
+    cargo install --locked --root /installed --path broker \
+ && cargo install --locked --root /installed --path client/cli
+
+FROM debian:bookworm-slim
+RUN install --directory --owner 7420 --group 7420 /var/lib/corelog
+COPY --from=build /installed/bin/ /usr/local/bin/
+USER 7420:7420
+ENV CORELOG_LISTEN=0.0.0.0:7420 \
+    CORELOG_ADMIN_LISTEN=0.0.0.0:9420 \
+    CORELOG_DATA=/var/lib/corelog
+VOLUME /var/lib/corelog
+EXPOSE 7420 9420
+HEALTHCHECK --interval=10s --start-period=5m CMD ["corelog", "status", "--counters", "steps"]
+ENTRYPOINT ["corelogd"]
