@@ -59,6 +59,8 @@ pub enum Command {
         command: crate::queue::QueueCommand,
     },
     Status(Status),
+    Top(crate::top::Top),
+    WhySlow(crate::why_slow::WhySlow),
     /// Show, pause or resume the cleaner, which gives disk space back and compacts topics.
     Cleaner {
         #[arg(value_enum, default_value_t = CleanerAction::Status)]

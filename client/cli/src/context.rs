@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
+use corelog::cluster::{BrokerStatus, ClusterStatusReply};
 use corelog::{Admin, Builder, Client, Error};
 
 use crate::failure::{Exit, Failure};
@@ -30,6 +31,14 @@ impl Context {
                 .fix("use HOST:PORT, as in 127.0.0.1:7420, and commas between several"),
             _ => Failure::unreachable(error.to_string()),
         })
+    }
+
+    /// The context for requests to one broker of the cluster.
+    pub fn of_member(&self, cluster: &ClusterStatusReply, member: &BrokerStatus) -> Self {
+        // A single broker may be behind a proxy, and not know its address.
+        let is_alone = cluster.brokers.len() == 1;
+        let broker = if is_alone { self.broker.clone() } else { member.address.to_string() };
+        Self { broker, ..*self }
     }
 
     pub fn admin(&self, client: &Client) -> Admin {

@@ -16,8 +16,10 @@ mod produce;
 mod queue;
 mod space;
 mod status;
+mod top;
 mod topic;
 mod units;
+mod why_slow;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -58,7 +60,10 @@ fn run(arguments: Arguments) -> Result<(), Failure> {
         timeout: timeout.unwrap_or(Duration::from_secs(10)),
         delivery_timeout: timeout,
     };
-    diagnosis::start(context.broker.clone(), json);
+    // A warning would garble the screen of `top`.
+    if !matches!(command, Command::Top(_)) {
+        diagnosis::start(context.broker.clone(), json);
+    }
     let mut output = Output::new(json);
     match command {
         Command::Topic { command } => topic::run(&context, &mut output, command)?,
@@ -67,6 +72,8 @@ fn run(arguments: Arguments) -> Result<(), Failure> {
         Command::Group { command } => group::run(&context, &mut output, command)?,
         Command::Queue { command } => queue::run(&context, &mut output, command)?,
         Command::Status(command) => status::run(&context, &mut output, &command)?,
+        Command::Top(command) => top::run(&context, &mut output, &command)?,
+        Command::WhySlow(command) => why_slow::run(&context, &mut output, &command)?,
         Command::Cleaner { action } => space::cleaner(&context, &mut output, action)?,
         Command::Cluster { command } => cluster::run(&context, &mut output, command)?,
         Command::Completion { shell } => {

@@ -54,22 +54,7 @@ impl Output {
         columns: &[(&str, Column)],
         rows: impl IntoIterator<Item = Vec<String>>,
     ) -> Result<(), Failure> {
-        let mut table = Table::new();
-        table.load_preset(presets::NOTHING);
-        table.set_header(columns.iter().map(|(name, _)| *name));
-        for row in rows {
-            table.add_row(row);
-        }
-        for (column, (_, kind)) in table.column_iter_mut().zip(columns) {
-            column.set_padding((0, 2));
-            if *kind == Column::Number {
-                column.set_cell_alignment(CellAlignment::Right);
-            }
-        }
-        for line in table.lines() {
-            self.line(line.trim_end())?;
-        }
-        Ok(())
+        table_lines(columns, rows).iter().try_for_each(|line| self.line(line))
     }
 
     pub fn progress(&self) -> Progress {
@@ -89,4 +74,24 @@ impl Progress {
             self.last_line = line;
         }
     }
+}
+
+/// Formats a table: the headings, then one line per row.
+pub fn table_lines(
+    columns: &[(&str, Column)],
+    rows: impl IntoIterator<Item = Vec<String>>,
+) -> Vec<String> {
+    let mut table = Table::new();
+    table.load_preset(presets::NOTHING);
+    table.set_header(columns.iter().map(|(name, _)| *name));
+    for row in rows {
+        table.add_row(row);
+    }
+    for (column, (_, kind)) in table.column_iter_mut().zip(columns) {
+        column.set_padding((0, 2));
+        if *kind == Column::Number {
+            column.set_cell_alignment(CellAlignment::Right);
+        }
+    }
+    table.lines().map(|line| line.trim_end().to_owned()).collect()
 }

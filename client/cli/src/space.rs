@@ -16,7 +16,7 @@ use crate::units::{bytes, count};
 type Answers<T> = (Vec<(BrokerId, T)>, Vec<Failure>);
 
 /// Asks each broker of the cluster through a client of its own.
-fn ask_each<T>(
+pub fn ask_each<T>(
     context: &Context,
     admin: &Admin,
     ask: impl Fn(&Admin) -> Result<T, Error>,
@@ -24,10 +24,7 @@ fn ask_each<T>(
     let cluster = admin.cluster().map_err(|error| context.of_broker(&error))?;
     let (mut answers, mut failures) = (Vec::new(), Vec::new());
     for broker in &cluster.brokers {
-        // A single broker may be behind a proxy, and not know its address.
-        let is_alone = cluster.brokers.len() == 1;
-        let address = if is_alone { context.broker.clone() } else { broker.address.to_string() };
-        let context = Context { broker: address, ..*context };
+        let context = context.of_member(&cluster, broker);
         let ask = |client| ask(&context.admin(&client)).map_err(|error| context.of_broker(&error));
         match context.connect().and_then(ask) {
             Ok(answer) => answers.push((broker.id, answer)),

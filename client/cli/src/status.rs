@@ -44,7 +44,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Status) -> Result<(
         return output.json(&reply);
     }
     if command.counters.is_some() {
-        counters(output, &status)
+        counters(output, &status, prefix)
     } else {
         summary(context, output, &status)?;
         print_space(output, &space)?;
@@ -75,17 +75,20 @@ fn object(context: &Context, status: &StatusReply) -> Value {
     json!({ "broker": context.broker, "uptime_ms": status.uptime_ms, "shards": shards })
 }
 
-fn counters(output: &mut Output, status: &StatusReply) -> Result<(), Failure> {
+fn counters(output: &mut Output, status: &StatusReply, prefix: &str) -> Result<(), Failure> {
     let names: Vec<String> =
         status.shards.iter().map(|shard| format!("SHARD {}", shard.shard.0)).collect();
     let mut columns = vec![("COUNTER", Column::Text)];
     columns.extend(names.iter().map(|name| (name.as_str(), Column::Number)));
-    let rows = status.names.iter().enumerate().map(|(at, name)| {
-        let mut row = vec![name.clone()];
-        let values = status.shards.iter().map(|shard| shard.values.get(at).copied());
-        row.extend(values.map(|value| count(value.unwrap_or(0))));
-        row
-    });
+    // The buckets of the histograms would double the list.
+    let is_shown = |name: &str| !prefix.is_empty() || !name.contains("_le_");
+    let rows =
+        status.names.iter().enumerate().filter(|(_, name)| is_shown(name)).map(|(at, name)| {
+            let mut row = vec![name.clone()];
+            let values = status.shards.iter().map(|shard| shard.values.get(at).copied());
+            row.extend(values.map(|value| count(value.unwrap_or(0))));
+            row
+        });
     output.table(&columns, rows)
 }
 
@@ -138,7 +141,7 @@ fn summary(context: &Context, output: &mut Output, status: &StatusReply) -> Resu
 }
 
 /// Formats a latency: `87 µs`, `4.2 ms`; `-` if there was no commit.
-fn micros(us: Option<u64>) -> String {
+pub fn micros(us: Option<u64>) -> String {
     match us {
         None => "?".into(),
         Some(0) => "-".into(),

@@ -1,0 +1,90 @@
+//! The page of one shard: its stages, its lanes, and its slowest requests.
+
+use corelog::BrokerId;
+use corelog::cluster::LaneStatus;
+
+use super::columns::bar;
+use super::figures::{CommitTimes, ShardFigures, percent};
+use super::readings::{Reading, Snapshot};
+use super::terminal::{Line, Style};
+use crate::output::{Column, table_lines};
+use crate::status::micros;
+use crate::units::{bytes, count};
+use crate::why_slow::request_table;
+
+const SLOWEST_SHOWN: usize = 5;
+
+/// `None` while the shard's broker does not answer.
+pub fn lines(snapshot: &Snapshot, id: (u32, u16)) -> Option<Vec<Line>> {
+    let broker = BrokerId(id.0);
+    let Reading::Answered { shards, slowest } = snapshot.brokers.get(&broker)? else { return None };
+    let shard = shards.iter().find(|shard| shard.id() == id)?;
+    let own_lanes = snapshot.lanes.iter().filter(|it| it.lane.shard(shards.len() as u16).0 == id.1);
+    let slowest = slowest.iter().filter(|it| it.shard.0 == id.1).take(SLOWEST_SHOWN);
+    let mut lines = summary(shard);
+    for table in
+        [stages(shard), lanes(broker, own_lanes), request_table(slowest.map(|it| (broker, it)))]
+    {
+        if let [headings, rows @ ..] = &table[..]
+            && !rows.is_empty()
+        {
+            lines.extend([Line::default(), Style::Heading.of(headings)]);
+            lines.extend(rows.iter().map(|row| Style::Plain.of(row)));
+        }
+    }
+    Some(lines)
+}
+
+fn summary(figures: &ShardFigures) -> Vec<Line> {
+    let ShardFigures { broker, shard, busy_percent, stolen_percent, queue, connections, .. } =
+        figures;
+    let [used, budget] =
+        [figures.memory_used_bytes, figures.memory_budget_bytes].map(Some).map(bytes);
+    let CommitTimes { write_p50_us, write_p99_us, flush_p50_us, flush_p99_us } = figures.commits;
+    let pair = |p50, p99| format!("p50 {}, p99 {}", micros(Some(p50)), micros(Some(p99)));
+    let (write, flush) = (pair(write_p50_us, write_p99_us), pair(flush_p50_us, flush_p99_us));
+    let commits = count(figures.per_second.commits);
+    vec![
+        Style::Heading.of(format!("broker {broker} shard {shard}")),
+        Style::Plain.of(format!("busy {busy_percent}%, stolen {stolen_percent}%, queue {queue}, connections {connections}, memory {used} of {budget}")),
+        Style::Plain.of(format!("{commits} commits/s: write {write}; flush {flush}")),
+    ]
+}
+
+fn stages(shard: &ShardFigures) -> Vec<String> {
+    let columns = [
+        ("STAGE", Column::Text),
+        ("MEAN", Column::Number),
+        ("P50", Column::Number),
+        ("P99", Column::Number),
+        ("SHARE", Column::Text),
+    ];
+    let rows = shard.stages.iter().chain([&shard.produce]).map(|it| {
+        let [mean, p50, p99] =
+            [it.mean_us, it.p50_us, it.p99_us].map(|us| format!("{:>8}", micros(Some(us))));
+        vec![it.stage.into(), mean, p50, p99, bar(percent(it.mean_us, shard.produce.mean_us), 20)]
+    });
+    table_lines(&columns, rows)
+}
+
+fn lanes<'a>(broker: BrokerId, lanes: impl Iterator<Item = &'a LaneStatus>) -> Vec<String> {
+    let columns = [
+        ("LANE", Column::Number),
+        ("ROLE", Column::Text),
+        ("EPOCH", Column::Number),
+        ("BEHIND", Column::Number),
+        ("RECORDS/S", Column::Number),
+    ];
+    let rows = lanes.filter_map(|lane| {
+        let replica = lane.replicas.iter().find(|replica| replica.broker == broker)?;
+        let role = match lane.leader {
+            Some(leader) if leader == broker => "leader".into(),
+            Some(leader) => format!("follows broker {leader}"),
+            None => "no leader".into(),
+        };
+        let [behind, records] = [replica.behind, lane.load.map(|load| load.records_in)]
+            .map(|it| it.map_or("-".into(), count));
+        Some(vec![lane.lane.to_string(), role, lane.epoch.to_string(), behind, records])
+    });
+    table_lines(&columns, rows)
+}

@@ -1,0 +1,186 @@
+//! The figures of each shard, from two readings of its broker's counters.
+
+use std::collections::BTreeMap;
+
+use corelog::{BrokerId, ShardId, StageTimes, StatusReply};
+use serde::Serialize;
+
+/// One shard between two readings. The fields are the keys of `top --json`.
+#[derive(Clone, Debug, Serialize)]
+pub struct ShardFigures {
+    pub broker: u32,
+    pub shard: u16,
+    pub busy_percent: u64,
+    pub stolen_percent: u64,
+    /// Batches that wait for their commit, or for room in a log.
+    pub queue: u64,
+    pub per_second: Rates,
+    /// Time of produce requests in the broker.
+    pub produce: Latency,
+    pub stages: Vec<Latency>,
+    pub commits: CommitTimes,
+    pub lanes: u64,
+    pub lanes_led: u64,
+    pub connections: u64,
+    pub memory_used_bytes: u64,
+    pub memory_budget_bytes: u64,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct Rates {
+    pub records_in: u64,
+    pub bytes_in: u64,
+    pub bytes_out: u64,
+    pub commits: u64,
+}
+
+/// Disk times of the last one to two minutes, as leader and as follower.
+#[derive(Clone, Debug, Serialize)]
+pub struct CommitTimes {
+    pub write_p50_us: u64,
+    pub write_p99_us: u64,
+    pub flush_p50_us: u64,
+    pub flush_p99_us: u64,
+}
+
+/// Times of one stage. 0 if no request has spent time in it.
+#[derive(Clone, Debug, Serialize)]
+pub struct Latency {
+    pub stage: &'static str,
+    pub mean_us: u64,
+    pub p50_us: u64,
+    pub p99_us: u64,
+}
+
+/// Counters of one shard, by name.
+struct Counters<'a>(BTreeMap<&'a str, u64>);
+
+impl ShardFigures {
+    pub fn between(broker: BrokerId, before: &StatusReply, after: &StatusReply) -> Vec<Self> {
+        // The counters of a restarted broker began with 0.
+        let start = StatusReply::default();
+        let before = if after.uptime_ms < before.uptime_ms { &start } else { before };
+        let elapsed_ms = (after.uptime_ms - before.uptime_ms).max(1);
+        let of = |shard: ShardId| {
+            let now = Counters::of(after, shard);
+            let grown = now.minus(&Counters::of(before, shard));
+            let rate = |name| grown.get(name).saturating_mul(1_000) / elapsed_ms;
+            Self {
+                broker: broker.0,
+                shard: shard.0,
+                busy_percent: percent(grown.get("busy_us"), grown.get("sampled_us")),
+                stolen_percent: percent(grown.get("stolen_us"), grown.get("sampled_us")),
+                queue: now.get("batches_pending").saturating_add(now.get("batches_waiting")),
+                per_second: Rates {
+                    records_in: rate("records_in"),
+                    bytes_in: rate("batch_bytes_in"),
+                    bytes_out: rate("fetch_bytes_out"),
+                    commits: rate("log_commits"),
+                },
+                produce: grown.latency("total"),
+                stages: StageTimes::NAMES.map(|stage| grown.latency(stage)).into(),
+                commits: CommitTimes {
+                    write_p50_us: now.get("commit_write_p50_us"),
+                    write_p99_us: now.get("commit_write_p99_us"),
+                    flush_p50_us: now.get("commit_flush_p50_us"),
+                    flush_p99_us: now.get("commit_flush_p99_us"),
+                },
+                // Shard 0 also counts the lane of the metadata.
+                lanes: now.get("lanes").saturating_sub((shard.0 == 0).into()),
+                lanes_led: now.get("lanes_led"),
+                connections: now.get("connections"),
+                memory_used_bytes: now.get("memory_used_bytes"),
+                memory_budget_bytes: now.get("memory_budget_bytes"),
+            }
+        };
+        after.shards.iter().map(|counters| of(counters.shard)).collect()
+    }
+
+    /// Numbers of broker and shard.
+    pub fn id(&self) -> (u32, u16) {
+        (self.broker, self.shard)
+    }
+}
+
+pub fn percent(part: u64, whole: u64) -> u64 {
+    (part.saturating_mul(100) / whole.max(1)).min(100)
+}
+
+impl<'a> Counters<'a> {
+    fn of(status: &'a StatusReply, shard: ShardId) -> Self {
+        let values = status.shards.iter().filter(|it| it.shard == shard).flat_map(|it| &it.values);
+        Self(status.names.iter().map(String::as_str).zip(values.copied()).collect())
+    }
+
+    fn get(&self, name: &str) -> u64 {
+        self.0.get(name).copied().unwrap_or(0)
+    }
+
+    fn minus(&self, before: &Self) -> Self {
+        Self(
+            self.0
+                .iter()
+                .map(|(name, value)| (*name, value.saturating_sub(before.get(name))))
+                .collect(),
+        )
+    }
+
+    fn latency(&self, stage: &'static str) -> Latency {
+        let [count, sum_us] =
+            ["count", "sum_us"].map(|end| self.get(&format!("stage_{stage}_{end}")));
+        let prefix = format!("stage_{stage}_le_");
+        let buckets = self
+            .0
+            .iter()
+            .filter_map(|(name, count)| Some((name.strip_prefix(&prefix)?.parse().ok()?, *count)));
+        let buckets = buckets.collect();
+        let [p50_us, p99_us] =
+            [0.5, 0.99].map(|share| time_of_rank(&buckets, share * count as f64).min(sum_us));
+        Latency { stage, mean_us: sum_us / count.max(1), p50_us, p99_us }
+    }
+}
+
+/// Interpolates within a bucket, as Prometheus does. `buckets`: upper bounds with cumulative counts.
+fn time_of_rank(buckets: &BTreeMap<u64, u64>, rank: f64) -> u64 {
+    let (mut low, mut below) = (0.0, 0.0);
+    for (high, count) in buckets.iter().map(|(high, count)| (*high as f64, *count as f64)) {
+        if count >= rank && count > below {
+            return (low + (high - low) * (rank - below) / (count - below)) as u64;
+        }
+        (low, below) = (high, count);
+    }
+    low as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn status(uptime_ms: u64, values: [u64; 5]) -> StatusReply {
+        let names = [
+            "records_in",
+            "stage_total_le_64",
+            "stage_total_le_128",
+            "stage_total_count",
+            "stage_total_sum_us",
+        ];
+        let shards = vec![corelog::ShardCounters { shard: ShardId(0), values: values.into() }];
+        StatusReply { uptime_ms, names: names.map(String::from).into(), shards }
+    }
+
+    #[test]
+    fn figures_cover_only_the_time_since_the_previous_reading_or_the_restart() {
+        let before = status(9_000, [900, 900, 900, 900, 5_000]);
+        for after in [
+            status(9_500, [1_000, 900, 1_000, 1_000, 14_000]),
+            status(500, [100, 0, 100, 100, 9_000]),
+        ] {
+            let figures = ShardFigures::between(BrokerId(1), &before, &after).remove(0);
+            let Latency { mean_us, p50_us, p99_us, .. } = figures.produce;
+            assert_eq!(
+                [figures.per_second.records_in, mean_us, p50_us, p99_us],
+                [200, 90, 96, 127]
+            );
+        }
+    }
+}

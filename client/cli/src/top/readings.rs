@@ -1,0 +1,148 @@
+//! Reads the brokers regularly. Each has a thread of its own, so that a silent broker delays neither the other
+//! brokers nor the keys. The threads end with the process, or when their broker leaves the cluster.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use corelog::cluster::{ClusterStatusReply, LaneStatus};
+use corelog::{BrokerId, SlowRequest};
+
+use super::figures::ShardFigures;
+use crate::context::Context;
+use crate::failure::Failure;
+
+/// A broker counts as silent after this time, unless `--timeout` is given.
+const PATIENCE: Duration = Duration::from_secs(2);
+const SLOWEST_WITHIN: Duration = Duration::from_secs(60);
+
+/// The latest state of the cluster.
+#[derive(Clone, Default)]
+pub struct Snapshot {
+    pub brokers: BTreeMap<BrokerId, Reading>,
+    pub lanes: Vec<LaneStatus>,
+}
+
+#[derive(Clone)]
+pub enum Reading {
+    /// The first interval has not passed yet.
+    Pending,
+    Failed(String),
+    Answered {
+        shards: Vec<ShardFigures>,
+        slowest: Vec<SlowRequest>,
+    },
+}
+
+#[derive(Clone)]
+pub struct Readings {
+    latest: Arc<Mutex<Snapshot>>,
+    interval: Duration,
+}
+
+impl Readings {
+    /// Fails if the cluster's brokers cannot be listed.
+    pub fn start(context: &Context, interval: Duration) -> Result<Self, Failure> {
+        let client = context.connect()?;
+        let cluster =
+            context.admin(&client).cluster().map_err(|error| context.of_broker(&error))?;
+        let timeout = context.delivery_timeout.unwrap_or(PATIENCE);
+        let context = Context { broker: context.broker.clone(), timeout, ..*context };
+        let readings = Self { latest: Arc::default(), interval };
+        let mut addresses = BTreeMap::new();
+        readings.on_cluster(&context, cluster, &mut addresses);
+        let shared = readings.clone();
+        thread::spawn(move || {
+            loop {
+                thread::sleep(interval);
+                match context.admin(&client).cluster() {
+                    Ok(cluster) => shared.on_cluster(&context, cluster, &mut addresses),
+                    Err(_) => shared.latest().lanes.clear(),
+                }
+            }
+        });
+        Ok(readings)
+    }
+
+    pub fn latest(&self) -> MutexGuard<'_, Snapshot> {
+        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Starts a thread for each broker that is new or has a new address. A thread ends when its entry leaves `members`.
+    fn on_cluster(
+        &self,
+        context: &Context,
+        cluster: ClusterStatusReply,
+        members: &mut BTreeMap<BrokerId, Arc<Context>>,
+    ) {
+        let mut latest = self.latest();
+        members.retain(|id, _| cluster.brokers.iter().any(|broker| broker.id == *id));
+        latest.brokers.retain(|id, _| members.contains_key(id));
+        for broker in &cluster.brokers {
+            let (id, member) = (broker.id, Arc::new(context.of_member(&cluster, broker)));
+            if members.get(&id).is_some_and(|known| known.broker == member.broker) {
+                continue;
+            }
+            members.insert(id, Arc::clone(&member));
+            latest.brokers.insert(id, Reading::Pending);
+            let shared = self.clone();
+            thread::spawn(move || {
+                while let Err(failure) = shared.follow(id, &member)
+                    && shared.publish(id, &member, Reading::Failed(failure.what))
+                {
+                    thread::sleep(shared.interval);
+                }
+            });
+        }
+        latest.lanes = cluster.lanes;
+    }
+
+    /// Reads one broker until a request fails, or the broker is no longer wanted.
+    fn follow(&self, id: BrokerId, member: &Arc<Context>) -> Result<(), Failure> {
+        let client = member.connect()?;
+        let (admin, failed) = (member.admin(&client), |error| member.of_broker(&error));
+        let mut before = admin.status("").map_err(failed)?;
+        loop {
+            thread::sleep(self.interval);
+            let after = admin.status("").map_err(failed)?;
+            let shards = ShardFigures::between(id, &before, &after);
+            let slowest = admin.slow_requests(SLOWEST_WITHIN).map_err(failed)?.requests;
+            if !self.publish(id, member, Reading::Answered { shards, slowest }) {
+                return Ok(());
+            }
+            before = after;
+        }
+    }
+
+    /// Returns false if the calling thread has the last reference to `member`.
+    fn publish(&self, id: BrokerId, member: &Arc<Context>, reading: Reading) -> bool {
+        let mut latest = self.latest();
+        let is_wanted = Arc::strong_count(member) > 1;
+        if is_wanted {
+            latest.brokers.insert(id, reading);
+        }
+        is_wanted
+    }
+}
+
+impl Snapshot {
+    pub fn shards(&self) -> impl Iterator<Item = &ShardFigures> {
+        self.brokers.values().flat_map(|reading| match reading {
+            Reading::Answered { shards, .. } => shards.as_slice(),
+            _ => &[],
+        })
+    }
+
+    /// One sentence for each broker that does not answer.
+    pub fn failures(&self) -> impl Iterator<Item = String> {
+        self.brokers.iter().filter_map(|(id, reading)| match reading {
+            Reading::Failed(reason) => Some(format!("broker {id} does not answer: {reason}")),
+            _ => None,
+        })
+    }
+
+    pub fn is_pending(&self) -> bool {
+        self.brokers.values().any(|reading| matches!(reading, Reading::Pending))
+    }
+}

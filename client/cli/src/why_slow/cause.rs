@@ -1,0 +1,167 @@
+//! Divides the time of a slow request among causes. A disturbance gets at most its overlap with the request, and only
+//! from the stages that it can delay. The rest of each stage goes to the resource that the stage waits for.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use corelog::{Disturbance, SlowRequest};
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Cause {
+    Election,
+    MemoryPressure,
+    StolenCore,
+    BusyCore,
+    ZeroFilling,
+    SegmentRoll,
+    Cleaning,
+    FlushStall,
+    SlowFollowers,
+    SlowSender,
+}
+
+/// Texts for the operator.
+pub struct Advice {
+    pub name: &'static str,
+    pub meaning: &'static str,
+    pub cure: &'static str,
+}
+
+impl Cause {
+    pub fn advice(self) -> Advice {
+        let (name, meaning, cure) = match self {
+            Self::Election => (
+                "election",
+                "The lane had no leader, and producers waited for the next one.",
+                "Find the broker that failed with `corelog cluster status`. Stop brokers with SIGTERM, which \
+                 transfers their leaderships first. A lower `cluster.detect_ms` finds dead hosts sooner.",
+            ),
+            Self::MemoryPressure => (
+                "memory pressure",
+                "The shard's memory budget was used up, so it refused batches.",
+                "Raise `memory.shard_bytes`, or let producers keep fewer bytes in flight. Consumers that do not \
+                 read their replies hold memory too.",
+            ),
+            Self::StolenCore => (
+                "stolen core",
+                "Another program, a CPU quota or a pause kept the shard off its core.",
+                "Give each shard a core of its own: see `corelog-tune plan`. In a container, use a cpuset \
+                 instead of a CPU quota.",
+            ),
+            Self::BusyCore => (
+                "busy core",
+                "The shard had more work than its core can do.",
+                "Send larger batches, spread the load with more partitions and `corelog cluster balance`, or add \
+                 shards.",
+            ),
+            Self::ZeroFilling => (
+                "zero-filling",
+                "Commits waited for the disk while it filled the next segment with zeros.",
+                "Send larger batches: commits above 16 KiB need no zeros. Segments that retention frees are \
+                 reused without zeros. Check the disk's bandwidth limit.",
+            ),
+            Self::SegmentRoll => (
+                "segment roll",
+                "A segment was full before the next file was ready.",
+                "Raise `log.segment_bytes`. Keep programs that create or remove many files off this file system.",
+            ),
+            Self::Cleaning => (
+                "cleaning",
+                "Commits waited for the disk while the cleaner used it.",
+                "Run `corelog cleaner pause` before a peak, and `resume` after it. A longer \
+                 `--compaction-lag-max` or a faster disk helps for good.",
+            ),
+            Self::FlushStall => (
+                "flush stall",
+                "The leader's disk was slow to write or flush.",
+                "Look for other users of the disk and for exhausted I/O credits. `corelog-tune probe` measures \
+                 the disk, and finds the faster `log.flush`.",
+            ),
+            Self::SlowFollowers => (
+                "slow followers",
+                "The leader waited for a quorum.",
+                "Compare the flush times of the followers in `corelog top`, and check the network between the \
+                 brokers.",
+            ),
+            Self::SlowSender => (
+                "slow sender",
+                "The bytes of the batch arrived slowly.",
+                "Check the network and the processor of the producer, or send smaller batches.",
+            ),
+        };
+        Advice { name, meaning, cure }
+    }
+}
+
+/// Microseconds of the request by cause, largest first.
+pub fn causes_of(request: &SlowRequest) -> Vec<(Cause, u64)> {
+    let mut times = BTreeMap::<Cause, u64>::new();
+    let mut blame = |cause, disturbance, left: &mut u64| {
+        let time = u64::from(request.coincided(disturbance)).min(*left);
+        *left -= time;
+        times.insert(cause, time);
+    };
+    let mut left = u64::from(request.total_us);
+    blame(Cause::Election, Disturbance::Election, &mut left);
+    blame(Cause::MemoryPressure, Disturbance::MemoryPressure, &mut left);
+    blame(Cause::StolenCore, Disturbance::StolenCore, &mut left);
+    blame(Cause::BusyCore, Disturbance::BusyCore, &mut left);
+
+    // A core delays every stage, so the stages share the rest in proportion.
+    let stages: [u64; 8] =
+        std::array::from_fn(|at| request.stages_us.get(at).map_or(0, |us| u64::from(*us)));
+    let sum = stages.iter().sum::<u64>().max(1);
+    let [socket, queue, append, write, flush, replicate, quorum, reply] =
+        stages.map(|us| us * left / sum);
+    // A batch stays in the queue while the log has no room for it.
+    let mut disk = queue + write + flush;
+    blame(Cause::ZeroFilling, Disturbance::ZeroFilling, &mut disk);
+    let mut queued = queue.min(disk);
+    disk -= queued;
+    blame(Cause::SegmentRoll, Disturbance::SegmentRoll, &mut queued);
+    disk += queued;
+    blame(Cause::Cleaning, Disturbance::Cleaning, &mut disk);
+    *times.entry(Cause::BusyCore).or_default() += append + reply;
+    times.extend([
+        (Cause::FlushStall, disk),
+        (Cause::SlowFollowers, replicate + quorum),
+        (Cause::SlowSender, socket),
+    ]);
+
+    let mut times: Vec<_> = times.into_iter().filter(|(_, time)| *time > 0).collect();
+    times.sort_by_key(|(_, time)| Reverse(*time));
+    times
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn causes(stages: [u32; 8], disturbance: Disturbance, overlap: u32) -> Vec<(Cause, u64)> {
+        let mut coincided_us = vec![0; Disturbance::COUNT];
+        coincided_us[disturbance as usize] = overlap;
+        causes_of(&SlowRequest {
+            total_us: stages.iter().sum(),
+            stages_us: stages.to_vec(),
+            coincided_us,
+            ..SlowRequest::default()
+        })
+    }
+
+    #[test]
+    fn disturbance_is_not_blamed_for_unrelated_stages() {
+        let quorum = causes([0, 0, 0, 0, 10, 0, 90, 0], Disturbance::Cleaning, 100);
+        assert_eq!(quorum, [(Cause::SlowFollowers, 90), (Cause::Cleaning, 10)]);
+        let flush = causes([0, 5, 0, 0, 95, 0, 0, 0], Disturbance::SegmentRoll, 100);
+        assert_eq!(flush, [(Cause::FlushStall, 95), (Cause::SegmentRoll, 5)]);
+    }
+
+    #[test]
+    fn stolen_time_is_taken_from_all_stages() {
+        let causes = causes([20, 0, 0, 0, 80, 0, 0, 0], Disturbance::StolenCore, 50);
+        assert_eq!(
+            causes,
+            [(Cause::StolenCore, 50), (Cause::FlushStall, 40), (Cause::SlowSender, 10)]
+        );
+    }
+}

@@ -1,0 +1,221 @@
+//! `corelog why-slow`: ranks the causes of the slowest produce requests of all brokers.
+
+mod cause;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clap::Args;
+use corelog::{BrokerId, SlowOutcome, SlowRequest, StageTimes};
+use serde_json::{Map, Value, json};
+
+use crate::context::Context;
+use crate::failure::{Exit, Failure, warn};
+use crate::output::{Column, Output, table_lines};
+use crate::space::ask_each;
+use crate::status::micros;
+use crate::units::span;
+use cause::{Advice, Cause, causes_of};
+
+/// Lowest default of `--over`.
+const SLOW_US_MIN: u64 = 2_000;
+/// The text leaves out causes with a smaller share.
+const SHARE_MIN: f64 = 0.05;
+const TEXT_WIDTH: usize = 80;
+
+/// Rank the causes of the slowest produce requests, and name their cures.
+///
+/// Each shard keeps its slowest request of every quarter of a second, for 15 minutes of load.
+#[derive(Args, Debug)]
+pub struct WhySlow {
+    /// Look this far back.
+    #[arg(long, value_name = "TIME", value_parser = span, default_value = "5m")]
+    last: Duration,
+    /// Count requests from this duration on. Default: a quarter of the slowest request, and at least 2ms.
+    #[arg(long, value_name = "TIME", value_parser = span)]
+    over: Option<Duration>,
+    /// Number of requests to list.
+    #[arg(long, value_name = "COUNT", default_value_t = 10)]
+    requests: usize,
+}
+
+/// One cause over all slow requests.
+struct Ranked {
+    advice: Advice,
+    /// Share of the time of all slow requests, 0 to 1.
+    share: f64,
+    /// The most that the cause has cost one request, and that request's broker and shard.
+    worst: (u64, BrokerId, u16),
+}
+
+pub fn run(context: &Context, output: &mut Output, command: &WhySlow) -> Result<(), Failure> {
+    let mut requests = collect(context, output, command.last)?;
+    let slowest_us = requests.first().map(|(_, request)| u64::from(request.total_us));
+    let over_us = match command.over {
+        Some(over) => over.as_micros() as u64,
+        None => (slowest_us.unwrap_or(0) / 4).max(SLOW_US_MIN),
+    };
+    requests.retain(|(_, request)| u64::from(request.total_us) >= over_us);
+    let ranking = rank(&requests);
+    requests.truncate(command.requests);
+    if output.json {
+        let causes: Vec<_> = ranking.iter().map(cause_json).collect();
+        let requests: Vec<_> = requests.iter().map(request_json).collect();
+        return output.json(&json!({ "slowest_us": slowest_us, "over_us": over_us, "causes": causes, "requests": requests }));
+    }
+    let last = humantime::format_duration(command.last);
+    if slowest_us.is_none() {
+        return output.line(&format!("No produce request was answered in the last {last}."));
+    }
+    let (slowest, over) = (micros(slowest_us.max(Some(1))), micros(Some(over_us.max(1))));
+    output.line(&format!("The slowest produce request of the last {last} took {slowest}."))?;
+    if ranking.is_empty() {
+        return output.line(&format!(
+            "None took {over} or more: look at the clients and the network, or lower --over."
+        ));
+    }
+    output.line(&format!("Causes, by their share of the requests of {over} or more:\n"))?;
+    let indented = textwrap::Options::new(TEXT_WIDTH)
+        .initial_indent("   ")
+        .subsequent_indent("   ")
+        .word_splitter(textwrap::WordSplitter::NoHyphenation);
+    for (number, ranked) in (1..).zip(ranking.iter().filter(|it| it.share >= SHARE_MIN)) {
+        let Ranked { advice: Advice { name, meaning, cure }, share, worst: (us, broker, shard) } =
+            ranked;
+        let (percent, worst) = (share * 100.0, micros(Some(*us)));
+        output.line(&format!(
+            "{number}. {name}: {percent:.0} %, up to {worst} on broker {broker} shard {shard}"
+        ))?;
+        output.line(&textwrap::fill(&format!("{meaning}\nCure: {cure}"), &indented))?;
+        output.line("")?;
+    }
+    request_table(requests.iter().map(|(broker, it)| (*broker, it)))
+        .iter()
+        .try_for_each(|line| output.line(line))
+}
+
+/// The slowest requests of all brokers that answer, slowest first. Names the other brokers on stderr.
+fn collect(
+    context: &Context,
+    output: &Output,
+    last: Duration,
+) -> Result<Vec<(BrokerId, SlowRequest)>, Failure> {
+    let client = context.connect()?;
+    let (mut answers, mut failures) =
+        ask_each(context, &context.admin(&client), |admin| admin.slow_requests(last))?;
+    for (broker, _) in answers.extract_if(.., |(_, reply)| !reply.is_recording) {
+        let failure = Failure::new(Exit::Refused, format!("broker {broker} records no requests"));
+        failures.push(failure.fix("set `runtime.record_requests = true`, and restart it"));
+    }
+    if answers.is_empty()
+        && let Some(failure) = failures.pop()
+    {
+        return Err(failure);
+    }
+    for failure in failures {
+        warn(output.json, &format!("the ranking is incomplete: {}", failure.what));
+    }
+    let mut requests = Vec::new();
+    for (broker, reply) in answers {
+        requests.extend(reply.requests.into_iter().map(|request| (broker, request)));
+    }
+    requests.sort_by_key(|(_, request)| Reverse(request.total_us));
+    Ok(requests)
+}
+
+fn rank(requests: &[(BrokerId, SlowRequest)]) -> Vec<Ranked> {
+    let total_us: f64 = requests.iter().map(|(_, request)| f64::from(request.total_us)).sum();
+    let mut by_cause = BTreeMap::<Cause, Ranked>::new();
+    for (broker, request) in requests {
+        for (cause, us) in causes_of(request) {
+            let worst = (us, *broker, request.shard.0);
+            let ranked = by_cause.entry(cause).or_insert(Ranked {
+                advice: cause.advice(),
+                share: 0.0,
+                worst,
+            });
+            ranked.share += us as f64 / total_us;
+            ranked.worst = ranked.worst.max(worst);
+        }
+    }
+    let mut ranking: Vec<_> = by_cause.into_values().collect();
+    ranking.sort_by(|a, b| b.share.total_cmp(&a.share));
+    ranking
+}
+
+/// One line per request, with its longest stage and its main cause.
+pub fn request_table<'a>(
+    requests: impl Iterator<Item = (BrokerId, &'a SlowRequest)>,
+) -> Vec<String> {
+    let columns = [
+        ("AGO", Column::Number),
+        ("SHARD", Column::Text),
+        ("PARTITION", Column::Text),
+        ("TOOK", Column::Number),
+        ("LONGEST STAGE", Column::Text),
+        ("CAUSE", Column::Text),
+    ];
+    let row = |(broker, request): (BrokerId, &SlowRequest)| {
+        let longest = stages(request).filter(|(_, us)| *us > 0).max_by_key(|(_, us)| *us);
+        let cause = causes_of(request).first().map_or("-", |(cause, _)| cause.advice().name);
+        vec![
+            format!("{} s", request.age_ms / 1_000),
+            format!("{broker}/{}", request.shard),
+            match request.topic.as_str() {
+                "" => "-".into(),
+                topic => format!("{topic}/{}", request.partition),
+            },
+            micros(Some(request.total_us.into())),
+            longest.map_or("-".into(), |(name, us)| format!("{name} {}", micros(Some(us.into())))),
+            match request.outcome {
+                SlowOutcome::Acknowledged => cause.into(),
+                outcome => format!("{cause} ({})", outcome_name(outcome)),
+            },
+        ]
+    };
+    table_lines(&columns, requests.map(row))
+}
+
+fn stages(request: &SlowRequest) -> impl Iterator<Item = (&'static str, u32)> {
+    StageTimes::NAMES.into_iter().zip(request.stages_us.iter().copied())
+}
+
+fn outcome_name(outcome: SlowOutcome) -> &'static str {
+    match outcome {
+        SlowOutcome::Acknowledged => "acknowledged",
+        SlowOutcome::Failed => "failed",
+        SlowOutcome::Refused => "refused",
+        SlowOutcome::Unread => "unread",
+    }
+}
+
+fn cause_json(Ranked { advice, share, worst: (us, broker, shard) }: &Ranked) -> Value {
+    json!({
+        "cause": advice.name,
+        "share": share,
+        "worst": { "us": us, "broker": broker.0, "shard": shard },
+        "meaning": advice.meaning,
+        "cure": advice.cure,
+    })
+}
+
+fn request_json((broker, request): &(BrokerId, SlowRequest)) -> Value {
+    let stages: Map<_, _> = stages(request).map(|(name, us)| (name.into(), us.into())).collect();
+    let causes = causes_of(request).into_iter();
+    let causes: Map<_, _> =
+        causes.map(|(cause, us)| (cause.advice().name.into(), us.into())).collect();
+    let is_named = !request.topic.is_empty();
+    json!({
+        "age_ms": request.age_ms,
+        "broker": broker.0,
+        "shard": request.shard.0,
+        "topic": is_named.then_some(&request.topic),
+        "partition": is_named.then_some(request.partition),
+        "bytes": request.bytes,
+        "outcome": outcome_name(request.outcome),
+        "total_us": request.total_us,
+        "stages_us": stages,
+        "causes_us": causes,
+    })
+}
