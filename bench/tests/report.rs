@@ -43,3 +43,17 @@ fn a_run_fills_every_chart_of_its_page() {
     succeeds(bench(&["page", out, "--out"]).arg(&again));
     assert!(page == std::fs::read_to_string(again).unwrap(), "the pages differ");
 }
+
+#[test]
+fn run_with_a_kill_marks_the_fault_and_counts_the_work_of_the_killed_broker() {
+    let folder = tempfile::tempdir().unwrap();
+    succeeds(&mut measuring(&["run", "replicated-with-a-kill", "--scale", "0.2"], folder.path()));
+    let page = std::fs::read_to_string(folder.path().join("report.html")).unwrap();
+    assert_eq!(page.matches(">leader killed<").count(), 2);
+    let result = support::result(folder.path());
+    let cores = result["shards"].as_array().unwrap();
+    let rates: Vec<f64> =
+        cores.iter().map(|core| core["records_per_second"].as_f64().unwrap()).collect();
+    // The killed broker has led a third of the partitions for half of the run.
+    assert!(rates.iter().all(|rate| *rate > rates.iter().sum::<f64>() / 20.0), "{rates:?}");
+}

@@ -7,9 +7,9 @@ use anyhow::Result;
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
-use super::outcome::Outcome;
+use super::outcome::{Machine, Outcome};
 use super::run::{Measured, Progress};
-use super::scenario::{self, Scenario};
+use super::scenario::{self, Bounds, Scenario};
 use super::target::{Session, Target};
 use super::{floors, folder, page, results_folder, stem};
 use crate::latency::show;
@@ -76,7 +76,7 @@ pub struct Arguments {
 }
 
 /// One rate.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Trial {
     pub offered: f64,
     pub acknowledged: f64,
@@ -88,12 +88,16 @@ pub struct Trial {
     /// The broker did not keep up, whatever the latencies.
     pub fell_behind: bool,
     pub steal_percent: f64,
+    /// How the machine disturbed the trial, if it did.
+    pub disturbance: Option<String>,
 }
 
 #[derive(Serialize)]
 struct Report<'a> {
     objective: String,
     best_per_second: Option<f64>,
+    /// Why the result is a limit of the machine, and not of the broker.
+    machine_to_blame: Option<&'a str>,
     trials: &'a [Trial],
     at_the_best: Option<&'a Outcome>,
 }
@@ -112,9 +116,17 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     let mut is_clean = true;
     let mut attempt = |rate: f64| -> Result<bool> {
         let scenario = at_rate(scenario, rate, arguments.seconds);
-        let measured = session.measure(&scenario, Progress::Hidden)?;
-        is_clean &= measured.checked.is_clean();
-        let trial = judge(&scenario, &measured, rate, arguments.objective);
+        let mut measure = || -> Result<_> {
+            let measured = session.measure(&scenario, Progress::Hidden)?;
+            is_clean &= measured.checked.is_clean();
+            Ok((judge(&scenario, &measured, rate, arguments.objective), measured))
+        };
+        let (mut trial, mut measured) = measure()?;
+        // A bisection never returns to a rate that has failed.
+        if let Some(disturbance) = trial.disturbance.as_ref().filter(|_| !trial.meets) {
+            eprintln!("{:>12}/s  disturbed ({disturbance}): once more", thousands(rate));
+            (trial, measured) = measure()?;
+        }
         eprintln!(
             "{:>12}/s  p50 {:>9}  p99 {:>9}  {}",
             thousands(rate),
@@ -132,18 +144,21 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     let within = arguments.within_percent / 100.0;
     let found = bisect(arguments.from, arguments.to, within, &mut attempt)?;
     trials.sort_by(|a, b| a.offered.total_cmp(&b.offered));
+    let blame = blame(&trials, arguments.objective, &floor.same_load.curve);
     let outcome =
         best.map(|(scenario, measured)| Outcome::new(&session, &scenario, &measured, floor));
     let outcome = outcome.transpose()?;
     let report = Report {
         objective: arguments.objective.show(),
         best_per_second: found,
+        machine_to_blame: blame.as_deref(),
         trials: &trials,
         at_the_best: outcome.as_ref(),
     };
-    let conclusion = conclusion(arguments, found);
+    let conclusion =
+        blame.iter().fold(conclusion(arguments, found), |text, blame| text + "\n" + blame);
     let mut table =
-        Table::new("offered/s | acknowledged/s | p50 | p99 | objective's | meets it | steal");
+        Table::new("offered/s | acknowledged/s | p50 | p99 | objective's | meets it | machine");
     trials.iter().for_each(|trial| table.row(row(trial, arguments.objective)));
     let page = render(&scenario.title, &conclusion, &report, &table);
     folder::write_report(&out, "sweep.json", &report, &page)?;
@@ -202,7 +217,36 @@ fn judge(scenario: &Scenario, measured: &Measured, offered: f64, objective: Obje
         meets: reached <= objective.nanos && !fell_behind,
         fell_behind,
         steal_percent: measured.conditions.steal_percent,
+        disturbance: disturbance(&scenario.bounds, &measured.conditions),
     }
+}
+
+/// The first bound that the machine has exceeded.
+fn disturbance(bounds: &Bounds, machine: &Machine) -> Option<String> {
+    /// Above this use of the processors, late wake-ups come from the trial's own load.
+    const IDLE_PERCENT_MAX: f64 = 50.0;
+    if machine.steal_percent > bounds.steal_percent {
+        return Some(format!("steal {:.1} %", machine.steal_percent));
+    }
+    if let Some(percent) = machine.others_percent.filter(|it| *it > bounds.others_percent) {
+        return Some(format!("other programs {percent:.0} %"));
+    }
+    let is_late = machine.jitter_p99_ns > bounds.jitter_us * 1_000;
+    (is_late && machine.busy_percent < IDLE_PERCENT_MAX)
+        .then(|| format!("wake-ups {} late", show(machine.jitter_p99_ns)))
+}
+
+/// Says so if the machine has made the lowest failing rate fail. `trials`: by rate. `floor`: quantiles of the bare loop.
+fn blame(trials: &[Trial], objective: Objective, floor: &[(f64, u64)]) -> Option<String> {
+    let limit = trials.iter().find(|trial| !trial.meets)?;
+    if let Some(disturbance) = &limit.disturbance {
+        return Some(format!(
+            "The machine may be to blame: it disturbed both trials at {} per second ({disturbance}). Repeat the sweep when it is quiet.",
+            thousands(limit.offered)
+        ));
+    }
+    let &(_, bare) = floor.iter().rfind(|(quantile, _)| *quantile <= objective.quantile + 1e-9)?;
+    (bare > objective.nanos && trials.iter().all(|trial| !trial.meets)).then(|| format!("The machine is to blame: the bare loop without a broker misses the objective too, with {}.", show(bare)))
 }
 
 fn row(trial: &Trial, objective: Objective) -> [String; 7] {
@@ -218,7 +262,7 @@ fn row(trial: &Trial, objective: Objective) -> [String; 7] {
         show(trial.p99),
         format!("{} of {}", show(trial.reached), show(objective.nanos)),
         meets.into(),
-        format!("{:.1} %", trial.steal_percent),
+        trial.disturbance.clone().unwrap_or_else(|| "quiet".into()),
     ]
 }
 
@@ -241,7 +285,10 @@ fn render(title: &str, conclusion: &str, report: &Report<'_>, table: &Table) -> 
     let mut body = format!(
         "<h1>{}</h1>\n{}<div class=\"charts\">{}{}</div>\n<h2>Trials</h2>\n",
         page::escape(title),
-        page::banner(conclusion, report.best_per_second.is_none()),
+        page::banner(
+            conclusion,
+            report.best_per_second.is_none() || report.machine_to_blame.is_some()
+        ),
         page::throughput(points(|trial| trial.acknowledged)).render(),
         page::latency_by_load(points(|trial| trial.p50 as f64), points(|trial| trial.p99 as f64))
             .render()
@@ -266,6 +313,25 @@ mod tests {
         for wrong in ["p99", "99 < 2ms", "p99 < 2", "p100 < 1s", "p50 < 3 hours"] {
             assert!(Objective::parse(wrong).unwrap_err().contains("p99 < 2ms"), "{wrong}");
         }
+    }
+
+    #[test]
+    fn machine_is_blamed_for_a_disturbed_limit_or_a_floor_above_the_objective() {
+        let trial = |meets, steal_percent| Trial {
+            meets,
+            disturbance: disturbance(
+                &Bounds::default(),
+                &Machine { steal_percent, ..Machine::default() },
+            ),
+            ..Trial::default()
+        };
+        let blame = |trials: &[Trial], bare| {
+            blame(trials, Objective { quantile: 0.99, nanos: 100 }, &[(0.99, bare), (1.0, 900)])
+        };
+        assert!(blame(&[trial(true, 0.0), trial(false, 9.0)], 50).unwrap().contains("steal 9.0 %"));
+        assert_eq!(blame(&[trial(true, 9.0), trial(false, 0.0), trial(false, 9.0)], 50), None);
+        assert!(blame(&[trial(false, 0.0)], 200).unwrap().contains("bare loop"));
+        assert_eq!(blame(&[trial(false, 0.0)], 50), None);
     }
 
     #[test]

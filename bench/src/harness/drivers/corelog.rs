@@ -243,7 +243,8 @@ impl Driver for Corelog {
                     name: self.core_name(core_of(Leader { broker, shard: shard.shard })),
                     records: value("records_in"),
                     bytes: value("batch_bytes_in"),
-                    commits: value("log_commits"),
+                    // The commits of a follower contain none of the records that are counted here.
+                    commits: value(if self.replicas > 1 { "commits_led" } else { "log_commits" }),
                 });
             }
         }

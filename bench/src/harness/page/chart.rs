@@ -10,7 +10,7 @@ pub const WIDTH: f64 = 380.0;
 const HEIGHT: f64 = 250.0;
 const LEFT: f64 = 58.0;
 const RIGHT: f64 = 12.0;
-const TOP: f64 = 10.0;
+const TOP: f64 = 16.0;
 const BOTTOM: f64 = 42.0;
 
 pub struct Line {
@@ -19,6 +19,13 @@ pub struct Line {
     pub color: usize,
     pub is_dashed: bool,
     pub points: Vec<(f64, f64)>,
+}
+
+/// A labeled range of the x axis, such as the time of a fault.
+pub struct Band {
+    pub name: &'static str,
+    pub from: f64,
+    pub to: f64,
 }
 
 pub struct Chart {
@@ -32,6 +39,10 @@ pub struct Chart {
 
 impl Chart {
     pub fn render(&self) -> String {
+        self.render_with(&[])
+    }
+
+    pub fn render_with(&self, bands: &[Band]) -> String {
         let mut svg = String::new();
         let x = |value: f64| LEFT + self.x.position(value) * (WIDTH - LEFT - RIGHT);
         let y = |value: f64| HEIGHT - BOTTOM - self.y.position(value) * (HEIGHT - TOP - BOTTOM);
@@ -51,6 +62,14 @@ impl Chart {
             svg += &label(at, bottom + 15.0, "middle", text);
         }
         svg += &label(f64::midpoint(LEFT, right), HEIGHT - 6.0, "middle", self.x.label);
+        for Band { name, from, to } in bands {
+            let left = x(*from).min(right);
+            let (width, height) = ((x(*to).min(right) - left).max(2.0), bottom - TOP);
+            svg += &format!(
+                r#"<rect class="band" x="{left:.1}" y="{TOP}" width="{width:.1}" height="{height}"/>"#
+            );
+            svg += &label((left + width / 2.0).min(right - 30.0), TOP - 4.0, "middle", name);
+        }
         for line in &self.lines {
             let mut path = String::new();
             for (index, (across, up)) in line.points.iter().enumerate() {

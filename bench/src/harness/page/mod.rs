@@ -8,10 +8,12 @@ use std::fmt::Write;
 
 use super::drivers::About;
 use super::outcome::{Interval, Outcome};
+use super::scenario::FaultKind;
 use super::text;
 use crate::latency::{Quantiles, show};
 use crate::report::{Table, thousands};
 use axis::{Axis, nines};
+use chart::Band;
 pub use chart::{Chart, Line};
 
 const STYLE: &str = include_str!("style.css");
@@ -65,8 +67,8 @@ pub fn body(outcome: &Outcome) -> String {
     body = paragraphs(body, &[text::rates(outcome)]);
     body += "<h2>Curves</h2>\n<div class=\"charts\">\n";
     body += &percentiles(outcome).render();
-    body += &over_time(outcome).render();
-    body += &rates(outcome).render();
+    body += &over_time(outcome).render_with(&faults(outcome));
+    body += &rates(outcome).render_with(&faults(outcome));
     if outcome.is_open_loop {
         body += &offered(&outcome.intervals).render();
     }
@@ -85,7 +87,8 @@ fn head(outcome: &Outcome) -> String {
     let mut html = banner(&outcome.first_line, outcome.is_disturbed);
     let Outcome { scenario, about: About { name, version, ack }, brokers, .. } = outcome;
     let (title, purpose) = (escape(&scenario.title), escape(&scenario.about));
-    html += &format!("<h1>{title} <span class=\"soft\">({kind})</span></h1>\n<p>{purpose}</p>\n");
+    html += &format!("<h1>{title} <span class=\"soft\">({kind})</span></h1>\n");
+    html += &format!("{}<p>{purpose}</p>\n", headline(outcome));
     let broker = format!("{name} {version}, {brokers}. An acknowledgment means {ack}.");
     html += &format!("<p class=\"soft\">{}</p>\n", escape(&broker));
     html += &banner(&text::verification(outcome), !outcome.is_clean());
@@ -94,6 +97,38 @@ fn head(outcome: &Outcome) -> String {
         html += &banner(&warning, true);
     }
     html
+}
+
+/// The three figures that a reader looks for first.
+fn headline(outcome: &Outcome) -> String {
+    let figures = &outcome.figures;
+    let (kind, times) = match &figures.response {
+        Some(response) => ("response", response),
+        None => ("service", &figures.service),
+    };
+    let tiles = [
+        (thousands(figures.per_second), "acknowledged per second".to_owned()),
+        (show(times.p50), format!("{kind} time, median")),
+        (show(times.p99), format!("{kind} time, p99")),
+    ];
+    let tiles = tiles.map(|(value, name)| format!("<div><b>{value}</b>{name}</div>"));
+    format!("<div class=\"headline\">{}</div>\n", tiles.concat())
+}
+
+fn faults(outcome: &Outcome) -> Vec<Band> {
+    // A point stands at the start of its interval, so the band begins there too.
+    let interval = |at: f64| {
+        outcome.intervals.iter().map(|it| it.at_seconds).rfind(|start| *start <= at).unwrap_or(at)
+    };
+    let bands = outcome.scenario.faults.iter().map(|fault| Band {
+        name: match fault.what {
+            FaultKind::Freeze => "frozen",
+            FaultKind::Kill => "leader killed",
+        },
+        from: interval(fault.at_seconds),
+        to: fault.at_seconds + fault.for_seconds,
+    });
+    bands.collect()
 }
 
 /// An axis that covers the times of all lines.

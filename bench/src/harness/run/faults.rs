@@ -5,12 +5,18 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::Run;
+use super::work::WorkMeter;
 use crate::brokers::Brokers;
 use crate::harness::drivers::Driver;
 use crate::harness::scenario::FaultKind;
 
 /// Inflicts all faults at their times, or as many as the run leaves time for.
-pub fn inflict(run: &Run<'_>, driver: &dyn Driver, brokers: Option<&mut Brokers>) -> Result<()> {
+pub fn inflict(
+    run: &Run<'_>,
+    driver: &dyn Driver,
+    brokers: Option<&mut Brokers>,
+    work: &mut WorkMeter,
+) -> Result<()> {
     let Some(brokers) = brokers else { return Ok(()) };
     for fault in run.scenario.faults.iter().take_while(|fault| run.lasts_until(fault.at_seconds)) {
         let length = Duration::from_secs_f64(fault.for_seconds);
@@ -24,7 +30,9 @@ pub fn inflict(run: &Run<'_>, driver: &dyn Driver, brokers: Option<&mut Brokers>
             FaultKind::Kill => {
                 let leader = driver.leader()?.and_then(|leader| brokers.index_of(leader));
                 let victim = leader.unwrap_or(0);
+                work.add(driver.shards()?);
                 brokers.kill(victim)?;
+                work.add(driver.shards()?);
                 std::thread::sleep(length);
                 brokers.start(victim)?;
             }

@@ -7,6 +7,7 @@ mod faults;
 mod progress;
 mod reading;
 mod send;
+mod work;
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -283,19 +284,19 @@ pub fn measure(
     let began = super::unix_seconds();
     let history = History::new(seed, &scenario.streams()).streaming();
     let prepared = Prepared::new(scenario, driver, history)?;
-    let before = driver.shards()?;
+    let mut work = work::WorkMeter::new(driver.shards()?);
     let cpu_before = brokers.as_ref().map(|brokers| brokers.cpu_seconds());
     let watch = Watch::start();
     let own_cpu = os::cpu_seconds();
     let jitter = Jitter::start();
     let begin = Instant::now();
-    let ((), finished) =
-        prepared.run(progress, |run| faults::inflict(run, driver, brokers.as_deref_mut()))?;
+    let ((), finished) = prepared
+        .run(progress, |run| faults::inflict(run, driver, brokers.as_deref_mut(), &mut work))?;
     if let Some(error) = finished.read_errors.into_iter().next() {
         return Err(error);
     }
     let seconds = begin.elapsed().as_secs_f64();
-    let shards = since(&driver.shards()?, &before);
+    work.add(driver.shards()?);
     let cpu = brokers.as_ref().map(|brokers| brokers.cpu_seconds());
     let cpu = cpu_before.zip(cpu).map(|(before, after)| (after - before).max(0.0));
     let conditions = watch.stop();
@@ -319,7 +320,7 @@ pub fn measure(
             jitter_max_ns: jitter.max,
         },
         began,
-        shards,
+        shards: work.sums,
         // The time of a killed process is lost.
         broker_cpu_seconds: cpu.filter(|_| !is_killed),
         seconds,
