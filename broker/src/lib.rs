@@ -10,6 +10,7 @@ pub mod controller;
 pub mod driver;
 pub mod fatal;
 pub mod group;
+pub mod health;
 pub mod io;
 pub mod journal;
 pub mod limits;

@@ -27,7 +27,7 @@ pub const FRAME_VERSION: u8 = 1;
 macro_rules! frame_kinds {
     ($( $(#[$doc:meta])* $name:ident = $number:literal, )*) => {
         /// Type of a frame. Reserved ranges: 6 to 15 session, 23 to 31 data, 44 to 47 topics, 60 to 63 administration,
-        /// 76 to 95 groups, 103 to 127 queues, 137 to 175 replication and metadata.
+        /// 76 to 95 groups, 103 to 127 queues, 138 to 175 replication and metadata.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[repr(u8)]
         pub enum FrameKind {
@@ -119,6 +119,10 @@ frame_kinds! {
     Space = 54,
     /// Disk space by cause and by topic.
     SpaceReply = 55,
+    /// Request for the health of the cluster.
+    Health = 56,
+    /// The problems that the answering broker sees.
+    HealthReply = 57,
     /// Request for the broker's slowest produce requests.
     SlowRequests = 58,
     /// The slowest produce requests, with their stage times.
@@ -179,6 +183,8 @@ frame_kinds! {
     PeerSurvey = 135,
     /// The controller's view of brokers and replicas.
     PeerSurveyReply = 136,
+    /// A broker's report about itself, for the health evaluation.
+    PeerHealth = 137,
 }
 
 impl FrameKind {

@@ -14,11 +14,12 @@ use corelog_protocol::message::{
     ErrorReply, FailedPrecondition, Fetch, FetchPartition, FetchReply, FetchedPartition,
     GroupChanged, GroupCommit, GroupDelete, GroupDescribe, GroupDescribeReply, GroupHeartbeat,
     GroupHeartbeatReply, GroupList, GroupListReply, GroupOffsets, GroupOffsetsReply, GroupReset,
-    Hello, HelloReply, LaneLoad, LaneStatus, Message, Offsets, OffsetsReply, Operate, OperateReply,
-    Operation, QueueConfigure, QueueDelete, QueueDescribe, QueueDescribeReply, QueueFetch,
-    QueueFetchReply, QueueWatch, ReplicaStatus, SlowRequests, SlowRequestsReply, Space, SpaceReply,
-    Status, StatusReply, TopicAlter, TopicAlterReply, TopicCreate, TopicCreateReply, TopicDelete,
-    TopicDeleteReply, TopicDescribe, TopicDescribeReply, TopicList, TopicListReply, TopicSettings,
+    Health, HealthReply, Hello, HelloReply, LaneLoad, LaneStatus, Message, Offsets, OffsetsReply,
+    Operate, OperateReply, Operation, QueueConfigure, QueueDelete, QueueDescribe,
+    QueueDescribeReply, QueueFetch, QueueFetchReply, QueueWatch, ReplicaStatus, SlowRequests,
+    SlowRequestsReply, Space, SpaceReply, Status, StatusReply, TopicAlter, TopicAlterReply,
+    TopicCreate, TopicCreateReply, TopicDelete, TopicDeleteReply, TopicDescribe,
+    TopicDescribeReply, TopicList, TopicListReply, TopicSettings,
 };
 use corelog_protocol::peer::{PeerHello, PeerHelloReply};
 use corelog_protocol::preamble::{PREAMBLE_BYTES, Preamble};
@@ -112,6 +113,8 @@ pub fn message(input: &[u8]) {
         Some(FrameKind::SlowRequestsReply) => decode!(SlowRequestsReply),
         Some(FrameKind::Space) => decode!(Space),
         Some(FrameKind::SpaceReply) => decode!(SpaceReply),
+        Some(FrameKind::Health) => decode!(Health),
+        Some(FrameKind::HealthReply) => decode!(HealthReply),
         Some(FrameKind::Status) => decode!(Status),
         Some(FrameKind::StatusReply) => decode!(StatusReply),
         Some(FrameKind::ClusterStatus) => decode!(ClusterStatus),
@@ -147,6 +150,7 @@ pub fn message(input: &[u8]) {
             | FrameKind::PeerChange
             | FrameKind::PeerChangeReply
             | FrameKind::PeerSurvey
+            | FrameKind::PeerHealth
             | FrameKind::PeerSurveyReply,
         )
         | None => {}

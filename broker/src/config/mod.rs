@@ -5,6 +5,7 @@
 //! An unknown key is an error that suggests the nearest known one. Otherwise a typing error in a setting could go
 //! unnoticed for a long time.
 
+mod admin;
 mod cluster;
 pub mod environment;
 mod layout;
@@ -15,6 +16,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+pub use admin::{AdminListen, AdminSettings};
 pub use cluster::{ClusterSettings, NamedBroker};
 
 use crate::group::GroupSettings;
@@ -47,6 +49,7 @@ pub struct Config {
     /// Format of the log lines of `corelogd`.
     pub log_format: LogFormat,
     pub cluster: ClusterSettings,
+    pub admin: AdminSettings,
     pub groups: GroupSettings,
     pub log: LogSettings,
     pub memory: MemorySettings,
@@ -152,6 +155,7 @@ impl Default for Config {
             log_level: "info".into(),
             log_format: LogFormat::Text,
             cluster: ClusterSettings::default(),
+            admin: AdminSettings::default(),
             groups: GroupSettings::default(),
             log: LogSettings::default(),
             memory: MemorySettings::default(),
@@ -214,10 +218,12 @@ pub struct ConfigError(pub String);
 
 impl Config {
     /// Settings for tests and demos: a broker on loopback with one data directory and a port chosen by the kernel.
+    /// It has no admin port.
     pub fn embedded(data: impl Into<PathBuf>) -> Self {
         Self {
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             data: vec![data.into()],
+            admin: AdminSettings { listen: AdminListen::Off, ..AdminSettings::default() },
             ..Self::default()
         }
     }
@@ -345,6 +351,7 @@ impl Config {
         within!(runtime.spin_us, 0, 1_000_000);
         within!(runtime.watchdog_ms, 1_000, 3_600_000);
         within!(runtime.stop_ms_max, 100, 3_600_000);
+        within!(admin.series_max, 1, 100_000);
         within!(groups.heartbeat_interval_ms, 10, 60_000);
         within!(groups.session_timeout_ms, 500, 3_600_000);
         within!(groups.offsets_retention_ms, 1_000, 1 << 50);

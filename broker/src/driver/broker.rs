@@ -15,6 +15,7 @@ use corelog_protocol::ids::{ClusterId, ShardId};
 use crate::config::{Config, ConfigError};
 use crate::controller::balance::BalanceConfig;
 use crate::driver::accept::AcceptConfig;
+use crate::driver::admin::AdminPort;
 use crate::driver::command::{Command, ShardHandle, ShardReport};
 use crate::driver::counters::{Counters, ShardCounters};
 use crate::driver::executor::Setup;
@@ -22,6 +23,7 @@ use crate::driver::housekeeping::HousekeepingPin;
 use crate::driver::identity::{self, Identity};
 use crate::driver::machine::Machine;
 use crate::driver::mail::ShardChannels;
+use crate::driver::monitor::Monitor;
 use crate::driver::name_resolution::{self, BrokerAddresses};
 use crate::driver::periodic_thread::PeriodicThread;
 use crate::driver::shard_thread::{End, ShardThread};
@@ -57,6 +59,8 @@ pub struct Broker {
     names: Option<PeriodicThread>,
     age_thread: Option<PeriodicThread>,
     space_thread: Option<PeriodicThread>,
+    monitor_thread: Option<PeriodicThread>,
+    admin_port: Option<AdminPort>,
     /// The locks on the data directories, held until the last shard has ended.
     locks: Vec<File>,
 }
@@ -123,6 +127,7 @@ impl Broker {
 
         let (report_sender, reports) = mpsc::channel();
         let heartbeats: Vec<_> = (0..shards).map(|_| Arc::new(AtomicU64::new(0))).collect();
+        let monitor = Monitor::new(&config);
         let mut broker = Self {
             address,
             identity,
@@ -133,6 +138,9 @@ impl Broker {
             names: None,
             age_thread: None,
             space_thread: None,
+            monitor_thread: None,
+            // Probes get answers during the recovery, too.
+            admin_port: AdminPort::open(&config, address, Arc::clone(&monitor))?,
             locks,
         };
         for (shard, channels) in ShardChannels::connect_all(shards).into_iter().enumerate() {
@@ -183,6 +191,12 @@ impl Broker {
         );
         tracing::info!(%address, shards, cluster = %format_args!("{:032x}", identity.cluster.0),
             "broker ready");
+        if let Some(address) = broker.admin_address() {
+            tracing::info!("admin port at http://{address}/");
+        }
+        let handles = broker.shards.iter().map(|shard| shard.handle.clone()).collect();
+        let monitor_thread = monitor.start(handles, config.admin.series_max as usize);
+        broker.monitor_thread = Some(monitor_thread.map_err(StartError::thread)?);
         Ok(broker)
     }
 
@@ -245,6 +259,11 @@ impl Broker {
         self.address
     }
 
+    /// Address of the probes, the metrics and the console. `None` if the admin port is switched off.
+    pub fn admin_address(&self) -> Option<SocketAddr> {
+        self.admin_port.as_ref().map(|port| port.address)
+    }
+
     /// Number of shards.
     pub fn shards(&self) -> usize {
         self.shards.len()
@@ -258,6 +277,8 @@ impl Broker {
     /// Stops gracefully: the shards reject new work, make all acknowledged data durable, and close. Shards that have
     /// not stopped after `runtime.stop_ms_max` are aborted with a log line.
     pub fn stop(mut self) {
+        // A stopping broker closes its links, and would find all other brokers unreachable.
+        (self.monitor_thread, self.admin_port) = (None, None);
         for shard in &self.shards {
             shard.handle.send(Command::Stop);
         }
@@ -354,6 +375,7 @@ impl Broker {
         // An executor that has ended sends no heartbeats. One that hangs is handled below.
         self.watchdog = None;
         self.space_thread = None;
+        (self.monitor_thread, self.admin_port) = (None, None);
         // The age thread queries the first shard and writes to the directories, so it ends first.
         let deadline = Instant::now() + self.stop_time_max;
         let mut hung = self.age_thread.take().is_some_and(|ages| !ages.end(deadline));

@@ -65,6 +65,7 @@ impl LocalCluster {
                 config.cores.rotate_left((number as usize - 1) % cores);
             }
             config.listen = *address;
+            config.admin.listen = settings.admin.listen.shifted(number as usize - 1);
             config.data = vec![folder.join(number.to_string())];
             config.cluster.broker = number;
             config.cluster.brokers.clone_from(&brokers);
@@ -101,6 +102,7 @@ impl LocalCluster {
         config.data = vec![folder.unwrap_or_default().join(number.to_string())];
         config.listen = addresses(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), 1)?[0];
         config.cluster.broker = number;
+        config.admin.listen = first.admin.listen.shifted(at);
         config.cluster.join = true;
         config.cluster.brokers.push(format!("{number}@{}", config.listen));
         self.configs.push(config);

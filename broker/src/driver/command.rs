@@ -8,8 +8,10 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 
 use corelog_protocol::ids::BrokerId;
+use corelog_protocol::message::HealthReply;
 
 use crate::driver::counters::ShardCounters;
+use crate::health::observation::{Depth, Observation};
 
 /// Commands from the thread that owns the [`Broker`](super::Broker).
 #[derive(Debug)]
@@ -21,6 +23,12 @@ pub enum Command {
     /// All shards have stopped, or their time is up.
     Exit,
     Counters(mpsc::Sender<ShardCounters>),
+    /// Asks for the counters of a status reply.
+    Status(mpsc::SyncSender<Vec<(String, u64)>>),
+    Observe(Depth, mpsc::SyncSender<Observation>),
+    /// This broker's encoded report, for the other brokers.
+    HealthReport(Vec<u8>),
+    HealthEvaluated(HealthReply),
     /// Host names of the configuration have new addresses.
     Located(Vec<(BrokerId, SocketAddr)>),
     /// The age of the data directories has grown.

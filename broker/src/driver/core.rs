@@ -10,6 +10,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::net::Shutdown;
 use std::rc::Rc;
+use std::sync::mpsc::SyncSender;
 use std::task::{Context, Poll};
 
 use socket2::SockRef;
@@ -27,7 +28,9 @@ use crate::driver::schedule::Schedule;
 use crate::driver::task::WaitingTask;
 use crate::io::disk::{DiskDone, DiskOrder, OpId};
 use crate::io::memory::{Memory, Piece, Slot};
+use crate::io::time::Now;
 use crate::limits::RECEIVE_BYTES;
+use crate::shard::Shard;
 use crate::shard::effect::{Effect, Effects};
 use crate::shard::event::Event;
 
@@ -140,6 +143,18 @@ impl Inner {
     pub fn each_counter(&self, mut visit: impl FnMut(&'static str, u64)) {
         self.machine.each_counter(&mut visit);
         self.counters.each(visit);
+    }
+
+    /// Reads from the shard between two steps, and sends the result to another thread.
+    pub fn inspect<T>(
+        &mut self,
+        reply: &SyncSender<T>,
+        read: impl FnOnce(&mut Shard, Now, &mut DmaMemory) -> T,
+    ) {
+        if let Some(shard) = self.machine.as_shard() {
+            // The receiver may have timed out.
+            _ = reply.try_send(read(shard, self.schedule.now(), &mut self.memory));
+        }
     }
 
     pub fn deliver(&mut self, event: Event) {

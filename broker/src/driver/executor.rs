@@ -108,6 +108,13 @@ pub async fn run(setup: Setup) {
                 #[cfg(feature = "delays")]
                 Command::Delays(delays) => super::delays::DELAYS.set(delays),
                 Command::Aged(age) => core.deliver(Event::DirectoriesAged { age }),
+                Command::Status(reply) => core
+                    .with(|inner| inner.inspect(&reply, |it, now, memory| it.status(now, memory))),
+                Command::Observe(depth, reply) => core.with(|inner| {
+                    inner.inspect(&reply, |it, now, memory| it.observe(now, memory, depth));
+                }),
+                Command::HealthReport(report) => core.deliver(Event::HealthReported { report }),
+                Command::HealthEvaluated(reply) => core.deliver(Event::HealthEvaluated { reply }),
                 // The receiver may have timed out.
                 Command::Counters(reply) => _ = reply.send(counters(&core, shard)),
             }

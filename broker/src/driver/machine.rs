@@ -13,9 +13,18 @@ pub trait Machine {
 
     /// Calls `visit` with each counter, in a fixed order.
     fn each_counter(&self, visit: &mut dyn FnMut(&'static str, u64));
+
+    /// The shard, for observations. `None` for other machines.
+    fn as_shard(&mut self) -> Option<&mut Shard> {
+        None
+    }
 }
 
 impl Machine for Shard {
+    fn as_shard(&mut self) -> Option<&mut Shard> {
+        Some(self)
+    }
+
     fn step(&mut self, now: Now, event: Event, memory: &mut DmaMemory, effects: &mut Effects) {
         Shard::step(self, now, event, memory, effects);
     }

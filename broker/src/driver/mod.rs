@@ -6,11 +6,13 @@
 //! - `core` is the state of one shard and the loop around `step`.
 //! - `executor` holds the tasks around it; `command` and `mail` are their messages.
 //! - `accept`, `serve` and `dial` handle connections, `disk` executes disk orders.
+//! - `monitor` runs the health evaluation, and `admin` serves it with metrics and the console.
 //! - `start` prepares the host, the port and the data directories before any executor runs.
 //!
 //! This is the only folder that may use glommio, socket2 or libc.
 
 mod accept;
+mod admin;
 mod broker;
 mod clock;
 mod cluster;
@@ -33,6 +35,7 @@ mod log_limit;
 mod machine;
 mod mail;
 mod memory;
+mod monitor;
 mod name_resolution;
 mod open_files;
 mod periodic_thread;

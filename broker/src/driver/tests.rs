@@ -322,6 +322,8 @@ impl Machine for TestMachine {
             Event::Sent { .. }
             | Event::AddressesResolved { .. }
             | Event::SpaceMeasured { .. }
+            | Event::HealthReported { .. }
+            | Event::HealthEvaluated { .. }
             | Event::CoreSampled(_)
             | Event::DirectoriesAged { .. } => {}
         }

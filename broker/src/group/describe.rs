@@ -13,7 +13,7 @@ use super::state::{Group, Rebalance};
 use super::{Context, PAGE, topics};
 
 impl Group {
-    fn state(&self, cx: &Context<'_>) -> GroupState {
+    pub fn state(&self, cx: &Context<'_>) -> GroupState {
         let is_long_ago = |at| cx.now.monotonic - at > cx.settings.session_timeout();
         match self.rebalance {
             _ if self.members.is_empty() => GroupState::Empty,

@@ -32,7 +32,9 @@ use std::sync::Arc;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::BatchView;
 use corelog_protocol::ids::Offset;
-use corelog_protocol::message::{GroupChanged, GroupListReply, GroupReply, GroupRequest};
+use corelog_protocol::message::{
+    GroupChanged, GroupListReply, GroupReply, GroupRequest, GroupState, GroupSummary,
+};
 
 pub use settings::GroupSettings;
 pub use wall_watch::WallWatch;
@@ -199,6 +201,15 @@ impl Coordinator {
         let offsets = *start..self.journal.end();
         (self.snapshot, self.journal.log_bytes) = (None, 0);
         Some(offsets)
+    }
+
+    /// The groups in the wanted states, by name.
+    pub fn summaries(
+        &self,
+        cx: &Context<'_>,
+        is_wanted: fn(GroupState) -> bool,
+    ) -> impl Iterator<Item = GroupSummary> {
+        self.groups.values().filter(move |it| is_wanted(it.state(cx))).map(|it| it.summary(cx))
     }
 
     pub fn usage(&self) -> Usage {

@@ -149,6 +149,15 @@ impl Log {
         Some(PartitionBytes { live, dead: partition.bytes - live })
     }
 
+    /// Live bytes of each partition that has any.
+    pub fn live_partitions(&self) -> impl Iterator<Item = (PartitionId, u64)> {
+        self.partitions
+            .list
+            .iter()
+            .map(|it| (it.id, self.live_bytes(it)))
+            .filter(|(_, bytes)| *bytes > 0)
+    }
+
     fn live_bytes(&self, partition: &Partition) -> u64 {
         if partition.expired_end() >= partition.next_offset.0 {
             return 0;

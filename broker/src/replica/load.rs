@@ -11,7 +11,7 @@
 use corelog_protocol::ids::{Epoch, LaneId};
 
 use crate::codec::fields;
-use crate::io::time::Monotonic;
+use crate::io::time::{Monotonic, Nanos};
 use crate::limits::{LOAD_SMOOTHING_NS, LOAD_WARMUP_NS};
 
 /// Fixed cost of a request, in bytes.
@@ -45,8 +45,25 @@ impl Traffic {
         self.requests += 1;
     }
 
+    /// Divides the counts by the time in which they were collected.
+    pub fn per_second(self, elapsed: Nanos) -> Self {
+        let ms = elapsed.as_millis().max(1);
+        let [bytes_in, records_in, bytes_out, requests] =
+            self.to_array().map(|count| (count * 1_000 + ms / 2) / ms);
+        Self { bytes_in, records_in, bytes_out, requests }
+    }
+
     fn to_array(self) -> [u64; 4] {
         [self.bytes_in, self.records_in, self.bytes_out, self.requests]
+    }
+}
+
+impl std::ops::AddAssign for Traffic {
+    fn add_assign(&mut self, other: Self) {
+        self.bytes_in = self.bytes_in.saturating_add(other.bytes_in);
+        self.records_in = self.records_in.saturating_add(other.records_in);
+        self.bytes_out = self.bytes_out.saturating_add(other.bytes_out);
+        self.requests = self.requests.saturating_add(other.requests);
     }
 }
 

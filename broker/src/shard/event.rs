@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use corelog_protocol::ids::{BrokerId, ShardId};
+use corelog_protocol::message::HealthReply;
 
 use super::CoreSample;
 use super::message::ShardMessage;
@@ -37,6 +38,10 @@ pub enum Event {
     /// The driver has raised the age stored in the data directories, and flushed it. Only for shard 0. The age exposes
     /// disks that were restored from an old copy.
     DirectoriesAged { age: u32 },
+    /// This broker has a new health report for the other brokers. Only for shard 0.
+    HealthReported { report: Vec<u8> },
+    /// The health evaluation has a new answer for clients.
+    HealthEvaluated { reply: HealthReply },
     /// Free space of each data directory, measured every few seconds. Only for reports to the operator.
     SpaceMeasured { free_bytes: Vec<u64> },
     /// The shard's use of its core, sampled ten times per second. Only for reports to the operator.

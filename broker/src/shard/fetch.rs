@@ -368,13 +368,21 @@ impl FetchHandler<'_> {
             }
             Read::Corrupt { from, to } => {
                 let lane = usize::from(self.partitions.get(partition)?.lane);
+                if self.lanes[lane].replica_context.is_none() {
+                    self.lanes[lane].lost.add(partition, from..to);
+                }
                 return Some(DamagedRead { fetch: id, lane, role: voice, bounds, range: from..to });
             }
             // Only the leader reports lost ranges.
             Read::MarkedLost { .. } if voice == ReadRole::Follower => {
                 self.add_error(id, partition, ErrorCode::NotLeader, bounds, None);
             }
-            Read::MarkedLost { from, to } => self.add_lost_range(id, bounds, from..to),
+            Read::MarkedLost { from, to } => {
+                if let Some(local) = self.partitions.get(partition) {
+                    self.lanes[usize::from(local.lane)].lost.add(partition, from..to);
+                }
+                self.add_lost_range(id, bounds, from..to);
+            }
             Read::UnknownPartition => {
                 let code = code_for(voice, ErrorCode::UnknownPartition);
                 self.add_result(id, partition, Err(code), 0, None);
@@ -554,7 +562,8 @@ impl FetchHandler<'_> {
         *cx.held_bytes -= job.held_bytes;
         cx.counters.fetch_bytes_out += job.bytes as u64;
         for found in job.found.iter().filter(|found| found.bytes > 0) {
-            if let Some(local) = self.partitions.get(found.partition) {
+            if let Some(local) = self.partitions.get_active(found.partition) {
+                local.traffic.on_served(u64::from(found.bytes));
                 let traffic = &mut self.lanes[usize::from(local.lane)].traffic;
                 traffic.on_served(u64::from(found.bytes));
             }

@@ -8,6 +8,7 @@ use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn, Offset, PartitionId, S
 use corelog_protocol::{Durability, ErrorCode};
 
 use super::batch::NewBatch;
+use super::lost_ranges::LostRanges;
 use super::message::Token;
 use super::recorder::Leaderless;
 use super::replication::ReplicaContext;
@@ -108,6 +109,7 @@ pub struct Lane {
     /// Bytes and records appended and served here, and their rates per second while this replica leads.
     pub traffic: Traffic,
     pub meter: Option<Meter>,
+    pub lost: LostRanges,
     /// State of replication. `None` for a lane with a single replica.
     pub replica_context: Option<Box<ReplicaContext>>,
 }
@@ -146,6 +148,7 @@ impl Lane {
             early_acked: (Lsn(0), Lsn(0)),
             traffic: Traffic::default(),
             meter: None,
+            lost: LostRanges::default(),
             replica_context: None,
         }
     }

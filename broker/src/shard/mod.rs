@@ -28,6 +28,7 @@
 //! | requests for another shard's partitions | `forward` (one other shard), `fan_out` (several) |
 //! | topics and cluster requests | `topics`, `topic_info`, `cluster`, `status` |
 //! | disk space | `space` (use, pause of the cleaner), `delete_records` |
+//! | health and metrics | `observe` (facts), `health` (reports and requests) |
 //! | stage times, slow requests | `stage_clock`, `recorder` |
 //! | consumer groups | `groups` |
 //! | work queues | `queues` |
@@ -58,6 +59,7 @@ mod finish_step;
 mod forward;
 mod freshness;
 mod groups;
+mod health;
 mod hello;
 mod lane;
 mod lanes;
@@ -65,7 +67,9 @@ mod latency;
 mod lifecycle;
 mod links;
 mod log_config;
+mod lost_ranges;
 pub mod message;
+mod observe;
 mod offsets;
 mod own_batch;
 mod partitions;
@@ -114,6 +118,7 @@ use fan_out::FanOut;
 use fetch::{FetchHandler, Fetches};
 use forward::{Forward, ForwardKind};
 use groups::{Groups, GroupsHandler};
+use health::HealthExchange;
 use lane::ReplyTarget;
 use lanes::Lanes;
 use lifecycle::Lifecycle;
@@ -152,6 +157,7 @@ pub(crate) struct Parts {
     offsets: OffsetsJobs,
     deletions: Vec<Deletion>,
     space: DiskSpace,
+    health: HealthExchange,
     keys: KeyCheck,
     recorder: Recorder,
     groups: Groups,
@@ -388,6 +394,10 @@ impl Parts {
             Event::FromShard { from, message } => self.on_shard_message(cx, from, *message),
             Event::AddressesResolved { brokers } => self.on_located(cx, &brokers),
             Event::DirectoriesAged { age } => cx.config.age = age,
+            Event::HealthReported { report } => {
+                health::broadcast(cx, &mut self.connections, &report)
+            }
+            Event::HealthEvaluated { reply } => self.health.reply = Some(reply),
             Event::SpaceMeasured { free_bytes } => {
                 self.space.on_measured(cx, &self.lanes, free_bytes)
             }

@@ -7,6 +7,7 @@ use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::CleanupPolicy;
 
 use crate::io::jobs::JobId;
+use crate::replica::Traffic;
 
 const PAGE: usize = 256;
 const NONE: u32 = u32::MAX;
@@ -24,6 +25,9 @@ pub struct Waiter {
 /// A partition of a lane with a replica here.
 #[derive(Debug)]
 pub struct Partition {
+    id: PartitionId,
+    /// Traffic since the last observation.
+    pub traffic: Traffic,
     /// Index of its lane on this shard.
     pub lane: u16,
     /// Index of the partition in the log's own table, as of the last access. Only a hint.
@@ -52,6 +56,8 @@ pub struct Partitions {
     pages: Vec<Option<Box<Page>>>,
     slots: Vec<Option<Partition>>,
     free: Vec<u32>,
+    /// Whether a partition has traffic to report. An idle shard does not search its partitions.
+    has_traffic: bool,
 }
 
 #[derive(Debug)]
@@ -83,6 +89,22 @@ impl Partitions {
         self.slots[slot as usize].as_mut()
     }
 
+    /// Like [`Self::get_mut`], for a caller that counts traffic.
+    #[inline]
+    pub fn get_active(&mut self, id: PartitionId) -> Option<&mut Partition> {
+        self.has_traffic = true;
+        self.get_mut(id)
+    }
+
+    /// Returns the traffic since the previous call, of the partitions that had any.
+    pub fn take_traffic(&mut self) -> Vec<(PartitionId, Traffic)> {
+        if !std::mem::take(&mut self.has_traffic) {
+            return Vec::new();
+        }
+        let active = self.slots.iter_mut().flatten().filter(|it| it.traffic.requests > 0);
+        active.map(|it| (it.id, std::mem::take(&mut it.traffic))).collect()
+    }
+
     /// Adds a partition unless it is served already, and applies its topic's policy.
     pub fn open(&mut self, id: PartitionId, lane: u16, policy: CleanupPolicy) {
         if self.slot(id).is_none() {
@@ -94,6 +116,8 @@ impl Partitions {
     fn insert(&mut self, id: PartitionId, lane: u16) {
         assert!(self.slot(id).is_none(), "{id:?} is served already");
         let partition = Partition {
+            id,
+            traffic: Traffic::default(),
             lane,
             log_index: 0,
             requires_keys: false,

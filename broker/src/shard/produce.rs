@@ -328,9 +328,8 @@ impl ProduceHandler<'_> {
             Err(error) => return Err(NotAppended::Refused(append_refusal(error))),
         };
         target.traffic.on_taken(u64::from(batch.len), u64::from(record_count));
-        if appended.partition_at != partition_at
-            && let Some(found) = self.partitions.get_mut(produce.partition)
-        {
+        if let Some(found) = self.partitions.get_active(produce.partition) {
+            found.traffic.on_taken(u64::from(batch.len), u64::from(record_count));
             found.log_index = appended.partition_at;
         }
         cx.counters.batches_in += 1;

@@ -6,8 +6,9 @@
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::{FrameError, FrameHeader, FrameKind};
 use corelog_protocol::message::{
-    ClusterStatus, DeleteRecords, Fetch, GroupRequest, Hello, Offsets, Operate, QueueRequest,
-    SlowRequests, Space, Status, TopicAlter, TopicCreate, TopicDelete, TopicDescribe, TopicList,
+    ClusterStatus, DeleteRecords, Fetch, GroupRequest, Health, Hello, Offsets, Operate,
+    QueueRequest, SlowRequests, Space, Status, TopicAlter, TopicCreate, TopicDelete, TopicDescribe,
+    TopicList,
 };
 use corelog_protocol::peer::PeerHello;
 use corelog_protocol::produce::Produce;
@@ -410,6 +411,10 @@ impl Parts {
             FrameKind::Ping => {
                 return self.connections.on_malformed(cx, conn, header, "ping: length of control");
             }
+            FrameKind::Health => {
+                let Health = read!(self, cx, conn, header, Health, control);
+                self.health.on_request(cx, &mut self.connections, conn, header.correlation);
+            }
             FrameKind::TopicList => {
                 let list = read!(self, cx, conn, header, TopicList, control);
                 self.admin().on_topic_list(cx, conn, header.correlation, &list);
@@ -548,6 +553,7 @@ impl Parts {
             | FrameKind::SlowRequestsReply
             | FrameKind::ClusterStatusReply
             | FrameKind::OperateReply
+            | FrameKind::HealthReply
             | FrameKind::GroupHeartbeatReply
             | FrameKind::GroupChanged
             | FrameKind::GroupOffsetsReply
@@ -563,6 +569,7 @@ impl Parts {
             | FrameKind::PeerChange
             | FrameKind::PeerChangeReply
             | FrameKind::PeerSurvey
+            | FrameKind::PeerHealth
             | FrameKind::PeerSurveyReply => {
                 return self.connections.on_malformed(
                     cx,

@@ -95,7 +95,7 @@ impl DiskSpace {
         }
     }
 
-    fn directories(&self, cx: &Cx<'_, impl Memory>, lanes: &Lanes) -> Vec<DirectorySpace> {
+    pub fn directories(&self, cx: &Cx<'_, impl Memory>, lanes: &Lanes) -> Vec<DirectorySpace> {
         let directory = |at: usize| {
             let free = self.free_bytes.get(at).copied().unwrap_or(0);
             let mut sum = DirectorySpace { free, ..DirectorySpace::default() };

@@ -20,7 +20,7 @@ use crate::log::LogCounters;
 /// The counters that a request asked for, and their positions in the order of `each_counter`.
 #[derive(Debug)]
 pub(super) struct CounterSelection {
-    names: Vec<String>,
+    pub names: Vec<String>,
     positions: Vec<usize>,
 }
 

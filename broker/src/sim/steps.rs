@@ -23,7 +23,9 @@ pub fn event_number(event: &Event) -> u64 {
         Event::Dialed { dial, conn } => 11 + (dial.0 << 8) + (u64::from(conn.is_some()) << 63),
         Event::AddressesResolved { brokers } => 12 + ((brokers.len() as u64) << 8),
         Event::DirectoriesAged { age } => 13 + (u64::from(*age) << 8),
-        Event::SpaceMeasured { .. } => 15,
+        Event::SpaceMeasured { .. }
+        | Event::HealthReported { .. }
+        | Event::HealthEvaluated { .. } => 15,
         Event::DialRefused { dial } => 14 + (dial.0 << 8),
     }
 }

@@ -20,6 +20,9 @@ pub(crate) mod data;
 #[rustfmt::skip]
 #[path = "groups_generated.rs"]
 pub(crate) mod groups;
+#[rustfmt::skip]
+#[path = "health_generated.rs"]
+pub(crate) mod health;
 #[cfg(test)]
 #[rustfmt::skip]
 #[path = "produce_generated.rs"]

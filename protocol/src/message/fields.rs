@@ -2,8 +2,8 @@
 
 use flatbuffers::{FlatBufferBuilder, Follow, ForwardsUOffset, Vector, WIPOffset};
 
-use super::{AckAction, Assigner, GroupState, PendingState, SlowOutcome};
-use crate::ids::{Epoch, Offset, PartitionId, ShardId};
+use super::{AckAction, Assigner, GroupState, PendingState, Severity, SlowOutcome};
+use crate::ids::{BrokerId, Epoch, Offset, PartitionId, ShardId};
 use crate::malformed::MalformedError;
 
 /// A type that a field of a table can have.
@@ -57,6 +57,8 @@ field!([] u64, u64, u64, |value| Ok(value), |own, _| *own);
 field!([] PartitionId, u32, u32, |value| Ok(Self(value)), |own, _| own.0);
 field!([] Offset, u64, u64, |value| Ok(Self(value)), |own, _| own.0);
 field!([] Epoch, u64, u64, |value| Ok(Self(value)), |own, _| own.0);
+field!([] BrokerId, u32, u32, |value| Ok(Self(value)), |own, _| own.0);
+field!([] Severity, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] Assigner, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] GroupState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] PendingState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);

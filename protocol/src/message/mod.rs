@@ -14,6 +14,7 @@ mod cluster;
 mod data;
 mod fields;
 mod groups;
+mod health;
 mod queues;
 mod session;
 mod slow;
@@ -40,6 +41,7 @@ pub use data::{
     OffsetsAnswer, OffsetsQuery, OffsetsReply,
 };
 pub use groups::*;
+pub use health::{FINDINGS_MAX, Finding, Health, HealthReply, Severity};
 pub use queues::*;
 pub use session::{
     CREDENTIALS_BYTES_MAX, ErrorReply, Hello, HelloReply, PROTOCOL_VERSION_MAX,

@@ -388,6 +388,21 @@ pub fn space() -> Space {
     Space { pause_cleaner: Some(false), topics_from: Some(TopicId(0)) }
 }
 
+pub fn health() -> Health {
+    Health
+}
+
+pub fn health_reply() -> HealthReply {
+    let finding = Finding {
+        condition: "disk_full".into(),
+        severity: Severity::Critical,
+        summary: "directory /data is full".into(),
+        advice: "add space".into(),
+        since_ms: 1_800_000_000_000,
+    };
+    HealthReply { broker: BrokerId(2), findings: vec![finding] }
+}
+
 pub fn slow_requests() -> SlowRequests {
     SlowRequests { within_ms: 300_000 }
 }
@@ -575,6 +590,8 @@ macro_rules! for_each_message {
         $call!(DeleteRecordsReply: delete_records_reply);
         $call!(Space: space);
         $call!(SpaceReply: space_reply);
+        $call!(Health: health);
+        $call!(HealthReply: health_reply);
         $call!(Status: status);
         $call!(StatusReply: status_reply);
         $call!(SlowRequests: slow_requests);

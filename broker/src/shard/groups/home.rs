@@ -90,6 +90,11 @@ impl Home {
         Self { partition, lane, epoch, coordinator, load, waiting, blocked, snapshot }
     }
 
+    /// `None` until the partition is replayed.
+    pub fn loaded(&self) -> Option<&Coordinator> {
+        self.load.is_none().then_some(&self.coordinator)
+    }
+
     pub fn usage(&self) -> Usage {
         self.coordinator.usage()
     }

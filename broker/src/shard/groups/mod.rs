@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::PartitionId;
-use corelog_protocol::message::{GROUP_HOMES, GROUPS_TOPIC, GroupRequest};
+use corelog_protocol::message::{
+    GROUP_HOMES, GROUPS_TOPIC, GroupRequest, GroupState, GroupSummary,
+};
 
 use super::Cx;
 use super::connections::Connections;
@@ -85,6 +87,23 @@ impl Groups {
             members: sum.members + it.members,
             bytes: sum.bytes + it.bytes,
         })
+    }
+
+    /// Returns up to `count_max` groups: stuck groups first, empty groups last.
+    pub fn summaries(&self, cx: &Cx<'_, impl Memory>, count_max: usize) -> Vec<GroupSummary> {
+        let context = &self.context(cx, cx.view);
+        let ranks: [fn(GroupState) -> bool; 3] = [
+            |it| it == GroupState::Stuck,
+            |it| matches!(it, GroupState::Stable | GroupState::Rebalancing),
+            |it| it == GroupState::Empty,
+        ];
+        let of_rank = |rank| {
+            self.homes
+                .values()
+                .filter_map(Home::loaded)
+                .flat_map(move |it| it.summaries(context, rank))
+        };
+        ranks.into_iter().flat_map(of_rank).take(count_max).collect()
     }
 
     /// A read from the disk for a loading home is complete.

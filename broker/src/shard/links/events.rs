@@ -289,6 +289,7 @@ impl Parts {
         let mut flow = Flow::Done;
         match header.kind {
             FrameKind::PeerLane => flow = self.on_lane_message(cx, from, shard, &control, payload),
+            FrameKind::PeerHealth => self.health.on_peer_report(cx, from, &control),
             FrameKind::PeerMetadata
             | FrameKind::PeerFence
             | FrameKind::PeerChange

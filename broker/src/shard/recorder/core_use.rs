@@ -29,7 +29,7 @@ pub struct CoreSample {
 #[derive(Debug)]
 pub struct CoreUse {
     /// Sums of the times of all samples.
-    total: CoreSample,
+    pub total: CoreSample,
     /// Oldest first.
     periods: VecDeque<Period>,
     stepped_at: Monotonic,

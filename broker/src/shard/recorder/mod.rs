@@ -55,6 +55,11 @@ pub(super) struct Recorder {
 }
 
 impl Recorder {
+    /// Use of the core since the start.
+    pub fn core_total(&self) -> CoreSample {
+        self.core.total
+    }
+
     /// Notes the background work that a step leaves in flight.
     pub fn on_step_end(&mut self, cx: &Cx<'_, impl Memory>, lanes: &Lanes) {
         if !cx.config.records_requests {

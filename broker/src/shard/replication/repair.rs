@@ -192,6 +192,9 @@ impl Lane {
         let header = self.log.missing_entry().and_then(|(_, header)| header).or(missing.header);
         let file = self.log.repair_file().unwrap_or_default();
         let is_marked = self.log.mark_lost(&mut cx.io(), header);
+        if let Some(header) = header.filter(|_| is_marked) {
+            self.lost.add(header.partition, header.base_offset..header.next_offset());
+        }
         match header.filter(|_| is_marked) {
             Some(header) => tracing::error!(
                 lane = self.id.0,

@@ -444,7 +444,7 @@ mod tests {
         let mut rig = Rig::new();
         assert!(rig.disk.crash(|_| false).files.is_empty());
         let kept_name = rig.disk.crash(|loose| matches!(loose, Loose::Name { .. }));
-        assert_eq!(*kept_name.files[&at("lanes/a")], []);
+        assert!(kept_name.files[&at("lanes/a")].is_empty());
         rig.durable_file();
         assert_eq!(rig.disk.files().loose(), []);
         assert_eq!(*rig.disk.crash(|_| false).files[&at("lanes/a")], [0; 16384]);

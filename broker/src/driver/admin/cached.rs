@@ -1,0 +1,57 @@
+//! A value that is expensive to get from the cluster. It is loaded on demand by a thread of its own, so that an outage
+//! delays no scrape.
+
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use super::server::spawn;
+
+/// Time for which a request waits for the load that it has started.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// A value is kept so many times as long as its load took, within these bounds.
+const KEEP_FACTOR: u32 = 20;
+const KEEP_MIN: Duration = Duration::from_secs(2);
+const KEEP_MAX: Duration = Duration::from_secs(30);
+
+#[derive(Default)]
+pub struct Cached<T>(Arc<(Mutex<Slot<T>>, Condvar)>);
+
+#[derive(Default)]
+struct Slot<T> {
+    value: Option<Arc<T>>,
+    load: Load,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+enum Load {
+    #[default]
+    Due,
+    Running,
+    NotBefore(Instant),
+}
+
+impl<T: Send + Sync + 'static> Cached<T> {
+    /// Returns the result of the latest complete load. `None`: there is none, or it has failed.
+    pub fn get(&self, load: impl FnOnce() -> Option<T> + Send + 'static) -> Option<Arc<T>> {
+        let (slot, loaded) = &*self.0;
+        let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
+        let begun = Instant::now();
+        match slot.load {
+            Load::Due => {}
+            Load::NotBefore(time) if time <= begun => {}
+            Load::NotBefore(_) | Load::Running => return slot.value.clone(),
+        }
+        let shared = Arc::clone(&self.0);
+        let thread = spawn(move || {
+            let value = load().map(Arc::new);
+            let cost = if value.is_some() { begun.elapsed() } else { Duration::ZERO };
+            let load =
+                Load::NotBefore(Instant::now() + (cost * KEEP_FACTOR).clamp(KEEP_MIN, KEEP_MAX));
+            *shared.0.lock().unwrap_or_else(PoisonError::into_inner) = Slot { value, load };
+            shared.1.notify_all();
+        });
+        slot.load = if thread.is_ok() { Load::Running } else { Load::Due };
+        let waited = loaded.wait_timeout_while(slot, WAIT_MAX, |it| it.load == Load::Running);
+        waited.unwrap_or_else(PoisonError::into_inner).0.value.clone()
+    }
+}

@@ -1,0 +1,22 @@
+// Numbers and times for people. An unknown value is a dash.
+
+const orDash = (format) => (value) => (value == null ? "–" : format(value));
+
+export const count = orDash((value) => value.toLocaleString("en-US"));
+
+export const bytes = orDash((value) => {
+  const power = Math.min(5, Math.floor(Math.log2(Math.max(1, value)) / 10));
+  const scaled = value / 1024 ** power;
+  return `${scaled.toFixed(power && scaled < 100 ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB", "PiB"][power]}`;
+});
+
+export const rate = orDash((value) => `${bytes(value)}/s`);
+
+export const duration = orDash((seconds) => {
+  const units = [[31536000, "years"], [86400, "days"], [3600, "hours"], [60, "minutes"]];
+  const [size, name] = units.find(([size]) => seconds >= 2 * size) ?? [1, "s"];
+  return `${count(Math.round(seconds / size))} ${name}`;
+});
+
+/** Local time. The Swedish locale writes it as 2026-01-31 12:00:00. A producer may send a number that is no date. */
+export const time = (ms) => (isNaN(new Date(ms)) ? `${ms} ms` : new Date(ms).toLocaleString("sv"));

@@ -1,0 +1,46 @@
+//! Writes Prometheus's text format.
+
+use std::fmt::{Display, Write};
+
+pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+pub type Labels<'a> = [(&'a str, &'a dyn Display)];
+
+#[derive(Debug, Default)]
+pub struct Exposition {
+    pub text: String,
+    /// Name of the family to which the next samples belong.
+    family: String,
+}
+
+impl Exposition {
+    /// Begins a family: a counter if the name ends in `_total`, else a gauge.
+    pub fn family(&mut self, name: &str, help: &str) -> &mut Self {
+        self.begin(name, if name.ends_with("_total") { "counter" } else { "gauge" }, help)
+    }
+
+    pub fn histogram(&mut self, name: &str, help: &str) -> &mut Self {
+        self.begin(name, "histogram", help)
+    }
+
+    fn begin(&mut self, name: &str, kind: &str, help: &str) -> &mut Self {
+        self.family = format!("corelog_{name}");
+        _ = writeln!(self.text, "# HELP {0} {help}\n# TYPE {0} {kind}", self.family);
+        self
+    }
+
+    pub fn sample(&mut self, labels: &Labels<'_>, value: impl Display) {
+        self.part("", labels, value);
+    }
+
+    /// Adds a sample with a suffix, such as a histogram's `_bucket`.
+    pub fn part(&mut self, suffix: &str, labels: &Labels<'_>, value: impl Display) {
+        _ = write!(self.text, "{}{suffix}", self.family);
+        for (at, (name, text)) in labels.iter().enumerate() {
+            let text =
+                text.to_string().replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
+            _ = write!(self.text, "{}{name}=\"{text}\"", if at == 0 { '{' } else { ',' });
+        }
+        _ = writeln!(self.text, "{} {value}", if labels.is_empty() { "" } else { "}" });
+    }
+}

@@ -1,0 +1,110 @@
+//! Exports the shards' status counters under Prometheus's conventions: base units, and `_total` for counters.
+
+use super::exposition::{Exposition, Labels};
+
+/// Status counter, name of the metric, and its help. Counters in µs become seconds.
+#[rustfmt::skip]
+const METRICS: &[(&str, &str, &str)] = &[
+    ("busy_us", "shard_busy_seconds_total", "CPU time of the shard's thread."),
+    ("stolen_us", "shard_stolen_seconds_total", "Time in which the shard waited for its core."),
+    ("memory_used_bytes", "memory_used_bytes", "Memory that counts against the shard's budget."),
+    ("memory_budget_bytes", "memory_budget_bytes", "Memory budget of the shard."),
+    ("connections", "connections", "Open connections of clients and brokers."),
+    ("connections_opened", "connections_opened_total", "Accepted connections."),
+    ("connections_refused", "connections_refused_total", "Connections closed because of a limit."),
+    ("connections_stalled", "connections_stalled_total", "Connections closed because the client did not read."),
+    ("bytes_in", "network_received_bytes_total", "Bytes from clients and brokers."),
+    ("bytes_out", "network_sent_bytes_total", "Bytes to clients and brokers."),
+    ("batches_in", "produced_batches_total", "Batches appended as leader."),
+    ("records_in", "produced_records_total", "Records appended as leader."),
+    ("batch_bytes_in", "produced_bytes_total", "Bytes of batches appended as leader."),
+    ("batches_duplicate", "duplicate_batches_total", "Retries that were recognized, and not stored again."),
+    ("batches_invalid", "invalid_batches_total", "Batches that failed validation."),
+    ("batches_pending", "pending_batches", "Batches that are appended and not committed."),
+    ("batches_waiting", "waiting_batches", "Batches that wait for room in a log."),
+    ("fetches", "fetches_total", "Fetch requests."),
+    ("fetches_open", "open_fetches", "Fetch requests in progress, including long polls."),
+    ("fetch_bytes_out", "fetched_bytes_total", "Bytes of batches served to consumers."),
+    ("errors_out", "request_errors_total", "Error replies, including redirections to a leader."),
+    ("requests_overloaded", "requests_overloaded_total", "Requests refused because of overload."),
+    ("requests_expired", "requests_expired_total", "Requests whose deadline passed in the broker."),
+    ("requests_forwarded", "requests_forwarded_total", "Requests passed on to another shard."),
+    ("lanes", "lane_replicas", "Lanes with a log on the shard."),
+    ("lanes_led", "lanes_led", "Lanes that the shard leads."),
+    ("lanes_begun", "leaderships_total", "Times that a replica became leader."),
+    ("partitions", "partition_replicas", "Partitions with a replica on the shard."),
+    ("copy_bytes_in", "replication_received_bytes_total", "Bytes of entries from leaders."),
+    ("copy_bytes_out", "replication_sent_bytes_total", "Bytes of entries to followers."),
+    ("peer_links_lost", "peer_links_lost_total", "Losses of established links to other brokers."),
+    ("groups", "coordinated_groups", "Consumer groups that the shard coordinates."),
+    ("group_commits", "group_commits_total", "Requests to commit offsets."),
+    ("queue_deliveries", "queue_deliveries_total", "Records sent to workers."),
+    ("queue_redeliveries", "queue_redeliveries_total", "Records sent to workers again."),
+    ("queue_dead_letters", "queue_dead_letters_total", "Records copied to dead-letter topics."),
+    ("log_commits", "log_commits_total", "Groups of entries written to the disk."),
+    ("log_flushes", "log_flushes_total", "Flushes of the disk."),
+    ("log_rolls", "log_rolls_total", "Changes to the next segment."),
+    ("log_bytes_data", "log_written_bytes_total", "Bytes of entries written to the disk."),
+    ("log_bytes_padding", "log_padding_bytes_total", "Bytes written to fill the last block of a commit."),
+    ("log_bytes_rewritten", "log_rewritten_bytes_total", "Bytes that the cleaner has copied."),
+    ("log_bytes_reclaimed", "log_reclaimed_bytes_total", "Disk space given back."),
+    ("log_reads_cached", "log_cached_reads_total", "Reads served from memory."),
+    ("log_reads_cold", "log_disk_reads_total", "Reads served from the disk."),
+    ("log_entries_repaired", "log_repaired_entries_total", "Corrupt entries replaced with another replica's copy."),
+    ("log_entries_lost", "log_lost_entries_total", "Corrupt entries that no replica could read."),
+    ("log_clock_steps", "clock_steps_total", "Jumps of the wall clock, counted once per lane."),
+];
+
+/// `shards`: the status counters of each shard.
+pub fn write(page: &mut Exposition, shards: &[Vec<(String, u64)>]) {
+    let all = || {
+        (0u16..)
+            .zip(shards)
+            .flat_map(|(shard, it)| it.iter().map(move |(name, value)| (shard, name, *value)))
+    };
+    for (counter, name, help) in METRICS {
+        page.family(name, help);
+        for (shard, _, value) in all().filter(|(_, name, _)| name == counter) {
+            page.sample(
+                &[("shard", &shard)],
+                if counter.ends_with("_us") { seconds(value) } else { value as f64 },
+            );
+        }
+    }
+    let stages = || {
+        all().filter_map(|(shard, name, value)| {
+            Some((shard, name.strip_prefix("stage_")?.split_once('_')?, value))
+        })
+    };
+    // The total is a family of its own, so that a sum over all stages counts nothing twice.
+    page.histogram(
+        "produce_duration_seconds",
+        "Time from a produce request's arrival to its acknowledgment.",
+    );
+    for (shard, (_, part), value) in stages().filter(|(_, (stage, _), _)| *stage == "total") {
+        write_histogram_part(page, &[("shard", &shard)], part, value);
+    }
+    page.histogram(
+        "produce_stage_duration_seconds",
+        "Time that acknowledged produce requests spent in each stage.",
+    );
+    for (shard, (stage, part), value) in stages().filter(|(_, (stage, _), _)| *stage != "total") {
+        write_histogram_part(page, &[("shard", &shard), ("stage", &stage)], part, value);
+    }
+}
+
+/// `part`: `le_N` with a bound in µs, `count` or `sum_us`.
+fn write_histogram_part(page: &mut Exposition, labels: &Labels<'_>, part: &str, value: u64) {
+    if let Some(bound_us) = part.strip_prefix("le_").and_then(|it| it.parse().ok()) {
+        page.part("_bucket", &[labels, &[("le", &seconds(bound_us))]].concat(), value);
+    } else if part == "count" {
+        page.part("_bucket", &[labels, &[("le", &"+Inf")]].concat(), value);
+        page.part("_count", labels, value);
+    } else if part == "sum_us" {
+        page.part("_sum", labels, seconds(value));
+    }
+}
+
+fn seconds(micros: u64) -> f64 {
+    micros as f64 / 1e6
+}

@@ -1,0 +1,42 @@
+//! The kinds of problems. Their names are part of the product: they are on the wire, in log lines and in metrics.
+
+use corelog_protocol::message::Severity;
+
+macro_rules! conditions {
+    ($($variant:ident: $name:literal, $severity:ident;)*) => {
+        /// A kind of problem. Critical ones come first, and causes before their consequences.
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+        pub enum Condition {
+            $($variant,)*
+        }
+
+        impl Condition {
+            pub const ALL: &[Self] = &[$(Self::$variant,)*];
+
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$variant => $name,)* }
+            }
+
+            pub const fn severity(self) -> Severity {
+                match self { $(Self::$variant => Severity::$severity,)* }
+            }
+        }
+    };
+}
+
+conditions! {
+    DirectoryFailed: "directory_failed", Critical;
+    DiskFull: "disk_full", Critical;
+    QuorumLost: "quorum_lost", Critical;
+    DataLost: "data_lost", Critical;
+    BrokerNotReady: "broker_not_ready", Degraded;
+    BrokerUnreachable: "broker_unreachable", Degraded;
+    QuorumAtRisk: "quorum_at_risk", Degraded;
+    ReplicaMissing: "replica_missing", Degraded;
+    ReplicaBehind: "replica_behind", Degraded;
+    DiskNearlyFull: "disk_nearly_full", Degraded;
+    DataRepairing: "data_repairing", Degraded;
+    ClockOff: "clock_off", Degraded;
+    ConnectionsRefused: "connections_refused", Degraded;
+    GroupStuck: "group_stuck", Degraded;
+}

@@ -1,0 +1,134 @@
+//! The report that each broker sends to its peers once a second. Its size does not grow with topics or groups.
+
+use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, TopicId};
+
+use crate::codec::{DecodeError, Reader, Writer, fields, values, variants};
+use crate::replica::Traffic;
+
+const FORMAT: u8 = 1;
+
+/// Longer reports are dropped.
+pub const REPORT_BYTES_MAX: usize = 512 << 10;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BrokerReport {
+    /// The sender's clock, ms since the Unix epoch.
+    pub wall_ms: u64,
+    pub membership: Membership,
+    /// Lanes that serve on the sender, as leader or as follower of a live leader.
+    pub served: Vec<LaneId>,
+    pub disks: Vec<Disk>,
+    pub faults: Vec<Fault>,
+    /// Busy share of each shard since the previous report.
+    pub busy_percent: Vec<u8>,
+    /// Traffic per second: of all topics, and of the busiest ones.
+    pub rates: Traffic,
+    pub topic_rates: Vec<(TopicId, Traffic)>,
+    /// Topics with queues whose first partition the sender leads.
+    pub queue_topics: Vec<TopicId>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Membership {
+    /// The broker has not caught up with the metadata since its start.
+    #[default]
+    Starting,
+    Member,
+    Removed,
+}
+
+/// One data directory.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Disk {
+    pub path: Box<str>,
+    pub used_bytes: u64,
+    /// Free space above the reserve.
+    pub free_bytes: u64,
+    pub reserve_bytes: u64,
+    /// At least 1. `None`: the data does not grow.
+    pub seconds_until_full: Option<u64>,
+}
+
+/// A problem that one broker can see by itself.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Fault {
+    LogFailed {
+        lane: LaneId,
+        directory: u16,
+    },
+    /// A log refuses appends for lack of space.
+    LogFull {
+        directory: u16,
+    },
+    /// A log has entries that it cannot read.
+    LogCorrupt {
+        lane: LaneId,
+    },
+    RecentlyRepaired,
+    /// The records at `first` and `last` are lost, and perhaps some between them.
+    RecordsLost {
+        partition: PartitionId,
+        first: Offset,
+        last: Offset,
+    },
+    FollowerSilent {
+        lane: LaneId,
+        broker: BrokerId,
+    },
+    FollowerBehind {
+        lane: LaneId,
+        broker: BrokerId,
+        entries: u64,
+    },
+    RecentlyRefusedConnections,
+    GroupStuck {
+        name: Box<str>,
+    },
+}
+
+impl BrokerReport {
+    pub fn encode(&self) -> Vec<u8> {
+        let mut writer = Writer::new(FORMAT, 0);
+        writer.put(self);
+        writer.finish()
+    }
+
+    /// Ignores bytes behind the known fields, so that later versions can add some.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        Reader::new(bytes, FORMAT)?.1.get()
+    }
+}
+
+fn write_optional(writer: &mut Writer, value: &Option<u64>) {
+    writer.optional(*value);
+}
+
+fields!(BrokerReport {
+    wall_ms,
+    membership,
+    served,
+    disks,
+    faults,
+    busy_percent,
+    rates,
+    topic_rates,
+    queue_topics
+});
+fields!(Disk { path, used_bytes, free_bytes, reserve_bytes, seconds_until_full(Reader::optional, write_optional) });
+fields!(Traffic { bytes_in, records_in, bytes_out, requests });
+values! {
+    Membership: |writer, it| writer.u8(*it as u8), |reader| {
+        [Self::Starting, Self::Member, Self::Removed].get(usize::from(reader.u8()?)).copied().ok_or(DecodeError)
+    };
+}
+variants!(Fault {
+    1 => LogFailed { lane, directory },
+    2 => LogFull { directory },
+    3 => LogCorrupt { lane },
+    4 => RecentlyRepaired,
+    5 => RecordsLost { partition, first, last },
+    6 => FollowerSilent { lane, broker },
+    7 => FollowerBehind { lane, broker, entries },
+    8 => RecentlyRefusedConnections,
+    9 => GroupStuck { name },
+});

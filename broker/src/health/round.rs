@@ -1,0 +1,65 @@
+//! Inputs and results of one evaluation, as the rules see them.
+
+use std::collections::BTreeMap;
+
+use corelog_protocol::ids::{BrokerId, LaneId};
+use corelog_protocol::message::Finding;
+
+use super::holds::Holds;
+use super::observation::ClusterFacts;
+use super::report::BrokerReport;
+use super::wording::{AffectedTopics, listed};
+use super::{Condition, KnownBroker};
+
+/// Findings by condition and subject. The subject stays the same while the sentence changes.
+pub type Findings = BTreeMap<(Condition, String), Finding>;
+
+pub struct Round<'a> {
+    pub facts: &'a ClusterFacts,
+    pub brokers: &'a BTreeMap<BrokerId, KnownBroker>,
+    pub holds: &'a mut Holds,
+    pub affected: &'a mut AffectedTopics,
+    pub findings: Findings,
+}
+
+impl<'a> Round<'a> {
+    /// Adds a finding, unless an earlier rule has one for this condition and subject.
+    pub fn add(
+        &mut self,
+        condition: Condition,
+        subject: impl ToString,
+        summary: String,
+        advice: &str,
+    ) {
+        self.findings.entry((condition, subject.to_string())).or_insert_with(|| Finding {
+            condition: condition.name().into(),
+            severity: condition.severity(),
+            summary,
+            advice: advice.into(),
+            since_ms: self.facts.now.wall.0,
+        });
+    }
+
+    /// Reports of the reachable brokers.
+    pub fn reports(&self) -> impl Iterator<Item = (BrokerId, &'a BrokerReport)> + use<'a> {
+        self.brokers.iter().filter_map(|(id, it)| Some((*id, it.current_report()?)))
+    }
+
+    /// Returns `broker 2 (10.0.0.2:7420)`.
+    pub fn broker(&self, id: BrokerId) -> String {
+        self.name_brokers([id])
+    }
+
+    pub fn name_brokers(&self, ids: impl IntoIterator<Item = BrokerId>) -> String {
+        let name = |id| match self.brokers.get(&id).and_then(|it| it.address) {
+            Some(address) => format!("{id} ({address})"),
+            None => id.to_string(),
+        };
+        listed("broker", ids.into_iter().map(name))
+    }
+
+    /// Returns `the metadata and 6 lanes (topics a, b)`.
+    pub fn lanes(&mut self, lanes: &[LaneId]) -> String {
+        self.affected.describe(self.facts.view.state(), lanes)
+    }
+}

@@ -1,0 +1,118 @@
+//! Messages about the health of the cluster.
+
+use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
+
+use super::fields::{Field, Mirror, tables};
+use super::{TABLES_MAX, check, message, read_root, read_root_within, sealed};
+use crate::generated::health as wire;
+use crate::ids::BrokerId;
+use crate::malformed::MalformedError;
+
+/// Maximum number of findings in one answer.
+pub const FINDINGS_MAX: usize = 32;
+
+/// Request for the health of the cluster. A broker answers it also without a quorum.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Health;
+
+impl Health {
+    /// Reads a control part.
+    pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
+        read_root::<wire::Health>(control, TABLES_MAX).map(|_| Self)
+    }
+}
+
+impl sealed::Table for Health {
+    fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
+        wire::Health::create(builder, &wire::HealthArgs {}).as_union_value()
+    }
+}
+
+/// Urgency of a finding.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum Severity {
+    /// The cluster needs attention.
+    #[default]
+    Degraded,
+    /// A quorum, a disk or data is lost.
+    Critical,
+}
+
+impl Severity {
+    /// All values, by their number on the wire.
+    pub const ALL: [Self; 2] = [Self::Degraded, Self::Critical];
+
+    /// Name in lower case.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Degraded => "degraded",
+            Self::Critical => "critical",
+        }
+    }
+}
+
+tables! {
+    /// One problem of the cluster.
+    Finding, FindingArgs {
+        /// Stable name of the kind of problem, such as `disk_full`.
+        condition: String,
+        /// Urgency of the problem.
+        severity: Severity,
+        /// The problem as a sentence, with hosts and topics.
+        summary: String,
+        /// The operator's next step.
+        advice: String,
+        /// When the answering broker first reported the problem, ms since the Unix epoch.
+        since_ms: i64,
+    };
+
+    /// The health of the cluster, as one broker sees it.
+    HealthReply, HealthReplyArgs {
+        /// The answering broker.
+        broker: BrokerId,
+        /// The most severe first, at most [`FINDINGS_MAX`]. Empty: the cluster is healthy.
+        findings: Vec<Finding>,
+    } where it {
+        it.findings.len() <= FINDINGS_MAX => "health reply: too many findings",
+    };
+}
+
+impl HealthReply {
+    /// Highest severity of the findings. `None`: the cluster is healthy.
+    #[must_use]
+    pub fn severity(&self) -> Option<Severity> {
+        self.findings.iter().map(|it| it.severity).max()
+    }
+
+    /// Returns `healthy`, `degraded` or `critical`.
+    #[must_use]
+    pub fn state(&self) -> &'static str {
+        self.severity().map_or("healthy", Severity::name)
+    }
+
+    /// The state and the most severe finding, in one line.
+    #[must_use]
+    pub fn headline(&self) -> String {
+        let state = self.state();
+        match &self.findings[..] {
+            [] => state.into(),
+            [only] => format!("{state}: {}", only.summary),
+            [first, rest @ ..] => format!("{state}: {} (and {} more)", first.summary, rest.len()),
+        }
+    }
+
+    /// Reads a control part.
+    pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
+        Self::from_table(read_root_within::<wire::HealthReply>(control, TABLES_MAX, 4)?)
+    }
+}
+
+impl sealed::Table for HealthReply {
+    fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
+        self.to_table(builder).as_union_value()
+    }
+}
+
+message!(Health);
+message!(HealthReply);
