@@ -147,8 +147,12 @@ pub enum TopicCommand {
 
 #[derive(Subcommand, Debug)]
 pub enum ClusterCommand {
-    /// Show the state of brokers and lanes: leaders, replicas, lag and load.
-    Status,
+    /// Show the problems of the cluster, and the next step for each. Exits with 9 if it is degraded, with 10 if critical.
+    Status {
+        /// Also show all brokers and lanes: leaders, replicas, lag and load. JSON always has them.
+        #[arg(long)]
+        all: bool,
+    },
     /// Make another broker the preferred leader of a lane, and transfer the leadership to it now.
     Transfer {
         #[command(flatten)]

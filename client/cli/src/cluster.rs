@@ -1,7 +1,10 @@
 //! `corelog cluster`: shows brokers and lanes, and runs cluster operations.
 
+mod health;
 mod plan;
 mod restart;
+
+use std::time::Duration;
 
 use corelog::cluster::{
     BrokerStatus, ClusterStatusReply, LaneLoad, LaneStatus, Operation, PlannedTransfer, Standing,
@@ -12,15 +15,18 @@ use serde_json::{Value, json};
 
 use crate::arguments::{ClusterCommand, LaneSelector, OperationOptions};
 use crate::context::Context;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, warn};
 use crate::output::{Column, Output};
 use crate::units::{count, rate};
+
+/// Time limit for the brokers and lanes of a cluster with problems. A broker that has not caught up refuses to list them.
+const UNWELL_PATIENCE: Duration = Duration::from_secs(3);
 
 pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> Result<(), Failure> {
     let client = context.connect()?;
     let admin = context.admin(&client);
     let (operation, how) = match command {
-        ClusterCommand::Status => return status(context, output, &admin),
+        ClusterCommand::Status { all } => return status(context, output, &admin, all),
         ClusterCommand::Transfer { which, to, how } => {
             let lane = lane(context, &admin, &which)?;
             (Operation::Transfer { lane, to: BrokerId(to) }, how)
@@ -211,11 +217,34 @@ fn listed(noun: &str, ids: impl IntoIterator<Item: ToString>) -> String {
     format!("{noun}{} {}", if ids.len() == 1 { "" } else { "s" }, ids.join(", "))
 }
 
-fn status(context: &Context, output: &mut Output, admin: &Admin) -> Result<(), Failure> {
-    let status = admin.cluster().map_err(|error| context.of_broker(&error))?;
-    if output.json {
-        return output.json(&status_json(&status));
-    }
+fn status(context: &Context, output: &mut Output, admin: &Admin, all: bool) -> Result<(), Failure> {
+    let health = admin.health().map_err(|error| context.of_broker(&error))?;
+    let status = if !all && !output.json {
+        None
+    } else if health.findings.is_empty() {
+        Some(admin.cluster().map_err(|error| context.of_broker(&error))?)
+    } else {
+        let status = admin.clone().timeout(context.timeout.min(UNWELL_PATIENCE)).cluster();
+        status
+            .inspect_err(|error| {
+                warn(output.json, &format!("brokers and lanes are unknown: {error}"))
+            })
+            .ok()
+    };
+    let printed = if output.json {
+        let mut object = status.as_ref().map_or(json!({}), status_json);
+        object["health"] = health::to_json(&health);
+        output.json(&object)
+    } else {
+        health::print(output, &health)
+            .and_then(|()| status.iter().try_for_each(|it| print_tables(output, it)))
+    };
+    // A closed pipe must not hide the exit code.
+    health::outcome(&health).and(printed).and(output.flush())
+}
+
+fn print_tables(output: &mut Output, status: &ClusterStatusReply) -> Result<(), Failure> {
+    output.line("")?;
     let leader = match status.metadata_leader {
         Some(leader) => format!("led by broker {leader}"),
         None => "leader unknown, so the state of brokers and replicas is unknown".into(),
@@ -253,7 +282,7 @@ fn status(context: &Context, output: &mut Output, admin: &Admin) -> Result<(), F
             count(status.led_by(broker.id).count() as u64),
             count(status.lanes.iter().filter(has).count() as u64),
         ];
-        row.extend(load_cells(load_of_broker(&status, broker.id)));
+        row.extend(load_cells(load_of_broker(status, broker.id)));
         row
     });
     output.table(&columns, rows)?;

@@ -17,7 +17,9 @@ Exit codes:
   5  the topic exists already
   6  some records were definitely not stored
   7  the outcome of a change or record is unknown
-  8  the position is not in the partition, or its data is corrupt";
+  8  the position is not in the partition, or its data is corrupt
+  9  `cluster status`: the cluster is degraded
+ 10  `cluster status`: the cluster is in a critical state";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Exit {
@@ -29,6 +31,8 @@ pub enum Exit {
     NotStored = 6,
     Unknown = 7,
     Unreadable = 8,
+    Degraded = 9,
+    Critical = 10,
 }
 
 impl From<Exit> for ExitCode {
@@ -98,7 +102,7 @@ impl Failure {
             }
             Error::FailedPrecondition(FailedPrecondition::UnknownBroker { .. } | FailedPrecondition::UnknownLane { .. }) => {
                 Self::new(Exit::NotFound, what(&error.to_string()))
-                    .fix("see brokers and lanes with `corelog cluster status`")
+                    .fix("see brokers and lanes with `corelog cluster status --all`")
             }
             Error::FailedPrecondition(reason) => {
                 let failure = Self::new(Exit::Refused, what(&format!("not done: {reason}")));
@@ -109,7 +113,7 @@ impl Failure {
             }
             Error::NoPlan(NoPlan::UnknownBroker { .. }) => {
                 Self::new(Exit::NotFound, what(&error.to_string()))
-                    .fix("see brokers and lanes with `corelog cluster status`")
+                    .fix("see brokers and lanes with `corelog cluster status --all`")
             }
             Error::NoPlan(why) => {
                 let failure = Self::new(Exit::Refused, what(&format!("not done: {why}")));
@@ -124,7 +128,7 @@ impl Failure {
                 }
             }
             Error::Unfinished { .. } => Self::new(Exit::Unknown, what(&error.to_string()))
-                .fix("see the progress with `corelog cluster status`"),
+                .fix("see the progress with `corelog cluster status --all`"),
             Error::Unreachable(tried) if tried.attempts.iter().any(|it| it.advertised_by.is_some()) => {
                 Self::new(Exit::Unreachable, what(&tried.to_string()))
                     .fix("see which brokers run with `corelog cluster status`")

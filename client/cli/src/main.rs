@@ -46,6 +46,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         // The reader of the output has closed the pipe: `corelog consume … | head`.
         Err(Failure { is_quiet: true, .. }) => ExitCode::SUCCESS,
+        Err(Failure { exit: exit @ (Exit::Degraded | Exit::Critical), .. }) => exit.into(),
         Err(failure) => {
             failure.report(json);
             failure.exit.into()

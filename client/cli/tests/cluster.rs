@@ -37,8 +37,15 @@ impl Host {
         ran.stdout
     }
 
+    /// Output of `cluster status`, in any state of health.
+    fn status_with(&self, option: &str) -> String {
+        let ran = self.run(&["cluster", "status", option]);
+        assert!(matches!(ran.code, Some(0 | 9 | 10)), "{}{}", ran.stdout, ran.stderr);
+        ran.stdout
+    }
+
     fn status(&self) -> Value {
-        serde_json::from_str(&self.ok(&["cluster", "status", "--json"])).expect("JSON")
+        serde_json::from_str(&self.status_with("--json")).expect("JSON")
     }
 
     /// Checks that a command fails with this exit code and message.
@@ -88,7 +95,7 @@ fn operator_shows_the_cluster_and_transfers_leadership() {
     let before = host.wait_until_settled();
     assert_eq!(before["brokers"].as_array().expect("brokers").len(), 3);
     assert_eq!((1..=3).map(|id| led_by(&before, id)).collect::<Vec<_>>(), [2, 2, 2]);
-    let table = host.ok(&["cluster", "status"]);
+    let table = host.status_with("--all");
     assert!(table.contains("alive") && table.contains("serving"), "{table}");
 
     // The load is measured after a while, and is zero.
@@ -97,7 +104,7 @@ fn operator_shows_the_cluster_and_transfers_leadership() {
         assert_eq!(status["load"]["bytes_per_second"], 0, "{status}");
         assert_eq!(status["load"]["records_in_per_second"], 0, "{status}");
     }
-    let table = host.ok(&["cluster", "status"]);
+    let table = host.status_with("--all");
     assert!(table.contains("LOAD") && table.contains("0 B/s"), "{table}");
 
     // A dry run shows what would change, and changes nothing.
@@ -187,7 +194,7 @@ fn operator_adds_one_broker_and_removes_another() {
 
     host.cluster.join().expect("it starts");
     host.wait_for(|status| status["learners"] == serde_json::json!([4]));
-    let table = host.ok(&["cluster", "status"]);
+    let table = host.status_with("--all");
     assert!(table.contains("voters: brokers 1, 2, 3, replicated to broker 4"), "{table}");
     let before = host.status();
     let planned = host.ok(&["cluster", "balance", "--dry-run"]);

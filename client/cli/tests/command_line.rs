@@ -492,7 +492,7 @@ fn completion_scripts_work_and_help_lists_the_exit_codes() {
         assert!(readme.contains(&format!("| {code} | {meaning} |")), "the README lacks: {line}");
         seen += 1;
     }
-    assert_eq!(seen, 9);
+    assert_eq!(seen, 11);
 }
 
 #[test]

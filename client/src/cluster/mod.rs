@@ -10,8 +10,8 @@ mod plan;
 #[cfg(feature = "thread")]
 pub use crate::thread::PlanProgress;
 pub use corelog_protocol::message::{
-    BrokerStatus, ClusterStatusReply, FailedPrecondition, LaneLoad, LaneStatus, Operation,
-    ReplicaStatus,
+    BrokerStatus, ClusterStatusReply, FailedPrecondition, Finding, HealthReply, LaneLoad,
+    LaneStatus, Operation, ReplicaStatus, Severity,
 };
 pub use operation::{PlannedTransfer, Standing, planned_transfers, standing};
 pub use plan::{NoPlan, plan_balance, plan_removal};

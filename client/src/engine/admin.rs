@@ -15,11 +15,11 @@ use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{
     ClusterStatus, ClusterStatusReply, DeleteRecords, DeleteRecordsReply, FailedPrecondition,
-    GROUPS_TOPIC, GroupReply, GroupRequest, Offsets, OffsetsQuery, Operate, OperateReply,
-    Operation, QueueReply, QueueRequest, SlowRequests, SlowRequestsReply, Space, SpaceReply,
-    Status, StatusReply, TopicAlter, TopicAlterReply, TopicChanges, TopicCreate, TopicCreateReply,
-    TopicDelete, TopicDeleteReply, TopicDescribe, TopicInfo, TopicList, TopicListReply,
-    TopicSettings, TopicSummary,
+    GROUPS_TOPIC, GroupReply, GroupRequest, Health, HealthReply, Offsets, OffsetsQuery, Operate,
+    OperateReply, Operation, QueueReply, QueueRequest, SlowRequests, SlowRequestsReply, Space,
+    SpaceReply, Status, StatusReply, TopicAlter, TopicAlterReply, TopicChanges, TopicCreate,
+    TopicCreateReply, TopicDelete, TopicDeleteReply, TopicDescribe, TopicInfo, TopicList,
+    TopicListReply, TopicSettings, TopicSummary,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -50,6 +50,8 @@ pub enum AdminRequest {
     SlowRequests(SlowRequests),
     /// Status of the cluster's brokers and lanes.
     Cluster,
+    /// Health of the cluster.
+    Health,
     /// A request to the coordinator of a consumer group.
     Group(Box<GroupRequest>),
     /// A request about the queues of a partition. The engine fills in the partition's id.
@@ -88,6 +90,8 @@ pub enum AdminReply {
     SlowRequests(SlowRequestsReply),
     /// Status of the cluster, as known to the broker that answers.
     Cluster(ClusterStatusReply),
+    /// Health of the cluster, as the broker that answers sees it.
+    Health(HealthReply),
     /// Metadata version in which the operation has begun. 0: it was only checked, and is possible.
     Operated(u64),
     /// The answer of a group's coordinator.
@@ -406,6 +410,7 @@ impl Context {
                 *request.partition_mut() = partition;
                 request.encode(correlation, out);
             }
+            AdminRequest::Health => Health.encode(correlation, out),
             AdminRequest::Cluster => ClusterStatus.encode(correlation, out),
             AdminRequest::Operate { operation, check_only } => {
                 let (operation, check_only) = (operation.clone(), *check_only);
@@ -666,6 +671,9 @@ fn read_answer(
         }
         (AdminRequest::Queue { .. }, kind) => {
             AdminReply::Queue(QueueReply::decode(kind, control).map_err(|_| MALFORMED)?)
+        }
+        (AdminRequest::Health, FrameKind::HealthReply) => {
+            AdminReply::Health(HealthReply::decode(control).map_err(|_| MALFORMED)?)
         }
         (AdminRequest::Cluster, FrameKind::ClusterStatusReply) => {
             AdminReply::Cluster(ClusterStatusReply::decode(control).map_err(|_| MALFORMED)?)

@@ -1,7 +1,7 @@
 //! Blocking admin client: topics, partition offsets, status, and cluster operations.
 
 use super::{AsyncAdmin, Inner};
-use crate::cluster::{ClusterStatusReply, NoPlan, Operation, Standing, standing};
+use crate::cluster::{ClusterStatusReply, HealthReply, NoPlan, Operation, Standing, standing};
 use crate::engine::{PartitionOffsets, Position};
 use crate::group::{
     GroupDescribeReply, GroupPartition, GroupSummary, PartitionLag, Reset, ResetTo,
@@ -80,6 +80,7 @@ impl Admin {
         status(prefix: &str) -> StatusReply;
         slow_requests(within: Duration) -> SlowRequestsReply;
         cluster() -> ClusterStatusReply;
+        health() -> HealthReply;
         check(operation: &Operation) -> ();
         operate(operation: &Operation) -> u64;
         list_groups() -> Vec<GroupSummary>;

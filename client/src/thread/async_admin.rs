@@ -1,7 +1,7 @@
 //! Admin requests as futures. `admin.rs` has their blocking forms, `group_admin.rs` those about groups.
 
 use super::{Completion, Inner};
-use crate::cluster::{ClusterStatusReply, Operation};
+use crate::cluster::{ClusterStatusReply, HealthReply, Operation};
 use crate::engine::{AdminReply, AdminRequest, PartitionOffsets, Position};
 use crate::{
     Error, ErrorCode, Offset, SpaceReply, StatusReply, TopicChanges, TopicId, TopicInfo,
@@ -239,6 +239,17 @@ impl AsyncAdmin {
     pub async fn cluster(&self) -> Result<ClusterStatusReply, Error> {
         match self.ask(AdminRequest::Cluster).await? {
             AdminReply::Cluster(status) => Ok(status),
+            _ => Err(WRONG_KIND),
+        }
+    }
+
+    /// Returns the problems of the cluster, as the broker that answers saw them in the last second. Needs no quorum.
+    ///
+    /// # Errors
+    /// A refusal by the broker, or the reason for which no broker could be asked.
+    pub async fn health(&self) -> Result<HealthReply, Error> {
+        match self.ask(AdminRequest::Health).await? {
+            AdminReply::Health(health) => Ok(health),
             _ => Err(WRONG_KIND),
         }
     }

@@ -92,7 +92,7 @@ fn order(status: &ClusterStatusReply, numbers: &[u32]) -> Result<Vec<BrokerId>, 
     for id in numbers.iter().copied().map(BrokerId) {
         if status.brokers.iter().all(|broker| broker.id != id) {
             let failure = Failure::new(Exit::NotFound, format!("broker {id} does not exist"));
-            return Err(failure.fix("see the brokers with `corelog cluster status`"));
+            return Err(failure.fix("see the brokers with `corelog cluster status --all`"));
         }
         if !order.contains(&id) {
             order.push(id);
@@ -156,7 +156,7 @@ impl Restart<'_> {
             let Some(why) = why else { return Ok(()) };
             if Instant::now() >= until {
                 let failure = Failure::new(Exit::Refused, format!("{what}: {why}"));
-                return Err(failure.fix("see the cluster with `corelog cluster status`"));
+                return Err(failure.fix("see the cluster with `corelog cluster status --all`"));
             }
             self.progress.say(format!("waiting: {why}"));
             thread::sleep(POLL);
