@@ -1,0 +1,108 @@
+# Prometheus alert rules. They expect one scrape job per cluster, with a name that starts with "corelog".
+groups:
+  # Every broker evaluates the whole cluster, so `max` gives one alert per cluster.
+  - name: corelog-health
+    rules:
+      - alert: CorelogDirectoryFailed
+        expr: max by (job) (corelog_health_findings{condition="directory_failed"}) > 0
+        labels: { severity: critical }
+        annotations: { summary: "A data directory has failed. Run `corelog cluster status` for the next step." }
+      - alert: CorelogDiskFull
+        expr: max by (job) (corelog_health_findings{condition="disk_full"}) > 0
+        labels: { severity: critical }
+        annotations: { summary: "A disk is full. Run `corelog cluster status` for the next step." }
+      - alert: CorelogQuorumLost
+        expr: max by (job) (corelog_health_findings{condition="quorum_lost"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations: { summary: "A broker sees no quorum. Run `corelog cluster status` for the next step." }
+      - alert: CorelogDataLost
+        expr: max by (job) (corelog_health_findings{condition="data_lost"}) > 0
+        labels: { severity: critical }
+        annotations: { summary: "Records are lost. Run `corelog cluster status` for the next step." }
+      - alert: CorelogBrokerNotReady
+        expr: max by (job) (corelog_health_findings{condition="broker_not_ready"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "A broker has not joined the cluster. Run `corelog cluster status` for the next step." }
+      - alert: CorelogBrokerUnreachable
+        expr: max by (job) (corelog_health_findings{condition="broker_unreachable"}) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations: { summary: "A broker is unreachable. Run `corelog cluster status` for the next step." }
+      - alert: CorelogQuorumAtRisk
+        expr: max by (job) (corelog_health_findings{condition="quorum_at_risk"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "One more failure loses a quorum. Run `corelog cluster status` for the next step." }
+      - alert: CorelogReplicaMissing
+        expr: max by (job) (corelog_health_findings{condition="replica_missing"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "A replica is missing. Run `corelog cluster status` for the next step." }
+      - alert: CorelogReplicaBehind
+        expr: max by (job) (corelog_health_findings{condition="replica_behind"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "A replica is far behind. Run `corelog cluster status` for the next step." }
+      - alert: CorelogDiskNearlyFull
+        expr: max by (job) (corelog_health_findings{condition="disk_nearly_full"}) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations: { summary: "A disk is nearly full. Run `corelog cluster status` for the next step." }
+      - alert: CorelogDataRepairing
+        expr: max by (job) (max_over_time(corelog_health_findings{condition="data_repairing"}[5m])) > 0
+        labels: { severity: warning }
+        annotations: { summary: "A disk has returned corrupt data. Run `corelog cluster status` for the next step." }
+      - alert: CorelogClockOff
+        expr: max by (job) (corelog_health_findings{condition="clock_off"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "The clock of a broker is wrong. Run `corelog cluster status` for the next step." }
+      - alert: CorelogConnectionsRefused
+        expr: max by (job) (max_over_time(corelog_health_findings{condition="connections_refused"}[5m])) > 0
+        labels: { severity: warning }
+        annotations: { summary: "A broker refuses connections. Run `corelog cluster status` for the next step." }
+      - alert: CorelogGroupStuck
+        expr: max by (job) (corelog_health_findings{condition="group_stuck"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "A consumer group is stuck. Run `corelog cluster status` for the next step." }
+      - alert: CorelogScrapeFailed
+        expr: up{job=~"corelog.*"} == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations: { summary: "{{ $labels.instance }} gives no metrics. Check the process and `admin.listen`." }
+      - alert: CorelogClusterDown
+        expr: max by (job) (up{job=~"corelog.*"}) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations: { summary: "No broker gives metrics, so no other alert can fire." }
+
+  # Adapt these thresholds to your load.
+  - name: corelog-load
+    rules:
+      - alert: CorelogProduceSlow
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(corelog_produce_duration_seconds_bucket[5m]))) > 0.25
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "The 99th percentile of produce requests at {{ $labels.instance }} is above 250 ms. Run `corelog why-slow`." }
+      - alert: CorelogShardSaturated
+        expr: rate(corelog_shard_busy_seconds_total[5m]) > 0.9
+        for: 15m
+        labels: { severity: warning }
+        annotations: { summary: "Shard {{ $labels.shard }} of {{ $labels.instance }} is over 90 % busy. Run `corelog cluster balance`, or add cores." }
+      - alert: CorelogOverloaded
+        expr: sum by (job, instance) (rate(corelog_requests_overloaded_total[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "{{ $labels.instance }} keeps refusing requests. Look at `corelog top`, and at `memory.shard_bytes`." }
+      - alert: CorelogGroupLagGrowing
+        expr: max by (job, group, topic) (corelog_group_lag_records > 10000 and deriv(corelog_group_lag_records[10m]) > 0)
+        for: 15m
+        labels: { severity: warning }
+        annotations: { summary: "Group {{ $labels.group }} falls behind in {{ $labels.topic }}. Check its members, or add some." }
+      - alert: CorelogQueueLosesJobs
+        expr: sum by (job, topic, queue, outcome) (increase(corelog_queue_finished_records_total{outcome!="accepted"}[10m])) > 0
+        labels: { severity: warning }
+        annotations: { summary: "Queue {{ $labels.queue }} of {{ $labels.topic }} has {{ $labels.outcome }} jobs. Run `corelog queue describe`." }
