@@ -1,0 +1,381 @@
+//! Produces each condition, finds it in all five places, cures it, and finds its end.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use corelog::group::GroupConfig;
+use corelog::{Client, Offset, Position, Record};
+
+use crate::browser::Browser;
+use crate::cluster::{Broker, prepared, start, write_orders};
+use crate::{PATIENCE, load, run, until};
+
+/// Exit code and first word of `cluster status`.
+const DEGRADED: &str = "9 degraded: ";
+const CRITICAL: &str = "10 critical: ";
+
+/// Watches one broker's log, metrics, probe, command line and console.
+struct Operator {
+    browser: Arc<Mutex<Browser>>,
+    seen: Vec<&'static str>,
+}
+
+impl Operator {
+    fn new() -> Self {
+        Self { browser: Browser::shared(), seen: Vec::new() }
+    }
+
+    fn sees(&mut self, broker: &Broker, state: &str, condition: &'static str, sentence: &str) {
+        println!("waiting for {condition}: {sentence}");
+        let is_told =
+            |text: &str| text.lines().any(|it| it.contains(condition) && it.contains(sentence));
+        until(|| broker.get("/healthz"), |it| it.status == 503 && is_told(&it.body));
+        until(|| broker.log(), |log| log.lines().any(|it| is_told(it) && it.contains("next=")));
+        until(|| findings(broker, condition), |count| *count >= 1.0);
+        until(|| broker.status(&[]), |it| it.starts_with(state) && it.contains(sentence));
+        self.reads_console(broker, sentence);
+        self.seen.push(condition);
+    }
+
+    fn sees_the_end(&mut self, broker: &Broker) {
+        broker.await_health();
+        for condition in self.seen.drain(..) {
+            let field = format!("condition={condition}");
+            until(
+                || broker.log(),
+                |log| log.lines().rfind(|it| it.contains(&field)).unwrap().contains("ended: "),
+            );
+            until(|| findings(broker, condition), |count| *count == 0.0);
+        }
+        until(|| broker.status(&[]), |it| it.starts_with("0 healthy") && it.lines().count() == 1);
+        until(|| broker.get("/readyz"), |it| it.status == 200);
+        self.reads_console(broker, "No problems");
+    }
+
+    fn reads_console(&self, broker: &Broker, sentence: &str) {
+        let look = || {
+            let browser = self.browser.lock().unwrap_or_else(PoisonError::into_inner);
+            browser.open(broker.admin);
+            until(|| browser.text(".finding h2"), |it| !it.is_empty())
+        };
+        until(look, |it| it.contains(sentence));
+    }
+}
+
+fn findings(broker: &Broker, condition: &str) -> f64 {
+    broker.metric(&format!("health_findings{{condition=\"{condition}\"}}"))
+}
+
+#[test]
+fn first_start_names_the_awaited_brokers() {
+    let (mut operator, [mut one, mut two, mut three]) = (Operator::new(), prepared());
+    one.start();
+    operator.sees(
+        &one,
+        DEGRADED,
+        "broker_not_ready",
+        &format!("waits for brokers 2 ({}), 3 ({})", two.address, three.address),
+    );
+    assert_eq!((one.get("/livez").status, one.get("/readyz").status), (200, 503));
+    two.start();
+    operator.sees(&one, DEGRADED, "broker_not_ready", "waits for broker 3");
+    three.start();
+    operator.sees_the_end(&one);
+    assert!(one.status(&["--all"]).contains("LEADER"));
+}
+
+#[test]
+fn dead_brokers_are_reported_also_without_a_quorum_and_after_a_restart() {
+    let (mut operator, mut brokers) = (Operator::new(), prepared());
+    start(&mut brokers);
+    let [one, two, three] = &mut brokers;
+    three.kill();
+    operator.sees(
+        one,
+        DEGRADED,
+        "broker_unreachable",
+        &format!("broker 3 ({}) is unreachable", three.address),
+    );
+    operator.sees(
+        one,
+        DEGRADED,
+        "quorum_at_risk",
+        "one more failure stops the metadata and lanes 1, 2, 3 (topic orders)",
+    );
+    operator.sees(
+        one,
+        DEGRADED,
+        "replica_missing",
+        &format!("broker 3 ({}) is missing as a replica", three.address),
+    );
+    assert_eq!(one.get("/readyz").status, 200);
+    two.kill();
+    operator.sees(one, CRITICAL, "quorum_lost", "no quorum for lanes 1, 2, 3 (topic orders)");
+    assert_eq!(one.get("/readyz").status, 503);
+    two.start();
+    three.start();
+    operator.sees_the_end(one);
+
+    brokers.iter_mut().for_each(Broker::kill);
+    brokers[0].start();
+    operator.sees(&brokers[0], CRITICAL, "quorum_lost", "no quorum for the metadata");
+    assert!(brokers[0].status(&["--json"]).contains(r#""state":"critical""#));
+}
+
+#[test]
+fn frozen_broker_is_unreachable_although_its_connections_stay_open() {
+    let (mut operator, mut brokers) = (Operator::new(), prepared::<3>());
+    start(&mut brokers);
+    let signal =
+        |name| run(Command::new("sh").arg("-c").arg(format!("kill -{name} {}", brokers[2].pid())));
+    signal("STOP");
+    operator.sees(&brokers[0], DEGRADED, "broker_unreachable", "broker 3");
+    signal("CONT");
+    operator.sees_the_end(&brokers[0]);
+}
+
+/// A small file system as a broker's data directory.
+struct Volume(PathBuf);
+
+impl Volume {
+    fn mount(broker: &Broker) -> Option<Self> {
+        let script = "truncate -s 256M image && mkfs.ext4 -q -m 0 -b 4096 image && mkdir data && mount -o loop image data";
+        let status = Command::new("sh").args(["-c", script]).current_dir(&broker.folder).status();
+        status.unwrap().success().then(|| Self(broker.data.clone()))
+    }
+
+    fn fill_but(&self, file: &str, left_bytes: u64) {
+        let bytes = corelog_tuning::free_bytes(&self.0).unwrap() - left_bytes;
+        run(Command::new("fallocate").args(["-l", &bytes.to_string(), file]).current_dir(&self.0));
+    }
+}
+
+impl Drop for Volume {
+    fn drop(&mut self) {
+        _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
+    }
+}
+
+#[test]
+fn disk_fills_up_and_its_replicas_fall_behind() {
+    let (mut operator, mut brokers) = (Operator::new(), prepared::<3>());
+    let Some(volume) = Volume::mount(&brokers[2]) else { return println!("skipped: cannot mount") };
+    let client = start(&mut brokers);
+    let directory =
+        format!("directory {} of broker 3 ({})", volume.0.display(), brokers[2].address);
+    volume.fill_but("most", 56 << 20);
+    operator.sees(
+        &brokers[0],
+        DEGRADED,
+        "disk_nearly_full",
+        &format!("{directory} is nearly full"),
+    );
+    let grow = || {
+        write_orders(&client, b"more");
+        brokers[0].get("/healthz")
+    };
+    until(grow, |it| it.body.contains("left, full in about"));
+    volume.fill_but("rest", 24 << 20);
+    (0..16).for_each(|_| write_orders(&client, &[7; 200_000]));
+    operator.sees(
+        &brokers[0],
+        CRITICAL,
+        "disk_full",
+        &format!("{directory} is full, which affects lanes 1, 2, 3 (topic orders)"),
+    );
+    operator.sees(
+        &brokers[0],
+        CRITICAL,
+        "replica_behind",
+        &format!("broker 3 ({}) is more than 10 s behind", brokers[2].address),
+    );
+    run(Command::new("rm").args(["most", "rest"]).current_dir(&volume.0));
+    operator.sees_the_end(&brokers[0]);
+}
+
+#[test]
+fn failed_directory_is_reported_until_the_restart() {
+    let (mut operator, mut brokers) = (Operator::new(), prepared());
+    let client = start(&mut brokers);
+    let [one, _, three] = &mut brokers;
+    run(Command::new("prlimit").args(["--fsize=0", "--pid", &three.pid().to_string()]));
+    client.producer().send_and_forget(&Record::to("orders").value("fails")).unwrap();
+    operator.sees(
+        one,
+        CRITICAL,
+        "directory_failed",
+        &format!("of broker 3 ({}) has failed", three.address),
+    );
+    assert!(three.get("/readyz").to_string().starts_with("503 not ready: directory"));
+    three.kill();
+    three.start();
+    operator.sees_the_end(one);
+}
+
+const MARK: &[u8] = b"this record will be corrupt";
+
+/// Writes the marked record at offset 1, and seals its segment.
+fn write_mark(client: &Client) {
+    for value in [MARK].into_iter().chain([&[7; 200_000][..]; 12]) {
+        client
+            .producer()
+            .send(&Record::to("orders").partition(0).value(value))
+            .unwrap()
+            .wait()
+            .unwrap();
+    }
+}
+
+/// Overwrites a byte of the marked record, and returns how often it was found.
+fn corrupt_mark(broker: &Broker) -> usize {
+    let list =
+        |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().map(|it| it.unwrap().path());
+    let files = list(broker.data.join("lanes")).filter(|it| !it.ends_with("0")).flat_map(list);
+    let corrupt = |path: PathBuf| {
+        let at =
+            fs::read(&path).ok()?.windows(MARK.len()).take(100_000).position(|it| it == MARK)?;
+        let file = File::options().write(true).open(path).unwrap();
+        file.write_all_at(b"#", at as u64).and_then(|()| file.sync_all()).ok()
+    };
+    files.filter_map(corrupt).count()
+}
+
+/// Corrupts the first `count` brokers during a restart, which empties their caches and begins a scrub.
+fn restart_corrupt(brokers: &mut [Broker], count: usize) {
+    brokers[..count].iter_mut().for_each(Broker::kill);
+    brokers[..count].iter().for_each(|it| assert_eq!(corrupt_mark(it), 1));
+    brokers[..count].iter_mut().for_each(Broker::start);
+}
+
+#[test]
+fn corruption_of_one_replica_is_reported_as_a_repair() {
+    let (mut operator, mut brokers) = (Operator::new(), prepared::<3>());
+    write_mark(&start(&mut brokers));
+    restart_corrupt(&mut brokers, 1);
+    operator.sees(
+        &brokers[1],
+        DEGRADED,
+        "data_repairing",
+        &format!("broker 1 ({})", brokers[0].address),
+    );
+    operator.sees_the_end(&brokers[1]);
+}
+
+#[test]
+fn corruption_of_all_replicas_is_reported_as_a_loss_until_the_trim() {
+    lose_and_trim::<3>();
+}
+
+#[test]
+fn corruption_on_a_single_broker_is_reported_as_a_loss_until_the_trim() {
+    lose_and_trim::<1>();
+}
+
+fn lose_and_trim<const N: usize>() {
+    let (mut operator, mut brokers) = (Operator::new(), prepared::<N>());
+    let client = start(&mut brokers);
+    write_mark(&client);
+    restart_corrupt(&mut brokers, N);
+    let mut consumer = client.consumer();
+    consumer.assign("orders", 0, Position::Offset(Offset(1)));
+    operator.sees(
+        &brokers[0],
+        CRITICAL,
+        "data_lost",
+        "topic orders, partition 0, has lost records in offsets 1 to 1",
+    );
+    // With one replica, a corrupt segment stays until all its records are deleted.
+    let trims: &[(u32, u64)] = if N == 1 { &[(0, 14), (1, 1), (2, 1)] } else { &[(0, 2)] };
+    for &(partition, before) in trims {
+        until(
+            || client.admin().delete_records("orders", partition, Offset(before)).is_ok(),
+            |it| *it,
+        );
+    }
+    operator.sees_the_end(&brokers[0]);
+}
+
+#[test]
+fn all_brokers_name_the_same_wrong_clock() {
+    let (mut operator, mut brokers) = (Operator::new(), prepared::<3>());
+    let clock = brokers[2].folder.path().join("clock");
+    fs::write(&clock, "+0").unwrap();
+    brokers[2].command.env("FAKETIME_TIMESTAMP_FILE", &clock).envs([
+        ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+        ("FAKETIME_CACHE_DURATION", "1"),
+    ]);
+    start(&mut brokers);
+    fs::write(&clock, "+630").unwrap();
+    let sentence = format!("the clock of broker 3 ({}) is 10 minutes ahead", brokers[2].address);
+    operator.sees(&brokers[0], DEGRADED, "clock_off", &sentence);
+    operator.sees(&brokers[2], DEGRADED, "clock_off", &sentence);
+    fs::write(&clock, "+0").unwrap();
+    operator.sees_the_end(&brokers[0]);
+}
+
+#[test]
+fn connections_above_the_limit_are_reported() {
+    let (mut operator, mut brokers) = (Operator::new(), prepared::<3>());
+    brokers[2].set("NETWORK_CONNECTIONS_MAX", 4);
+    start(&mut brokers);
+    let connect = || {
+        let mut consumer =
+            Client::builder().address(brokers[2].address).connect_lazy().unwrap().consumer();
+        consumer.subscribe("orders", Position::End);
+        consumer
+    };
+    let crowd = [(); 6].map(|()| connect());
+    operator.sees(
+        &brokers[0],
+        DEGRADED,
+        "connections_refused",
+        &format!("broker 3 ({}) refuses connections", brokers[2].address),
+    );
+    drop(crowd);
+    operator.sees_the_end(&brokers[0]);
+}
+
+#[test]
+fn group_is_stuck_while_a_member_keeps_revoked_partitions() {
+    let (mut operator, mut brokers) = (Operator::new(), prepared::<1>());
+    brokers[0].set("GROUPS_SESSION_TIMEOUT_MS", 4_000).set("GROUPS_HEARTBEAT_INTERVAL_MS", 300);
+    let client = start(&mut brokers);
+    let join = || client.join(GroupConfig::new("billing", ["orders"])).unwrap();
+    let mut blocked = join();
+    blocked.recv_blocking(PATIENCE).unwrap().unwrap();
+    let mut second = join();
+    second.recv_blocking(Duration::from_millis(100)).unwrap();
+    operator.sees(&brokers[0], DEGRADED, "group_stuck", "group \"billing\" is stuck");
+    drop((blocked, second));
+    operator.sees_the_end(&brokers[0]);
+}
+
+#[test]
+fn healthy_load_causes_no_finding_and_no_warning() {
+    let seconds = std::env::var("HEALTHY_SECONDS").map_or(20, |it| it.parse().unwrap());
+    let mut brokers = prepared::<3>();
+    let _load = load::start(&start(&mut brokers));
+    let starts =
+        brokers.each_ref().map(|it| until(|| it.log(), |log| log.contains("ended: ")).len());
+    for broker in brokers.iter().cycle().take(seconds / 5) {
+        std::thread::sleep(Duration::from_secs(5));
+        assert_eq!(broker.metric("health_state"), 0.0);
+    }
+    let records: f64 =
+        brokers.iter().map(|it| it.metric("produced_records_total{shard=\"0\"}")).sum();
+    assert!(records > 3.0, "the load has run");
+    for (broker, start) in brokers.iter().zip(starts) {
+        let log = &broker.log()[start..];
+        assert!(!["condition=", "WARN", "ERROR"].iter().any(|it| log.contains(it)), "{log}");
+        println!(
+            "{seconds} s, {records} records, {} log lines at {}",
+            log.lines().count(),
+            broker.address
+        );
+    }
+}

@@ -1,0 +1,74 @@
+//! Health, metrics and the console, on real `corelogd` processes.
+//!
+//! Needs the built `corelog`, and Debian's `chromium-driver`, `prometheus` and `libfaketime`. The test of full disks needs root.
+//!
+//! ```sh
+//! cargo build && cargo test --test health -- --test-threads 6
+//! HEALTHY_SECONDS=1800 cargo test --test health healthy_load
+//! SCREENSHOTS=folder cargo test --test health console -- --nocapture
+//! ```
+
+mod browser;
+mod cluster;
+mod conditions;
+mod console;
+mod http;
+mod load;
+mod metrics;
+mod port;
+
+use std::fmt::Display;
+use std::net::{SocketAddr, TcpStream};
+use std::process::{Child, Command};
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::time::{Duration, Instant};
+
+const PATIENCE: Duration = Duration::from_secs(90);
+
+/// Repeats `look` until its result is wanted, and returns that result.
+#[track_caller]
+fn until<T: Display>(mut look: impl FnMut() -> T, is_wanted: impl Fn(&T) -> bool) -> T {
+    let begun = Instant::now();
+    loop {
+        let found = look();
+        if is_wanted(&found) {
+            return found;
+        }
+        assert!(begun.elapsed() < PATIENCE, "gave up waiting; last seen:\n{found}");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
+
+/// Returns a free port below those that the kernel hands out, so that it stays free while its broker is down.
+fn free_address() -> SocketAddr {
+    static TAKEN: AtomicU16 = AtomicU16::new(0);
+    let first = 10_000 + (std::process::id() % 100) as u16 * 200;
+    let ports = std::iter::repeat_with(|| first + TAKEN.fetch_add(1, Ordering::Relaxed));
+    // A probing listener could live on in a child that another test is just starting.
+    ports
+        .map(|port| SocketAddr::from(([127, 0, 0, 1], port)))
+        .find(|it| TcpStream::connect(it).is_err())
+        .unwrap()
+}
+
+#[track_caller]
+fn run(command: &mut Command) {
+    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    let [out, errors] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+    assert!(output.status.success(), "{command:?}: {out}{errors}");
+}
+
+/// Killed when dropped.
+struct Process(Child);
+
+impl Process {
+    fn start(command: &mut Command) -> Self {
+        Self(command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}")))
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}

@@ -1,0 +1,141 @@
+//! The metrics, the alert rules and the dashboard, judged by a real Prometheus.
+
+use std::fs::{self, File};
+use std::process::{Command, Stdio};
+
+use corelog::group::ResetTo;
+use corelog::queue::{QueueConfig, QueueStart};
+use corelog::{Position, Record};
+use corelog_broker::health::Condition;
+use serde_json::{Value, json};
+
+use crate::cluster::{Broker, prepared, start};
+use crate::{Process, free_address, http, load, run, until};
+
+const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/monitoring");
+
+fn file(name: &str) -> String {
+    fs::read_to_string(format!("{FOLDER}/{name}")).unwrap()
+}
+
+fn lint(broker: &Broker) {
+    let (path, page) = (broker.folder.path().join("metrics"), broker.get("/metrics"));
+    assert_eq!(page.status, 200);
+    fs::write(&path, page.body).unwrap();
+    run(Command::new("promtool").args(["check", "metrics"]).stdin(File::open(path).unwrap()));
+}
+
+#[test]
+fn every_condition_has_a_rule_and_every_rule_fires_in_its_test() {
+    run(Command::new("promtool").args(["check", "rules", "alerts.yml"]).current_dir(FOLDER));
+    run(Command::new("promtool").args(["test", "rules", "alerts.test.yml"]).current_dir(FOLDER));
+    let (rules, tests, guide) = (file("alerts.yml"), file("alerts.test.yml"), file("README.md"));
+    for name in Condition::ALL.iter().map(|it| it.name()) {
+        assert!(rules.contains(name) && guide.contains(name), "{name}");
+    }
+    for name in rules.lines().filter_map(|it| it.trim().strip_prefix("- alert: ")) {
+        assert!(
+            tests.contains(&format!("ALERTS{{alertname=\"{name}\", alertstate=\"firing\"")),
+            "{name}"
+        );
+    }
+}
+
+#[test]
+fn prometheus_scrapes_three_brokers_and_answers_every_query_of_the_dashboard() {
+    let mut brokers = prepared::<3>();
+    let _load = load::start(&start(&mut brokers));
+    let (folder, address) = (tempfile::tempdir().unwrap(), free_address());
+    let targets = json!({ "targets": brokers.each_ref().map(|it| it.admin) });
+    let config = json!({
+        "global": { "scrape_interval": "2s", "evaluation_interval": "2s" },
+        "rule_files": [format!("{FOLDER}/alerts.yml")],
+        "scrape_configs": [{ "job_name": "corelog", "static_configs": [targets] }],
+    });
+    fs::write(folder.path().join("config"), config.to_string()).unwrap();
+    let options = [
+        "--config.file=config",
+        "--storage.tsdb.path=data",
+        &format!("--web.listen-address={address}"),
+    ];
+    let _prometheus = Process::start(
+        Command::new("prometheus").args(options).current_dir(&folder).stderr(Stdio::null()),
+    );
+    let has_result = |query: &str| {
+        println!("{query}");
+        let encoded: String = form_urlencoded::byte_serialize(query.as_bytes()).collect();
+        until(
+            || http::get(address, &format!("/api/v1/query?query={encoded}")).json(),
+            |it| it["data"]["result"][0].is_object(),
+        );
+    };
+    has_result("sum(up) == 3");
+    let dashboard: Value = serde_json::from_str(&file("dashboard.json")).unwrap();
+    for target in dashboard["panels"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .flat_map(|it| it["targets"].as_array().unwrap())
+    {
+        has_result(
+            &target["expr"]
+                .as_str()
+                .unwrap()
+                .replace("$job", "corelog")
+                .replace("$__rate_interval", "1m"),
+        );
+    }
+    let rules = file("alerts.yml");
+    rules
+        .split(|it: char| !it.is_alphanumeric() && it != '_')
+        .filter(|it| it.starts_with("corelog_"))
+        .for_each(has_result);
+    has_result(
+        "histogram_quantile(0.5, sum by (le) (corelog_produce_stage_duration_seconds_bucket{stage='flush'})) > 0",
+    );
+    brokers.iter().for_each(lint);
+    let page = brokers[0].get("/metrics").body;
+    for name in page.lines().filter_map(|it| it.strip_prefix("# TYPE ")?.split(' ').next()) {
+        has_result(&format!("{name} or {name}_count"));
+    }
+    brokers[2].kill();
+    has_result("ALERTS{alertname='CorelogBrokerUnreachable'}");
+}
+
+#[test]
+fn series_of_topics_and_groups_are_exact_escaped_and_bounded() {
+    let mut brokers = prepared::<1>();
+    brokers[0].set("ADMIN_SERIES_MAX", 2);
+    let client = start(&mut brokers);
+    let ([broker], admin) = (&brokers, client.admin());
+    for (topic, records) in [("small", 1), ("large", 9), ("tiny", 1)] {
+        admin.create_topic(topic, 1).unwrap();
+        (0..records).for_each(|_| {
+            _ = client.producer().send(&Record::to(topic).value("x")).unwrap().wait().unwrap()
+        });
+    }
+    let add_group = |name| {
+        let plan = admin.plan_reset(
+            name,
+            "large",
+            ResetTo::Position(Position::Offset(corelog::Offset(2))),
+        );
+        admin.reset_group(name, &plan.unwrap()).unwrap();
+    };
+    add_group("a\"\\\n");
+    until(
+        || broker.metric(r#"group_lag_records{group="a\"\\\n",topic="large"}"#),
+        |lag| *lag == 7.0,
+    );
+    assert_eq!(broker.metric(r#"topic_produced_records_total{topic="large"}"#), 9.0);
+    assert_eq!(broker.metric("topics_omitted"), 3.0, "small, tiny, and one of orders and __groups");
+    admin.create_queue(&QueueConfig::new("large"), QueueStart::Beginning).unwrap();
+    let waiting = r#"queue_records{topic="large",queue="default",state="waiting"}"#;
+    until(|| broker.metric(waiting), |count| *count == 9.0);
+    lint(broker);
+    ["b", "c", "d"].into_iter().for_each(add_group);
+    let series =
+        |name: &str| broker.get("/metrics").body.matches(&format!("corelog_{name}{{")).count();
+    assert_eq!(until(|| series("group_members"), |count| *count > 1), 2);
+    assert_eq!(series("topic_stored_bytes"), 2);
+}
