@@ -135,8 +135,10 @@ impl<T> Producer<T> {
             _ => RETRY_NANOS,
         };
         let Some(batch) = queue.in_flight.iter_mut().find(|batch| batch.id == id) else { return };
-        let is_retriable =
-            is_outcome_unknown || code.is_definite() && (code.may_retry() || is_stale);
+        // This client builds only valid frames.
+        let is_damaged_in_transit = code == ErrorCode::Malformed;
+        let is_retriable = is_outcome_unknown
+            || code.is_definite() && (code.may_retry() || is_stale || is_damaged_in_transit);
         let is_in_time = cx.now.after(retry_nanos) < batch.deadline;
         let may_retry = is_retriable && is_in_time && batch.state != BatchState::Expired;
         if may_retry {
