@@ -17,12 +17,16 @@
 //! After eight intervals in a row above the goal it is **infeasible at this load**, and the user is notified. The best
 //! setting of the eight is kept for the next eight intervals, then the search starts again. After three intervals in a
 //! row within the goal it is feasible again, and the user is notified too.
+//!
+//! The goal is also infeasible while the error budget is spent: see `budget.rs`.
 
+mod budget;
 mod latencies;
 #[cfg(test)]
 mod tests;
 
 use super::time::{MILLIS, Monotonic};
+use budget::ErrorBudget;
 use latencies::Latencies;
 use std::time::Duration;
 
@@ -107,6 +111,7 @@ pub(super) struct Objective {
     last_p99: u64,
     last_rate: u64,
     interval: Interval,
+    budget: ErrorBudget,
 }
 
 /// Measurements since the last evaluation.
@@ -169,6 +174,7 @@ impl Objective {
             last_p99: 0,
             last_rate: 0,
             interval: Interval::new(),
+            budget: ErrorBudget::default(),
         }
     }
 
@@ -198,6 +204,7 @@ impl Objective {
 
     pub(super) fn on_delivered(&mut self, sample: Sample) {
         self.interval.add(sample);
+        self.budget.add(sample.records, sample.age > self.goal);
     }
 
     /// Time at which the interval ends or is extended.
@@ -222,7 +229,18 @@ impl Objective {
             self.last_p99 = p99;
             let nanos = u128::from(now.since(began).max(1));
             self.last_rate = (u128::from(interval.ages.count()) * 1_000_000_000 / nanos) as u64;
-            if p99 <= self.goal { self.on_hit(p99) } else { self.on_miss(p99) }
+            if p99 <= self.goal {
+                self.on_hit(p99)
+            } else {
+                self.on_miss(p99)
+            }
+            self.budget.end_interval();
+            if self.budget.is_spent() {
+                self.state = ObjectiveState::Infeasible;
+            } else if self.state == ObjectiveState::Infeasible {
+                // The user knows of these late records. They must not count again after the load has fallen.
+                self.budget = ErrorBudget::default();
+            }
         }
         self.interval.restart(oldest.map(|_| now));
         was_infeasible != (self.state == ObjectiveState::Infeasible)
@@ -271,6 +289,7 @@ impl Objective {
         if self.misses >= MISSES_MAX {
             self.state = ObjectiveState::Infeasible;
             self.kept_for = MISSES_MAX;
+
             if let Some((_, best)) = self.best {
                 self.setting = best;
             }

@@ -270,3 +270,18 @@ fn lingering_batches_leave_earlier_when_linger_shrinks() {
     scene.sleep(8);
     assert_eq!(scene.requests().len(), 1);
 }
+
+#[test]
+fn rare_stalls_that_delay_more_than_one_record_in_100_make_the_goal_infeasible() {
+    let curve = Curve { per_batch: 100 * MICROS, per_byte: 1, delay: 100 * MICROS };
+    let mut world = World::new(2 * MILLIS, 1, 2_000, curve);
+    for _ in 0..12 {
+        world.broker_free_at += 15 * MILLIS;
+        world.run(250 * MILLIS);
+    }
+    assert!(world.report().p99 <= Duration::from_millis(2), "the last interval was good");
+    assert_eq!(world.report().state, ObjectiveState::Infeasible);
+    world.run(4 * SECOND);
+    assert_eq!(world.report().state, ObjectiveState::Met);
+    assert_eq!(world.scene.objectives.len(), 2);
+}
