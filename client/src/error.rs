@@ -156,7 +156,7 @@ impl fmt::Display for Error {
             }
             Self::LeaseEnded { topic, partition, offset } => write!(
                 f,
-                "the lease on offset {offset} in partition {partition} of topic {topic:?} has ended: the job may be delivered again"
+                "the lease on offset {offset} in partition {partition} of topic {topic:?} has ended: the job is finished, or will be delivered again"
             ),
             Self::TopicRecreated(topic) => {
                 write!(

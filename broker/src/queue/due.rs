@@ -7,7 +7,7 @@ use corelog_protocol::message::queue_headers::{DELAY_MS, NOT_BEFORE_MS};
 use crate::io::time::Wall;
 use crate::planted::{Bug, is_planted};
 
-/// A stored time further ahead comes from a wrong clock, and a clock that falls further has jumped.
+/// Tolerated clock error. A stored time further in the future is distrusted, and a larger step back counts as a jump.
 const DRIFT_MS_MAX: i64 = 2_000;
 
 /// The position of a record in the order of delivery.

@@ -145,7 +145,8 @@ impl Queue {
         }
     }
 
-    /// Follows time, retention and budget. Comes before the other calls of a step. A queue without workers keeps no records.
+    /// Expires leases, drops records that retention has deleted, and resizes the window. Call it first in each step.
+    /// A queue without workers or pending dead letters empties its cache.
     pub fn refresh(&mut self, cx: &mut Context<'_>, has_workers: bool) {
         if self.clock.observe(cx.now.wall) {
             self.reschedule();
@@ -171,7 +172,7 @@ impl Queue {
     }
 
     /// The offset from which the queue wants batches, and about how many bytes it could keep. Without `may_grow`, only the
-    /// reads that cached records wait for.
+    /// reads for a retry, a dead letter, or a window that is already full.
     pub fn next_read(&mut self, now: Wall, may_grow: bool) -> Option<(Offset, usize)> {
         let ahead = self.window.next_read(now, &self.progress.finished);
         let ahead = ahead.filter(|_| may_grow || self.window.bytes() >= self.window.bytes_max());
@@ -282,6 +283,10 @@ impl Queue {
         let (mut records, mut ranges, mut bytes) = (Vec::new(), Vec::new(), 0);
         while records.len() < records_max as usize && self.supply(cx) == Supply::Ready {
             let Some(offset) = self.available(cx.now.wall).next() else { break };
+            // `supply` has the same limit, but does not see the records of this lease yet.
+            if !self.has_room(cx) && records.len() >= ATTEMPTS_MIN {
+                break;
+            }
             bytes += self.failed.get(offset).or(self.window.get(offset)).map_or(0, record_bytes);
             if bytes > bytes_max && !records.is_empty() {
                 break;

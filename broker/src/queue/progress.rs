@@ -74,7 +74,7 @@ impl Progress {
         }
     }
 
-    /// Records that build this state from nothing, and leave this state as it is. So a crash may cut a snapshot anywhere.
+    /// Records that rebuild this state. Replaying them on top of it changes nothing, so a partly written snapshot is harmless.
     pub(super) fn snapshot(&self) -> Vec<Record> {
         let runs: Vec<_> = self.finished.runs().collect();
         let words: Vec<_> =

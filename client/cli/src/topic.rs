@@ -289,7 +289,7 @@ fn delete(context: &Context, output: &mut Output, topic: &str, yes: bool) -> Res
     }
 }
 
-fn confirm(topic: &str, what: &str, yes: bool) -> Result<(), Failure> {
+pub fn confirm(topic: &str, what: &str, yes: bool) -> Result<(), Failure> {
     if yes || is_confirmed(topic, what)? {
         return Ok(());
     }

@@ -565,6 +565,6 @@ fn queue_commands_lease_answer_peek_and_redrive() {
     assert_eq!(json("queue redrive t")["redriven"], 1);
     assert_eq!(ok("queue receive t --accept --wait 1m"), "b\n");
     assert_eq!(ok("queue list t"), "QUEUE\ndefault\n");
-    ok("queue delete t");
+    ok("queue delete t --yes");
     assert_eq!(run("queue describe t").code, Some(4));
 }

@@ -32,7 +32,7 @@ pub struct Answer {
     pub to: Requester,
     pub queue: Arc<str>,
     pub reply: Result<QueueReply, Refusal>,
-    /// High watermark of the state partition from which on the answer is true.
+    /// The answer may be sent once the state partition is committed up to here.
     end: Offset,
     deadline: Monotonic,
     bytes: usize,

@@ -49,7 +49,7 @@ impl Load {
             return None;
         }
         if self.next < bounds.log_start {
-            // The log start may move during the replay, past records that remove something.
+            // The log start has overtaken the replay, and the skipped records may have removed state that is loaded.
             *self = Self { next: bounds.log_start, ..Self::default() };
         }
         if self.next < bounds.next_offset {

@@ -40,7 +40,7 @@ impl Store {
         self.blocked.map(|it| it.0).or((journal.backlog() >= BACKLOG_MAX).then_some(OVERLOADED))
     }
 
-    /// Appends one batch of the journal. Its commit brings the step for the next one.
+    /// Appends one batch of the journal. Its commit wakes the queues, which append the next one.
     pub fn append_journal<M: Memory>(
         &mut self,
         cx: &mut Cx<'_, M>,

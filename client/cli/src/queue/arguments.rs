@@ -11,7 +11,7 @@ use crate::units::{Bytes, span};
 
 #[derive(Subcommand, Debug)]
 pub enum QueueCommand {
-    /// Create a queue, and its topic if necessary. An existing queue keeps its settings.
+    /// Create a queue, and its topic if necessary. Fails if the queue exists with other settings.
     Create {
         #[command(flatten)]
         name: Name,
@@ -63,7 +63,13 @@ pub enum QueueCommand {
     /// Send the dead letters of a queue back to it.
     Redrive(Name),
     /// Delete a queue. Its topic and the records stay.
-    Delete(Name),
+    Delete {
+        #[command(flatten)]
+        name: Name,
+        /// Do not ask for confirmation.
+        #[arg(long)]
+        yes: bool,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -83,7 +89,7 @@ pub struct Receive {
     /// Stop after this many jobs.
     #[arg(long, default_value_t = 1)]
     pub count: usize,
-    /// Stop after this time without a job.
+    /// Stop after this time without a job, at least 250ms.
     #[arg(long, default_value = "2s", value_name = "TIME", value_parser = span)]
     pub wait: Duration,
     /// Accept the jobs after printing them, and print no receipts.

@@ -81,7 +81,8 @@ pub fn run(context: &Context, output: &mut Output, command: QueueCommand) -> Res
                 &format!("dead letters sent back: {count}"),
             )
         }
-        QueueCommand::Delete(name) => {
+        QueueCommand::Delete { name, yes } => {
+            crate::topic::confirm(&name.topic, &format!("queue {} of topic", name.queue), yes)?;
             admin()?.delete_queue(&name.topic, &name.queue).map_err(of_queue(context, &name))?;
             report(
                 output,
@@ -92,15 +93,23 @@ pub fn run(context: &Context, output: &mut Output, command: QueueCommand) -> Res
     }
 }
 
+/// Time for a fetch to be answered. With less, a full queue would look empty.
+const WAIT_MIN: std::time::Duration = std::time::Duration::from_millis(250);
+
 fn receive(context: &Context, output: &mut Output, command: &Receive) -> Result<(), Failure> {
     let (client, config, failure) =
         (context.connect()?, command.name.config(), of_queue(context, &command.name));
     // Otherwise a cluster that does not answer would look like an empty queue.
-    context.admin(&client).create_queue(&config, QueueStart::Beginning).map_err(&failure)?;
+    let admin = context.admin(&client);
+    if !admin.list_queues(&config.topic).map_err(&failure)?.contains(&config.queue) {
+        admin.create_queue(&config, QueueStart::Beginning).map_err(&failure)?;
+        eprintln!("created queue {} of topic {}", config.queue, config.topic);
+    }
     let (mut worker, mut left) = (client.queue(config).map_err(&failure)?, command.count);
     while left > 0 {
-        let jobs =
-            worker.recv_batch_blocking(left, command.wait).map_err(|it| failure(it.error))?;
+        let jobs = worker
+            .recv_batch_blocking(left, command.wait.max(WAIT_MIN))
+            .map_err(|it| failure(it.error))?;
         if jobs.is_empty() {
             break;
         }
