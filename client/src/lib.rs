@@ -55,7 +55,7 @@ pub use record::Record;
 #[cfg(feature = "thread")]
 pub use thread::{
     Admin, AsyncAdmin, AsyncClient, AsyncProducer, Batches, Builder, CallbackProducer, Client,
-    ConsumeError, Consumer, Delivery, Producer, Records, Report,
+    ConsumeError, Consumer, Deliveries, Delivery, Producer, Records, Report, SendAllError,
 };
 pub use unreachable::{FailedAttempt, Unreachable};
 

@@ -6,6 +6,9 @@ use super::time::Monotonic;
 use crate::{Durability, Error};
 use std::sync::Arc;
 
+/// A batch of this size is worth a request of its own, so it does not wait for the answers to earlier batches.
+const GATHER_BYTES_MAX: usize = 64 << 10;
+
 #[derive(Debug)]
 pub(super) struct Batch<T> {
     /// Increases over all batches of the engine.
@@ -18,6 +21,8 @@ pub(super) struct Batch<T> {
     /// Bytes counted in the memory budget.
     pub bytes: usize,
     pub linger_until: Monotonic,
+    /// End of the wait for the answers to earlier batches.
+    pub gather_until: Monotonic,
     /// Time of the last send.
     pub sent_at: Monotonic,
     pub deadline: Monotonic,
@@ -87,8 +92,13 @@ impl<T> Batch<T> {
         }
     }
 
-    pub(super) fn is_due(&self, now: Monotonic) -> bool {
-        !self.is_open() || self.linger_until <= now
+    /// `is_behind`: an earlier batch of the partition is unanswered.
+    pub(super) fn is_due(&self, now: Monotonic, is_behind: bool) -> bool {
+        let gathers = is_behind
+            && now < self.gather_until
+            && self.has_room(0)
+            && self.bytes < GATHER_BYTES_MAX;
+        !self.is_open() || self.linger_until <= now && !gathers
     }
 
     /// Whether the batch is open and a record of at most `bytes` fits.

@@ -47,9 +47,12 @@ pub struct Config {
 pub struct ProducerConfig {
     /// Durability level of records that set none. Default `quorum_durable`.
     pub durability: Durability,
-    /// Maximum time that a batch waits for more records, ns. Default 0: a batch leaves as soon as the window has room,
-    /// and grows until then.
+    /// Time that a batch waits for more records unless it is full, ns. Default 0.
     pub linger_nanos: u64,
+    /// Maximum time that a batch below 64 KiB gathers records while an earlier batch of its partition is unanswered, ns.
+    /// So batches grow with the load, and a lone record never waits: Nagle's algorithm (RFC 896) with a time limit.
+    /// Default 1 ms, and at most a quarter of the objective. 0: a batch leaves as soon as the window has room.
+    pub gather_nanos: u64,
     /// Latency objective, ns: 99 of 100 records are to be delivered within this time. Replaces `linger_nanos`: linger
     /// and batch size are then derived from measurements, see [`ObjectiveReport`](super::ObjectiveReport). At least 1.
     /// Default none.
@@ -102,6 +105,7 @@ impl Default for ProducerConfig {
         Self {
             durability: Durability::QuorumDurable,
             linger_nanos: 0,
+            gather_nanos: MILLIS,
             objective_nanos: None,
             batch_bytes_max: 256 << 10,
             compression: Compression::None,

@@ -253,6 +253,26 @@ impl<T> Engine<T> {
         Ok(())
     }
 
+    /// Like [`produce`](Self::produce), but sends nothing yet, so that the next records join the same batch. Call
+    /// [`send_enqueued`](Self::send_enqueued) after the last one.
+    ///
+    /// # Errors
+    /// As for [`produce`](Self::produce).
+    pub fn enqueue(&mut self, now: Now, record: &Record<'_>, token: T) -> Result<(), (Error, T)> {
+        if self.is_closed {
+            return Err((Error::Closed, token));
+        }
+        self.context.now = now.monotonic;
+        self.producer.accept(&mut self.context, record, now.wall, token).map(drop)
+    }
+
+    /// Sends the batches that [`enqueue`](Self::enqueue) has filled, as far as linger and windows allow.
+    pub fn send_enqueued(&mut self, effects: &mut Effects<T>) {
+        if !self.is_closed {
+            self.pump_all(effects);
+        }
+    }
+
     /// Sends lingering batches at once. [`Effect::Flushed`] follows when every record accepted before is delivered or
     /// failed.
     pub fn flush(&mut self, now: Now, effects: &mut Effects<T>) -> FlushId {

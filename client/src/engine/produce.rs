@@ -172,7 +172,7 @@ impl<T> Producer<T> {
     /// Adds a record to the open batch of a partition, or to a new one.
     pub(super) fn append(
         &mut self,
-        cx: &Context,
+        cx: &mut Context,
         at: usize,
         record: &NewRecord<'_>,
         kind: BatchKind,
@@ -232,7 +232,7 @@ impl<T> Producer<T> {
 
     fn add_batch(
         &mut self,
-        cx: &Context,
+        cx: &mut Context,
         at: usize,
         builder: Box<Builder>,
         kind: BatchKind,
@@ -248,6 +248,11 @@ impl<T> Producer<T> {
             None => cx.config.producer.linger_nanos,
         };
         let linger_until = cx.now.after(linger_nanos);
+        let ProducerConfig { gather_nanos, objective_nanos, .. } = cx.config.producer;
+        let gather_until = cx.now.after(gather_nanos.min(objective_nanos.unwrap_or(u64::MAX) / 4));
+        if gather_until > linger_until && !self.queues[at].is_empty() {
+            cx.retries.insert((gather_until, Retry::Partition(at)));
+        }
         let mut tokens = self.pool.tokens();
         tokens.push(token);
         let bytes = builder.batch.len_bytes() + BATCH_OVERHEAD_BYTES + size_of::<T>();
@@ -261,6 +266,7 @@ impl<T> Producer<T> {
             filling: Filling::Open,
             bytes,
             linger_until,
+            gather_until,
             sent_at: cx.now,
             deadline,
             state: BatchState::Waiting,

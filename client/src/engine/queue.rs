@@ -79,7 +79,10 @@ impl<T> Queue<T> {
     /// own.
     pub(super) fn may_send(&self, partition: &Partition, now: Monotonic, window: usize) -> bool {
         let window = if self.one_at_a_time { 1 } else { window };
-        self.waiting.front().is_some_and(|batch| batch.is_due(now) || self.waiting.len() > 1)
+        let is_behind = !self.in_flight.is_empty();
+        self.waiting
+            .front()
+            .is_some_and(|batch| batch.is_due(now, is_behind) || self.waiting.len() > 1)
             && partition.leader().is_some()
             && self.not_before <= now
             && self.in_flight.len() < window

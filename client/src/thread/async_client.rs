@@ -1,7 +1,9 @@
 //! The client for async programs, on any runtime. Sockets and timers stay with the client's own IO thread.
 
 use super::signal::Signal;
-use super::{AsyncAdmin, Builder, Client, Consumer, Delivery, GroupConsumer, Inner, Producer};
+use super::{
+    AsyncAdmin, Builder, Client, Consumer, Deliveries, Delivery, GroupConsumer, Inner, Producer,
+};
 use crate::engine::{ConsumerConfig, Counters, GroupConfig};
 use crate::queue::{QueueConfig, QueueWorker};
 use crate::{Error, Record};
@@ -120,13 +122,33 @@ impl AsyncProducer {
     /// # Errors
     /// If the record was not accepted; then nothing happened.
     pub async fn send(&self, record: &Record<'_>) -> Result<Delivery, Error> {
+        self.retry_with_room(|| {
+            Some(self.try_send(record)).filter(|it| !matches!(it, Err(Error::Full)))
+        })
+        .await
+    }
+
+    /// Like [`Producer::send_all`], but awaits room in the memory budget. A call that is canceled may have sent the first
+    /// records.
+    pub async fn send_all(&self, records: &[Record<'_>]) -> Deliveries {
+        let (deliveries, mut next) = (Deliveries::new(records.len()), 0);
+        let attempt = || {
+            next = self.producer.accept_while_room(records, next, &deliveries);
+            (next == records.len()).then_some(())
+        };
+        self.retry_with_room(attempt).await;
+        deliveries
+    }
+
+    /// Repeats `attempt` whenever records have left the memory budget, until it returns a value.
+    async fn retry_with_room<T>(&self, mut attempt: impl FnMut() -> Option<T>) -> T {
         let mut room: Option<Arc<Signal<()>>> = None;
         loop {
-            match (self.producer.try_send(record), room.take()) {
+            match (attempt(), room.take()) {
+                (Some(outcome), _) => return outcome,
                 // Tries once more after it has asked for the signal, since room may have come in between.
-                (Err(Error::Full), None) => room = Some(self.inner.shared.lock().await_room()),
-                (Err(Error::Full), Some(room)) => poll_fn(|context| room.poll(context)).await,
-                (outcome, _) => return outcome,
+                (None, None) => room = Some(self.inner.shared.lock().await_room()),
+                (None, Some(room)) => poll_fn(|context| room.poll(context)).await,
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Delivery reports: a handle that can be waited for or awaited, or a callback.
 
+use super::deliveries::Results;
 use crate::engine::{Delivered, Failed, ObjectiveReport};
 use crate::{Durability, Error, Leader, Offset, StageTimes};
 use std::future::Future;
@@ -59,6 +60,8 @@ pub(super) struct Cell {
 struct State {
     outcome: Option<Result<Report, Error>>,
     is_done: bool,
+    /// A thread waits on the condition variable. Without one, the system call that notifies it is saved.
+    has_blocked: bool,
     waker: Option<Waker>,
 }
 
@@ -69,6 +72,8 @@ pub(super) type Callback = dyn Fn(u64, Result<&Report, &Error>) + Send + Sync;
 pub(super) enum Token {
     Unreported,
     Handle(Arc<Cell>),
+    /// One of the records of a `send_all`, by its position there.
+    OneOf(Arc<Results>, usize),
     Callback(Arc<Callback>, u64),
 }
 
@@ -85,6 +90,7 @@ impl Delivery {
     pub fn wait(self) -> Result<Report, Error> {
         let mut state = self.cell.lock();
         while !state.is_done {
+            state.has_blocked = true;
             state = self.cell.done.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
         state.outcome.take().unwrap_or(Err(Error::Closed))
@@ -103,6 +109,7 @@ impl Delivery {
                 drop(state);
                 return Err(self);
             }
+            state.has_blocked = true;
             let waited = self.cell.done.wait_timeout(state, left);
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
@@ -141,9 +148,11 @@ impl Cell {
         let mut state = self.lock();
         state.outcome = Some(outcome);
         state.is_done = true;
-        let waker = state.waker.take();
+        let (waker, has_blocked) = (state.waker.take(), state.has_blocked);
         drop(state);
-        self.done.notify_all();
+        if has_blocked {
+            self.done.notify_all();
+        }
         if let Some(waker) = waker {
             waker.wake();
         }
@@ -219,6 +228,7 @@ impl Outcome {
                     match token {
                         Token::Unreported => {}
                         Token::Handle(cell) => cell.complete(Ok(report.clone())),
+                        Token::OneOf(results, at) => results.complete(at, Ok(report.clone())),
                         Token::Callback(callback, tag) => guarded(|| callback(tag, Ok(&report))),
                     }
                 }
@@ -229,6 +239,7 @@ impl Outcome {
                     match token {
                         Token::Unreported => {}
                         Token::Handle(cell) => cell.complete(Err(error.clone())),
+                        Token::OneOf(results, at) => results.complete(at, Err(error.clone())),
                         Token::Callback(callback, tag) => guarded(|| callback(tag, Err(&error))),
                     }
                 }

@@ -6,8 +6,9 @@ use super::delivery::{Outcome, Token};
 use super::notifications::{Answer, PendingNotifications};
 use crate::engine::{Event, LinkId};
 use mio::{Events, Poll};
-use std::io::{ErrorKind, Read};
+use std::io::{self, ErrorKind, Read};
 use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// Token of the waker. Links are numbered from 1.
@@ -48,7 +49,25 @@ impl Drop for CloseOnExit {
 }
 
 impl IoThread {
-    pub(super) fn run(mut self) {
+    /// Starts the thread, on `core` if one is given.
+    pub(super) fn spawn(self, core: Option<usize>) -> io::Result<JoinHandle<()>> {
+        let start =
+            move || std::thread::Builder::new().name("corelog-io".into()).spawn(move || self.run());
+        let Some(core) = core else { return start() };
+        // A thread inherits the cores of its parent, and the caller's thread must keep its own.
+        let parent = std::thread::Builder::new().spawn(move || {
+            let named = |error: io::Error| {
+                io::Error::new(
+                    error.kind(),
+                    format!("cannot pin the IO thread to core {core}: {error}"),
+                )
+            };
+            pin(core).map_err(named).and_then(|()| start())
+        })?;
+        parent.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+
+    fn run(mut self) {
         let ending = CloseOnExit(Arc::clone(&self.shared));
         self.shared.lock().io.thread = Some(std::thread::current().id());
         let mut events = Events::with_capacity(64);
@@ -67,6 +86,9 @@ impl IoThread {
             self.shared.lock().io.is_asleep = false;
             if !self.spin.is_zero() && !events.is_empty() {
                 busy_until = Instant::now() + self.spin;
+            } else if !self.spin.is_zero() {
+                // A sender or a kernel worker on this core must not wait for the end of the spin.
+                std::thread::yield_now();
             }
             for event in &events {
                 if event.token() == WAKER {
@@ -182,4 +204,19 @@ impl IoThread {
             self.shared.end_deliveries(pending.tickets.drain(..));
         }
     }
+}
+
+#[cfg(target_os = "linux")]
+fn pin(core: usize) -> io::Result<()> {
+    use rustix::thread::{CpuSet, sched_setaffinity};
+    let mut cores = CpuSet::new();
+    if core < CpuSet::MAX_CPU {
+        cores.set(core);
+    }
+    Ok(sched_setaffinity(None, &cores)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn pin(_core: usize) -> io::Result<()> {
+    Err(ErrorKind::Unsupported.into())
 }

@@ -7,6 +7,7 @@ mod async_client;
 mod completion;
 mod consumer;
 mod core;
+mod deliveries;
 mod delivery;
 mod group;
 mod group_admin;
@@ -25,6 +26,7 @@ pub use async_admin::AsyncAdmin;
 pub use async_client::{AsyncClient, AsyncProducer};
 pub use completion::Completion;
 pub use consumer::{ConsumeError, Consumer, Records};
+pub use deliveries::{Deliveries, SendAllError};
 pub use delivery::{Delivery, Report};
 pub use group::{GroupConsumer, Membership};
 pub use group_admin::{PartitionLag, Reset, ResetTo};
@@ -93,6 +95,7 @@ pub struct Builder {
     config: Config,
     connect_timeout: Duration,
     spin: Duration,
+    io_core: Option<usize>,
     listener: Option<Listener>,
 }
 
@@ -105,6 +108,7 @@ impl Client {
             config,
             connect_timeout: Duration::from_millis(1_800),
             spin: Duration::ZERO,
+            io_core: None,
             listener: None,
         }
     }
@@ -259,7 +263,8 @@ impl Builder {
         self
     }
 
-    /// Maximum time that a batch waits for more records. Default 0: it leaves as soon as the window has room.
+    /// Maximum time that a batch waits for more records. Default 0, which adapts to the load: a lone record leaves at
+    /// once, and later ones [gather](crate::engine::ProducerConfig::gather_nanos) until it is acknowledged, for 1 ms at most.
     #[must_use]
     pub fn linger(mut self, linger: Duration) -> Self {
         self.config.producer.linger_nanos = linger.as_nanos() as u64;
@@ -334,6 +339,14 @@ impl Builder {
         self
     }
 
+    /// Pins the IO thread to this core, numbered as by the kernel. Default: the cores of the thread that connects. With
+    /// [`spin`](Self::spin), choose a core that runs no shard. [`connect`](Self::connect) fails if the core is not available.
+    #[must_use]
+    pub fn io_core(mut self, core: usize) -> Self {
+        self.io_core = Some(core);
+        self
+    }
+
     /// For tests: every connection asks for this shard, which forwards requests for other shards.
     #[must_use]
     pub fn insist_on_shard(mut self, shard: u16) -> Self {
@@ -383,7 +396,7 @@ impl Builder {
 
     /// `first`: the bootstrap address to begin with, as configured and resolved.
     fn start(self, first: Option<(String, SocketAddr)>) -> Result<Client, IoError> {
-        let Self { config, spin, listener, .. } = self;
+        let Self { config, spin, io_core, listener, .. } = self;
         let delivery_max = Duration::from_nanos(config.producer.delivery_nanos_max);
         let poll = mio::Poll::new()?;
         let waker = mio::Waker::new(poll.registry(), io::WAKER)?;
@@ -394,9 +407,7 @@ impl Builder {
             lookup::report(&shared, &name, Ok(vec![address]));
             shared.lock().engine.prefer_address(address);
         }
-        let thread = io::IoThread { shared: Arc::clone(&shared), poll, spin };
-        let thread =
-            std::thread::Builder::new().name("corelog-io".into()).spawn(move || thread.run())?;
+        let thread = io::IoThread { shared: Arc::clone(&shared), poll, spin }.spawn(io_core)?;
         Ok(Client {
             inner: Arc::new(Inner {
                 shared,

@@ -1,10 +1,13 @@
 //! The producer for blocking code, futures and callbacks.
 
-use super::Inner;
 use super::delivery::{Callback, Delivery, Report, Token};
+use super::{Deliveries, Inner};
 use crate::{Error, Record};
 use std::sync::Arc;
 use std::time::Instant;
+
+/// Records that [`Producer::send_all`] adds under one lock. Full batches leave between two such steps.
+const RECORDS_PER_STEP: usize = 1024;
 
 /// Sends records. Cheap to clone, and usable from any thread. Records sent by one thread keep their order within a
 /// partition.
@@ -51,6 +54,61 @@ impl Producer {
         let (delivery, cell) = Delivery::new();
         self.accept(record, Token::Handle(cell), false)?;
         Ok(delivery)
+    }
+
+    /// Sends many records with one handle. Records for the same partition share batches from the first one on, and the
+    /// caller is woken once. Blocks like [`send`](Self::send). This is no transaction: each record has its own result.
+    ///
+    /// ```no_run
+    /// # use corelog::{Client, Record};
+    /// # let client = Client::builder().address("127.0.0.1:7420").connect()?;
+    /// let records = ["3 apples", "2 pears"].map(|order| Record::to("orders").value(order));
+    /// let reports = client.producer().send_all(&records).wait()?;
+    /// println!("the pears are at offset {:?}", reports[1].offset);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn send_all(&self, records: &[Record<'_>]) -> Deliveries {
+        let deliveries = Deliveries::new(records.len());
+        let results = &deliveries.0;
+        let mut next = self.accept_while_room(records, 0, &deliveries);
+        while let Some(record) = records.get(next) {
+            match self.accept(record, Token::OneOf(Arc::clone(results), next), true) {
+                Ok(()) => {}
+                Err(Error::Full) => break,
+                Err(error) => results.complete(next, Err(error)),
+            }
+            next = self.accept_while_room(records, next + 1, &deliveries);
+        }
+        (next..records.len()).for_each(|at| results.complete(at, Err(Error::Full)));
+        deliveries
+    }
+
+    /// Sends the records from position `next` on. Returns the position of the first one that the budget has no room for.
+    pub(super) fn accept_while_room(
+        &self,
+        records: &[Record<'_>],
+        mut next: usize,
+        Deliveries(results): &Deliveries,
+    ) -> usize {
+        let mut has_room = !self.inner.shared.is_stepping_here();
+        while has_room && next < records.len() {
+            let mut step = self.inner.shared.step();
+            let (now, core) = (step.now, &mut *step.core);
+            for record in records[next..].iter().take(RECORDS_PER_STEP) {
+                match core.engine.enqueue(now, record, Token::OneOf(Arc::clone(results), next)) {
+                    Ok(()) => {}
+                    Err((Error::Full, _)) => {
+                        has_room = false;
+                        break;
+                    }
+                    Err((error, _)) => results.complete(next, Err(error)),
+                }
+                next += 1;
+            }
+            core.engine.send_enqueued(&mut core.effects);
+            step.finish();
+        }
+        next
     }
 
     /// Fire and forget: sends a record without a delivery report. [`flush`](Self::flush) waits for it too.

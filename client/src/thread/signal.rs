@@ -6,27 +6,41 @@ use std::time::Instant;
 
 #[derive(Debug)]
 pub(super) struct Signal<V> {
-    state: Mutex<(Option<V>, Option<Waker>)>,
+    state: Mutex<State<V>>,
     came: Condvar,
+}
+
+#[derive(Debug)]
+struct State<V> {
+    value: Option<V>,
+    waker: Option<Waker>,
+    /// A thread has begun to wait since the last value. Without one, the system call that notifies it is saved.
+    has_blocked: bool,
 }
 
 impl<V> Default for Signal<V> {
     fn default() -> Self {
-        Self { state: Mutex::new((None, None)), came: Condvar::new() }
+        Self {
+            state: Mutex::new(State { value: None, waker: None, has_blocked: false }),
+            came: Condvar::new(),
+        }
     }
 }
 
 impl<V> Signal<V> {
-    fn lock(&self) -> MutexGuard<'_, (Option<V>, Option<Waker>)> {
+    fn lock(&self) -> MutexGuard<'_, State<V>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn set(&self, value: V) {
         let mut state = self.lock();
-        state.0 = Some(value);
-        let waker = state.1.take();
+        state.value = Some(value);
+        let waker = state.waker.take();
+        let has_blocked = std::mem::take(&mut state.has_blocked);
         drop(state);
-        self.came.notify_all();
+        if has_blocked {
+            self.came.notify_all();
+        }
         if let Some(waker) = waker {
             waker.wake();
         }
@@ -36,9 +50,10 @@ impl<V> Signal<V> {
     pub(super) fn wait_until(&self, until: Option<Instant>) -> Option<V> {
         let mut state = self.lock();
         loop {
-            if let Some(value) = state.0.take() {
+            if let Some(value) = state.value.take() {
                 return Some(value);
             }
+            state.has_blocked = true;
             state = match until {
                 None => self.came.wait(state).unwrap_or_else(PoisonError::into_inner),
                 Some(until) => {
@@ -54,10 +69,10 @@ impl<V> Signal<V> {
 
     pub(super) fn poll(&self, context: &mut Context<'_>) -> Poll<V> {
         let mut state = self.lock();
-        if let Some(value) = state.0.take() {
+        if let Some(value) = state.value.take() {
             return Poll::Ready(value);
         }
-        state.1 = Some(context.waker().clone());
+        state.waker = Some(context.waker().clone());
         Poll::Pending
     }
 }

@@ -113,6 +113,8 @@ impl World {
             self.add_client(Role::Producer { plan, number, left: plan.records }, |config| {
                 config.producer.window_batches = plan.window;
                 config.producer.linger_nanos = plan.linger;
+                // Producers that do not gather fill their windows more often.
+                config.producer.gather_nanos *= u64::from(shard);
                 config.producer.delivery_nanos_max = plan.delivery;
                 config.producer.batch_bytes_max = plan.batch_bytes;
                 config.insist_on_shard = plan.insists_on_shard.then_some(ShardId(shard));

@@ -85,6 +85,8 @@ impl ClientRequest {
 pub fn config() -> Config {
     let mut config = Config::new(vec!["127.0.0.1:7000".parse().unwrap()]);
     config.producer.window_batches = 2;
+    // Scripts expect a batch per record while the window has room. `producing.rs` tests the default.
+    config.producer.gather_nanos = 0;
     // Scripts leave requests unanswered for long. `silence.rs` tests the default.
     config.silence_nanos_max = 3_600_000_000_000;
     config

@@ -44,7 +44,26 @@ fn first_record_requests_metadata_and_goes_to_the_leading_shard() {
 }
 
 #[test]
-fn without_linger_records_are_batched_only_while_the_window_is_full() {
+fn lone_record_leaves_at_once_and_later_ones_gather_until_its_answer_or_for_1_ms() {
+    let mut scene = Scene::with_topic(Config::new(config().addresses), &[0]);
+    let values =
+        |requests: &[ClientRequest]| requests.iter().map(ClientRequest::values).collect::<Vec<_>>();
+    scene.produce_named(1..=3);
+    let lone = scene.requests();
+    assert_eq!(values(&lone), [["r1"]]);
+    scene.ack(&lone[0], 1);
+    assert_eq!(values(&scene.requests()), [["r2", "r3"]]);
+    scene.produce_named(4..=5);
+    assert!(scene.requests().is_empty());
+    assert_eq!(scene.engine.next_wake(), Some(scene.now.monotonic.after(1_000_000)));
+    scene.sleep(1);
+    assert_eq!(values(&scene.requests()), [["r4", "r5"]]);
+    scene.produce(&"x".repeat(64 << 10), 6);
+    assert_eq!(scene.requests().len(), 1, "a large batch does not wait");
+}
+
+#[test]
+fn without_gathering_records_are_batched_only_while_the_window_is_full() {
     let mut scene = Scene::with_topic(config(), &[0]);
     scene.produce_named(1..=5);
     let requests = scene.requests();
@@ -567,4 +586,16 @@ fn closing_fails_every_record_once_and_refuses_new_ones() {
     assert_eq!(scene.send("t", Some(0), "r", LeaderDurable, 4), Err(Error::Closed));
     assert_eq!(scene.engine.next_wake(), None);
     assert!(scene.open_links().is_empty());
+}
+
+#[test]
+fn batch_whose_frame_was_damaged_in_transit_is_sent_again() {
+    let mut scene = Scene::with_topic(config(), &[0]);
+    scene.produce("r1", 1);
+    let damaged = scene.requests();
+    scene.refuse(&damaged[0], ErrorCode::Malformed, 0);
+    scene.sleep(100);
+    let again = scene.requests();
+    scene.ack(&again[0], 1);
+    assert_eq!(scene.reports(), [delivered(1, &[1])]);
 }

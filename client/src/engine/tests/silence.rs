@@ -9,7 +9,9 @@ use corelog_protocol::ids::ShardId;
 use corelog_protocol::message::HelloReply;
 
 fn scene() -> Scene {
-    Scene::with_topic(Config::new(config().addresses), &[0])
+    let mut config = Config::new(config().addresses);
+    config.producer.gather_nanos = 0;
+    Scene::with_topic(config, &[0])
 }
 
 /// Lets the link stay silent until it is replaced. Returns the requests of this kind on the new one.

@@ -90,6 +90,7 @@ impl ThreeBrokers {
     /// Broker 1 leads, and all brokers know it. The client knows the three addresses.
     pub fn new(change: impl FnOnce(&mut Config)) -> Self {
         let mut config = Config::new((1..=3).map(address).collect());
+        config.producer.gather_nanos = 0;
         config.producer.window_batches = 3;
         change(&mut config);
         let truth = View { leader: 1, epoch: 1 };
