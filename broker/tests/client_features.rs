@@ -527,3 +527,29 @@ fn flush_waits_for_all_records_and_keys_keep_their_partition() {
     calling.flush();
     assert_eq!(called.load(Ordering::Relaxed), 8);
 }
+
+#[test]
+fn send_all_uses_one_batch_and_tells_which_record_failed() {
+    let Some(host) = Host::start(1) else { return };
+    let client = host.client();
+    let (producer, record) = (client.producer(), Record::to("t").value("v"));
+    assert_eq!(producer.send_all(&[]).wait().unwrap(), []);
+    for (round, last) in [(1, 49), (2, 99)] {
+        assert_eq!(producer.send_all(&[record; 50]).wait().unwrap()[49].offset, Some(Offset(last)));
+        assert_eq!(client.counters().batches_sent, round);
+    }
+    let error = producer.send_all(&[record, record.partition(9), record]).wait().unwrap_err();
+    assert!(matches!(error.results[..], [Ok(_), Err(Error::UnknownPartition { .. }), Ok(_)]));
+    assert!(error.to_string().starts_with("1 of 3 records failed"), "{error}");
+}
+
+#[test]
+fn consumer_far_behind_is_served_from_read_ahead() {
+    let Some(host) = Host::start(1) else { return };
+    let client = host.builder().memory_max(1 << 20).connect().unwrap();
+    let values: Vec<_> = (0..1_000u32).map(|it| it.to_be_bytes().repeat(3_000)).collect();
+    let records: Vec<_> = values.iter().map(|it| Record::to("t").value(it)).collect();
+    client.producer().send_all(&records).wait().expect("waits for room in the budget");
+    assert!(read(&client, 0, 1_000) == values);
+    assert!(client.admin().status("").unwrap().total("log_reads_ahead_served") > Some(0));
+}

@@ -9,10 +9,13 @@ use corelog_protocol::ids::Lsn;
 use super::cache::PartitionEnd;
 use super::event::Body;
 use super::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
-use crate::io::memory::{Memory, Slot, slot_bytes};
+use crate::io::memory::{Memory, Piece, Slot, slot_bytes};
 use crate::io::time::Monotonic;
 use crate::limits::{BLOCK_BYTES, COMMIT_BYTES_TARGET};
 use crate::planted::{Bug, is_planted};
+
+/// With so many new bytes, a commit is written instead of offered. An offer costs a copy for each follower.
+const OFFER_BYTES_MAX: usize = 64 << 10;
 
 /// A commit that still takes entries.
 #[derive(Debug)]
@@ -34,6 +37,18 @@ pub struct OpenCommit {
     digest: Crc,
     /// One per batch.
     pub partition_ends: Vec<PartitionEnd>,
+    offer: Offer,
+}
+
+/// The entries of an open commit that followers may get before it is written.
+#[derive(Debug)]
+struct Offer {
+    /// LSN and position in the slot at which the offer ends.
+    end: (Lsn, usize),
+    /// The end before the last extension. A follower that keeps up continues there.
+    previous_end: (Lsn, usize),
+    /// A client waits for the followers to have an entry beyond the end.
+    is_due: bool,
 }
 
 impl OpenCommit {
@@ -46,6 +61,7 @@ impl OpenCommit {
         partition_ends: Vec<PartitionEnd>,
     ) -> Self {
         let slot = memory.allocate(bytes_expected);
+        let start = (first_lsn, COMMIT_HEADER_BYTES);
         Self {
             slot,
             capacity: memory.capacity(slot),
@@ -58,6 +74,7 @@ impl OpenCommit {
             linger_until: None,
             digest: Crc::new(),
             partition_ends,
+            offer: Offer { end: start, previous_end: start, is_due: false },
         }
     }
 
@@ -139,6 +156,37 @@ impl OpenCommit {
         } else if self.entry_count == 1 {
             self.linger_until = Some(patient_until);
         }
+    }
+
+    /// A client waits for the followers to have the last entry. A large commit is written soon, and then sent without a copy.
+    pub fn request_offer(&mut self) {
+        match self.len - self.offer.end.1 < OFFER_BYTES_MAX {
+            true => self.offer.is_due = true,
+            false => (self.offer.is_due, self.linger_until) = (false, None),
+        }
+    }
+
+    pub fn is_offer_due(&self) -> bool {
+        self.offer.is_due
+    }
+
+    /// Offers all entries so far to the followers, if a client waits for that.
+    pub fn extend_offer(&mut self) {
+        if self.offer.is_due {
+            let end = (Lsn(self.first_lsn.0 + u64::from(self.lsn_count)), self.len);
+            self.offer = Offer { end, previous_end: self.offer.end, is_due: false };
+        }
+    }
+
+    pub fn offered_end(&self) -> Lsn {
+        self.offer.end.0
+    }
+
+    /// Returns offered entries that include all those from this LSN on.
+    pub fn offered_from(&self, from: Lsn) -> Piece {
+        let (lsn, position) = self.offer.previous_end;
+        let start = if from >= lsn { position } else { COMMIT_HEADER_BYTES };
+        Piece::new(self.slot, start, self.offer.end.1 - start)
     }
 
     /// Size on disk, in whole blocks.

@@ -60,6 +60,10 @@ counters! {
     appends_busy,
     reads_cached,
     reads_cold,
+    /// Fetches of a partition that were served from read-ahead.
+    reads_ahead_served,
+    /// Reads for followers from a commit that was still open.
+    reads_open_commit,
     reads_cold_bytes,
     reads_corrupt,
     /// Bytes that the scrub has read to verify their checksums.

@@ -326,17 +326,21 @@ impl Log {
         }
     }
 
-    /// The shard has handled all input that was ready. Writes the open commit if one is due.
+    /// The shard has handled all input that was ready. Writes the open commit if one is due, or offers it to followers.
     pub fn on_turn<M: Memory>(&mut self, io: &mut Io<'_, M>) {
-        if self.wants_turn() {
+        if self.common.failure.is_none() && self.writer.is_write_due(&self.common.config) {
             self.write_commit(io);
+        } else if let Some(open) = &mut self.writer.open {
+            open.extend_offer();
         }
         self.advance(io);
     }
 
     /// True if `on_turn` has something to do: the shard then asks for `Effect::Turn`.
     pub fn wants_turn(&self) -> bool {
-        self.common.failure.is_none() && self.writer.is_write_due(&self.common.config)
+        let is_offer_due = self.writer.open.as_ref().is_some_and(|open| open.is_offer_due());
+        self.common.failure.is_none()
+            && (is_offer_due || self.writer.is_write_due(&self.common.config))
     }
 
     /// A client now waits for an entry in the open commit, so the commit no longer lingers.
@@ -379,6 +383,7 @@ impl Log {
                 self.advance_segments(io);
             }
         }
+        self.reads.ahead.expire(io.memory, io.now.monotonic);
         let has_room = self.writer.has_room(&self.common.config);
         if self.refused.take_retry(&self.common, &self.segments, has_room) {
             self.common.events.push_back(LogEvent::Room);
@@ -594,6 +599,7 @@ impl Log {
     fn close_files<M: Memory>(&mut self, io: &mut Io<'_, M>) {
         self.damage.abandon_repair(io.memory);
         self.writer.clear(io.memory);
+        self.reads.ahead.expire(io.memory, Monotonic(u64::MAX));
         for partition in &mut self.partitions.list {
             partition.cached.clear();
         }

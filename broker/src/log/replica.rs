@@ -312,7 +312,27 @@ impl Log {
 
     /// Takes no more appends: this replica is about to promise or accept another epoch.
     pub fn step_down(&mut self) {
+        // The answer to the fence waits for this flush.
+        self.writer.flush_now();
         self.replica.epoch_started = false;
+    }
+
+    /// A client waits for the followers to have the last entry in memory. They may get it at the next turn, even if its
+    /// commit stays open.
+    pub fn replicate_early(&mut self) {
+        if let Some(open) = &mut self.writer.open {
+            open.request_offer();
+        }
+    }
+
+    /// End of the entries that [`Self::read_lane`] hands out.
+    pub fn sendable_end(&self) -> Lsn {
+        self.writer.sendable_end(&self.tail)
+    }
+
+    /// True if the entry is in a commit whose flush no client waits for.
+    pub fn is_lingering(&self, lsn: Lsn) -> bool {
+        self.writer.begun().is_some_and(|open| lsn >= open.first_lsn && open.linger_until.is_some())
     }
 
     /// True if the log is recovered but has begun no segment since the start.
@@ -343,7 +363,8 @@ impl Log {
 
     /// Appends the complete entries at the beginning of `bytes`, as many as fit. Returns the number of bytes taken. If
     /// these are not all, the next call returns the reason. `may_use_reserve`: an entry that frees disk space follows, so
-    /// these may use reserved disk space. The shard must call `on_turn` afterwards.
+    /// these may use reserved disk space. `may_linger`: no client waits for their flush.
+    /// The shard must call `on_turn` afterwards.
     ///
     /// # Errors
     /// Nothing was taken.
@@ -352,6 +373,7 @@ impl Log {
         io: &mut Io<'_, M>,
         bytes: Piece,
         may_use_reserve: bool,
+        may_linger: bool,
     ) -> Result<u32, CopyError> {
         assert!(self.common.config.replicated);
         match self.check_open() {
@@ -362,13 +384,19 @@ impl Log {
         let mut used = 0;
         while used < bytes.len {
             let rest = Piece { slot: bytes.slot, start: bytes.start + used, len: bytes.len - used };
+            let entries = self.writer.begun().map_or(0, |open| open.entry_count);
             match self.copy_entry(io, rest, may_use_reserve) {
                 Ok(len) => used += len,
                 Err(error) if used == 0 => return Err(error),
                 Err(_) => break,
             }
+            if let Some(open) = &mut self.writer.open
+                && open.entry_count > entries
+            {
+                open.set_linger(false, io.now.monotonic + self.common.config.linger);
+            }
         }
-        if used > 0 {
+        if used > 0 && !may_linger {
             self.writer.flush_now();
         }
         Ok(used)

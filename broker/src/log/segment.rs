@@ -15,7 +15,7 @@ use crate::io::disk::FileId;
 use crate::io::time::Monotonic;
 
 /// Bytes of a partition between two of its points in the index.
-const POINT_EVERY_BYTES: u64 = 64 << 10;
+pub const POINT_EVERY_BYTES: u64 = 64 << 10;
 
 /// Time between two points of a partition, in ms, which is the precision of retention by age. It grows with the number
 /// of points in the segment, so that a footer stays below 16 MiB.

@@ -54,6 +54,24 @@ impl Log {
         reads.read_partition(&mut cx, at, offset, bytes_max, pieces)
     }
 
+    /// As [`Self::read`], for a consumer that reads on from the disk. Starts reads of the following offsets, with at most
+    /// `room` bytes of new memory. Answers [`Read::Ready`] or [`Read::Busy`]. `None`: the consumer needs a read of its own.
+    pub fn read_ahead<M: Memory>(
+        &mut self,
+        io: &mut Io<'_, M>,
+        (partition, partition_at): (PartitionId, u32),
+        offset: Offset,
+        bytes_max: u32,
+        room: usize,
+        pieces: &mut Vec<Piece>,
+    ) -> Option<Read> {
+        // Only a running log has the ticks at which unused read-ahead expires.
+        let is_running = self.state == super::State::Running && self.common.failure.is_none();
+        let at = self.partitions.find_existing(partition, partition_at).filter(|_| is_running)?;
+        let (reads, _, mut cx) = self.reading(io);
+        reads.read_ahead(&mut cx, at, offset, bytes_max, room, pieces)
+    }
+
     /// Finds the first offset whose append time is not earlier than `time`, in ms since the Unix epoch.
     pub fn offset_at_time<M: Memory>(
         &mut self,

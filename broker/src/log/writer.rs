@@ -47,6 +47,11 @@ impl Writer {
         self.open.as_ref().filter(|commit| commit.entry_count > 0)
     }
 
+    /// End of the entries that followers may get.
+    pub fn sendable_end(&self, tail: &Tail) -> Lsn {
+        self.begun().map_or(tail.next_lsn, OpenCommit::offered_end)
+    }
+
     /// True if another commit may be written now.
     pub fn has_room(&self, config: &LogConfig) -> bool {
         self.pipeline.len() < config.commits_in_flight_max

@@ -408,6 +408,8 @@ impl Replica {
                 }
                 // The leader will announce itself.
                 Some(_) => {}
+                // The answer counts only durable entries, and those in memory may be acknowledged `quorum_memory`.
+                None if log.durable_from(log.next_lsn()) < log.next_lsn() => {}
                 None => self.answer_fence(log),
             },
         }

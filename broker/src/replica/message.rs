@@ -15,10 +15,10 @@
 //! Encoding:
 //!
 //! ```text
-//! crc32c u32 (of all that follows) | format u8 = 1 | tag u8 | 0 u16 | lane u32 | epoch u64 | fields
+//! crc32c u32 (of all that follows) | format u8 = 2 | tag u8 | 0 u16 | lane u32 | epoch u64 | fields
 //! tag 1 LeaderAnnounce:  end u64, count u32, count x (epoch u64, first LSN u64)
 //! tag 2 ReplicateFrom:   next u64, durable u64, is_disk_full u8
-//! tag 3 Append:          first u64, committed u64, wants_memory_acks u8, may_use_reserve u8
+//! tag 3 Append:          first u64, committed u64, wants_memory_acks u8, may_use_reserve u8, may_linger u8
 //! tag 4 Ack:             received u64, durable u64, is_disk_full u8
 //! tag 5 Heartbeat:       no fields; lane and epoch are unused
 //! tag 6 InstallSnapshot: first u64, end u64
@@ -31,7 +31,7 @@ use corelog_protocol::ids::{Epoch, LaneId, Lsn};
 
 use crate::codec::{self, DecodeError, Reader, fields, variants};
 
-const FORMAT: u8 = 1;
+const FORMAT: u8 = 2;
 
 /// A message between two replicas of a lane. Lane and epoch travel beside it, see [`Self::encode`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -78,6 +78,8 @@ pub struct Append {
     /// The follower may use its reserved disk space for these entries: appends are paused until disks have room, and
     /// this follower is needed for that.
     pub may_use_reserve: bool,
+    /// No client waits for the flush of these entries, so the follower may gather more before it writes them.
+    pub may_linger: bool,
 }
 
 impl LaneMessage {
@@ -106,7 +108,7 @@ variants!(LaneMessage {
     11 => LogStarts { cleanable_end },
 });
 
-fields!(Append { first, committed, wants_memory_acks, may_use_reserve });
+fields!(Append { first, committed, wants_memory_acks, may_use_reserve, may_linger });
 
 fn read_history(reader: &mut Reader<'_>) -> Result<Vec<(Epoch, Lsn)>, DecodeError> {
     reader.get_if(|history: &Vec<(Epoch, Lsn)>| history.is_sorted_by(|a, b| a.0 < b.0 && a.1 < b.1))
@@ -127,6 +129,7 @@ mod tests {
                 committed: Lsn(4),
                 wants_memory_acks: true,
                 may_use_reserve: false,
+                may_linger: true,
             }),
             LaneMessage::Ack { received: Lsn(7), durable: Lsn(6), is_disk_full: true },
             LaneMessage::Heartbeat,

@@ -99,6 +99,11 @@ impl Outgoing {
         self.unsent_bytes + self.pieces_bytes + (self.filled - self.mark)
     }
 
+    /// Sends that are not complete. Each holds at least one slot, however few its bytes are.
+    pub fn send_count(&self) -> usize {
+        self.sends.len()
+    }
+
     pub fn has_sends(&self) -> bool {
         !self.sends.is_empty()
     }

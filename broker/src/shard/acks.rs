@@ -62,6 +62,9 @@ impl ProduceHandler<'_> {
         let level = new.produce.durability;
         let log = &mut self.lanes[lane].log;
         let is_durable = known.lsn < log.committed_end();
+        if level.is_durable() && !is_durable {
+            log.flush_now();
+        }
         let place = Appended {
             // The duplicate waits for the last entry in the log: its own may have left the queue already.
             lsn: Lsn(log.next_lsn().0 - 1),
@@ -79,7 +82,7 @@ impl ProduceHandler<'_> {
             if log.failure().is_some() {
                 return self.connections.refuse(cx, new.origin, KIND, STORAGE_FAILED);
             }
-            log.flush_now();
+
             return self.lanes[lane].push_pending(pending);
         }
         let reached = match is_durable || level.is_durable() {

@@ -298,7 +298,13 @@ impl FetchHandler<'_> {
             let before = job.pieces.len();
             let io = &mut cx.io();
             let place = (wanted.partition, log_at);
-            let read = target.log.read(io, place, wanted.offset, bytes_max, &mut job.pieces);
+            let (offset, pieces, spare) =
+                (wanted.offset, &mut job.pieces, free.saturating_sub(read_bytes) / 4);
+            let ahead = target.log.read_ahead(io, place, offset, bytes_max, spare, pieces);
+            // A client that reads from the disk is behind, so it does not wait for new records.
+            job.is_forced |= matches!(ahead, Some(Read::Ready { .. }));
+            let read =
+                ahead.unwrap_or_else(|| target.log.read(io, place, offset, bytes_max, pieces));
             match read {
                 Read::Waiting(read) => {
                     target.reads.insert(read, ReadOwner::Fetch(id));

@@ -192,6 +192,7 @@ impl Lane {
     pub fn await_quorum_memory(&mut self, lsn: Lsn) {
         if let Some(leader) = self.leader_mut() {
             leader.awaited_memory_end = leader.awaited_memory_end.max(lsn.next());
+            self.log.replicate_early();
         }
     }
 

@@ -305,9 +305,7 @@ impl ProduceHandler<'_> {
             return Err(NotAppended::Refused(refusal));
         }
         let has_waiters = found.is_some_and(|found| !found.waiters.is_empty());
-        // Followers get entries only after their commit is closed, so `quorum_memory` needs a prompt commit, too.
-        let wants_followers =
-            self.lanes[lane].replica_context.is_some() && produce.durability.is_quorum();
+
         let entry = NewEntry {
             kind: EntryKind::Batch.to_wire(),
             partition: produce.partition,
@@ -316,7 +314,7 @@ impl ProduceHandler<'_> {
             body: Body::Piece(batch),
             crc_checked: true,
             producer,
-            awaited: produce.durability.is_durable() || has_waiters || wants_followers,
+            awaited: produce.durability.is_durable() || has_waiters,
         };
         let target = &mut self.lanes[lane];
         let appended = match target.log.append(&mut cx.io(), entry) {

@@ -1,4 +1,4 @@
-//! Reads from the tail cache: no disk, and no copy.
+//! Reads from the tail cache: no disk, and no copy of a written commit.
 
 use std::ops::Range;
 
@@ -82,6 +82,24 @@ pub fn read_lane<'a, M: Memory>(
         }
     }
     LaneRead::Ready { end, bytes }
+}
+
+/// Hands out a copy of the open commit's entries from LSN `from` on. Its own slot still changes, so it cannot be sent.
+pub fn read_open<M: Memory>(
+    memory: &mut M,
+    entries: Piece,
+    from: Lsn,
+    bytes_max: u32,
+    pieces: &mut Vec<Piece>,
+) -> LaneRead {
+    let Some((part, end)) = part_of(memory, entries, from, bytes_max, 1) else {
+        return LaneRead::AtEnd;
+    };
+    let copy = Piece { slot: memory.allocate(part.len as usize), start: 0, len: part.len };
+    let (source, target) = memory.pair(part.slot, copy.slot);
+    target[copy.range()].copy_from_slice(&source[part.range()]);
+    pieces.push(copy);
+    LaneRead::Ready { end, bytes: copy.len }
 }
 
 /// The entries of a commit from LSN `from` on that fit `room`, but at least `least` entries. Also returns the LSN behind

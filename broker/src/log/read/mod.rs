@@ -6,6 +6,7 @@
 //! followers, repairs and the scrub. Both use the same [`cursor`] and differ in their selection of entries. One read
 //! stays in one segment, and starts at a point of the segment's index.
 
+mod ahead;
 mod cached;
 mod cursor;
 mod entries;
@@ -13,6 +14,7 @@ mod large;
 mod partition;
 mod place;
 mod seek;
+mod span;
 
 use std::ops::RangeInclusive;
 use std::rc::Rc;
@@ -34,6 +36,7 @@ use crate::io::disk::{DiskDone, DiskOrder};
 use crate::io::memory::{Memory, Piece};
 use crate::limits::BLOCK_BYTES;
 use crate::planted::{Bug, is_planted};
+use ahead::ReadAhead;
 use cursor::{FilePart, Progress, READ_BYTES_MAX, SegmentCursor, Selection};
 use entries::{EntrySelection, Scope};
 use partition::{NoRecords, PartitionSelection, Question};
@@ -69,6 +72,8 @@ struct Job {
     /// The part of the file that is being read.
     part: FilePart,
     slot_bytes: u64,
+    /// Bytes of the next piece, unless an entry needs more.
+    piece_bytes: u64,
     pieces: Vec<Piece>,
     is_retried: bool,
     is_canceled: bool,
@@ -116,6 +121,7 @@ pub struct Reads {
     lane_read_ends: Vec<ReadEnd>,
     /// Sequences of segments that are replaced as soon as their last read is done.
     held_back: Option<RangeInclusive<u64>>,
+    pub ahead: ReadAhead,
 }
 
 impl Reads {
@@ -138,7 +144,7 @@ impl Reads {
 
     pub fn memory_bytes(&self) -> usize {
         let job_bytes = |job: &Job| job.slot_bytes as usize + job.cursor.held_bytes();
-        self.jobs.iter().map(job_bytes).sum()
+        self.jobs.iter().map(job_bytes).sum::<usize>() + self.ahead.memory_bytes()
     }
 
     /// Cancels a waiting read. No event is sent for it.
@@ -251,8 +257,18 @@ impl Reads {
         is_thorough: bool,
         pieces: &mut Vec<Piece>,
     ) -> LaneRead {
-        if from >= cx.writer.begun().map_or(cx.tail.next_lsn, |commit| commit.first_lsn) {
+        if from >= cx.writer.sendable_end(cx.tail) {
             return LaneRead::AtEnd;
+        }
+        if let Some(open) = cx.writer.begun().filter(|open| from >= open.first_lsn) {
+            cx.common.counters.reads_open_commit += 1;
+            return cached::read_open(
+                cx.io.memory,
+                open.offered_from(from),
+                from,
+                bytes_max,
+                pieces,
+            );
         }
         if let Some(commits) = cx.writer.cache.commits_from(from) {
             cx.common.counters.reads_cached += 1;
@@ -303,6 +319,16 @@ impl Reads {
         segment: ReadableSegment,
         target: Target,
     ) -> Option<ReadId> {
+        self.start_in_pieces(cx, segment, target, PIECE_BYTES)
+    }
+
+    fn start_in_pieces<M: Memory>(
+        &mut self,
+        cx: &mut ReadContext<'_, '_, M>,
+        segment: ReadableSegment,
+        target: Target,
+        piece_bytes: u64,
+    ) -> Option<ReadId> {
         let reads_max = reads_max(&cx.common.config);
         let is_held_back = self.held_back.as_ref().is_some_and(|it| it.contains(&segment.sequence));
         if self.jobs.len() >= reads_max || is_held_back && cx.common.failure.is_none() {
@@ -321,6 +347,7 @@ impl Reads {
             needs_index: true,
             part: FilePart { slot, position: 0, bytes: 0 },
             slot_bytes: cx.io.memory.capacity(slot) as u64,
+            piece_bytes,
             pieces: Vec::new(),
             is_retried: false,
             is_canceled: false,
@@ -385,10 +412,11 @@ impl Reads {
     }
 
     fn order_next_part<M: Memory>(&mut self, cx: &mut ReadContext<'_, '_, M>, at: usize) {
-        let cursor = &self.jobs[at].cursor;
+        let Job { cursor, piece_bytes, .. } = &mut self.jobs[at];
+        let wanted = std::mem::replace(piece_bytes, PIECE_BYTES);
         let (position, least) = cursor.next_read();
         let end = blocks(cursor.end_position());
-        let bytes = least.clamp(PIECE_BYTES, READ_BYTES_MAX).min(end - position);
+        let bytes = least.clamp(wanted, READ_BYTES_MAX).min(end - position);
         self.order_part(cx, at, position, bytes);
     }
 
@@ -441,6 +469,10 @@ impl Reads {
             Target::Partition(selection) => {
                 let pieces = &mut job.pieces;
                 match job.cursor.feed(selection, cx.io.memory, job.part, pieces) {
+                    // A span has memory for one piece only.
+                    Progress::More if self.ahead.is_reading(read) => {
+                        return self.finish_failed(cx, at);
+                    }
                     Progress::More => self.order_next_part(cx, at),
                     Progress::Ready => {
                         let bytes = pieces.iter().map(|piece| piece.len).sum();
@@ -627,8 +659,12 @@ impl Reads {
         if let Read::Corrupt { .. } | Read::MarkedLost { .. } = answer {
             cx.common.counters.reads_corrupt += 1;
         }
-        let (read, pieces) = (job.id, job.pieces);
-        cx.common.events.push_back(LogEvent::ReadDone { read, answer, pieces });
+        let Job { id: read, target: Target::Partition(selection), pieces, .. } = job else {
+            unreachable!("only a read of a partition ends here")
+        };
+        if let Some(pieces) = self.ahead.on_read(cx.io.now.monotonic, read, &selection, pieces) {
+            cx.common.events.push_back(LogEvent::ReadDone { read, answer, pieces });
+        }
     }
 
     fn finish_lookup<M: Memory>(

@@ -10,6 +10,7 @@ mod damage;
 mod durability;
 mod lane_reads;
 mod producers;
+mod read_ahead;
 mod reading;
 mod recycling;
 mod repair;

@@ -527,7 +527,7 @@ impl Rig {
 
     /// As [`Self::copy`]. `may_use_reserve`: the entries may use reserved disk space.
     pub fn copy_for(&mut self, bytes: &[u8], frees_space: bool) -> Result<u32, CopyError> {
-        self.lend(bytes, |log, io, piece| log.append_copy(io, piece, frees_space))
+        self.lend(bytes, |log, io, piece| log.append_copy(io, piece, frees_space, false))
     }
 
     /// Calls the log with these bytes in a buffer of the pool.

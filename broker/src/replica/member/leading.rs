@@ -55,7 +55,10 @@ impl Replica {
         let wants_memory_acks = leader.awaited_memory_end > leader.quorum_memory_end;
         let follower = leader.follower(to).filter(|follower| !follower.is_probing())?;
         follower.last_append = LastAppend { committed, may_use_reserve, sent_at: now };
-        Some((epoch, Append { first, committed, wants_memory_acks, may_use_reserve }))
+        Some((
+            epoch,
+            Append { first, committed, wants_memory_acks, may_use_reserve, may_linger: false },
+        ))
     }
 
     /// Commits the entries that a quorum has flushed. Starts to serve with the first commit of the epoch.

@@ -9,6 +9,9 @@ use crate::limits::{FRAME_BYTES_HARD, PEER_SEND_BYTES_MAX, REPLICATION_FRAME_BYT
 use crate::shard::Cx;
 use crate::shard::connections::Connections;
 
+/// Incomplete sends at which a link takes no more entries. Small ones hold 8 KiB of slots each.
+const PEER_SENDS_MAX: usize = 64;
+
 impl Connections {
     /// Sends a frame to a shard of another broker, and retains the payload's buffers until it is sent. Returns false if
     /// there is no link or its queue is full. The message is then lost, as it could be on the network.
@@ -61,6 +64,7 @@ impl Connections {
         let session = conn.and_then(|conn| self.sessions.get(conn));
         session.is_some_and(|session| {
             session.outgoing.pending_bytes() + REPLICATION_FRAME_BYTES <= PEER_SEND_BYTES_MAX
+                && session.outgoing.send_count() < PEER_SENDS_MAX
         })
     }
 

@@ -106,7 +106,7 @@ impl Lane {
         while used < piece.len {
             let rest = Piece { start: piece.start + used, len: piece.len - used, ..piece };
             let gaps = self.log.counters().gaps_copied;
-            match self.log.append_copy(&mut cx.io(), rest, may_use_reserve) {
+            match self.log.append_copy(&mut cx.io(), rest, may_use_reserve, append.may_linger) {
                 Ok(0) => break,
                 Ok(bytes) => {
                     used += bytes;

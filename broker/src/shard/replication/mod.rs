@@ -394,7 +394,7 @@ impl Parts {
         self.replicate_lane(cx, lane);
     }
 
-    /// At the end of a step: sends new entries to followers at the same time as they go to the disk.
+    /// At the end of a step: sends new entries to followers at the latest when they go to the disk.
     pub(super) fn replicate_lanes<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
         for lane in 0..self.lanes.len() {
             if self.lanes[lane].has_entries_to_send() {

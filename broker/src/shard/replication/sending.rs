@@ -13,7 +13,7 @@ use crate::controller::view::lane_shard;
 use crate::io::memory::{Memory, Piece};
 use crate::limits::{FRAME_BYTES_HARD, REPLICATION_FRAME_BYTES};
 use crate::log::{LaneRead, ReadId};
-use crate::replica::{ExpectedRead, LaneMessage, Progress};
+use crate::replica::{Append, ExpectedRead, LaneMessage, Progress};
 use crate::shard::Cx;
 use crate::shard::connections::Connections;
 use crate::shard::lane::Lane;
@@ -70,11 +70,10 @@ impl Lane {
         connections.send_peer(cx, to, shard, FrameKind::PeerLane, &control, payload)
     }
 
-    /// Whether a follower may be sent entries that it lacks. Entries of the open commit do not count: they are sent
-    /// when the commit is handed to the disk.
+    /// Whether a follower may be sent entries that it lacks.
     pub(super) fn has_entries_to_send(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
-        let end = self.log.open_commit_first_lsn().unwrap_or(self.log.next_lsn());
+        let end = self.log.sendable_end();
         leader.followers.iter().any(|it| it.sent < end && it.sendable_bytes() > 0)
     }
 
@@ -260,7 +259,8 @@ impl Lane {
         let append = context
             .and_then(|context| context.replica_mut()?.append_message(to, first, &self.log, now));
         let is_sent = append.is_some_and(|(epoch, append)| {
-            let message = LaneMessage::Append(append);
+            let may_linger = self.log.is_lingering(first);
+            let message = LaneMessage::Append(Append { may_linger, ..append });
             self.send_message(cx, connections, to, epoch, &message, &pieces)
         });
         let bytes: u32 = pieces.iter().map(|piece| piece.len).sum();

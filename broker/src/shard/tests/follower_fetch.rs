@@ -317,6 +317,7 @@ fn serves_behind_a_gap() -> bool {
         first,
         committed: first.advance(9),
         wants_memory_acks: false,
+        may_linger: false,
         may_use_reserve: false,
     };
     let control = LaneMessage::Append(append).encode(LANE, epoch);

@@ -355,3 +355,19 @@ fn pause_of_the_core_is_recorded_only_if_a_batch_may_have_waited_for_it() {
         assert_eq!(stolen_us / 1_000, expected_ms);
     }
 }
+
+#[test]
+fn quorum_memory_is_acknowledged_before_any_replica_writes() {
+    let (mut cluster, partition) = begun();
+    let before = has(&cluster, 0);
+    for _ in 0..3 {
+        let client = send(&mut cluster, 0, partition, Durability::QuorumMemory);
+        assert_eq!(level_of(&mut cluster, 0, client), Durability::QuorumMemory);
+    }
+    assert_eq!([0, 1, 2].map(|broker| has(&cluster, broker)), [before; 3]);
+    let client = send(&mut cluster, 0, partition, Durability::QuorumDurable);
+    assert_eq!(level_of(&mut cluster, 0, client), Durability::QuorumDurable, "ends the linger");
+    send(&mut cluster, 0, partition, Durability::QuorumMemory);
+    cluster.pass(Nanos::from_millis(20));
+    assert_eq!([0, 1, 2].map(|broker| has(&cluster, broker).end.0), [before.end.0 + 5; 3]);
+}
