@@ -13,6 +13,7 @@ mod history;
 mod hostile;
 mod latency;
 mod load;
+mod lone_record;
 mod os;
 mod place;
 mod queues;
@@ -54,6 +55,8 @@ enum Command {
     Floor(OnDisk<floor::Arguments>),
     /// Measure the broker beside the floor, in turns, and print the ratios
     Speed(OnDisk<speed::Arguments>),
+    /// Measure one durable record at a time: the floor, the default client, and a spinning client
+    Latency(OnDisk<lone_record::Arguments>),
     /// Count allocations per batch and system calls per commit
     Cost(OnDisk<()>),
     /// Kill a broker under load, again and again, and check everything that it had acknowledged
@@ -110,6 +113,7 @@ fn run(command: Command) -> Result<bool> {
         Command::Demo(command) => command.run(demo::run),
         Command::Floor(command) => command.run(floor::report).map(|()| true),
         Command::Speed(command) => command.run(speed::run),
+        Command::Latency(command) => command.run(lone_record::run),
         Command::Cost(command) => command.run(|(), folder| cost::run(folder)),
         Command::KillCycles(command) => command.run(faults::kill::run),
         Command::ClusterFaults(arguments) => faults::cluster::run(&arguments),

@@ -15,9 +15,10 @@ use serde_json::{Value, json};
 use crate::brokers::{Brokers, Program, base_config};
 use crate::conditions::{self, Watch};
 use crate::floor::{self, Mode, Options};
-use crate::load::{Shape, Span};
+use crate::load::{self, Shape, Span};
+use crate::os;
 use crate::report::{Table, megabytes, thousands};
-use crate::rounds::{Sample, Samples, Subject, time};
+use crate::rounds::{Sample, Samples, Subject, TOPIC, time};
 
 #[derive(Args, Debug)]
 pub struct Arguments {
@@ -79,7 +80,10 @@ struct Line {
     comparison: Comparison,
     subject: Subject,
     floor: Samples,
+    /// The broker under prepared frames, as the floor gets them.
     broker: Samples,
+    /// The broker under the bundled client.
+    client: Samples,
 }
 
 impl Line {
@@ -91,8 +95,13 @@ impl Line {
         let brokers = Brokers::running(Program::Linked, folder, 1, &config)?;
         let mut subject = Subject::new(brokers, arguments.partitions, retention)?;
         subject.target.level = comparison.level;
-        let line =
-            Self { comparison, subject, floor: Samples::default(), broker: Samples::default() };
+        let line = Self {
+            comparison,
+            subject,
+            floor: Samples::default(),
+            broker: Samples::default(),
+            client: Samples::default(),
+        };
         if line.comparison.is_recycling {
             line.fill()?;
         }
@@ -140,6 +149,12 @@ impl Line {
         let steal_percent = watch.stop().steal_percent;
         self.floor.0.push(Sample { outcome, steal_percent, ..Sample::default() });
         self.broker.0.push(self.subject.measure(shape, options)?);
+        let target = &self.subject.target;
+        let outcome = load::beside(|| {
+            os::pin_to(options.cores.load)?;
+            load::client::run(shape, target, TOPIC, options.span)
+        })?;
+        self.client.0.push(Sample { outcome, ..Sample::default() });
         Ok(())
     }
 
@@ -195,6 +210,7 @@ impl Line {
             "figure": figure,
             "floor": self.figure(&self.floor),
             "broker": self.figure(&self.broker),
+            "client": self.figure(&self.client),
             "ratio": self.ratio(),
             "ratio_min": ratio_min,
             "ratio_max": ratio_max,
@@ -243,7 +259,7 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
 
 fn ratios(lines: &[Line]) -> Table {
     let mut table = Table::new(
-        "load | lane | level | figure | floor | broker | ratio | rounds | bound | met | steal",
+        "load | lane | level | figure | client | frames | floor | frames / floor | rounds | bound | met | steal",
     );
     for line in lines {
         let (figure, show, bound) = line.labels();
@@ -254,8 +270,9 @@ fn ratios(lines: &[Line]) -> Table {
             line.lane().to_owned(),
             line.comparison.level.to_string(),
             figure.to_owned(),
-            show(line.figure(&line.floor)),
+            show(line.figure(&line.client)),
             show(line.figure(&line.broker)),
+            show(line.figure(&line.floor)),
             format!("{:.2}", line.ratio()),
             format!("{low:.2} to {high:.2}"),
             bound,

@@ -5,6 +5,7 @@
 //! [harness](crate::harness).
 
 pub mod admin;
+pub mod client;
 mod connection;
 mod generator;
 pub mod wire;
