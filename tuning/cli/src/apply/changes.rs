@@ -88,7 +88,12 @@ impl Changes {
         for core in host.topology.cores.iter().filter(|core| is_used(&core.id)) {
             if let Some(governor) = &layout.host.governor {
                 let reset = [core.file("cpufreq/energy_performance_preference")];
-                self.add(&core.file("cpufreq/scaling_governor"), governor, &reset);
+                match host.tree.text(&core.file("cpufreq/scaling_available_governors")) {
+                    Some(all) if !all.split(' ').any(|it| it == governor) => self
+                        .notes
+                        .push(format!("Core {} is skipped: its governors are {all}.", core.id)),
+                    _ => self.add(&core.file("cpufreq/scaling_governor"), governor, &reset),
+                }
             }
             let bound = layout.host.idle_exit_us_max.unwrap_or(u64::MAX);
             for state in core.idle_states.iter().filter(|state| state.exit_us > bound) {

@@ -21,7 +21,7 @@ pub struct Arguments {
     /// Make the changes. Needs root
     #[arg(long)]
     yes: bool,
-    /// Also raise the limits of this process, such as the shell that will start the broker
+    /// Also raise the limits of this process, such as the shell that will start the broker. Also with --root
     #[arg(long, value_parser = clap::value_parser!(i32).range(1..))]
     pid: Option<i32>,
     /// Change nothing, and write files for systemd, sysctl and udev into this folder
@@ -54,6 +54,16 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         }
     }
     if let Some(folder) = &arguments.persist {
+        if host.tree.is_live() && layout.host.data.iter().any(|path| path.is_relative()) {
+            return Err(Error::content(
+                &arguments.layout,
+                "a service needs absolute paths in `host.data`.",
+            ));
+        }
+        Changes::of(root, &host, &layout)
+            .notes
+            .iter()
+            .for_each(|note| say_wrapped(&format!("Note: {note}")));
         return persist::write(folder, &host, &layout, &arguments.layout);
     }
     // Locked before the old values are read.

@@ -29,8 +29,9 @@ pub fn write(folder: &Path, host: &Host, layout: &Layout, layout_path: &Path) ->
         text::say(&path.to_string_lossy());
     }
     text::say(&format!(
-        "\nThe service runs {} as root, so only root may be able to replace that file.\nTo install:\n  \
-         cp -r {}/. /etc/ && systemctl daemon-reload && systemctl enable --now corelog-tune\n\
+        "\nThe service runs {} as root: make sure that only root can replace that file.\n\
+         The limits in layout.conf replace those of corelogd.service.\nTo install:\n  \
+         cp -r {}/. /etc/ && systemctl daemon-reload && systemctl enable corelog-tune && systemctl restart corelog-tune\n\
          Then start corelogd with --layout /etc/corelog/layout.toml.",
         program.display(),
         text::shell_word(&folder.to_string_lossy())
@@ -56,7 +57,8 @@ fn unit(program: &Path, layout: &Layout) -> String {
 fn drop_in(layout: &Layout) -> String {
     let mut unit = String::from("[Service]\n");
     if !layout.cores.is_empty() {
-        unit += &format!("CPUAffinity={}\n", text::cores(&layout.broker_cores()));
+        // Without the empty line, systemd would add these cores to those of the unit.
+        unit += &format!("CPUAffinity=\nCPUAffinity={}\n", text::cores(&layout.broker_cores()));
     }
     unit.extend(layout.host.open_files.map(|count| format!("LimitNOFILE={count}\n")));
     unit.extend(layout.host.memlock_bytes.map(|bytes| format!("LimitMEMLOCK={bytes}\n")));

@@ -1,4 +1,4 @@
-//! Predicts throughput and durable latency from a capacity. The probe has measured a real broker with one shard at a few
+//! Predicts throughput and durable latency from a capacity. The probe has measured a real broker at a few
 //! loads. This module carries that over to other record sizes, rates and numbers of shards.
 
 use super::Planner;
@@ -45,6 +45,14 @@ pub fn record_seconds(
     Some(interpolate(points, bytes as f64)? / 1e9)
 }
 
+/// Returns the time of a core that one record takes if shards and clients share their cores, in seconds. That is more
+/// than the sum of both, since they wait for each other.
+fn shared_record_seconds(capacity: &Capacity, bytes: u64) -> Option<f64> {
+    let runs = capacity.broker.as_ref()?.records_on_shared_cores.iter();
+    let points = runs.map(|it| (it.bytes, 2_000_000_000 / it.records_per_second.max(1)));
+    Some(interpolate(points, bytes as f64)? / 1e9)
+}
+
 impl Planner<'_> {
     /// Returns the known limits, tightest first.
     pub fn limits(&self, capacity: &Capacity, log: LogSettings, clients: Clients) -> Vec<Limit> {
@@ -84,7 +92,11 @@ impl Planner<'_> {
                     .collect();
             }
             resources.push(match cores.is_empty() {
-                true => ("the cores that shards and clients share", physical(shards), both),
+                true => (
+                    "the cores that shards and clients share",
+                    physical(shards),
+                    shared_record_seconds(capacity, workload.record_bytes).or(both),
+                ),
                 false => ("the cores of the clients", physical(&cores), client),
             });
             resources.push(("the quota", host.cgroup.quota_cores, both));

@@ -48,7 +48,7 @@ impl Planner<'_> {
                     bandwidth(one),
                     bandwidth(four)
                 );
-                // Fewer than four make large commits wait for a flush that cannot cover them (decision 2).
+                // Fewer than four make large commits wait for a flush that cannot cover them (`broker/decisions/0002`).
                 match four as f64 * GAIN_MIN >= one as f64 {
                     true => (DEPTH_MAX, figures),
                     false => {
@@ -82,8 +82,13 @@ impl Planner<'_> {
                 "The default. \"dsync\" may be faster on this disk: `probe` measures it.".into(),
             );
         };
+        let rate = |method| {
+            self.capacity.and_then(|it| it.disk.durable_bandwidth(method, DEPTH_MAX)).unwrap_or(0)
+                as f64
+        };
         let wins = dsync.p50_ns as f64 * GAIN_MIN <= fdatasync.p50_ns as f64
-            && dsync.p99_ns <= fdatasync.p99_ns;
+            && dsync.p99_ns <= fdatasync.p99_ns
+            && rate(FlushMethod::Dsync) * GAIN_MIN >= rate(FlushMethod::Fdatasync);
         let reason =
             format!("A small commit takes {dsync} with O_DSYNC, and {fdatasync} with fdatasync.");
         (if wins { FlushMethod::Dsync } else { FlushMethod::Fdatasync }, reason)

@@ -10,9 +10,9 @@ const RECORD_BYTES: [u64; 3] = [100, 4 << 10, 64 << 10];
 /// The rates range from cores that sleep between records to a lane that always has a commit in flight.
 const RATES: [u64; 3] = [500, 4000, 16_000];
 const ROUNDS: usize = 3;
-pub const STEPS: u64 = 1 + (ROUNDS * (RATES.len() + RECORD_BYTES.len())) as u64;
+pub const STEPS: u64 = 1 + (ROUNDS * (RATES.len() + 2 * RECORD_BYTES.len())) as u64;
 
-/// Runs one shard on the first core and the load on the second.
+/// Runs one shard on the first core and the load on the second. Then a shard on each, beside the load.
 pub fn measure(bench: &Bench, [shard, client]: [usize; 2], schedule: &Schedule) -> Result<Broker> {
     let layout = bench.path("layout.toml");
     let text =
@@ -23,8 +23,18 @@ pub fn measure(bench: &Bench, [shard, client]: [usize; 2], schedule: &Schedule) 
     let mut loads = Vec::from(RATES.map(light));
     loads.extend(RECORD_BYTES.map(|bytes| Load::saturating(bytes, 1)));
     // The kernel reports processor time in steps of 10 ms.
-    let seconds = schedule.step("a broker with one shard", 1.0).as_secs_f64().max(0.3);
+    let seconds = schedule.step("a real broker", 1.0).as_secs_f64().max(0.3);
     let trials = bench.trials(&layout, &loads, ROUNDS, seconds, || schedule.progress.inc(1))?;
+    let both = format!("[{shard}, {client}]");
+    files::write(
+        &layout,
+        &format!("cores = {both}\nlog.lanes_per_shard = 1\nhost.client_cores = {both}"),
+    )?;
+    let loads = RECORD_BYTES.map(|bytes| Load::saturating(bytes, 2));
+    let shared = match shard == client {
+        true => Vec::new(),
+        false => bench.trials(&layout, &loads, ROUNDS, seconds, || schedule.progress.inc(1))?,
+    };
     let cost = |(bytes, trials): (u64, &Vec<Trial>)| RecordCost {
         bytes,
         records_per_second: median(trials, |it| it.per_second),
@@ -38,5 +48,6 @@ pub fn measure(bench: &Bench, [shard, client]: [usize; 2], schedule: &Schedule) 
     Ok(Broker {
         acks: RATES.into_iter().zip(&trials).map(ack).collect(),
         records: RECORD_BYTES.into_iter().zip(&trials[RATES.len()..]).map(cost).collect(),
+        records_on_shared_cores: RECORD_BYTES.into_iter().zip(&shared).map(cost).collect(),
     })
 }
