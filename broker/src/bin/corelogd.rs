@@ -202,6 +202,9 @@ fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
     }
     config.accepts_outdated_copy = arguments.accept_copy;
     if arguments.volatile {
+        if config.cluster.broker != 0 {
+            return Err(ConfigError("A member of a cluster cannot be --volatile: its memory would count as a disk. Use --local-cluster.".into()).into());
+        }
         config.make_volatile();
     }
     config.check()?;

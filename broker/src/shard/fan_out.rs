@@ -19,11 +19,17 @@ use super::forward::{Forward, ForwardKind};
 use super::lane::ReplyTarget;
 use super::message::{Answer, Refusal, ShardMessage, Token};
 use super::recorder::merge_slowest;
+use super::replies::OVERLOADED;
 use super::space::{SpaceQuery, add_report};
 use super::status::CounterSelection;
 use crate::io::connection::Conn;
 use crate::io::jobs::JobId;
 use crate::io::memory::{Memory, Piece};
+
+/// Estimate of one shard's part of a report: its counters, its slowest requests or its disk space.
+const REPORT_BYTES: usize = 32 << 10;
+/// Fan-outs in flight below which a report needs no room in the budget.
+const REPORTS_MIN: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct FanOut {
@@ -203,7 +209,7 @@ impl FetchHandler<'_> {
                 }
             }
             None => {
-                let refused = Answer::Refused(super::replies::OVERLOADED);
+                let refused = Answer::Refused(OVERLOADED);
                 self.on_part_answered(cx, gather, shard, Token(u64::MAX), &places, refused);
             }
         }
@@ -285,6 +291,17 @@ impl FetchHandler<'_> {
         what: FanOutKind,
         message: impl Fn(Token) -> ShardMessage,
     ) {
+        // An operator needs these answers most when memory is short, so a few are always admitted.
+        if self.fan_outs.len() >= REPORTS_MIN
+            && !cx.can_hold(usize::from(cx.config.shards) * REPORT_BYTES)
+        {
+            let kind = match what {
+                FanOutKind::Space(_) => FrameKind::Space,
+                FanOutKind::SlowRequests(_) => FrameKind::SlowRequests,
+                _ => FrameKind::Status,
+            };
+            return self.connections.refuse_conn(cx, conn, correlation, kind.to_wire(), OVERLOADED);
+        }
         if let Some(session) = self.connections.sessions.answerable(conn) {
             session.requests += 1;
         }
@@ -293,7 +310,7 @@ impl FetchHandler<'_> {
         for shard in (0..cx.config.shards).map(ShardId) {
             if shard != cx.config.shard {
                 let kind = ForwardKind::Part { gather, places: Vec::new() };
-                let forward = Forward { shard, kind, held_bytes: 0 };
+                let forward = Forward { shard, kind, held_bytes: REPORT_BYTES };
                 self.request_part(cx, gather, forward, &message);
             }
         }

@@ -46,11 +46,11 @@ pub(super) struct Recorder {
     rolls: Spans,
     zero_fills: Spans,
     cleanings: Spans,
-    /// End of the latest request that was appended.
+    /// Time of the latest acknowledgment.
     answered_at: Option<Monotonic>,
     /// First and last refusal for lack of memory since then.
     refusals: Option<(Monotonic, Monotonic)>,
-    /// Time and pause of the latest sample, if its period had no request. After a pause the sample may come before the reads.
+    /// Time and pause of the latest sample, if its period had no request. Requests may have waited in their sockets meanwhile.
     idle_pause: Option<(Monotonic, Nanos)>,
 }
 

@@ -19,7 +19,7 @@ use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::context::Context;
-use crate::failure::{Failure, warn};
+use crate::failure::{Exit, Failure, warn};
 use crate::output::Output;
 use crate::units::span;
 use columns::Column;
@@ -88,6 +88,9 @@ fn print_once(output: &mut Output, readings: &Readings, sorted: Column) -> Resul
     let snapshot = readings.latest().clone();
     snapshot.failures().for_each(|failure| warn(output.json, &failure));
     let shards = sorted.sort(&snapshot);
+    if shards.is_empty() {
+        return Err(Failure::new(Exit::Unreachable, "no broker has sent its counters"));
+    }
     if output.json {
         return output.json(&json!({ "shards": shards }));
     }

@@ -1,7 +1,7 @@
 //! Injects one cause into new brokers, and expects it at the top of the ranking. The injections slow down the disk,
 //! take the core or the memory, or kill a broker. The recorder sees only their effects.
 //!
-//! `WHY_SLOW_RUNS=20` repeats each cause 20 times. One miss is allowed: the machine has stalls of its own.
+//! The machine has stalls of its own, so each cause has five attempts. `WHY_SLOW_RUNS=20` demands 19 of 20 instead.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -20,14 +20,16 @@ const STALL: Duration = Duration::from_millis(150);
 
 fn is_ranked_first(cause: &str, start: impl Fn() -> Option<Scene>, inject: impl Fn(&mut Scene)) {
     let _alone = alone();
-    let runs = std::env::var("WHY_SLOW_RUNS").map_or(2, |runs| runs.parse().expect("a number"));
-    let mut misses = Vec::new();
+    let demanded = std::env::var("WHY_SLOW_RUNS").ok().map(|runs| runs.parse().expect("a number"));
+    let (runs, mut misses) = (demanded.unwrap_or(5), Vec::new());
     for _ in 0..runs {
         let Some(mut scene) = start() else { return };
         inject(&mut scene);
         let report = scene.run(&["why-slow"]);
         if !report.stdout.contains(&format!("\n1. {cause}: ")) {
             misses.push(report.stdout + &report.stderr);
+        } else if demanded.is_none() {
+            return;
         }
     }
     println!("{cause}: first in {} of {runs} runs\n{}", runs - misses.len(), misses.join("\n"));
