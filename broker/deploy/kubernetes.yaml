@@ -9,6 +9,10 @@ data:
     shards = 2
     log_format = "json"
 
+    [admin]
+    # The console would show all records to every pod that can scrape the metrics.
+    console = false
+
     [cluster]
     brokers = [
       "1@corelog-1.corelog-brokers:7420",
