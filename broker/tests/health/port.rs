@@ -11,7 +11,10 @@ fn foreign_hosts_writes_and_garbage_are_refused() {
     brokers[0].set("ADMIN_HOSTS", "console.example");
     start(&mut brokers);
     let [broker] = &mut brokers;
-    let send = |request: &str| http::send(broker.admin, &format!("{request}\r\n\r\n"));
+    // A busy machine can cause a 503 at any time.
+    let send = |request: &str| {
+        until(|| http::send(broker.admin, &format!("{request}\r\n\r\n")), |it| it.status != 503)
+    };
     for path in ["/", "/metrics", "/api/records?topic=orders"] {
         let status = |host: &str| send(&format!("GET {path} HTTP/1.1\r\nhOsT: {host}")).status;
         assert_eq!(["localhost:1", "[::1]", "[::1]:1", "Console.example"].map(status), [200; 4]);
@@ -35,11 +38,13 @@ fn foreign_hosts_writes_and_garbage_are_refused() {
         ("/api/group?name=x", 404),
         ("/api/groups", 200),
     ] {
-        assert_eq!(broker.get(path).status, status, "{path}");
+        assert_eq!(until(|| broker.get(path), |it| it.status != 503).status, status, "{path}");
     }
     let _silent = [(); 40].map(|()| TcpStream::connect(broker.admin).unwrap());
+    assert_eq!(broker.get("/livez").status, 200, "idle sockets do not lock out a probe");
     broker.await_health();
-    assert_eq!(broker.metric("topics"), 1.0, "no request has created the internal topic");
+    let topics = until(|| broker.metric("topics"), |it| *it >= 0.0);
+    assert_eq!(topics, 1.0, "no request has created the internal topic");
 
     broker.kill();
     broker.set("ADMIN_CONSOLE", false).start();

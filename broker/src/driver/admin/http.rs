@@ -68,10 +68,10 @@ impl Request {
         peeked.map_or_else(|error| error.kind() == io::ErrorKind::Interrupted, |count| count > 0)
     }
 
-    pub fn read(stream: &mut TcpStream) -> Result<Self, HttpError> {
+    pub fn read(mut stream: &TcpStream) -> Result<Self, HttpError> {
         let (mut bytes, mut length, begun) = (vec![0; HEAD_BYTES_MAX], 0, Instant::now());
         loop {
-            // A timeout of zero is an error.
+            // Once the time is up, `set_read_timeout` rejects the zero duration, which ends the loop.
             let limited =
                 stream.set_read_timeout(Some(READ_TIME_MAX.saturating_sub(begun.elapsed())));
             match limited.and_then(|()| stream.read(&mut bytes[length..])) {
@@ -137,7 +137,7 @@ impl Response {
         Self { status, content_type: "text/plain; charset=utf-8", body: format!("{text}\n") }
     }
 
-    pub fn write(self, stream: &mut TcpStream, method: Method) -> io::Result<()> {
+    pub fn write(self, mut stream: &TcpStream, method: Method) -> io::Result<()> {
         let Self { status, content_type, body } = self;
         let reason = if status == 200 { "OK" } else { "Error" };
         let text = format!(

@@ -10,9 +10,11 @@ use corelog_protocol::ids::TopicId;
 use super::exposition::Exposition;
 use super::http::HttpError;
 use super::{Site, consumers, shard_metrics};
+use crate::controller::State;
 use crate::driver::command::Command;
 use crate::driver::monitor::{Results, ask_shards};
 use crate::health::Condition;
+use crate::health::observation::Inventory;
 use crate::health::report::{BrokerReport, Disk};
 use crate::replica::Traffic;
 
@@ -24,9 +26,18 @@ pub fn page(site: &Arc<Site>) -> Result<String, HttpError> {
     let results = site.monitor.results()?;
     write_health(&mut page, &results);
     write_disks(&mut page, own_report(&results).map_or(&[], |it| &it.disks));
-    write_topics(&mut page, &results, site.settings.series_max as usize);
-    let shards = results.shards.clone();
+    let (shards, view) = (results.shards.clone(), Arc::clone(&results.view));
+    let traffic = results.reporter.topics.clone();
+    let inventories = Arc::clone(&results.reporter.inventories);
+    // The walk over all partitions must not delay the evaluation or the probes.
     drop(results);
+    write_topics(
+        &mut page,
+        view.state(),
+        &traffic,
+        &inventories,
+        site.settings.series_max as usize,
+    );
     shard_metrics::write(&mut page, &ask_shards(&shards, Command::Status)?);
     let shared = Arc::clone(site);
     let consumers = site.consumer_metrics.get(move || consumer_metrics(&shared).ok());
@@ -88,12 +99,16 @@ struct TopicUse {
 }
 
 /// Exports the topics with the most bytes moved and stored. That order changes slowly, so the series are stable.
-fn write_topics(page: &mut Exposition, results: &Results, count_max: usize) {
-    let (state, reporter) = (results.view.state(), &results.reporter);
-    let moved =
-        reporter.topics.iter().map(|(&id, &traffic)| (id, TopicUse { traffic, stored_bytes: 0 }));
+fn write_topics(
+    page: &mut Exposition,
+    state: &State,
+    traffic: &BTreeMap<TopicId, Traffic>,
+    inventories: &[Inventory],
+    count_max: usize,
+) {
+    let moved = traffic.iter().map(|(&id, &traffic)| (id, TopicUse { traffic, stored_bytes: 0 }));
     let mut topics: BTreeMap<TopicId, TopicUse> = moved.collect();
-    for &(partition, bytes) in reporter.inventories.iter().flat_map(|it| &it.partitions) {
+    for &(partition, bytes) in inventories.iter().flat_map(|it| &it.partitions) {
         if let Some(topic) = state.topic_of(partition) {
             topics.entry(topic.id).or_default().stored_bytes += bytes;
         }
@@ -133,10 +148,12 @@ fn write_topics(page: &mut Exposition, results: &Results, count_max: usize) {
 fn consumer_metrics(site: &Site) -> Result<String, HttpError> {
     let count_max = site.settings.series_max as usize;
     let results = site.monitor.results()?;
-    let groups = results.reporter.inventories.iter().flat_map(|it| &it.groups);
-    let groups: Vec<_> = groups.take(count_max).cloned().collect();
+    let inventories = Arc::clone(&results.reporter.inventories);
     let topics = consumers::queue_topics(&results, own_report(&results));
     drop(results);
+    let mut groups: Vec<_> = inventories.iter().flat_map(|it| &it.groups).cloned().collect();
+    groups.sort_by_key(|it| it.members == 0);
+    groups.truncate(count_max);
     let mut page = Exposition::default();
     if groups.is_empty() && topics.is_empty() {
         return Ok(page.text);

@@ -1,7 +1,7 @@
 //! The listener of the admin port, with a bounded number of threads: one per connection.
 
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::{io, thread};
 
 use socket2::SockRef;
@@ -16,7 +16,10 @@ use crate::driver::monitor::Monitor;
 use crate::driver::open_files::SHORTAGE_PAUSE;
 use crate::fatal::FatalReason;
 
+/// A further connection closes the oldest one, so that idle sockets cannot lock out the probes.
 const CONNECTIONS_MAX: usize = 32;
+/// The thread of a closed connection may still wait for the cluster.
+const THREADS_MAX: usize = 2 * CONNECTIONS_MAX;
 const AUTO_PORT_DISTANCE: u16 = 2_000;
 
 /// Dropping it closes the port.
@@ -79,16 +82,25 @@ pub fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<thread::JoinHan
 
 fn accept_loop(listener: &TcpListener, site: &Arc<Site>) {
     let mut threads: Vec<thread::JoinHandle<()>> = Vec::new();
+    // Oldest first. Each thread owns its socket.
+    let mut open: Vec<Weak<TcpStream>> = Vec::new();
     loop {
         let accepted = listener.accept();
         threads.retain(|it| !it.is_finished());
         match accepted {
-            Ok((mut stream, _)) if threads.len() >= CONNECTIONS_MAX => {
-                _ = Response::from(HttpError::Busy).write(&mut stream, Method::Get);
+            Ok((stream, _)) if threads.len() >= THREADS_MAX => {
+                _ = Response::from(HttpError::Busy).write(&stream, Method::Get);
             }
             Ok((stream, _)) => {
-                let site = Arc::clone(site);
-                threads.extend(spawn(move || serve(stream, &site)).ok());
+                open.retain(|it| it.strong_count() > 0);
+                if open.len() >= CONNECTIONS_MAX
+                    && let Some(oldest) = open.remove(0).upgrade()
+                {
+                    _ = oldest.shutdown(Shutdown::Both);
+                }
+                let (stream, site) = (Arc::new(stream), Arc::clone(site));
+                open.push(Arc::downgrade(&stream));
+                threads.extend(spawn(move || serve(&stream, &site)).ok());
             }
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => return,
             Err(_) => thread::sleep(SHORTAGE_PAUSE),
@@ -96,14 +108,14 @@ fn accept_loop(listener: &TcpListener, site: &Arc<Site>) {
     }
 }
 
-fn serve(mut stream: TcpStream, site: &Arc<Site>) {
+fn serve(stream: &TcpStream, site: &Arc<Site>) {
     // Browsers open spare connections, and would take an early error for the answer to their next request.
-    if !Request::begins(&stream) {
+    if !Request::begins(stream) {
         return;
     }
-    let request = Request::read(&mut stream);
+    let request = Request::read(stream);
     let method = request.as_ref().map_or(Method::Get, |it| it.method);
     let response = request.and_then(|it| site.answer(&it)).unwrap_or_else(Response::from);
     // Fails if the client has left, which needs no action.
-    _ = response.write(&mut stream, method);
+    _ = response.write(stream, method);
 }
