@@ -25,7 +25,6 @@ pub struct Waiter {
 /// A partition of a lane with a replica here.
 #[derive(Debug)]
 pub struct Partition {
-    id: PartitionId,
     /// Traffic since the last observation.
     pub traffic: Traffic,
     /// Index of its lane on this shard.
@@ -56,8 +55,8 @@ pub struct Partitions {
     pages: Vec<Option<Box<Page>>>,
     slots: Vec<Option<Partition>>,
     free: Vec<u32>,
-    /// Whether a partition has traffic to report. An idle shard does not search its partitions.
-    has_traffic: bool,
+    /// Partitions with traffic since the last observation. Some may have been removed since.
+    active: Vec<PartitionId>,
 }
 
 #[derive(Debug)]
@@ -92,17 +91,23 @@ impl Partitions {
     /// Like [`Self::get_mut`], for a caller that counts traffic.
     #[inline]
     pub fn get_active(&mut self, id: PartitionId) -> Option<&mut Partition> {
-        self.has_traffic = true;
-        self.get_mut(id)
+        let slot = self.slot(id)?;
+        let partition = self.slots[slot as usize].as_mut()?;
+        if partition.traffic.requests == 0 {
+            self.active.push(id);
+        }
+        Some(partition)
     }
 
     /// Returns the traffic since the previous call, of the partitions that had any.
     pub fn take_traffic(&mut self) -> Vec<(PartitionId, Traffic)> {
-        if !std::mem::take(&mut self.has_traffic) {
-            return Vec::new();
+        let mut taken = Vec::with_capacity(self.active.len());
+        while let Some(id) = self.active.pop() {
+            if let Some(partition) = self.get_mut(id).filter(|it| it.traffic.requests > 0) {
+                taken.push((id, std::mem::take(&mut partition.traffic)));
+            }
         }
-        let active = self.slots.iter_mut().flatten().filter(|it| it.traffic.requests > 0);
-        active.map(|it| (it.id, std::mem::take(&mut it.traffic))).collect()
+        taken
     }
 
     /// Adds a partition unless it is served already, and applies its topic's policy.
@@ -116,7 +121,6 @@ impl Partitions {
     fn insert(&mut self, id: PartitionId, lane: u16) {
         assert!(self.slot(id).is_none(), "{id:?} is served already");
         let partition = Partition {
-            id,
             traffic: Traffic::default(),
             lane,
             log_index: 0,
