@@ -108,9 +108,9 @@ impl Monitor {
         }
         let changes = results.evaluator.evaluate(&facts, report);
         let health = results.evaluator.reply();
-        if results.evaluated_at.replace(Instant::now()).is_none() || health != results.health {
-            shards.iter().for_each(|shard| shard.send(Command::HealthEvaluated(health.clone())));
-        }
+        results.evaluated_at = Some(Instant::now());
+        // Sent even if unchanged: a shard refuses to answer with an old result.
+        shards.iter().for_each(|shard| shard.send(Command::HealthEvaluated(health.clone())));
         (results.health, results.view) = (health, facts.view);
         results.add_history(facts.now.wall.0, &changes);
         drop(results);

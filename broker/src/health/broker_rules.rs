@@ -42,7 +42,7 @@ fn check_disk(
         _ => None,
     });
     let failed: Vec<_> = failed.collect();
-    // A tenth of the space that the broker has or could get.
+    // Free space is low below a tenth of used plus free space, or below the size of the reserve.
     let low_bytes = (disk.used_bytes.saturating_add(disk.free_bytes) / 10).max(disk.reserve_bytes);
     let seconds = disk.seconds_until_full.unwrap_or(u64::MAX);
     let holds = &mut *round.holds;
@@ -119,8 +119,16 @@ fn check_data(round: &mut Round<'_>, id: BrokerId, report: &BrokerReport) {
 }
 
 fn add_lost_records(round: &mut Round<'_>, partition: PartitionId, first: Offset, last: Offset) {
-    let Some(topic) = round.facts.view.state().topic_of(partition) else { return };
-    let (name, index) = (&topic.name, topic.index_of(partition).unwrap_or(0));
+    let owner = partition.without_queue_state();
+    let Some(topic) = round.facts.view.state().topic_of(owner) else { return };
+    let (name, index) = (&topic.name, topic.index_of(owner).unwrap_or(0));
+    if partition != owner {
+        let summary = format!(
+            "topic {name}, partition {index}, has lost queue state: finished records may be delivered again"
+        );
+        let advice = "check the disks, and create the topic's queues again if they are missing";
+        return round.add(Condition::DataLost, format!("{name}/{index}/queues"), summary, advice);
+    }
     let summary = format!(
         "topic {name}, partition {index}, has lost records in offsets {first} to {last}: no replica can read them"
     );

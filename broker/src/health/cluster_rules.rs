@@ -97,10 +97,12 @@ fn check_replicas(
     }
     let mut behind: BTreeMap<BrokerId, (Vec<LaneId>, u64)> = BTreeMap::new();
     for (id, report) in round.reports() {
+        let mut unflushed = Vec::new();
         for fault in &report.faults {
             match *fault {
                 Fault::LogFailed { lane, .. } => _ = absent.insert((lane, id)),
                 Fault::FollowerSilent { lane, broker } => _ = silent.insert((lane, broker)),
+                Fault::FollowerBehind { lane, broker, .. } if broker == id => unflushed.push(lane),
                 Fault::FollowerBehind { lane, broker, entries } => {
                     let (lanes, sum) = behind.entry(broker).or_default();
                     lanes.push(lane);
@@ -108,6 +110,13 @@ fn check_replicas(
                 }
                 _ => {}
             }
+        }
+        if !unflushed.is_empty() {
+            let (broker, lanes) = (round.broker(id), round.lanes(&unflushed));
+            let summary =
+                format!("{broker} has waited more than 10 s for its disk to flush {lanes}");
+            let advice = "check that broker's disk: it hangs or is overloaded";
+            round.add(Condition::ReplicaBehind, format!("{id}/disk"), summary, advice);
         }
     }
     let mut missing: BTreeMap<BrokerId, Vec<LaneId>> = BTreeMap::new();

@@ -24,8 +24,9 @@ pub struct Evaluator {
     pub brokers: BTreeMap<BrokerId, KnownBroker>,
     me: BrokerId,
     detect: Nanos,
-    /// Time of the previous round: by the clock, and without pauses of this process.
+    /// Time of the previous round.
     evaluated_at: Monotonic,
+    /// The clock of all timeouts here. It advances by at most `ROUND_MAX` per round, so it skips pauses of this process.
     awake: Monotonic,
     holds: Holds,
     affected: AffectedTopics,
@@ -98,7 +99,7 @@ impl Evaluator {
         for (id, arrival, report) in received.chain([(facts.me, facts.now.wall, own)]) {
             let Some(broker) = self.brokers.get_mut(&id) else { continue };
             broker.clock_ahead_ms = (report.wall_ms as i64).saturating_sub(arrival.0);
-            // A first report may arrive before the link in the other direction is up.
+            // Ignores a report until the link to its sender is up. A starting peer would otherwise count as unreachable at once.
             if id == facts.me || facts.linked.contains(&id) {
                 (broker.report, broker.reported_at) = (Some(report), Some(self.awake));
             }

@@ -62,7 +62,7 @@ pub struct ClusterFacts {
     pub reports: Vec<(BrokerId, (Wall, Vec<u8>))>,
 }
 
-/// A voting follower of a lane that this shard leads.
+/// A voting follower of a lane that this shard leads, or the leader itself, whose disk can fall behind too.
 #[derive(Clone, Copy, Debug)]
 pub struct Follower {
     pub lane: LaneId,

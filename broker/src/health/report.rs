@@ -3,12 +3,19 @@
 use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, TopicId};
 
 use crate::codec::{DecodeError, Reader, Writer, fields, values, variants};
+use crate::limits::{LANES_PER_SHARD_MAX, SHARDS_MAX};
 use crate::replica::Traffic;
 
 const FORMAT: u8 = 1;
 
 /// Longer reports are dropped.
 pub const REPORT_BYTES_MAX: usize = 512 << 10;
+/// Maximum length of each list of topics.
+pub const TOPICS_MAX: usize = 200;
+/// The rules take time in proportion to disks times faults.
+const DISKS_MAX: usize = 256;
+const FAULTS_MAX: usize = 4_096;
+const SERVED_MAX: usize = SHARDS_MAX as usize * LANES_PER_SHARD_MAX as usize;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BrokerReport {
@@ -45,7 +52,7 @@ pub struct Disk {
     /// Free space above the reserve.
     pub free_bytes: u64,
     pub reserve_bytes: u64,
-    /// At least 1. `None`: the data does not grow.
+    /// Estimate at the current growth, or `None` without growth. Never 0, which encodes `None`.
     pub seconds_until_full: Option<u64>,
 }
 
@@ -75,6 +82,7 @@ pub enum Fault {
         lane: LaneId,
         broker: BrokerId,
     },
+    /// If `broker` is the sender, the leader's own disk is behind.
     FollowerBehind {
         lane: LaneId,
         broker: BrokerId,
@@ -87,6 +95,20 @@ pub enum Fault {
 }
 
 impl BrokerReport {
+    /// Cuts the lists to the lengths that [`Self::decode`] accepts.
+    pub fn truncate(&mut self) {
+        if self.faults.len() > FAULTS_MAX {
+            // Keeps failed and full logs, which sort first.
+            self.faults.sort_unstable();
+            self.faults.truncate(FAULTS_MAX);
+        }
+        self.served.truncate(SERVED_MAX);
+        self.disks.truncate(DISKS_MAX);
+        self.busy_percent.truncate(usize::from(SHARDS_MAX));
+        self.topic_rates.truncate(TOPICS_MAX);
+        self.queue_topics.truncate(TOPICS_MAX);
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let mut writer = Writer::new(FORMAT, 0);
         writer.put(self);
@@ -95,7 +117,14 @@ impl BrokerReport {
 
     /// Ignores bytes behind the known fields, so that later versions can add some.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        Reader::new(bytes, FORMAT)?.1.get()
+        let report: Self = Reader::new(bytes, FORMAT)?.1.get()?;
+        let is_bounded = report.faults.len() <= FAULTS_MAX
+            && report.served.len() <= SERVED_MAX
+            && report.disks.len() <= DISKS_MAX
+            && report.busy_percent.len() <= usize::from(SHARDS_MAX)
+            && report.topic_rates.len() <= TOPICS_MAX
+            && report.queue_topics.len() <= TOPICS_MAX;
+        is_bounded.then_some(report).ok_or(DecodeError)
     }
 }
 

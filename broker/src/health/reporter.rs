@@ -8,7 +8,7 @@ use corelog_protocol::ids::{BrokerId, LaneId, Lsn, TopicId};
 use corelog_protocol::message::{DirectorySpace, GroupState};
 
 use super::observation::{ClusterFacts, Follower, Inventory, Observation, Totals};
-use super::report::{BrokerReport, Disk, Fault};
+use super::report::{BrokerReport, Disk, Fault, TOPICS_MAX};
 use crate::io::time::{Monotonic, Nanos};
 use crate::replica::Traffic;
 
@@ -16,8 +16,6 @@ use crate::replica::Traffic;
 const BEHIND: Nanos = Nanos::from_secs(10);
 /// A short event stays in the report this long, so that a scrape every 15 s sees it.
 const RECENT: Nanos = Nanos::from_secs(16);
-/// Maximum length of each list of topics in a report.
-const TOPICS_MAX: usize = 200;
 const STUCK_GROUPS_MAX: usize = 8;
 
 #[derive(Debug, Default)]
@@ -78,6 +76,7 @@ impl Reporter {
         let groups = self.inventories.iter().flat_map(|it| &it.groups);
         let stuck = groups.filter(|it| it.state == GroupState::Stuck).take(STUCK_GROUPS_MAX);
         report.faults.extend(stuck.map(|it| Fault::GroupStuck { name: it.name.as_str().into() }));
+        report.truncate();
         report
     }
 
@@ -154,6 +153,5 @@ impl Reporter {
         }
         report.rates = sum.per_second(elapsed);
         report.topic_rates.sort_by_key(|(_, it)| Reverse(it.bytes_in + it.bytes_out));
-        report.topic_rates.truncate(TOPICS_MAX);
     }
 }

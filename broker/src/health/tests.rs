@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use corelog_protocol::ids::{BrokerId, LaneId, Lsn};
+use corelog_protocol::ids::{BrokerId, LaneId, Lsn, Offset};
 
 use super::observation::{ClusterFacts, Follower, Observation};
 use super::report::{BrokerReport, Disk, Fault, Membership};
@@ -172,4 +172,36 @@ fn extreme_or_damaged_reports_cause_no_panic() {
     assert_eq!(BrokerReport::decode(&report.encode()).as_ref(), Ok(&*report));
     codec::assert_rejects_damage(&report.encode(), BrokerReport::decode);
     assert_eq!(rig.after(6), "replica_behind clock_off");
+}
+
+#[test]
+fn hung_disk_of_a_single_broker_is_a_finding() {
+    let mut rig = Rig::new(1, 1);
+    rig.reports[0].faults =
+        vec![Fault::FollowerBehind { lane: LaneId(1), broker: BrokerId(1), entries: 1 }];
+    assert_eq!(rig.after(1), "replica_behind");
+    assert!(rig.evaluator.reply().findings[0].summary.contains("for its disk to flush"));
+}
+
+#[test]
+fn lost_queue_state_is_a_finding_beside_lost_records() {
+    let mut rig = Rig::new(3, 3);
+    let (id, _) = rig.facts.view.state().topic("t0").unwrap().partitions().next().unwrap();
+    let lost = |partition| Fault::RecordsLost { partition, first: Offset(0), last: Offset(0) };
+    rig.reports[0].faults = vec![lost(id), lost(id.queue_state())];
+    assert_eq!(rig.after(1), "data_lost data_lost");
+    assert!(rig.evaluator.reply().findings[1].summary.contains("has lost queue state"));
+}
+
+#[test]
+fn overlong_lists_are_rejected_and_never_sent() {
+    let mut faults = vec![Fault::RecentlyRepaired; 5_000];
+    faults.push(Fault::LogFull { directory: 0 });
+    let overlong = BrokerReport { faults: faults.clone(), ..BrokerReport::default() };
+    assert!(BrokerReport::decode(&overlong.encode()).is_err());
+    let mut reporter = Reporter::new((0..300).map(|it| format!("/{it}")), 0);
+    let report = reporter
+        .report(&Rig::new(3, 3).facts, vec![Observation { faults, ..Observation::default() }]);
+    assert_eq!(report.faults[0], Fault::LogFull { directory: 0 });
+    assert_eq!(BrokerReport::decode(&report.encode()), Ok(report));
 }

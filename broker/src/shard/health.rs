@@ -9,17 +9,25 @@ use corelog_protocol::message::HealthReply;
 
 use super::Cx;
 use super::connections::Connections;
+use super::message::Refusal;
 use super::replies::RECOVERING;
 use crate::controller::BROKERS_MAX;
 use crate::health::report::REPORT_BYTES_MAX;
 use crate::io::connection::Conn;
 use crate::io::memory::Memory;
-use crate::io::time::Wall;
+use crate::io::time::{Monotonic, Nanos, Wall};
+
+/// The evaluation runs every second, unless a shard does not answer.
+const REPLY_AGE_MAX: Nanos = Nanos::from_secs(5);
+const OUTDATED: Refusal = Refusal {
+    message: "the health is unknown: a shard of this broker does not answer",
+    ..RECOVERING
+};
 
 #[derive(Debug, Default)]
 pub(super) struct HealthExchange {
-    /// `None` until the first evaluation.
-    pub reply: Option<HealthReply>,
+    /// The latest result and its arrival time. `None` until the first evaluation.
+    pub reply: Option<(Monotonic, HealthReply)>,
     /// The newest report of each other broker and its arrival time, until the next observation takes it.
     pub inbox: BTreeMap<BrokerId, (Wall, Vec<u8>)>,
 }
@@ -40,13 +48,12 @@ impl HealthExchange {
         conn: Conn,
         correlation: u64,
     ) {
-        connections.reply(
-            cx,
-            conn,
-            correlation,
-            FrameKind::Health,
-            self.reply.clone().ok_or(RECOVERING),
-        );
+        let reply = match &self.reply {
+            None => Err(RECOVERING),
+            Some((at, _)) if cx.now.monotonic > *at + REPLY_AGE_MAX => Err(OUTDATED),
+            Some((_, reply)) => Ok(reply.clone()),
+        };
+        connections.reply(cx, conn, correlation, FrameKind::Health, reply);
     }
 }
 

@@ -397,7 +397,7 @@ impl Parts {
             Event::HealthReported { report } => {
                 health::broadcast(cx, &mut self.connections, &report)
             }
-            Event::HealthEvaluated { reply } => self.health.reply = Some(reply),
+            Event::HealthEvaluated { reply } => self.health.reply = Some((cx.now.monotonic, reply)),
             Event::SpaceMeasured { free_bytes } => {
                 self.space.on_measured(cx, &self.lanes, free_bytes)
             }

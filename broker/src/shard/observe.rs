@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use corelog_protocol::ids::LaneId;
+use corelog_protocol::ids::{BrokerId, LaneId};
 
 use super::effect::Effects;
 use super::lane::{Lane, LaneState};
@@ -40,7 +40,7 @@ impl Shard {
             if parts.lanes.is_removed(at) {
                 continue;
             }
-            observe_lane(&mut parts.lanes[at], now.monotonic, &mut observation);
+            observe_lane(&mut parts.lanes[at], cx.config.broker, now.monotonic, &mut observation);
             if depth != Depth::Lanes {
                 partitions.extend(parts.lanes[at].log.live_partitions());
             }
@@ -93,7 +93,7 @@ impl Parts {
     }
 }
 
-fn observe_lane(lane: &mut Lane, now: Monotonic, into: &mut Observation) {
+fn observe_lane(lane: &mut Lane, me: BrokerId, now: Monotonic, into: &mut Observation) {
     let (id, directory) = (lane.id, lane.log.config().directory.0);
     into.faults.extend(lane.lost.faults(&lane.log));
     if lane.state == LaneState::Failed {
@@ -107,6 +107,14 @@ fn observe_lane(lane: &mut Lane, now: Monotonic, into: &mut Observation) {
     }
     if id != LaneId::METADATA && lane.read_role(true, now).is_ok() {
         into.served.push(id);
+    }
+    if lane.read_role(false, now).is_ok() {
+        into.followers.push(Follower {
+            lane: id,
+            broker: me,
+            leader_end: lane.log.next_lsn(),
+            durable_end: Some(lane.log.durable_end()),
+        });
     }
     let leader = lane.leader().filter(|it| it.is_serving());
     for follower in leader.into_iter().flat_map(|it| it.voting_followers()) {
