@@ -34,10 +34,11 @@ impl Operator {
         let is_told =
             |text: &str| text.lines().any(|it| it.contains(condition) && it.contains(sentence));
         until(|| broker.get("/healthz"), |it| it.status == 503 && is_told(&it.body));
+        // Some conditions last only 16 s, so the slow console comes early.
+        self.reads_console(broker, sentence);
         until(|| broker.log(), |log| log.lines().any(|it| is_told(it) && it.contains("next=")));
         until(|| findings(broker, condition), |count| *count >= 1.0);
         until(|| broker.status(&[]), |it| it.starts_with(state) && it.contains(sentence));
-        self.reads_console(broker, sentence);
         self.seen.push(condition);
     }
 
@@ -253,7 +254,9 @@ fn restart_corrupt(brokers: &mut [Broker], count: usize) {
 
 #[test]
 fn corruption_of_one_replica_is_reported_as_a_repair() {
-    let (mut operator, mut brokers) = (Operator::new(), prepared::<3>());
+    // The finding could end during a wait for the shared browser.
+    let browser = Arc::new(Mutex::new(Browser::start()));
+    let (mut operator, mut brokers) = (Operator { browser, seen: Vec::new() }, prepared::<3>());
     write_mark(&start(&mut brokers));
     restart_corrupt(&mut brokers, 1);
     operator.sees(

@@ -40,10 +40,8 @@ fn every_page_shows_the_live_cluster_and_a_killed_broker() {
     browser.sees(".record", "mailbox is full");
     browser.click("Brokers");
     browser.sees(".heat", "Shard 1");
-    assert_eq!(
-        browser.evaluate("document.querySelectorAll('.heat [data-level]:last-child').length"),
-        4
-    );
+    let shards = "document.querySelectorAll('.heat [data-level]:last-child').length";
+    until(|| browser.evaluate(shards), |it| *it == 4);
     let is_busy = "[...document.querySelectorAll('.heat i')].some(it => parseInt(it.title) > 0)";
     until(|| browser.evaluate(is_busy), |it| it.as_bool().unwrap());
     browser.check_layout("brokers");

@@ -3,7 +3,7 @@
 //! Needs the built `corelog`, and Debian's `chromium-driver`, `prometheus` and `libfaketime`. The test of full disks needs root.
 //!
 //! ```sh
-//! cargo build && cargo test --test health -- --test-threads 6
+//! cargo build && cargo test --test health -- --test-threads 6 --skip healthy_load
 //! HEALTHY_SECONDS=1800 cargo test --test health healthy_load
 //! SCREENSHOTS=folder cargo test --test health console -- --nocapture
 //! ```
@@ -44,7 +44,7 @@ fn free_address() -> SocketAddr {
     static TAKEN: AtomicU16 = AtomicU16::new(0);
     let first = 10_000 + (std::process::id() % 100) as u16 * 200;
     let ports = std::iter::repeat_with(|| first + TAKEN.fetch_add(1, Ordering::Relaxed));
-    // A probing listener could live on in a child that another test is just starting.
+    // Probes by connecting: a child that another test forks could inherit a listener, and keep the port bound.
     ports
         .map(|port| SocketAddr::from(([127, 0, 0, 1], port)))
         .find(|it| TcpStream::connect(it).is_err())

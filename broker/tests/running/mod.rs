@@ -230,7 +230,9 @@ fn records_are_stored_once_while_the_broker_is_throttled_suspended_stopped_and_k
         send();
         broker.signal(signal);
         assert_eq!(broker.child.wait().unwrap().success(), signal == libc::SIGTERM);
-        broker = Process::start(&config, |it| it.args(["--listen", &address]));
+        broker = Process::start(&config, |it| {
+            it.args(["--listen", &address]).env("CORELOG_ADMIN_LISTEN", "off")
+        });
         client.producer().flush();
     }
     for (number, delivery) in deliveries.into_iter().enumerate() {
