@@ -83,6 +83,7 @@ pub fn void_from(headers: &[HeaderBounds], at: Option<Lsn>) -> Vec<Lsn> {
 pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
     let limits = void_from(headers, None);
     let durable_end = durable_end(headers, &limits, found);
+    let flushed_ends = flushed_ends(headers, &limits, found);
     let mut decision = RecoveryDecision { durable_end, ..RecoveryDecision::default() };
     let first = headers.first().and_then(|header| header.supersedes);
     let mut next = first.or(found.first().map(|found| found.commit.first_lsn));
@@ -117,7 +118,7 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
         if end_lsn == commit.first_lsn && !commit.is_whole() {
             // The commit had only local entries, which take no LSN. If its checkpoint is needed, an older one replaces
             // it.
-            if end_lsn < durable_end {
+            if end_lsn < flushed_ends[*segment] {
                 decision.entries_corrupt += commit.lost + commit.damaged;
                 decision.damaged_segments.push(*segment);
             }
@@ -149,7 +150,7 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
         }
         // A lost commit of local entries leaves no gap in the LSNs, only in the commit numbers. And without a
         // checkpoint, the beginning of the log is unknown.
-        let is_local_lost = commit.number > number && commit.first_lsn < durable_end;
+        let is_local_lost = commit.number > number && commit.first_lsn < flushed_ends[*segment];
         let lacks_checkpoint =
             decision.accepted.is_empty() && commit.is_whole() && !is_checkpoint_valid;
         if commit.first_lsn <= next_lsn && (is_local_lost || lacks_checkpoint) {
@@ -187,6 +188,21 @@ pub fn durable_end(headers: &[HeaderBounds], limits: &[Lsn], found: &[Found]) ->
         headers.iter().zip(limits).map(|(header, limit)| header.durable_end.min(*limit));
     let in_commits = found.iter().map(|found| found.commit.durable_end.min(limits[found.segment]));
     in_headers.chain(in_commits).max().unwrap_or_default()
+}
+
+/// Computes D for each segment from the headers before the next start. Only these prove that a commit of local entries was
+/// flushed: a recovery keeps the entries behind such a commit even if a crash has torn it.
+pub fn flushed_ends(headers: &[HeaderBounds], limits: &[Lsn], found: &[Found]) -> Vec<Lsn> {
+    let mut ends: Vec<_> = headers.iter().map(|header| header.durable_end).collect();
+    for Found { segment, commit } in found {
+        ends[*segment] = ends[*segment].max(commit.durable_end);
+    }
+    let mut later = Lsn(0);
+    for (at, header) in headers.iter().enumerate().rev() {
+        ends[at] = ends[at].max(later).min(limits[at]);
+        later = if header.supersedes.is_some() { Lsn(0) } else { ends[at] };
+    }
+    ends
 }
 
 #[cfg(test)]
@@ -321,6 +337,21 @@ mod tests {
         // No header attests that the missing commit was durable.
         let decision = decide(&[PLAIN], &[whole[0], whole[2]]);
         assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(3), 0));
+    }
+
+    #[test]
+    fn checkpoint_lost_in_a_crash_is_no_corruption_at_the_second_restart() {
+        let mut survivor = commit(1, 2..3, 2);
+        survivor.commit.number = 1;
+        let (first, torn) = (commit(0, 0..2, 0), damaged(local(1, 2, 2, 0)));
+        let roll = HeaderBounds { supersedes: None, durable_end: Lsn(3) };
+        let restart = HeaderBounds { supersedes: Some(Lsn(3)), ..roll };
+        for found in [&[first, survivor][..], &[first, torn, survivor]] {
+            for (next, corrupt) in [(restart, 0), (roll, 1)] {
+                let decision = decide(&[PLAIN, PLAIN, next], found);
+                assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(3), corrupt));
+            }
+        }
     }
 
     #[test]

@@ -4,7 +4,9 @@
 
 use corelog_protocol::ids::Lsn;
 
-use super::decide::{Accepted, Found, HeaderBounds, MissingEntries, RecoveryDecision, durable_end};
+use super::decide::{
+    Accepted, Found, HeaderBounds, MissingEntries, RecoveryDecision, durable_end, flushed_ends,
+};
 use crate::log::format::COMMITS_START;
 
 /// The end of the unreadable entries is unknown.
@@ -19,6 +21,7 @@ pub fn decide_replica(
     has_unreadable_tail: bool,
 ) -> RecoveryDecision {
     let durable_end = durable_end(headers, limits, found);
+    let flushed_ends = flushed_ends(headers, limits, found);
     let mut decision = RecoveryDecision { durable_end, ..RecoveryDecision::default() };
     let first = headers.first().and_then(|header| header.supersedes);
     // The log may have been truncated below its first entry.
@@ -47,7 +50,7 @@ pub fn decide_replica(
         }
         let is_local = end_lsn == commit.first_lsn;
         if is_local && !commit.is_whole() {
-            if end_lsn < durable_end {
+            if end_lsn < flushed_ends[*segment] {
                 decision.entries_corrupt += commit.lost + commit.damaged;
                 decision.damaged_segments.push(*segment);
             }
@@ -84,7 +87,7 @@ pub fn decide_replica(
                 gap_segment = (end_lsn <= durable_end).then_some(*segment);
                 decision.commits_truncated += 1;
             }
-        } else if commit.number > number && commit.first_lsn < durable_end {
+        } else if commit.number > number && commit.first_lsn < flushed_ends[*segment] {
             // A commit with only local entries is missing.
             decision.entries_corrupt += 1;
             decision.damaged_segments.push(*segment);
