@@ -48,13 +48,14 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
         ("default client", &|| load::beside(|| send(target, options, Waiting::Sleeping))),
         ("spinning client", &|| load::beside(|| send(target, options, Waiting::Spinning))),
     ];
+    let cpu_seconds = || os::cpu_seconds() + subject.brokers.cpu_seconds();
     let mut all: [Samples; 4] = Default::default();
     for _ in 0..arguments.rounds {
         for ((_, measure), samples) in ways.iter().zip(&mut all) {
-            let before = os::cpu_seconds();
+            let before = cpu_seconds();
             samples.0.push(Sample {
                 outcome: measure()?,
-                cpu_seconds: os::cpu_seconds() - before,
+                cpu_seconds: cpu_seconds() - before,
                 ..Sample::default()
             });
         }
