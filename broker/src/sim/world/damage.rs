@@ -68,6 +68,12 @@ impl World {
         };
         let at = machine.trouble.faults.iter().position(fits)?;
         let fault = machine.trouble.faults.remove(at);
+        // Four read errors in a row make both copies of a segment header unreadable, and the broker rightly refuses the log.
+        let mut reads = 0;
+        machine.trouble.faults.retain(|it| {
+            reads += usize::from(*it == DiskFault::RefuseRead);
+            fault != DiskFault::RefuseRead || *it != fault || reads <= 2
+        });
         match (fault, order) {
             (DiskFault::Lose | DiskFault::Misdirect, DiskOrder::Write { file, position, .. }) => {
                 let (_, size) = machine.disk.open_file(shard as u16, *file)?;
