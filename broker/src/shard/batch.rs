@@ -4,7 +4,8 @@
 //! waits for space or is forwarded.
 
 use corelog_protocol::ErrorCode;
-use corelog_protocol::batch::{BatchError, BatchView, Compression};
+use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchError, BatchView, Compression};
+use corelog_protocol::checksum::crc32c;
 use corelog_protocol::compression::{Codec, PackFault, UNPACKED_BYTES_MAX};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
@@ -53,7 +54,9 @@ impl CheckedBatch {
         payload: &[u8],
     ) -> Result<Self, BatchError> {
         if kind != FrameKind::ProduceQuery {
-            return Self::check(partition, payload);
+            // Damage in transit may also break the header. The producer must then retry, as after any wrong checksum.
+            return Self::check(partition, payload)
+                .map_err(|error| wrong_checksum(payload).unwrap_or(error));
         }
         let producer = ProducerInfo::read(partition, payload);
         Ok(Self {
@@ -62,6 +65,12 @@ impl CheckedBatch {
             is_query: true,
         })
     }
+}
+
+fn wrong_checksum(batch: &[u8]) -> Option<BatchError> {
+    let (stored, rest) = batch.split_first_chunk().filter(|_| batch.len() >= BATCH_HEADER_BYTES)?;
+    let (stored, computed) = (u32::from_be_bytes(*stored), crc32c(rest));
+    (stored != computed).then_some(BatchError::Crc { stored, computed })
 }
 
 /// Checks the keys of batches for compacted topics, and counts the work.

@@ -257,6 +257,8 @@ fn invalid_batch_is_refused_and_the_connection_stays_open() {
     let refused = [
         (&corrupt[..], ErrorCode::CorruptBatch),
         (&miscounted[..], ErrorCode::InvalidBatch),
+        // A header that was damaged in transit.
+        (&[&good[..4], &[0xff], &good[5..]].concat()[..], ErrorCode::CorruptBatch),
         (&good[..good.len() - 1], ErrorCode::CorruptBatch),
         (&good[..20], ErrorCode::InvalidBatch),
         (&[], ErrorCode::InvalidBatch),
@@ -265,7 +267,7 @@ fn invalid_batch_is_refused_and_the_connection_stays_open() {
         world.send(client, &produce(partitions[0], Durability::None, 1, bytes));
         assert_eq!(codes(&world.take(client)), [(1, code)]);
     }
-    assert_eq!(world.counter(0, "batches_invalid"), 5);
+    assert_eq!(world.counter(0, "batches_invalid"), 6);
     assert_eq!(
         world.commit(client, partitions[0], &good).base_offset,
         Offset(0),
