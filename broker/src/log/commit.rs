@@ -14,7 +14,7 @@ use crate::io::time::Monotonic;
 use crate::limits::{BLOCK_BYTES, COMMIT_BYTES_TARGET};
 use crate::planted::{Bug, is_planted};
 
-/// With so many new bytes, a commit is written instead of offered. An offer costs a copy for each follower.
+/// New bytes at which the leader writes a commit instead of offering it. An offer costs a copy for each follower.
 const OFFER_BYTES_MAX: usize = 64 << 10;
 
 /// A commit that still takes entries.

@@ -57,7 +57,7 @@ fn unit(program: &Path, layout: &Layout) -> String {
 fn drop_in(layout: &Layout) -> String {
     let mut unit = String::from("[Service]\n");
     if !layout.cores.is_empty() {
-        // Without the empty line, systemd would add these cores to those of the unit.
+        // The empty assignment resets the list. Otherwise systemd adds these cores to those of the unit.
         unit += &format!("CPUAffinity=\nCPUAffinity={}\n", text::cores(&layout.broker_cores()));
     }
     unit.extend(layout.host.open_files.map(|count| format!("LimitNOFILE={count}\n")));
