@@ -202,7 +202,10 @@ impl Cleaner {
 
     fn remove<M: Memory>(&mut self, cx: &CleanContext<'_, '_, M>, sealed: &SealedSegment) {
         self.removals.push(sealed, cx.reusable_bytes);
-        self.spares_until = cx.io.now.monotonic + cx.common.config.ticks(SPARE_TICKS);
+        // The metadata lane rarely needs another segment, and does not watch the free space.
+        if cx.common.config.has_topics() {
+            self.spares_until = cx.io.now.monotonic + cx.common.config.ticks(SPARE_TICKS);
+        }
     }
 
     /// Gives up spare files that other lanes may need, and polls the free space while this lane has files to give back.

@@ -48,6 +48,16 @@ impl Replica {
         false
     }
 
+    /// Takes only the committed LSN from a message whose entries have to wait. A follower with a full disk needs it to
+    /// free space.
+    pub fn on_entries_held(&mut self, from: BrokerId, epoch: Epoch, committed: Lsn) {
+        if let ReplicaRole::Following(follower) = &mut self.role
+            && (follower.leader, follower.epoch) == (from, epoch)
+        {
+            follower.committed = follower.committed.max(committed);
+        }
+    }
+
     /// Entries of the leader were appended to the log.
     pub fn on_entries_appended(&mut self) {
         if let ReplicaRole::Following(follower) = &mut self.role {

@@ -149,6 +149,9 @@ impl Lane {
         entries: ReceivedEntries,
         used: u32,
     ) {
+        if let Some(replica) = self.replica_mut() {
+            replica.on_entries_held(entries.from, entries.epoch, entries.append.committed);
+        }
         let rest = entries.after(used, self.log.next_lsn());
         let len = rest.piece.len as usize;
         let Some(context) = self.replica_context.as_mut().filter(|_| len > 0) else { return };

@@ -65,6 +65,24 @@ fn full_followers_free_disk_space_while_their_leader_has_room() {
 
 #[test]
 fn follower_that_is_full_alone_frees_its_disk_although_the_lane_keeps_an_old_record() {
+    check_full_follower_is_freed(|_, _| {});
+}
+
+/// The first entries after the restart come from a leader that has not committed anything yet.
+#[test]
+fn full_follower_learns_the_committed_lsn_while_entries_wait_for_room() {
+    check_full_follower_is_freed(|cluster, full| {
+        (0..3).for_each(|at| cluster.kill(at));
+        cluster.world(full).disk_bytes_max -= 1 << 20;
+        for at in [full, (full + 1) % 3, (full + 2) % 3] {
+            cluster.restart(at);
+            cluster.pass(Nanos::from_secs(5));
+        }
+    });
+}
+
+/// `meanwhile` gets the index of the full follower, before the retention is lowered.
+fn check_full_follower_is_freed(meanwhile: impl FnOnce(&mut Cluster, usize)) {
     let (mut cluster, partitions) = begun_with(None, 0);
     let kept = cluster.create_topic("kept", 6, None, Nanos::from_secs(1));
     for place in &kept.places {
@@ -83,6 +101,7 @@ fn follower_that_is_full_alone_frees_its_disk_although_the_lane_keeps_an_old_rec
     };
     let end = committed(&cluster, (full + 1) % 3);
     assert!(committed(&cluster, full) + 100 < end);
+    meanwhile(&mut cluster, full);
     let changes = TopicChanges { retention_bytes: Some(1_000_000), ..TopicChanges::default() };
     cluster.call(0, &TopicAlter { name: "t".into(), changes, timeout_ms: 0 }, Nanos::from_secs(60));
     assert!(committed(&cluster, full) >= end);
