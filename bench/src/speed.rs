@@ -5,7 +5,7 @@
 //! floor beside it does the same. The difference between the two floors is the cost of the file system.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Args;
@@ -121,23 +121,7 @@ impl Line {
         bail!("no segment was used again within a minute of load")
     }
 
-    /// Waits until the broker has prepared its next segments, which would disturb the floor.
-    fn wait_until_idle(&self) -> Result<()> {
-        let limit = Instant::now() + Duration::from_secs(10);
-        let mut before = None;
-        while Instant::now() < limit {
-            let now = Some(self.subject.counter("log_bytes_fill")?);
-            if before == now {
-                break;
-            }
-            before = now;
-            std::thread::sleep(Duration::from_millis(150));
-        }
-        Ok(())
-    }
-
     fn measure(&mut self, folder: &Path, options: &Options) -> Result<()> {
-        self.wait_until_idle()?;
         let Comparison { shape, level, is_recycling, .. } = &self.comparison;
         let watch = Watch::start();
         let mode = if level.is_durable() { Mode::Durable } else { Mode::Memory };

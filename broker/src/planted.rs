@@ -46,6 +46,8 @@ pub enum Bug {
     LevelOverstated,
     /// A commit header declares entries durable that no flush has covered yet.
     DurableEndTooHigh,
+    /// A commit is written while zeros for the same place are in flight.
+    ZerosOverwriteCommit,
     /// Recovery keeps a torn commit, and reports its missing part as corrupt.
     TornTailKept,
     /// Recovery ignores the log starts that retention has written.
@@ -314,6 +316,7 @@ impl Bug {
         Bug::RetentionTooEager,
         Bug::LevelOverstated,
         Bug::DurableEndTooHigh,
+        Bug::ZerosOverwriteCommit,
         Bug::TornTailKept,
         Bug::LogStartForgotten,
         Bug::FullDiskNeverRetried,

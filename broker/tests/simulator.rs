@@ -114,6 +114,7 @@ caught! {
     retention_that_is_too_eager_is_caught: RetentionTooEager,
     a_level_that_was_not_reached_is_caught: LevelOverstated,
     commit_header_with_too_high_durable_end_is_caught: DurableEndTooHigh,
+    zeros_that_overwrite_a_commit_are_caught: ZerosOverwriteCommit,
     a_torn_tail_that_is_kept_is_caught: TornTailKept,
     a_long_poll_without_an_end_is_caught: LongPollForgotten,
     unreported_corrupt_range_is_caught: CorruptRangeNotReported,

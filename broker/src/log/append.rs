@@ -302,11 +302,17 @@ impl Log {
                 break;
             }
         }
-        let has_room = self.writer.has_room(&self.common.config);
+        let has_room = self.is_writer_ready();
         Err(self.refused.refuse(&mut self.common, &self.segments, has_room, uses_reserve))
     }
 
-    /// Writes the open commit. The pipeline must have room.
+    /// False while an append may have to wait for commits or zeros in flight.
+    pub(super) fn is_writer_ready(&self) -> bool {
+        self.writer.has_room(&self.common.config)
+            && !(self.segments.needs_roll && self.writer.zero_fill.is_in_flight())
+    }
+
+    /// Writes the open commit. The writer must have room.
     pub(super) fn write_commit<M: Memory>(&mut self, io: &mut Io<'_, M>) {
         self.writer.write(&mut self.common, io, &self.tail, &mut self.segments);
     }
@@ -337,7 +343,7 @@ impl Log {
 }
 
 /// The change of segments: the active one is sealed, the prepared one becomes active, and its first entry is a checkpoint.
-/// This needs no disk order, and delays no acknowledgment.
+/// This needs no disk order of its own, but waits for zeros in flight.
 impl Log {
     /// Changes to the prepared segment if it is ready and has room for an entry of `bytes`. The other arguments are
     /// those of [`Log::make_room`].
@@ -349,13 +355,17 @@ impl Log {
         access: ReserveAccess,
     ) -> bool {
         let waits_already = std::mem::replace(&mut self.segments.needs_roll, true);
+        if self.writer.zero_fill.is_in_flight() {
+            self.common.counters.rolls_waited += u64::from(!waits_already);
+            return false;
+        }
         let may_use_reserve = access.allows_new_segments();
         let sizes = self.segment_sizes();
         let (size, preferred) = (sizes.with_entry(bytes), sizes.with_entry(with));
         // Ordinary batches cannot use a segment in reserved disk space, so it only has to suit this entry.
         let reserved = sizes.reserved(if may_use_reserve { bytes } else { 0 });
         self.segments.preparer.demand(size, reserved);
-        let Some(prepared) = self.segments.preparer.take_ready(false) else {
+        let Some(prepared) = self.segments.preparer.take_ready() else {
             self.common.counters.rolls_waited += u64::from(!waits_already);
             if may_use_reserve {
                 self.segments.preparer.request_reserve(ReserveRequest {
@@ -378,6 +388,7 @@ impl Log {
     /// Makes a prepared segment the active one, and appends its checkpoint.
     fn activate<M: Memory>(&mut self, io: &mut Io<'_, M>, prepared: Prepared) {
         self.refused.on_activated(prepared.is_reserved);
+        self.writer.zero_fill.on_activated(prepared.written_bytes);
         self.segments.activate(prepared, self.tail.next_lsn);
         // There is one segment more, so the oldest may have expired by size, once the new checkpoint is durable.
         self.upkeep.tick_before(io.now.monotonic + LOOK_AFTER_ROLL);
@@ -396,7 +407,7 @@ impl Log {
         let bytes = self.segment_sizes().reserved(0);
         self.segments.preparer.demand(bytes, bytes);
         self.segments.preparer.request_reserve(ReserveRequest::of(bytes));
-        let Some(prepared) = self.segments.preparer.take_ready(true) else { return };
+        let Some(prepared) = self.segments.preparer.take_ready() else { return };
         self.activate(io, prepared);
         if !self.common.config.replicated {
             let before = Epoch(self.tail.epoch.0 - 1);
@@ -437,8 +448,7 @@ impl Log {
     }
 
     pub(super) fn advance_preparer<M: Memory>(&mut self, io: &mut Io<'_, M>) {
-        let (writer, replica) = (&self.writer, &self.replica);
-        self.segments.advance_preparer(&mut self.common, io, &self.tail, writer, replica);
+        self.segments.advance_preparer(&mut self.common, io, &self.tail, &self.replica);
     }
 
     /// The state of the lane in front of its next entry.

@@ -9,9 +9,9 @@ impl Log {
         self.segments.needs_roll && self.refused.needs_segment()
     }
 
-    /// Whether a write of zeros to the next segment is in flight.
+    /// Whether a write of zeros is in flight.
     pub fn is_zero_filling(&self) -> bool {
-        self.segments.preparer.is_filling()
+        self.writer.zero_fill.is_in_flight()
     }
 
     /// Whether a disk order of the cleaner or the compactor is in flight.

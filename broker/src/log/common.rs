@@ -15,6 +15,7 @@ pub enum Purpose {
     CommitWrite(u64),
     /// Number of the flush, from [`Pipeline::next_flush`](super::flush::Pipeline::next_flush).
     CommitFlush(u64),
+    ZeroFill,
     Prepare,
     Footer,
     Retention,
@@ -83,10 +84,10 @@ impl Common {
         self.order(io, Purpose::CloseSpare(spare.sequence), DiskOrder::Close { file: spare.file });
     }
 
-    /// The order in flight that prepares the next segment.
+    /// An order in flight that a roll has to wait for.
     pub fn preparation(&self) -> Option<OpId> {
         let mut orders = self.orders.iter();
-        orders.find(|(_, purpose)| matches!(purpose, Purpose::Prepare)).map(|(op, _)| *op)
+        orders.find(|it| matches!(it.1, Purpose::Prepare | Purpose::ZeroFill)).map(|it| it.0)
     }
 
     /// Notes the first failure, and reports it.

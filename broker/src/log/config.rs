@@ -80,7 +80,7 @@ pub struct LogConfig {
     pub retention_every: Nanos,
     /// Memory for the keys of a partition that is being compacted, in bytes.
     pub key_table_bytes: usize,
-    /// The next segment is filled with zeros ahead of time only while the average commit is smaller than this. Above
+    /// The active segment is filled with zeros only while the average commit is smaller than this. Above
     /// it, the zeros would double the bytes that each flush brings to the medium. Converting a reserved extent costs
     /// less than that.
     pub fill_commit_bytes_max: usize,

@@ -38,7 +38,7 @@ counters! {
     /// Commits that outgrew the slot chosen for them, and were copied once more.
     commits_regrown,
     rolls,
-    /// Rolls that had to wait because the next segment was not ready.
+    /// Rolls that had to wait for the next segment, or for zeros in flight.
     rolls_waited,
     segments_created,
     segments_recycled,

@@ -22,7 +22,7 @@
 //!
 //! | topic | modules |
 //! | --- | --- |
-//! | writes | `append` (the log's side), `writer` (the open commit, the commits in flight), `flush` (when an entry is durable) |
+//! | writes | `append` (the log's side), `writer` (the open commit, the commits in flight), `flush` (when an entry is durable), `zero_fill` |
 //! | segments | `segments`, `prepare` (creates the next one ahead of time), `footer` |
 //! | space | `upkeep` (the log's side), `retention` (moves log starts), `compact`, `clean` (frees the space), `clock` |
 //! | reads | `serve` (the log's side), `read`, `cache` (the newest commits in memory) |
@@ -70,6 +70,7 @@ mod tail;
 mod tests;
 mod upkeep;
 mod writer;
+mod zero_fill;
 
 use corelog_protocol::entry::{EntryHeader, EntryKind, LOCAL_PARTITION};
 use corelog_protocol::ids::{Epoch, Lsn, PartitionId};
@@ -262,6 +263,7 @@ impl Log {
                 self.writer.pipeline.on_flush_done(flush);
                 self.advance_durable(io);
             }
+            Purpose::ZeroFill => self.writer.zero_fill.on_step_done(common, &done),
             Purpose::Prepare => self.on_preparation_done(io.now.monotonic, &done),
             Purpose::Footer => self.segments.on_footer_done(common, io, &done),
             Purpose::Retention => {
@@ -384,8 +386,7 @@ impl Log {
             }
         }
         self.reads.ahead.expire(io.memory, io.now.monotonic);
-        let has_room = self.writer.has_room(&self.common.config);
-        if self.refused.take_retry(&self.common, &self.segments, has_room) {
+        if self.refused.take_retry(&self.common, &self.segments, self.is_writer_ready()) {
             self.common.events.push_back(LogEvent::Room);
             if self.upkeep.retention.has_wanted() {
                 self.upkeep.tick_before(io.now.monotonic);
@@ -412,6 +413,7 @@ impl Log {
             self.write_padding(io);
         }
         if self.state == State::Running {
+            self.writer.advance_zero_fill(&mut self.common, io, &self.segments);
             self.advance_scrub(io);
         }
     }
@@ -532,7 +534,7 @@ impl Log {
         self.refused.is_disk_full()
     }
 
-    /// The disk order in flight that prepares the next segment, if a refused append waits for that segment.
+    /// The disk order in flight that delays the next segment, if a refused append waits for that segment.
     pub fn awaited_segment(&self) -> Option<OpId> {
         self.common.preparation().filter(|_| self.refused.needs_segment())
     }

@@ -7,9 +7,6 @@
 //! new       Remove leftover, [Space], Create ─┐
 //! reused                         a spare file ┴─ header, Flush, Rename to .seg, SyncFolder ── ready
 //! ```
-//! A ready file is filled with zeros in small steps. The pace follows the use of the active segment, and commits have
-//! to earn the zeros. A commit into zeros only overwrites (69 µs). A commit into reserved space has to convert the
-//! extent (157 µs). But every flush also brings the zeros to the medium.
 
 use corelog_protocol::ids::{Epoch, Lsn};
 
@@ -24,16 +21,6 @@ use crate::io::time::{Monotonic, Nanos};
 use crate::planted::{Bug, is_planted};
 use corelog_protocol::ids::Position;
 
-/// Bytes of zeros written at once. A commit may have to wait behind them: 0.2 ms on a device with 1.3 GB/s.
-const FILL_STEP_BYTES: u64 = 256 << 10;
-/// Bytes that are filled whatever the pace. A start waits only for these: 4 ms.
-const FILL_FIRST_BYTES: u64 = 4 << 20;
-/// Bytes of zeros per byte committed, at most. The next segment may be twice as large and should be filled when 7/8 of
-/// the active one are used. That takes 16/7 bytes per byte, so 3 leave some room to catch up. An idle lane writes no
-/// zeros.
-const FILL_PER_COMMIT: u64 = 3;
-/// Limit of the credit for zeros, so that it does not pile up while there is nothing to fill.
-const FILL_CREDIT_MAX: u64 = 4 * FILL_STEP_BYTES;
 /// Expired files that are kept for reuse. Retention does not drop exactly one segment per roll: with one spare file,
 /// every third roll under steady load had to create a new file.
 const SPARES_MAX: usize = 2;
@@ -50,6 +37,8 @@ pub struct Spare {
     pub sequence: u64,
     pub file: FileId,
     pub file_bytes: u64,
+    /// Bytes at the start of the file that commits have written.
+    pub written_bytes: u64,
 }
 
 /// The variable fields of the next segment's header: see [`SegmentHeader`].
@@ -100,8 +89,6 @@ enum Stage {
     Name,
     SyncName,
     Ready,
-    Fill,
-    FlushFill,
     /// The file is unusable. It is closed and removed, and the preparation begins again at the given time.
     DiscardClose(Monotonic),
     DiscardRemove(Monotonic),
@@ -116,16 +103,8 @@ pub struct Prepared {
     pub nonce: u64,
     /// Made of reserved disk space. Batches may use it only after a regular segment is available as well.
     pub is_reserved: bool,
-}
-
-/// The zeros that are written ahead to the next segment.
-#[derive(Clone, Copy, Default, Debug)]
-struct Zeros {
-    /// Bytes of the file that hold zeros.
-    filled: u64,
-    is_flushed: bool,
-    /// Bytes of zeros that commits have earned and that are not written yet.
-    credit: u64,
+    /// Bytes at the start of the file that need no zeros, since they were written before.
+    pub written_bytes: u64,
 }
 
 /// Prepares the next segment, and keeps expired files for reuse.
@@ -134,7 +113,6 @@ pub struct Preparer {
     stage: Stage,
     in_flight: bool,
     next: Prepared,
-    zeros: Zeros,
     bytes_wanted: u64,
     /// Smallest size that is accepted while the disk is full.
     bytes_least: u64,
@@ -157,14 +135,8 @@ pub struct PrepareContext<'a> {
     pub counters: &'a mut LogCounters,
     pub now: Monotonic,
     pub header: HeaderFields,
-    /// Used share of the active segment, in 1/1024.
-    pub used: u64,
-    /// Commits are small enough for zeros to pay off.
-    pub fill: bool,
-    /// No segment is active yet. The first part is then filled without regard to the credit.
+    /// No segment is active yet.
     pub is_start: bool,
-    /// An append waits for the segment, so no zeros are written now.
-    pub urgent: bool,
 }
 
 impl Preparer {
@@ -178,8 +150,8 @@ impl Preparer {
                 file_bytes: 0,
                 nonce: 0,
                 is_reserved: false,
+                written_bytes: 0,
             },
-            zeros: Zeros::default(),
             bytes_wanted: 0,
             bytes_least: 0,
             reserve_requested: false,
@@ -192,7 +164,7 @@ impl Preparer {
     }
 
     pub fn is_ready(&self) -> bool {
-        matches!(self.stage, Stage::Ready | Stage::Fill | Stage::FlushFill)
+        self.stage == Stage::Ready
     }
 
     /// True if a regular segment is ready: one that batches may use.
@@ -212,15 +184,6 @@ impl Preparer {
         {
             *until = Monotonic(0);
         }
-    }
-
-    pub fn is_filling(&self) -> bool {
-        self.stage == Stage::Fill
-    }
-
-    /// Ready, and no zeros are being written to it.
-    pub fn can_take(&self) -> bool {
-        self.stage == Stage::Ready
     }
 
     /// True if the disk was full at the last attempt.
@@ -269,7 +232,7 @@ impl Preparer {
             self.stage,
             Stage::Head | Stage::Flush | Stage::Name | Stage::SyncName | Stage::Ready
         );
-        let file = (has_file || self.is_ready()).then_some(self.next.file);
+        let file = has_file.then_some(self.next.file);
         self.stage = Stage::Idle;
         file.into_iter().chain(self.spares.drain(..).map(|spare| spare.file))
     }
@@ -285,10 +248,9 @@ impl Preparer {
         self.stage = Stage::Begin(Monotonic(0));
     }
 
-    /// The segment, if it can be used now. At a start, its first part has to be filled before.
-    pub fn take_ready(&mut self, is_start: bool) -> Option<Prepared> {
-        let unfilled = self.zeros.filled < self.next.file_bytes.min(FILL_FIRST_BYTES);
-        if self.stage != Stage::Ready || (is_start && unfilled) {
+    /// The segment, if it can be used now.
+    pub fn take_ready(&mut self) -> Option<Prepared> {
+        if !self.is_ready() {
             return None;
         }
         self.stage = Stage::Idle;
@@ -307,12 +269,6 @@ impl Preparer {
             self.reserve.bytes = self.reserve.bytes.max(enough);
             self.stage = Stage::DiscardClose(Monotonic(0));
         }
-    }
-
-    /// Adds credit for zeros after a commit of this size.
-    pub fn add_fill_credit(&mut self, commit_bytes: u64) {
-        let credit = self.zeros.credit.saturating_add(commit_bytes * FILL_PER_COMMIT);
-        self.zeros.credit = credit.min(FILL_CREDIT_MAX);
     }
 
     /// The next disk order, if one is due. At most one is in flight.
@@ -354,7 +310,7 @@ impl Preparer {
         // Read only here, since `begin_now` may have chosen a spare file.
         let file = self.next.file;
         Some(match self.stage {
-            Stage::Idle | Stage::Begin(_) => return None,
+            Stage::Idle | Stage::Begin(_) | Stage::Ready => return None,
             Stage::RemoveLeftover => {
                 DiskOrder::Remove { place: name::preparation(directory, lane, self.next.sequence) }
             }
@@ -393,13 +349,11 @@ impl Preparer {
                 around.counters.bytes_header += COMMITS_START;
                 DiskOrder::Write { file, position: 0, slot, len: COMMITS_START as u32 }
             }
-            Stage::Flush | Stage::FlushFill => DiskOrder::Flush { file },
+            Stage::Flush => DiskOrder::Flush { file },
             Stage::Name => {
                 DiskOrder::Rename { file, to: name::segment(directory, lane, self.next.sequence) }
             }
             Stage::SyncName => DiskOrder::SyncFolder { place: name::folder(directory, lane) },
-            Stage::Ready => return self.fill(around),
-            Stage::Fill => unreachable!("a fill is in flight as long as its stage lasts"),
             Stage::DiscardClose(_) => DiskOrder::Close { file },
             Stage::DiscardRemove(_) => {
                 DiskOrder::Remove { place: name::segment(directory, lane, self.next.sequence) }
@@ -417,42 +371,14 @@ impl Preparer {
         if let Some(spare) = self.spares.pop_if(|largest| largest.file_bytes >= least) {
             self.next.file = spare.file;
             self.next.file_bytes = spare.file_bytes;
-            self.zeros.filled = spare.file_bytes;
-            self.zeros.is_flushed = true;
+            self.next.written_bytes = spare.written_bytes;
             self.stage = Stage::Head;
             counters.segments_recycled += 1;
             return;
         }
         self.next.file_bytes = least;
-        self.zeros.filled = COMMITS_START;
-        self.zeros.is_flushed = false;
+        self.next.written_bytes = COMMITS_START;
         self.stage = Stage::RemoveLeftover;
-    }
-
-    fn fill(&mut self, around: &mut PrepareContext<'_>) -> Option<DiskOrder> {
-        if around.urgent {
-            return None;
-        }
-        // Filling runs a little ahead of the use of the active segment, and ends when 7/8 of that are used. So a short
-        // run leaves few zeros that are never used.
-        let share = (around.used * 8 / 7 + 16).min(1024);
-        let target =
-            (self.next.file_bytes / 1024 * share).max(FILL_FIRST_BYTES).min(self.next.file_bytes);
-        let target = if share == 1024 { self.next.file_bytes } else { target };
-        let len = FILL_STEP_BYTES.min(self.next.file_bytes - self.zeros.filled);
-        let is_first = around.is_start && self.zeros.filled < FILL_FIRST_BYTES;
-        if self.zeros.filled < target && (is_first || (around.fill && self.zeros.credit >= len)) {
-            self.zeros.credit = self.zeros.credit.saturating_sub(len);
-            self.stage = Stage::Fill;
-            around.counters.bytes_fill += len;
-            let position = self.zeros.filled;
-            return Some(DiskOrder::Zero { file: self.next.file, position, len: len as u32 });
-        }
-        if self.zeros.filled == self.next.file_bytes && !self.zeros.is_flushed {
-            self.stage = Stage::FlushFill;
-            return Some(DiskOrder::Flush { file: self.next.file });
-        }
-        None
     }
 
     /// The disk order in flight is complete. `is_start`: no segment is active yet.
@@ -498,22 +424,9 @@ impl Preparer {
             }
             (Stage::Name, None) => self.stage = Stage::SyncName,
             (Stage::SyncName, None) => self.on_ready(counters, now),
-            (Stage::Fill, None) => {
-                self.zeros.filled += FILL_STEP_BYTES.min(self.next.file_bytes - self.zeros.filled);
-                self.stage = Stage::Ready;
-            }
-            (Stage::Fill, Some(DiskError::Full)) => {
-                // Zeros only make commits faster. The space itself was reserved when the file was created.
-                self.zeros.filled = self.next.file_bytes;
-                self.stage = Stage::Ready;
-            }
-            (Stage::FlushFill, None) => {
-                self.zeros.is_flushed = true;
-                self.stage = Stage::Ready;
-            }
             (Stage::DiscardClose(until), _) => self.stage = Stage::DiscardRemove(until),
             (Stage::DiscardRemove(until), _) => self.stage = Stage::Begin(until),
-            (Stage::Flush | Stage::FlushFill, Some(_)) => return Err(LogFailure::Flush),
+            (Stage::Flush, Some(_)) => return Err(LogFailure::Flush),
             (_, Some(_)) => return Err(LogFailure::Write),
             (stage, None) => unreachable!("no order is given in {stage:?}"),
         }

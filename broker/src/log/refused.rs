@@ -84,11 +84,10 @@ impl RefusedAppends {
 
     /// True if a segment can take the refused entries now.
     fn has_segment(&self, segments: &Segments) -> bool {
-        // While zeros are being written to the next segment, it is ready but cannot be taken yet.
         segments.active.as_ref().is_some_and(|active| {
             let is_usable =
                 self.uses_reserve || !active.is_reserved || segments.preparer.has_next();
-            is_usable && (!segments.needs_roll || segments.preparer.can_take())
+            is_usable && (!segments.needs_roll || segments.preparer.is_ready())
         })
     }
 }

@@ -16,7 +16,6 @@ use super::producers::Producers;
 use super::replica::ReplicaState;
 use super::segment::{ActiveSegment, SealedSegment, SparePoints};
 use super::tail::Tail;
-use super::writer::Writer;
 use super::{Io, LogConfig};
 use crate::io::disk::FileId;
 use crate::io::memory::Memory;
@@ -30,7 +29,7 @@ pub struct Segments {
     pub preparer: Preparer,
     /// Sequence of the next segment file.
     pub next_sequence: u64,
-    /// The active segment is full, and the next one is not ready.
+    /// The active segment is full, and the roll has to wait.
     pub needs_roll: bool,
     /// The log was rebuilt from a snapshot: the first segment of this start voids all older ones.
     pub is_from_snapshot: bool,
@@ -155,7 +154,6 @@ impl Segments {
         common: &mut Common,
         io: &mut Io<'_, M>,
         tail: &Tail,
-        writer: &Writer,
         replica: &ReplicaState,
     ) {
         let is_start = self.active.is_none();
@@ -170,16 +168,12 @@ impl Segments {
             epoch: if is_replicated { replica.accepted } else { tail.epoch },
             unreplaced: replica.unreplaced,
         };
-        let used = |active: &ActiveSegment| active.position * 1024 / active.file_bytes;
         let mut around = PrepareContext {
             config: &common.config,
             counters: &mut common.counters,
             now: io.now.monotonic,
             header,
-            used: self.active.as_ref().map_or(1024, used),
-            fill: writer.forecast.average() <= common.config.fill_commit_bytes_max,
             is_start,
-            urgent: self.needs_roll,
         };
         let owner = common.config.owner;
         let ops = &mut *io.ops;
@@ -200,7 +194,7 @@ impl Segments {
 
     /// Makes a prepared segment the active one.
     pub fn activate(&mut self, prepared: Prepared, first_lsn: Lsn) {
-        let Prepared { sequence, file, file_bytes, nonce, is_reserved } = prepared;
+        let Prepared { sequence, file, file_bytes, nonce, is_reserved, .. } = prepared;
         let mut active = ActiveSegment::new(sequence, file, file_bytes, nonce, first_lsn);
         active.is_reserved = is_reserved;
         if !is_reserved {

@@ -264,8 +264,8 @@ impl Log {
         let is_strict = self.upkeep.compactor.superseded_in(first..Lsn(u64::MAX)).is_strict;
         let is_needed = is_strict && !self.upkeep.cleaner.is_paused
             || self.damage.needs_rewrite.is_some_and(|(lsn, _)| lsn >= first);
-        let has_next = self.segments.preparer.has_next() && self.segments.preparer.can_take();
-        if is_needed && has_next && self.writer.has_room(&self.common.config) {
+        let may_roll = self.segments.preparer.has_next() && !self.writer.zero_fill.is_in_flight();
+        if is_needed && may_roll && self.writer.has_room(&self.common.config) {
             if self.writer.begun().is_some() {
                 self.write_commit(io);
             }

@@ -11,6 +11,7 @@ use super::flush::Pipeline;
 use super::partitions::Partitions;
 use super::segments::Segments;
 use super::tail::Tail;
+use super::zero_fill::ZeroFill;
 use super::{Io, LogConfig};
 use crate::io::disk::DiskOrder;
 use crate::io::memory::Memory;
@@ -24,6 +25,7 @@ pub struct Writer {
     pub pipeline: Pipeline,
     pub cache: TailCache,
     pub forecast: SizeForecast,
+    pub zero_fill: ZeroFill,
     /// There are entries whose durability no commit header on disk attests yet.
     pub unattested: bool,
     /// When to write a padding commit that attests it.
@@ -37,6 +39,7 @@ impl Writer {
             pipeline: Pipeline::new(),
             cache: TailCache::default(),
             forecast: SizeForecast::new(),
+            zero_fill: ZeroFill::default(),
             unattested: false,
             padding_due: None,
         }
@@ -54,7 +57,8 @@ impl Writer {
 
     /// True if another commit may be written now.
     pub fn has_room(&self, config: &LogConfig) -> bool {
-        self.pipeline.len() < config.commits_in_flight_max
+        let end = self.begun().map_or(0, |commit| commit.position + commit.disk_bytes() as u64);
+        self.pipeline.len() < config.commits_in_flight_max && self.zero_fill.allows_write_until(end)
     }
 
     /// True if the open commit should be written now. That is at once if no commit is in flight, unless its entries may
@@ -64,10 +68,7 @@ impl Writer {
             let lingers = commit.linger_until.is_some();
             let linger_bytes = if lingers { config.linger_bytes } else { 0 };
             let gathers = commit.len < self.gather_bytes(config).max(linger_bytes);
-            match self.pipeline.is_empty() {
-                true => !(lingers && gathers),
-                false => !gathers && self.has_room(config),
-            }
+            (!gathers || !lingers && self.pipeline.is_empty()) && self.has_room(config)
         })
     }
 
@@ -103,7 +104,7 @@ impl Writer {
         }
     }
 
-    /// Writes the open commit to the active segment. The pipeline must have room.
+    /// Writes the open commit to the active segment. [`Self::has_room`] must be true.
     pub fn write<M: Memory>(
         &mut self,
         common: &mut Common,
@@ -128,7 +129,6 @@ impl Writer {
         common.counters.bytes_data += commit.len as u64;
         common.counters.bytes_padding += (disk_bytes - commit.len) as u64;
         self.forecast.observe(commit.len);
-        segments.preparer.add_fill_credit(disk_bytes as u64);
         let now = io.now.monotonic;
         self.pipeline.on_write_ordered(commit.number, file, tail.next_lsn, now);
         self.cache.push(CachedCommit {
@@ -146,6 +146,23 @@ impl Writer {
         io.memory.retain(slot);
         let order = DiskOrder::Write { file, position, slot, len: disk_bytes as u32 };
         common.order(io, Purpose::CommitWrite(commit.number), order);
+    }
+
+    /// Writes zeros ahead of small commits, between two of them.
+    pub fn advance_zero_fill<M: Memory>(
+        &mut self,
+        common: &mut Common,
+        io: &mut Io<'_, M>,
+        segments: &Segments,
+    ) {
+        if let Some(active) = &segments.active
+            && self.pipeline.is_empty()
+            && !segments.needs_roll
+            && self.forecast.average() <= common.config.fill_commit_bytes_max
+        {
+            let open_bytes = self.begun().map_or(0, |commit| commit.len);
+            self.zero_fill.advance(common, io, active, open_bytes);
+        }
     }
 
     /// Orders the flushes that are due.

@@ -23,7 +23,7 @@ pub enum Disturbance {
     StolenCore,
     /// The shard used its core all the time.
     BusyCore,
-    /// Zeros were being written to a future segment.
+    /// Zeros were being written ahead of the commits.
     ZeroFilling,
     /// Appends waited for the next segment.
     SegmentRoll,

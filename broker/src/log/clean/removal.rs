@@ -47,7 +47,7 @@ impl Removals {
     /// `reusable_bytes`: a file of this size is worth keeping.
     pub fn push(&mut self, sealed: &SealedSegment, reusable_bytes: u64) {
         let SealedSegment { sequence, file, file_bytes, is_unused: is_void, .. } = *sealed;
-        let spare = Spare { sequence, file, file_bytes };
+        let spare = Spare { sequence, file, file_bytes, written_bytes: sealed.commits_end };
         self.queue.push_back(Removal { spare, is_reused: file_bytes >= reusable_bytes, is_void });
     }
 

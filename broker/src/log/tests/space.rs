@@ -331,8 +331,8 @@ fn start_on_a_full_disk_serves_reads_and_takes_appends_when_space_returns() {
 }
 
 #[test]
-fn next_segment_is_zeroed_ahead_only_for_small_commits() {
-    for (len, fills) in [(100, true), (200 << 10, false)] {
+fn active_segment_is_zeroed_ahead_only_for_small_commits() {
+    for (len, count, fills) in [(100, 700, true), (200 << 10, 60, false)] {
         let mut config = config();
         config.segment_bytes = 16 << 20;
         config.segment_bytes_first = 8 << 20;
@@ -341,17 +341,20 @@ fn next_segment_is_zeroed_ahead_only_for_small_commits() {
         // These commits set the moving average.
         rig.commit_each(P, 0..40, len);
         let before = rig.log.counters().clone();
-        rig.commit_each(P, 0..60, len);
+        rig.commit_each(P, 0..count, len);
         let after = rig.log.counters();
         if !fills {
             assert_eq!(after.bytes_fill, before.bytes_fill);
             assert!(after.rolls > before.rolls);
         } else {
             let filled = after.bytes_fill - before.bytes_fill;
-            let committed = 60 * 4096;
-            assert!(filled > committed, "zeros stay ahead: {filled} for {committed}");
-            // A flush must not bring mostly zeros to the medium.
-            assert!(filled <= 3 * committed + (512 << 10), "{filled} for {committed}");
+            let committed = 700 * 4096;
+            assert!(
+                after.bytes_fill > committed + 40 * 4096,
+                "zeros stay ahead: {}",
+                after.bytes_fill
+            );
+            assert!(filled.abs_diff(committed) < 1 << 20, "{filled} for {committed}");
         }
         rig.stop();
     }
@@ -404,34 +407,71 @@ fn append_refused_as_busy_on_a_full_disk_is_then_refused_as_full() {
     assert!(is_met);
 }
 
-#[test]
-fn room_is_not_reported_while_the_next_segment_is_being_zeroed() {
-    let mut config = config();
-    config.segment_bytes = 16 << 20;
-    config.segment_bytes_first = 5 << 20;
-    config.body_bytes_max = 100 << 10;
-    config.fill_commit_bytes_max = 1 << 20;
-    let mut rig = Rig::started(config, Disk::new());
-    let is_zero = |order: &DiskOrder| matches!(order, DiskOrder::Zero { .. });
-    // All orders except the zeros complete, until there is no room for another entry.
-    let refused = loop {
-        match rig.append(P, &body(1, 90 << 10)) {
-            Ok(_) if rig.log.wants_turn() => rig.call(|log, io| log.on_turn(io)),
-            Ok(_) => {}
-            Err(error) if rig.orders.iter().all(|(_, order)| is_zero(order)) => break error,
-            Err(_) => {
-                rig.complete(|order| !is_zero(order));
-            }
-        }
+fn is_zero(order: &DiskOrder) -> bool {
+    matches!(order, DiskOrder::Zero { .. })
+}
+
+/// A log with segments of 1 MiB whose disk completes everything but a step of zeros.
+fn rig_with_hung_zeros() -> Rig {
+    let bytes = 1 << 20;
+    let config = LogConfig {
+        segment_bytes: bytes,
+        segment_bytes_first: bytes,
+        body_bytes_max: 900 << 10,
+        ..config()
     };
-    assert_eq!(refused, AppendError::Busy);
-    assert!(!rig.orders.is_empty(), "a fill is in flight");
+    let mut rig = Rig::started(config, Disk::new());
+    while rig.orders.is_empty() {
+        rig.append(P, &body(1, 100)).unwrap();
+        run_except_zeros(&mut rig);
+    }
+    rig
+}
+
+fn run_except_zeros(rig: &mut Rig) {
+    loop {
+        if rig.log.wants_turn() {
+            rig.call(|log, io| log.on_turn(io));
+        } else if rig.orders.iter().all(|(_, order)| is_zero(order)) {
+            return;
+        } else {
+            rig.complete(|order| !is_zero(order));
+        }
+    }
+}
+
+#[test]
+fn commit_that_reaches_zeros_in_flight_waits_for_them() {
+    let mut rig = rig_with_hung_zeros();
+    let commits = rig.log.counters().commits;
+    rig.append(P, &body(1, 400 << 10)).unwrap();
+    run_except_zeros(&mut rig);
+    assert_eq!(rig.log.counters().commits, commits);
+    rig.run();
+    assert_eq!(rig.log.counters().commits, commits + 1);
+    rig.stop();
+}
+
+#[test]
+fn roll_waits_for_zeros_in_flight() {
+    let mut rig = rig_with_hung_zeros();
+    while rig.log.counters().bytes_fill < 600 << 10 {
+        rig.complete(is_zero);
+        while rig.orders.is_empty() {
+            rig.append(P, &body(1, 100)).unwrap();
+            run_except_zeros(&mut rig);
+        }
+    }
+    let large = body(1, 890 << 10);
+    assert_eq!(rig.append(P, &large), Err(AppendError::Busy));
+    assert!(rig.log.awaited_segment().is_some(), "the leader must notice a disk that hangs");
     rig.events.clear();
     rig.call(|log, io| log.on_wake(io));
     assert_eq!(rooms(&rig), 0);
     rig.complete(is_zero);
     assert_eq!(rooms(&rig), 1);
-    assert!(rig.append(P, &body(1, 90 << 10)).is_ok());
+    rig.append(P, &large).unwrap();
+    assert_eq!(rig.log.counters().rolls, 1);
     rig.run();
     rig.stop();
 }

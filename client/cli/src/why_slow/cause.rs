@@ -56,7 +56,7 @@ impl Cause {
             ),
             Self::ZeroFilling => (
                 "zero-filling",
-                "Commits waited for the disk while it filled the next segment with zeros.",
+                "Commits waited for the disk while it filled new space with zeros.",
                 "Send larger batches: commits above 16 KiB need no zeros. Segments that retention frees are \
                  reused without zeros. Check the disk's bandwidth limit.",
             ),

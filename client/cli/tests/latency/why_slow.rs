@@ -80,7 +80,7 @@ fn slow_creation_of_files_delays_the_segment_roll() {
 fn commits_behind_slow_zeros_are_blamed_on_zero_filling() {
     let delays = Delays { zero: STALL, ..Delays::default() };
     is_ranked_first("zero-filling", one_broker, |scene| {
-        produce_with(scene, delays, 5_000, ("bytes_fill", 768 << 10))
+        produce_with(scene, delays, 5_000, ("bytes_fill", 2 << 20))
     });
 }
 

@@ -1,0 +1,85 @@
+//! Fills the active segment with zeros a little ahead of its commits, while those are small.
+//!
+//! ```text
+//! │ commits │ zeros │ step in flight │ only reserved │
+//! ```
+//! A commit into zeros only overwrites (69 µs). A commit into reserved space has to convert the extent (157 µs).
+//! `broker/decisions/0002` has the measurements.
+//!
+//! The disk may reorder writes in flight. So a commit that reaches the step waits for it, and so does a roll.
+
+use super::Io;
+use super::common::{Common, Purpose};
+use super::event::LogFailure;
+use super::format::blocks;
+use super::segment::ActiveSegment;
+use crate::io::disk::{DiskDone, DiskError, DiskOrder};
+use crate::io::memory::Memory;
+use crate::planted::{Bug, is_planted};
+
+/// Bytes of zeros written at once, or a quarter of a smaller segment. Each step delays a flush, so steps are rare: one per
+/// 256 commits of a block.
+const STEP_BYTES: u64 = 1 << 20;
+/// The next step begins when fewer bytes of zeros are left.
+const AHEAD_BYTES_MIN: u64 = 256 << 10;
+
+#[derive(Debug, Default)]
+pub struct ZeroFill {
+    /// File position up to which no further zeros are needed.
+    end: u64,
+    /// File position at which the step in flight begins.
+    step_start: Option<u64>,
+}
+
+impl ZeroFill {
+    /// Another segment has become the active one. Its first `written_bytes` need no zeros.
+    pub fn on_activated(&mut self, written_bytes: u64) {
+        assert!(!self.is_in_flight());
+        self.end = written_bytes;
+    }
+
+    /// Orders the next step, if it is due. `open_bytes`: size of the open commit.
+    pub fn advance<M: Memory>(
+        &mut self,
+        common: &mut Common,
+        io: &mut Io<'_, M>,
+        active: &ActiveSegment,
+        open_bytes: usize,
+    ) {
+        // The next commit shall not wait for zeros. And recovery distrusts a torn sector where that commit begins.
+        let left_out = blocks((open_bytes + common.config.fill_commit_bytes_max + 1) as u64);
+        let position = self.end.max(active.position + left_out);
+        if self.is_in_flight()
+            || position >= active.file_bytes.min(active.position + AHEAD_BYTES_MIN)
+        {
+            return;
+        }
+        let len = STEP_BYTES.min(blocks(active.file_bytes / 4)).min(active.file_bytes - position);
+        (self.step_start, self.end) = (Some(position), position + len);
+        common.counters.bytes_fill += len;
+        common.order(
+            io,
+            Purpose::ZeroFill,
+            DiskOrder::Zero { file: active.file, position, len: len as u32 },
+        );
+    }
+
+    pub fn is_in_flight(&self) -> bool {
+        self.step_start.is_some()
+    }
+
+    /// Whether a commit that ends at this file position may be written now.
+    pub fn allows_write_until(&self, end: u64) -> bool {
+        self.step_start.is_none_or(|start| end <= start) || is_planted(Bug::ZerosOverwriteCommit)
+    }
+
+    pub fn on_step_done(&mut self, common: &mut Common, done: &DiskDone) {
+        self.step_start = None;
+        match done {
+            // Zeros only make commits faster. The space itself was reserved when the file was created.
+            DiskDone::Failed(DiskError::Full) => self.end = u64::MAX,
+            DiskDone::Failed(_) => common.fail(LogFailure::Write),
+            _ => {}
+        }
+    }
+}
