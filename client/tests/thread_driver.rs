@@ -131,6 +131,42 @@ fn callback_may_send_the_next_record() {
     next.lock().unwrap().take();
 }
 
+/// Each blocked thread may read the answers of all others, and leaves the sockets at any moment.
+#[test]
+fn threads_that_block_on_one_client_all_get_their_answers() {
+    let (_peer, address) = Peer::start();
+    let producer = Client::builder().address(address).connect().unwrap().producer();
+    let send = |patience: u64| {
+        let delivery = producer.send(&record(0, "v")).unwrap();
+        let result = delivery.wait_for(Duration::from_micros(patience));
+        result.or_else(|it| it.wait_for(PATIENCE)).unwrap().unwrap().offset.unwrap().0
+    };
+    let mut offsets: Vec<u64> = std::thread::scope(|scope| {
+        let threads = [0, 50, 1_100, 20_000_000]
+            .map(|patience| scope.spawn(move || Vec::from_iter((0..500).map(|_| send(patience)))));
+        threads.into_iter().flat_map(|it| it.join().unwrap()).collect()
+    });
+    offsets.sort_unstable();
+    assert_eq!(offsets, Vec::from_iter(0..2_000));
+}
+
+#[test]
+fn blocked_thread_does_not_read_past_a_slow_callback() {
+    let (_peer, address) = Peer::start();
+    let producer = Client::builder().address(address).connect().unwrap().producer();
+    let (gate, (entered, has_entered)) = (Arc::new(Mutex::new(())), std::sync::mpsc::channel());
+    let (shared, closed) = (Arc::clone(&gate), gate.lock().unwrap());
+    let slow = producer.on_delivery(move |_, _| {
+        entered.send(()).unwrap();
+        drop(shared.lock());
+    });
+    slow.send(&record(0, "v"), 0).unwrap();
+    has_entered.recv_timeout(PATIENCE).unwrap();
+    let result = producer.send(&record(0, "v")).unwrap().wait_for(Duration::from_millis(200));
+    drop(closed);
+    result.expect_err("only the IO thread may read").wait().unwrap();
+}
+
 #[test]
 fn batch_is_resent_after_a_lost_connection() {
     let (peer, address) = Peer::start();

@@ -1,4 +1,4 @@
-//! Requests in flight as futures, and waiting for a future on a plain thread.
+//! Requests in flight as futures.
 
 use super::Inner;
 use super::delivery::Token;
@@ -6,10 +6,9 @@ use super::signal::Signal;
 use super::worker::with_worker;
 use crate::Error;
 use crate::engine::{AdminReply, ConsumerId, Effects, Engine, Now, RequestId};
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
-use std::time::Instant;
+use std::task::{Context, Poll};
 
 /// A commit, a leave or the answer to a job, in progress.
 /// Await it, [`wait`](Self::wait) for it, or drop it: the request goes on in any case.
@@ -80,24 +79,6 @@ impl Inner {
                 "a callback cannot make blocking requests with its own client",
             ));
         }
-        block_until(None, requests).unwrap_or(Err(Error::Closed))
-    }
-}
-
-impl Wake for Signal<()> {
-    fn wake(self: Arc<Self>) {
-        self.set(());
-    }
-}
-
-/// Runs a future on this thread. None: it was not ready by `until`.
-pub(super) fn block_until<R>(until: Option<Instant>, future: impl Future<Output = R>) -> Option<R> {
-    let woken = Arc::new(Signal::default());
-    let (waker, mut future) = (Waker::from(Arc::clone(&woken)), pin!(future));
-    loop {
-        if let Poll::Ready(result) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
-            return Some(result);
-        }
-        woken.wait_until(until)?;
+        self.shared.block_until(None, requests).unwrap_or(Err(Error::Closed))
     }
 }

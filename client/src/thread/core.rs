@@ -4,15 +4,19 @@
 
 use super::delivery::Token;
 use super::notifications::{Notifications, PendingNotifications, Ticket};
+use super::poller::Poller;
 use super::signal::Signal;
 use super::socket::Sockets;
+use super::standby::Standby;
 use crate::engine::{Effect, Effects, Engine, Event, LinkId, Monotonic, Now, Wall};
 use mio::net::TcpStream;
-use mio::{Registry, Waker};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::ThreadId;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+/// A timer that is no longer needed is moved if it would fire within this time. A later one stays, which saves a system call.
+const TIMER_SOON_NANOS: u64 = 10_000_000;
 
 /// State shared by all threads of a client.
 #[derive(Debug)]
@@ -23,7 +27,7 @@ pub(super) struct Shared {
     stepping_thread: AtomicUsize,
     /// Signaled when records leave the producer's memory budget.
     room: Condvar,
-    waker: Waker,
+    pub poller: Poller,
     started: Instant,
 }
 
@@ -59,6 +63,16 @@ impl IoState {
             (next, _) => next.is_some(),
         }
     }
+
+    /// Makes the thread wake at `next` at the latest.
+    pub fn set_timer(&mut self, standby: &Standby, next: Option<Monotonic>, now: Monotonic) {
+        let is_stale = self.sleeps_until != next
+            && self.sleeps_until.is_some_and(|planned| planned <= now.after(TIMER_SOON_NANOS));
+        if let Some(at) = next.filter(|_| is_stale || self.oversleeps(next)) {
+            standby.wake_after(Duration::from_nanos(at.since(now)));
+            self.sleeps_until = next;
+        }
+    }
 }
 
 /// The locked engine, and the time at which the lock was taken.
@@ -87,17 +101,17 @@ impl Drop for SteppingGuard<'_> {
 }
 
 /// Identifies the current thread. Unique among living threads.
-fn thread_marker() -> usize {
+pub(super) fn thread_marker() -> usize {
     thread_local!(static HERE: u8 = const { 0 });
     HERE.with(|own| std::ptr::from_ref(own).addr())
 }
 
 impl Shared {
-    pub(super) fn new(engine: Engine<Token>, registry: Registry, waker: Waker) -> Self {
+    pub(super) fn new(engine: Engine<Token>, poller: Poller) -> Self {
         let core = Core {
             engine,
             effects: Vec::new(),
-            sockets: Sockets::new(registry),
+            sockets: Sockets::new(Arc::clone(&poller.registry)),
             lookups: Vec::new(),
             notifications: Notifications::default(),
             io: IoState::default(),
@@ -108,7 +122,7 @@ impl Shared {
             core: Mutex::new(core),
             stepping_thread: AtomicUsize::new(0),
             room: Condvar::new(),
-            waker,
+            poller,
             started: Instant::now(),
         }
     }
@@ -146,7 +160,7 @@ impl Shared {
     }
 
     pub(super) fn wake(&self) {
-        if let Err(error) = self.waker.wake() {
+        if let Err(error) = self.poller.wake_io_thread() {
             tracing::error!(%error, "the client's IO thread cannot be woken");
         }
     }
@@ -159,8 +173,14 @@ impl<'a> Step<'a> {
         self.carry_out();
         let core = &mut *self.core;
         let (results, has_callback) = core.notifications.take();
-        let must_wake =
-            has_callback || core.io.is_asleep && core.io.oversleeps(core.engine.next_wake());
+        let mut must_wake = has_callback;
+        if core.io.is_asleep {
+            let next = core.engine.next_wake();
+            match &self.shared.poller.standby {
+                Some(standby) => core.io.set_timer(standby, next, self.now.monotonic),
+                None => must_wake |= core.io.oversleeps(next),
+            }
+        }
         core.io.is_asleep &= !must_wake;
         let Self { shared, held, core, .. } = self;
         drop(held);
@@ -281,9 +301,9 @@ impl Core {
         !self.is_stopping && !self.is_io_thread()
     }
 
-    /// The socket of a link, if the link is open.
-    pub(super) fn stream(&mut self, link: LinkId) -> Option<Arc<TcpStream>> {
-        self.sockets.get(link).map(|socket| Arc::clone(&socket.stream))
+    /// The socket of a link, if the link is open, and whether it waits to become writable.
+    pub(super) fn stream(&mut self, link: LinkId) -> Option<(Arc<TcpStream>, bool)> {
+        self.sockets.get(link).map(|socket| (Arc::clone(&socket.stream), socket.awaits_writable()))
     }
 
     pub(super) fn on_writable(&mut self, now: Now, link: LinkId) {

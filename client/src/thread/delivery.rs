@@ -1,11 +1,12 @@
 //! Delivery reports: a handle that can be waited for or awaited, or a callback.
 
+use super::core::Shared;
 use super::deliveries::Results;
 use crate::engine::{Delivered, Failed, ObjectiveReport};
 use crate::{Durability, Error, Leader, Offset, StageTimes};
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
@@ -48,20 +49,18 @@ pub struct Report {
 #[must_use = "the result of the record is reported only here"]
 pub struct Delivery {
     cell: Arc<Cell>,
+    client: Weak<Shared>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Cell {
     state: Mutex<State>,
-    done: Condvar,
 }
 
 #[derive(Debug, Default)]
 struct State {
     outcome: Option<Result<Report, Error>>,
     is_done: bool,
-    /// A thread waits on the condition variable. Without one, the system call that notifies it is saved.
-    has_blocked: bool,
     waker: Option<Waker>,
 }
 
@@ -78,42 +77,35 @@ pub(super) enum Token {
 }
 
 impl Delivery {
-    pub(super) fn new() -> (Self, Arc<Cell>) {
+    pub(super) fn new(client: &Arc<Shared>) -> (Self, Arc<Cell>) {
         let cell = Arc::new(Cell::default());
-        (Self { cell: Arc::clone(&cell) }, cell)
+        (Self { cell: Arc::clone(&cell), client: Arc::downgrade(client) }, cell)
     }
 
     /// Blocks until the record is delivered or failed, at most for the delivery timeout.
     ///
     /// # Errors
     /// The reason of the failure: see [`Error::is_definite`].
-    pub fn wait(self) -> Result<Report, Error> {
-        let mut state = self.cell.lock();
-        while !state.is_done {
-            state.has_blocked = true;
-            state = self.cell.done.wait(state).unwrap_or_else(PoisonError::into_inner);
-        }
-        state.outcome.take().unwrap_or(Err(Error::Closed))
+    pub fn wait(mut self) -> Result<Report, Error> {
+        self.wait_until(None).unwrap_or(Err(Error::Closed))
     }
 
     /// Like [`wait`](Self::wait), but for at most `patience`.
     ///
     /// # Errors
     /// The handle itself, if the record is still in flight.
-    pub fn wait_for(self, patience: Duration) -> Result<Result<Report, Error>, Self> {
-        let until = Instant::now() + patience;
-        let mut state = self.cell.lock();
-        while !state.is_done {
-            let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                drop(state);
-                return Err(self);
-            }
-            state.has_blocked = true;
-            let waited = self.cell.done.wait_timeout(state, left);
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+    pub fn wait_for(mut self, patience: Duration) -> Result<Result<Report, Error>, Self> {
+        self.wait_until(Instant::now().checked_add(patience)).ok_or(self)
+    }
+
+    fn wait_until(&mut self, until: Option<Instant>) -> Option<Result<Report, Error>> {
+        // A client reports all its records before it ends.
+        if !self.is_done()
+            && let Some(client) = self.client.upgrade()
+        {
+            return client.block_until(until, self);
         }
-        Ok(state.outcome.take().unwrap_or(Err(Error::Closed)))
+        Some(self.cell.lock().outcome.take().unwrap_or(Err(Error::Closed)))
     }
 
     /// True if [`wait`](Self::wait) would not block.
@@ -148,11 +140,8 @@ impl Cell {
         let mut state = self.lock();
         state.outcome = Some(outcome);
         state.is_done = true;
-        let (waker, has_blocked) = (state.waker.take(), state.has_blocked);
+        let waker = state.waker.take();
         drop(state);
-        if has_blocked {
-            self.done.notify_all();
-        }
         if let Some(waker) = waker {
             waker.wake();
         }

@@ -1,6 +1,6 @@
 //! The member of a consumer group, for blocking code, iterators, futures and streams.
 
-use super::completion::{Completion, block_until};
+use super::completion::Completion;
 use super::delivery::Token;
 use super::signal::Signal;
 use super::{Client, Inner};
@@ -113,7 +113,9 @@ impl GroupConsumer {
         &mut self,
         timeout: Duration,
     ) -> Result<Option<ConsumedRecord>, GroupError> {
-        block_until(Instant::now().checked_add(timeout), self.recv()).transpose()
+        Arc::clone(&self.membership.inner.shared)
+            .block_until(Instant::now().checked_add(timeout), self.recv())
+            .transpose()
     }
 
     /// Blocks for [`recv_batch`](Self::recv_batch). None if there was no batch within `timeout`.
@@ -124,12 +126,16 @@ impl GroupConsumer {
         &mut self,
         timeout: Duration,
     ) -> Result<Option<FetchedBatch>, GroupError> {
-        block_until(Instant::now().checked_add(timeout), self.recv_batch()).transpose()
+        Arc::clone(&self.membership.inner.shared)
+            .block_until(Instant::now().checked_add(timeout), self.recv_batch())
+            .transpose()
     }
 
     /// An endless iterator that blocks for each record.
     pub fn iter_blocking(&mut self) -> impl Iterator<Item = Result<ConsumedRecord, GroupError>> {
-        std::iter::from_fn(|| block_until(None, self.recv()))
+        std::iter::from_fn(|| {
+            Arc::clone(&self.membership.inner.shared).block_until(None, self.recv())
+        })
     }
 
     /// Counts the last record as processed, completes the commits, and leaves the group. The callback is not called.

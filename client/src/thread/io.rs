@@ -4,22 +4,14 @@
 use super::core::Shared;
 use super::delivery::{Outcome, Token};
 use super::notifications::{Answer, PendingNotifications};
-use crate::engine::{Event, LinkId};
-use mio::{Events, Poll};
-use std::io::{self, ErrorKind, Read};
+use crate::engine::Event;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Token of the waker. Links are numbered from 1.
-pub(super) const WAKER: mio::Token = mio::Token(0);
-
-/// Maximum bytes per read: a quarter of a typical L2 cache.
-const READ_BYTES: usize = 256 << 10;
-
 pub(super) struct IoThread {
     pub shared: Arc<Shared>,
-    pub poll: Poll,
     /// Time to poll for work without sleeping.
     pub spin: Duration,
 }
@@ -67,46 +59,25 @@ impl IoThread {
         parent.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
-    fn run(mut self) {
+    fn run(self) {
         let ending = CloseOnExit(Arc::clone(&self.shared));
         self.shared.lock().io.thread = Some(std::thread::current().id());
-        let mut events = Events::with_capacity(64);
-        let mut buffer = vec![0; READ_BYTES];
         let mut used: Vec<Vec<Token>> = Vec::new();
         let mut pending = PendingNotifications::default();
         let mut busy_until = Instant::now();
         while let Some(timeout) = self.prepare(&mut used, &mut pending, busy_until) {
             self.deliver(&mut pending, &mut used);
-            if let Err(error) = self.poll.poll(&mut events, timeout)
-                && error.kind() != ErrorKind::Interrupted
-            {
-                tracing::error!(%error, "polling sockets failed: the client stops");
-                break;
-            }
-            self.shared.lock().io.is_asleep = false;
-            if !self.spin.is_zero() && !events.is_empty() {
-                busy_until = Instant::now() + self.spin;
-            } else if !self.spin.is_zero() {
+            match self.poll(timeout, &mut pending, &mut used) {
+                Err(error) if error.kind() != ErrorKind::Interrupted => {
+                    tracing::error!(%error, "polling sockets failed: the client stops");
+                    break;
+                }
+                _ if self.spin.is_zero() => {}
+                Ok(true) => busy_until = Instant::now() + self.spin,
                 // A sender or a kernel worker on this core must not wait for the end of the spin.
-                std::thread::yield_now();
+                _ => std::thread::yield_now(),
             }
-            for event in &events {
-                if event.token() == WAKER {
-                    continue;
-                }
-                let link = LinkId(event.token().0 as u64);
-                if event.is_writable() || event.is_error() {
-                    let mut step = self.shared.step();
-                    let now = step.now;
-                    step.core.on_writable(now, link);
-                    step.finish_on_io_thread(&mut pending);
-                }
-                if event.is_readable() || event.is_read_closed() || event.is_error() {
-                    let is_over = event.is_read_closed() || event.is_error();
-                    self.read(link, is_over, &mut buffer, &mut pending);
-                }
-                self.deliver(&mut pending, &mut used);
-            }
+            self.deliver(&mut pending, &mut used);
         }
         // Deliver the results of the last step.
         self.deliver(&mut pending, &mut used);
@@ -145,55 +116,41 @@ impl IoThread {
         if spinning || !pending.is_empty() {
             return Some(Some(Duration::ZERO));
         }
-        core.io.sleeps_until = wake;
-        core.io.is_asleep = true;
         let now = self.shared.monotonic();
+        core.io.is_asleep = true;
+        // A timer that has fired does not fire again.
+        core.io.sleeps_until.take_if(|at| *at <= now);
+        match &self.shared.poller.standby {
+            Some(standby) => core.io.set_timer(standby, wake, now),
+            None => core.io.sleeps_until = wake,
+        }
         Some(wake.map(|wake| Duration::from_nanos(wake.since(now))))
     }
 
-    /// Reads a socket until it is empty, since readiness and end are reported only once. `is_over`: the end has been
-    /// reported.
-    fn read(
+    /// Sleeps for at most `timeout`, then handles the events of the sockets. Returns whether there were any.
+    fn poll(
         &self,
-        link: LinkId,
-        is_over: bool,
-        buffer: &mut [u8],
+        mut timeout: Option<Duration>,
         pending: &mut PendingNotifications,
-    ) {
-        let Some(stream) = self.shared.lock().stream(link) else { return };
-        loop {
-            let read = (&*stream).read(buffer);
-            let mut step = self.shared.step();
-            let now = step.now;
-            let core = &mut *step.core;
-            let more = match read {
-                Ok(0) => {
-                    core.on_ended(link);
-                    false
-                }
-                Ok(bytes) => {
-                    let whole = bytes == buffer.len();
-                    let bytes = buffer.get(..bytes).unwrap_or_default();
-                    let event = Event::Received { link, bytes };
-                    core.engine.on_event(now, event, &mut core.effects);
-                    // A short read has emptied the socket. Later data causes another event.
-                    whole || is_over
-                }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => false,
-                Err(error) if error.kind() == ErrorKind::Interrupted => true,
-                Err(error) => {
-                    tracing::debug!(%error, "read failed");
-                    core.on_ended(link);
-                    false
-                }
-            };
-            step.finish_on_io_thread(pending);
-            // Notify waiting threads now, since reading may go on for long.
-            pending.answers.drain(..).for_each(Answer::send);
-            if !more {
-                return;
-            }
+        used: &mut Vec<Vec<Token>>,
+    ) -> io::Result<bool> {
+        let poller = &self.shared.poller;
+        if let Some(standby) = &poller.standby
+            && timeout.replace(Duration::ZERO) != Some(Duration::ZERO)
+        {
+            standby.sleep()?;
         }
+        let Some(mut reader) = poller.reader() else { return Ok(false) };
+        let has_events = reader.wait(timeout)?;
+        self.shared.lock().io.is_asleep = false;
+        reader.handle_events(&self.shared, |step, has_next| {
+            step.finish_on_io_thread(pending);
+            // The last results wait until the sockets are free, so that a thread that they wake can borrow them.
+            if has_next {
+                self.deliver(pending, used);
+            }
+        });
+        Ok(has_events)
     }
 
     fn deliver(&self, pending: &mut PendingNotifications, used: &mut Vec<Vec<Token>>) {

@@ -4,6 +4,7 @@
 mod admin;
 mod async_admin;
 mod async_client;
+mod blocking;
 mod completion;
 mod consumer;
 mod core;
@@ -14,10 +15,12 @@ mod group_admin;
 mod io;
 mod lookup;
 mod notifications;
+mod poller;
 mod producer;
 mod queue_admin;
 mod signal;
 mod socket;
+mod standby;
 mod stream;
 mod worker;
 
@@ -398,16 +401,15 @@ impl Builder {
     fn start(self, first: Option<(String, SocketAddr)>) -> Result<Client, IoError> {
         let Self { config, spin, io_core, listener, .. } = self;
         let delivery_max = Duration::from_nanos(config.producer.delivery_nanos_max);
-        let poll = mio::Poll::new()?;
-        let waker = mio::Waker::new(poll.registry(), io::WAKER)?;
+        let poller = poller::Poller::new(spin.is_zero() && io_core.is_none())?;
         let engine = Engine::new(config, crate::seed::fresh());
-        let shared = Arc::new(Shared::new(engine, poll.registry().try_clone()?, waker));
+        let shared = Arc::new(Shared::new(engine, poller));
         shared.lock().notifications.listener = listener;
         if let Some((name, address)) = first {
             lookup::report(&shared, &name, Ok(vec![address]));
             shared.lock().engine.prefer_address(address);
         }
-        let thread = io::IoThread { shared: Arc::clone(&shared), poll, spin }.spawn(io_core)?;
+        let thread = io::IoThread { shared: Arc::clone(&shared), spin }.spawn(io_core)?;
         Ok(Client {
             inner: Arc::new(Inner {
                 shared,

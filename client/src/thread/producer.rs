@@ -41,7 +41,7 @@ impl Producer {
     /// # Errors
     /// If the record was not accepted; then nothing happened. Later failures are reported by the [`Delivery`].
     pub fn send(&self, record: &Record<'_>) -> Result<Delivery, Error> {
-        let (delivery, cell) = Delivery::new();
+        let (delivery, cell) = Delivery::new(&self.inner.shared);
         self.accept(record, Token::Handle(cell), true)?;
         Ok(delivery)
     }
@@ -51,7 +51,7 @@ impl Producer {
     /// # Errors
     /// If the record was not accepted.
     pub fn try_send(&self, record: &Record<'_>) -> Result<Delivery, Error> {
-        let (delivery, cell) = Delivery::new();
+        let (delivery, cell) = Delivery::new(&self.inner.shared);
         self.accept(record, Token::Handle(cell), false)?;
         Ok(delivery)
     }
@@ -129,6 +129,8 @@ impl Producer {
         &self,
         callback: impl Fn(u64, Result<&Report, &Error>) + Send + Sync + 'static,
     ) -> CallbackProducer {
+        // Slow callbacks must slow down the reads, or their results would pile up without limit.
+        self.inner.shared.poller.stop_lending();
         CallbackProducer { producer: self.clone(), callback: Arc::new(callback) }
     }
 

@@ -46,6 +46,10 @@ impl<V> Signal<V> {
         }
     }
 
+    pub(super) fn is_set(&self) -> bool {
+        self.lock().value.is_some()
+    }
+
     /// Waits for the value and takes it. None: it was not set by `until`.
     pub(super) fn wait_until(&self, until: Option<Instant>) -> Option<V> {
         let mut state = self.lock();

@@ -15,13 +15,13 @@ const PIECES_MAX: usize = 64;
 #[derive(Debug)]
 pub(super) struct Sockets {
     list: Vec<Socket>,
-    registry: Registry,
+    registry: Arc<Registry>,
     /// Links that have failed. To be reported to the engine, with the cause if they were never established.
     failed: Vec<(LinkId, Option<String>)>,
 }
 
 impl Sockets {
-    pub(super) fn new(registry: Registry) -> Self {
+    pub(super) fn new(registry: Arc<Registry>) -> Self {
         Self { list: Vec::new(), registry, failed: Vec::new() }
     }
 
@@ -73,7 +73,7 @@ impl Sockets {
 #[derive(Debug)]
 pub(super) struct Socket {
     pub link: LinkId,
-    /// Shared with the IO thread, which reads without holding the lock.
+    /// Shared with the reading thread, which does not hold the lock.
     pub stream: Arc<TcpStream>,
     pub is_connected: bool,
     outgoing: VecDeque<Outgoing>,
@@ -101,6 +101,11 @@ impl Socket {
 
     pub(super) fn unblock(&mut self) {
         self.is_blocked = false;
+    }
+
+    /// Whether the socket is still connecting, or had no room for the last write.
+    pub(super) fn awaits_writable(&self) -> bool {
+        !self.is_connected || self.is_blocked
     }
 
     /// Whether a write makes sense now.

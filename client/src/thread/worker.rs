@@ -1,6 +1,7 @@
 //! The worker of a queue and its jobs, for blocking code, iterators, futures and streams.
 
-use super::completion::{Completion, block_until};
+use super::completion::Completion;
+use super::core::Shared;
 use super::delivery::Token;
 use super::signal::Signal;
 use super::{Client, Inner};
@@ -109,7 +110,7 @@ impl QueueWorker {
     /// # Errors
     /// As for [`recv`](Self::recv).
     pub fn recv_blocking(&mut self, timeout: Duration) -> Result<Option<Job>, QueueError> {
-        block_until(Instant::now().checked_add(timeout), self.recv()).transpose()
+        self.shared().block_until(Instant::now().checked_add(timeout), self.recv()).transpose()
     }
 
     /// Blocks for [`recv_batch`](Self::recv_batch). Empty if there was no job within `timeout`.
@@ -121,13 +122,14 @@ impl QueueWorker {
         count: usize,
         timeout: Duration,
     ) -> Result<Vec<Job>, QueueError> {
-        block_until(Instant::now().checked_add(timeout), self.recv_batch(count))
+        self.shared()
+            .block_until(Instant::now().checked_add(timeout), self.recv_batch(count))
             .unwrap_or(Ok(Vec::new()))
     }
 
     /// An endless iterator that blocks for each job.
     pub fn iter_blocking(&mut self) -> impl Iterator<Item = Result<Job, QueueError>> {
-        std::iter::from_fn(|| block_until(None, self.recv()))
+        std::iter::from_fn(|| self.shared().block_until(None, self.recv()))
     }
 
     /// Gives one answer to many records of this queue: see [`Job::detach`]. Each succeeds or fails by itself, and the
@@ -141,6 +143,10 @@ impl QueueWorker {
         Completion::begin(&self.handle.inner, |engine, now, effects| {
             engine.worker(now, self.handle.id, effects, |it| it.drain())
         })
+    }
+
+    fn shared(&self) -> Arc<Shared> {
+        Arc::clone(&self.handle.inner.shared)
     }
 
     fn poll(&self, context: &mut Context<'_>, count: usize) -> Poll<Result<Vec<Job>, QueueError>> {

@@ -87,15 +87,12 @@ impl<T> Worker<'_, T> {
             self.effects.extend(self.state.drains.drain(..).map(done));
         }
         wakes.extend(self.state.fetched.front().map(|it| it.0));
-        // An earlier timer stays, so that a busy worker rarely makes the driver set one.
-        if let Some(at) = wakes.into_iter().filter(|at| *at > now).min()
-            && (self.state.wake_at <= now || at < self.state.wake_at)
-        {
-            self.cx
-                .retries
-                .remove(&(std::mem::replace(&mut self.state.wake_at, at), Retry::Member(self.id)));
-            self.cx.retries.insert((at, Retry::Member(self.id)));
+        let wake_at = wakes.into_iter().filter(|at| *at > now).min();
+        let timer = |at| (at, Retry::Member(self.id));
+        if let Some(before) = std::mem::replace(&mut self.state.wake_at, wake_at) {
+            self.cx.retries.remove(&timer(before));
         }
+        self.cx.retries.extend(wake_at.map(timer));
     }
 
     fn find_partitions(&mut self) {

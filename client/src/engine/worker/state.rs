@@ -42,7 +42,7 @@ pub(in crate::engine) struct WorkerState {
     pub(super) has_seen_queue: bool,
     /// Next look for new partitions.
     pub(super) describe_at: Monotonic,
-    pub(super) wake_at: Monotonic,
+    pub(super) wake_at: Option<Monotonic>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

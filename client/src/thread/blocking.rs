@@ -1,0 +1,89 @@
+//! Waits for a future of the client on a plain thread, which reads the sockets meanwhile if it can: see `poller`.
+
+use super::core::{Shared, thread_marker};
+use super::poller::Reader;
+use super::signal::Signal;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::{Duration, Instant};
+
+/// Resolution of a wait for the sockets. The last part of a timeout passes on a condition variable, which is exact.
+const RESOLUTION: Duration = Duration::from_millis(1);
+
+/// The waker of a blocked thread.
+struct Blocked {
+    woken: Signal<()>,
+    /// Marker of the thread while it has the sockets, else 0. The lock in `woken` orders the accesses.
+    reading_thread: AtomicUsize,
+    socket_waker: Arc<mio::Waker>,
+}
+
+/// Closes the client if a read panics, as a panic on the IO thread does: the remaining events are lost.
+struct StopOnPanic<'a>(&'a Shared);
+
+impl Shared {
+    /// Runs a future on this thread. None: it was not ready by `until`.
+    pub(super) fn block_until<R>(
+        &self,
+        until: Option<Instant>,
+        future: impl Future<Output = R>,
+    ) -> Option<R> {
+        let blocked = Arc::new(Blocked {
+            woken: Signal::default(),
+            reading_thread: AtomicUsize::new(0),
+            socket_waker: Arc::clone(&self.poller.waker),
+        });
+        let (waker, mut future) = (Waker::from(Arc::clone(&blocked)), pin!(future));
+        loop {
+            if let Poll::Ready(result) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
+                return Some(result);
+            }
+            if !self.is_stepping_here() && time_to_read(until) != Some(Duration::ZERO) {
+                self.poller.lend(|reader| blocked.read_until_woken(self, reader, until));
+            }
+            blocked.woken.wait_until(until)?;
+        }
+    }
+}
+
+impl Blocked {
+    fn read_until_woken(&self, shared: &Shared, reader: &mut Reader, until: Option<Instant>) {
+        self.reading_thread.store(thread_marker(), Ordering::Relaxed);
+        let guard = StopOnPanic(shared);
+        while !self.woken.is_set() && shared.poller.may_lend() {
+            let left = time_to_read(until);
+            // After an error the IO thread continues, and reports it if it lasts.
+            if left == Some(Duration::ZERO) || reader.wait(left).is_err() {
+                break;
+            }
+            reader.handle_events(shared, |step, _| step.finish());
+        }
+        std::mem::forget(guard);
+        self.reading_thread.store(0, Ordering::Relaxed);
+    }
+}
+
+/// How long a thread may wait for the sockets. None: without limit.
+fn time_to_read(until: Option<Instant>) -> Option<Duration> {
+    until.map(|until| until.saturating_duration_since(Instant::now() + RESOLUTION))
+}
+
+impl Drop for StopOnPanic<'_> {
+    fn drop(&mut self) {
+        self.0.lock().is_stopping = true;
+        self.0.wake();
+    }
+}
+
+impl Wake for Blocked {
+    fn wake(self: Arc<Self>) {
+        self.woken.set(());
+        if ![0, thread_marker()].contains(&self.reading_thread.load(Ordering::Relaxed))
+            && let Err(error) = self.socket_waker.wake()
+        {
+            tracing::error!(%error, "a thread that waits for the client cannot be woken");
+        }
+    }
+}
