@@ -305,6 +305,7 @@ fn layout_places_the_threads_opens_segments_with_dsync_and_is_logged() {
     assert!(log.contains(&format!("shard_cores=[{last}] housekeeping_cores=[{first}]")), "{log}");
     assert!(threads.contains(&("corelog-0".into(), last.to_string())), "{threads:?}");
     assert!(threads.contains(&("pool-0".into(), first.to_string())), "{threads:?}");
+    assert!(threads.contains(&("reclaim".into(), first.to_string())), "{threads:?}");
     assert!(!direct_flags.is_empty());
     assert!(direct_flags.iter().all(|flags| flags & libc::O_DSYNC != 0), "{direct_flags:?}");
 }

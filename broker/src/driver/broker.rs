@@ -26,6 +26,7 @@ use crate::driver::mail::ShardChannels;
 use crate::driver::monitor::Monitor;
 use crate::driver::name_resolution::{self, BrokerAddresses};
 use crate::driver::periodic_thread::PeriodicThread;
+use crate::driver::reclaim::Reclaimer;
 use crate::driver::shard_thread::{End, ShardThread};
 use crate::driver::start::{self, Prepared, Resources};
 use crate::driver::start_error::StartError;
@@ -150,6 +151,7 @@ impl Broker {
                 machine: machine(shard_config(shard)),
                 directories: directories.clone(),
                 flush: config.log.flush,
+                reclaimer: Reclaimer::start(),
                 accept_config: AcceptConfig {
                     shard,
                     shards,

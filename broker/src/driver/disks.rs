@@ -45,7 +45,7 @@ pub struct Disks {
 }
 
 impl Disks {
-    pub fn new(directories: Vec<PathBuf>, flush: FlushMethod) -> Self {
+    pub fn new(directories: Vec<PathBuf>, flush: FlushMethod, reclaimer: Reclaimer) -> Self {
         Self {
             directories,
             flush,
@@ -55,7 +55,7 @@ impl Disks {
             in_flight: 0,
             zeros: None,
             unreadable: None,
-            reclaimer: Reclaimer::start(),
+            reclaimer,
             failure_log: LogLimit::default(),
         }
     }

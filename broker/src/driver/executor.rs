@@ -27,6 +27,7 @@ use crate::driver::disk;
 use crate::driver::disks::Disks;
 use crate::driver::machine::Machine;
 use crate::driver::mail::{Mail, ShardChannels};
+use crate::driver::reclaim::Reclaimer;
 use crate::driver::task::yield_to_io;
 use crate::shard::event::Event;
 use corelog_protocol::ids::ShardId;
@@ -44,6 +45,8 @@ pub struct Setup {
     pub machine: Box<dyn FnOnce() -> Box<dyn Machine> + Send>,
     pub directories: Vec<PathBuf>,
     pub flush: FlushMethod,
+    /// Started outside the executor, whose core its thread would inherit.
+    pub reclaimer: Reclaimer,
     pub accept_config: AcceptConfig,
     pub channels: ShardChannels,
     pub command_receiver: CommandReceiver,
@@ -63,7 +66,8 @@ pub async fn run(setup: Setup) {
             return;
         }
     }
-    let core = Core::new(machine(), Disks::new(directories, setup.flush), channels.senders.len());
+    let disks = Disks::new(directories, setup.flush, setup.reclaimer);
+    let core = Core::new(machine(), disks, channels.senders.len());
     disk::spawn_workers(&core);
     glommio::spawn_local(turn_loop(Rc::clone(&core))).detach();
     glommio::spawn_local(timer_loop(Rc::clone(&core))).detach();
