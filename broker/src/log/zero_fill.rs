@@ -1,7 +1,8 @@
-//! Fills the active segment with zeros a little ahead of its commits, while those are small.
+//! Fills the active segment with zeros a little ahead of its commits, in *steps* of one write each. The writer asks for
+//! that only while its commits are small.
 //!
 //! ```text
-//! │ commits │ zeros │ step in flight │ only reserved │
+//! │ commits │ zeros, or room for a small commit │ step in flight │ only reserved │
 //! ```
 //! A commit into zeros only overwrites (69 µs). A commit into reserved space has to convert the extent (157 µs).
 //! `broker/decisions/0002` has the measurements.
@@ -17,8 +18,8 @@ use crate::io::disk::{DiskDone, DiskError, DiskOrder};
 use crate::io::memory::Memory;
 use crate::planted::{Bug, is_planted};
 
-/// Bytes of zeros written at once, or a quarter of a smaller segment. Each step delays a flush, so steps are rare: one per
-/// 256 commits of a block.
+/// Bytes of zeros written at once, but at most a quarter of the segment. Each step delays a flush, so steps are rare: one
+/// per 256 commits of 4 KiB.
 const STEP_BYTES: u64 = 1 << 20;
 /// The next step begins when fewer bytes of zeros are left.
 const AHEAD_BYTES_MIN: u64 = 256 << 10;
@@ -46,9 +47,10 @@ impl ZeroFill {
         active: &ActiveSegment,
         open_bytes: usize,
     ) {
-        // The next commit shall not wait for zeros. And recovery distrusts a torn sector where that commit begins.
-        let left_out = blocks((open_bytes + common.config.fill_commit_bytes_max + 1) as u64);
-        let position = self.end.max(active.position + left_out);
+        // A step begins behind the next small commit, which therefore need not wait. Also, a power cut may tear a sector
+        // of the step, and recovery takes a torn sector right behind the last commit for a lost commit.
+        let gap_bytes = blocks((open_bytes + common.config.fill_commit_bytes_max + 1) as u64);
+        let position = self.end.max(active.position + gap_bytes);
         if self.is_in_flight()
             || position >= active.file_bytes.min(active.position + AHEAD_BYTES_MIN)
         {
@@ -76,7 +78,7 @@ impl ZeroFill {
     pub fn on_step_done(&mut self, common: &mut Common, done: &DiskDone) {
         self.step_start = None;
         match done {
-            // Zeros only make commits faster. The space itself was reserved when the file was created.
+            // The rest of the segment gets no zeros. They only make commits faster: the space itself is reserved.
             DiskDone::Failed(DiskError::Full) => self.end = u64::MAX,
             DiskDone::Failed(_) => common.fail(LogFailure::Write),
             _ => {}

@@ -9,13 +9,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
-/// Resolution of a wait for the sockets. The last part of a timeout passes on a condition variable, which is exact.
+/// Resolution of a wait for the sockets. The last part of a timeout is spent on a condition variable, which is exact.
 const RESOLUTION: Duration = Duration::from_millis(1);
 
 /// The waker of a blocked thread.
 struct Blocked {
     woken: Signal<()>,
-    /// Marker of the thread while it has the sockets, else 0. The lock in `woken` orders the accesses.
+    /// Marker of the thread while it has the sockets, else 0. The thread stores it before it locks `woken`, and a waker
+    /// loads it afterwards. So either the thread sees the signal, or the waker sees the marker.
     reading_thread: AtomicUsize,
     socket_waker: Arc<mio::Waker>,
 }
@@ -40,7 +41,8 @@ impl Shared {
             if let Poll::Ready(result) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
                 return Some(result);
             }
-            if !self.is_stepping_here() && time_to_read(until) != Some(Duration::ZERO) {
+            // A `tracing` subscriber may block inside a step, and must not lock the engine again.
+            if !self.is_stepping_here() && socket_timeout(until) != Some(Duration::ZERO) {
                 self.poller.lend(|reader| blocked.read_until_woken(self, reader, until));
             }
             blocked.woken.wait_until(until)?;
@@ -53,7 +55,7 @@ impl Blocked {
         self.reading_thread.store(thread_marker(), Ordering::Relaxed);
         let guard = StopOnPanic(shared);
         while !self.woken.is_set() && shared.poller.may_lend() {
-            let left = time_to_read(until);
+            let left = socket_timeout(until);
             // After an error the IO thread continues, and reports it if it lasts.
             if left == Some(Duration::ZERO) || reader.wait(left).is_err() {
                 break;
@@ -66,7 +68,7 @@ impl Blocked {
 }
 
 /// How long a thread may wait for the sockets. None: without limit.
-fn time_to_read(until: Option<Instant>) -> Option<Duration> {
+fn socket_timeout(until: Option<Instant>) -> Option<Duration> {
     until.map(|until| until.saturating_duration_since(Instant::now() + RESOLUTION))
 }
 
@@ -80,9 +82,9 @@ impl Drop for StopOnPanic<'_> {
 impl Wake for Blocked {
     fn wake(self: Arc<Self>) {
         self.woken.set(());
-        if ![0, thread_marker()].contains(&self.reading_thread.load(Ordering::Relaxed))
-            && let Err(error) = self.socket_waker.wake()
-        {
+        let reader = self.reading_thread.load(Ordering::Relaxed);
+        let reads_on_another_thread = reader != 0 && reader != thread_marker();
+        if reads_on_another_thread && let Err(error) = self.socket_waker.wake() {
             tracing::error!(%error, "a thread that waits for the client cannot be woken");
         }
     }

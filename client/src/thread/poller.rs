@@ -24,6 +24,7 @@ pub(super) struct Poller {
     pub registry: Arc<Registry>,
     /// Ends a [`Reader::wait`].
     pub waker: Arc<Waker>,
+    /// Where the IO thread sleeps. None outside Linux.
     pub standby: Option<Standby>,
     /// False once all reads belong on the IO thread.
     may_lend: AtomicBool,
@@ -37,7 +38,7 @@ pub(super) struct Reader {
     buffer: Box<[u8]>,
 }
 
-/// Gives the sockets back to the IO thread when dropped.
+/// Lets the IO thread watch the sockets again when dropped.
 struct Loan<'a>(&'a Poller, &'a Standby);
 
 impl Poller {
@@ -79,7 +80,7 @@ impl Poller {
         if self.is_lent.swap(true, Ordering::Acquire) {
             return;
         }
-        // The loan encloses the lock. Otherwise the IO thread would spin on events that it cannot read.
+        // The IO thread must not watch while the reader is locked: it would spin on events that it cannot read.
         standby.watch(&self.registry, false);
         let _loan = Loan(self, standby);
         if let Some(mut reader) = self.reader() {
@@ -107,13 +108,13 @@ impl Reader {
         self.poll.poll(&mut self.events, timeout).map(|()| !self.events.is_empty())
     }
 
-    /// Passes the events to the engine. `finish` ends each step, and is told whether another step follows.
+    /// Passes the events to the engine. `finish` ends each step of the engine; its flag says that another one follows.
     pub fn handle_events(&mut self, shared: &Shared, mut finish: impl FnMut(Step<'_>, bool)) {
         let mut events = self.events.iter().filter(|event| event.token() != WAKER).peekable();
         while let Some(event) = events.next() {
             let (link, has_next) = (LinkId(event.token().0 as u64), events.peek().is_some());
-            let is_over = event.is_read_closed() || event.is_error();
-            let mut is_readable = event.is_readable() || is_over;
+            let is_closed = event.is_read_closed() || event.is_error();
+            let mut is_readable = event.is_readable() || is_closed;
             let found = shared.lock().stream(link);
             let Some((stream, awaits_writable)) = found else { continue };
             if awaits_writable && (event.is_writable() || event.is_error()) {
@@ -125,20 +126,20 @@ impl Reader {
                 let read = (&*stream).read(&mut self.buffer);
                 let mut step = shared.step();
                 is_readable = step.core.stream(link).is_some()
-                    && on_read(&mut step, link, read, &self.buffer, is_over);
+                    && on_read(&mut step, link, read, &self.buffer, is_closed);
                 finish(step, is_readable || has_next);
             }
         }
     }
 }
 
-/// Returns whether the socket has to be read again. `is_over`: the end of the connection has been reported.
+/// Returns whether the socket has to be read again. `is_closed`: the end of the connection has been reported.
 fn on_read(
     step: &mut Step<'_>,
     link: LinkId,
     read: io::Result<usize>,
     buffer: &[u8],
-    is_over: bool,
+    is_closed: bool,
 ) -> bool {
     let core = &mut *step.core;
     match read {
@@ -147,7 +148,7 @@ fn on_read(
             let event = Event::Received { link, bytes: buffer.get(..count).unwrap_or_default() };
             core.engine.on_event(step.now, event, &mut core.effects);
             // A short read has emptied the socket. Later data causes another event.
-            return count == buffer.len() || is_over;
+            return count == buffer.len() || is_closed;
         }
         Err(error) if error.kind() == ErrorKind::WouldBlock => {}
         Err(error) if error.kind() == ErrorKind::Interrupted => return true,

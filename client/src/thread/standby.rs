@@ -1,4 +1,4 @@
-//! The place where the IO thread sleeps: an epoll instance above that of the sockets, with a timer.
+//! The place where the IO thread sleeps: an epoll instance that contains a timer and the sockets' epoll instance.
 //!
 //! Another thread can take the sockets out of it, or move its timer, without waking the IO thread. Only Linux has this.
 //! On other systems the IO thread sleeps on the sockets themselves.
@@ -30,6 +30,7 @@ mod linux {
     }
 
     impl Standby {
+        /// `sockets`: the epoll instance of the sockets.
         pub fn new(sockets: &mio::Registry) -> io::Result<Option<Self>> {
             let epoll = epoll::create(CreateFlags::CLOEXEC)?;
             let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
@@ -71,7 +72,7 @@ mod linux {
     }
 }
 
-/// Never exists on this system.
+/// Has no values outside Linux.
 #[cfg(not(target_os = "linux"))]
 #[derive(Debug)]
 pub(super) enum Standby {}
