@@ -7,8 +7,9 @@ use crate::error::Result;
 use crate::files;
 
 const RECORD_BYTES: [u64; 3] = [100, 4 << 10, 64 << 10];
-/// The rates range from cores that sleep between records to a lane that always has a commit in flight.
-const RATES: [u64; 3] = [500, 4000, 16_000];
+/// The rates range from cores that sleep between records to a lane that always has a commit in flight. Latency
+/// falls steeply above the first one, as the cores stop sleeping deeply.
+const RATES: [u64; 4] = [500, 1250, 4000, 16_000];
 const ROUNDS: usize = 3;
 pub const STEPS: u64 = 1 + (ROUNDS * (RATES.len() + 2 * RECORD_BYTES.len())) as u64;
 
