@@ -131,7 +131,7 @@ fn callback_may_send_the_next_record() {
     next.lock().unwrap().take();
 }
 
-/// Each blocked thread may read the answers of all others, and leaves the sockets at any moment.
+/// One blocked thread reads the answers of all four. Short timeouts make it return the sockets while others still wait.
 #[test]
 fn threads_that_block_on_one_client_all_get_their_answers() {
     let (_peer, address) = Peer::start();
