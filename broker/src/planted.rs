@@ -150,6 +150,8 @@ pub enum Bug {
     AckedEntriesTruncated,
     /// A follower that truncates at a corrupt entry forgets that it may have acknowledged that entry.
     UpperBoundForgotten,
+    /// A follower takes its entries below the start of the leader's epoch history for committed, though none matches.
+    UnmatchedEntriesKept,
     /// A replica answers a fence, and acts on it, before its promise is durable.
     PromiseNotDurable,
     /// A follower that has promised a later epoch still acknowledges entries of the previous one.

@@ -6,6 +6,8 @@
 
 use corelog_protocol::ids::{Epoch, Lsn};
 
+use crate::planted::{Bug, is_planted};
+
 /// Each epoch of a log, with the LSN of its first entry. Both are ascending.
 pub type History = [(Epoch, Lsn)];
 
@@ -18,11 +20,16 @@ pub fn epoch_at(history: &History, lsn: Lsn) -> Option<Epoch> {
 /// Returns the LSN below which the log `ours`, which ends at `end`, equals `theirs`. The last epoch of `theirs` is
 /// taken to have no end.
 ///
-/// Entries below the start of either history are not compared: they were committed, and retention has removed them.
+/// Retention shortens histories. Entries below the start of either one count as equal only if a later entry is shared.
+/// Otherwise the result is 0: they may be an uncommitted tail of any length.
 pub fn common_end(ours: &History, end: Lsn, theirs: &History) -> Lsn {
     let Some(their_start) = theirs.first().map(|(_, first)| *first) else { return Lsn(0) };
-    let Some(our_start) = ours.first().map(|(_, first)| *first) else { return Lsn(0).min(end) };
+    let Some(our_start) = ours.first().map(|(_, first)| *first) else { return Lsn(0) };
     let mut at = our_start.max(their_start);
+    let is_first_shared = at < end && epoch_at(ours, at) == epoch_at(theirs, at);
+    if !is_first_shared && !is_planted(Bug::UnmatchedEntriesKept) {
+        return Lsn(0);
+    }
     while at < end {
         if epoch_at(ours, at) != epoch_at(theirs, at) {
             return at;
@@ -66,6 +73,14 @@ mod tests {
         assert_eq!(common(&[(1, 0), (2, 4)], 9, &[(1, 0), (3, 7)]), 4);
         assert_eq!(common(&[(2, 0)], 3, &[(1, 0), (3, 7)]), 0);
         assert_eq!(common(&[(1, 0), (2, 4)], 6, &[(1, 0), (2, 5)]), 4);
+    }
+
+    #[test]
+    fn entries_below_a_shortened_history_count_only_behind_a_shared_entry() {
+        let theirs = [(4, 33), (5, 39)];
+        assert_eq!(common(&[(2, 18), (4, 33)], 34, &theirs), 34);
+        assert_eq!(common(&[(2, 18)], 33, &theirs), 0, "no entry can be compared");
+        assert_eq!(common(&[(2, 18)], 35, &theirs), 0, "the first comparable entry differs");
     }
 
     #[test]

@@ -158,7 +158,6 @@ impl Cleaner {
         let sealed = cx.take_segment(at);
         cx.common.counters.segments_dropped += 1;
         cx.common.counters.bytes_reclaimed += sealed.file_bytes;
-        cx.tail.epochs.forget_below(sealed.end_lsn);
         self.remove(cx, &sealed);
     }
 
@@ -168,6 +167,7 @@ impl Cleaner {
             return;
         }
         while self.may_drop_oldest(cx) {
+            cx.tail.epochs.forget_below(cx.segments.sealed[0].end_lsn);
             self.drop_segment(cx, 0);
         }
         self.watch_space(cx);

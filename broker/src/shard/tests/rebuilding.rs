@@ -7,6 +7,7 @@ use corelog_protocol::{Durability, ErrorCode};
 use super::data::{fetch_of, records};
 use super::world::{batch, produce};
 use crate::io::time::Nanos;
+use crate::planted::{self, Bug};
 use crate::sim::cluster::{Cluster, number};
 
 /// Starts a cluster and creates a topic with three partitions, each led by another broker.
@@ -118,6 +119,55 @@ fn replica_behind_the_leaders_log_start_is_rebuilt_and_can_lead() {
     let expected: Vec<_> = (found[0].0..215).map(|value| (value, text(value))).collect();
     assert_eq!(found.len(), expected.len());
     assert!(found == expected, "each is there, and as it was");
+}
+
+/// Broker 2 returns with an uncommitted record. Retention has removed that record's LSN from the leader's epoch history,
+/// while the leader's tail cache still has the entries behind it. Returns the records that broker 2 then serves there.
+fn records_of_a_stale_tail_below_the_history() -> Vec<(u64, String)> {
+    let mut cluster = Cluster::with(&[1; 3], |config| {
+        config.lanes_per_shard = 1;
+        config.segment_bytes = 256 << 10;
+    });
+    cluster.pass(Nanos::from_secs(3));
+    let [expiring, kept] = [("t", Some(100_000)), ("kept", None)].map(|(name, retention_bytes)| {
+        let topic = cluster.create_topic(name, 3, retention_bytes, Nanos::from_secs(2));
+        topic.places.iter().find(|place| place.broker == number(2)).expect("one each").partition
+    });
+    fill(&mut cluster, expiring, 0..1);
+    cluster.isolate(2);
+    let client = cluster.world(2).client(0);
+    cluster.world(2).send(client, &produce(kept, Durability::QuorumDurable, 0, &batch("stale", 1)));
+    cluster.pass(Nanos::from_millis(50));
+    cluster.kill(2);
+    cluster.reconnect(2);
+    cluster.pass(Nanos::from_secs(3));
+    // A second election, so that an epoch begins right behind the stale record.
+    let second = leader(&mut cluster, expiring);
+    cluster.kill(second);
+    cluster.restart(second);
+    cluster.pass(Nanos::from_secs(5));
+    fill(&mut cluster, expiring, 1..40);
+    cluster.pass(Nanos::from_secs(10));
+    cluster.restart(2);
+    cluster.pass(Nanos::from_secs(5));
+    let third = leader(&mut cluster, expiring);
+    if third != 2 {
+        cluster.kill(third);
+        cluster.pass(Nanos::from_secs(5));
+    }
+    assert_eq!(leader(&mut cluster, expiring), 2, "broker 2 is the preferred leader");
+    let frame = cluster.call(2, &fetch_of(&[(kept, 0)], 0, 0), Nanos::from_millis(50));
+    let (fetched, found) = records(&frame).remove(0);
+    assert_eq!(fetched.error, None);
+    found
+}
+
+#[test]
+fn stale_tail_below_the_leaders_epoch_history_is_truncated() {
+    assert_eq!(records_of_a_stale_tail_below_the_history(), []);
+    let planted =
+        planted::with(Bug::UnmatchedEntriesKept, records_of_a_stale_tail_below_the_history);
+    assert_eq!(planted, [(0, "stale".to_string())]);
 }
 
 /// A partition whose preferred leader is this broker.

@@ -16,9 +16,6 @@ pub struct EpochCheck {
     acked: BTreeMap<(usize, u64, u32, u64), u64>,
     /// By follower and lane: where its log begins, if it was told to begin anew since its leader's did not reach back.
     begun: BTreeMap<(usize, u32), u64>,
-    /// First entry whose epoch the leader could tell when it announced itself, by lane and epoch. A follower that ends
-    /// before it is rebuilt.
-    compared_from: BTreeMap<(u32, u64), u64>,
     pub acks_looked: u64,
 }
 
@@ -37,11 +34,6 @@ impl EpochCheck {
     ) -> Checked {
         match message {
             LaneMessage::LeaderAnnounce { .. } | LaneMessage::Append(_) => {
-                if let LaneMessage::LeaderAnnounce { history, .. } = message
-                    && let Some((_, first)) = history.first()
-                {
-                    self.compared_from.insert((lane, epoch), first.0);
-                }
                 let leader = *self.leaders.entry((lane, epoch)).or_insert(from);
                 if leader != from {
                     let text =
@@ -76,8 +68,7 @@ impl EpochCheck {
     ) -> Checked {
         let compared = self.acked.entry((from.0, from.1, lane, epoch)).or_default();
         let begun = self.begun.get(&(from.0, lane)).copied().unwrap_or_default();
-        let told = self.compared_from.get(&(lane, epoch)).copied().unwrap_or_default();
-        for lsn in begun.max(told).max(*compared)..durable {
+        for lsn in begun.max(*compared)..durable {
             // The follower may have got the entry from its leader as lost.
             if rotten.is_forsaken(lane, lsn) {
                 continue;
