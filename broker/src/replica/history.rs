@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_below_a_shortened_history_count_only_behind_a_shared_entry() {
+    fn entries_below_a_shortened_history_count_only_if_a_later_entry_is_shared() {
         let theirs = [(4, 33), (5, 39)];
         assert_eq!(common(&[(2, 18), (4, 33)], 34, &theirs), 34);
         assert_eq!(common(&[(2, 18)], 33, &theirs), 0, "no entry can be compared");

@@ -45,8 +45,8 @@ pub enum LogMatch {
 /// - At the first match in the leader's epoch, also truncate everything from its epoch start on.
 /// - Keep the upper bound of unreadable entries until they are replaced.
 ///
-/// A log that shares no entry with the leader's shortened history is truncated to nothing. No election needs it: the
-/// first entry of that history is committed, so a quorum has a later log.
+/// A log that shares no entry with the leader's shortened history is truncated to nothing. No election needs such a log:
+/// the first entry of that history is committed, so a quorum has a later log.
 pub fn match_log(leader: &LeaderAnnounce, log: &impl LaneLog, accepted: Epoch) -> LogMatch {
     let unreadable_end = log.unreadable_end();
     // Entries above an unreadable one are fetched again.

@@ -334,9 +334,16 @@ impl Recovery {
             replaced = replaced.max(segment.header.and_then(|header| header.replaces_through));
             is_replaced && !is_planted(Bug::ReplacedSegmentsRecovered)
         }));
+        let resume_at = self.resume.map(|resume| resume.at);
+        if cx.common.config.replicated {
+            // A truncation to LSN 0 begins a new log, too.
+            let void_from = decide::void_from(&self.header_bounds(), resume_at);
+            let voided = void_from.partition_point(|lsn| *lsn == Lsn(0));
+            self.voided.extend(self.segments.drain(..voided));
+        }
         let bounds = self.header_bounds();
         self.survey.superseded_from = decide::void_from(&bounds, None);
-        self.survey.void_from = decide::void_from(&bounds, self.resume.map(|resume| resume.at));
+        self.survey.void_from = decide::void_from(&bounds, resume_at);
         self.walk_next(cx, 0);
     }
 

@@ -143,6 +143,19 @@ fn crash_during_a_rebuild_leaves_the_old_log_an_empty_one_or_the_new_one() {
 }
 
 #[test]
+fn log_truncated_to_nothing_ignores_its_old_segments_until_they_are_removed() {
+    let old = far_apart().0.shut_down();
+    let mut follower = started_at(old.clone(), resume(0, 2, None));
+    assert_eq!(report(&follower).segments_scanned, 0);
+    let mut leader = leader_of(replica(), 2);
+    leader.commit_each(P, 0..120, 10);
+    follow(&mut follower, &mut leader, 50_000);
+    let mut disk = follower.disk.after_power_cut(|_, _| false);
+    disk.files.extend(old.files.into_iter().filter(|(name, _)| name.ends_with(".seg")));
+    assert_eq!(dormant(disk).ends(), (position(2, 121), position(2, 121)));
+}
+
+#[test]
 fn snapshot_from_a_damaged_or_foreign_checkpoint_is_rejected() {
     let (mut leader, mut follower) = far_apart();
     let entry = base_entry(&mut leader);
