@@ -507,7 +507,9 @@ impl Recovery {
                     } else {
                         IndexLocation::MemoryForGood
                     };
-                    sealed.is_unused = false;
+                    // A replica's log has no gap, so an empty segment matters only if it records a truncation.
+                    sealed.is_unused &=
+                        cx.common.config.replicated && segment.header_bounds().supersedes.is_none();
                 }
                 sealed
             }

@@ -250,6 +250,18 @@ fn damaged_entry_ends_the_log_and_is_covered_by_the_acked_bound() {
 }
 
 #[test]
+fn unused_segment_is_removed_although_recovery_finds_a_corrupt_checkpoint() {
+    let mut disk = six();
+    let (first, prepared) = (disk.segments()[0].to_owned(), disk.segments()[1].to_owned());
+    disk.flip(&first, 8192 + 140);
+    let mut rig = dormant(disk);
+    assert_eq!((report(&rig).entries_corrupt, rig.log.next_lsn()), (1, Lsn(6)));
+    resumed(&mut rig, resume(6, 2, None));
+    rig.pass_times(3, 1_000);
+    assert!(!rig.disk.files.contains_key(&prepared));
+}
+
+#[test]
 fn acked_bound_is_reported_until_the_replacement_is_durable() {
     let mut leader = leader(1);
     leader.commit_each(P, 0..5, 500);
