@@ -8,6 +8,8 @@
 //!
 //! Both rules err towards keeping records, since the lane cannot know which of two times was right.
 
+use std::ops::Range;
+
 use corelog_protocol::ids::Lsn;
 
 use super::format::upkeep::ClockStep;
@@ -82,6 +84,18 @@ pub fn corrected_time(steps: &[ClockStep], lsn: Lsn, append_time: i64, now: i64)
     let jump_ms = later.iter().fold(0i64, |sum, step| sum.saturating_add(step.jump_ms));
     let time = append_time.saturating_add(jump_ms.max(0));
     if time <= now { time } else { jumps_back(later).map(|(_, at)| at).fold(time, i64::min) }
+}
+
+/// As [`corrected_time`], for the latest of some entries within `lsns`. It may lie behind any step in that range, unless
+/// its time would be in the future then.
+pub fn corrected_time_max(steps: &[ClockStep], lsns: Range<Lsn>, time_max: i64, now: i64) -> i64 {
+    let time_at = |lsn| corrected_time(steps, lsn, time_max, now);
+    if is_planted(Bug::StepsWithinPointIgnored) {
+        return time_at(lsns.start);
+    }
+    let within = steps.iter().map(|step| Lsn(step.lsn)).filter(|lsn| lsns.contains(lsn));
+    let is_possible = |time: &i64| *time <= now.saturating_add_unsigned(DRIFT_MS_MAX);
+    within.map(time_at).filter(is_possible).fold(time_at(lsns.start), i64::max)
 }
 
 /// Entries below the returned LSN were appended before `time`, whatever their append times say.

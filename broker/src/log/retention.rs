@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
 use super::Io;
-use super::clock::corrected_time;
+use super::clock::corrected_time_max;
 use super::common::{Common, Purpose};
 use super::format::blocks;
 use super::format::footer::{self, IndexPoint, SegmentIndex};
@@ -58,6 +58,13 @@ enum Footer {
 pub struct LaneTime<'a> {
     pub now: i64,
     pub steps: &'a [ClockStep],
+}
+
+/// Upper bounds of a partition's batches in one segment.
+#[derive(Clone, Copy)]
+struct PartEnd {
+    offset: u64,
+    lsn: Lsn,
 }
 
 impl Retainer {
@@ -212,32 +219,36 @@ impl Retainer {
             let (offset, lsn) = (part.first, sealed.first_lsn.0);
             let whole = [IndexPoint { offset, lsn, position: 0, time: part.time_max }];
             let points = index.find(partition.id.0).map_or(&whole[..], |it| index.points_of(it));
-            if !self.expire_points(partition, points, part.next, cutoff, time) {
+            let end = PartEnd { offset: part.next, lsn: sealed.end_lsn };
+            if !self.expire_points(partition, points, end, cutoff, time) {
                 return None;
             }
         }
         let active = segments.active.as_ref()?;
         let part = active.active_part(partition)?;
-        self.expire_points(partition, &active.points_of(&part), part.next_offset, cutoff, time);
+        let end = PartEnd { offset: part.next_offset, lsn: Lsn(u64::MAX) };
+        self.expire_points(partition, &active.points_of(&part), end, cutoff, time);
         None
     }
 
-    /// Expires the batches of these points, which end at the offset `end`. True if all are older than `cutoff`.
+    /// Expires the batches of these points. True if all are older than `cutoff`.
     fn expire_points(
         &mut self,
         partition: &mut Partition,
         points: &[IndexPoint],
-        end: u64,
+        end: PartEnd,
         cutoff: i64,
         LaneTime { now, steps }: LaneTime<'_>,
     ) -> bool {
         let start = self.start_of(partition).0;
         let first = points.partition_point(|point| point.offset <= start).saturating_sub(1);
-        let time_of = |point: &IndexPoint| corrected_time(steps, Lsn(point.lsn), point.time, now);
-        let expired = points[first..].iter().take_while(|point| time_of(point) < cutoff).count();
-        let oldest = points.get(first + expired);
-        if expired > 0 {
-            self.request(partition, Offset(oldest.map_or(end, |point| point.offset)));
+        let time_of = |at: usize| {
+            let next = points.get(at + 1).map_or(end.lsn, |next| Lsn(next.lsn));
+            corrected_time_max(steps, Lsn(points[at].lsn)..next, points[at].time, now)
+        };
+        let oldest = (first..points.len()).find(|at| time_of(*at) >= cutoff);
+        if oldest.unwrap_or(points.len()) > first {
+            self.request(partition, Offset(oldest.map_or(end.offset, |at| points[at].offset)));
         }
         partition.expiry.oldest_time = oldest.map(time_of);
         oldest.is_none()

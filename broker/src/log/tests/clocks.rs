@@ -3,7 +3,7 @@
 use corelog_protocol::ids::Offset;
 
 use super::cleaning::settle;
-use super::rig::{Disk, P, Rig, body, config};
+use super::rig::{Disk, P, Q, Rig, body, config};
 use crate::log::{LogEvent, Lookup, Retention};
 
 const TODAY: i64 = 1_800_000_000_000;
@@ -47,6 +47,23 @@ pub fn clock_that_jumps_by_a_century_changes_no_age() {
         settle(&mut rig, 24);
         assert_eq!(write(&mut rig), 3);
     }
+}
+
+#[test]
+pub fn record_that_shares_an_index_point_with_one_before_two_jumps_keeps_its_age() {
+    let mut rig = started(Disk::new(), TODAY);
+    rig.commit(P, &body(0, 100));
+    for jump in [CENTURY + 900, -CENTURY] {
+        rig.now.wall.0 += jump;
+        rig.commit(Q, &body(1, 100));
+    }
+    rig.pass(900);
+    rig.commit(P, &body(2, 100));
+    rig.log.open_partition(P, Retention { age_ms: Some(800), bytes: None });
+    rig.pass_times(7, 100);
+    assert!(rig.log.partition(P).unwrap().log_start <= Offset(1));
+    settle(&mut rig, 3);
+    assert_eq!(rig.log.partition(P).unwrap().log_start, Offset(2));
 }
 
 #[test]
