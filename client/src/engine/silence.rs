@@ -59,8 +59,14 @@ impl Context {
             self.ping(connection, effects);
         } else {
             self.addresses.resolve_soon();
+            // A change that waits for the pong is not sent yet, so another broker can take it.
+            let holds_requests =
+                at.broker == self.cluster.metadata_broker && !at.control_requests.is_empty();
             if at.second.is_none() {
                 self.open_second(connection, effects);
+            }
+            if holds_requests {
+                self.switch_metadata_broker();
             }
         }
     }

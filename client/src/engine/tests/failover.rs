@@ -363,6 +363,17 @@ fn admin_request_moves_to_another_broker_when_the_first_is_silent_or_dead() {
 }
 
 #[test]
+fn change_after_an_idle_time_moves_to_another_broker_when_the_first_is_silent() {
+    let mut cluster = started();
+    cluster.run(2_000);
+    cluster.broker(1).is_silent = true;
+    cluster.scene.ask(AdminRequest::DeleteTopic { name: "t".into() });
+    cluster.run(1_500);
+    assert_eq!(cluster.scene.reports(), [Report::Answered(Ok(AdminReply::Deleted))]);
+    assert_eq!([1, 2, 3].map(|id| cluster.count(id, FrameKind::TopicDelete)), [0, 1, 0]);
+}
+
+#[test]
 fn offset_requests_without_a_leader_refresh_metadata_with_backoff() {
     let mut cluster = started();
     cluster.truth = View { leader: 0, epoch: 10 };

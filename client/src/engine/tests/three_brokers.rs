@@ -240,6 +240,9 @@ impl ThreeBrokers {
                 self.scene.answer(&request, &reply);
             }
             FrameKind::TopicList => self.scene.answer(&request, &TopicListReply::default()),
+            FrameKind::TopicDelete => {
+                self.scene.answer(&request, &TopicDeleteReply { id: TopicId(1) })
+            }
             FrameKind::Produce | FrameKind::Offsets if leader != id => {
                 self.scene.refuse(&request, ErrorCode::NotLeader, 0);
             }
