@@ -22,7 +22,7 @@ impl Crc {
     /// Adds the next piece.
     #[inline]
     pub fn update(&mut self, bytes: &[u8]) {
-        self.value = crc32c::crc32c_append(self.value, bytes);
+        self.value = append(self.value, bytes);
     }
 
     /// Returns the checksum of all pieces so far.
@@ -36,7 +36,42 @@ impl Crc {
 #[inline]
 #[must_use]
 pub fn crc32c(bytes: &[u8]) -> u32 {
-    crc32c::crc32c(bytes)
+    append(0, bytes)
+}
+
+/// Length from which the crate `crc32c` runs three streams at once. Below it, aligning the input only costs time.
+#[cfg(target_arch = "x86_64")]
+const PARALLEL_BYTES_MIN: usize = 768;
+
+#[inline]
+fn append(crc: u32, bytes: &[u8]) -> u32 {
+    #[cfg(target_arch = "x86_64")]
+    if bytes.len() < PARALLEL_BYTES_MIN && is_x86_feature_detected!("sse4.2") {
+        #[allow(unsafe_code)]
+        // SAFETY: the processor has SSE 4.2, which is all that the function requires.
+        return unsafe { append_short(crc, bytes) };
+    }
+    crc32c::crc32c_append(crc, bytes)
+}
+
+/// Checksums a header or a small batch. A request with one record needs several such checksums.
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "sse4.2")]
+fn append_short(crc: u32, bytes: &[u8]) -> u32 {
+    use std::arch::x86_64::{_mm_crc32_u8, _mm_crc32_u32, _mm_crc32_u64};
+    let (words, mut rest) = bytes.as_chunks();
+    let mut wide = u64::from(!crc);
+    for word in words {
+        wide = _mm_crc32_u64(wide, u64::from_le_bytes(*word));
+    }
+    let mut crc = wide as u32;
+    if let Some((half, behind)) = rest.split_first_chunk() {
+        (crc, rest) = (_mm_crc32_u32(crc, u32::from_le_bytes(*half)), behind);
+    }
+    for byte in rest {
+        crc = _mm_crc32_u8(crc, *byte);
+    }
+    !crc
 }
 
 /// Writes the checksum that starts every body of an entry: the CRC32C of the remaining bytes, big-endian.
@@ -59,6 +94,17 @@ pub fn is_body_intact(body: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn checksum_equals_that_of_the_crate_at_every_length_and_alignment() {
+        let bytes: Vec<u8> = (0..1_000_u32).map(|at| ((at * at) >> 3) as u8).collect();
+        for start in 0..8 {
+            for end in start..bytes.len() {
+                let (part, crc) = (&bytes[start..end], end as u32);
+                assert_eq!(append(crc, part), crc32c::crc32c_append(crc, part), "{start}..{end}");
+            }
+        }
+    }
 
     #[test]
     fn checksum_of_pieces_equals_checksum_of_the_whole() {
