@@ -179,6 +179,8 @@ pub enum Bug {
     CleanedBeforeCommit,
     /// A rewrite leaves out the batch at the log start.
     LiveBatchCleaned,
+    /// A rewrite skips the live batches between two points of the index.
+    LiveStretchSkipped,
     /// A rewritten segment replaces the old one before it is flushed.
     RewriteNotFlushed,
     /// A rewritten segment does not record the truncations of those that it replaces.
@@ -283,6 +285,7 @@ impl Bug {
     pub const CLEANING: &[Bug] = &[
         Bug::CleanedBeforeCommit,
         Bug::LiveBatchCleaned,
+        Bug::LiveStretchSkipped,
         Bug::RewriteNotFlushed,
         Bug::RewriteForgetsTruncation,
         Bug::ReplacedSegmentsRecovered,

@@ -39,6 +39,8 @@ pub struct ActivePart {
     pub bytes_since_point: u64,
     /// Append time of the batch at the latest point.
     pub point_time: i64,
+    /// File position of that batch.
+    pub point_position: u64,
 }
 
 /// Summary of a partition's data in a sealed segment: offsets from `first` up to `next`, stored bytes, latest append

@@ -14,8 +14,11 @@ use super::partitions::{ActivePart, Part, Partition, Partitions};
 use crate::io::disk::FileId;
 use crate::io::time::Monotonic;
 
-/// Bytes of a partition between two of its points in the index.
+/// Bytes between two points of a partition in the index.
 pub const POINT_EVERY_BYTES: u64 = 64 << 10;
+/// Up to this number of points in a segment, all bytes of the file count as distance. So a reader of a small partition
+/// need not scan the large ones in between. Afterwards only the partition's own bytes count. 1 MiB of the footer.
+const DENSE_POINTS_MAX: usize = 32_768;
 
 /// Time between two points of a partition, in ms, which is the precision of retention by age. It grows with the number
 /// of points in the segment, so that a footer stays below 16 MiB.
@@ -157,7 +160,11 @@ impl ActiveSegment {
             self.touched.push(at);
         }
         let is_later = entry.time.abs_diff(state.point_time) >= point_every_ms(self.points.len());
-        if is_first || is_later || state.bytes_since_point >= POINT_EVERY_BYTES {
+        let distance = match self.points.len() < DENSE_POINTS_MAX {
+            true => entry.position - state.point_position,
+            false => state.bytes_since_point,
+        };
+        if is_first || is_later || distance >= POINT_EVERY_BYTES {
             let point = IndexPoint {
                 offset: entry.base,
                 lsn: entry.lsn,
@@ -169,6 +176,7 @@ impl ActiveSegment {
             state.points += 1;
             state.bytes_since_point = 0;
             state.point_time = entry.time;
+            state.point_position = entry.position;
             self.points.push(ChainedPoint { point, previous });
         }
         state.bytes += entry.bytes;

@@ -9,6 +9,7 @@
 //!
 //! Read next: `plan` chooses segments, `rewrite` replaces them, `removal` removes old files. `broker/decisions/0010` has the reasons.
 
+mod live_map;
 mod output;
 mod plan;
 mod removal;
@@ -39,8 +40,6 @@ use removal::Removals;
 pub use rewrite::Rewrite;
 use rewrite::Stage;
 
-/// Bytes per read.
-const READ_BYTES: u32 = 256 << 10;
 /// Ticks for which a half-alive segment waits, since the rest often expires soon. Emptier segments wait less.
 const WAIT_TICKS: u64 = 120;
 /// Ticks until a discarded rewrite is tried again.
@@ -91,11 +90,11 @@ pub struct CleanContext<'a, 'i, M: Memory> {
 }
 
 impl<M: Memory> CleanContext<'_, '_, M> {
-    fn read_from_disk(&mut self, from: Lsn, is_thorough: bool) -> LaneRead {
+    fn read_from_disk(&mut self, from: Lsn, bytes: u32, is_thorough: bool) -> LaneRead {
         let Self { io, common, tail, writer, segments, partitions, reads, .. } = self;
         let cx =
             &mut ReadContext { io, common, tail, writer, segments, partitions, is_closing: false };
-        reads.read_lane_from_disk(cx, from, READ_BYTES, is_thorough)
+        reads.read_lane_from_disk(cx, from, bytes, is_thorough)
     }
 
     fn is_in_use(&self, sealed: &SealedSegment) -> bool {

@@ -263,7 +263,7 @@ impl Rewrite {
             self.source.sift(cx, &[copy], &mut self.output);
             return cx.io.memory.release(copy.slot);
         }
-        match cx.read_from_disk(from, self.repair.is_some()) {
+        match cx.read_from_disk(from, self.source.read_bytes(), self.repair.is_some()) {
             LaneRead::Waiting(read) => self.wait = Wait::Read(read),
             LaneRead::Busy => self.pace.back_off(cx.io.now.monotonic),
             _ => self.discard(),

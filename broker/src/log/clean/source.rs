@@ -11,23 +11,29 @@ use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::Lsn;
 
 use super::CleanContext;
+use super::live_map::LiveMap;
 use super::output::Output;
 use crate::io::memory::{Memory, Piece};
 use crate::limits::BODY_BYTES_HARD;
 use crate::log::Body;
 use crate::log::format::upkeep::UpkeepImage;
+use crate::log::segment::IndexLocation;
 use crate::planted::{Bug, is_planted};
 
+/// Bytes per read. The first read of a range is shorter, since many ranges have a single batch.
+const READ_BYTES: u32 = 256 << 10;
+const FIRST_READ_BYTES: u32 = 64 << 10;
 /// Entries that one rewrite takes from other replicas, at most, and their bytes.
 const COPIES_MAX: usize = 8_192;
 const COPIES_BYTES_MAX: usize = 2 * BODY_BYTES_HARD;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Source {
     /// Entries that this pass still has to read.
     unread: VecDeque<Range<Lsn>>,
-    /// Ranges in which this pass has found survivors. The second pass reads only these.
-    surviving: VecDeque<Range<Lsn>>,
+    pass: Pass,
+    /// LSN behind the last entry that was read.
+    read_end: Lsn,
     /// LSN of the lane checkpoint that justifies the gaps. All entries from there on survive.
     cleanable_end: Lsn,
     /// The compaction points at the start of the rewrite.
@@ -39,6 +45,19 @@ pub struct Source {
     pub records_compacted: u64,
 }
 
+#[derive(Debug)]
+enum Pass {
+    /// Searches for survivors. Each unread range is the rest of one segment.
+    First {
+        /// Map of the segment that is being read. `None` until a read has loaded its index.
+        live_map: Option<LiveMap>,
+        /// The ranges with survivors so far.
+        surviving: VecDeque<Range<Lsn>>,
+    },
+    /// Reads the ranges in which the first pass has found survivors.
+    Second,
+}
+
 enum Fate {
     Dropped,
     Kept,
@@ -48,11 +67,22 @@ enum Fate {
 
 impl Source {
     pub fn new(unread: VecDeque<Range<Lsn>>, cleanable_end: Lsn, committed: UpkeepImage) -> Self {
-        Self { unread, cleanable_end, committed, ..Self::default() }
+        Self {
+            unread,
+            pass: Pass::First { live_map: None, surviving: VecDeque::new() },
+            read_end: Lsn(0),
+            cleanable_end,
+            committed,
+            copies: BTreeMap::new(),
+            codec: Codec::default(),
+            records_compacted: 0,
+        }
     }
 
     pub fn begin_second_pass(&mut self) {
-        self.unread = std::mem::take(&mut self.surviving);
+        if let Pass::First { surviving, .. } = std::mem::replace(&mut self.pass, Pass::Second) {
+            self.unread = surviving;
+        }
         self.records_compacted = 0;
     }
 
@@ -60,6 +90,12 @@ impl Source {
     pub fn next(&mut self) -> Option<Lsn> {
         while self.unread.pop_front_if(|range| range.is_empty()).is_some() {}
         self.unread.front().map(|range| range.start)
+    }
+
+    /// Bytes to ask for in the next read.
+    pub fn read_bytes(&self) -> u32 {
+        let is_sequential = self.unread.front().is_some_and(|it| it.start == self.read_end);
+        if is_sequential { READ_BYTES } else { FIRST_READ_BYTES }
     }
 
     pub fn has_room_for_copy(&self) -> bool {
@@ -87,7 +123,13 @@ impl Source {
         output: &mut Output,
     ) {
         let Some(mut range) = self.unread.pop_front() else { return };
-        let mut surviving: Option<Range<Lsn>> = None;
+        if let Pass::First { live_map: live_map @ None, .. } = &mut self.pass {
+            // Only a footer is known to list every batch.
+            *live_map = (cx.segments.sealed_with(range.start))
+                .filter(|sealed| matches!(sealed.index_location, IndexLocation::Footer(_)))
+                .and_then(|sealed| Some(LiveMap::new(sealed.index.as_ref()?, cx.partitions)));
+        }
+        let mut survivors: Option<Range<Lsn>> = None;
         for piece in pieces {
             let Range { start: mut at, end } = piece.range();
             while let Ok(header) = EntryHeader::decode(&cx.io.memory.bytes(piece.slot)[at..end])
@@ -98,6 +140,9 @@ impl Source {
                 at += header.entry_bytes();
                 assert!(header.lsn <= range.start, "a read of the lane leaves no entry out");
                 range.start = header.next_lsn();
+                if let Pass::First { live_map: Some(live_map), .. } = &mut self.pass {
+                    live_map.on_entry(&header);
+                }
                 match self.fate(cx, &header, cx.io.memory.piece(body)) {
                     Fate::Dropped => continue,
                     Fate::Kept => output.push(cx.io.memory, &header, Body::Piece(body)),
@@ -110,10 +155,20 @@ impl Source {
                         );
                     }
                 }
-                surviving.get_or_insert(header.lsn..header.lsn).end = range.start;
+                survivors.get_or_insert(header.lsn..header.lsn).end = range.start;
             }
         }
-        self.surviving.extend(surviving);
+        self.read_end = range.start;
+        if let Pass::First { live_map, surviving } = &mut self.pass {
+            surviving.extend(survivors);
+            let next = live_map.as_ref().and_then(LiveMap::next_live_lsn);
+            if let Some(next) = next.map(|next| next.min(range.end))
+                && next <= self.cleanable_end
+            {
+                range.start = range.start.max(next);
+            }
+            live_map.take_if(|_| range.is_empty());
+        }
         self.unread.push_front(range);
     }
 

@@ -33,7 +33,7 @@ pub struct IndexPartition {
     pub time_max: i64,
 }
 
-/// An entry from which a reader can start. A partition has one for about every 64 KiB or two seconds.
+/// An entry from which a reader can start. A partition gets a new one after 64 KiB of the file, or two seconds.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IndexPoint {
     pub offset: u64,

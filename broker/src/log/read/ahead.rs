@@ -132,8 +132,7 @@ impl Reads {
             Some(slot_bytes(plan.file_bytes as usize)).filter(|bytes| *bytes <= free)?;
         let question = Question::Records { bytes_max: u32::MAX, compacted_end: Offset(0) };
         let selection = PartitionSelection::new(partition.id, offsets.start, plan.end, question);
-        let read =
-            self.start_in_pieces(cx, segment, Target::Partition(selection), plan.file_bytes)?;
+        let read = self.start(cx, segment, Target::Partition(selection), plan.file_bytes)?;
         *room -= slot_bytes;
         self.ahead.spans.push(Span {
             partition: partition.id,

@@ -27,7 +27,7 @@ use super::event::{LaneRead, LogEvent, Lookup, Read, ReadId};
 use super::format::footer::{self, IndexPoint};
 use super::format::{COMMITS_START, blocks};
 use super::partitions::{Partition, Partitions};
-use super::segment::IndexLocation;
+use super::segment::{IndexLocation, POINT_EVERY_BYTES};
 use super::segments::Segments;
 use super::tail::Tail;
 use super::writer::Writer;
@@ -204,10 +204,9 @@ impl Reads {
             Ok((segment, end)) => {
                 let question = Question::Records { bytes_max, compacted_end };
                 let selection = PartitionSelection::new(partition.id, offset, end, question);
-                match self.start(cx, segment, Target::Partition(selection)) {
-                    Some(id) => Read::Waiting(id),
-                    None => Read::Busy,
-                }
+                let target = Target::Partition(selection);
+                self.start(cx, segment, target, first_piece(bytes_max))
+                    .map_or(Read::Busy, Read::Waiting)
             }
             Err(to) => {
                 cx.common.counters.reads_corrupt += 1;
@@ -241,10 +240,8 @@ impl Reads {
                 partition.cached.get(found).filter(|entry| entry.base < partition.committed_end);
             return Lookup::Found(found.map(|entry| entry.base.max(first)));
         }
-        match self.start(cx, segment, Target::Partition(selection)) {
-            Some(id) => Lookup::Waiting(id),
-            None => Lookup::Busy,
-        }
+        self.start(cx, segment, Target::Partition(selection), PIECE_BYTES)
+            .map_or(Lookup::Busy, Lookup::Waiting)
     }
 
     /// Reads all entries from LSN `from` on, for a follower: from the tail cache, or from the disk. Includes commits that
@@ -291,10 +288,8 @@ impl Reads {
             Err(answer) => return answer,
         };
         let selection = EntrySelection::new(from, end, bytes_max, scope);
-        match self.start(cx, segment, Target::Lane(selection)) {
-            Some(id) => LaneRead::Waiting(id),
-            None => LaneRead::Busy,
-        }
+        self.start(cx, segment, Target::Lane(selection), first_piece(bytes_max))
+            .map_or(LaneRead::Busy, LaneRead::Waiting)
     }
 
     /// Reads the checkpoint at the beginning of the log, which is a snapshot for followers that are further behind.
@@ -306,23 +301,12 @@ impl Reads {
             return LaneRead::Busy;
         }
         let selection = EntrySelection::new(segment.first_lsn, Lsn(u64::MAX), 1, Scope::Snapshot);
-        match self.start(cx, segment, Target::Lane(selection)) {
-            Some(id) => LaneRead::Waiting(id),
-            None => LaneRead::Busy,
-        }
+        self.start(cx, segment, Target::Lane(selection), PIECE_BYTES)
+            .map_or(LaneRead::Busy, LaneRead::Waiting)
     }
 
-    /// Starts a read from the disk. `None` if too many wait already.
+    /// Starts a read from the disk, with a first piece of `piece_bytes`. `None` if too many reads wait already.
     fn start<M: Memory>(
-        &mut self,
-        cx: &mut ReadContext<'_, '_, M>,
-        segment: ReadableSegment,
-        target: Target,
-    ) -> Option<ReadId> {
-        self.start_in_pieces(cx, segment, target, PIECE_BYTES)
-    }
-
-    fn start_in_pieces<M: Memory>(
         &mut self,
         cx: &mut ReadContext<'_, '_, M>,
         segment: ReadableSegment,
@@ -711,6 +695,11 @@ impl Reads {
         }
         Some(job)
     }
+}
+
+/// Bytes of the first piece of a read for `bytes_max`. It covers at least the distance between two points of the index.
+fn first_piece(bytes_max: u32) -> u64 {
+    blocks(bytes_max.into()).clamp(POINT_EVERY_BYTES, PIECE_BYTES)
 }
 
 fn reads_max(config: &LogConfig) -> usize {

@@ -66,6 +66,27 @@ fn live_batch_in_every_segment_holds_no_space_of_its_neighbors() {
 }
 
 #[test]
+fn small_partition_is_read_and_cleaned_without_a_scan() {
+    let config = LogConfig { segment_bytes: 4 << 20, body_bytes_max: 32 << 10, ..config() };
+    let mut rig = Rig::started(config.clone(), Disk::new());
+    // Groups of three batches of `Q`, 2.5 MB apart. The last of a group ends beyond the cleaner's first read.
+    let large = |tag| body(tag, 25_000);
+    for group in 0..4 {
+        (0..3).for_each(|it| _ = rig.commit(Q, &large(3 * group + it)));
+        rig.commit_each(P, 100 * group..100 * group + 100, 25_000);
+    }
+    let mut rig = Rig::started(config, rig.shut_down());
+    let expected: Vec<_> = (0..12).map(|tag| (u64::from(tag), large(tag))).collect();
+    assert!(rig.read_all(Q, 0) == (expected.clone(), vec![]));
+    let by_consumer = rig.log.counters().reads_cold_bytes;
+    assert!(by_consumer < 2 << 20, "{by_consumer}");
+    trim(&mut rig, 400);
+    let by_cleaner = rig.log.counters().reads_cold_bytes - by_consumer;
+    assert!(by_cleaner < 4 << 20, "{by_cleaner}");
+    assert!(rig.read_all(Q, 0) == (expected, vec![]));
+}
+
+#[test]
 fn segment_with_a_log_start_inside_its_only_batch_is_not_rewritten_again_and_again() {
     let mut rig = Rig::fresh();
     let bytes = body(1, 8_000);
@@ -281,6 +302,7 @@ fn planted_bugs_of_cleaning_are_caught() {
         let scenario = match bug {
             Bug::CleanedBeforeCommit => uncommitted_log_start_frees_nothing,
             Bug::LiveBatchCleaned => live_batch_in_every_segment_holds_no_space_of_its_neighbors,
+            Bug::LiveStretchSkipped => small_partition_is_read_and_cleaned_without_a_scan,
             Bug::RewriteNotFlushed | Bug::ReplacedSegmentsRecovered => {
                 power_cut_after_any_disk_order_of_the_cleaner_keeps_the_survivors_once
             }
