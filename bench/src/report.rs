@@ -14,9 +14,10 @@ impl Table {
         Self { rows: vec![headings.split('|').map(|heading| heading.trim().to_owned()).collect()] }
     }
 
-    pub fn row<const N: usize>(&mut self, cells: [String; N]) {
-        assert_eq!(N, self.rows[0].len(), "a row has as many cells as there are headings");
-        self.rows.push(cells.into());
+    pub fn row(&mut self, cells: impl IntoIterator<Item = String>) {
+        let row: Vec<_> = cells.into_iter().collect();
+        assert_eq!(row.len(), self.rows[0].len(), "a row has as many cells as there are headings");
+        self.rows.push(row);
     }
 }
 

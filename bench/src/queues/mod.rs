@@ -4,6 +4,8 @@
 mod delays;
 pub mod faults;
 mod rate;
+#[cfg(feature = "redis")]
+mod redis;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -33,6 +35,13 @@ pub struct Arguments {
     /// Longest time for each measurement of the rate; 0 skips this part
     #[arg(long, default_value_t = 3)]
     rate_seconds: u64,
+    /// Measurements of each rate; their median counts
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Also measure the rate of this Redis server, in turns. It needs `appendonly yes` and `appendfsync always`
+    #[cfg(feature = "redis")]
+    #[arg(long, value_name = "IP:PORT")]
+    redis: Option<std::net::SocketAddr>,
     /// Jobs that wait at the start of each measurement of the rate
     #[arg(long, default_value_t = 1_000_000)]
     backlog: u64,
