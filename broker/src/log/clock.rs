@@ -90,9 +90,6 @@ pub fn corrected_time(steps: &[ClockStep], lsn: Lsn, append_time: i64, now: i64)
 /// its time would be in the future then.
 pub fn corrected_time_max(steps: &[ClockStep], lsns: Range<Lsn>, time_max: i64, now: i64) -> i64 {
     let time_at = |lsn| corrected_time(steps, lsn, time_max, now);
-    if is_planted(Bug::StepsWithinPointIgnored) {
-        return time_at(lsns.start);
-    }
     let within = steps.iter().map(|step| Lsn(step.lsn)).filter(|lsn| lsns.contains(lsn));
     let is_possible = |time: &i64| *time <= now.saturating_add_unsigned(DRIFT_MS_MAX);
     within.map(time_at).filter(is_possible).fold(time_at(lsns.start), i64::max)
