@@ -11,6 +11,8 @@
 //!              on_fetch_read   wake_waiters / force_complete_fetch ─▶ run_fetch
 //! ```
 
+mod waking;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
@@ -641,62 +643,5 @@ impl Fetches {
     /// Number of partitions of a fetch.
     pub fn partitions_of(&self, id: JobId) -> usize {
         self.jobs.get(id).map_or(0, |job| job.fetch.partitions.len())
-    }
-
-    /// Ends a long poll. Its entries in the waiter lists become invalid and are removed later.
-    fn unpark(&mut self, id: JobId) {
-        let Some(job) = self.jobs.get_mut(id) else { return };
-        job.waiting = FetchWait::No;
-        job.wait_number = job.wait_number.wrapping_add(1);
-        self.deadlines.remove(&(job.deadline, id));
-    }
-
-    /// Tells the long polls of a partition that `bytes` more have been committed.
-    #[inline]
-    pub(super) fn wake_waiters(
-        &mut self,
-        partitions: &mut Partitions,
-        partition: PartitionId,
-        bytes: u32,
-    ) {
-        let Some(partition) = partitions.get_mut(partition) else { return };
-        let (fetches, ready) = (&mut self.jobs, &mut self.ready);
-        partition.waiters.retain(|waiter| {
-            let job =
-                fetches.get_mut(waiter.fetch).filter(|job| job.is_in_wait(waiter.wait_number));
-            let Some(job) = job.filter(|job| job.missing_bytes > 0) else { return false };
-            job.missing_bytes = job.missing_bytes.saturating_sub(u64::from(bytes));
-            if job.missing_bytes == 0 {
-                ready.push_back(waiter.fetch);
-            }
-            job.missing_bytes > 0
-        });
-    }
-
-    /// The partition was deleted or moved: its long polls are answered now.
-    pub(super) fn force_complete_waiters(&mut self, waiters: Vec<Waiter>) {
-        for waiter in waiters {
-            if self.jobs.get(waiter.fetch).is_some_and(|job| job.is_in_wait(waiter.wait_number)) {
-                self.force_complete_fetch(waiter.fetch);
-            }
-        }
-    }
-
-    /// Makes a fetch answer with the records found so far.
-    pub(super) fn force_complete_fetch(&mut self, id: JobId) {
-        let Some(job) = self.jobs.get_mut(id) else { return };
-        job.is_forced = true;
-        if job.waiting == FetchWait::Commit {
-            self.ready.push_back(id);
-        }
-    }
-
-    /// The log has capacity for a read that it refused before.
-    pub(super) fn retry_fetch(&mut self, id: JobId) {
-        let Some(job) = self.jobs.get_mut(id) else { return };
-        if matches!(job.waiting, FetchWait::Disk(_, None)) {
-            job.waiting = FetchWait::No;
-            self.ready.push_back(id);
-        }
     }
 }

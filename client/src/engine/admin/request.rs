@@ -1,0 +1,235 @@
+//! The kinds of admin requests, their replies, and the decoding of a reply.
+
+use crate::engine::Position;
+use crate::engine::wire;
+use crate::engine::wire::ProtocolViolation;
+use crate::{Error, Refusal};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::frame::FrameKind;
+use corelog_protocol::ids::Offset;
+use corelog_protocol::message::{
+    ClusterStatusReply, DeleteRecordsReply, FailedPrecondition, GROUPS_TOPIC, GroupReply,
+    GroupRequest, HealthReply, OperateReply, Operation, QueueReply, QueueRequest, SlowRequests,
+    SlowRequestsReply, Space, SpaceReply, StatusReply, TopicAlterReply, TopicChanges,
+    TopicCreateReply, TopicDeleteReply, TopicInfo, TopicListReply, TopicSettings, TopicSummary,
+};
+
+/// A request to the cluster, not to a partition's data.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(missing_docs, reason = "the variants describe their fields")]
+pub enum AdminRequest {
+    /// Creates a topic.
+    CreateTopic { name: String, settings: TopicSettings },
+    /// Names, partitions and replicas of all topics.
+    ListTopics,
+    /// Settings, partitions and leaders of a topic.
+    DescribeTopic { name: String },
+    /// Deletes a topic and its data.
+    DeleteTopic { name: String },
+    /// Changes the settings that `changes` contains.
+    AlterTopic { name: String, changes: TopicChanges },
+    /// First and last offsets of a partition, and the offset of `at`.
+    Offsets { topic: String, partition: u32, at: Position },
+    /// Deletes the records of a partition below an offset.
+    DeleteRecords { topic: String, partition: u32, before: Offset },
+    /// Use of the answering broker's disks. May pause or resume its cleaner.
+    Space(Space),
+    /// Counters of the broker whose names start with `prefix`. Empty: all.
+    Status { prefix: String },
+    /// The slowest produce requests of the answering broker.
+    SlowRequests(SlowRequests),
+    /// Status of the cluster's brokers and lanes.
+    Cluster,
+    /// Health of the cluster.
+    Health,
+    /// A request to the coordinator of a consumer group.
+    Group(Box<GroupRequest>),
+    /// A request about the queues of a partition. The engine fills in the partition's id.
+    Queue { topic: String, partition: u32, request: Box<QueueRequest> },
+    /// Begins a planned change of the cluster, or only checks whether it is possible now.
+    Operate {
+        /// The requested change.
+        operation: Operation,
+        /// Checks the preconditions and changes nothing.
+        check_only: bool,
+    },
+}
+
+/// The answer to an [`AdminRequest`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum AdminReply {
+    /// The new topic.
+    Created(TopicInfo),
+    /// All topics, sorted by name.
+    Topics(Vec<TopicSummary>),
+    /// The described topic.
+    Topic(TopicInfo),
+    /// The topic is deleted.
+    Deleted,
+    /// The changed topic, effective on every shard.
+    Altered(TopicInfo),
+    /// Offsets of the requested partition.
+    Offsets(PartitionOffsets),
+    /// The partition's committed log start.
+    RecordsDeleted(Offset),
+    /// Use of one broker's disks.
+    Space(SpaceReply),
+    /// Counters of one broker.
+    Status(StatusReply),
+    /// The slowest produce requests of one broker.
+    SlowRequests(SlowRequestsReply),
+    /// Status of the cluster, as known to the broker that answers.
+    Cluster(ClusterStatusReply),
+    /// Health of the cluster, as the broker that answers sees it.
+    Health(HealthReply),
+    /// Metadata version in which the operation has begun. 0: it was only checked, and is possible.
+    Operated(u64),
+    /// The answer of a group's coordinator.
+    Group(GroupReply),
+    /// The answer about a queue.
+    Queue(QueueReply),
+    /// The commit or the leave of a group's member is complete, or the answer of a queue's worker.
+    Done,
+}
+
+/// First and last offsets of a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PartitionOffsets {
+    /// The oldest offset kept.
+    pub log_start: Offset,
+    /// High watermark: the offset after the last committed record.
+    pub committed_end: Offset,
+    /// Offset of the requested position.
+    pub found: Offset,
+}
+
+impl AdminRequest {
+    /// Topic and number of the partition, if only its leader can answer.
+    pub(super) fn partition(&self) -> Option<(&str, u32)> {
+        match self {
+            Self::Offsets { topic, partition, .. }
+            | Self::Queue { topic, partition, .. }
+            | Self::DeleteRecords { topic, partition, .. } => Some((topic, *partition)),
+            Self::Group(request) => Some((GROUPS_TOPIC, request.home())),
+            _ => None,
+        }
+    }
+
+    /// Whether the request changes nothing, so that it may be sent twice.
+    pub(super) fn is_read_only(&self) -> bool {
+        if let Self::Group(request) = self {
+            return request.is_read_only();
+        }
+        if let Self::Queue { request, .. } = self {
+            return request.is_read_only();
+        }
+        !matches!(
+            self,
+            Self::CreateTopic { .. }
+                | Self::DeleteTopic { .. }
+                | Self::AlterTopic { .. }
+                | Self::DeleteRecords { .. }
+                | Self::Space(Space { pause_cleaner: Some(_), .. })
+                | Self::Operate { check_only: false, .. }
+        )
+    }
+
+    /// Error for a final refusal.
+    pub(super) fn error(&self, refusal: Refusal) -> Error {
+        match self {
+            Self::DescribeTopic { name }
+            | Self::DeleteTopic { name }
+            | Self::AlterTopic { name, .. }
+                if refusal.code == ErrorCode::UnknownTopic =>
+            {
+                Error::UnknownTopic(name.as_str().into())
+            }
+            _ => Error::Refused(refusal),
+        }
+    }
+}
+
+pub(super) enum Answer {
+    Reply(AdminReply),
+    Page { topics: Vec<TopicSummary>, more: bool },
+    Refused(ErrorCode),
+    FailedPrecondition(FailedPrecondition),
+}
+
+pub(super) fn read_answer(
+    request: &AdminRequest,
+    kind: FrameKind,
+    control: &[u8],
+) -> Result<Answer, ProtocolViolation> {
+    const MALFORMED: ProtocolViolation = "malformed answer";
+    let reply = match (request, kind) {
+        (AdminRequest::CreateTopic { .. }, FrameKind::TopicCreateReply) => {
+            let reply = TopicCreateReply::decode(control).map_err(|_| MALFORMED)?;
+            AdminReply::Created(reply.topic)
+        }
+        (AdminRequest::DescribeTopic { .. }, FrameKind::TopicDescribeReply) => {
+            AdminReply::Topic(wire::describe_reply(kind, control)?)
+        }
+        (AdminRequest::DeleteTopic { .. }, FrameKind::TopicDeleteReply) => {
+            TopicDeleteReply::decode(control).map_err(|_| MALFORMED)?;
+            AdminReply::Deleted
+        }
+        (AdminRequest::AlterTopic { .. }, FrameKind::TopicAlterReply) => {
+            let reply = TopicAlterReply::decode(control).map_err(|_| MALFORMED)?;
+            AdminReply::Altered(reply.topic)
+        }
+        (AdminRequest::ListTopics, FrameKind::TopicListReply) => {
+            let reply = TopicListReply::decode(control).map_err(|_| MALFORMED)?;
+            return Ok(Answer::Page { topics: reply.topics, more: reply.more });
+        }
+        (AdminRequest::Status { .. }, FrameKind::StatusReply) => {
+            AdminReply::Status(StatusReply::decode(control).map_err(|_| MALFORMED)?)
+        }
+        (AdminRequest::DeleteRecords { .. }, FrameKind::DeleteRecordsReply) => {
+            AdminReply::RecordsDeleted(
+                DeleteRecordsReply::decode(control).map_err(|_| MALFORMED)?.log_start,
+            )
+        }
+        (AdminRequest::SlowRequests(_), FrameKind::SlowRequestsReply) => {
+            AdminReply::SlowRequests(SlowRequestsReply::decode(control).map_err(|_| MALFORMED)?)
+        }
+        (AdminRequest::Space(_), FrameKind::SpaceReply) => {
+            AdminReply::Space(SpaceReply::decode(control).map_err(|_| MALFORMED)?)
+        }
+        (AdminRequest::Group(_), kind) => {
+            AdminReply::Group(GroupReply::decode(kind, control).map_err(|_| MALFORMED)?)
+        }
+        (AdminRequest::Queue { .. }, kind) => {
+            AdminReply::Queue(QueueReply::decode(kind, control).map_err(|_| MALFORMED)?)
+        }
+        (AdminRequest::Health, FrameKind::HealthReply) => {
+            AdminReply::Health(HealthReply::decode(control).map_err(|_| MALFORMED)?)
+        }
+        (AdminRequest::Cluster, FrameKind::ClusterStatusReply) => {
+            AdminReply::Cluster(ClusterStatusReply::decode(control).map_err(|_| MALFORMED)?)
+        }
+        (AdminRequest::Operate { check_only, .. }, FrameKind::OperateReply) => {
+            match OperateReply::decode(control).map_err(|_| MALFORMED)?.result {
+                Ok(version) if (version == 0) == *check_only => AdminReply::Operated(version),
+                Ok(_) => return Err("operation begun instead of checked"),
+                Err(reason) => return Ok(Answer::FailedPrecondition(reason)),
+            }
+        }
+        (AdminRequest::Offsets { at, .. }, FrameKind::OffsetsReply) => {
+            let answer = wire::offsets_reply(kind, control)?;
+            if let Some(code) = answer.error {
+                return Ok(Answer::Refused(code));
+            }
+            let found = match at {
+                Position::Beginning => answer.log_start,
+                Position::End => answer.committed_end,
+                Position::Offset(offset) => *offset,
+                Position::Time(_) => answer.offset_at.unwrap_or(answer.committed_end),
+            };
+            let (log_start, committed_end) = (answer.log_start, answer.committed_end);
+            AdminReply::Offsets(PartitionOffsets { log_start, committed_end, found })
+        }
+        _ => return Err("answer of the wrong kind"),
+    };
+    Ok(Answer::Reply(reply))
+}
