@@ -207,6 +207,8 @@ pub enum Bug {
     TombstoneDroppedBeforeFollowers,
     /// Retention believes append times, whatever the clock has done since.
     ClockStepsIgnored,
+    /// All batches of an index point count as appended before the clock's jumps that follow the first one.
+    StepsWithinPointIgnored,
 }
 
 impl Bug {
@@ -297,6 +299,7 @@ impl Bug {
         Bug::TombstoneDroppedEarly,
         Bug::TombstoneDroppedBeforeFollowers,
         Bug::ClockStepsIgnored,
+        Bug::StepsWithinPointIgnored,
     ];
     /// Bugs of follower fetch, caught by the scenario tests in `shard/tests`.
     pub const READERS: &[Bug] = &[Bug::FollowerServesUncommitted, Bug::FollowerServesStaleEpoch];

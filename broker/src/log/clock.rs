@@ -86,10 +86,15 @@ pub fn corrected_time(steps: &[ClockStep], lsn: Lsn, append_time: i64, now: i64)
     if time <= now { time } else { jumps_back(later).map(|(_, at)| at).fold(time, i64::min) }
 }
 
-/// As [`corrected_time`], for the latest of some entries within `lsns`. It may lie behind any step in that range, unless
-/// its time would be in the future then.
+/// Upper bound of the [`corrected_time`] of entries in `lsns` whose latest append time is `time_max`.
+///
+/// The LSN of that latest entry is unknown, so each position between the steps is tried. A position is ruled out if it
+/// would put the entry into the future.
 pub fn corrected_time_max(steps: &[ClockStep], lsns: Range<Lsn>, time_max: i64, now: i64) -> i64 {
     let time_at = |lsn| corrected_time(steps, lsn, time_max, now);
+    if is_planted(Bug::StepsWithinPointIgnored) {
+        return time_at(lsns.start);
+    }
     let within = steps.iter().map(|step| Lsn(step.lsn)).filter(|lsn| lsns.contains(lsn));
     let is_possible = |time: &i64| *time <= now.saturating_add_unsigned(DRIFT_MS_MAX);
     within.map(time_at).filter(is_possible).fold(time_at(lsns.start), i64::max)

@@ -323,6 +323,9 @@ fn planted_bugs_of_cleaning_are_caught() {
             | Bug::TombstoneDroppedBeforeFollowers => {
                 compaction::tombstone_goes_after_all_replicas_have_purged_and_the_grace_is_over
             }
+            Bug::StepsWithinPointIgnored => {
+                clocks::record_that_shares_an_index_point_with_one_before_two_jumps_keeps_its_age
+            }
             Bug::ClockStepsIgnored => clocks::clock_that_jumps_by_a_century_changes_no_age,
             // Needs a follower's role: see `shard/tests/follower_fetch.rs`.
             Bug::ReadInsideGap => continue,

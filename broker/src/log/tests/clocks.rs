@@ -60,6 +60,8 @@ pub fn record_that_shares_an_index_point_with_one_before_two_jumps_keeps_its_age
     rig.pass(900);
     rig.commit(P, &body(2, 100));
     rig.log.open_partition(P, Retention { age_ms: Some(800), bytes: None });
+    // Deletes nothing, but has retention run at once.
+    rig.log.delete_before(P, Offset(0));
     rig.pass_times(7, 100);
     assert!(rig.log.partition(P).unwrap().log_start <= Offset(1));
     settle(&mut rig, 3);
