@@ -131,7 +131,8 @@ fn callback_may_send_the_next_record() {
     next.lock().unwrap().take();
 }
 
-/// One blocked thread reads the answers of all four. Short timeouts make it return the sockets while others still wait.
+/// Four threads block on one client, and one of them reads the sockets for all. A thread with a short timeout stops
+/// reading while the other threads still wait.
 #[test]
 fn threads_that_block_on_one_client_all_get_their_answers() {
     let (_peer, address) = Peer::start();

@@ -9,6 +9,7 @@ use redis::{Client, Cmd, Connection, cmd, pipe};
 
 use super::VALUE_BYTES;
 use super::rate::{Backlog, Load, Worker};
+use crate::harness::drivers::redis::setting;
 
 const GROUP: &str = "rate";
 /// Jobs that one pipeline adds.
@@ -35,10 +36,9 @@ impl Stream {
     pub fn fill(address: SocketAddr, jobs: u64) -> Result<Self> {
         let client = Client::open(format!("redis://{address}"))?;
         let mut connection = client.get_connection()?;
-        for (setting, needed) in [("appendonly", "yes"), ("appendfsync", "always")] {
-            let (_, value): (String, String) =
-                cmd("CONFIG").arg("GET").arg(setting).query(&mut connection)?;
-            ensure!(value == needed, "Redis at {address} needs `{setting} {needed}` to be durable");
+        for (name, needed) in [("appendonly", "yes"), ("appendfsync", "always")] {
+            let value = setting(&mut connection, name)?;
+            ensure!(value == needed, "Redis at {address} needs `{name} {needed}` to be durable");
         }
         let key = format!("corelog-bench-{}", std::process::id());
         let mut stream = Self { client, connection, key };

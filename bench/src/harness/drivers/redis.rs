@@ -37,13 +37,17 @@ impl Redis {
     }
 }
 
+/// A setting of the server. Empty if the server has none of this name.
+pub fn setting(connection: &mut Connection, name: &str) -> RedisResult<String> {
+    let pair: Vec<String> = redis::cmd("CONFIG").arg("GET").arg(name).query(connection)?;
+    Ok(pair.into_iter().nth(1).unwrap_or_default())
+}
+
 /// The durability of an acknowledged message with the server's settings.
 fn durability(connection: &mut Connection) -> RedisResult<String> {
-    let mut setting = |name: &str| -> RedisResult<String> {
-        let pair: Vec<String> = redis::cmd("CONFIG").arg("GET").arg(name).query(connection)?;
-        Ok(pair.into_iter().nth(1).unwrap_or_default())
-    };
-    Ok(match (setting("appendonly")?.as_str(), setting("appendfsync")?.as_str()) {
+    let (appends, flushes) =
+        (setting(connection, "appendonly")?, setting(connection, "appendfsync")?);
+    Ok(match (appends.as_str(), flushes.as_str()) {
         ("yes", "always") => "appended to the file and flushed (fsync) before the reply (appendfsync always)".into(),
         ("yes", "everysec") => {
             "in the page cache; flushed once a second (appendfsync everysec), so a power cut loses a second".into()

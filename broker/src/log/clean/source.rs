@@ -17,12 +17,12 @@ use crate::io::memory::{Memory, Piece};
 use crate::limits::BODY_BYTES_HARD;
 use crate::log::Body;
 use crate::log::format::upkeep::UpkeepImage;
-use crate::log::segment::IndexLocation;
+use crate::log::segment::{IndexLocation, POINT_EVERY_BYTES};
 use crate::planted::{Bug, is_planted};
 
 /// Bytes per read. The first read of a range is shorter, since many ranges have a single batch.
 const READ_BYTES: u32 = 256 << 10;
-const FIRST_READ_BYTES: u32 = 64 << 10;
+const FIRST_READ_BYTES: u32 = POINT_EVERY_BYTES as u32;
 /// Entries that one rewrite takes from other replicas, at most, and their bytes.
 const COPIES_MAX: usize = 8_192;
 const COPIES_BYTES_MAX: usize = 2 * BODY_BYTES_HARD;
