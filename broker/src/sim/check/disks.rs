@@ -15,7 +15,7 @@ use corelog_protocol::ids::{Epoch, PartitionId, ProducerId};
 use super::expired::{Content, Expired};
 use crate::limits::BLOCK_BYTES;
 use crate::sim::check::entries::{Placed, entries};
-use crate::sim::check::record::{RecordId, record_ids};
+use crate::sim::check::record::{StoredRecord, record_ids};
 use crate::sim::trace::{Checked, Violation};
 
 /// The commit header in front of the entries.
@@ -59,7 +59,7 @@ pub struct Disks {
     /// Where batches are, by lane, LSN and epoch.
     places: BTreeMap<Placed, BTreeSet<(u32, u64, u64)>>,
     /// The records of each batch, if the medium of this run may lose them.
-    records: Option<BTreeMap<(u32, u64, u64), Vec<RecordId>>>,
+    records: Option<BTreeMap<(u32, u64, u64), Vec<StoredRecord>>>,
     /// The original of each batch from which compaction has removed records.
     originals: BTreeMap<Id, Id>,
     /// A single broker has lost entries, so that the committed ones are not known any more.
@@ -105,7 +105,7 @@ fn sequence_of(header: &EntryHeader, body: &[u8]) -> Option<Sequence> {
 pub struct Lost {
     /// Least lost offset.
     pub first: u64,
-    pub records: Vec<RecordId>,
+    pub records: Vec<StoredRecord>,
 }
 
 /// The LSN of a lane from which on its entries are lost.
@@ -326,7 +326,8 @@ impl Disks {
             if let Some(records) = &mut self.records
                 && let Ok(batch) = BatchView::parse_stored(body)
             {
-                records.insert((lane, epoch, lsn), record_ids(&batch).collect());
+                let stored = |(delta, id)| (header.base_offset.0 + u64::from(delta), id);
+                records.insert((lane, epoch, lsn), record_ids(&batch).map(stored).collect());
             }
         }
         Ok(())

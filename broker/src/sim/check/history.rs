@@ -3,7 +3,7 @@
 use corelog_protocol::message::Cleanup;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::record::RecordId;
+use super::record::{RecordId, StoredRecord};
 use crate::sim::trace::{Checked, Violation};
 
 /// A partition of a topic of the run. Topics are numbered by the run, and never made twice.
@@ -81,6 +81,8 @@ pub struct History {
     partitions: BTreeMap<PartitionRef, Partition>,
     /// Sent records by producer, then sequence.
     sent: Vec<Vec<Sent>>,
+    /// Copies that the medium lost. A consumer may have fetched one before, and the producer may have stored another.
+    lost_copies: BTreeSet<StoredRecord>,
     pub read_back: u64,
     pub failures: u64,
     pub definite: u64,
@@ -210,6 +212,7 @@ impl History {
         place: PartitionRef,
         offset: u64,
     ) -> Checked {
+        let is_lost_copy = self.lost_copies.contains(&(offset, id));
         let sent = self.record(id)?;
         if sent.topic != place.topic || sent.bytes as usize != bytes {
             return Err(Violation::new(
@@ -226,7 +229,7 @@ impl History {
                 let text = format!("{id:?} is at {seen:?} and at {place:?} offset {offset}");
                 return Err(Violation::new("I5", text));
             }
-            (Fate::Acked(at, acked), _) if (at, acked) != (place, offset) => {
+            (Fate::Acked(at, acked), _) if at != place || acked != offset && !is_lost_copy => {
                 let text = format!(
                     "{id:?} was acknowledged at {at:?} {acked} and read at {place:?} {offset}"
                 );
@@ -260,9 +263,10 @@ impl History {
     /// The medium lost these records of a partition, the first of them at offset `first`, and nothing on it
     /// attests that they were durable: from now on each may be there or not, its offset may belong to
     /// another, and the partition may have ended at the first.
-    pub fn void(&mut self, first: u64, records: &[RecordId]) {
+    pub fn void(&mut self, first: u64, records: &[StoredRecord]) {
+        self.lost_copies.extend(records);
         let mut place = None;
-        for id in records {
+        for (_, id) in records {
             let Ok(sent) = self.record(*id) else { continue };
             sent.void_from = Some(first);
             let seen = sent.seen.take();
@@ -497,5 +501,18 @@ mod tests {
             let read = read(offsets, &[corrupt]);
             assert!(history.check_read_back(place, &read, 0, true).is_err(), "{corrupt:?}");
         }
+    }
+
+    #[test]
+    fn slow_consumer_may_read_the_lost_copy_of_a_record_that_was_stored_again() {
+        let mut history = History::default();
+        let place = PartitionRef { topic: history.add_topic(Kept::default()), partition: 0 };
+        let producer = history.add_producer();
+        let id = history.on_send(producer, 0, 10, 0);
+        history.void(47, &[(47, id)]);
+        history.on_delivered(id, place, Some(48), true).unwrap();
+        history.on_seen(id, 10, place, 48).unwrap();
+        history.on_seen(id, 10, place, 47).unwrap();
+        assert!(history.on_seen(id, 10, place, 49).is_err(), "the record was never there");
     }
 }

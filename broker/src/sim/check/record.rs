@@ -9,6 +9,9 @@ pub struct RecordId {
     pub sequence: u32,
 }
 
+/// A record behind its offset.
+pub type StoredRecord = (u64, RecordId);
+
 /// The shortest value that carries an identity.
 pub const VALUE_BYTES_MIN: usize = 12;
 
@@ -40,12 +43,12 @@ pub fn read_value(value: &[u8], scratch: &mut Vec<u8>) -> Option<RecordId> {
     (scratch == value).then_some(id)
 }
 
-/// Returns the identities of a batch's records, in order. Reads only the first bytes of each.
-pub fn record_ids<'a>(batch: &BatchView<'a>) -> impl Iterator<Item = RecordId> + 'a {
-    let values = batch.records().map_while(Result::ok).filter_map(|record| record.value);
-    values.filter_map(|value| {
-        let word = |at: usize| value.get(at..at + 4)?.try_into().ok().map(u32::from_le_bytes);
-        Some(RecordId { producer: word(0)?, sequence: word(4)? })
+/// Returns the offset delta and the identity of each record of a batch, in order. Reads only the first bytes of each.
+pub fn record_ids<'a>(batch: &BatchView<'a>) -> impl Iterator<Item = (u32, RecordId)> + 'a {
+    batch.records().map_while(Result::ok).filter_map(|record| {
+        let word =
+            |at: usize| record.value?.get(at..at + 4)?.try_into().ok().map(u32::from_le_bytes);
+        Some((record.offset_delta, RecordId { producer: word(0)?, sequence: word(4)? }))
     })
 }
 

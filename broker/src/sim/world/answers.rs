@@ -31,7 +31,7 @@ impl World {
                 {
                     self.tally.one("batches of unknown outcome in a third epoch");
                 }
-                for id in batch.iter().flat_map(record_ids) {
+                for (_, id) in batch.iter().flat_map(record_ids) {
                     self.checks.order.on_sent(id, stream as u64, self.now);
                 }
             }

@@ -299,6 +299,11 @@ impl World {
                 let Some(topic) = topic_number(&delivered.topic) else { return };
                 let place = PartitionRef { topic, partition: delivered.partition };
                 let count = delivered.tokens.len() as u64;
+                self.line(|| {
+                    let (first, offset) = (delivered.tokens.first(), delivered.base_offset);
+                    let level = delivered.level;
+                    format!("client {client}: {count} records from {first:?} are {level} at {place:?} {offset:?}")
+                });
                 self.tally.add("records delivered", count);
                 // In a run without faults, records of every level survive all operations.
                 let is_calm = self.plan.theme == Theme::Calm;

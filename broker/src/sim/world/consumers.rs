@@ -150,6 +150,7 @@ impl World {
                 self.violated(Violation::new("I10", text));
             }
             self.tally.one("records consumed");
+            self.line(|| format!("{id:?} is read at {place:?} {offset}"));
             let checked = self.checks.history.on_seen(id, value.len(), place, offset);
             self.check(checked);
             seen.push((offset, id));

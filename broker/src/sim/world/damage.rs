@@ -108,6 +108,7 @@ impl World {
         if self.checks.disks.is_damaged {
             let ends = promised_ends(image);
             for lost in self.checks.on_damage(&ends) {
+                self.line(|| format!("lost from offset {}: {:?}", lost.first, lost.records));
                 self.checks.history.void(lost.first, &lost.records);
             }
         }
