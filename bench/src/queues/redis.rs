@@ -20,6 +20,7 @@ pub struct Stream {
     client: Client,
     connection: Connection,
     key: String,
+    jobs: u64,
 }
 
 struct Member {
@@ -41,7 +42,7 @@ impl Stream {
             ensure!(value == needed, "Redis at {address} needs `{name} {needed}` to be durable");
         }
         let key = format!("corelog-bench-{}", std::process::id());
-        let mut stream = Self { client, connection, key };
+        let mut stream = Self { client, connection, key, jobs };
         for first in (0..jobs).step_by(FILL_JOBS as usize) {
             let mut adds = pipe();
             for _ in first..jobs.min(first + FILL_JOBS) {
@@ -65,7 +66,7 @@ impl Backlog for Stream {
             let connection = self.client.get_connection()?;
             Ok(Member { connection, key: key.into(), name, accepted: Vec::new() })
         });
-        let (_, rate) = load.run(members.collect::<Result<_>>()?)?;
+        let (_, rate) = load.run(members.collect::<Result<_>>()?, self.jobs)?;
         let (pending, ..): (u64, redis::Value, redis::Value, redis::Value) =
             cmd("XPENDING").arg(&[key, GROUP]).query(&mut self.connection)?;
         ensure!(pending == 0, "Redis has not stored {pending} acceptances");
@@ -102,7 +103,7 @@ impl Worker for Member {
         Ok(self.accepted.len())
     }
 
-    fn finish(mut self) -> Result<()> {
+    fn finish(&mut self) -> Result<()> {
         Ok(self.acceptance().map_or(Ok(()), |it| it.exec(&mut self.connection))?)
     }
 }
