@@ -67,6 +67,8 @@ impl<T: Copy> Milestones<T> {
 
     #[inline]
     fn of(&self, lsn: Lsn) -> Option<T> {
+        // Two cases need no binary search: a batch that is acknowledged at once, and the oldest pending batch.
+        self.0.back().filter(|(end, _)| lsn < *end)?;
         let oldest = self.0.front().filter(|(end, _)| lsn < *end);
         let found = oldest.or_else(|| self.0.get(self.0.partition_point(|(end, _)| *end <= lsn)));
         found.map(|&(_, time)| time)
