@@ -49,10 +49,6 @@ impl Parts {
             }
             has_read = true;
         }
-        if self.queues.is_due(cx.now.monotonic) {
-            self.run_queues(cx);
-            has_read = true;
-        }
         if has_read {
             self.handle_log_events(cx);
         }
@@ -72,7 +68,8 @@ impl Parts {
         self.order_wake(cx);
     }
 
-    fn run_queues<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    /// Runs the queues that are due. One run serves all requests since the last turn, with one batch of the journal.
+    pub(super) fn run_queues<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
         let follow_up = self.queues().run_due(cx);
         for lane in follow_up.damaged_lanes {
             self.steps_down_for_damage(cx, lane);

@@ -339,6 +339,8 @@ impl Parts {
     }
 
     fn begin_stop<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+        // Acceptances since the last turn still reach the log.
+        self.run_queues(cx);
         let deadline = cx.now.monotonic + Nanos::from_millis(STOP_GRACE_MS);
         let group_exit_at = match cx.config.is_clustered() {
             true => cx.now.monotonic + Nanos::from_millis(STOP_METADATA_GROUP_MS),

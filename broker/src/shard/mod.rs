@@ -418,11 +418,13 @@ impl Parts {
         lane.log.on_disk(&mut cx.io(), op, done);
     }
 
-    /// Handles `Event::Turn`: the driver has delivered all I/O that was ready. Connections that had used up their share
-    /// continue, and each log writes the batches that it has gathered.
+    /// Handles `Event::Turn`: the driver has delivered all I/O that was ready. Queues run, connections that had used up
+    /// their share continue, and each log writes the batches that it has gathered.
     fn on_turn<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
         cx.counters.turns += 1;
         self.timers.is_turn_requested = false;
+        // The queues go first, so that waiting producers cannot keep a busy log from their journal.
+        self.run_queues(cx);
         self.resume_waiting(cx);
         for lane in self.lanes.iter_mut() {
             lane.on_turn(cx.now.monotonic);

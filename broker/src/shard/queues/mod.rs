@@ -40,7 +40,7 @@ const TICK: Nanos = Nanos::from_millis(200);
 const BUSY_TICK: Nanos = Nanos::from_millis(5);
 /// A host without requests and leases is dropped after this time.
 const UNUSED: Nanos = Nanos::from_secs(60);
-const HOSTS_PER_STEP: usize = 16;
+const HOSTS_PER_TURN: usize = 16;
 
 const LOADING: Refusal =
     Refusal { message: "the leader is loading the partition's queues", ..RECOVERING };
@@ -92,7 +92,7 @@ pub(super) struct FollowUp {
 }
 
 impl Queues {
-    /// Lets the host of a partition or state partition run at the end of this step, if there is one.
+    /// Lets the host of a partition or state partition run in the next turn, if there is one.
     #[inline]
     pub fn wake(&mut self, partition: PartitionId, now: Monotonic) {
         let partition = partition.without_queue_state();
@@ -281,7 +281,7 @@ impl QueuesHandler<'_> {
     pub fn run_due<M: Memory>(&mut self, cx: &mut Cx<'_, M>) -> FollowUp {
         let due = self.queues.schedule.iter().take_while(|it| it.0 <= cx.now.monotonic);
         let mut follow_up = FollowUp::default();
-        for partition in due.take(HOSTS_PER_STEP).map(|it| it.1).collect::<Vec<_>>() {
+        for partition in due.take(HOSTS_PER_TURN).map(|it| it.1).collect::<Vec<_>>() {
             self.follow_leadership(cx, partition);
             self.run(cx, partition, &mut follow_up);
         }
