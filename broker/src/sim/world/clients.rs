@@ -139,7 +139,12 @@ impl World {
             self.add_client(Role::Auditor, |_| {});
         }
         if self.plan.queues > 0 {
-            self.add_client(Role::Supervisor, |_| {});
+            // The supervisor connects only at the end, when its single address may be that of a removed broker.
+            let (brokers, has_names) = (0..self.plan.brokers, self.plan.theme == Theme::Silence);
+            self.add_client(Role::Supervisor, |config| match has_names {
+                true => config.names = brokers.map(host_name).collect(),
+                false => config.addresses = brokers.map(address).collect(),
+            });
         }
         self.plan_work(0, 1);
     }
