@@ -23,10 +23,10 @@ impl Lane {
         let Member::AwaitingVote { is_log_open: true, lost_vote } = &mut context.member else {
             return;
         };
-        let Some(reason) = *lost_vote else { return };
         if self.state == LaneState::Failed {
             return;
         }
+        let Some(reason) = *lost_vote else { return context.vote.retry_creation(cx) };
         let is_log_empty = self.log.next_lsn() == Lsn(0) && self.log.accepted() == Epoch(0);
         let vote = if reason == LostVote::Missing && is_log_empty {
             Vote::default()

@@ -25,6 +25,8 @@ enum Step {
     ClosingUnreadable,
     /// There is no usable file: [`VoteFile::create`] is awaited.
     None,
+    /// The disk had no space for a new file: [`VoteFile::retry_creation`] is awaited.
+    AwaitingSpace,
     MakingFolder,
     /// Removing the remains of an earlier creation that was interrupted.
     RemovingLeftover,
@@ -119,6 +121,14 @@ impl VoteFile {
         self.submit(cx, Step::MakingFolder, DiskOrder::MakeFolder { place });
     }
 
+    /// Tries again to create the file, if the disk was full. The replica takes no part until that succeeds.
+    pub fn retry_creation<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+        if self.step == Step::AwaitingSpace {
+            self.step = Step::None;
+            self.create(cx, self.stored.vote);
+        }
+    }
+
     fn read<M: Memory>(&mut self, cx: &mut Cx<'_, M>, file: FileId) {
         let slot = *self.slot.get_or_insert_with(|| cx.memory.allocate(VOTE_BYTES));
         let order = DiskOrder::Read { file, position: 0, slot, len: VOTE_BYTES as u32 };
@@ -196,6 +206,9 @@ impl VoteFile {
                 let order = DiskOrder::Create { file, place, bytes: VOTE_BYTES as u64 };
                 self.submit(cx, Step::Creating, order);
             }
+            (Step::MakingFolder | Step::Creating, Some(DiskError::Full)) => {
+                self.step = Step::AwaitingSpace;
+            }
             (Step::Creating, None) => {
                 let slot = cx.memory.allocate(VOTE_BYTES);
                 let bytes = &mut cx.memory.bytes_mut(slot)[..VOTE_BYTES];
@@ -230,7 +243,15 @@ impl VoteFile {
                 return VoteEvent::Stored { vote: self.stored.vote };
             }
             (Step::Closing, _) => self.step = Step::Closed,
-            (Step::New | Step::None | Step::Idle | Step::Closed | Step::Failed, _) => {}
+            (
+                Step::New
+                | Step::None
+                | Step::AwaitingSpace
+                | Step::Idle
+                | Step::Closed
+                | Step::Failed,
+                _,
+            ) => {}
             (_, Some(_)) => return self.fail(),
         }
         VoteEvent::None
@@ -243,13 +264,16 @@ impl VoteFile {
 
     /// No disk order is in flight, and none will follow.
     pub fn is_closed(&self) -> bool {
-        matches!(self.step, Step::New | Step::None | Step::Closed | Step::Failed)
+        matches!(
+            self.step,
+            Step::New | Step::None | Step::AwaitingSpace | Step::Closed | Step::Failed
+        )
     }
 
     /// Closes the file if no disk order is in flight. True if the file is closed.
     pub fn close<M: Memory>(&mut self, cx: &mut Cx<'_, M>) -> bool {
         match self.step {
-            Step::New | Step::None | Step::Closed | Step::Failed => true,
+            Step::New | Step::None | Step::AwaitingSpace | Step::Closed | Step::Failed => true,
             Step::Idle => {
                 let Some(file) = self.file else { return true };
                 self.submit(cx, Step::Closing, DiskOrder::Close { file });

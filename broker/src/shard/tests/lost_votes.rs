@@ -81,3 +81,27 @@ fn replica_with_a_lost_vote_is_silent_before_learning_the_current_epoch() {
         assert_eq!(has(&cluster, broker, lane), has(&cluster, leader, lane));
     }
 }
+
+#[test]
+fn vote_file_that_met_a_full_disk_is_created_when_space_returns() {
+    let mut cluster = Cluster::with(&[1, 1, 1], |config| config.lanes_per_shard = 1);
+    cluster.pass(Nanos::from_secs(3));
+    let (controller, leader, lane) = roles(&cluster);
+    let broker = 3 - controller - leader;
+    cluster.kill(broker);
+    damage_votes(&mut cluster, broker, lane, Damage::NoFile);
+    // The logs open while there is space. The new vote has to wait for the controller.
+    cluster.cut(broker, controller);
+    cluster.restart(broker);
+    cluster.pass(Nanos::from_secs(2));
+    let disk_bytes_max = std::mem::replace(&mut cluster.world(broker).disk_bytes_max, 0);
+    cluster.said.clear();
+    cluster.mend(broker, controller);
+    cluster.pass(Nanos::from_secs(3));
+    assert_eq!(cluster.counter(broker, 0, "votes_lost"), 1);
+    assert_eq!(said(&cluster, broker, lane), 0, "the replica has no durable vote");
+    cluster.world(broker).disk_bytes_max = disk_bytes_max;
+    cluster.pass(Nanos::from_secs(3));
+    assert!(said(&cluster, broker, lane) > 0, "the replica follows");
+    assert_eq!(has(&cluster, broker, lane), has(&cluster, leader, lane));
+}
