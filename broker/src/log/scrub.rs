@@ -32,6 +32,8 @@ pub struct Scrub {
     damage_search_end: Option<Lsn>,
     /// Sequence of the segment that was searched last.
     searched: Option<u64>,
+    /// First LSN of a search that began during the read in flight. That read says nothing about the searched segment.
+    search_start: Option<Lsn>,
 }
 
 impl Scrub {
@@ -46,6 +48,7 @@ impl Scrub {
         if self.searched != Some(sequence) {
             self.searched = Some(sequence);
             self.next = first;
+            self.search_start = self.reading.map(|_| first);
             self.damage_search_end = Some(end);
             self.due = Monotonic(0);
         }
@@ -117,6 +120,7 @@ impl Scrub {
             }
             _ => SCRUB_READ_BYTES,
         };
+        self.next = self.search_start.take().unwrap_or(self.next);
         common.counters.scrub_bytes += u64::from(bytes);
         if self.damage_search_end.is_some_and(|end| self.next >= end) {
             self.damage_search_end = None;

@@ -4,7 +4,10 @@ use corelog_protocol::ids::Lsn;
 
 use super::replica::{dormant, follow, follower_of, leader, position, replica, resume, started_at};
 use super::rig::{P, Rig, body};
-use crate::log::{LogConfig, LogEvent, Read};
+use crate::io::time::Monotonic;
+use crate::log::event::LaneRead;
+use crate::log::scrub::Scrub;
+use crate::log::{LogConfig, LogEvent, Read, ReadId};
 
 fn damaged(rig: &Rig) -> Vec<Lsn> {
     let lsn = |event: &LogEvent| match event {
@@ -116,6 +119,20 @@ fn damage_met_by_a_reader_is_located_in_the_active_segment() {
     assert!(matches!(read, Err(Read::Corrupt { .. })), "{read:?}");
     rig.pass(1);
     assert_eq!((damaged(&rig), rig.log.readable_end()), (vec![lsn], position(1, lsn.0)));
+    rig.stop();
+    leader.stop();
+}
+
+#[test]
+fn search_of_an_older_segment_survives_the_read_that_was_in_flight() {
+    let (mut leader, mut rig) = followed_with(3_000, 0);
+    let (mut scrub, now) = (Scrub::default(), Monotonic(0));
+    scrub.on_ordered(Some(ReadId(1)), now);
+    scrub.search(0, Lsn(3), Lsn(10));
+    let later_segment = LaneRead::Ready { end: Lsn(50), bytes: 4_096 };
+    scrub.on_read(&mut rig.log.common, &rig.log.segments, later_segment, now);
+    assert!(scrub.is_searching());
+    assert_eq!(scrub.next_read(&rig.log.segments, &rig.log.tail, now), Some(Lsn(3)));
     rig.stop();
     leader.stop();
 }
