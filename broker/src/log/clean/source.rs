@@ -41,7 +41,7 @@ pub struct Source {
     /// Entries of other replicas in place of unreadable ones.
     copies: BTreeMap<Lsn, Vec<u8>>,
     codec: Codec,
-    /// Records that this pass has removed by key.
+    /// Records that are removed by key. The first pass counts them: the second one skips ranges without survivors.
     pub records_compacted: u64,
 }
 
@@ -83,7 +83,6 @@ impl Source {
         if let Pass::First { surviving, .. } = std::mem::replace(&mut self.pass, Pass::Second) {
             self.unread = surviving;
         }
-        self.records_compacted = 0;
     }
 
     /// LSN of the next entry to read. `None`: the pass is complete.
@@ -204,7 +203,9 @@ impl Source {
             let Some(thinned) = thinned.ok().filter(|it| it.len() <= BODY_BYTES_HARD) else {
                 return Fate::Kept;
             };
-            self.records_compacted += removed;
+            if let Pass::First { .. } = self.pass {
+                self.records_compacted += removed;
+            }
             kept = thinned;
         }
         // The last batch stays, even without records. It leads consumers and followers to the end of the partition.

@@ -39,6 +39,7 @@ pub fn latest_value_of_each_key_stays_at_its_offset() {
         settle(&mut rig, 30);
         let expected: Vec<_> = [13].into_iter().chain(90..100).collect();
         assert_eq!(offsets(&mut rig), expected);
+        assert_eq!(rig.log.common.counters.records_compacted, 89);
         assert_eq!(offsets(&mut Rig::started(config(), rig.shut_down())), expected);
     }
 }
