@@ -26,14 +26,19 @@ pub struct Scrub {
     next: Lsn,
     /// Time of the next read.
     due: Monotonic,
-    reading: Option<ReadId>,
+    reading: Option<ReadInFlight>,
     /// A reader has met damage in a segment that ends at this LSN. Up to there the scrub makes no pauses and runs even
     /// if it is disabled, to find the corrupt entry.
     damage_search_end: Option<Lsn>,
     /// Sequence of the segment that was searched last.
     searched: Option<u64>,
-    /// First LSN of a search that began during the read in flight. That read says nothing about the searched segment.
-    search_start: Option<Lsn>,
+}
+
+#[derive(Debug)]
+struct ReadInFlight {
+    id: ReadId,
+    /// A search has begun elsewhere since, so this read must not move the scrub's position.
+    is_superseded: bool,
 }
 
 impl Scrub {
@@ -48,7 +53,9 @@ impl Scrub {
         if self.searched != Some(sequence) {
             self.searched = Some(sequence);
             self.next = first;
-            self.search_start = self.reading.map(|_| first);
+            if let Some(read) = &mut self.reading {
+                read.is_superseded = true;
+            }
             self.damage_search_end = Some(end);
             self.due = Monotonic(0);
         }
@@ -86,14 +93,14 @@ impl Scrub {
 
     /// The next read was ordered. `None`: too many other reads wait.
     pub fn on_ordered(&mut self, read: Option<ReadId>, now: Monotonic) {
-        self.reading = read;
+        self.reading = read.map(|id| ReadInFlight { id, is_superseded: false });
         if read.is_none() {
             self.due = now + BUSY_PAUSE;
         }
     }
 
     pub fn is_reading(&self, read: ReadId) -> bool {
-        self.reading == Some(read)
+        self.reading.as_ref().is_some_and(|it| it.id == read)
     }
 
     /// The read is done. Plans the next one.
@@ -104,23 +111,20 @@ impl Scrub {
         answer: LaneRead,
         now: Monotonic,
     ) {
-        self.reading = None;
-        let bytes = match answer {
-            LaneRead::Ready { end, bytes } => {
-                self.next = end.max(self.next.next());
-                bytes
-            }
+        let (next, bytes) = match answer {
+            LaneRead::Ready { end, bytes } => (end.max(self.next.next()), bytes),
             LaneRead::Unreadable { lsn } => {
                 common.counters.scrub_corrupt_entries += 1;
                 // A corrupt gap would be reported once for each of its LSNs. A repair checks the rest of the segment.
                 let rewritten =
                     segments.sealed_with(lsn).filter(|it| it.replaces_through.is_some());
-                self.next = rewritten.map_or(lsn.max(self.next).next(), |it| it.end_lsn);
-                SCRUB_READ_BYTES
+                (rewritten.map_or(lsn.max(self.next).next(), |it| it.end_lsn), SCRUB_READ_BYTES)
             }
-            _ => SCRUB_READ_BYTES,
+            _ => (self.next, SCRUB_READ_BYTES),
         };
-        self.next = self.search_start.take().unwrap_or(self.next);
+        if self.reading.take().is_some_and(|read| !read.is_superseded) {
+            self.next = next;
+        }
         common.counters.scrub_bytes += u64::from(bytes);
         if self.damage_search_end.is_some_and(|end| self.next >= end) {
             self.damage_search_end = None;
