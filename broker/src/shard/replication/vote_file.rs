@@ -272,14 +272,10 @@ impl VoteFile {
 
     /// Closes the file if no disk order is in flight. True if the file is closed.
     pub fn close<M: Memory>(&mut self, cx: &mut Cx<'_, M>) -> bool {
-        match self.step {
-            Step::New | Step::None | Step::AwaitingSpace | Step::Closed | Step::Failed => true,
-            Step::Idle => {
-                let Some(file) = self.file else { return true };
-                self.submit(cx, Step::Closing, DiskOrder::Close { file });
-                false
-            }
-            _ => false,
+        if self.step == Step::Idle {
+            let Some(file) = self.file else { return true };
+            self.submit(cx, Step::Closing, DiskOrder::Close { file });
         }
+        self.is_closed()
     }
 }
