@@ -139,12 +139,7 @@ impl World {
             self.add_client(Role::Auditor, |_| {});
         }
         if self.plan.queues > 0 {
-            // The supervisor connects only at the end, when its single address may be that of a removed broker.
-            let (brokers, has_names) = (0..self.plan.brokers, self.plan.theme == Theme::Silence);
-            self.add_client(Role::Supervisor, |config| match has_names {
-                true => config.names = brokers.map(host_name).collect(),
-                false => config.addresses = brokers.map(address).collect(),
-            });
+            self.add_client(Role::Supervisor, |_| {});
         }
         self.plan_work(0, 1);
     }
@@ -152,9 +147,10 @@ impl World {
     pub(super) fn add_client(&mut self, role: Role, adjust: impl FnOnce(&mut Config)) -> usize {
         // The addresses come in another order for each client. Some clients know a single address, of a broker that has
         // been there from the beginning. Clients of the end know all addresses: the operator may have removed some
-        // brokers.
+        // brokers. The supervisor connects only then.
         let brokers = self.plan.brokers;
-        let known = if self.random.chance(1, 4) && !self.ending.has_begun() { 1 } else { brokers };
+        let connects_at_end = self.ending.has_begun() || matches!(role, Role::Supervisor);
+        let known = if self.random.chance(1, 4) && !connects_at_end { 1 } else { brokers };
         let first_of = if known == 1 { self.plan.first() } else { brokers };
         let first = self.random.below(first_of as u64) as usize;
         let known = (0..known).map(|step| (first + step) % brokers);
