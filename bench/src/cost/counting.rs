@@ -4,11 +4,13 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
-/// Threads with a slot of their own. Later ones share the last slot.
-const THREADS_MAX: usize = 64;
+/// Threads that are counted. Later ones are not: a shared slot would make their cores wait for each other.
+const THREADS_MAX: usize = 4_096;
 
 pub struct Counting;
 
+/// The counts of one thread, on a cache line of their own. Only that thread writes them.
+#[repr(align(64))]
 struct Slot {
     thread: AtomicU32,
     allocations: AtomicU64,
@@ -59,14 +61,17 @@ fn count(bytes: usize) {
     // Fails when the thread ends and its locals no longer exist. Such allocations are not counted.
     let _ = OWN.try_with(|own| {
         let index = own.get().unwrap_or_else(|| {
-            let index = NEXT.fetch_add(1, Ordering::Relaxed).min(THREADS_MAX - 1);
-            SLOTS[index].thread.store(this_thread(), Ordering::Relaxed);
+            let index = NEXT.fetch_add(1, Ordering::Relaxed);
+            if let Some(slot) = SLOTS.get(index) {
+                slot.thread.store(this_thread(), Ordering::Relaxed);
+            }
             own.set(Some(index));
             index
         });
-        let slot = &SLOTS[index];
-        slot.allocations.fetch_add(1, Ordering::Relaxed);
-        slot.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        let Some(slot) = SLOTS.get(index) else { return };
+        for (counter, amount) in [(&slot.allocations, 1), (&slot.bytes, bytes as u64)] {
+            counter.store(counter.load(Ordering::Relaxed) + amount, Ordering::Relaxed);
+        }
     });
 }
 
