@@ -134,7 +134,7 @@ pub fn inspect(wanted: &Wanted) -> Report {
         )));
     }
 
-    // Each executor has three rings, and each of them registers the I/O memory.
+    // glommio gives each executor three rings, and each of them registers the I/O memory.
     let registered = wanted.io_bytes.saturating_mul(3).saturating_mul(shards as u64);
     if (MEMLOCK_BYTES_MIN..registered).contains(&host.memlock_bytes) && !host.may_lock_any {
         findings.push(Topic::Memlock.advice(format!(

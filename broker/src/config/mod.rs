@@ -136,6 +136,9 @@ pub struct RuntimeSettings {
     /// Time for which an idle executor spins before it sleeps. Must not be used with durable writes: flushes run on the
     /// same core.
     pub spin_us: u64,
+    /// Longest time that an idle shard waits for a small write or a flush without parking its executor. 0 turns this off.
+    /// Bytes on the shard's own connections end the wait. Timers and forwarded requests do not.
+    pub disk_wait_us_max: u64,
     /// The process aborts if a shard sends no heartbeat for this long.
     pub watchdog_ms: u64,
     /// Time limit for a graceful stop. Shards that are still running then are aborted.
@@ -204,6 +207,7 @@ impl Default for RuntimeSettings {
             housekeeping_cores: Vec::new(),
             share_cores: false,
             spin_us: 0,
+            disk_wait_us_max: 500,
             watchdog_ms: 10_000,
             stop_ms_max: 30_000,
             record_requests: true,
@@ -349,6 +353,7 @@ impl Config {
         within!(network.preambles_per_address_max, 1, 1 << 20);
         within!(network.preamble_ms_max, 10, 60_000);
         within!(runtime.spin_us, 0, 1_000_000);
+        within!(runtime.disk_wait_us_max, 0, 1_000);
         within!(runtime.watchdog_ms, 1_000, 3_600_000);
         within!(runtime.stop_ms_max, 100, 3_600_000);
         within!(admin.series_max, 1, 100_000);

@@ -151,6 +151,7 @@ impl Broker {
                 machine: machine(shard_config(shard)),
                 directories: directories.clone(),
                 flush: config.log.flush,
+                disk_wait: Duration::from_micros(config.runtime.disk_wait_us_max),
                 reclaimer: Reclaimer::start(),
                 accept_config: AcceptConfig {
                     shard,

@@ -272,6 +272,7 @@ impl Inner {
             schedule,
             self.outboxes.iter_mut().map(std::mem::take).collect::<Vec<_>>(),
             std::mem::take(&mut self.dials),
+            self.disks.commit_ring.take(),
             std::mem::take(&mut self.lifecycle.task),
         )
     }

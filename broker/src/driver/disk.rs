@@ -1,5 +1,5 @@
-//! Executes disk orders with glommio. A fixed set of worker tasks takes them from a queue, so that a commit spawns no
-//! task. Reads and writes are direct and at most 1 MiB each.
+//! Executes disk orders with glommio, or on the commit ring. A fixed set of worker tasks takes them from a queue, so that a
+//! commit spawns no task. Reads and writes are direct and at most 1 MiB each.
 //!
 //! Operations that io_uring does not offer here (creating folders, listings, removals) run on the blocking pool. An
 //! order that has started is always awaited, also during an abort: memory that the kernel reads must outlive the write.
@@ -13,6 +13,7 @@ use glommio::GlommioError;
 use glommio::io::{DmaBuffer, DmaFile, OpenOptions};
 
 use crate::config::FlushMethod;
+use crate::driver::commit_ring::{self, CommitRing};
 use crate::driver::core::{Core, Life};
 use crate::driver::disks::OpenFile;
 use crate::driver::identity;
@@ -58,7 +59,10 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
         DiskOrder::Flush { file } => {
             let file = file_of(core, file)?;
             if file.needs_flush.get() {
-                file.dma.fdatasync().await.map_err(disk_error)?;
+                match commit_ring_if_idle(core).await {
+                    Some(ring) => ring.flush(&file.dma).await.map_err(disk_error_of_io)?,
+                    None => file.dma.fdatasync().await.map_err(disk_error)?,
+                }
                 file.needs_flush.set(core.with(|inner| inner.disks.flush) != FlushMethod::Dsync);
             }
             Ok(DiskDone::Done)
@@ -136,6 +140,21 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
     }
 }
 
+/// Returns the commit ring if the shard has nothing to do but the caller's order. An order counts as in flight
+/// until it completes, so the ring never gets a second one.
+async fn commit_ring_if_idle(core: &Core) -> Option<Rc<CommitRing>> {
+    let ring =
+        core.with(|inner| inner.disks.commit_ring.clone().filter(|_| inner.disks.has_one_order()));
+    let ring = ring.filter(|ring| ring.try_admit())?;
+    // The step that gave this order may have woken other tasks.
+    glommio::executor().yield_now().await;
+    core.with(|inner| {
+        let is_idle = inner.disks.has_one_order() && !inner.schedule.is_turn_requested();
+        inner.counters.commit_ring_orders += u64::from(is_idle);
+        is_idle.then_some(ring)
+    })
+}
+
 async fn open(core: &Core, path: &Path, is_new: bool) -> Result<DmaFile, DiskError> {
     let flags = match core.with(|inner| inner.disks.flush) {
         FlushMethod::Fdatasync => 0,
@@ -152,7 +171,12 @@ async fn write(core: &Core, file: FileId, position: u64, slot: Slot, len: usize)
     let first_len = len.min(IO_BYTES_MAX);
     let loan = Loan::new(core, slot);
     let buffer = core.with(|inner| inner.memory.prefix(slot, first_len));
-    let written = file.dma.write_rc_at(buffer, position).await.map_err(disk_error)?;
+    let ring =
+        if len <= commit_ring::WRITE_BYTES_MAX { commit_ring_if_idle(core).await } else { None };
+    let written = match ring {
+        Some(ring) => ring.write(&file.dma, buffer, position).await.map_err(disk_error_of_io)?,
+        None => file.dma.write_rc_at(buffer, position).await.map_err(disk_error)?,
+    };
     check_full_length(written, first_len)?;
     for done in (first_len..len).step_by(IO_BYTES_MAX) {
         // Only commits above 1 MiB get here. Each further part is copied.
@@ -270,6 +294,10 @@ fn disk_error<T>(error: GlommioError<T>) -> DiskError {
     disk_error_of_errno(error.raw_os_error())
 }
 
+fn disk_error_of_io(error: io::Error) -> DiskError {
+    disk_error_of_errno(error.raw_os_error())
+}
+
 fn disk_error_of_errno(code: Option<i32>) -> DiskError {
     match code {
         Some(libc::ENOSPC | libc::EDQUOT) => DiskError::Full,
@@ -283,8 +311,7 @@ fn disk_error_of_errno(code: Option<i32>) -> DiskError {
 async fn blocking<T: Send + 'static>(
     act: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, DiskError> {
-    let result = glommio::executor().spawn_blocking(act).await;
-    result.map_err(|error| disk_error_of_errno(error.raw_os_error()))
+    glommio::executor().spawn_blocking(act).await.map_err(disk_error_of_io)
 }
 
 /// Opens a folder. Waits while the process is out of descriptors: a temporary shortage must not prevent a rename from

@@ -9,6 +9,7 @@ use std::task::{Context, Poll, Waker};
 use glommio::io::{DmaBuffer, DmaFile};
 
 use crate::config::FlushMethod;
+use crate::driver::commit_ring::CommitRing;
 use crate::driver::log_limit::LogLimit;
 use crate::driver::reclaim::Reclaimer;
 use crate::io::disk::{DirectoryId, DiskError, DiskOrder, DiskPath, FileId, OpId};
@@ -32,6 +33,8 @@ impl OpenFile {
 pub struct Disks {
     directories: Vec<PathBuf>,
     pub flush: FlushMethod,
+    /// None if the operator has turned it off, or the kernel has refused it.
+    pub commit_ring: Option<Rc<CommitRing>>,
     pub files: BTreeMap<FileId, Rc<OpenFile>>,
     queue: VecDeque<(OpId, DiskOrder)>,
     idle_workers: Vec<Waker>,
@@ -45,10 +48,16 @@ pub struct Disks {
 }
 
 impl Disks {
-    pub fn new(directories: Vec<PathBuf>, flush: FlushMethod, reclaimer: Reclaimer) -> Self {
+    pub fn new(
+        directories: Vec<PathBuf>,
+        flush: FlushMethod,
+        reclaimer: Reclaimer,
+        commit_ring: Option<CommitRing>,
+    ) -> Self {
         Self {
             directories,
             flush,
+            commit_ring: commit_ring.map(Rc::new),
             files: BTreeMap::new(),
             queue: VecDeque::new(),
             idle_workers: Vec::new(),
@@ -122,6 +131,11 @@ impl Disks {
     /// Number of orders that have started and not completed.
     pub fn in_flight(&self) -> usize {
         self.in_flight
+    }
+
+    /// Whether a single order has started, and no other one waits.
+    pub fn has_one_order(&self) -> bool {
+        self.in_flight == 1 && self.queue.is_empty()
     }
 
     /// Drops the orders that have not started, and wakes the idle workers so that they end.

@@ -19,6 +19,7 @@ use glommio::timer::{Timer, sleep};
 use crate::config::FlushMethod;
 use crate::driver::accept::{self, AcceptConfig};
 use crate::driver::command::{Command, CommandReceiver, ShardReport};
+use crate::driver::commit_ring::CommitRing;
 use crate::driver::core::{Core, Inner, Life};
 use crate::driver::core_sampler::sample_loop;
 use crate::driver::counters::ShardCounters;
@@ -45,6 +46,8 @@ pub struct Setup {
     pub machine: Box<dyn FnOnce() -> Box<dyn Machine> + Send>,
     pub directories: Vec<PathBuf>,
     pub flush: FlushMethod,
+    /// Longest wait on the commit ring. Zero: the shard has none.
+    pub disk_wait: Duration,
     /// Started outside the executor, whose core its thread would inherit.
     pub reclaimer: Reclaimer,
     pub accept_config: AcceptConfig,
@@ -66,7 +69,12 @@ pub async fn run(setup: Setup) {
             return;
         }
     }
-    let disks = Disks::new(directories, setup.flush, setup.reclaimer);
+    let commit_ring = (!setup.disk_wait.is_zero()).then(|| CommitRing::new(setup.disk_wait));
+    let commit_ring = commit_ring.transpose().unwrap_or_else(|error| {
+        tracing::warn!(shard, %error, "cannot create the commit ring: single durable records take longer");
+        None
+    });
+    let disks = Disks::new(directories, setup.flush, setup.reclaimer, commit_ring);
     let core = Core::new(machine(), disks, channels.senders.len());
     disk::spawn_workers(&core);
     glommio::spawn_local(turn_loop(Rc::clone(&core))).detach();

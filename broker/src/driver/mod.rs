@@ -5,7 +5,7 @@
 //!
 //! - `core` is the state of one shard and the loop around `step`.
 //! - `executor` holds the tasks around it; `command` and `mail` are their messages.
-//! - `accept`, `serve` and `dial` handle connections, `disk` executes disk orders.
+//! - `accept`, `serve` and `dial` handle connections, `disk` and `commit_ring` execute disk orders.
 //! - `monitor` runs the health evaluation, and `admin` serves it with metrics and the console.
 //! - `start` prepares the host, the port and the data directories before any executor runs.
 //!
@@ -17,6 +17,7 @@ mod broker;
 mod clock;
 mod cluster;
 mod command;
+mod commit_ring;
 mod conn;
 mod core;
 mod core_sampler;

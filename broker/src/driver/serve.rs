@@ -45,6 +45,9 @@ impl Core {
             if inner.life() != Life::Ready {
                 return None;
             }
+            if let Some(ring) = &inner.disks.commit_ring {
+                ring.watch(&stream);
+            }
             let conn = inner.connections.insert(Connection::new(stream));
             inner.deliver(event(conn));
             Some(conn)

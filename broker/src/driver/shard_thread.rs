@@ -32,7 +32,7 @@ pub enum End {
 }
 
 impl ShardThread {
-    /// Starts the executor on its core, and returns when its rings are created.
+    /// Starts the executor on its core, and returns when glommio has created its rings.
     pub fn start(
         handle: ShardHandle,
         setup: Setup,
