@@ -10,7 +10,7 @@ use crate::planted::{Bug, is_planted};
 
 #[derive(Debug, Default)]
 pub struct Leases {
-    /// Id and deadline. A lease has no deadline while its reply waits for the commit.
+    /// Id and deadline. A lease has no deadline until it is sent.
     held: BTreeMap<Offset, (u64, Option<Monotonic>)>,
     deadlines: BTreeSet<(Monotonic, Offset)>,
 }

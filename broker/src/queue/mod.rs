@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A [`Queue`] knows neither log nor connection. `shard/queues` reads the batches that it asks for, appends its
-//! [`Journal`], and holds each answer back until the journal is committed.
+//! [`Journal`], and holds each answer back until the records behind it are committed.
 //!
 //! | To read about | see |
 //! | --- | --- |
@@ -33,7 +33,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use corelog_protocol::batch::{self, BatchView};
-use corelog_protocol::ids::Offset;
+use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::queue_headers::ONLY_QUEUE;
 use corelog_protocol::message::{
     AckAction, LEASE_MS_MAX, PendingState, QueueAck, QueueHeader, QueuePending, QueueRecord,
@@ -63,13 +63,22 @@ pub type Journal = crate::journal::Journal<Record>;
 #[derive(Debug)]
 pub struct Context<'a> {
     pub now: Now,
+    pub partition: PartitionId,
     /// The offsets from the partition's log start to its high watermark.
     pub readable: Range<Offset>,
     pub budget: Budget,
     pub journal: &'a mut Journal,
+    /// Offset up to which the journal is committed.
+    pub committed_end: Offset,
 }
 
 impl Context<'_> {
+    /// Names a lease or a journal after its first record. No worker learns the id before that record is committed, so no
+    /// two leaders give out the same one. The partition's id keeps those of a recreated topic apart.
+    pub fn id_of(&self, record: Offset) -> u64 {
+        (u64::from(self.partition.0) << 32) + record.0
+    }
+
     /// Makes the next answer wait for a commit, so that a deposed leader cannot give it.
     pub fn write_barrier(&mut self) {
         self.journal.push(&Arc::default(), Record::Barrier);
@@ -272,6 +281,14 @@ impl Queue {
         self.failed.due(now).chain(self.window.available(now)).take(room)
     }
 
+    /// The record that a lease would get now, and its deliveries so far.
+    pub fn peek(&self, cx: &Context<'_>) -> Option<(&QueueRecord, u32)> {
+        let offset =
+            self.available(cx.now.wall).next().filter(|_| self.supply(cx) == Supply::Ready)?;
+        let record = self.failed.get(offset).or(self.window.get(offset))?;
+        Some((record, self.progress.deliveries(offset)))
+    }
+
     /// Leases records under a new id. The lease does not expire before [`Self::on_delivered`].
     pub fn lease(
         &mut self,
@@ -313,6 +330,24 @@ impl Queue {
             Nanos::from_millis(u64::from(lease_ms) >> u8::from(is_planted(Bug::LeaseEndsEarly)));
         records.iter().for_each(|it| self.leases.extend(it.offset, id, now + length));
         lease_ms
+    }
+
+    /// Whether the lease with this id still has the record. Retention may have ended it.
+    pub fn is_held(&self, id: u64, record: &QueueRecord) -> bool {
+        self.leases.is_held(record.offset, id)
+    }
+
+    /// Ends a lease whose records no worker has seen. This delivery does not count.
+    pub fn give_back(&mut self, cx: &mut Context<'_>, id: u64, mut records: Vec<QueueRecord>) {
+        records.retain(|it| self.is_held(id, it));
+        let ack =
+            QueueAck { lease: id, count: 1, action: AckAction::Return, ..QueueAck::default() };
+        let acks: Vec<_> =
+            records.iter().map(|it| QueueAck { first: it.offset, ..ack.clone() }).collect();
+        self.acknowledge(cx, &acks);
+        for record in records {
+            self.failed.offer(record.offset, self.window.bytes_max() / 4, || record);
+        }
     }
 
     /// Applies a worker's answers. Returns the positions of the offsets whose lease had ended.
@@ -523,6 +558,11 @@ impl Queue {
 
     pub fn has_leases(&self) -> bool {
         self.leases.count() > 0
+    }
+
+    /// Whether an unfinished record was leased, by this leader or an earlier one.
+    pub fn has_attempts(&self) -> bool {
+        !self.progress.attempts.is_empty()
     }
 
     pub fn is_rejecting(&self) -> bool {

@@ -32,8 +32,10 @@ impl Surroundings {
         Context {
             now: self.now,
             readable: self.readable.clone(),
+            partition: PartitionId(1),
             budget,
             journal: &mut self.journal,
+            committed_end: Offset(0),
         }
     }
 }

@@ -146,3 +146,24 @@ fn new_partition_takes_the_altered_settings_and_a_deleted_queue_stays_deleted() 
     );
     assert!(admin.list_queues("t").unwrap().is_empty());
 }
+
+#[test]
+fn quick_worker_has_every_acceptance_confirmed_and_leaves_no_record_behind() {
+    let Some(mut host) = Host::start(1) else { return };
+    host.send("t", 0, 300);
+    let mut worker = host.client.queue(config(|_| {})).unwrap();
+    let take = |worker: &mut QueueWorker, offset| {
+        let job = next(worker);
+        assert_eq!(id(&job), (offset, 1));
+        job.accept()
+    };
+    let acceptances: Vec<_> = (0..200).map(|offset| take(&mut worker, offset)).collect();
+    acceptances.into_iter().for_each(|it| it.wait().unwrap());
+    // The leases that were prepared for the worker end without counting as deliveries.
+    until(|| total(&host, |it| it.leased) == 0);
+    host.restart();
+    assert_eq!(total(&host, |it| it.accepted), 200);
+    (200..300).for_each(|offset| drop(take(&mut worker, offset)));
+    worker.close().wait().unwrap();
+    assert_eq!(total(&host, |it| it.accepted), 300);
+}

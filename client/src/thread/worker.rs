@@ -48,7 +48,7 @@ pub struct QueueWorker {
 /// A leased record. It may move to another thread or task. Dropping it without an answer releases it.
 ///
 /// Each answer returns a [`Completion`]. Awaiting that sends the answer at once, and tells whether it is durable.
-/// Otherwise the answer travels with the worker's next fetch, or after 5 ms.
+/// Otherwise the answer travels with the worker's next fetch, or after at most 25 ms.
 #[derive(Debug)]
 pub struct Job {
     /// None once the job is answered.

@@ -1126,6 +1126,7 @@ impl<'a> QueueFetch<'a> {
   pub const VT_QUEUE: ::flatbuffers::VOffsetT = 6;
   pub const VT_ACKS: ::flatbuffers::VOffsetT = 8;
   pub const VT_RECORDS_MAX: ::flatbuffers::VOffsetT = 10;
+  pub const VT_PIPELINED: ::flatbuffers::VOffsetT = 12;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -1141,6 +1142,7 @@ impl<'a> QueueFetch<'a> {
     if let Some(x) = args.acks { builder.add_acks(x); }
     if let Some(x) = args.queue { builder.add_queue(x); }
     builder.add_partition(args.partition);
+    builder.add_pipelined(args.pipelined);
     builder.finish()
   }
 
@@ -1173,6 +1175,13 @@ impl<'a> QueueFetch<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(QueueFetch::VT_RECORDS_MAX, Some(0)).unwrap()}
   }
+  #[inline]
+  pub fn pipelined(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(QueueFetch::VT_PIPELINED, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for QueueFetch<'_> {
@@ -1185,6 +1194,7 @@ impl ::flatbuffers::Verifiable for QueueFetch<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("queue", Self::VT_QUEUE, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<QueueAck>>>>("acks", Self::VT_ACKS, false)?
      .visit_field::<u32>("records_max", Self::VT_RECORDS_MAX, false)?
+     .visit_field::<bool>("pipelined", Self::VT_PIPELINED, false)?
      .finish();
     Ok(())
   }
@@ -1194,6 +1204,7 @@ pub struct QueueFetchArgs<'a> {
     pub queue: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub acks: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueueAck<'a>>>>>,
     pub records_max: u32,
+    pub pipelined: bool,
 }
 impl<'a> Default for QueueFetchArgs<'a> {
   #[inline]
@@ -1203,6 +1214,7 @@ impl<'a> Default for QueueFetchArgs<'a> {
       queue: None,
       acks: None,
       records_max: 0,
+      pipelined: false,
     }
   }
 }
@@ -1229,6 +1241,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueFetchBuilder<'a, 'b, A> 
     self.fbb_.push_slot::<u32>(QueueFetch::VT_RECORDS_MAX, records_max, 0);
   }
   #[inline]
+  pub fn add_pipelined(&mut self, pipelined: bool) {
+    self.fbb_.push_slot::<bool>(QueueFetch::VT_PIPELINED, pipelined, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueFetchBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     QueueFetchBuilder {
@@ -1250,6 +1266,7 @@ impl ::core::fmt::Debug for QueueFetch<'_> {
       ds.field("queue", &self.queue());
       ds.field("acks", &self.acks());
       ds.field("records_max", &self.records_max());
+      ds.field("pipelined", &self.pipelined());
       ds.finish()
   }
 }
@@ -1404,6 +1421,9 @@ impl<'a> QueueFetchReply<'a> {
   pub const VT_LEASE_MS: ::flatbuffers::VOffsetT = 8;
   pub const VT_RECORDS: ::flatbuffers::VOffsetT = 10;
   pub const VT_MORE: ::flatbuffers::VOffsetT = 12;
+  pub const VT_JOURNAL_ID: ::flatbuffers::VOffsetT = 14;
+  pub const VT_COMMITTED_END: ::flatbuffers::VOffsetT = 16;
+  pub const VT_ACKS_END: ::flatbuffers::VOffsetT = 18;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -1415,6 +1435,9 @@ impl<'a> QueueFetchReply<'a> {
     args: &'args QueueFetchReplyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<QueueFetchReply<'bldr>> {
     let mut builder = QueueFetchReplyBuilder::new(_fbb);
+    builder.add_acks_end(args.acks_end);
+    builder.add_committed_end(args.committed_end);
+    builder.add_journal_id(args.journal_id);
     builder.add_lease(args.lease);
     if let Some(x) = args.records { builder.add_records(x); }
     builder.add_lease_ms(args.lease_ms);
@@ -1459,6 +1482,27 @@ impl<'a> QueueFetchReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(QueueFetchReply::VT_MORE, Some(false)).unwrap()}
   }
+  #[inline]
+  pub fn journal_id(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(QueueFetchReply::VT_JOURNAL_ID, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn committed_end(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(QueueFetchReply::VT_COMMITTED_END, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn acks_end(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(QueueFetchReply::VT_ACKS_END, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for QueueFetchReply<'_> {
@@ -1472,6 +1516,9 @@ impl ::flatbuffers::Verifiable for QueueFetchReply<'_> {
      .visit_field::<u32>("lease_ms", Self::VT_LEASE_MS, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<QueueRecord>>>>("records", Self::VT_RECORDS, false)?
      .visit_field::<bool>("more", Self::VT_MORE, false)?
+     .visit_field::<u64>("journal_id", Self::VT_JOURNAL_ID, false)?
+     .visit_field::<u64>("committed_end", Self::VT_COMMITTED_END, false)?
+     .visit_field::<u64>("acks_end", Self::VT_ACKS_END, false)?
      .finish();
     Ok(())
   }
@@ -1482,6 +1529,9 @@ pub struct QueueFetchReplyArgs<'a> {
     pub lease_ms: u32,
     pub records: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueueRecord<'a>>>>>,
     pub more: bool,
+    pub journal_id: u64,
+    pub committed_end: u64,
+    pub acks_end: u64,
 }
 impl<'a> Default for QueueFetchReplyArgs<'a> {
   #[inline]
@@ -1492,6 +1542,9 @@ impl<'a> Default for QueueFetchReplyArgs<'a> {
       lease_ms: 0,
       records: None,
       more: false,
+      journal_id: 0,
+      committed_end: 0,
+      acks_end: 0,
     }
   }
 }
@@ -1522,6 +1575,18 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueFetchReplyBuilder<'a, 'b
     self.fbb_.push_slot::<bool>(QueueFetchReply::VT_MORE, more, false);
   }
   #[inline]
+  pub fn add_journal_id(&mut self, journal_id: u64) {
+    self.fbb_.push_slot::<u64>(QueueFetchReply::VT_JOURNAL_ID, journal_id, 0);
+  }
+  #[inline]
+  pub fn add_committed_end(&mut self, committed_end: u64) {
+    self.fbb_.push_slot::<u64>(QueueFetchReply::VT_COMMITTED_END, committed_end, 0);
+  }
+  #[inline]
+  pub fn add_acks_end(&mut self, acks_end: u64) {
+    self.fbb_.push_slot::<u64>(QueueFetchReply::VT_ACKS_END, acks_end, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueFetchReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     QueueFetchReplyBuilder {
@@ -1544,6 +1609,9 @@ impl ::core::fmt::Debug for QueueFetchReply<'_> {
       ds.field("lease_ms", &self.lease_ms());
       ds.field("records", &self.records());
       ds.field("more", &self.more());
+      ds.field("journal_id", &self.journal_id());
+      ds.field("committed_end", &self.committed_end());
+      ds.field("acks_end", &self.acks_end());
       ds.finish()
   }
 }

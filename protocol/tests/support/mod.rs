@@ -608,8 +608,8 @@ macro_rules! for_each_message {
         $call!(GroupDescribeReply: group_describe_reply);
         $call!(GroupList: group_list);
         $call!(GroupListReply: group_list_reply);
-        $call!(QueueFetch: queue_fetch);
-        $call!(QueueFetchReply: queue_fetch_reply);
+        $call!(QueueFetch: queue_fetch, queue_fetch_pipelined);
+        $call!(QueueFetchReply: queue_fetch_reply, queue_fetch_reply_pipelined);
         $call!(QueueWatch: queue_watch);
         $call!(QueueConfigure: queue_configure);
         $call!(QueueDelete: queue_delete);

@@ -17,7 +17,13 @@ pub fn queue_fetch() -> QueueFetch {
         time_ms: 5,
         reason: "no address".into(),
     };
-    QueueFetch { partition: PartitionId(7), queue: "mail".into(), acks: vec![ack], records_max: 10 }
+    QueueFetch {
+        partition: PartitionId(7),
+        queue: "mail".into(),
+        acks: vec![ack],
+        records_max: 10,
+        pipelined: false,
+    }
 }
 
 pub fn queue_watch() -> QueueWatch {
@@ -39,6 +45,21 @@ pub fn queue_fetch_reply() -> QueueFetchReply {
         lease_ms: 30_000,
         records: vec![record],
         more: true,
+        ..QueueFetchReply::default()
+    }
+}
+
+pub fn queue_fetch_pipelined() -> QueueFetch {
+    QueueFetch { records_max: 1, pipelined: true, ..queue_fetch() }
+}
+
+pub fn queue_fetch_reply_pipelined() -> QueueFetchReply {
+    QueueFetchReply {
+        refused: Vec::new(),
+        journal_id: 4,
+        committed_end: 13,
+        acks_end: 15,
+        ..queue_fetch_reply()
     }
 }
 

@@ -23,6 +23,7 @@ pub const NOT_COMMITTED: Refusal = Refusal::new(
 
 #[derive(Debug, Default)]
 pub struct Answers {
+    /// Ordered by the offset that each answer waits for.
     waiting: VecDeque<Answer>,
     bytes: usize,
 }
@@ -45,9 +46,11 @@ impl Answer {
 }
 
 impl Answers {
+    /// Adds an answer that waits until the state partition is committed up to `end`.
     pub fn push(
         &mut self,
         context: &Context<'_>,
+        end: Offset,
         to: Requester,
         queue: Arc<str>,
         reply: Result<QueueReply, Refusal>,
@@ -63,11 +66,12 @@ impl Answers {
         };
         let bytes = size_of::<Answer>() + queue.len() + contents;
         self.bytes += bytes;
-        let (end, deadline) = (context.journal.end(), context.now.monotonic + COMMIT_WAIT_MAX);
-        self.waiting.push_back(Answer { to, queue, reply, end, deadline, bytes });
+        let deadline = context.now.monotonic + COMMIT_WAIT_MAX;
+        let position = self.waiting.partition_point(|it| it.end <= end);
+        self.waiting.insert(position, Answer { to, queue, reply, end, deadline, bytes });
     }
 
-    /// Removes the oldest answer, if it is true or has waited too long.
+    /// Removes the first answer, if it is true or has waited too long.
     pub fn pop(&mut self, committed_end: Offset, now: Monotonic) -> Option<Answer> {
         let answer =
             self.waiting.pop_front_if(|it| it.is_true(committed_end) || it.deadline <= now)?;

@@ -7,13 +7,16 @@
 mod answers;
 mod load;
 mod polls;
+mod prepared;
 mod reader;
 mod served;
 mod store;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_protocol::ids::{Epoch, PartitionId};
+use corelog_protocol::ids::{Epoch, Offset, PartitionId};
 use corelog_protocol::message::QueueRequest;
 
 use super::Cx;
@@ -184,7 +187,7 @@ impl Host {
             && let Some(mut journal) = load.advance(cx, lane, &mut self.reader, partition)
         {
             let context = &mut context(cx, lane, partition, all, &mut journal);
-            let served = Served::new(context, partition, std::mem::take(&mut load.replay));
+            let served = Served::new(context, std::mem::take(&mut load.replay));
             self.phase = Phase::Serving(Box::new(served), journal);
         }
     }
@@ -204,7 +207,10 @@ fn context<'a>(
 ) -> Context<'a> {
     let readable =
         lane.log.partition(partition).map(|it| it.log_start..it.committed_end).unwrap_or_default();
-    Context { now: cx.now, readable, budget: all.budget(cx.config.memory_bytes), journal }
+    let committed_end =
+        lane.log.partition(partition.queue_state()).map_or(Offset(0), |it| it.committed_end);
+    let budget = all.budget(cx.config.memory_bytes);
+    Context { now: cx.now, partition, readable, budget, journal, committed_end }
 }
 
 /// Borrows what queue requests may change.

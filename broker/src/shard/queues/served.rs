@@ -9,15 +9,16 @@ use corelog_protocol::batch::{BatchView, Compression};
 use corelog_protocol::compression::unpack_batch;
 use corelog_protocol::entry::Entries;
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{
-    AckAction, QUEUES_PER_TOPIC_MAX, QueueAck, QueueConfigure, QueueDescribeReply, QueueFetchReply,
-    QueueReply, QueueRequest, QueueStatus,
+    QUEUES_PER_TOPIC_MAX, QueueConfigure, QueueDescribeReply, QueueFetchReply, QueueReply,
+    QueueRequest, QueueStatus,
 };
 
 use super::Usage;
 use super::answers::{Answers, NOT_COMMITTED};
 use super::polls::Polls;
+use super::prepared::Pipelining;
 use super::reader::{Found, READ_BYTES_MAX, Reader};
 use super::store::Store;
 use crate::io::memory::Memory;
@@ -38,7 +39,8 @@ const OWN_TOPIC: Refusal =
 
 #[derive(Debug, Default)]
 pub struct Served {
-    partition: PartitionId,
+    /// Offset of the first record that this host writes to the state partition.
+    journal_start: Offset,
     queues: BTreeMap<Arc<str>, (Queue, Polls)>,
     /// The queue that started the latest read. Queues take turns.
     reading: Arc<str>,
@@ -47,15 +49,15 @@ pub struct Served {
 }
 
 impl Served {
-    pub fn new(context: &mut Context<'_>, partition: PartitionId, replay: Replay) -> Self {
+    pub fn new(context: &mut Context<'_>, replay: Replay) -> Self {
+        let journal_start = context.journal.end();
         let resume = |(name, progress)| {
-            (Arc::clone(&name), (Queue::resume(context, name, progress), Polls::default()))
+            let queue = Queue::resume(context, Arc::clone(&name), progress);
+            let polls = Polls::after_load(context.now.monotonic, &queue);
+            (name, (queue, polls))
         };
-        Self {
-            partition,
-            queues: replay.queues.into_iter().map(resume).collect(),
-            ..Self::default()
-        }
+        let queues = replay.queues.into_iter().map(resume).collect();
+        Self { journal_start, queues, ..Self::default() }
     }
 
     pub fn on_request<M: Memory>(
@@ -77,8 +79,12 @@ impl Served {
                 Some((queue, polls)) => {
                     let refused = queue.acknowledge(context, &fetch.acks);
                     cx.counters.queue_acks_refused += refused.len() as u64;
+                    let pipelining = Pipelining::of(&fetch, &refused);
                     if fetch.records_max > 0 {
-                        return polls.add_fetch(now, from, refused, fetch.records_max);
+                        return polls.add_fetch(now, from, refused, fetch.records_max, pipelining);
+                    }
+                    if pipelining == Pipelining::Preparing {
+                        polls.prepared.prepare(context, queue);
                     }
                     Ok(QueueReply::Fetch(QueueFetchReply { refused, ..QueueFetchReply::default() }))
                 }
@@ -96,7 +102,13 @@ impl Served {
                     let status = queue.status(end, 0);
                     queue.delete(context.journal);
                     polls.requesters().for_each(|to| {
-                        self.answers.push(context, to, Arc::default(), Err(UNKNOWN_QUEUE))
+                        self.answers.push(
+                            context,
+                            context.journal.end(),
+                            to,
+                            Arc::default(),
+                            Err(UNKNOWN_QUEUE),
+                        )
                     });
                     status
                 });
@@ -117,7 +129,7 @@ impl Served {
         {
             context.write_barrier();
         }
-        self.answers.push(context, from, Arc::default(), reply);
+        self.answers.push(context, context.journal.end(), from, Arc::default(), reply);
     }
 
     fn configure(
@@ -131,13 +143,14 @@ impl Served {
         if cx
             .view
             .state()
-            .topic_of(self.partition)
+            .topic_of(context.partition)
             .is_some_and(|it| *it.name == settings.dead_letter_topic)
         {
             return Err(OWN_TOPIC);
         }
-        if let Some((queue, _)) = self.queues.get_mut(&*request.queue) {
+        if let Some((queue, polls)) = self.queues.get_mut(&*request.queue) {
             if request.replace {
+                polls.prepared.give_back_all(context, queue);
                 queue.configure(context, settings);
             }
             return Ok(queue.status(end, 0));
@@ -171,7 +184,7 @@ impl Served {
         context: &mut Context<'_>,
         may_grow: bool,
     ) {
-        self.send_answers(cx, connections, lane, context);
+        self.send_answers(cx, connections, context);
         // A journal that cannot be appended must not grow.
         let is_writable = self.store.refusal(context.journal).is_none();
         let found = reader.take();
@@ -183,14 +196,12 @@ impl Served {
         }
         for (name, (queue, polls)) in &mut self.queues {
             if is_writable && queue.is_rejecting() {
-                self.store.append_dead_letters(cx, lane, self.partition, context, queue);
+                self.store.append_dead_letters(cx, lane, context.partition, context, queue);
             }
             // Ends a complete sweep, whose records are available from then on.
             queue.next_read(cx.now.wall, may_grow);
-            while let lease = is_writable.then(|| lease_id(self.partition, context.journal.end()))
-                && let Some((to, reply)) = polls.serve_fetch(context, queue, lease)
-            {
-                self.answers.push(context, to, Arc::clone(name), Ok(QueueReply::Fetch(reply)));
+            while let Some((to, reply, end)) = polls.serve_fetch(context, queue, is_writable) {
+                self.answers.push(context, end, to, Arc::clone(name), Ok(QueueReply::Fetch(reply)));
             }
             polls.serve_watches(context, queue, |to, reply| {
                 connections.send_message(cx, to.conn, to.correlation, reply)
@@ -205,18 +216,18 @@ impl Served {
                 wanted.min_by_key(|(name, _)| **name <= self.reading)
             {
                 self.reading = Arc::clone(name);
-                reader.start(cx, lane, self.partition, from, bytes);
+                reader.start(cx, lane, context.partition, from, bytes);
             }
         }
-        self.send_answers(cx, connections, lane, context);
+        self.send_answers(cx, connections, context);
         self.store.advance_snapshot(
             cx,
             lane,
-            self.partition,
+            context.partition,
             context.journal,
             self.queues.values().map(|it| &it.0),
         );
-        self.store.append_journal(cx, lane, self.partition, context.journal);
+        self.store.append_journal(cx, lane, context.partition, context.journal);
     }
 
     fn on_found<M: Memory>(&mut self, cx: &mut Cx<'_, M>, context: &mut Context<'_>, found: Found) {
@@ -226,9 +237,9 @@ impl Served {
             Found::Lost(offsets) => Some(offsets.start..offsets.end.min(context.readable.end)),
         };
         if let Some(offsets) = unreadable {
-            let topic = cx.view.state().topic_of(self.partition);
+            let topic = cx.view.state().topic_of(context.partition);
             let (topic, partition) =
-                (topic.map(|it| &*it.name), topic.and_then(|it| it.index_of(self.partition)));
+                (topic.map(|it| &*it.name), topic.and_then(|it| it.index_of(context.partition)));
             tracing::error!(
                 topic,
                 partition,
@@ -245,13 +256,9 @@ impl Served {
         &mut self,
         cx: &mut Cx<'_, M>,
         connections: &mut Connections,
-        lane: &Lane,
         context: &mut Context<'_>,
     ) {
-        let committed_end = lane
-            .log
-            .partition(self.partition.queue_state())
-            .map_or(Offset(0), |it| it.committed_end);
+        let committed_end = context.committed_end;
         while let Some(mut answer) = self.answers.pop(committed_end, cx.now.monotonic) {
             let (to, is_true) = (answer.to, answer.is_true(committed_end));
             if let (Ok(QueueReply::Fetch(reply)), Some((queue, _))) =
@@ -264,24 +271,17 @@ impl Served {
                     cx.counters.queue_redeliveries +=
                         reply.records.iter().filter(|it| it.deliveries > 1).count() as u64;
                 } else {
-                    // No worker sees these records, so the delivery does not count.
-                    let ack = QueueAck {
-                        lease: reply.lease,
-                        count: 1,
-                        action: AckAction::Return,
-                        ..QueueAck::default()
-                    };
-                    let acks: Vec<_> = reply
-                        .records
-                        .iter()
-                        .map(|it| QueueAck { first: it.offset, ..ack.clone() })
-                        .collect();
-                    queue.acknowledge(context, &acks);
+                    queue.give_back(context, reply.lease, std::mem::take(&mut reply.records));
                 }
             }
             match answer.reply {
                 _ if !is_true => to.refuse(cx, connections, unanswered(to)),
-                Ok(QueueReply::Fetch(it)) => {
+                Ok(QueueReply::Fetch(mut it)) => {
+                    if committed_end > self.journal_start {
+                        it.journal_id = context.id_of(self.journal_start);
+                    }
+                    it.committed_end = committed_end.0;
+                    cx.counters.queue_early_replies += u64::from(it.acks_end > it.committed_end);
                     connections.send_message(cx, to.conn, to.correlation, &it)
                 }
                 Ok(QueueReply::Describe(it)) => {
@@ -326,12 +326,6 @@ impl Served {
         }
         usage
     }
-}
-
-/// A lease is named after its record in the journal. No worker learns the id before that record is committed, so no two
-/// workers get the same one. The partition's id keeps the leases of a recreated topic apart.
-fn lease_id(partition: PartitionId, record: Offset) -> u64 {
-    (u64::from(partition.0) << 32) + record.0
 }
 
 /// The error for a request whose answer was not committed. Clients repeat a request that only reads.

@@ -1,6 +1,7 @@
 //! The promises of a queue in one partition, checked on the wire.
 //!
 //! - I17: a record is not delivered after its acceptance or rejection, and a lease has one holder.
+//! - A worker reports an answer as durable only after a leader has confirmed it.
 //! - Delivery counts grow and keep their limit. No record comes before its delay or its backoff has passed.
 //! - With order by key, the records of a key come in order, and one at a time.
 //!
@@ -37,7 +38,19 @@ pub struct QueueCheck {
     deliveries: BTreeMap<Offset, BTreeMap<u64, Delivery>>,
     /// Lease and offset of each key's deliveries.
     keys: BTreeMap<Vec<u8>, BTreeSet<(u64, Offset)>>,
+    /// Acknowledgments that a leader has applied, and that no reply has confirmed yet.
+    unconfirmed: Vec<Applied>,
     pub dead_letters: BTreeSet<Offset>,
+}
+
+#[derive(Debug)]
+struct Applied {
+    ack: QueueAck,
+    offset: Offset,
+    asked_at: u64,
+    /// The journal, and the position up to which it must be committed.
+    journal_id: u64,
+    end: u64,
 }
 
 #[derive(Debug)]
@@ -48,12 +61,18 @@ struct Delivery {
     /// Lower bounds: of the end of the lease, and of the next delivery after a release.
     held_until: u64,
     retry_at: u64,
-    /// The answers that have reached a broker, and the one that a broker has confirmed. Renewals are neither.
+    /// The answers that have reached a broker, and the confirmed one with its time. Renewals are neither.
     requested: BTreeSet<AckAction>,
-    confirmed: Option<AckAction>,
+    confirmed: Option<(AckAction, u64)>,
 }
 
 impl Delivery {
+    /// When a broker confirmed an acceptance or a rejection.
+    fn finished_at(&self) -> Option<u64> {
+        let (action, at) = self.confirmed?;
+        matches!(action, AckAction::Accept | AckAction::Reject).then_some(at)
+    }
+
     /// Whether the lease was certainly running when the other delivery was sent.
     fn is_held_at(&self, other: &Self) -> bool {
         self.requested.is_empty()
@@ -85,9 +104,19 @@ impl QueueCheck {
         for (_, (ack, offset)) in
             (0..).zip(each(acks)).filter(|(at, _)| !reply.refused.contains(at))
         {
-            self.on_confirmed(ack, offset, asked.now)?;
+            let (ack, journal_id, end) = (ack.clone(), reply.journal_id, reply.acks_end);
+            self.unconfirmed.push(Applied { ack, offset, asked_at: asked.now, journal_id, end });
+        }
+        let is_confirmed =
+            |it: &mut Applied| it.journal_id == reply.journal_id && it.end <= reply.committed_end;
+        for it in self.unconfirmed.extract_if(.., is_confirmed).collect::<Vec<_>>() {
+            self.on_confirmed(&it.ack, it.offset, it.asked_at, sent.now)?;
         }
         for record in &reply.records {
+            // The lower half of a lease's id is the position of its record in the journal.
+            demand(u64::from(reply.lease as u32) < reply.committed_end, "one holder", || {
+                format!("lease {} is sent before its commit", reply.lease)
+            })?;
             let held_until = asked.now + u64::from(self.settings.lease_ms) * MILLIS;
             let (retry_at, requested, confirmed) = Default::default();
             let delivery = Delivery {
@@ -111,7 +140,15 @@ impl QueueCheck {
         Ok(())
     }
 
-    fn on_confirmed(&mut self, ack: &QueueAck, offset: Offset, asked_at: u64) -> Checked {
+    /// A worker has told its application that this answer is durable.
+    pub fn on_completed(&mut self, offset: Offset, lease: u64) -> Checked {
+        let is_confirmed = self.delivery(offset, lease).is_some_and(|it| it.confirmed.is_some());
+        demand(is_confirmed, "I17", || {
+            format!("no leader has confirmed the answer to {offset:?} under lease {lease}")
+        })
+    }
+
+    fn on_confirmed(&mut self, ack: &QueueAck, offset: Offset, asked_at: u64, now: u64) -> Checked {
         let QueueSettings { lease_ms, backoff_ms, backoff_ms_max, .. } = self.settings;
         let text =
             || format!("{ack:?} is confirmed for {offset:?}, which was not held under this lease");
@@ -123,7 +160,9 @@ impl QueueCheck {
         };
         match ack.action {
             AckAction::Renew => delivery.held_until = delivery.held_until.max(after(lease_ms)),
-            action => demand(delivery.confirmed.replace(action).is_none(), "one holder", text)?,
+            action => {
+                demand(delivery.confirmed.replace((action, now)).is_none(), "one holder", text)?
+            }
         }
         if ack.action == AckAction::Release {
             delivery.retry_at =
@@ -134,13 +173,12 @@ impl QueueCheck {
 
     fn check_history(&self, offset: Offset) -> Checked {
         let all = self.deliveries[&offset].values();
+        let finished_at = all.clone().next_back().and_then(Delivery::finished_at);
         for (first, next) in all.clone().zip(all.skip(1)) {
             let text = || format!("{offset:?} had {first:?}, and then {next:?}");
-            demand(
-                !matches!(first.confirmed, Some(AckAction::Accept | AckAction::Reject)),
-                "I17",
-                text,
-            )?;
+            demand(first.finished_at().is_none(), "I17", text)?;
+            // A deposed leader must not answer a later fetch with a lease that it has prepared.
+            demand(finished_at.is_none_or(|at| first.asked.now <= at), "I17", text)?;
             demand(!first.is_held_at(next), "one holder", text)?;
             let counts = !first.requested.contains(&AckAction::Return);
             demand(next.count >= first.count + u32::from(counts), "delivery count", text)?;

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use corelog::engine::{Ack, AdminRequest, ConsumerId, QueueConfig, QueueError, Receipt, Worker};
+use corelog::engine::{
+    Ack, AdminRequest, ConsumerId, QueueConfig, QueueError, Receipt, RequestId, Worker,
+};
 use corelog::{Error, Offset};
 use corelog_protocol::frame::FrameHeader;
 use corelog_protocol::ids::PartitionId;
@@ -47,6 +49,8 @@ struct Application {
     id: ConsumerId,
     queue: usize,
     held: Vec<Receipt>,
+    /// The final answers whose outcome is open.
+    answered: BTreeMap<RequestId, Receipt>,
 }
 
 impl World {
@@ -157,7 +161,9 @@ impl World {
         let id = self
             .with_client(client, |engine, _, _| engine.add_worker(config))
             .expect("the settings are valid");
-        self.queues.workers.insert(client, Application { id, queue, held: Vec::new() });
+        self.queues
+            .workers
+            .insert(client, Application { id, queue, held: Vec::new(), answered: BTreeMap::new() });
         self.plan_work(client, 1);
     }
 
@@ -181,7 +187,11 @@ impl World {
         let Some(application) = self.queues.workers.get_mut(&client) else { return };
         let (queue, mut held) = (application.queue, std::mem::take(&mut application.held));
         let is_calm = self.ending.has_begun() || queue == self.plan.queues;
-        let renews = !is_calm && !held.is_empty() && self.random.chance(1, 8);
+        // The workers of every third queue take single records at once, so their fetches are pipelined.
+        let is_quick = !is_calm && (self.plan.seed / 4 + queue as u64).is_multiple_of(3);
+        let (renewal_odds, stall_odds, pause_max) =
+            if is_quick { (64, 48, 2 * MILLIS) } else { (8, 12, 8 * MILLIS) };
+        let renews = !is_calm && !held.is_empty() && self.random.chance(1, renewal_odds);
         if renews {
             self.tally.one("leases renewed");
             self.with_worker(client, |worker| worker.ack(&held, &Ack::Renew(None)));
@@ -194,9 +204,18 @@ impl World {
                     4 => Ack::Return,
                     _ => Ack::Accept,
                 };
-                self.with_worker(client, |worker| worker.ack(&[receipt], &ack));
+                let call = self.with_worker(client, |worker| worker.ack(&[receipt], &ack));
+                (self.queues.workers.entry(client))
+                    .and_modify(|it| it.answered.extend(call.zip(Some(receipt))));
             }
-            let count = if is_calm { 500 } else { 1 << self.random.below(6) };
+            if self.random.chance(1, 16) {
+                self.with_worker(client, |worker| worker.flush());
+            }
+            let count = match is_quick {
+                _ if is_calm => 500,
+                true => 1 + usize::from(self.random.chance(1, 64)),
+                false => 1 << self.random.below(6),
+            };
             match self.with_worker(client, |worker| worker.take(count)).flatten() {
                 Some(Ok(leased)) => {
                     leased
@@ -209,10 +228,21 @@ impl World {
             }
         }
         self.queues.workers.entry(client).and_modify(|it| it.held = held);
-        let stalls = !is_calm && self.random.chance(1, if renews { 2 } else { 12 });
+        let stalls = !is_calm && self.random.chance(1, if renews { 2 } else { stall_odds });
         let pause =
-            if stalls { 1 + self.random.below(LEASE * 3 / 2) } else { self.draw_delay(8 * MILLIS) };
+            if stalls { 1 + self.random.below(LEASE * 3 / 2) } else { self.draw_delay(pause_max) };
         self.plan_work(client, pause);
+    }
+
+    /// Checks that a worker reports an answer as durable only after a leader has confirmed it.
+    pub(super) fn on_answer_ended(&mut self, client: usize, call: RequestId, is_durable: bool) {
+        let Some(application) = self.queues.workers.get_mut(&client) else { return };
+        let queue = application.queue;
+        if let Some(receipt) = application.answered.remove(&call).filter(|_| is_durable) {
+            let check = self.queue_check(queue, receipt.partition);
+            let checked = check.on_completed(receipt.offset, receipt.lease);
+            self.check_unless_unreadable(checked);
+        }
     }
 
     /// Compares a job, or a dead letter, with the record that was sent.
@@ -383,6 +413,13 @@ impl World {
                     "queue {queue} of {place:?}: first offset without a fate: {unexplained:?}; {audit:?}"
                 );
                 self.violated(Violation::new(if is_finished { "I17" } else { "stuck" }, text));
+            }
+            return false;
+        }
+        if let Some(worker) = self.queues.workers.values().find(|it| !it.answered.is_empty()) {
+            if waited > RECOVERY {
+                let text = format!("answers without an outcome: {:?}", worker.answered);
+                self.violated(Violation::new("stuck", text));
             }
             return false;
         }

@@ -55,6 +55,9 @@ impl World {
         if self.is_of_operator(client, id) {
             return self.on_operated(client, answer);
         }
+        if let Role::Worker = self.clients[client].role {
+            return self.on_answer_ended(client, id, answer.is_ok());
+        }
         if let Role::Churn { .. } = self.clients[client].role {
             let is_gone = match &answer {
                 Err(Error::UnknownTopic(_)) => true,

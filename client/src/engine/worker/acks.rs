@@ -20,13 +20,15 @@ pub(super) struct Acks {
     calls: BTreeMap<RequestId, (usize, Option<Error>)>,
     /// Unsent answers wait until then for a fetch that can carry them.
     pub linger_until: Monotonic,
+    /// The application waits for this call, or for an earlier one.
+    pub awaited_through: Option<RequestId>,
 }
 
 /// The answer to one record.
 #[derive(Debug)]
 pub(super) struct PendingAck {
     pub ack: QueueAck,
-    call: RequestId,
+    pub call: RequestId,
     pub deadline: Monotonic,
     /// The error of an attempt that may have taken effect. A later refusal proves nothing then.
     pub unknown: Option<Error>,
@@ -109,6 +111,12 @@ impl Acks {
             let answer = call.remove().1.map_or(Ok(AdminReply::Done), Err);
             effects.push(Effect::Answered { request: pending.call, answer });
         }
+    }
+
+    /// Lets no answer so far linger.
+    pub fn flush(&mut self, now: Monotonic) {
+        self.linger_until = now;
+        self.awaited_through = self.calls.keys().next_back().copied();
     }
 
     pub fn open_calls(&self) -> impl Iterator<Item = RequestId> {

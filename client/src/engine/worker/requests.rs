@@ -3,6 +3,7 @@
 use super::Receipt;
 use super::acks::PendingAck;
 use super::state::{Demand, Worker};
+use super::unconfirmed::{Unconfirmed, outcome_unknown};
 use crate::engine::context::Retry;
 use crate::engine::time::MILLIS;
 use crate::engine::{AdminReply, AdminRequest, Effect, Monotonic, RequestId};
@@ -27,11 +28,12 @@ const DESCRIBE_NANOS_MAX: u64 = 5_000 * MILLIS;
 const WRONG_KIND: Error = Error::Protocol("answer of the wrong kind");
 
 /// A partition, as a worker sees it.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub(super) struct Source {
     state: SourceState,
     not_before: Monotonic,
     failing_since: Option<Monotonic>,
+    unconfirmed: Unconfirmed,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -82,6 +84,7 @@ impl<T> Worker<'_, T> {
                 self.send_fetch(partition, 0, Sent::Acks);
             }
         }
+        wakes.extend(self.ask_for_confirmations());
         if !self.state.drains.is_empty() && self.state.is_drained() {
             let done = |request| Effect::Answered { request, answer: Ok(AdminReply::Done) };
             self.effects.extend(self.state.drains.drain(..).map(done));
@@ -95,9 +98,42 @@ impl<T> Worker<'_, T> {
         self.cx.retries.extend(wake_at.map(timer));
     }
 
+    /// Sends an empty fetch to each partition whose unconfirmed answers have lingered enough. Returns the next such time.
+    fn ask_for_confirmations(&mut self) -> Option<Monotonic> {
+        let (now, mut next) = (self.cx.now, None);
+        for partition in 0..self.state.sources.len() as u32 {
+            let source = &mut self.state.sources[partition as usize];
+            if source.unconfirmed.is_overdue(now) {
+                source.unconfirmed.give_up("timed out", &mut self.state.acks, self.effects);
+            }
+            let Some(lingers_until) = source.unconfirmed.ask_at(self.state.acks.awaited_through)
+            else {
+                continue;
+            };
+            let is_application_busy = self.state.demand == Demand::None;
+            let at = source.not_before.max(if is_application_busy { lingers_until } else { now });
+            let is_fetching = self.state.in_flight.values().any(|(to, sent)| {
+                *to == partition && matches!(sent, Sent::Fetch(_) | Sent::Acks(_))
+            });
+            if at > now {
+                next = Some(next.map_or(at, |next| at.min(next)));
+            } else if !is_fetching {
+                self.send_fetch(partition, 0, Sent::Acks);
+            }
+        }
+        next
+    }
+
     fn find_partitions(&mut self) {
         let count = self.cx.topics[self.state.topic].partition_count.max(1);
-        self.state.sources.resize(count as usize, Source::default());
+        for source in self.state.sources.iter_mut().skip(count as usize) {
+            source.unconfirmed.give_up(
+                "the partition was deleted",
+                &mut self.state.acks,
+                self.effects,
+            );
+        }
+        self.state.sources.resize_with(count as usize, Source::default);
         if self.state.describe_at <= self.cx.now {
             self.state.describe_at =
                 self.cx.now.after(self.cx.config.topic_nanos_max.min(DESCRIBE_NANOS_MAX));
@@ -155,10 +191,12 @@ impl<T> Worker<'_, T> {
 
     fn send_fetch(&mut self, partition: u32, records_max: u32, sent: fn(Vec<PendingAck>) -> Sent) {
         let (acks, pending) = self.state.acks.take(partition);
+        let asks_again = matches!(self.state.demand, Demand::None | Demand::Records(1));
         let fetch = QueueFetch {
             queue: self.state.config.queue.clone(),
             acks,
             records_max,
+            pipelined: asks_again && self.state.pace.is_quick(self.cx.now),
             ..QueueFetch::default()
         };
         self.send(partition, QueueRequest::Fetch(fetch), sent(pending));
@@ -244,18 +282,32 @@ impl<T> Worker<'_, T> {
         );
         for record in reply.records {
             let receipt = Receipt { partition, offset: record.offset, lease: reply.lease };
+            self.state.lease_ms = reply.lease_ms;
             self.state.fetched.push_back((until, (receipt, record)));
             self.wake_application();
         }
     }
 
     fn on_acknowledged(&mut self, partition: u32, acks: Vec<PendingAck>, reply: &QueueFetchReply) {
+        let ask_at = self.cx.now.after(self.state.linger_nanos());
+        // A worker that only answers the receipts of other processes has no sources.
+        let mut unconfirmed =
+            self.state.sources.get_mut(partition as usize).map(|it| &mut it.unconfirmed);
+        while let Some((ack, error)) = unconfirmed.as_mut().and_then(|it| it.pop_decided(reply)) {
+            self.state.acks.finish(ack, error, self.effects);
+        }
         for (position, pending) in (0..).zip(acks) {
-            let error = reply.refused.binary_search(&position).is_ok().then(|| Error::LeaseEnded {
-                topic: self.state.config.topic.as_str().into(),
-                partition,
-                offset: pending.ack.first,
-            });
+            let error = if reply.refused.binary_search(&position).is_ok() {
+                let topic = self.state.config.topic.as_str().into();
+                Some(Error::LeaseEnded { topic, partition, offset: pending.ack.first })
+            } else if reply.acks_end <= reply.committed_end {
+                None
+            } else if let Some(unconfirmed) = &mut unconfirmed {
+                unconfirmed.push(pending, reply, ask_at);
+                continue;
+            } else {
+                Some(outcome_unknown("the partition was deleted"))
+            };
             self.state.acks.finish(pending, error, self.effects);
         }
     }
@@ -267,6 +319,9 @@ impl<T> Worker<'_, T> {
             (self.cx.now, error.may_retry() || !error.is_definite() || is_damaged);
         if let Some(source) = self.state.sources.get_mut(partition as usize) {
             source.not_before = now.after(PAUSE_NANOS);
+            if !is_temporary {
+                source.unconfirmed.give_up(&error, &mut self.state.acks, self.effects);
+            }
             if !matches!(sent, Sent::Acks(_)) {
                 source.state = SourceState::Unknown;
                 let failing = now.since(*source.failing_since.get_or_insert(now));

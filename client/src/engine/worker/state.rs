@@ -1,6 +1,7 @@
 //! The state of a worker, and the calls of its application.
 
 use super::acks::Acks;
+use super::pace::Pace;
 use super::requests::{Sent, Source};
 use super::{Ack, Leased, QueueConfig, QueueError, Receipt};
 use crate::Error;
@@ -10,8 +11,9 @@ use crate::engine::{AdminReply, ConsumerId, Effect, Effects, Monotonic, RequestI
 use corelog_protocol::message::QUEUE_RECORDS_MAX;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Answers wait so long for the application's next fetch, to share its round trip and its flush.
-const LINGER_NANOS: u64 = 5 * MILLIS;
+/// Answers wait at most so long for the application's next fetch, to share its round trip and its flush. A much shorter
+/// time would cost two system calls for the timer for every record.
+const LINGER_NANOS_MAX: u64 = 25 * MILLIS;
 
 /// The worker of a queue during one call of [`Engine::worker`](crate::engine::Engine::worker).
 #[derive(Debug)]
@@ -34,6 +36,9 @@ pub(in crate::engine) struct WorkerState {
     pub(super) fetched: VecDeque<(Monotonic, Leased)>,
     pub(super) error: Option<QueueError>,
     pub(super) acks: Acks,
+    /// Length of the latest lease in ms.
+    pub(super) lease_ms: u32,
+    pub(super) pace: Pace,
     /// Calls of `drain` that have not ended.
     pub(super) drains: Vec<RequestId>,
     /// The partition that is fetched first, and until when.
@@ -70,12 +75,19 @@ impl WorkerState {
             fetched,
             error,
             acks,
+            lease_ms: 0,
+            pace: Pace::default(),
             drains,
             turn,
             has_seen_queue: false,
             describe_at,
             wake_at,
         }
+    }
+
+    /// Time that answers wait for the next fetch: a small part of their lease.
+    pub(super) fn linger_nanos(&self) -> u64 {
+        (u64::from(self.lease_ms) * MILLIS / 8).min(LINGER_NANOS_MAX)
     }
 
     pub(super) fn is_drained(&self) -> bool {
@@ -103,10 +115,14 @@ impl<T> Worker<'_, T> {
     pub fn take(&mut self, count: usize) -> Option<Result<Vec<Leased>, QueueError>> {
         let count = count.clamp(1, QUEUE_RECORDS_MAX as usize);
         self.return_unclaimed();
-        let WorkerState { fetched, error, demand, .. } = &mut *self.state;
+        let WorkerState { fetched, error, demand, pace, .. } = &mut *self.state;
+        pace.on_asked(self.cx.now, count);
         let outcome = match fetched.len().min(count) {
             0 => error.take().map(Err),
-            count => Some(Ok(fetched.drain(..count).map(|it| it.1).collect())),
+            count => {
+                pace.on_served(self.cx.now);
+                Some(Ok(fetched.drain(..count).map(|it| it.1).collect()))
+            }
         };
         *demand = if outcome.is_some() { Demand::None } else { Demand::Records(count as u32) };
         outcome
@@ -119,13 +135,14 @@ impl<T> Worker<'_, T> {
 
     /// Answers records. [`Effect::Answered`] follows when all answers are durable or have failed.
     pub fn ack(&mut self, receipts: &[Receipt], ack: &Ack) -> RequestId {
+        let linger_until = self.cx.now.after(self.state.linger_nanos());
         let (request, acks) = (self.cx.requests.next_id(), &mut self.state.acks);
         if receipts.is_empty() {
             self.effects.push(Effect::Answered { request, answer: Ok(AdminReply::Done) });
             return request;
         }
         if acks.partitions().next().is_none() {
-            acks.linger_until = self.cx.now.after(LINGER_NANOS);
+            acks.linger_until = linger_until;
         }
         acks.add(request, receipts, ack, self.cx.now.after(self.cx.config.request_nanos_max));
         request
@@ -133,7 +150,7 @@ impl<T> Worker<'_, T> {
 
     /// Sends the answers that linger.
     pub fn flush(&mut self) {
-        self.state.acks.linger_until = self.cx.now;
+        self.state.acks.flush(self.cx.now);
     }
 
     /// Returns the records that the application has not taken. [`Effect::Answered`] follows when no answer is open.
