@@ -31,6 +31,8 @@ pub struct Polls {
     pub prepared: PreparedLeases,
     /// Fetches wait until then, since an earlier leader may have prepared leases.
     serves_from: Monotonic,
+    /// The queue's creation is durable once the state partition is committed up to here.
+    pub created_end: Offset,
     /// Waiting watches by deadline and number.
     watches: BTreeMap<(Monotonic, u64), Requester>,
     watch_count: u64,

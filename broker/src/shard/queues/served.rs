@@ -91,6 +91,10 @@ impl Served {
                 None => Err(UNKNOWN_QUEUE),
             },
             QueueRequest::Watch(watch) => match self.queues.get_mut(&*watch.queue) {
+                // The reply tells the worker that the queue exists, so it waits for the commit of the creation.
+                Some((_, polls)) if polls.created_end > context.committed_end => {
+                    Ok(QueueReply::Fetch(QueueFetchReply::default()))
+                }
                 Some((_, polls)) => return polls.add_watch(now, from, watch.wait_ms),
                 None => Err(UNKNOWN_QUEUE),
             },
@@ -165,7 +169,9 @@ impl Served {
             settings,
             if request.start_at_end { end } else { start },
         );
-        Ok(self.queues.entry(name).or_insert((queue, Polls::default())).0.status(end, 0))
+        let (queue, polls) = self.queues.entry(name).or_insert((queue, Polls::default()));
+        polls.created_end = context.journal.end();
+        Ok(queue.status(end, 0))
     }
 
     fn refresh(&mut self, context: &mut Context<'_>) {

@@ -19,6 +19,7 @@ mod members;
 mod peers;
 mod polling;
 mod pressure;
+mod queues;
 mod reassignment;
 mod rebuilding;
 mod repair;
