@@ -11,8 +11,3 @@ pub const ANSWER_WAIT: Duration = Duration::from_secs(60);
 pub fn connection_runtime() -> std::io::Result<Runtime> {
     Builder::new_current_thread().enable_all().build()
 }
-
-/// A name that other runs against the same broker do not use.
-pub fn queue_name() -> String {
-    format!("corelog-bench-{}", std::process::id())
-}

@@ -15,8 +15,8 @@ use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
 use super::VALUE_BYTES;
-use super::async_driver::{ANSWER_WAIT, connection_runtime, queue_name};
-use super::rate::{Backlog, LEASES_MAX, Load, Worker};
+use super::async_driver::{ANSWER_WAIT, connection_runtime};
+use super::rate::{Backlog, LEASES_MAX, Load, Worker, queue_name};
 
 const CONSUMER: &str = "rate";
 /// Jobs that wait at the start of a measurement. The server flushes each one, so adding them is slow.
@@ -72,11 +72,14 @@ impl WorkQueue {
     }
 
     async fn refill(&self) -> Result<()> {
+        let subject = Subject::from(queue_name());
         let waiting = self.stream.get_info().await?.state.messages;
         for first in (waiting..BACKLOG_JOBS).step_by(FILL_JOBS as usize) {
             let mut acks = Vec::new();
             for _ in first..BACKLOG_JOBS.min(first + FILL_JOBS) {
-                acks.push(self.context.publish(queue_name(), vec![7; VALUE_BYTES].into()).await?);
+                acks.push(
+                    self.context.publish(subject.clone(), vec![7; VALUE_BYTES].into()).await?,
+                );
             }
             for ack in acks {
                 ack.await?;

@@ -15,8 +15,8 @@ use tokio::runtime::Runtime;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{sleep, timeout};
 
-use super::async_driver::{ANSWER_WAIT, connection_runtime, queue_name};
-use super::rate::{Backlog, LEASES_MAX, Load, Worker};
+use super::async_driver::{ANSWER_WAIT, connection_runtime};
+use super::rate::{Backlog, LEASES_MAX, Load, Worker, queue_name};
 use super::{POLL, VALUE_BYTES};
 
 const CONSUMER: &str = "rate";
@@ -98,9 +98,11 @@ impl Session {
     async fn refill(&self) -> Result<()> {
         let wanted = BACKLOG_JOBS + LEASES_MAX;
         let persistent = BasicProperties::default().with_persistence(true).finish();
+        let to = BasicPublishArguments::new("", &queue_name());
         for _ in self.declare().await?..wanted {
-            let (value, to) = (vec![7; VALUE_BYTES], BasicPublishArguments::new("", &queue_name()));
-            self.channel.basic_publish(persistent.clone(), value, to).await?;
+            self.channel
+                .basic_publish(persistent.clone(), vec![7; VALUE_BYTES], to.clone())
+                .await?;
         }
         let deadline = Instant::now() + ANSWER_WAIT;
         while self.declare().await? < wanted {

@@ -40,11 +40,20 @@ pub struct Load {
     length: Duration,
 }
 
+/// A name that other runs against the same broker do not use.
+#[cfg(any(feature = "nats", feature = "rabbitmq", feature = "redis"))]
+pub fn queue_name() -> String {
+    format!("corelog-bench-{}", std::process::id())
+}
+
 pub fn run(arguments: &Arguments, brokers: &Brokers) -> Result<()> {
     let client = create(brokers, &QueueConfig::new(TOPIC), 1)?;
     fill(&client, TOPIC, arguments.backlog, || None)?;
-    let mut backlogs: Vec<Box<dyn Backlog>> =
-        vec![Box::new(Corelog { brokers, client, jobs: arguments.backlog, queues_used: 0 })];
+    let corelog = |awaits_each| -> Box<dyn Backlog> {
+        let (client, jobs) = (client.clone(), arguments.backlog);
+        Box::new(Corelog { brokers, client, jobs, awaits_each, queues_used: 0 })
+    };
+    let mut backlogs = vec![corelog(false), corelog(true)];
     #[cfg(feature = "redis")]
     if let Some(address) = arguments.redis {
         backlogs.push(Box::new(super::redis::Stream::fill(address, arguments.backlog)?));
@@ -121,22 +130,25 @@ struct Corelog<'a> {
     brokers: &'a Brokers,
     client: Client,
     jobs: u64,
+    /// Workers wait until an acceptance is durable, before they ask for further jobs.
+    awaits_each: bool,
     /// Each measurement has a new queue on the same topic.
     queues_used: u32,
 }
 
 impl Backlog for Corelog<'_> {
     fn name(&self) -> &'static str {
-        "Corelog"
+        if self.awaits_each { "Corelog, awaiting" } else { "Corelog" }
     }
 
     fn measure(&mut self, load: Load) -> Result<f64> {
         self.queues_used += 1;
-        let mut config = QueueConfig::named(TOPIC, &self.queues_used.to_string());
+        let mut config =
+            QueueConfig::named(TOPIC, &format!("{}-{}", self.queues_used, self.awaits_each));
         config.settings.leases_max = LEASES_MAX;
         let workers = (0..load.workers).map(|_| {
             let worker = create(self.brokers, &config, 1)?.queue(config.clone())?;
-            Ok(CorelogWorker { worker, acceptance: None })
+            Ok(CorelogWorker { worker, awaits_each: self.awaits_each, acceptance: None })
         });
         let (jobs, rate) = load.run(workers.collect::<Result<_>>()?, self.jobs)?;
         ensure!(
@@ -150,6 +162,7 @@ impl Backlog for Corelog<'_> {
 
 struct CorelogWorker {
     worker: QueueWorker,
+    awaits_each: bool,
     /// The latest acceptance.
     acceptance: Option<Completion>,
 }
@@ -161,6 +174,9 @@ impl Worker for CorelogWorker {
         if count > 0 {
             self.acceptance =
                 Some(self.worker.ack(jobs.into_iter().map(Job::detach), &Ack::Accept));
+        }
+        if self.awaits_each {
+            self.finish()?;
         }
         Ok(count)
     }

@@ -1,5 +1,5 @@
 //! A consumer group of Redis Streams as a work queue, through the crate `redis`. A worker sends its acceptances and its
-//! next read in one pipeline, so they share a flush, as in Corelog.
+//! next read in one pipeline, so they share a flush.
 
 use std::net::SocketAddr;
 
@@ -8,7 +8,7 @@ use redis::streams::StreamReadReply;
 use redis::{Client, Cmd, Connection, cmd, pipe};
 
 use super::VALUE_BYTES;
-use super::rate::{Backlog, Load, Worker};
+use super::rate::{Backlog, Load, Worker, queue_name};
 use crate::harness::drivers::redis::setting;
 
 const GROUP: &str = "rate";
@@ -41,7 +41,7 @@ impl Stream {
             let value = setting(&mut connection, name)?;
             ensure!(value == needed, "Redis at {address} needs `{name} {needed}` to be durable");
         }
-        let key = format!("corelog-bench-{}", std::process::id());
+        let key = queue_name();
         let mut stream = Self { client, connection, key, jobs };
         for first in (0..jobs).step_by(FILL_JOBS as usize) {
             let mut adds = pipe();
