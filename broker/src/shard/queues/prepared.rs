@@ -30,7 +30,7 @@ const BYTES_MAX: usize = 64 << 10;
 /// The prepared leases of one queue, oldest first. Each has one record.
 #[derive(Debug, Default)]
 pub struct PreparedLeases {
-    /// With the time of their preparation.
+    /// Each lease and the time at which it was prepared.
     leases: VecDeque<(Now, Grant)>,
     bytes: usize,
 }
