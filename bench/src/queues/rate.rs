@@ -143,8 +143,7 @@ impl Backlog for Corelog<'_> {
 
     fn measure(&mut self, load: Load) -> Result<f64> {
         self.queues_used += 1;
-        let mut config =
-            QueueConfig::named(TOPIC, &format!("{}-{}", self.queues_used, self.awaits_each));
+        let mut config = QueueConfig::named(TOPIC, &self.queues_used.to_string());
         config.settings.leases_max = LEASES_MAX;
         let workers = (0..load.workers).map(|_| {
             let worker = create(self.brokers, &config, 1)?.queue(config.clone())?;

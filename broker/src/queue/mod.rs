@@ -245,14 +245,17 @@ impl Queue {
         self.window.hold_key(offset, record.key);
         match self.progress.attempts.get(&offset) {
             Some(Attempt { stage: Stage::Leased, .. }) => {}
-            Some(_) => {
-                self.failed.offer(offset, self.window.bytes_max() / 4, || copy(offset, record))
-            }
+            Some(_) => self.keep_failed(offset, || copy(offset, record)),
             None => {
                 let due = self.clock.first_due(record, appended, self.settings().delay_ms);
                 self.window.offer(Rank { due, offset }, now, || copy(offset, record));
             }
         }
+    }
+
+    /// Keeps the contents of a failed record. Together they may take a quarter of the window's size.
+    fn keep_failed(&mut self, offset: Offset, copy: impl FnOnce() -> QueueRecord) {
+        self.failed.offer(offset, self.window.bytes_max() / 4, copy);
     }
 
     /// Gives up offsets that no replica can read.
@@ -281,12 +284,21 @@ impl Queue {
         self.failed.due(now).chain(self.window.available(now)).take(room)
     }
 
-    /// The record that a lease would get now, and its deliveries so far.
-    pub fn peek(&self, cx: &Context<'_>) -> Option<(&QueueRecord, u32)> {
+    /// The record that a lease would get now.
+    pub fn peek(&self, cx: &Context<'_>) -> Option<&QueueRecord> {
         let offset =
             self.available(cx.now.wall).next().filter(|_| self.supply(cx) == Supply::Ready)?;
-        let record = self.failed.get(offset).or(self.window.get(offset))?;
-        Some((record, self.progress.deliveries(offset)))
+        self.failed.get(offset).or(self.window.get(offset))
+    }
+
+    /// Whether the next delivery of this record is the last one that the queue allows.
+    pub fn has_one_delivery_left(&self, offset: Offset) -> bool {
+        self.is_last_delivery(self.progress.deliveries(offset).saturating_add(1))
+    }
+
+    /// `number` counts from 1. A limit of 0 allows any number.
+    fn is_last_delivery(&self, number: u32) -> bool {
+        (1..=number).contains(&self.settings().deliveries_max)
     }
 
     /// Leases records under a new id. The lease does not expire before [`Self::on_delivered`].
@@ -298,13 +310,15 @@ impl Queue {
         bytes_max: usize,
     ) -> Vec<QueueRecord> {
         let (mut records, mut ranges, mut bytes) = (Vec::new(), Vec::new(), 0);
-        while records.len() < records_max as usize && self.supply(cx) == Supply::Ready {
-            let Some(offset) = self.available(cx.now.wall).next() else { break };
+        while records.len() < records_max as usize
+            && let Some(next) = self.peek(cx)
+        {
+            let offset = next.offset;
             // `supply` has the same limit, but does not see the records of this lease yet.
             if !self.has_room(cx) && records.len() >= ATTEMPTS_MIN {
                 break;
             }
-            bytes += self.failed.get(offset).or(self.window.get(offset)).map_or(0, record_bytes);
+            bytes += record_bytes(next);
             if bytes > bytes_max && !records.is_empty() {
                 break;
             }
@@ -346,7 +360,7 @@ impl Queue {
             records.iter().map(|it| QueueAck { first: it.offset, ..ack.clone() }).collect();
         self.acknowledge(cx, &acks);
         for record in records {
-            self.failed.offer(record.offset, self.window.bytes_max() / 4, || record);
+            self.keep_failed(record.offset, || record);
         }
     }
 
@@ -423,11 +437,11 @@ impl Queue {
         cause: &str,
     ) -> (Offset, Attempt) {
         let deliveries = self.progress.deliveries(offset);
-        let was_last = (1..=deliveries).contains(&self.settings().deliveries_max);
-        let stage = match was_last && !is_planted(Bug::DeliveryLimitIgnored) {
-            true => Stage::Rejecting { reason: format!("delivery limit reached: {cause}") },
-            false => Stage::Released { at: cx.now.wall, delay_ms },
-        };
+        let stage =
+            match self.is_last_delivery(deliveries) && !is_planted(Bug::DeliveryLimitIgnored) {
+                true => Stage::Rejecting { reason: format!("delivery limit reached: {cause}") },
+                false => Stage::Released { at: cx.now.wall, delay_ms },
+            };
         (offset, Attempt { deliveries, stage })
     }
 

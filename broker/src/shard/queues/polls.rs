@@ -28,11 +28,9 @@ const POLL_BYTES: usize = 128;
 #[derive(Debug, Default)]
 pub struct Polls {
     fetches: VecDeque<Fetch>,
-    pub prepared: PreparedLeases,
+    prepared: PreparedLeases,
     /// Fetches wait until then, since an earlier leader may have prepared leases.
     serves_from: Monotonic,
-    /// The queue's creation is durable once the state partition is committed up to here.
-    pub created_end: Offset,
     /// Waiting watches by deadline and number.
     watches: BTreeMap<(Monotonic, u64), Requester>,
     watch_count: u64,
@@ -81,6 +79,19 @@ impl Polls {
             (now + Nanos::from_millis(wait_ms.min(WATCH_MS_MAX).into()), self.watch_count),
             from,
         );
+    }
+
+    /// Prepares a lease for the next fetch, if the limits allow it.
+    pub fn prepare_lease(&mut self, context: &mut Context<'_>, queue: &mut Queue) {
+        self.prepared.prepare(context, queue);
+    }
+
+    pub fn prepared_count(&self) -> usize {
+        self.prepared.count()
+    }
+
+    pub fn give_back_prepared(&mut self, context: &mut Context<'_>, queue: &mut Queue) {
+        self.prepared.give_back_all(context, queue);
     }
 
     /// Serves the oldest fetch, unless it has to wait. The reply may be sent once the state partition is committed up to
@@ -139,7 +150,7 @@ impl Polls {
     }
 
     fn supply(&self, context: &Context<'_>, queue: &Queue) -> Supply {
-        if self.prepared.count() > 0 { Supply::Ready } else { queue.supply(context) }
+        if self.prepared_count() > 0 { Supply::Ready } else { queue.supply(context) }
     }
 
     /// Ends the watches that have expired, and one watch for each available record. The newest go first, since the worker
@@ -159,7 +170,7 @@ impl Polls {
             send(watch.remove(), &reply);
         }
         if reply.more && self.notify_at <= now {
-            let prepared = std::iter::repeat_n((), self.prepared.count());
+            let prepared = std::iter::repeat_n((), self.prepared_count());
             let records = prepared.chain(queue.available(context.now.wall).map(drop));
             for (_, to) in records.map_while(|()| self.watches.pop_last()) {
                 self.notify_at = now + NOTICE;

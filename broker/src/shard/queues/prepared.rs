@@ -91,9 +91,9 @@ impl PreparedLeases {
     /// make the record a dead letter.
     pub fn prepare(&mut self, context: &mut Context<'_>, queue: &mut Queue) {
         if self.leases.len() < LEASES_MAX
-            && let Some((record, deliveries)) = queue.peek(context)
+            && let Some(record) = queue.peek(context)
             && self.bytes + record_bytes(record) <= BYTES_MAX
-            && !(1..=deliveries.saturating_add(1)).contains(&queue.settings().deliveries_max)
+            && !queue.has_one_delivery_left(record.offset)
         {
             let mut grant = Grant::new(context, queue, 1, 0);
             if is_planted(Bug::PreparedLeaseSentBeforeCommit) {

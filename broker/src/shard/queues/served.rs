@@ -42,6 +42,8 @@ pub struct Served {
     /// Offset of the first record that this host writes to the state partition.
     journal_start: Offset,
     queues: BTreeMap<Arc<str>, (Queue, Polls)>,
+    /// The creation of every queue is durable once the state partition is committed up to here.
+    created_end: Offset,
     /// The queue that started the latest read. Queues take turns.
     reading: Arc<str>,
     answers: Answers,
@@ -84,15 +86,15 @@ impl Served {
                         return polls.add_fetch(now, from, refused, fetch.records_max, pipelining);
                     }
                     if pipelining == Pipelining::Preparing {
-                        polls.prepared.prepare(context, queue);
+                        polls.prepare_lease(context, queue);
                     }
                     Ok(QueueReply::Fetch(QueueFetchReply { refused, ..QueueFetchReply::default() }))
                 }
                 None => Err(UNKNOWN_QUEUE),
             },
             QueueRequest::Watch(watch) => match self.queues.get_mut(&*watch.queue) {
-                // The reply tells the worker that the queue exists, so it waits for the commit of the creation.
-                Some((_, polls)) if polls.created_end > context.committed_end => {
+                // The reply tells the worker that the queue exists, so it waits until all creations are committed.
+                Some(_) if self.created_end > context.committed_end => {
                     Ok(QueueReply::Fetch(QueueFetchReply::default()))
                 }
                 Some((_, polls)) => return polls.add_watch(now, from, watch.wait_ms),
@@ -154,7 +156,7 @@ impl Served {
         }
         if let Some((queue, polls)) = self.queues.get_mut(&*request.queue) {
             if request.replace {
-                polls.prepared.give_back_all(context, queue);
+                polls.give_back_prepared(context, queue);
                 queue.configure(context, settings);
             }
             return Ok(queue.status(end, 0));
@@ -169,8 +171,8 @@ impl Served {
             settings,
             if request.start_at_end { end } else { start },
         );
-        let (queue, polls) = self.queues.entry(name).or_insert((queue, Polls::default()));
-        polls.created_end = context.journal.end();
+        let (queue, _) = self.queues.entry(name).or_insert((queue, Polls::default()));
+        self.created_end = context.journal.end();
         Ok(queue.status(end, 0))
     }
 
@@ -202,7 +204,7 @@ impl Served {
         }
         for (name, (queue, polls)) in &mut self.queues {
             if is_writable && queue.is_rejecting() {
-                self.store.append_dead_letters(cx, lane, context.partition, context, queue);
+                self.store.append_dead_letters(cx, lane, context, queue);
             }
             // Ends a complete sweep, whose records are available from then on.
             queue.next_read(cx.now.wall, may_grow);
@@ -226,13 +228,7 @@ impl Served {
             }
         }
         self.send_answers(cx, connections, context);
-        self.store.advance_snapshot(
-            cx,
-            lane,
-            context.partition,
-            context.journal,
-            self.queues.values().map(|it| &it.0),
-        );
+        self.store.advance_snapshot(cx, lane, context, self.queues.values().map(|it| &it.0));
         self.store.append_journal(cx, lane, context.partition, context.journal);
     }
 

@@ -66,14 +66,11 @@ impl Store {
         &mut self,
         cx: &mut Cx<'_, M>,
         lane: &mut Lane,
-        partition: PartitionId,
-        journal: &mut Journal,
+        context: &mut Context<'_>,
         queues: impl Iterator<Item = &'a Queue> + Clone,
     ) {
-        let state = partition.queue_state();
-        let is_committed =
-            |end| lane.log.partition(state).is_some_and(|it| it.committed_end >= end);
-        if let Some(snapshot) = self.snapshot.take_if(|it| is_committed(it.end)) {
+        let (state, journal) = (context.partition.queue_state(), &mut *context.journal);
+        if let Some(snapshot) = self.snapshot.take_if(|it| it.end <= context.committed_end) {
             cx.counters.queue_snapshots += 1;
             lane.log.delete_before(state, snapshot.start);
             journal.log_bytes = 0;
@@ -93,11 +90,10 @@ impl Store {
         &mut self,
         cx: &mut Cx<'_, M>,
         lane: &mut Lane,
-        partition: PartitionId,
         context: &mut Context<'_>,
         queue: &mut Queue,
     ) {
-        let (view, now) = (Arc::clone(cx.view), cx.now.monotonic);
+        let (view, now, partition) = (Arc::clone(cx.view), cx.now.monotonic, context.partition);
         let Some(topic) = view.state().topic_of(partition) else { return };
         let name = queue.settings().dead_letter_topic.as_str();
         let target = view.topic(name).and_then(|it| it.partition_in(lane.id));

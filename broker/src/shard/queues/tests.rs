@@ -99,7 +99,7 @@ fn young_prepared_lease_does_not_overtake_an_expired_one() {
     with_prepared_leases(QueueSettings::default(), |context, queue, polls| {
         let step = Nanos(LOAD_WAIT.0 / 3);
         context.now.monotonic = context.now.monotonic + step;
-        polls.prepared.prepare(context, queue);
+        polls.prepare_lease(context, queue);
         context.now.monotonic = context.now.monotonic + step;
         assert_eq!(fetch(context, queue, polls, 1, Pipelining::On), Some((vec![(1, 1)], false)));
     });
@@ -129,6 +129,6 @@ fn prepared_record_that_retention_has_deleted_is_not_delivered() {
 fn last_delivery_is_not_prepared() {
     for (deliveries_max, prepared) in [(1, 0), (2, 2), (0, 2)] {
         let settings = QueueSettings { deliveries_max, ..QueueSettings::default() };
-        with_prepared_leases(settings, |_, _, polls| assert_eq!(polls.prepared.count(), prepared));
+        with_prepared_leases(settings, |_, _, polls| assert_eq!(polls.prepared_count(), prepared));
     }
 }

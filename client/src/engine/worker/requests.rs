@@ -3,7 +3,6 @@
 use super::Receipt;
 use super::acks::PendingAck;
 use super::state::{Demand, Worker};
-use super::unconfirmed::{Unconfirmed, outcome_unknown};
 use crate::engine::context::Retry;
 use crate::engine::time::MILLIS;
 use crate::engine::{AdminReply, AdminRequest, Effect, Monotonic, RequestId};
@@ -12,6 +11,7 @@ use corelog_protocol::message::{
     QueueConfigure, QueueDescribe, QueueFetch, QueueFetchReply, QueueReply, QueueRequest,
     QueueWatch,
 };
+use std::ops::Bound::{Excluded, Unbounded};
 
 /// A leader answers within 3.4 s, even if it cannot commit.
 const REQUEST_NANOS: u64 = 4_000 * MILLIS;
@@ -33,7 +33,6 @@ pub(super) struct Source {
     state: SourceState,
     not_before: Monotonic,
     failing_since: Option<Monotonic>,
-    unconfirmed: Unconfirmed,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -64,33 +63,26 @@ impl<T> Worker<'_, T> {
     pub(super) fn advance(&mut self) {
         let now = self.cx.now;
         self.return_unclaimed();
-        let mut wakes = Vec::new();
+        let mut wake_at = None;
+        let mut wake = |at: Option<Monotonic>| {
+            wake_at = [wake_at, at.filter(|at| *at > now)].into_iter().flatten().min();
+        };
         if let Demand::Records(count) = self.state.demand {
             self.find_partitions();
-            wakes.extend(self.fetch(count));
-            wakes.extend(self.watch());
+            wake(self.fetch(count));
+            wake(self.watch());
         }
-        let linger_until =
-            if self.state.demand == Demand::None { self.state.acks.linger_until } else { now };
-        for partition in self.state.acks.partitions().collect::<Vec<_>>() {
-            let at = self
-                .state
-                .sources
-                .get(partition as usize)
-                .map_or(now, |it| it.not_before)
-                .max(linger_until);
-            wakes.push(at);
-            while at <= now && self.state.acks.has_unsent(partition) {
-                self.send_fetch(partition, 0, Sent::Acks);
-            }
+        let mut open = self.state.acks.first_open_partition(..);
+        while let Some(partition) = open {
+            wake(self.send_acks(partition));
+            wake(self.ask_for_confirmation(partition));
+            open = self.state.acks.first_open_partition((Excluded(partition), Unbounded));
         }
-        wakes.extend(self.ask_for_confirmations());
         if !self.state.drains.is_empty() && self.state.is_drained() {
             let done = |request| Effect::Answered { request, answer: Ok(AdminReply::Done) };
             self.effects.extend(self.state.drains.drain(..).map(done));
         }
-        wakes.extend(self.state.fetched.front().map(|it| it.0));
-        let wake_at = wakes.into_iter().filter(|at| *at > now).min();
+        wake(self.state.fetched.front().map(|it| it.0));
         let timer = |at| (at, Retry::Member(self.id));
         if let Some(before) = std::mem::replace(&mut self.state.wake_at, wake_at) {
             self.cx.retries.remove(&timer(before));
@@ -98,41 +90,36 @@ impl<T> Worker<'_, T> {
         self.cx.retries.extend(wake_at.map(timer));
     }
 
-    /// Sends an empty fetch to each partition whose unconfirmed answers have lingered enough. Returns the next such time.
-    fn ask_for_confirmations(&mut self) -> Option<Monotonic> {
-        let (now, mut next) = (self.cx.now, None);
-        for partition in 0..self.state.sources.len() as u32 {
-            let source = &mut self.state.sources[partition as usize];
-            if source.unconfirmed.is_overdue(now) {
-                source.unconfirmed.give_up("timed out", &mut self.state.acks, self.effects);
-            }
-            let Some(lingers_until) = source.unconfirmed.ask_at(self.state.acks.awaited_through)
-            else {
-                continue;
-            };
-            let is_application_busy = self.state.demand == Demand::None;
-            let at = source.not_before.max(if is_application_busy { lingers_until } else { now });
-            let is_fetching = self.state.in_flight.values().any(|(to, sent)| {
-                *to == partition && matches!(sent, Sent::Fetch(_) | Sent::Acks(_))
-            });
-            if at > now {
-                next = Some(next.map_or(at, |next| at.min(next)));
-            } else if !is_fetching {
-                self.send_fetch(partition, 0, Sent::Acks);
-            }
+    /// Sends the answers for a partition, unless they linger. Returns the time at which they are due.
+    fn send_acks(&mut self, partition: u32) -> Option<Monotonic> {
+        let at = self.due_at(partition, self.state.acks.linger_until);
+        while at <= self.cx.now && self.state.acks.has_unsent(partition) {
+            self.send_fetch(partition, 0, Sent::Acks);
         }
-        next
+        self.state.acks.has_unsent(partition).then_some(at)
+    }
+
+    /// Sends an empty fetch if the partition's unconfirmed answers have lingered enough. Returns the time at which it is due.
+    fn ask_for_confirmation(&mut self, partition: u32) -> Option<Monotonic> {
+        self.state.acks.expire_unconfirmed(partition, self.cx.now, self.effects);
+        let at = self.due_at(partition, self.state.acks.confirmation_due(partition)?);
+        let is_fetch = |(to, sent): &(u32, Sent)| {
+            *to == partition && matches!(sent, Sent::Fetch(_) | Sent::Acks(_))
+        };
+        if at <= self.cx.now && !self.state.in_flight.values().any(is_fetch) {
+            self.send_fetch(partition, 0, Sent::Acks);
+        }
+        Some(at)
+    }
+
+    /// When a request about answers may leave. It lingers only while the application is busy, and may soon fetch anyway.
+    fn due_at(&self, partition: u32, linger_until: Monotonic) -> Monotonic {
+        let at = if self.state.demand == Demand::None { linger_until } else { self.cx.now };
+        self.state.sources.get(partition as usize).map_or(at, |it| it.not_before.max(at))
     }
 
     fn find_partitions(&mut self) {
         let count = self.cx.topics[self.state.topic].partition_count.max(1);
-        for source in self.state.sources.iter_mut().skip(count as usize) {
-            source.unconfirmed.give_up(
-                "the partition was deleted",
-                &mut self.state.acks,
-                self.effects,
-            );
-        }
         self.state.sources.resize_with(count as usize, Source::default);
         if self.state.describe_at <= self.cx.now {
             self.state.describe_at =
@@ -290,25 +277,17 @@ impl<T> Worker<'_, T> {
 
     fn on_acknowledged(&mut self, partition: u32, acks: Vec<PendingAck>, reply: &QueueFetchReply) {
         let ask_at = self.cx.now.after(self.state.linger_nanos());
-        // A worker that only answers the receipts of other processes has no sources.
-        let mut unconfirmed =
-            self.state.sources.get_mut(partition as usize).map(|it| &mut it.unconfirmed);
-        while let Some((ack, error)) = unconfirmed.as_mut().and_then(|it| it.pop_decided(reply)) {
-            self.state.acks.finish(ack, error, self.effects);
-        }
+        self.state.acks.confirm(partition, reply, self.effects);
         for (position, pending) in (0..).zip(acks) {
-            let error = if reply.refused.binary_search(&position).is_ok() {
+            if reply.refused.binary_search(&position).is_ok() {
                 let topic = self.state.config.topic.as_str().into();
-                Some(Error::LeaseEnded { topic, partition, offset: pending.ack.first })
+                let error = Error::LeaseEnded { topic, partition, offset: pending.ack.first };
+                self.state.acks.finish(pending, Some(error), self.effects);
             } else if reply.acks_end <= reply.committed_end {
-                None
-            } else if let Some(unconfirmed) = &mut unconfirmed {
-                unconfirmed.push(pending, reply, ask_at);
-                continue;
+                self.state.acks.finish(pending, None, self.effects);
             } else {
-                Some(outcome_unknown("the partition was deleted"))
-            };
-            self.state.acks.finish(pending, error, self.effects);
+                self.state.acks.push_unconfirmed(partition, pending, reply, ask_at);
+            }
         }
     }
 
@@ -317,11 +296,11 @@ impl<T> Worker<'_, T> {
         let is_damaged = matches!(&error, Error::Refused(it) if it.code == ErrorCode::Malformed);
         let (now, is_temporary) =
             (self.cx.now, error.may_retry() || !error.is_definite() || is_damaged);
+        if !is_temporary {
+            self.state.acks.give_up_unconfirmed(partition, &error, self.effects);
+        }
         if let Some(source) = self.state.sources.get_mut(partition as usize) {
             source.not_before = now.after(PAUSE_NANOS);
-            if !is_temporary {
-                source.unconfirmed.give_up(&error, &mut self.state.acks, self.effects);
-            }
             if !matches!(sent, Sent::Acks(_)) {
                 source.state = SourceState::Unknown;
                 let failing = now.since(*source.failing_since.get_or_insert(now));

@@ -141,7 +141,7 @@ impl<T> Worker<'_, T> {
             self.effects.push(Effect::Answered { request, answer: Ok(AdminReply::Done) });
             return request;
         }
-        if acks.partitions().next().is_none() {
+        if !acks.has_any_unsent() {
             acks.linger_until = linger_until;
         }
         acks.add(request, receipts, ack, self.cx.now.after(self.cx.config.request_nanos_max));

@@ -1,8 +1,8 @@
 //! Answers that a leader has applied, but not committed yet. The reply to a pipelined fetch leaves them in this state,
 //! and a later reply of the same leader confirms them.
 
-use super::acks::{Acks, PendingAck};
-use crate::engine::{Effects, Monotonic, RequestId};
+use super::acks::PendingAck;
+use crate::engine::{Monotonic, RequestId};
 use crate::{Error, ErrorCode, Refusal};
 use corelog_protocol::message::QueueFetchReply;
 use std::collections::VecDeque;
@@ -49,11 +49,12 @@ impl Unconfirmed {
         self.acks.front().is_some_and(|it| it.ack.deadline <= now)
     }
 
-    /// Ends all answers with an unknown outcome.
-    pub fn give_up<T>(&mut self, cause: impl Display, calls: &mut Acks, effects: &mut Effects<T>) {
-        for applied in self.acks.drain(..) {
-            calls.finish(applied.ack, Some(outcome_unknown(&cause)), effects);
-        }
+    pub fn is_empty(&self) -> bool {
+        self.acks.is_empty()
+    }
+
+    pub fn into_acks(self) -> impl Iterator<Item = PendingAck> {
+        self.acks.into_iter().map(|it| it.ack)
     }
 
     /// When to ask for a confirmation. Calls up to `awaited_through` do not linger.
@@ -71,6 +72,7 @@ pub(super) fn outcome_unknown(cause: impl Display) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use super::super::acks::Acks;
     use super::super::{Ack, Receipt};
     use super::*;
     use crate::Offset;
