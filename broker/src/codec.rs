@@ -24,7 +24,10 @@ pub struct Writer {
 
 impl Writer {
     pub fn new(format: u8, tag: u8) -> Self {
-        Self { bytes: vec![0, 0, 0, 0, format, tag, 0, 0] }
+        // Most bodies fit, and then need a single allocation.
+        let mut bytes = Vec::with_capacity(64);
+        bytes.extend_from_slice(&[0, 0, 0, 0, format, tag, 0, 0]);
+        Self { bytes }
     }
     pub fn put(&mut self, value: &impl Field) {
         value.write(self);

@@ -17,8 +17,8 @@ use crate::{Error, Refusal};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::message::{
-    ClusterStatus, DeleteRecords, Health, Offsets, OffsetsQuery, Operate, QueueRequest, Status,
-    TopicAlter, TopicCreate, TopicDelete, TopicDescribe, TopicInfo, TopicList, TopicSummary,
+    ClusterStatus, DeleteRecords, Health, Offsets, OffsetsQuery, Operate, Status, TopicAlter,
+    TopicCreate, TopicDelete, TopicDescribe, TopicInfo, TopicList, TopicSummary,
 };
 use request::{Answer, read_answer};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -222,16 +222,16 @@ impl Context {
 
     /// Encodes a request. Returns false if it has ended.
     pub(super) fn encode_request(
-        &self,
+        &mut self,
         correlation: u64,
         id: RequestId,
         out: &mut Vec<u8>,
     ) -> bool {
-        let Some(pending) = self.requests.pending.get(&id) else { return false };
+        let Some(pending) = self.requests.pending.get_mut(&id) else { return false };
         let remaining_ms = pending.deadline.since(self.now) / MILLIS;
         let timeout_ms = remaining_ms.clamp(1, u64::from(u32::MAX)) as u32;
         let id_of = |partition| Some(self.topics.partition(pending.topic?, partition)?.id);
-        match &pending.request {
+        match &mut pending.request {
             AdminRequest::CreateTopic { name, settings } => {
                 TopicCreate { name: name.clone(), settings: *settings, timeout_ms }
                     .encode(correlation, out);
@@ -268,12 +268,13 @@ impl Context {
             AdminRequest::Status { prefix } => {
                 Status { prefix: prefix.clone() }.encode(correlation, out);
             }
-            AdminRequest::Group(request) => request.encode(correlation, out),
+            AdminRequest::Group(request) => {
+                request.encode_with(&mut self.encoder, correlation, out)
+            }
             AdminRequest::Queue { partition, request, .. } => {
                 let Some(partition) = id_of(*partition) else { return false };
-                let mut request = QueueRequest::clone(request);
                 *request.partition_mut() = partition;
-                request.encode(correlation, out);
+                request.encode_with(&mut self.encoder, correlation, out);
             }
             AdminRequest::Health => Health.encode(correlation, out),
             AdminRequest::Cluster => ClusterStatus.encode(correlation, out),

@@ -10,6 +10,7 @@ use super::time::{MILLIS, Monotonic};
 use super::topics::Topics;
 use super::{Config, ConsumerId, Counters, RequestId};
 use crate::{Error, Refusal};
+use corelog_protocol::message::Encoder;
 use corelog_protocol::random::Random;
 use std::collections::BTreeSet;
 
@@ -35,6 +36,8 @@ pub(super) struct Context {
     pub cluster: Cluster,
     pub topics: Topics,
     pub requests: Requests,
+    /// Encodes the requests of groups and queues, which are frequent.
+    pub encoder: Encoder,
 }
 
 /// A retry that is scheduled for a certain time.
@@ -67,6 +70,7 @@ impl Context {
             cluster: Cluster::default(),
             topics: Topics::default(),
             requests: Requests::default(),
+            encoder: Encoder::new(),
         }
     }
 

@@ -156,7 +156,8 @@ impl Consumers {
         connection: usize,
         effects: &mut Effects<T>,
     ) {
-        while let Some(link) = cx.connections[connection].open_link()
+        while !cx.connections[connection].fetchable.is_empty()
+            && let Some(link) = cx.connections[connection].open_link()
             && link.fetches < FETCHES_PER_LINK
         {
             let is_brief = link.fetches >= FETCHES_LONG;

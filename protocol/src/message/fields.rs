@@ -179,8 +179,13 @@ macro_rules! messages {
 
             /// Appends the frame to `out`.
             pub fn encode(&self, correlation: u64, out: &mut Vec<u8>) {
+                self.encode_with(&mut super::Encoder::new(), correlation, out);
+            }
+
+            /// Like [`encode`](Self::encode), with an encoder whose buffers are reused.
+            pub fn encode_with(&self, encoder: &mut super::Encoder, correlation: u64, out: &mut Vec<u8>) {
                 match self {
-                    $( Self::$variant(message) => message.encode(correlation, out), )*
+                    $( Self::$variant(message) => encoder.append(message, correlation, out), )*
                 }
             }
         }
