@@ -4,7 +4,7 @@
 //!
 //! All decisions are made in the [`engine`]: partitioning, batching, retries, and which answers of a broker are
 //! believed. It is a plain state machine without sockets or clock. The driver in `thread/` gives it both. A thread that
-//! sends a record steps the engine and writes to the socket itself. One IO thread reads, keeps the timers and completes
+//! sends a record steps the engine and writes to the socket itself. An IO thread reads, keeps the timers and completes
 //! deliveries. On Linux, a thread that blocks for an answer reads in its place meanwhile, which saves a wake-up. Delivery
 //! callbacks, `Builder::spin` and `Builder::io_core` keep all reads on the IO thread.
 //!

@@ -6,13 +6,16 @@ mod peer;
 use corelog::{Client, Error, Producer, Record};
 use peer::Peer;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tracing::span::{Attributes, Id, Record as Fields};
 use tracing::{Event, Metadata, Subscriber};
 
 static PRODUCER: OnceLock<Producer> = OnceLock::new();
 static SENT: AtomicU64 = AtomicU64::new(0);
 static REFUSED: AtomicU64 = AtomicU64::new(0);
+/// The subscriber waits for the delivery of the next line.
+static WAITS: AtomicBool = AtomicBool::new(false);
+static AWAITED: AtomicU64 = AtomicU64::new(0);
 
 struct Shipper;
 
@@ -32,6 +35,10 @@ impl Subscriber for Shipper {
     fn event(&self, event: &Event<'_>) {
         let Some(producer) = PRODUCER.get() else { return };
         let line = Record::to("t").partition(0).value(event.metadata().name());
+        if WAITS.swap(false, Ordering::Relaxed) {
+            producer.send_all(&[line]).wait().unwrap();
+            AWAITED.fetch_add(1, Ordering::Relaxed);
+        }
         match producer.try_send(&line) {
             Ok(_) => SENT.fetch_add(1, Ordering::Relaxed),
             Err(Error::Full) => REFUSED.fetch_add(1, Ordering::Relaxed),
@@ -45,9 +52,12 @@ impl Subscriber for Shipper {
 }
 
 #[test]
-fn log_lines_of_the_client_itself_do_not_deadlock() {
+fn log_lines_of_clients_do_not_deadlock() {
     tracing::subscriber::set_global_default(Shipper).unwrap();
     let (_peer, address) = Peer::start();
+    let mut cores = rustix::thread::CpuSet::new();
+    cores.set(rustix::thread::sched_getcpu());
+    rustix::thread::sched_setaffinity(None, &cores).unwrap();
     let client = Client::builder().address(address).connect().unwrap();
     assert!(PRODUCER.set(client.producer()).is_ok());
     tracing::info!("a line of another library");
@@ -58,4 +68,10 @@ fn log_lines_of_the_client_itself_do_not_deadlock() {
         "the connect event was logged inside an engine step"
     );
     assert_eq!(client.counters().records_failed, 0);
+
+    // Both clients share an IO thread, and the second one logs from inside its engine.
+    WAITS.store(true, Ordering::Relaxed);
+    let other = Client::builder().address(address).connect().unwrap();
+    other.producer().send(&Record::to("t").value("v")).unwrap().wait().unwrap();
+    assert!(AWAITED.load(Ordering::Relaxed) > 0);
 }

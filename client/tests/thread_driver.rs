@@ -3,12 +3,16 @@
 
 mod peer;
 
-use corelog::{Client, Durability, Error, Offset, Position, Record};
+use corelog::{Client, Durability, Error, Offset, Position, Producer, Record};
 use futures_lite::future::block_on;
 use peer::Peer;
+use std::collections::HashSet;
 use std::net::{SocketAddr, TcpListener};
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
+use std::task::{Context, Wake, Waker};
+use std::thread::ThreadId;
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -166,6 +170,92 @@ fn blocked_thread_does_not_read_past_a_slow_callback() {
     let result = producer.send(&record(0, "v")).unwrap().wait_for(Duration::from_millis(200));
     drop(closed);
     result.expect_err("only the IO thread may read").wait().unwrap();
+}
+
+/// Runs a function when it is woken.
+struct OnWake<F>(F);
+
+impl<F: Fn()> Wake for OnWake<F> {
+    fn wake(self: Arc<Self>) {
+        (self.0)();
+    }
+}
+
+/// Sends a record, and lets the client's IO thread run `act` when the record is delivered.
+fn run_on_io_thread(producer: &Producer, act: impl Fn() + Send + Sync + 'static) {
+    let waker = Waker::from(Arc::new(OnWake(act)));
+    let is_pending = || {
+        let delivery = pin!(producer.send(&record(0, "v")).unwrap());
+        delivery.poll(&mut Context::from_waker(&waker)).is_pending()
+    };
+    while !is_pending() {}
+}
+
+/// The producers of three clients. The calling thread is limited to one core, so they share one IO thread.
+fn pooled_producers(address: SocketAddr) -> Vec<Producer> {
+    let mut cores = rustix::thread::CpuSet::new();
+    cores.set(rustix::thread::sched_getcpu());
+    rustix::thread::sched_setaffinity(None, &cores).unwrap();
+    (0..3).map(|_| Client::builder().address(address).connect().unwrap().producer()).collect()
+}
+
+/// Returns the IO thread of each producer, which must deliver a record for that.
+fn io_threads(producers: &[Producer]) -> HashSet<ThreadId> {
+    let thread_of = |producer| {
+        let (sender, threads) = std::sync::mpsc::channel();
+        run_on_io_thread(producer, move || sender.send(std::thread::current().id()).unwrap());
+        threads.recv_timeout(PATIENCE).unwrap()
+    };
+    producers.iter().map(thread_of).collect()
+}
+
+#[test]
+fn clients_share_one_io_thread_per_core() {
+    let (_peer, address) = Peer::start();
+    assert_eq!(io_threads(&pooled_producers(address)).len(), 1);
+}
+
+#[test]
+fn slow_callback_holds_up_no_other_client() {
+    let (_peer, address) = Peer::start();
+    let mut others = pooled_producers(address);
+    let slow = others.pop().unwrap();
+    let (gate, (entered, has_entered)) = (Arc::new(Mutex::new(())), std::sync::mpsc::channel());
+    let (shared, closed) = (Arc::clone(&gate), gate.lock().unwrap());
+    let slow = slow.on_delivery(move |_, _| {
+        entered.send(std::thread::current().id()).unwrap();
+        drop(shared.lock());
+    });
+    slow.send(&record(0, "v"), 0).unwrap();
+    let slow_thread = has_entered.recv_timeout(PATIENCE).unwrap();
+    assert!(!io_threads(&others).contains(&slow_thread));
+    drop(closed);
+}
+
+#[test]
+fn code_inside_one_client_may_wait_for_another_client_of_the_same_thread() {
+    let (_peer, address) = Peer::start();
+    let mut others = pooled_producers(address);
+    let (first, (sender, results)) = (others.pop().unwrap(), std::sync::mpsc::channel());
+    run_on_io_thread(&first, move || {
+        let is_delivered = |it: &Producer| it.send_all(&[record(0, "v")]).wait().is_ok();
+        sender.send(others.iter().all(is_delivered)).unwrap();
+    });
+    assert_eq!(results.recv_timeout(PATIENCE), Ok(true));
+}
+
+#[test]
+fn panic_on_a_shared_thread_closes_only_its_own_client() {
+    let (_peer, address) = Peer::start();
+    let mut others = pooled_producers(address);
+    let (victim, (sender, has_run)) = (others.pop().unwrap(), std::sync::mpsc::channel());
+    run_on_io_thread(&victim, move || {
+        sender.send(()).unwrap();
+        panic!("a faulty waker");
+    });
+    has_run.recv_timeout(PATIENCE).unwrap();
+    io_threads(&others);
+    assert!(victim.send(&record(0, "v")).and_then(block_on).is_err());
 }
 
 #[test]

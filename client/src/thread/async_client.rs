@@ -1,4 +1,4 @@
-//! The client for async programs, on any runtime. Sockets and timers stay with the client's own IO thread.
+//! The client for async programs, on any runtime. Sockets and timers stay with the client's IO thread.
 
 use super::signal::Signal;
 use super::{

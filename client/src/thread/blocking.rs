@@ -31,6 +31,7 @@ impl Shared {
         until: Option<Instant>,
         future: impl Future<Output = R>,
     ) -> Option<R> {
+        self.leave_pool_if_nested();
         let blocked = Arc::new(Blocked {
             woken: Signal::default(),
             reading_thread: AtomicUsize::new(0),

@@ -74,7 +74,7 @@ impl Inner {
         &self,
         requests: impl Future<Output = Result<R, Error>>,
     ) -> Result<R, Error> {
-        if self.shared.lock().is_io_thread() {
+        if self.shared.is_io_thread() {
             return Err(Error::InvalidArgument(
                 "a callback cannot make blocking requests with its own client",
             ));

@@ -269,7 +269,7 @@ impl Consumer {
             if let Some(taken) = self.take() {
                 return taken.map(Some);
             }
-            if !self.inner.shared.lock().may_wait() || self.signal.wait_until(until).is_none() {
+            if !self.inner.shared.may_wait() || self.signal.wait_until(until).is_none() {
                 return self.take().transpose();
             }
         }
@@ -278,8 +278,8 @@ impl Consumer {
     /// A partition that cannot deliver records now, unless waiting is pointless, because the client has ended or this
     /// is the IO thread.
     fn unreachable_partition(&self) -> Option<(Arc<str>, u32)> {
-        let core = self.inner.shared.lock();
-        core.engine.unreachable_partition(self.id).filter(|_| core.may_wait())
+        let partition = self.inner.shared.lock().engine.unreachable_partition(self.id);
+        partition.filter(|_| self.inner.shared.may_wait())
     }
 
     /// Returns the unread rest of the current batch to the engine, which applies pauses and seeks.

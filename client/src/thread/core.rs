@@ -5,14 +5,15 @@
 use super::delivery::Token;
 use super::notifications::{Notifications, PendingNotifications, Ticket};
 use super::poller::Poller;
+use super::pool::PoolSlot;
 use super::signal::Signal;
 use super::socket::Sockets;
 use super::standby::Standby;
 use crate::engine::{Effect, Effects, Engine, Event, LinkId, Monotonic, Now, Wall};
 use mio::net::TcpStream;
+use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread::ThreadId;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// A timer that is no longer needed is moved if it would fire within this time. A later one stays, which saves a system call.
@@ -28,6 +29,9 @@ pub(super) struct Shared {
     /// Signaled when records leave the producer's memory budget.
     room: Condvar,
     pub poller: Poller,
+    pub pool_slot: PoolSlot,
+    /// Set when the IO thread has closed the client and delivered its last results.
+    pub stopped: Arc<Signal<()>>,
     started: Instant,
 }
 
@@ -48,7 +52,6 @@ pub(super) struct Core {
 /// State of the IO thread, as other threads see it.
 #[derive(Debug, Default)]
 pub(super) struct IoState {
-    pub thread: Option<ThreadId>,
     /// Whether it is asleep or about to sleep.
     pub is_asleep: bool,
     /// Time at which it will wake by itself. None: only when woken.
@@ -85,18 +88,43 @@ pub(super) struct Step<'a> {
 }
 
 /// Marks this thread as the one that steps the engine, until dropped.
-struct SteppingGuard<'a>(&'a AtomicUsize);
+struct SteppingGuard<'a> {
+    holder: &'a AtomicUsize,
+    _inside: RoleGuard,
+}
 
 impl<'a> SteppingGuard<'a> {
-    fn new(holder: &'a AtomicUsize) -> Self {
-        holder.store(thread_marker(), Ordering::Relaxed);
-        Self(holder)
+    fn new(shared: &'a Shared) -> Self {
+        shared.stepping_thread.store(thread_marker(), Ordering::Relaxed);
+        Self { holder: &shared.stepping_thread, _inside: shared.enter() }
     }
 }
 
 impl Drop for SteppingGuard<'_> {
     fn drop(&mut self) {
-        self.0.store(0, Ordering::Relaxed);
+        self.holder.store(0, Ordering::Relaxed);
+    }
+}
+
+thread_local! {
+    static ROLE: Cell<Role> = const { Cell::new(Role { inside: 0, serving: 0 }) };
+}
+
+/// The work that the current thread does for clients. Each client is given by its address, and 0 is none.
+#[derive(Clone, Copy)]
+struct Role {
+    /// The client whose engine the thread steps, or whose turn in the pool it runs.
+    inside: usize,
+    /// The client whose IO thread this is at the moment.
+    serving: usize,
+}
+
+/// Restores the thread's previous role when dropped.
+pub(super) struct RoleGuard(Role);
+
+impl Drop for RoleGuard {
+    fn drop(&mut self) {
+        ROLE.set(self.0);
     }
 }
 
@@ -123,6 +151,8 @@ impl Shared {
             stepping_thread: AtomicUsize::new(0),
             room: Condvar::new(),
             poller,
+            pool_slot: PoolSlot::default(),
+            stopped: Arc::default(),
             started: Instant::now(),
         }
     }
@@ -136,7 +166,39 @@ impl Shared {
         Monotonic(self.started.elapsed().as_nanos() as u64)
     }
 
+    fn address(&self) -> usize {
+        std::ptr::from_ref(self).addr()
+    }
+
+    /// Marks this thread as working inside this client, until the result is dropped.
+    pub(super) fn enter(&self) -> RoleGuard {
+        RoleGuard(ROLE.replace(Role { inside: self.address(), ..ROLE.get() }))
+    }
+
+    /// Marks this thread as the client's IO thread, until the result is dropped.
+    pub(super) fn serve(&self) -> RoleGuard {
+        RoleGuard(ROLE.replace(Role { serving: self.address(), ..ROLE.get() }))
+    }
+
+    /// Whether this is the IO thread. A callback runs on it and must not wait for its own client.
+    pub(super) fn is_io_thread(&self) -> bool {
+        ROLE.get().serving == self.address()
+    }
+
+    /// Whether this thread may wait for results.
+    pub(super) fn may_wait(&self) -> bool {
+        !self.lock().is_stopping && !self.is_io_thread()
+    }
+
+    /// Takes this client out of the pool if the call comes from inside another client: see `pool`.
+    pub(super) fn leave_pool_if_nested(&self) {
+        if ![0, self.address()].contains(&ROLE.get().inside) {
+            self.pool_slot.leave();
+        }
+    }
+
     pub(super) fn lock(&self) -> MutexGuard<'_, Core> {
+        self.leave_pool_if_nested();
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -144,7 +206,7 @@ impl Shared {
         // Read under the lock, so that the time never goes back between two steps.
         let core = self.lock();
         let now = self.now();
-        Step { shared: self, held: SteppingGuard::new(&self.stepping_thread), core, now }
+        Step { shared: self, held: SteppingGuard::new(self), core, now }
     }
 
     /// Whether this thread is stepping the engine already. That happens if a `tracing` subscriber, called from inside
@@ -193,8 +255,8 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// Carries out the effects and releases the lock. Adds the results to `pending`.
-    pub(super) fn finish_on_io_thread(mut self, pending: &mut PendingNotifications) {
+    /// Carries out the effects, and adds the results to `pending`. For the IO thread.
+    pub(super) fn collect_results(&mut self, pending: &mut PendingNotifications) {
         self.carry_out();
         self.core.notifications.take_all(pending);
     }
@@ -219,7 +281,7 @@ impl<'a> Step<'a> {
         let waited = shared.room.wait_timeout(core, left);
         let mut core = waited.unwrap_or_else(PoisonError::into_inner).0;
         core.waiting_for_room -= 1;
-        Step { shared, held: SteppingGuard::new(&shared.stepping_thread), core, now: shared.now() }
+        Step { shared, held: SteppingGuard::new(shared), core, now: shared.now() }
     }
 }
 
@@ -278,11 +340,6 @@ impl Core {
         failed.into_iter().for_each(|link| self.sockets.fail(link));
     }
 
-    /// Whether this is the IO thread. A callback runs on it and must not wait for its own client.
-    pub(super) fn is_io_thread(&self) -> bool {
-        self.io.thread == Some(std::thread::current().id())
-    }
-
     /// Returns a signal for the next time that records leave the memory budget.
     pub(super) fn await_room(&mut self) -> Arc<Signal<()>> {
         let signal = Arc::default();
@@ -294,11 +351,6 @@ impl Core {
         }
         senders.push(Arc::downgrade(&signal));
         signal
-    }
-
-    /// Whether this thread may wait for results.
-    pub(super) fn may_wait(&self) -> bool {
-        !self.is_stopping && !self.is_io_thread()
     }
 
     /// The socket of a link, if the link is open, and whether it waits to become writable.

@@ -1,51 +1,78 @@
-//! The IO thread: waits for sockets and timers, reads, steps the engine and delivers results. It alone runs callbacks,
-//! so they run one at a time and in order.
+//! The work of an IO thread for one client: waits for sockets and timers, reads, steps the engine and delivers results.
+//! Only the IO thread runs callbacks, so they run one at a time and in order. `pool` has the threads that clients share.
 
 use super::core::Shared;
 use super::delivery::{Outcome, Token};
 use super::notifications::{Answer, PendingNotifications};
+use super::signal::Signal;
+use super::standby::Selector;
 use crate::engine::Event;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-pub(super) struct IoThread {
-    pub shared: Arc<Shared>,
-    /// Time to poll for work without sleeping.
-    pub spin: Duration,
+pub(super) const THREAD_NAME: &str = "corelog-io";
+
+/// One client on its IO thread. Dropping it closes the client, even in a panic, and wakes every waiting thread.
+pub(super) struct IoTask {
+    shared: Arc<Shared>,
+    mode: Mode,
+    pending: PendingNotifications,
+    /// Emptied token vectors, on their way back to the engine.
+    used: Vec<Vec<Token>>,
+    /// Last, so that the task has released the client by then.
+    _stopped: SetOnDrop,
 }
 
-/// Closes the client when the IO thread ends, even by a panic, and wakes every waiting thread.
-struct CloseOnExit(Arc<Shared>);
+struct SetOnDrop(Arc<Signal<()>>);
 
-impl Drop for CloseOnExit {
-    fn drop(&mut self) {
-        let mut step = self.0.step();
-        let now = step.now;
-        step.core.is_stopping = true;
-        let core = &mut *step.core;
-        core.engine.close(now, &mut core.effects);
-        for signal in core.notifications.consumers.values() {
-            signal.set(());
+/// What the IO thread does next for a client.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Next {
+    /// Goes on without sleeping.
+    Continue,
+    /// Sleeps until an event, and at most for this time if there is one.
+    Sleep(Option<Duration>),
+    Stop,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Mode {
+    /// The thread may serve other clients too, so it runs no callbacks.
+    Pooled,
+    /// The client has a thread of its own.
+    Dedicated,
+    /// The client has ended, or its IO has failed. Its last results are delivered on the current thread.
+    Stopped,
+}
+
+impl IoTask {
+    fn new(shared: &Arc<Shared>, mode: Mode) -> Self {
+        Self {
+            shared: Arc::clone(shared),
+            mode,
+            pending: PendingNotifications::default(),
+            used: Vec::new(),
+            _stopped: SetOnDrop(Arc::clone(&shared.stopped)),
         }
-        let mut pending = PendingNotifications::default();
-        step.finish_on_io_thread(&mut pending);
-        pending.outcomes.into_iter().for_each(|outcome| drop(outcome.report()));
-        pending.answers.into_iter().for_each(Answer::send);
-        let mut core = self.0.lock();
-        pending.flushes.append(&mut core.notifications.take_flushes());
-        drop(core);
-        pending.flushes.into_iter().for_each(|flush| flush.set(()));
     }
-}
 
-impl IoThread {
-    /// Starts the thread, on `core` if one is given.
-    pub(super) fn spawn(self, core: Option<usize>) -> io::Result<JoinHandle<()>> {
-        let start =
-            move || std::thread::Builder::new().name("corelog-io".into()).spawn(move || self.run());
-        let Some(core) = core else { return start() };
+    /// Serves a client on a thread of the pool. Outside Linux there is no pool, and the client gets its own thread.
+    pub(super) fn start_pooled(shared: &Arc<Shared>) -> io::Result<()> {
+        match &shared.poller.standby {
+            Some(standby) => shared.pool_slot.join(Self::new(shared, Mode::Pooled), standby),
+            None => Self::start_dedicated(shared, Duration::ZERO, None),
+        }
+    }
+
+    /// Serves a client on a new thread, pinned to `core` if one is given. `spin`: time to poll for work without sleeping.
+    pub(super) fn start_dedicated(
+        shared: &Arc<Shared>,
+        spin: Duration,
+        core: Option<usize>,
+    ) -> io::Result<()> {
+        let task = Self::new(shared, Mode::Dedicated);
+        let Some(core) = core else { return task.spawn(spin) };
         // A thread inherits the cores of its parent, and the caller's thread must keep its own.
         let parent = std::thread::Builder::new().spawn(move || {
             let named = |error: io::Error| {
@@ -54,69 +81,102 @@ impl IoThread {
                     format!("cannot pin the IO thread to core {core}: {error}"),
                 )
             };
-            pin(core).map_err(named).and_then(|()| start())
+            pin(core).map_err(named).and_then(|()| task.spawn(spin))
         })?;
         parent.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
-    fn run(self) {
-        let ending = CloseOnExit(Arc::clone(&self.shared));
-        self.shared.lock().io.thread = Some(std::thread::current().id());
-        let mut used: Vec<Vec<Token>> = Vec::new();
-        let mut pending = PendingNotifications::default();
-        let mut busy_until = Instant::now();
-        while let Some(timeout) = self.prepare(&mut used, &mut pending, busy_until) {
-            self.deliver(&mut pending, &mut used);
-            match self.poll(timeout, &mut pending, &mut used) {
-                Err(error) if error.kind() != ErrorKind::Interrupted => {
-                    tracing::error!(%error, "polling sockets failed: the client stops");
-                    break;
-                }
-                _ if self.spin.is_zero() => {}
-                Ok(true) => busy_until = Instant::now() + self.spin,
-                // A sender or a kernel worker on this core must not wait for the end of the spin.
-                _ => std::thread::yield_now(),
-            }
-            self.deliver(&mut pending, &mut used);
+    fn spawn(self, spin: Duration) -> io::Result<()> {
+        let mut selector = None;
+        if let Some(standby) = &self.shared.poller.standby {
+            standby.attach(selector.insert(Selector::new()?))?;
         }
-        // Deliver the results of the last step.
-        self.deliver(&mut pending, &mut used);
-        drop(ending);
+        std::thread::Builder::new()
+            .name(THREAD_NAME.into())
+            .spawn(move || self.run(spin, selector.as_deref()))
+            .map(drop)
     }
 
-    /// Processes timers, and returns how long to sleep: `Some(None)` is without limit. None: stop the thread.
-    fn prepare(
-        &self,
-        used: &mut Vec<Vec<Token>>,
-        pending: &mut PendingNotifications,
-        busy_until: Instant,
-    ) -> Option<Option<Duration>> {
+    /// The loop of a dedicated thread. Without a selector, the thread sleeps on the sockets.
+    fn run(mut self, spin: Duration, selector: Option<&Selector>) {
+        let _serving = self.shared.serve();
+        let mut busy_until = Instant::now();
+        loop {
+            let next = self.prepare(!spin.is_zero() && Instant::now() < busy_until);
+            self.deliver();
+            let mut timeout = Some(Duration::ZERO);
+            match (next, selector) {
+                (Next::Stop, _) => return,
+                (Next::Continue, _) => {}
+                (Next::Sleep(_), Some(selector)) => selector.sleep(drop),
+                (Next::Sleep(time), None) => timeout = time,
+            }
+            match self.poll(timeout) {
+                _ if spin.is_zero() => {}
+                true => busy_until = Instant::now() + spin,
+                // A sender or a kernel worker on this core must not wait for the end of the spin.
+                false => std::thread::yield_now(),
+            }
+            self.deliver();
+        }
+    }
+
+    /// Handles the client's events on a thread of the pool.
+    pub(super) fn run_turn(&mut self) {
+        let _serving = self.shared.serve();
+        let _inside = self.shared.enter();
+        self.poll(Some(Duration::ZERO));
+        self.deliver();
+        match self.prepare(false) {
+            Next::Continue => {
+                self.deliver();
+                // The other clients of the thread go first.
+                self.shared.wake();
+            }
+            Next::Sleep(_) => {}
+            Next::Stop => self.mode = Mode::Stopped,
+        }
+    }
+
+    pub(super) fn stays_in_pool(&self) -> bool {
+        self.mode == Mode::Pooled && !self.shared.pool_slot.needs_own_thread()
+    }
+
+    /// Moves the client to a thread of its own if it needs one, and otherwise closes it. A client that has stopped moves
+    /// too, since closing it may run callbacks.
+    pub(super) fn leave_pool(mut self) {
+        if self.shared.pool_slot.needs_own_thread() {
+            self.mode = Mode::Dedicated;
+            self.shared.poller.standby.iter().for_each(|it| it.detach());
+            if let Err(error) = self.spawn(Duration::ZERO) {
+                tracing::error!(%error, "cannot start an IO thread: the client stops");
+            }
+        }
+    }
+
+    /// Processes timers, and plans the next sleep.
+    fn prepare(&mut self, is_spinning: bool) -> Next {
         let mut step = self.shared.step();
         let now = step.now;
         let core = &mut *step.core;
         if core.is_stopping {
-            return None;
+            return Next::Stop;
         }
-        used.drain(..).for_each(|tokens| core.engine.recycle(tokens));
+        self.used.drain(..).for_each(|tokens| core.engine.recycle(tokens));
         if core.engine.next_wake().is_some_and(|wake| wake <= now.monotonic) {
             core.engine.on_event(now, Event::Timer, &mut core.effects);
         }
-        step.finish_on_io_thread(pending);
-        let mut core = self.shared.lock();
-        if core.is_stopping {
-            return None;
-        }
+        step.collect_results(&mut self.pending);
+        let core = &mut *step.core;
         if let Some(name) = core.lookups.pop() {
-            drop(core);
+            drop(step);
             super::lookup::resolve(&self.shared, &name);
-            return Some(Some(Duration::ZERO));
+            return Next::Continue;
         }
-        let wake = core.engine.next_wake();
-        let spinning = !self.spin.is_zero() && Instant::now() < busy_until;
-        if spinning || !pending.is_empty() {
-            return Some(Some(Duration::ZERO));
+        if is_spinning || !self.pending.is_empty() {
+            return Next::Continue;
         }
-        let now = self.shared.monotonic();
+        let (wake, now) = (core.engine.next_wake(), now.monotonic);
         core.io.is_asleep = true;
         // A timer that has fired does not fire again.
         core.io.sleeps_until.take_if(|at| *at <= now);
@@ -124,42 +184,81 @@ impl IoThread {
             Some(standby) => core.io.set_timer(standby, wake, now),
             None => core.io.sleeps_until = wake,
         }
-        Some(wake.map(|wake| Duration::from_nanos(wake.since(now))))
+        Next::Sleep(wake.map(|wake| Duration::from_nanos(wake.since(now))))
     }
 
-    /// Sleeps for at most `timeout`, then handles the events of the sockets. Returns whether there were any.
-    fn poll(
-        &self,
-        mut timeout: Option<Duration>,
-        pending: &mut PendingNotifications,
-        used: &mut Vec<Vec<Token>>,
-    ) -> io::Result<bool> {
-        let poller = &self.shared.poller;
-        if let Some(standby) = &poller.standby
-            && timeout.replace(Duration::ZERO) != Some(Duration::ZERO)
-        {
-            standby.sleep()?;
-        }
-        let Some(mut reader) = poller.reader() else { return Ok(false) };
-        let has_events = reader.wait(timeout)?;
-        self.shared.lock().io.is_asleep = false;
-        reader.handle_events(&self.shared, |step, has_next| {
-            step.finish_on_io_thread(pending);
+    /// Waits for the sockets for at most `timeout`, then handles their events. Returns whether there were any.
+    fn poll(&mut self, timeout: Option<Duration>) -> bool {
+        let Self { shared, mode, pending, used, .. } = self;
+        let Some(mut reader) = shared.poller.reader() else { return false };
+        let has_events = match reader.wait(timeout) {
+            Ok(has_events) => has_events,
+            Err(error) if error.kind() == ErrorKind::Interrupted => return false,
+            Err(error) => {
+                tracing::error!(%error, "polling sockets failed: the client stops");
+                shared.lock().is_stopping = true;
+                return false;
+            }
+        };
+        shared.lock().io.is_asleep = false;
+        reader.handle_events(shared, |mut step, has_next| {
+            step.collect_results(pending);
+            drop(step);
             // The last results wait until the sockets are free, so that a thread that they wake can borrow them.
             if has_next {
-                self.deliver(pending, used);
+                deliver(shared, *mode, pending, used);
             }
         });
-        Ok(has_events)
+        has_events
     }
 
-    fn deliver(&self, pending: &mut PendingNotifications, used: &mut Vec<Vec<Token>>) {
-        pending.answers.drain(..).for_each(Answer::send);
-        used.extend(pending.outcomes.drain(..).map(Outcome::report));
-        pending.flushes.drain(..).for_each(|flush| flush.set(()));
-        if !pending.tickets.is_empty() {
-            self.shared.end_deliveries(pending.tickets.drain(..));
+    fn deliver(&mut self) {
+        deliver(&self.shared, self.mode, &mut self.pending, &mut self.used);
+    }
+}
+
+fn deliver(
+    shared: &Shared,
+    mode: Mode,
+    pending: &mut PendingNotifications,
+    used: &mut Vec<Vec<Token>>,
+) {
+    // The client may have got a callback during this turn. Its results then wait for its own thread.
+    if mode == Mode::Pooled && shared.pool_slot.needs_own_thread() {
+        return;
+    }
+    pending.answers.drain(..).for_each(Answer::send);
+    used.extend(pending.outcomes.drain(..).map(Outcome::report));
+    pending.flushes.drain(..).for_each(|flush| flush.set(()));
+    if !pending.tickets.is_empty() {
+        shared.end_deliveries(pending.tickets.drain(..));
+    }
+}
+
+impl Drop for IoTask {
+    fn drop(&mut self) {
+        let _serving = self.shared.serve();
+        let _inside = self.shared.enter();
+        self.shared.poller.standby.iter().for_each(|it| it.detach());
+        self.mode = Mode::Stopped;
+        let mut step = self.shared.step();
+        let (now, core) = (step.now, &mut *step.core);
+        core.is_stopping = true;
+        core.engine.close(now, &mut core.effects);
+        for signal in core.notifications.consumers.values() {
+            signal.set(());
         }
+        step.collect_results(&mut self.pending);
+        drop(step);
+        self.deliver();
+        let flushes = self.shared.lock().notifications.take_flushes();
+        flushes.into_iter().for_each(|flush| flush.set(()));
+    }
+}
+
+impl Drop for SetOnDrop {
+    fn drop(&mut self) {
+        self.0.set(());
     }
 }
 

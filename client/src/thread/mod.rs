@@ -1,4 +1,4 @@
-//! The client for blocking code, callbacks and any async runtime: an engine, its sockets, and one IO thread. `core.rs`
+//! The client for blocking code, callbacks and any async runtime: an engine, its sockets, and an IO thread. `core.rs`
 //! explains which thread does what.
 
 mod admin;
@@ -16,6 +16,7 @@ mod io;
 mod lookup;
 mod notifications;
 mod poller;
+mod pool;
 mod producer;
 mod queue_admin;
 mod signal;
@@ -49,11 +50,10 @@ use std::io::{Error as IoError, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// A client of a cluster. Cheap to clone. When the last clone, producer, consumer or admin is dropped, it waits up to 3
-/// s for records in flight, fails the rest, and stops the IO thread. To wait without that limit, call
+/// s for records in flight, fails the rest, and closes its connections. To wait without that limit, call
 /// [flush](Producer::flush) first.
 ///
 /// ```no_run
@@ -72,7 +72,6 @@ pub struct Client {
 #[derive(Debug)]
 struct Inner {
     shared: Arc<Shared>,
-    thread: Option<JoinHandle<()>>,
     delivery_max: Duration,
     /// The client may be dropped on an async runtime, so another thread waits for its end.
     is_async: AtomicBool,
@@ -177,7 +176,7 @@ impl Inner {
             return None;
         }
         let flush = core.engine.flush(now, &mut core.effects);
-        let is_io_thread = core.is_io_thread();
+        let is_io_thread = self.shared.is_io_thread();
         if !is_io_thread {
             core.notifications.flushes.insert(flush, Arc::clone(&signal));
         }
@@ -193,9 +192,8 @@ impl Inner {
 impl Drop for Inner {
     fn drop(&mut self) {
         if *self.is_async.get_mut() {
-            let (shared, thread) = (Arc::clone(&self.shared), self.thread.take());
-            let blocking =
-                Self { shared, thread, delivery_max: self.delivery_max, is_async: false.into() };
+            let shared = Arc::clone(&self.shared);
+            let blocking = Self { shared, delivery_max: self.delivery_max, is_async: false.into() };
             // If there is no thread to be had, the closure is dropped here, and the client ends as a blocking one.
             return drop(std::thread::Builder::new().spawn(move || drop(blocking)));
         }
@@ -208,17 +206,14 @@ impl Drop for Inner {
             }
         }
         // All members of groups and workers of queues are leaving by now, since each held a share of the client.
-        let has_members = |core: &core::Core| core.may_wait() && core.engine.member_count() > 0;
-        while has_members(&self.shared.lock()) && Instant::now() < until {
+        let has_members = || self.shared.lock().engine.member_count() > 0;
+        while self.shared.may_wait() && has_members() && Instant::now() < until {
             std::thread::sleep(Duration::from_millis(1));
         }
         self.shared.lock().is_stopping = true;
         self.shared.wake();
-        if let Some(thread) = self.thread.take()
-            && thread.thread().id() != std::thread::current().id()
-            && thread.join().is_err()
-        {
-            tracing::error!("the client's IO thread panicked");
+        if !self.shared.is_io_thread() {
+            self.shared.stopped.wait_until(None);
         }
     }
 }
@@ -342,7 +337,7 @@ impl Builder {
         self
     }
 
-    /// Pins the IO thread to this core, numbered as by the kernel. Default: the cores of the thread that connects. With
+    /// Pins the IO thread to this core, numbered as by the kernel. Default: no pinning. With
     /// [`spin`](Self::spin), choose a core that runs no shard. [`connect`](Self::connect) fails if the core is not available.
     #[must_use]
     pub fn io_core(mut self, core: usize) -> Self {
@@ -364,7 +359,7 @@ impl Builder {
         self
     }
 
-    /// Checks that one of the addresses accepts connections, and starts the IO thread.
+    /// Checks that one of the addresses accepts connections, and starts the client.
     ///
     /// # Errors
     /// If none does: the error names each address and the cause. Otherwise as [`connect_lazy`](Self::connect_lazy).
@@ -374,7 +369,7 @@ impl Builder {
         self.start(Some(listener))
     }
 
-    /// Starts the IO thread without waiting for a broker, for a program that may start before its brokers.
+    /// Starts the client without waiting for a broker, for a program that may start before its brokers.
     ///
     /// # Errors
     /// `InvalidInput` if there is no address, or one is not `host:port`. Other kinds if the operating system refuses a
@@ -401,7 +396,9 @@ impl Builder {
     fn start(self, first: Option<(String, SocketAddr)>) -> Result<Client, IoError> {
         let Self { config, spin, io_core, listener, .. } = self;
         let delivery_max = Duration::from_nanos(config.producer.delivery_nanos_max);
-        let poller = poller::Poller::new(spin.is_zero() && io_core.is_none())?;
+        let may_lend = spin.is_zero() && io_core.is_none();
+        let is_pooled = may_lend && listener.is_none();
+        let poller = poller::Poller::new(may_lend)?;
         let engine = Engine::new(config, crate::seed::fresh());
         let shared = Arc::new(Shared::new(engine, poller));
         shared.lock().notifications.listener = listener;
@@ -409,14 +406,10 @@ impl Builder {
             lookup::report(&shared, &name, Ok(vec![address]));
             shared.lock().engine.prefer_address(address);
         }
-        let thread = io::IoThread { shared: Arc::clone(&shared), spin }.spawn(io_core)?;
-        Ok(Client {
-            inner: Arc::new(Inner {
-                shared,
-                thread: Some(thread),
-                delivery_max,
-                is_async: false.into(),
-            }),
-        })
+        match is_pooled {
+            true => io::IoTask::start_pooled(&shared)?,
+            false => io::IoTask::start_dedicated(&shared, spin, io_core)?,
+        }
+        Ok(Client { inner: Arc::new(Inner { shared, delivery_max, is_async: false.into() }) })
     }
 }

@@ -24,7 +24,7 @@ pub(super) struct Poller {
     pub registry: Arc<Registry>,
     /// Ends a [`Reader::wait`].
     pub waker: Arc<Waker>,
-    /// Where the IO thread sleeps. None outside Linux.
+    /// Wakes the IO thread for this client. None outside Linux.
     pub standby: Option<Standby>,
     /// False once all reads belong on the IO thread.
     may_lend: AtomicBool,
@@ -81,7 +81,7 @@ impl Poller {
             return;
         }
         // The IO thread must not watch while the reader is locked: it would spin on events that it cannot read.
-        standby.watch(&self.registry, false);
+        standby.watch(false);
         let _loan = Loan(self, standby);
         if let Some(mut reader) = self.reader() {
             borrower(&mut reader);
@@ -96,7 +96,7 @@ impl Poller {
 impl Drop for Loan<'_> {
     fn drop(&mut self) {
         let Self(poller, standby) = self;
-        standby.watch(&poller.registry, true);
+        standby.watch(true);
         poller.is_lent.store(false, Ordering::Release);
     }
 }

@@ -131,6 +131,7 @@ impl Producer {
     ) -> CallbackProducer {
         // Slow callbacks must slow down the reads, or their results would pile up without limit.
         self.inner.shared.poller.stop_lending();
+        self.inner.shared.pool_slot.leave();
         CallbackProducer { producer: self.clone(), callback: Arc::new(callback) }
     }
 
@@ -159,7 +160,7 @@ impl Producer {
                 Err((error, _)) => return Err(error),
             }
             let until = *until.get_or_insert_with(|| Instant::now() + self.inner.delivery_max);
-            if core.is_io_thread() || Instant::now() >= until {
+            if self.inner.shared.is_io_thread() || Instant::now() >= until {
                 return Err(Error::Full);
             }
             step = step.wait_for_room(until);

@@ -3,6 +3,7 @@
 use crate::engine::{LinkId, Outgoing};
 use mio::net::TcpStream;
 use mio::{Interest, Registry};
+use socket2::SockRef;
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice, Write};
 use std::net::SocketAddr;
@@ -136,7 +137,12 @@ impl Socket {
             }
         }
         let written = loop {
-            match (&*self.stream).write_vectored(&slices[..count]) {
+            // `send` and `sendmsg` skip the file layer that `writev` passes through.
+            let sent = match &slices[..count] {
+                [only] => (&*self.stream).write(only),
+                several => SockRef::from(&*self.stream).send_vectored(several),
+            };
+            match sent {
                 Ok(written) => break written,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break 0,

@@ -1,10 +1,13 @@
-//! The place where the IO thread sleeps: an epoll instance that contains a timer and the sockets' epoll instance.
+//! Where an IO thread sleeps. Its *selector* is an epoll instance. Each of its clients has a *standby*, which puts a timer,
+//! a waker and the client's sockets into the selector.
 //!
-//! Another thread can take the sockets out of it, or move its timer, without waking the IO thread. Only Linux has this.
-//! On other systems the IO thread sleeps on the sockets themselves.
+//! Another thread can take the sockets out, or move the timer, without waking the IO thread. Only Linux has this. On
+//! other systems each client has its own IO thread, which sleeps on the sockets themselves.
 
 #[cfg(target_os = "linux")]
-pub(super) use linux::Standby;
+pub(super) use linux::{Selector, Standby};
+#[cfg(not(target_os = "linux"))]
+pub(super) use other::{Selector, Standby};
 
 #[cfg(target_os = "linux")]
 mod linux {
@@ -16,36 +19,93 @@ mod linux {
     };
     use std::io;
     use std::mem::MaybeUninit;
-    use std::os::fd::OwnedFd;
+    use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+    use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
     use std::time::Duration;
 
-    /// The IO thread looks at everything when it wakes, so events need no names.
-    const UNNAMED: EventData = EventData::new_u64(0);
+    /// Events that one sleep reports. Further ones end the next sleep at once.
+    const EVENTS_MAX: usize = 64;
 
+    /// The epoll instance of one IO thread.
+    #[derive(Debug)]
+    pub(in crate::thread) struct Selector(OwnedFd);
+
+    /// The part of one client in the selector of its IO thread.
     #[derive(Debug)]
     pub(in crate::thread) struct Standby {
-        epoll: OwnedFd,
         timer: OwnedFd,
         waker: OwnedFd,
+        /// The epoll instance of the sockets.
+        sockets: Arc<mio::Registry>,
+        registration: Mutex<Registration>,
+    }
+
+    #[derive(Debug)]
+    struct Registration {
+        /// None while no IO thread serves the client.
+        selector: Option<Arc<Selector>>,
+        /// Empty while the sockets are lent.
+        socket_flags: EventFlags,
+    }
+
+    impl Selector {
+        pub fn new() -> io::Result<Arc<Self>> {
+            Ok(Arc::new(Self(epoll::create(CreateFlags::CLOEXEC)?)))
+        }
+
+        /// Blocks until a watched socket has an event, a timer fires, or [`Standby::wake`] is called. Then calls
+        /// `on_woken` with the [key](Standby::key) of each event.
+        pub fn sleep(&self, mut on_woken: impl FnMut(u64)) {
+            let mut events = [MaybeUninit::uninit(); EVENTS_MAX];
+            // With a valid descriptor, the only error is an interruption.
+            if let Ok((events, _)) = epoll::wait(&self.0, &mut events, None) {
+                events.iter().for_each(|&epoll::Event { data, .. }| on_woken(data.u64()));
+            }
+        }
     }
 
     impl Standby {
         /// `sockets`: the epoll instance of the sockets.
-        pub fn new(sockets: &mio::Registry) -> io::Result<Option<Self>> {
-            let epoll = epoll::create(CreateFlags::CLOEXEC)?;
-            let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
-            let waker = eventfd(0, EventfdFlags::CLOEXEC)?;
-            // Edge-triggered, so that these two never have to be read.
-            epoll::add(&epoll, &timer, UNNAMED, EventFlags::IN | EventFlags::ET)?;
-            epoll::add(&epoll, &waker, UNNAMED, EventFlags::IN | EventFlags::ET)?;
-            epoll::add(&epoll, sockets, UNNAMED, EventFlags::IN)?;
-            Ok(Some(Self { epoll, timer, waker }))
+        pub fn new(sockets: &Arc<mio::Registry>) -> io::Result<Option<Self>> {
+            Ok(Some(Self {
+                timer: timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?,
+                waker: eventfd(0, EventfdFlags::CLOEXEC)?,
+                sockets: Arc::clone(sockets),
+                registration: Mutex::new(Registration {
+                    selector: None,
+                    socket_flags: EventFlags::IN,
+                }),
+            }))
         }
 
-        /// Blocks until a watched socket has an event, the timer fires, or [`Self::wake`] is called.
-        pub fn sleep(&self) -> io::Result<()> {
-            epoll::wait(&self.epoll, &mut [MaybeUninit::uninit(); 3], None)?;
-            Ok(())
+        /// Identifies the client in its selector. Unique among the living clients of a process.
+        pub fn key(&self) -> u64 {
+            self.waker.as_raw_fd().unsigned_abs().into()
+        }
+
+        /// Makes the client's events end the sleeps in this selector, including pending ones. The client must not be attached.
+        pub fn attach(&self, selector: &Arc<Selector>) -> io::Result<()> {
+            let mut registration = self.lock();
+            registration.selector = Some(Arc::clone(selector));
+            let add = |source, flags| {
+                epoll::add(&selector.0, source, EventData::new_u64(self.key()), flags)
+            };
+            // Edge-triggered, so that these two never have to be read.
+            let added = add(self.timer.as_fd(), EventFlags::IN | EventFlags::ET)
+                .and_then(|()| add(self.waker.as_fd(), EventFlags::IN | EventFlags::ET))
+                .and_then(|()| add(self.sockets.as_fd(), registration.socket_flags));
+            drop(registration);
+            Ok(added.inspect_err(|_| self.detach())?)
+        }
+
+        /// Takes the client out of its selector, if it is attached.
+        pub fn detach(&self) {
+            let mut registration = self.lock();
+            let Some(selector) = registration.selector.take() else { return };
+            for source in [self.timer.as_fd(), self.waker.as_fd(), self.sockets.as_fd()] {
+                // A failed `attach` has added only some.
+                _ = epoll::delete(&selector.0, source);
+            }
         }
 
         pub fn wake(&self) -> io::Result<()> {
@@ -64,38 +124,67 @@ mod linux {
         }
 
         /// Sets whether events of the sockets end the sleep, including those that are pending.
-        pub fn watch(&self, sockets: &mio::Registry, is_watched: bool) {
-            let flags = if is_watched { EventFlags::IN } else { EventFlags::empty() };
-            epoll::modify(&self.epoll, sockets, UNNAMED, flags)
-                .expect("the sockets were added at the start");
+        pub fn watch(&self, is_watched: bool) {
+            let mut registration = self.lock();
+            registration.socket_flags =
+                if is_watched { EventFlags::IN } else { EventFlags::empty() };
+            if let Some(selector) = &registration.selector {
+                // Fails only between a failed `attach` and its `detach`.
+                _ = epoll::modify(
+                    &selector.0,
+                    &*self.sockets,
+                    EventData::new_u64(self.key()),
+                    registration.socket_flags,
+                );
+            }
+        }
+
+        fn lock(&self) -> MutexGuard<'_, Registration> {
+            self.registration.lock().unwrap_or_else(PoisonError::into_inner)
         }
     }
 }
 
-/// Has no values outside Linux.
+/// Outside Linux these types have no values.
 #[cfg(not(target_os = "linux"))]
-#[derive(Debug)]
-pub(super) enum Standby {}
+mod other {
+    use std::io;
+    use std::sync::Arc;
 
-#[cfg(not(target_os = "linux"))]
-impl Standby {
-    pub fn new(_: &mio::Registry) -> std::io::Result<Option<Self>> {
-        Ok(None)
+    pub(in crate::thread) enum Selector {}
+
+    #[derive(Debug)]
+    pub(in crate::thread) enum Standby {}
+
+    impl Selector {
+        pub fn new() -> io::Result<Arc<Self>> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        pub fn sleep(&self, _: impl FnMut(u64)) {}
     }
 
-    pub fn sleep(&self) -> std::io::Result<()> {
-        match *self {}
-    }
+    impl Standby {
+        pub fn new(_: &Arc<mio::Registry>) -> io::Result<Option<Self>> {
+            Ok(None)
+        }
 
-    pub fn wake(&self) -> std::io::Result<()> {
-        match *self {}
-    }
+        pub fn key(&self) -> u64 {
+            match *self {}
+        }
 
-    pub fn wake_after(&self, _: std::time::Duration) {
-        match *self {}
-    }
+        pub fn attach(&self, _: &Arc<Selector>) -> io::Result<()> {
+            match *self {}
+        }
 
-    pub fn watch(&self, _: &mio::Registry, _: bool) {
-        match *self {}
+        pub fn detach(&self) {}
+
+        pub fn wake(&self) -> io::Result<()> {
+            match *self {}
+        }
+
+        pub fn wake_after(&self, _: std::time::Duration) {}
+
+        pub fn watch(&self, _: bool) {}
     }
 }

@@ -55,7 +55,7 @@ pub struct Messages {
     pub level: Durability,
     /// Number of producers. They send in turn, each in its own order.
     pub producers: u32,
-    /// Clients that the producers share, each with connections and a thread of its own; 0: one per producer, at most 4.
+    /// Clients that the producers share, each with its own connections; 0: one per producer, at most 4.
     pub connections: u32,
     /// How long the client may wait for more messages before it sends a batch.
     pub linger_us: u64,
