@@ -5,27 +5,27 @@
 //!
 //! ```text
 //! submit ──▶ ppoll ── hit: the order is complete ─────────────────────────────────────────▶ result
-//!              └───── miss: a socket is readable, or the time is over ──▶ the executor awaits the result
+//!              └───── miss: a request arrives, or the time is over ──▶ the executor awaits the result
 //! ```
 //! Timers, new connections, blocked sends and messages of other shards do not end the wait. Each order delays them by at
-//! most `runtime.disk_wait_us_max`. A paused connection with unread bytes makes every wait miss.
+//! most `runtime.disk_wait_us_max`.
 //!
 //! Decision 14 has the measurements.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::io;
 use std::mem::ManuallyDrop;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd};
 use std::rc::Rc;
 use std::time::Duration;
 
-use glommio::io::{BufferedFile, DmaBuffer, DmaFile};
-use glommio::net::TcpStream;
+use glommio::io::{DmaBuffer, DmaFile};
 use io_uring::types::{Fd, FsyncFlags};
-use io_uring::{IoUring, opcode, squeue};
-use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, epoll, eventfd, poll};
+use io_uring::{opcode, squeue};
+use rustix::event::Timespec;
 
-use crate::driver::open_files::SHORTAGE_PAUSE;
+use crate::driver::readiness::Readiness;
+use crate::driver::side_ring::SideRing;
 
 /// Longest write for this ring. Longer ones gain more from glommio's registered buffers.
 pub const WRITE_BYTES_MAX: usize = 64 << 10;
@@ -35,11 +35,9 @@ const BYPASSED_MAX: u32 = 256;
 
 /// An io_uring for one order at a time.
 pub struct CommitRing {
-    ring: RefCell<IoUring>,
-    /// An eventfd that counts completions. The executor reads it after a miss.
-    completions: BufferedFile,
-    /// An epoll instance that is readable while any connection of the shard is.
-    connections: OwnedFd,
+    ring: SideRing,
+    /// New input of a connection ends a wait.
+    readiness: Rc<Readiness>,
     wait_max: Timespec,
     backoff: Backoff,
 }
@@ -55,31 +53,13 @@ struct Backoff {
 
 impl CommitRing {
     /// Must be called on the shard's executor.
-    pub fn new(wait_max: Duration) -> io::Result<Self> {
-        let ring = IoUring::new(1)?;
-        let completions = eventfd(0, EventfdFlags::CLOEXEC)?;
-        ring.submitter().register_eventfd(completions.as_raw_fd())?;
+    pub fn new(readiness: Rc<Readiness>, wait_max: Duration) -> io::Result<Self> {
         Ok(Self {
-            ring: RefCell::new(ring),
-            connections: epoll::create(epoll::CreateFlags::CLOEXEC)?,
+            ring: SideRing::new()?,
+            readiness,
             wait_max: wait_max.try_into().map_err(io::Error::other)?,
-            // SAFETY: a descriptor that was just given up by its owner.
-            completions: unsafe { BufferedFile::from_raw_fd(completions.into_raw_fd()) },
             backoff: Backoff::default(),
         })
-    }
-
-    /// Makes a wait end when this socket is readable. Closing the socket undoes that.
-    pub fn watch(&self, stream: &TcpStream) {
-        // SAFETY: the stream owns this descriptor, and outlives the call.
-        let socket = unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) };
-        // If the kernel refuses, the connection's requests wait for at most `wait_max` per order.
-        _ = epoll::add(
-            &self.connections,
-            socket,
-            epoll::EventData::new_u64(0),
-            epoll::EventFlags::IN,
-        );
     }
 
     /// Returns whether an order may use this ring. Otherwise counts it as bypassed.
@@ -116,51 +96,13 @@ impl CommitRing {
     /// The memory that the operation refers to must stay valid until this returns.
     async unsafe fn execute(&self, operation: squeue::Entry) -> io::Result<usize> {
         // SAFETY: the caller keeps the memory valid.
-        let pushed = unsafe { self.ring.borrow_mut().submission().push(&operation) };
-        pushed.expect("the previous operation has left the ring");
-        while !self.submit() {
-            glommio::timer::sleep(SHORTAGE_PAUSE).await;
-        }
-        let mut result = self.take_result().or_else(|| self.wait_briefly());
+        unsafe { self.ring.submit(operation) }.await;
+        let result = self.ring.block_for_result(self.readiness.as_fd(), &self.wait_max);
         self.backoff.on_wait(result.is_some());
-        loop {
-            match result {
-                Some(result) => return result,
-                // The eventfd's counter includes earlier operations, so a read may return before the completion.
-                None if self.completions.read_at(0, size_of::<u64>()).await.is_ok() => {}
-                None => glommio::timer::sleep(SHORTAGE_PAUSE).await,
-            }
-            result = self.take_result();
+        match result {
+            Some(result) => result,
+            None => self.ring.result().await,
         }
-    }
-
-    /// Returns false if the kernel cannot take the operation yet.
-    ///
-    /// # Panics
-    /// If the kernel never will. The operation cannot be taken back, so it cannot fail instead.
-    fn submit(&self) -> bool {
-        match self.ring.borrow().submit() {
-            Ok(count) => count == 1,
-            Err(error) => match error.raw_os_error() {
-                Some(libc::EAGAIN | libc::ENOMEM | libc::EINTR | libc::EBUSY) => false,
-                _ => panic!("cannot submit to the commit ring: {error}"),
-            },
-        }
-    }
-
-    fn wait_briefly(&self) -> Option<io::Result<usize>> {
-        let ring = self.ring.borrow();
-        let mut sources = [ring.as_fd(), self.connections.as_fd()]
-            .map(|source| PollFd::from_borrowed_fd(source, PollFlags::IN));
-        // An interrupted wait is a miss like any other.
-        _ = poll(&mut sources, Some(&self.wait_max));
-        drop(ring);
-        self.take_result()
-    }
-
-    fn take_result(&self) -> Option<io::Result<usize>> {
-        let result = self.ring.borrow_mut().completion().next()?.result();
-        Some(usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result)))
     }
 }
 
@@ -183,9 +125,14 @@ impl Backoff {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::io::connection::Conn;
     use std::io::Write;
 
     const HOUR: Duration = Duration::from_secs(3_600);
+
+    fn new_ring(wait_max: Duration) -> CommitRing {
+        CommitRing::new(Rc::new(Readiness::new().unwrap()), wait_max).unwrap()
+    }
 
     /// Stands for a stalled disk: reads a pipe that only another task of the same executor fills.
     async fn read_stalled_pipe(ring: &CommitRing) -> u8 {
@@ -205,7 +152,7 @@ mod tests {
     #[test]
     fn other_tasks_run_when_the_disk_stalls() {
         glommio::LocalExecutor::default().run(async {
-            let ring = CommitRing::new(Duration::from_micros(100)).unwrap();
+            let ring = new_ring(Duration::from_micros(100));
             assert_eq!(read_stalled_pipe(&ring).await, 7);
             // The eventfd's counter is stale now.
             assert_eq!(read_stalled_pipe(&ring).await, 7);
@@ -215,11 +162,9 @@ mod tests {
     #[test]
     fn request_ends_the_wait_for_the_disk() {
         glommio::LocalExecutor::default().run(async {
-            let ring = CommitRing::new(HOUR).unwrap();
-            let listener = glommio::net::TcpListener::bind("127.0.0.1:0").unwrap();
-            let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-            let connection = listener.accept().await.unwrap();
-            ring.watch(&connection);
+            let ring = new_ring(HOUR);
+            let (mut client, connection) = std::os::unix::net::UnixStream::pair().unwrap();
+            ring.readiness.watch(connection.as_fd(), Conn { index: 0, generation: 0 }).unwrap();
             client.write_all(b"request").unwrap();
             assert_eq!(read_stalled_pipe(&ring).await, 7);
         });
@@ -228,7 +173,7 @@ mod tests {
     #[test]
     fn failed_operation_returns_its_error_number() {
         glommio::LocalExecutor::default().run(async {
-            let ring = CommitRing::new(HOUR).unwrap();
+            let ring = new_ring(HOUR);
             // SAFETY: a flush refers to no memory.
             let flushed = unsafe { ring.execute(opcode::Fsync::new(Fd(-1)).build()) }.await;
             assert_eq!(flushed.unwrap_err().raw_os_error(), Some(libc::EBADF));

@@ -5,6 +5,8 @@ use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, BorrowedFd};
 
 use glommio::net::TcpStream;
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, recv};
 use socket2::SockRef;
 
 use crate::driver::memory::DmaMemory;
@@ -26,6 +28,16 @@ pub enum Reading {
     Shared,
     /// Into this range, for a single read.
     Target(Piece),
+}
+
+/// Whether a read of the socket would return something.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Input {
+    /// The last read has emptied the socket. Further bytes cause an event: see `readiness`.
+    Drained,
+    Available,
+    /// The peer has closed or reset the connection. No further event follows, so reads go on until they report that.
+    Ended,
 }
 
 /// A piece that the kernel has not accepted in full yet.
@@ -50,6 +62,7 @@ pub enum Flushed {
 pub struct Connection {
     pub stream: TcpStream,
     pub reading: Reading,
+    input: Input,
     pub closing: Closing,
     /// The task of this connection.
     pub task: WaitingTask,
@@ -68,6 +81,7 @@ impl Connection {
         Self {
             stream,
             reading: Reading::Paused,
+            input: Input::Available,
             closing: Closing::No,
             task: WaitingTask::default(),
             queue: VecDeque::new(),
@@ -89,6 +103,40 @@ impl Connection {
         };
         if was_paused {
             self.task.wake();
+        }
+    }
+
+    pub fn socket(&self) -> BorrowedFd<'_> {
+        // SAFETY: the stream owns this descriptor and lives as long as `self`.
+        unsafe { BorrowedFd::borrow_raw(self.stream.as_raw_fd()) }
+    }
+
+    /// The socket has new input.
+    pub fn on_input(&mut self, input: Input) {
+        self.input = input;
+        if self.reading != Reading::Paused {
+            self.task.wake();
+        }
+    }
+
+    /// Reads without blocking. `None`: the socket is empty, and its next input wakes the task.
+    pub fn read(&mut self, target: &mut [u8]) -> Option<io::Result<usize>> {
+        if self.input == Input::Drained {
+            return None;
+        }
+        let room = target.len();
+        match recv(self.socket(), target, RecvFlags::DONTWAIT) {
+            Ok((count, _)) => {
+                if count < room && self.input == Input::Available {
+                    self.input = Input::Drained;
+                }
+                Some(Ok(count))
+            }
+            Err(Errno::AGAIN) => {
+                self.input = Input::Drained;
+                None
+            }
+            Err(error) => Some(Err(error.into())),
         }
     }
 
@@ -129,8 +177,7 @@ impl Connection {
                 count += 1;
             }
             *calls += 1;
-            // SAFETY: the stream owns this descriptor and lives as long as `self`.
-            let descriptor = unsafe { BorrowedFd::borrow_raw(self.stream.as_raw_fd()) };
+            let descriptor = self.socket();
             let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
             let socket = SockRef::from(&descriptor);
             let sent_now = match &slices[..count] {

@@ -4,7 +4,7 @@
 //! completes immediately, such as a send that the kernel accepts in full, is reported to the shard in the same call.
 //!
 //! All state is in one `RefCell`. It is borrowed only inside polls, never across an await. Tasks on the same executor do
-//! the I/O: see `executor`, `accept`, `serve`, `dial` and `disk`.
+//! the I/O: see `executor`, `accept`, `readiness`, `serve`, `dial` and `disk`.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -24,6 +24,7 @@ use crate::driver::machine::Machine;
 use crate::driver::mail::{Mail, Outbox};
 use crate::driver::memory::DmaMemory;
 use crate::driver::preambles::PendingPreambles;
+use crate::driver::readiness::Readiness;
 use crate::driver::schedule::Schedule;
 use crate::driver::task::WaitingTask;
 use crate::io::disk::{DiskDone, DiskOrder, OpId};
@@ -56,6 +57,7 @@ pub struct Inner {
     /// Buffer into which all connections receive, unless the shard names another one.
     pub receive: Slot,
     pub connections: Connections,
+    pub readiness: Rc<Readiness>,
     pub disks: Disks,
     pub outboxes: Vec<Outbox>,
     pub dials: DialQueue,
@@ -87,7 +89,12 @@ impl Lifecycle {
 }
 
 impl Core {
-    pub fn new(machine: Box<dyn Machine>, disks: Disks, shards: usize) -> Rc<Self> {
+    pub fn new(
+        machine: Box<dyn Machine>,
+        readiness: Rc<Readiness>,
+        disks: Disks,
+        shards: usize,
+    ) -> Rc<Self> {
         let mut memory = DmaMemory::new();
         let receive = memory.allocate(RECEIVE_BYTES);
         Rc::new(Self {
@@ -96,6 +103,7 @@ impl Core {
                 memory,
                 receive,
                 connections: Connections::default(),
+                readiness,
                 disks,
                 outboxes: (0..shards).map(|_| Outbox::default()).collect(),
                 dials: DialQueue::default(),

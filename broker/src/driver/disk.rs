@@ -149,7 +149,9 @@ async fn commit_ring_if_idle(core: &Core) -> Option<Rc<CommitRing>> {
     // The step that gave this order may have woken other tasks.
     glommio::executor().yield_now().await;
     core.with(|inner| {
-        let is_idle = inner.disks.has_one_order() && !inner.schedule.is_turn_requested();
+        let is_idle = inner.disks.has_one_order()
+            && !inner.schedule.is_turn_requested()
+            && !inner.readiness.has_unread();
         inner.counters.commit_ring_orders += u64::from(is_idle);
         is_idle.then_some(ring)
     })

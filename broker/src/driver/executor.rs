@@ -28,7 +28,9 @@ use crate::driver::disk;
 use crate::driver::disks::Disks;
 use crate::driver::machine::Machine;
 use crate::driver::mail::{Mail, ShardChannels};
+use crate::driver::readiness::{self, Readiness};
 use crate::driver::reclaim::Reclaimer;
+use crate::driver::side_ring::SideRing;
 use crate::driver::task::yield_to_io;
 use crate::shard::event::Event;
 use corelog_protocol::ids::ShardId;
@@ -69,14 +71,24 @@ pub async fn run(setup: Setup) {
             return;
         }
     }
-    let commit_ring = (!setup.disk_wait.is_zero()).then(|| CommitRing::new(setup.disk_wait));
+    let (readiness, poll_ring) = match (Readiness::new(), SideRing::new()) {
+        (Ok(readiness), Ok(ring)) => (Rc::new(readiness), ring),
+        (Err(error), _) | (_, Err(error)) => {
+            let text = format!("cannot create an epoll instance and its io_uring: {error}");
+            _ = setup.reports.send((shard, ShardReport::Failed(text)));
+            return;
+        }
+    };
+    let commit_ring = (!setup.disk_wait.is_zero())
+        .then(|| CommitRing::new(Rc::clone(&readiness), setup.disk_wait));
     let commit_ring = commit_ring.transpose().unwrap_or_else(|error| {
         tracing::warn!(shard, %error, "cannot create the commit ring: single durable records take longer");
         None
     });
     let disks = Disks::new(directories, setup.flush, setup.reclaimer, commit_ring);
-    let core = Core::new(machine(), disks, channels.senders.len());
+    let core = Core::new(machine(), readiness, disks, channels.senders.len());
     disk::spawn_workers(&core);
+    let poll_task = glommio::spawn_local(readiness::poll_loop(Rc::clone(&core), poll_ring));
     glommio::spawn_local(turn_loop(Rc::clone(&core))).detach();
     glommio::spawn_local(timer_loop(Rc::clone(&core))).detach();
     glommio::spawn_local(dial_loop(Rc::clone(&core))).detach();
@@ -132,6 +144,7 @@ pub async fn run(setup: Setup) {
             }
         }
     }
+    poll_task.cancel().await;
     end(&core).await;
 }
 

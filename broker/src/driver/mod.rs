@@ -5,7 +5,7 @@
 //!
 //! - `core` is the state of one shard and the loop around `step`.
 //! - `executor` holds the tasks around it; `command` and `mail` are their messages.
-//! - `accept`, `serve` and `dial` handle connections, `disk` and `commit_ring` execute disk orders.
+//! - `accept`, `readiness`, `serve` and `dial` handle connections, `disk` and `commit_ring` execute disk orders.
 //! - `monitor` runs the health evaluation, and `admin` serves it with metrics and the console.
 //! - `start` prepares the host, the port and the data directories before any executor runs.
 //!
@@ -42,10 +42,12 @@ mod open_files;
 mod periodic_thread;
 mod port;
 mod preambles;
+mod readiness;
 mod reclaim;
 mod schedule;
 mod serve;
 mod shard_thread;
+mod side_ring;
 mod signal;
 mod start;
 mod start_error;

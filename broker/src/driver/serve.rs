@@ -35,7 +35,7 @@ impl Core {
         }
     }
 
-    /// Returns false if the shard takes no connections.
+    /// Returns false if the shard cannot take the connection.
     fn start_connection(
         self: &Rc<Self>,
         stream: TcpStream,
@@ -45,10 +45,14 @@ impl Core {
             if inner.life() != Life::Ready {
                 return None;
             }
-            if let Some(ring) = &inner.disks.commit_ring {
-                ring.watch(&stream);
-            }
             let conn = inner.connections.insert(Connection::new(stream));
+            if let Err(error) = inner.readiness.watch(inner.connections.get(conn)?.socket(), conn) {
+                inner.connections.remove(conn);
+                if let Some(left_out) = inner.rejection_log.pass() {
+                    tracing::warn!(left_out, %error, "connection rejected: cannot watch its socket; check fs.epoll.max_user_watches");
+                }
+                return None;
+            }
             inner.deliver(event(conn));
             Some(conn)
         });
@@ -63,7 +67,9 @@ async fn serve(core: Rc<Core>, conn: Conn) {
     loop {
         match poll_fn(|cx| core.with(|inner| inner.poll_connection(conn, cx))).await {
             // Lets other I/O completions in when the peer keeps this task busy.
-            ConnectionPoll::Yielded => yield_to_io().await,
+            ConnectionPoll::Yielded => {
+                core.with(|inner| Rc::clone(&inner.readiness)).hold_unread(yield_to_io()).await
+            }
             ConnectionPoll::Closed => return,
             ConnectionPoll::Linger(stream) => {
                 // Above the limit the last reply may be lost, but no descriptor is held for it.
@@ -192,12 +198,10 @@ impl Inner {
             let start = range.start;
             let target = &mut self.memory.bytes_mut(slot)[range];
             let room = target.len();
-            match Pin::new(&mut connection.stream).poll_read(cx, target) {
-                Poll::Pending => {
-                    return connection.task.wait(cx);
-                }
-                Poll::Ready(Ok(0) | Err(_)) => return self.closed(conn),
-                Poll::Ready(Ok(count)) => {
+            match connection.read(target) {
+                None => return connection.task.wait(cx),
+                Some(Ok(0) | Err(_)) => return self.closed(conn),
+                Some(Ok(count)) => {
                     if matches!(connection.reading, Reading::Target(_)) {
                         connection.reading = Reading::Paused;
                     }
