@@ -18,9 +18,9 @@ use crate::io::disk::{DiskDone, DiskError, DiskOrder};
 use crate::io::memory::Memory;
 use crate::planted::{Bug, is_planted};
 
-/// Bytes of zeros written at once, but at most a quarter of the segment. Each step delays a flush, so steps are rare: one
-/// per 256 commits of 4 KiB.
-const STEP_BYTES: u64 = 1 << 20;
+/// Bytes of zeros written at once, but at most a quarter of the segment. All records that arrive during a step wait for
+/// it, so a step takes only about as long as a commit.
+const STEP_BYTES: u64 = 128 << 10;
 /// The next step begins when fewer bytes of zeros are left.
 const AHEAD_BYTES_MIN: u64 = 256 << 10;
 
