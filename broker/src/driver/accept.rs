@@ -108,13 +108,6 @@ pub async fn accept_loop(core: Rc<Core>, listener: std::net::TcpListener, config
     }
 }
 
-/// Serves a socket on this shard. It was accepted here or by another shard.
-pub fn serve_socket(core: &Rc<Core>, socket: OwnedFd, peer: SocketAddr) {
-    // SAFETY: the descriptor is a connected socket and has no other owner.
-    let stream = unsafe { TcpStream::from_raw_fd(socket.into_raw_fd()) };
-    core.open(stream, peer);
-}
-
 fn route(
     core: &Rc<Core>,
     preamble: Preamble,
@@ -125,7 +118,7 @@ fn route(
     let wanted = usize::from(preamble.shard.0);
     // A client may name any shard, or a shard number from a time when the broker had more shards: both are served here.
     if wanted == config.shard || wanted >= config.shards {
-        return serve_socket(core, socket, peer);
+        return core.open(socket, peer);
     }
     core.with(|inner| {
         inner.counters.sockets_handed_over += 1;

@@ -165,6 +165,7 @@ mod tests {
             let ring = new_ring(HOUR);
             let (mut client, connection) = std::os::unix::net::UnixStream::pair().unwrap();
             ring.readiness.watch(connection.as_fd(), Conn { index: 0, generation: 0 }).unwrap();
+            ring.readiness.take_events(|_, input| assert_eq!(input, None));
             client.write_all(b"request").unwrap();
             assert_eq!(read_stalled_pipe(&ring).await, 7);
         });

@@ -2,9 +2,8 @@
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::fd::OwnedFd;
 
-use glommio::net::TcpStream;
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
 use socket2::SockRef;
@@ -52,7 +51,7 @@ struct Outgoing {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Flushed {
     Empty,
-    /// The socket's send buffer is full.
+    /// The socket's send buffer is full. Room in it wakes the connection's task.
     Blocked,
     /// The connection is broken.
     Broken,
@@ -60,7 +59,8 @@ pub enum Flushed {
 
 #[derive(Debug)]
 pub struct Connection {
-    pub stream: TcpStream,
+    /// Not a stream of glommio: that would keep a poll armed, and the kernel scans all polls whenever a timer is canceled.
+    pub socket: OwnedFd,
     pub reading: Reading,
     input: Input,
     pub closing: Closing,
@@ -77,9 +77,9 @@ pub enum Closing {
 }
 
 impl Connection {
-    pub fn new(stream: TcpStream) -> Self {
+    pub fn new(socket: OwnedFd) -> Self {
         Self {
-            stream,
+            socket,
             reading: Reading::Paused,
             input: Input::Available,
             closing: Closing::No,
@@ -106,15 +106,10 @@ impl Connection {
         }
     }
 
-    pub fn socket(&self) -> BorrowedFd<'_> {
-        // SAFETY: the stream owns this descriptor and lives as long as `self`.
-        unsafe { BorrowedFd::borrow_raw(self.stream.as_raw_fd()) }
-    }
-
-    /// The socket has new input.
-    pub fn on_input(&mut self, input: Input) {
-        self.input = input;
-        if self.reading != Reading::Paused {
+    /// The socket has new input, or room to send if `input` is `None`.
+    pub fn on_ready(&mut self, input: Option<Input>) {
+        self.input = input.unwrap_or(self.input);
+        if self.has_queue() || input.is_some() && self.reading != Reading::Paused {
             self.task.wake();
         }
     }
@@ -125,7 +120,7 @@ impl Connection {
             return None;
         }
         let room = target.len();
-        match recv(self.socket(), target, RecvFlags::DONTWAIT) {
+        match recv(&self.socket, target, RecvFlags::DONTWAIT) {
             Ok((count, _)) => {
                 if count < room && self.input == Input::Available {
                     self.input = Input::Drained;
@@ -159,11 +154,6 @@ impl Connection {
         !self.queue.is_empty()
     }
 
-    /// Returns the unsent part of the oldest piece.
-    pub fn front<'a>(&self, memory: &'a DmaMemory) -> Option<&'a [u8]> {
-        self.queue.front().map(|outgoing| memory.piece(outgoing.piece))
-    }
-
     /// Sends as much as the kernel accepts without blocking. Adds the completed sends to `sent`.
     pub fn flush(&mut self, memory: &mut DmaMemory, sent: &mut u32, calls: &mut u64) -> Flushed {
         while !self.queue.is_empty() {
@@ -177,9 +167,8 @@ impl Connection {
                 count += 1;
             }
             *calls += 1;
-            let descriptor = self.socket();
             let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
-            let socket = SockRef::from(&descriptor);
+            let socket = SockRef::from(&self.socket);
             let sent_now = match &slices[..count] {
                 // Most sends are a single piece, for which the kernel need not copy a list of buffers.
                 [only] => socket.send_with_flags(only, flags),
@@ -201,7 +190,7 @@ impl Connection {
     }
 
     /// Removes `taken` bytes from the head of the queue.
-    pub fn advance(&mut self, mut taken: usize, memory: &mut DmaMemory, sent: &mut u32) {
+    fn advance(&mut self, mut taken: usize, memory: &mut DmaMemory, sent: &mut u32) {
         while let Some(outgoing) = self.queue.front_mut() {
             let len = outgoing.piece.len as usize;
             if taken < len {

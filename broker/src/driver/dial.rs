@@ -4,7 +4,7 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
@@ -40,7 +40,7 @@ pub async fn dial_loop(core: Rc<Core>) {
             let connected = connect(dial).await;
             core.with(|inner| inner.dials.finish_attempt());
             match connected {
-                Ok(stream) => core.open_dialed(stream, dial.dial),
+                Ok(socket) => core.open_dialed(socket, dial.dial),
                 Err(error) => {
                     tracing::debug!(address = %dial.address, %error, "cannot connect to a broker");
                     core.deliver(match error.kind() {
@@ -54,7 +54,7 @@ pub async fn dial_loop(core: Rc<Core>) {
     }
 }
 
-async fn connect(dial: Dial) -> io::Result<TcpStream> {
+async fn connect(dial: Dial) -> io::Result<OwnedFd> {
     let stream = TcpStream::connect_timeout(dial.address, CONNECT_TIME_MAX).await?;
     stream.set_nodelay(true)?;
     let preamble = Preamble { shard: dial.shard }.encode();
@@ -66,7 +66,7 @@ async fn connect(dial: Dial) -> io::Result<TcpStream> {
     // After a network outage the kernel retransmits with growing delays, while a new connection works immediately.
     socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIME_MAX))?;
     match socket.send_with_flags(&preamble, flags)? {
-        PREAMBLE_BYTES => Ok(stream),
+        PREAMBLE_BYTES => descriptor.try_clone_to_owned(),
         _ => Err(io::Error::other("the preamble does not fit into the socket")),
     }
 }

@@ -281,7 +281,7 @@ async fn receive_loop(core: Rc<Core>, from: usize, receiver: SharedReceiver<Mail
     let receiver = receiver.connect().await;
     while let Some(mail) = receiver.recv().await {
         match mail {
-            Mail::Socket { descriptor, peer } => accept::serve_socket(&core, descriptor, peer),
+            Mail::Socket { descriptor, peer } => core.open(descriptor, peer),
             Mail::Message(message) => {
                 core.deliver(Event::FromShard { from: ShardId(from as u16), message });
             }

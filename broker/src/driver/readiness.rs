@@ -1,4 +1,4 @@
-//! Tells the connections of a shard when they have bytes to read.
+//! Tells the connections of a shard when they have bytes to read, or room to send.
 //!
 //! glommio arms a poll for each read, and the kernel completes each poll by an interrupt of the shard's core. Here all
 //! sockets are in one edge-triggered epoll instance, and only that instance is polled. A busy shard thus pays for one poll
@@ -37,14 +37,14 @@ impl Readiness {
         Ok(Self { epoll: epoll::create(CreateFlags::CLOEXEC)?, unread_holders: Cell::new(0) })
     }
 
-    /// Reports the input of this socket until it is closed, including the bytes that have arrived already.
+    /// Reports the events of this socket until it is closed, including the bytes that have arrived already.
     pub fn watch(&self, socket: BorrowedFd<'_>, conn: Conn) -> io::Result<()> {
         let data = EventData::new_u64(u64::from(conn.index) << 32 | u64::from(conn.generation));
         Ok(epoll::add(
             &self.epoll,
             socket,
             data,
-            EventFlags::IN | EventFlags::RDHUP | EventFlags::ET,
+            EventFlags::IN | EventFlags::OUT | EventFlags::RDHUP | EventFlags::ET,
         )?)
     }
 
@@ -60,8 +60,8 @@ impl Readiness {
         self.unread_holders.get() > 0
     }
 
-    /// Reports each connection that has new input. Does not block.
-    fn take_events(&self, mut report: impl FnMut(Conn, Input)) {
+    /// Reports each connection that has an event, with its new input if there is any. Does not block.
+    pub fn take_events(&self, mut report: impl FnMut(Conn, Option<Input>)) {
         let mut events = [MaybeUninit::uninit(); EVENTS_MAX];
         // After an error the events stay for the next round.
         let Ok((events, _)) = epoll::wait(&self.epoll, &mut events, Some(&Timespec::default()))
@@ -71,7 +71,8 @@ impl Readiness {
         for &mut epoll::Event { flags, data, .. } in events {
             let conn = Conn { index: (data.u64() >> 32) as u32, generation: data.u64() as u32 };
             let has_ended = flags.intersects(EventFlags::RDHUP | EventFlags::HUP | EventFlags::ERR);
-            report(conn, if has_ended { Input::Ended } else { Input::Available });
+            let input = if has_ended { Input::Ended } else { Input::Available };
+            report(conn, (has_ended || flags.contains(EventFlags::IN)).then_some(input));
         }
     }
 }
@@ -82,7 +83,7 @@ impl AsFd for Readiness {
     }
 }
 
-/// Wakes the connections that have new input, until the task is canceled.
+/// Wakes the connections that have an event, until the task is canceled.
 pub async fn poll_loop(core: Rc<Core>, ring: SideRing) {
     let readiness = core.with(|inner| Rc::clone(&inner.readiness));
     let poll = opcode::PollAdd::new(Fd(readiness.epoll.as_raw_fd()), libc::POLLIN as u32).build();
@@ -96,7 +97,7 @@ pub async fn poll_loop(core: Rc<Core>, ring: SideRing) {
         core.with(|inner| {
             readiness.take_events(|conn, input| {
                 if let Some(connection) = inner.connections.get(conn) {
-                    connection.on_input(input);
+                    connection.on_ready(input);
                 }
             });
         });
@@ -114,26 +115,24 @@ mod tests {
 
     /// Lets a client send, and then close if `closes`. Returns the results of two reads after a single event.
     fn read_twice(closes: bool) -> [Option<usize>; 2] {
-        glommio::LocalExecutor::default().run(async {
-            let listener = glommio::net::TcpListener::bind("127.0.0.1:0").unwrap();
-            let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-            let mut connection = Connection::new(listener.accept().await.unwrap());
-            let (readiness, conn) = (Readiness::new().unwrap(), Conn { index: 3, generation: 9 });
-            readiness.watch(connection.socket(), conn).unwrap();
-            assert!(connection.read(&mut [0; 64]).is_none());
-            client.write_all(b"request").unwrap();
-            if closes {
-                client.shutdown(std::net::Shutdown::Write).unwrap();
-            }
-            let last = if closes { PollFlags::RDHUP } else { PollFlags::IN };
-            poll(&mut [PollFd::new(&connection.socket(), last)], None).unwrap();
-            poll(&mut [PollFd::new(&readiness, PollFlags::IN)], None).unwrap();
-            readiness.take_events(|reported, input| {
-                assert_eq!(reported, conn);
-                connection.on_input(input);
-            });
-            [(); 2].map(|()| connection.read(&mut [0; 64]).map(Result::unwrap))
-        })
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let mut connection = Connection::new(listener.accept().unwrap().0.into());
+        let (readiness, conn) = (Readiness::new().unwrap(), Conn { index: 3, generation: 9 });
+        readiness.watch(connection.socket.as_fd(), conn).unwrap();
+        assert!(connection.read(&mut [0; 64]).is_none());
+        client.write_all(b"request").unwrap();
+        if closes {
+            client.shutdown(std::net::Shutdown::Write).unwrap();
+        }
+        let last = if closes { PollFlags::RDHUP } else { PollFlags::IN };
+        poll(&mut [PollFd::new(&connection.socket, last)], None).unwrap();
+        poll(&mut [PollFd::new(&readiness, PollFlags::IN)], None).unwrap();
+        readiness.take_events(|reported, input| {
+            assert_eq!(reported, conn);
+            connection.on_ready(input);
+        });
+        [(); 2].map(|()| connection.read(&mut [0; 64]).map(Result::unwrap))
     }
 
     #[test]

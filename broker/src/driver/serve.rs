@@ -2,12 +2,13 @@
 
 use std::future::poll_fn;
 use std::net::{IpAddr, Shutdown, SocketAddr};
+use std::os::fd::{AsFd, FromRawFd, IntoRawFd, OwnedFd};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_io::{AsyncRead, AsyncWrite};
+use futures_io::AsyncRead;
 use glommio::net::TcpStream;
 
 use crate::driver::conn::{Closing, Connection, Flushed, Reading};
@@ -24,13 +25,13 @@ const FULL_READS_MAX: u32 = 4;
 
 impl Core {
     /// Registers an accepted connection whose preamble was read, and spawns its task.
-    pub fn open(self: &Rc<Self>, stream: TcpStream, peer: SocketAddr) {
-        self.start_connection(stream, |conn| Event::Opened { conn, peer: remote_addr(peer) });
+    pub fn open(self: &Rc<Self>, socket: OwnedFd, peer: SocketAddr) {
+        self.start_connection(socket, |conn| Event::Opened { conn, peer: remote_addr(peer) });
     }
 
     /// Registers a connection to another broker, whose preamble was sent, and spawns its task.
-    pub fn open_dialed(self: &Rc<Self>, stream: TcpStream, dial: DialId) {
-        if !self.start_connection(stream, |conn| Event::Dialed { dial, conn: Some(conn) }) {
+    pub fn open_dialed(self: &Rc<Self>, socket: OwnedFd, dial: DialId) {
+        if !self.start_connection(socket, |conn| Event::Dialed { dial, conn: Some(conn) }) {
             self.deliver(Event::Dialed { dial, conn: None });
         }
     }
@@ -38,15 +39,15 @@ impl Core {
     /// Returns false if the shard cannot take the connection.
     fn start_connection(
         self: &Rc<Self>,
-        stream: TcpStream,
+        socket: OwnedFd,
         event: impl FnOnce(Conn) -> Event,
     ) -> bool {
         let conn = self.with(|inner| {
             if inner.life() != Life::Ready {
                 return None;
             }
-            let conn = inner.connections.insert(Connection::new(stream));
-            if let Err(error) = inner.readiness.watch(inner.connections.get(conn)?.socket(), conn) {
+            let conn = inner.connections.insert(Connection::new(socket));
+            if let Err(error) = inner.readiness.watch(inner.connections.get(conn)?.socket.as_fd(), conn) {
                 inner.connections.remove(conn);
                 if let Some(left_out) = inner.rejection_log.pass() {
                     tracing::warn!(left_out, %error, "connection rejected: cannot watch its socket; check fs.epoll.max_user_watches");
@@ -71,10 +72,10 @@ async fn serve(core: Rc<Core>, conn: Conn) {
                 core.with(|inner| Rc::clone(&inner.readiness)).hold_unread(yield_to_io()).await
             }
             ConnectionPoll::Closed => return,
-            ConnectionPoll::Linger(stream) => {
+            ConnectionPoll::Linger(socket) => {
                 // Above the limit the last reply may be lost, but no descriptor is held for it.
                 if core.with(|inner| inner.connections.begin_lingering()) {
-                    linger(stream).await;
+                    linger(socket).await;
                     core.with(|inner| inner.connections.end_lingering());
                 }
                 return;
@@ -153,27 +154,7 @@ impl Inner {
             if connection.has_queue() && connection.closing != Closing::Now {
                 match self.flush(conn) {
                     Flushed::Empty => {}
-                    Flushed::Blocked => {
-                        self.counters.sends_blocked += 1;
-                        let connection = self.connections.get(conn).expect("not closed by a flush");
-                        let mut sent = 0;
-                        if let Some(bytes) = connection.front(&self.memory) {
-                            // Tries once more, or registers this task to be woken when the socket is writable.
-                            let polled = Pin::new(&mut connection.stream).poll_write(cx, bytes);
-                            match polled {
-                                Poll::Ready(Ok(taken)) => {
-                                    connection.advance(taken, &mut self.memory, &mut sent);
-                                    for _ in 0..sent {
-                                        self.pending.push_back(Event::Sent { conn });
-                                    }
-                                    self.deliver_pending();
-                                    continue;
-                                }
-                                Poll::Ready(Err(_)) => return self.closed(conn),
-                                Poll::Pending => {}
-                            }
-                        }
-                    }
+                    Flushed::Blocked => self.counters.sends_blocked += 1,
                     Flushed::Broken => return self.closed(conn),
                 }
                 self.deliver_pending();
@@ -234,7 +215,7 @@ impl Inner {
         self.deliver_pending();
         self.deliver(Event::Closed { conn });
         Poll::Ready(
-            connection.map_or(ConnectionPoll::Closed, |gone| ConnectionPoll::Linger(gone.stream)),
+            connection.map_or(ConnectionPoll::Closed, |gone| ConnectionPoll::Linger(gone.socket)),
         )
     }
 }
@@ -246,7 +227,7 @@ enum ConnectionPoll {
     /// The connection is closed.
     Closed,
     /// The shard has closed the connection, but its last reply may still be on its way.
-    Linger(TcpStream),
+    Linger(OwnedFd),
 }
 
 /// Limits of the lingering close: time, and bytes read from the peer.
@@ -255,7 +236,9 @@ const LINGER_BYTES: usize = 1 << 20;
 
 /// Closes a connection so that the peer receives the last reply. Closing with unread bytes in the socket would send a
 /// reset, which can overtake that reply.
-async fn linger(mut stream: TcpStream) {
+async fn linger(socket: OwnedFd) {
+    // SAFETY: a connected socket that was just given up by its owner.
+    let mut stream = unsafe { TcpStream::from_raw_fd(socket.into_raw_fd()) };
     if stream.shutdown(Shutdown::Write).await.is_err() {
         return;
     }

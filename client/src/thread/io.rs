@@ -26,7 +26,7 @@ pub(super) struct IoTask {
 
 struct SetOnDrop(Arc<Signal<()>>);
 
-/// What the IO thread does next for a client.
+/// The IO thread's next action for a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Next {
     /// Goes on without sleeping.
