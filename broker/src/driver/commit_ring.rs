@@ -7,7 +7,7 @@
 //! submit ──▶ ppoll ── hit: the order is complete ─────────────────────────────────────────▶ result
 //!              └───── miss: a request arrives, or the time is over ──▶ the executor awaits the result
 //! ```
-//! Timers, new connections, blocked sends and messages of other shards do not end the wait. Each order delays them by at
+//! Timers, new connections and messages of other shards do not end the wait. Each order delays them by at
 //! most `runtime.disk_wait_us_max`.
 //!
 //! Decision 14 has the measurements.
@@ -36,7 +36,7 @@ const BYPASSED_MAX: u32 = 256;
 /// An io_uring for one order at a time.
 pub struct CommitRing {
     ring: SideRing,
-    /// New input of a connection ends a wait.
+    /// An event of any connection ends a wait: new input, or room for a blocked send.
     readiness: Rc<Readiness>,
     wait_max: Timespec,
     backoff: Backoff,

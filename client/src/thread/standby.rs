@@ -57,7 +57,7 @@ mod linux {
         /// `on_woken` with the [key](Standby::key) of each event.
         pub fn sleep(&self, mut on_woken: impl FnMut(u64)) {
             let mut events = [MaybeUninit::uninit(); EVENTS_MAX];
-            // With a valid descriptor, the only error is an interruption.
+            // The wait fails only if a signal interrupts it. The caller then sleeps again.
             if let Ok((events, _)) = epoll::wait(&self.0, &mut events, None) {
                 events.iter().for_each(|&epoll::Event { data, .. }| on_woken(data.u64()));
             }
