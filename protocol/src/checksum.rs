@@ -1,4 +1,4 @@
-//! CRC32C (Castagnoli) over whole buffers or piece by piece. 10 to 12 GB/s with the CPU's instruction.
+//! CRC32C (Castagnoli) over whole buffers or piece by piece. 10 to 16 GB/s with the CPU's instruction.
 
 /// An incremental CRC32C, for a body that arrives in pieces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
