@@ -245,6 +245,25 @@ fn code_inside_one_client_may_wait_for_another_client_of_the_same_thread() {
 }
 
 #[test]
+fn code_inside_one_client_may_wait_for_records_that_were_sent_outside_of_it() {
+    let (_peer, address) = Peer::start();
+    let first = pooled_producers(address).remove(0);
+    let linger = Duration::from_secs(3_600);
+    let second = Client::builder().address(address).linger(linger).connect().unwrap().producer();
+    let deliveries = Mutex::new(Some(second.send_all(&[record(0, "v")])));
+    let (sender, steps) = std::sync::mpsc::channel();
+    run_on_io_thread(&first, move || {
+        let Some(deliveries) = deliveries.lock().unwrap().take() else { return };
+        sender.send("waits").unwrap();
+        deliveries.wait().unwrap();
+        sender.send("delivered").unwrap();
+    });
+    assert_eq!(steps.recv_timeout(PATIENCE), Ok("waits"));
+    std::thread::spawn(move || second.flush());
+    assert_eq!(steps.recv_timeout(PATIENCE), Ok("delivered"));
+}
+
+#[test]
 fn panic_on_a_shared_thread_closes_only_its_own_client() {
     let (_peer, address) = Peer::start();
     let mut others = pooled_producers(address);

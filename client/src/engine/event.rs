@@ -44,6 +44,15 @@ pub enum Event<'a> {
     Timer,
 }
 
+/// Whether the driver has work after [`Engine::produce`](super::Engine::produce) has accepted a record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Accepted {
+    /// The record has joined a waiting batch. There is no new effect, and the time of the next wake-up is the same.
+    Joined,
+    /// The record may have left, or set a timer. The driver carries out the effects, and asks for [`Engine::next_wake`](super::Engine::next_wake).
+    Scheduled,
+}
+
 /// An order to the driver. Orders for one link must be carried out in sequence.
 #[derive(Debug)]
 #[allow(missing_docs, reason = "the variants describe their fields")]

@@ -513,9 +513,7 @@ impl Context {
         if may_at <= self.now {
             return false;
         }
-        if !at.fetchable.is_empty() {
-            self.retries.insert((may_at, Retry::Fetches(connection)));
-        }
+        self.retries.insert((may_at, Retry::Fetches(connection)));
         true
     }
 

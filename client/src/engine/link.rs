@@ -21,6 +21,9 @@ pub(super) const HELLO_REPLY_BYTES_MAX: u32 = 4 << 10;
 /// Maximum bytes of a frame to a broker whose hello has not announced its limit yet.
 pub(super) const PEER_FRAME_BYTES: usize = 1 << 20;
 
+/// Largest ratio of an incomplete frame's buffer to the bytes received. Doubling would copy a large reply once more.
+const INPUT_GROWTH_MAX: usize = 16;
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LinkState {
     Connecting,
@@ -229,11 +232,7 @@ impl Link {
                     *bytes = rest;
                     return Ok(Some(Frame::Borrowed(header, frame)));
                 }
-                Ok(_) | Err(FrameError::Incomplete { .. }) => {
-                    self.input.extend_from_slice(bytes);
-                    *bytes = &[];
-                    return Ok(None);
-                }
+                Ok(_) | Err(FrameError::Incomplete { .. }) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -256,6 +255,10 @@ impl Link {
     fn fill(&mut self, bytes: &mut &[u8], until: usize) {
         let missing = until.saturating_sub(self.input.len()).min(bytes.len());
         let (piece, rest) = bytes.split_at(missing);
+        let needed = self.input.len() + piece.len();
+        if needed > self.input.capacity() {
+            self.input.reserve_exact(until.min(needed * INPUT_GROWTH_MAX) - self.input.len());
+        }
         self.input.extend_from_slice(piece);
         *bytes = rest;
     }

@@ -90,7 +90,7 @@ pub use assignment::{AssignmentId, Position};
 pub use config::{Config, ConsumerConfig, OutOfRange, ProducerConfig};
 pub use consumed::{BatchRecords, ConsumedRecord};
 pub use consumer::{ConsumerId, Fetched};
-pub use event::{Delivered, Effect, Effects, Event, Failed, Outgoing};
+pub use event::{Accepted, Delivered, Effect, Effects, Event, Failed, Outgoing};
 pub use group::{Commits, GroupConfig, GroupError, GroupEvent, Member, Rebalance, TopicPartition};
 pub use objective::{ObjectiveReport, ObjectiveState};
 pub use time::{Monotonic, Now, Wall};
@@ -102,7 +102,7 @@ use context::Context;
 use corelog_protocol::ids::{Offset, ProducerId};
 use corelog_protocol::random::Random;
 use objective::Objective;
-use produce::Producer;
+use produce::{Producer, Sendable};
 use std::sync::Arc;
 
 /// Identifies one TCP connection. Never reused.
@@ -241,16 +241,17 @@ impl<T> Engine<T> {
         record: &Record<'_>,
         token: T,
         effects: &mut Effects<T>,
-    ) -> Result<(), (Error, T)> {
+    ) -> Result<Accepted, (Error, T)> {
         if self.is_closed {
             return Err((Error::Closed, token));
         }
         self.context.now = now.monotonic;
         match self.producer.accept(&mut self.context, record, now.wall, token)? {
-            Some(connection) => self.pump(connection, effects),
-            None => self.pump_all(effects),
+            Sendable::Nothing => return Ok(Accepted::Joined),
+            Sendable::On(connection) => self.pump(connection, effects),
+            Sendable::Anywhere => self.pump_all(effects),
         }
-        Ok(())
+        Ok(Accepted::Scheduled)
     }
 
     /// Like [`produce`](Self::produce), but sends nothing yet, so that the next records join the same batch. Call

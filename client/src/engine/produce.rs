@@ -51,6 +51,16 @@ pub(super) struct Producer<T> {
     pub objective: Option<Objective>,
 }
 
+/// The connections that may have something to send after a record was accepted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Sendable {
+    /// The record has joined a batch that waits for an answer or for a timer that is already set.
+    Nothing,
+    On(usize),
+    /// Any connection, since metadata was requested.
+    Anywhere,
+}
+
 impl<T> Producer<T> {
     pub(super) fn new(config: &ProducerConfig, id: ProducerId) -> Self {
         let ProducerConfig { objective_nanos, batch_bytes_max, .. } = *config;
@@ -69,15 +79,14 @@ impl<T> Producer<T> {
         }
     }
 
-    /// Accepts a record. Returns the connection that it may leave on now. None: all connections may have something to
-    /// send, since metadata was requested.
+    /// Accepts a record, and sends nothing yet.
     pub(super) fn accept(
         &mut self,
         cx: &mut Context,
         record: &Record<'_>,
         wall: Wall,
         token: T,
-    ) -> Result<Option<usize>, (Error, T)> {
+    ) -> Result<Sendable, (Error, T)> {
         let new = NewRecord {
             timestamp: record.timestamp_ms.unwrap_or(wall.0),
             key: record.key,
@@ -108,21 +117,29 @@ impl<T> Producer<T> {
             self.add_pending(topic, pending);
             self.on_accepted(cx, kind.flush);
             cx.describe_topic(topic);
-            return Ok(None);
+            return Ok(Sendable::Anywhere);
         }
         let at = match self.choose_partition(cx, topic, record.partition, record.key, bytes) {
             Ok(at) => at,
             Err(error) => return Err((error, token)),
         };
+        let next_batch = self.next_batch;
         self.append(cx, at, &new, kind, token, deadline)?;
         self.on_accepted(cx, kind.flush);
         self.wake_queue(cx, at);
         let has_leader = cx.topics.partitions[at].leader().is_some();
-        if has_leader && !cx.topics[topic].is_stale(cx.now, cx.config.topic_nanos_max) {
-            return Ok(Some(self.queues[at].connection));
+        if !has_leader || cx.topics[topic].is_stale(cx.now, cx.config.topic_nanos_max) {
+            cx.describe_topic(topic);
+            return Ok(Sendable::Anywhere);
         }
-        cx.describe_topic(topic);
-        Ok(None)
+        // A new batch sets timers, and so may any record under an objective.
+        let has_joined = self.next_batch == next_batch;
+        let may_set_timer = !has_joined || self.objective.is_some();
+        let queue = &self.queues[at];
+        Ok(match !may_set_timer && queue.is_waiting_for_answer(cx.now) {
+            true => Sendable::Nothing,
+            false => Sendable::On(queue.connection),
+        })
     }
 
     fn on_accepted(&mut self, cx: &mut Context, flush: u64) {
@@ -330,6 +347,10 @@ impl<T> Producer<T> {
                 continue;
             }
             let Some(batch) = queue.waiting.pop_front() else { continue };
+            if queue.waiting.is_empty() {
+                // The end of gathering would wake the driver for nothing.
+                cx.retries.remove(&(batch.gather_until, Retry::Partition(at)));
+            }
             self.send_batch(cx, at, batch, frame_bytes_max, effects);
             self.wake_queue(cx, at);
         }

@@ -64,6 +64,11 @@ impl<T> Queue<T> {
         self.waiting.is_empty() && self.in_flight.is_empty()
     }
 
+    /// Whether a batch is in flight, and the next one is neither ready to be sent nor delayed after a refusal.
+    pub(super) fn is_waiting_for_answer(&self, now: Monotonic) -> bool {
+        !self.in_flight.is_empty() && !self.is_ready && self.not_before <= now
+    }
+
     /// Id of the oldest unfinished batch.
     pub(super) fn oldest(&self) -> Option<u64> {
         self.in_flight.front().or(self.waiting.front()).map(|batch| batch.id)

@@ -115,6 +115,7 @@ impl GlommioClient {
     /// If the record was not accepted; then nothing happened.
     pub fn send_and_forget(&self, record: &Record<'_>) -> Result<(), Error> {
         self.step(|core, now| core.engine.produce(now, record, None, &mut core.effects))
+            .map(drop)
             .map_err(|(error, _)| error)
     }
 

@@ -131,7 +131,7 @@ impl AsyncProducer {
     /// Like [`Producer::send_all`], but awaits room in the memory budget. A call that is canceled may have sent the first
     /// records.
     pub async fn send_all(&self, records: &[Record<'_>]) -> Deliveries {
-        let (deliveries, mut next) = (Deliveries::new(records.len()), 0);
+        let (deliveries, mut next) = (Deliveries::new(&self.inner.shared, records.len()), 0);
         let attempt = || {
             next = self.producer.accept_while_room(records, next, &deliveries);
             (next == records.len()).then_some(())

@@ -2,6 +2,7 @@
 //! sender's thread writes its batch to the socket itself, without a hop to the IO thread. Handles and waiting threads
 //! are notified after the lock is released. Callbacks run only on the IO thread.
 
+use super::clock::Clock;
 use super::delivery::Token;
 use super::notifications::{Notifications, PendingNotifications, Ticket};
 use super::poller::Poller;
@@ -9,15 +10,16 @@ use super::pool::PoolSlot;
 use super::signal::Signal;
 use super::socket::Sockets;
 use super::standby::Standby;
-use crate::engine::{Effect, Effects, Engine, Event, LinkId, Monotonic, Now, Wall};
+use crate::engine::{Accepted, Effect, Effects, Engine, Event, LinkId, Monotonic, Now};
 use mio::net::TcpStream;
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
-/// A timer that is no longer needed is moved if it would fire within this time. A later one stays, which saves a system call.
-const TIMER_SOON_NANOS: u64 = 10_000_000;
+/// A timer that is no longer needed is moved if it would fire within this time, and otherwise stays. This is less than the 1 ms
+/// for which a batch gathers, so the timer of one batch also serves the next few, which saves their system calls.
+const TIMER_SOON_NANOS: u64 = 400_000;
 
 /// State shared by all threads of a client.
 #[derive(Debug)]
@@ -32,7 +34,6 @@ pub(super) struct Shared {
     pub pool_slot: PoolSlot,
     /// Set when the IO thread has closed the client and delivered its last results.
     pub stopped: Arc<Signal<()>>,
-    started: Instant,
 }
 
 #[derive(Debug)]
@@ -40,6 +41,7 @@ pub(super) struct Core {
     pub engine: Engine<Token>,
     pub effects: Effects<Token>,
     sockets: Sockets,
+    clock: Clock,
     /// Names to look up. Only timers order that, so the IO thread finds them right away.
     pub lookups: Vec<String>,
     pub notifications: Notifications,
@@ -140,6 +142,7 @@ impl Shared {
             engine,
             effects: Vec::new(),
             sockets: Sockets::new(Arc::clone(&poller.registry)),
+            clock: Clock::new(),
             lookups: Vec::new(),
             notifications: Notifications::default(),
             io: IoState::default(),
@@ -153,17 +156,7 @@ impl Shared {
             poller,
             pool_slot: PoolSlot::default(),
             stopped: Arc::default(),
-            started: Instant::now(),
         }
-    }
-
-    pub(super) fn now(&self) -> Now {
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Now { monotonic: self.monotonic(), wall: Wall(wall.as_millis() as i64) }
-    }
-
-    pub(super) fn monotonic(&self) -> Monotonic {
-        Monotonic(self.started.elapsed().as_nanos() as u64)
     }
 
     fn address(&self) -> usize {
@@ -204,8 +197,8 @@ impl Shared {
 
     pub(super) fn step(&self) -> Step<'_> {
         // Read under the lock, so that the time never goes back between two steps.
-        let core = self.lock();
-        let now = self.now();
+        let mut core = self.lock();
+        let now = core.clock.now();
         Step { shared: self, held: SteppingGuard::new(self), core, now }
     }
 
@@ -255,6 +248,14 @@ impl<'a> Step<'a> {
         }
     }
 
+    /// Ends a step that has only accepted a record.
+    pub(super) fn finish_accepted(mut self, accepted: Accepted) {
+        match accepted {
+            Accepted::Joined => self.core.track_memory(),
+            Accepted::Scheduled => self.finish(),
+        }
+    }
+
     /// Carries out the effects, and adds the results to `pending`. For the IO thread.
     pub(super) fn collect_results(&mut self, pending: &mut PendingNotifications) {
         self.carry_out();
@@ -263,8 +264,7 @@ impl<'a> Step<'a> {
 
     fn carry_out(&mut self) {
         self.core.carry_out(self.now);
-        let memory_used = self.core.engine.memory_used();
-        self.core.notifications.on_memory_used(memory_used);
+        self.core.track_memory();
         if self.core.notifications.has_outcomes() && self.core.waiting_for_room > 0 {
             self.shared.room.notify_all();
         }
@@ -281,7 +281,8 @@ impl<'a> Step<'a> {
         let waited = shared.room.wait_timeout(core, left);
         let mut core = waited.unwrap_or_else(PoisonError::into_inner).0;
         core.waiting_for_room -= 1;
-        Step { shared, held: SteppingGuard::new(shared), core, now: shared.now() }
+        let now = core.clock.now();
+        Step { shared, held: SteppingGuard::new(shared), core, now }
     }
 }
 
@@ -316,6 +317,10 @@ impl Core {
                 return;
             }
         }
+    }
+
+    fn track_memory(&mut self) {
+        self.notifications.on_memory_used(self.engine.memory_used());
     }
 
     fn write(&mut self, now: Now) {

@@ -1,10 +1,12 @@
 //! One handle for the results of many records.
 
+use super::core::Shared;
 use super::delivery::Report;
 use super::signal::Signal;
 use crate::Error;
+use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::task::{Context, Poll};
 
 /// Handle of the records of one [`send_all`](super::Producer::send_all). Dropping it does not cancel them.
@@ -12,7 +14,10 @@ use std::task::{Context, Poll};
 /// It is a `Future` for any runtime, and [`wait`](Self::wait) blocks on it. The reports are in the order of the records.
 #[derive(Debug)]
 #[must_use = "the results of the records are reported only here"]
-pub struct Deliveries(pub(super) Arc<Results>);
+pub struct Deliveries {
+    pub(super) results: Arc<Results>,
+    client: Weak<Shared>,
+}
 
 /// At least one record of a [`send_all`](super::Producer::send_all) has failed. The other records may be stored.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -37,13 +42,14 @@ struct Collected {
 }
 
 impl Deliveries {
-    pub(super) fn new(count: usize) -> Self {
+    pub(super) fn new(client: &Arc<Shared>, count: usize) -> Self {
         let collected = Collected { results: vec![Err(Error::Closed); count], missing: count };
         let complete = Signal::default();
         if count == 0 {
             complete.set(());
         }
-        Self(Arc::new(Results { collected: Mutex::new(collected), complete }))
+        let results = Arc::new(Results { collected: Mutex::new(collected), complete });
+        Self { results, client: Arc::downgrade(client) }
     }
 
     /// Blocks until every record is delivered or failed, at most for the delivery timeout.
@@ -51,12 +57,17 @@ impl Deliveries {
     /// # Errors
     /// If any record was not accepted, or has failed.
     pub fn wait(self) -> Result<Vec<Report>, SendAllError> {
-        self.0.complete.wait_until(None);
+        // A client reports all its records before it ends.
+        if !self.results.complete.is_set()
+            && let Some(client) = self.client.upgrade()
+        {
+            client.block_until(None, poll_fn(|context| self.results.complete.poll(context)));
+        }
         self.take()
     }
 
     fn take(&self) -> Result<Vec<Report>, SendAllError> {
-        let mut collected = self.0.collected.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut collected = self.results.collected.lock().unwrap_or_else(PoisonError::into_inner);
         let results = std::mem::take(&mut collected.results);
         match results.iter().find_map(|it| it.as_ref().err()).cloned() {
             Some(first) => Err(SendAllError { results, first: Box::new(first) }),
@@ -69,7 +80,7 @@ impl Future for Deliveries {
     type Output = Result<Vec<Report>, SendAllError>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.0.complete.poll(context).map(|()| self.take())
+        self.results.complete.poll(context).map(|()| self.take())
     }
 }
 

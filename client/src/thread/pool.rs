@@ -76,12 +76,13 @@ fn reserve_place(key: u64) -> io::Result<Arc<PoolThread>> {
         #[cfg(target_os = "linux")]
         cores: rustix::thread::sched_getaffinity(None).ok(),
     };
-    let threads_max = std::thread::available_parallelism().map_or(1, usize::from);
     let mut pool = lock(&POOL);
     let alike = pool.iter().filter(|it| it.0 == placement).map(|it| &it.1);
-    let is_full = alike.clone().count() >= threads_max;
+    let threads = alike.clone().count();
+    // Reads files of the cgroup, so it is asked only if no thread is free.
+    let is_full = || threads >= std::thread::available_parallelism().map_or(1, usize::from);
     let thread = match alike.map(|it| (lock(&it.tasks).len(), it)).min_by_key(|it| it.0) {
-        Some((clients, thread)) if clients == 0 || is_full => Arc::clone(thread),
+        Some((clients, thread)) if clients == 0 || is_full() => Arc::clone(thread),
         _ => {
             let thread =
                 Arc::new(PoolThread { selector: Selector::new()?, tasks: Mutex::default() });

@@ -68,8 +68,8 @@ impl Producer {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn send_all(&self, records: &[Record<'_>]) -> Deliveries {
-        let deliveries = Deliveries::new(records.len());
-        let results = &deliveries.0;
+        let deliveries = Deliveries::new(&self.inner.shared, records.len());
+        let results = &deliveries.results;
         let mut next = self.accept_while_room(records, 0, &deliveries);
         while let Some(record) = records.get(next) {
             match self.accept(record, Token::OneOf(Arc::clone(results), next), true) {
@@ -88,7 +88,7 @@ impl Producer {
         &self,
         records: &[Record<'_>],
         mut next: usize,
-        Deliveries(results): &Deliveries,
+        Deliveries { results, .. }: &Deliveries,
     ) -> usize {
         let mut has_room = !self.inner.shared.is_stepping_here();
         while has_room && next < records.len() {
@@ -152,8 +152,8 @@ impl Producer {
             let now = step.now;
             let core = &mut *step.core;
             match core.engine.produce(now, record, token, &mut core.effects) {
-                Ok(()) => {
-                    step.finish();
+                Ok(accepted) => {
+                    step.finish_accepted(accepted);
                     return Ok(());
                 }
                 Err((Error::Full, back)) if may_block => token = back,

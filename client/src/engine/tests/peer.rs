@@ -169,9 +169,18 @@ impl Scene {
         token: u64,
     ) -> Result<(), Error> {
         let record = Self::record(topic, partition, value).level(level);
+        let before = (self.effects.len(), self.engine.next_wake());
         let sent = self.engine.produce(self.now, &record, token, &mut self.effects);
+        if matches!(sent, Ok(crate::engine::Accepted::Joined)) {
+            self.engine.send_enqueued(&mut self.effects);
+            assert_eq!(
+                (self.effects.len(), self.engine.next_wake()),
+                before,
+                "the driver had work left"
+            );
+        }
         self.apply_effects();
-        sent.map_err(|(error, _)| error)
+        sent.map(drop).map_err(|(error, _)| error)
     }
 
     pub fn produce(&mut self, value: &str, token: u64) {

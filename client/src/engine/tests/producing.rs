@@ -63,6 +63,29 @@ fn lone_record_leaves_at_once_and_later_ones_gather_until_its_answer_or_for_1_ms
 }
 
 #[test]
+fn record_that_joins_a_gathering_batch_leaves_no_work_for_the_driver() {
+    let mut scene = Scene::with_topic(Config::new(config().addresses), &[0]);
+    let accepted = [1, 1, 1, 64 << 10].map(|bytes| {
+        let value = "x".repeat(bytes);
+        let record = Scene::record("t", Some(0), &value);
+        scene.engine.produce(scene.now, &record, 0, &mut scene.effects).unwrap()
+    });
+    // The first record leaves, the second one begins a batch, and the last one ends its gathering.
+    use Accepted::{Joined, Scheduled};
+    assert_eq!(accepted, [Scheduled, Scheduled, Joined, Scheduled]);
+}
+
+#[test]
+fn batch_that_has_left_keeps_no_timer_for_its_gathering() {
+    let mut scene = Scene::with_topic(Config::new(config().addresses), &[0]);
+    scene.produce_named(1..=2);
+    let lone = scene.requests();
+    scene.ack(&lone[0], 1);
+    assert_eq!(scene.requests().len(), 1);
+    assert!(scene.engine.next_wake() > Some(scene.now.monotonic.after(1_000_000)));
+}
+
+#[test]
 fn without_gathering_records_are_batched_only_while_the_window_is_full() {
     let mut scene = Scene::with_topic(config(), &[0]);
     scene.produce_named(1..=5);

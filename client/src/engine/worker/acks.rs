@@ -10,7 +10,6 @@ use corelog_protocol::message::{
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
-use std::ops::RangeBounds;
 use std::time::Duration;
 
 /// The answers in one request have about this size at most, which every broker takes.
@@ -69,10 +68,10 @@ impl Acks {
         self.unsent.entry(partition).or_default().push_back(pending);
     }
 
-    /// The first partition in this range that has unsent or unconfirmed answers.
-    pub fn first_open_partition(&self, range: impl RangeBounds<u32> + Copy) -> Option<u32> {
-        let unsent = self.unsent.range(range).next().map(|it| *it.0);
-        unsent.into_iter().chain(self.unconfirmed.range(range).next().map(|it| *it.0)).min()
+    /// The first partition from this one on that has unsent or unconfirmed answers.
+    pub fn first_open_partition(&self, from: u32) -> Option<u32> {
+        let unsent = self.unsent.range(from..).next().map(|it| *it.0);
+        unsent.into_iter().chain(self.unconfirmed.range(from..).next().map(|it| *it.0)).min()
     }
 
     pub fn has_any_unsent(&self) -> bool {

@@ -11,7 +11,6 @@ use corelog_protocol::message::{
     QueueConfigure, QueueDescribe, QueueFetch, QueueFetchReply, QueueReply, QueueRequest,
     QueueWatch,
 };
-use std::ops::Bound::{Excluded, Unbounded};
 
 /// A leader answers within 3.4 s, even if it cannot commit.
 const REQUEST_NANOS: u64 = 4_000 * MILLIS;
@@ -72,11 +71,13 @@ impl<T> Worker<'_, T> {
             wake(self.fetch(count));
             wake(self.watch());
         }
-        let mut open = self.state.acks.first_open_partition(..);
+        let mut open = self.state.acks.first_open_partition(0);
         while let Some(partition) = open {
             wake(self.send_acks(partition));
             wake(self.ask_for_confirmation(partition));
-            open = self.state.acks.first_open_partition((Excluded(partition), Unbounded));
+            open = partition
+                .checked_add(1)
+                .and_then(|next| self.state.acks.first_open_partition(next));
         }
         if !self.state.drains.is_empty() && self.state.is_drained() {
             let done = |request| Effect::Answered { request, answer: Ok(AdminReply::Done) };
