@@ -25,6 +25,9 @@ use crate::limits::BLOCK_BYTES;
 /// Largest single read or write. Longer orders are split.
 const IO_BYTES_MAX: usize = 1 << 20;
 
+/// Shortest read that its slot adopts. Shorter ones are cheap to copy, and would split up glommio's registered memory.
+const ADOPTED_BYTES_MIN: usize = 64 << 10;
+
 /// Disk orders executed at the same time. Further ones are queued: a device is saturated with far fewer.
 pub const WORKERS_MAX: usize = 64;
 
@@ -205,8 +208,9 @@ async fn read(core: &Core, file: FileId, position: u64, slot: Slot, len: usize) 
         // For an aligned read the length is the kernel's count. Fewer bytes than requested mean that the file ends
         // before.
         check_full_length(result.len(), part)?;
-        core.with(|inner| {
-            inner.memory.bytes_mut(slot)[done..done + part].copy_from_slice(&result);
+        core.with(|inner| match part == len && len >= ADOPTED_BYTES_MIN {
+            true => inner.memory.adopt(slot, result),
+            false => inner.memory.bytes_mut(slot)[done..done + part].copy_from_slice(&result),
         });
     }
     Ok(DiskDone::Done)

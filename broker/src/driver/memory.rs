@@ -2,12 +2,15 @@
 //!
 //! Buffers come from the executor's registered memory while it lasts, and then from the heap. A freed buffer stays in
 //! its free list, until the idle buffers of a class exceed `IDLE_BYTES_MAX`.
+//!
+//! glommio reads only into buffers of its own. A slot *adopts* such a buffer in place of its block, so that the bytes reach the
+//! socket without a copy.
 
 use std::mem::{ManuallyDrop, forget};
 use std::ptr;
 use std::rc::Rc;
 
-use glommio::io::DmaBuffer;
+use glommio::io::{DmaBuffer, ReadResult};
 
 use crate::io::memory::{Memory, Slot, slot_bytes};
 use crate::limits::SLOT_BYTES_MIN;
@@ -73,8 +76,29 @@ impl Drop for Block {
     }
 }
 
+/// The memory of a slot.
+enum Buffer {
+    /// The slot is free.
+    None,
+    Block(Block),
+    /// The result of a disk read, which may be shorter than the slot. A change or a write first copies it into a block.
+    Adopted(ReadResult),
+}
+
+impl Buffer {
+    #[inline]
+    fn bytes(&self) -> &[u8] {
+        match self {
+            Self::None => unreachable!("a used slot has a buffer"),
+            Self::Block(block) => block.full.as_bytes(),
+            Self::Adopted(read) => read,
+        }
+    }
+}
+
 struct SlotState {
-    block: Option<Block>,
+    buffer: Buffer,
+    capacity: usize,
     generation: u32,
     references: u32,
     /// Writes and sends in flight.
@@ -84,11 +108,50 @@ struct SlotState {
 /// The pool of one shard.
 pub struct DmaMemory {
     slots: Vec<SlotState>,
-    /// Free slots that keep their buffer, by size class.
-    idle: Vec<Vec<u32>>,
-    /// Free slots without a buffer.
-    bare: Vec<u32>,
+    free_slots: Vec<u32>,
+    idle: IdleBlocks,
     used_bytes: usize,
+}
+
+/// Blocks that no slot uses, by size class.
+#[derive(Default)]
+struct IdleBlocks(Vec<Vec<Block>>);
+
+impl IdleBlocks {
+    /// Returns an idle block of this size, or a new one.
+    fn take(&mut self, bytes: usize) -> Block {
+        let class = class_of(bytes);
+        if self.0.len() <= class {
+            self.0.resize_with(class + 1, Vec::new);
+        }
+        self.0[class].pop().unwrap_or_else(|| Block::new(glommio::allocate_dma_buffer(bytes)))
+    }
+
+    /// Keeps the buffer if it is a block, and its class has room.
+    fn put(&mut self, buffer: Buffer) {
+        if let Buffer::Block(block) = buffer {
+            let class = &mut self.0[class_of(block.len())];
+            if class.len() * block.len() < IDLE_BYTES_MAX {
+                class.push(block);
+            }
+        }
+    }
+}
+
+impl SlotState {
+    /// Returns the slot's block. Adopted bytes are first copied into one.
+    #[inline]
+    fn block(&mut self, idle: &mut IdleBlocks) -> &mut Block {
+        if let Buffer::Adopted(read) = &self.buffer {
+            let mut block = idle.take(self.capacity);
+            block.full.as_bytes_mut()[..read.len()].copy_from_slice(read);
+            self.buffer = Buffer::Block(block);
+        }
+        let Buffer::Block(block) = &mut self.buffer else {
+            unreachable!("a used slot has a buffer")
+        };
+        block
+    }
 }
 
 #[inline]
@@ -99,7 +162,12 @@ fn class_of(bytes: usize) -> usize {
 impl DmaMemory {
     /// Must be called on an executor, whose registered memory the pool uses.
     pub fn new() -> Self {
-        Self { slots: Vec::new(), idle: Vec::new(), bare: Vec::new(), used_bytes: 0 }
+        Self {
+            slots: Vec::new(),
+            free_slots: Vec::new(),
+            idle: IdleBlocks::default(),
+            used_bytes: 0,
+        }
     }
 
     #[inline]
@@ -120,9 +188,17 @@ impl DmaMemory {
 
     /// Returns the first `len` bytes of a lent slot as a buffer for a write.
     pub fn prefix(&mut self, slot: Slot, len: usize) -> Rc<DmaBuffer> {
+        assert!(self.state(slot).lent > 0, "only a lent slot can be written");
+        self.slots[slot.index as usize].block(&mut self.idle).prefix(len)
+    }
+
+    /// Makes the result of a disk read the slot's contents.
+    pub fn adopt(&mut self, slot: Slot, read: ReadResult) {
         let state = self.state_mut(slot);
-        assert!(state.lent > 0, "only what is lent can be written");
-        state.block.as_mut().expect("a used slot has a buffer").prefix(len)
+        assert_eq!(state.lent, 0, "a slot is changed while a write or send of it is in flight");
+        assert!(read.len() <= state.capacity);
+        let replaced = std::mem::replace(&mut state.buffer, Buffer::Adopted(read));
+        self.idle.put(replaced);
     }
 
     /// Marks the slot as read by the kernel until [`Self::give_back`]. It must not change meanwhile.
@@ -140,51 +216,35 @@ impl DmaMemory {
 
 impl Memory for DmaMemory {
     fn allocate(&mut self, bytes: usize) -> Slot {
-        let bytes = slot_bytes(bytes);
-        let class = class_of(bytes);
-        if self.idle.len() <= class {
-            self.idle.resize_with(class + 1, Vec::new);
-        }
-        let index = match self.idle[class].pop() {
-            Some(index) => index,
-            None => {
-                let block = Block::new(glommio::allocate_dma_buffer(bytes));
-                match self.bare.pop() {
-                    Some(index) => {
-                        self.slots[index as usize].block = Some(block);
-                        index
-                    }
-                    None => {
-                        let state =
-                            SlotState { block: Some(block), generation: 0, references: 0, lent: 0 };
-                        self.slots.push(state);
-                        u32::try_from(self.slots.len() - 1).expect("fewer than 4 billion slots")
-                    }
-                }
-            }
-        };
-        self.used_bytes += bytes;
+        let capacity = slot_bytes(bytes);
+        let index = self.free_slots.pop().unwrap_or_else(|| {
+            let buffer = Buffer::None;
+            self.slots.push(SlotState { buffer, capacity, generation: 0, references: 0, lent: 0 });
+            u32::try_from(self.slots.len() - 1).expect("fewer than 4 billion slots")
+        });
+        self.used_bytes += capacity;
         let state = &mut self.slots[index as usize];
         assert_eq!((state.references, state.lent), (0, 0));
-        state.references = 1;
+        state.buffer = Buffer::Block(self.idle.take(capacity));
+        (state.capacity, state.references) = (capacity, 1);
         Slot { index, generation: state.generation }
     }
 
     #[inline]
     fn capacity(&self, slot: Slot) -> usize {
-        self.state(slot).block.as_ref().expect("a used slot has a buffer").len()
+        self.state(slot).capacity
     }
 
     #[inline]
     fn bytes(&self, slot: Slot) -> &[u8] {
-        self.state(slot).block.as_ref().expect("a used slot has a buffer").full.as_bytes()
+        self.state(slot).buffer.bytes()
     }
 
     #[inline]
     fn bytes_mut(&mut self, slot: Slot) -> &mut [u8] {
-        let state = self.state_mut(slot);
-        assert_eq!(state.lent, 0, "a slot is changed while a write or send of it is in flight");
-        state.block.as_mut().expect("a used slot has a buffer").full.as_bytes_mut()
+        let lent = self.state(slot).lent;
+        assert_eq!(lent, 0, "a slot is changed while a write or send of it is in flight");
+        self.slots[slot.index as usize].block(&mut self.idle).full.as_bytes_mut()
     }
 
     #[inline]
@@ -195,9 +255,7 @@ impl Memory for DmaMemory {
         let (source, target) = (source.index as usize, target.index as usize);
         let [source, target] =
             self.slots.get_disjoint_mut([source, target]).expect("both exist and differ");
-        let source = source.block.as_ref().expect("a used slot has a buffer");
-        let target = target.block.as_mut().expect("a used slot has a buffer");
-        (source.full.as_bytes(), target.full.as_bytes_mut())
+        (source.buffer.bytes(), target.block(&mut self.idle).full.as_bytes_mut())
     }
 
     #[inline]
@@ -213,15 +271,11 @@ impl Memory for DmaMemory {
         }
         assert_eq!(state.lent, 0, "the last reference is given back before the loan");
         state.generation = state.generation.wrapping_add(1);
-        let bytes = state.block.as_ref().expect("a used slot has a buffer").len();
-        self.used_bytes -= bytes;
-        let idle = &mut self.idle[class_of(bytes)];
-        if idle.len() * bytes < IDLE_BYTES_MAX {
-            idle.push(slot.index);
-        } else {
-            self.slots[slot.index as usize].block = None;
-            self.bare.push(slot.index);
-        }
+        let (buffer, capacity) =
+            (std::mem::replace(&mut state.buffer, Buffer::None), state.capacity);
+        self.used_bytes -= capacity;
+        self.idle.put(buffer);
+        self.free_slots.push(slot.index);
     }
 
     #[inline]
@@ -266,6 +320,32 @@ mod tests {
             assert_eq!(again.index, slot.index);
             assert_ne!(again.generation, slot.generation);
             memory.release(again);
+        });
+    }
+
+    #[test]
+    fn adopted_read_is_served_in_place_and_copied_before_a_change() {
+        glommio::LocalExecutor::default().run(async {
+            let program = std::env::current_exe().unwrap();
+            let file = glommio::io::DmaFile::open(program).await.unwrap();
+            let read = file.read_at_aligned(0, 12 << 10).await.unwrap();
+            let mut memory = DmaMemory::new();
+            let [changed, target, written] = [(); 3].map(|()| {
+                let slot = memory.allocate(read.len());
+                memory.adopt(slot, read.clone());
+                assert_eq!(memory.bytes(slot).as_ptr(), read.as_ptr());
+                assert_eq!(memory.capacity(slot), 16 << 10);
+                slot
+            });
+            assert_eq!(memory.bytes_mut(changed)[..read.len()], *read);
+            assert_eq!(memory.bytes(changed).len(), 16 << 10);
+            assert_eq!(memory.pair(written, target).1[..read.len()], *read);
+            memory.lend(written);
+            assert_eq!(memory.prefix(written, read.len()).as_bytes(), &*read);
+            memory.give_back(written);
+            [changed, target, written].into_iter().for_each(|slot| memory.release(slot));
+            assert_eq!(memory.used_bytes(), 0);
+            file.close().await.unwrap();
         });
     }
 

@@ -109,8 +109,9 @@ impl Inner {
         }
         match self.flush(conn) {
             Flushed::Empty => {}
-            // The task waits until the socket is writable, or finds that the peer has closed.
-            Flushed::Blocked | Flushed::Broken => {
+            Flushed::Blocked => self.counters.sends_blocked += 1,
+            // The task closes the connection.
+            Flushed::Broken => {
                 if let Some(connection) = self.connections.get(conn) {
                     connection.task.wake();
                 }

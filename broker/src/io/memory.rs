@@ -42,6 +42,7 @@ pub trait Memory {
     /// Size of the slot in bytes.
     fn capacity(&self, slot: Slot) -> usize;
 
+    /// After a disk read into the slot, the slice may be only as long as that read.
     fn bytes(&self, slot: Slot) -> &[u8];
 
     /// # Panics

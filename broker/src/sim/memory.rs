@@ -10,10 +10,23 @@ use crate::io::random::Random;
 #[derive(Debug)]
 struct Buffer {
     bytes: Box<[u8]>,
+    /// End of the last disk read, unless the slot has changed since. Bytes beyond it must not be looked at.
+    read_end: Option<usize>,
     generation: u32,
     references: u32,
     /// Writes and sends under way: the bytes must not change.
     pins: u32,
+}
+
+impl Buffer {
+    fn readable(&self) -> &[u8] {
+        &self.bytes[..self.read_end.unwrap_or(self.bytes.len())]
+    }
+
+    fn writable(&mut self) -> &mut [u8] {
+        self.read_end = None;
+        &mut self.bytes
+    }
 }
 
 /// Slots by index; freed ones wait by size class for their next life.
@@ -61,6 +74,12 @@ impl SimMemory {
     /// Writes bytes from a device or a connection into a slot, even if the slot has other references.
     pub fn deliver(&mut self, slot: Slot, start: usize, bytes: &[u8]) {
         self.bytes_mut(slot)[start..start + bytes.len()].copy_from_slice(bytes);
+    }
+
+    /// Makes the result of a disk read the slot's contents, which end with it, as in the driver.
+    pub fn deliver_read(&mut self, slot: Slot, bytes: &[u8]) {
+        self.deliver(slot, 0, bytes);
+        self.buffer_mut(slot).read_end = Some(bytes.len());
     }
 
     /// Every slot that has a reference beside those of writes and sends in flight, in the order of
@@ -133,7 +152,7 @@ impl Memory for SimMemory {
         if let Some(index) = self.free[class].pop() {
             let buffer = &mut self.buffers[index as usize];
             assert_eq!(buffer.references, 0);
-            buffer.references = 1;
+            (buffer.references, buffer.read_end) = (1, None);
             // The bytes of its last use are garbage enough for most of a large slot.
             for part in buffer.bytes.chunks_mut(64 << 10) {
                 let len = part.len().min(4096);
@@ -143,7 +162,13 @@ impl Memory for SimMemory {
         }
         let mut fresh = vec![0; bytes].into_boxed_slice();
         poison(&mut fresh, word);
-        self.buffers.push(Buffer { bytes: fresh, generation: 1, references: 1, pins: 0 });
+        self.buffers.push(Buffer {
+            bytes: fresh,
+            read_end: None,
+            generation: 1,
+            references: 1,
+            pins: 0,
+        });
         Slot { index: self.buffers.len() as u32 - 1, generation: 1 }
     }
 
@@ -152,13 +177,13 @@ impl Memory for SimMemory {
     }
 
     fn bytes(&self, slot: Slot) -> &[u8] {
-        &self.buffer(slot).bytes
+        self.buffer(slot).readable()
     }
 
     fn bytes_mut(&mut self, slot: Slot) -> &mut [u8] {
         let buffer = self.buffer_mut(slot);
         assert_eq!(buffer.pins, 0, "{slot:?} is written or sent at this moment");
-        &mut buffer.bytes
+        buffer.writable()
     }
 
     fn pair(&mut self, source: Slot, target: Slot) -> (&[u8], &mut [u8]) {
@@ -167,7 +192,7 @@ impl Memory for SimMemory {
         self.buffer(source);
         let indexes = [source.index as usize, target.index as usize];
         let [source, target] = self.buffers.get_disjoint_mut(indexes).expect("two known slots");
-        (&source.bytes, &mut target.bytes)
+        (source.readable(), target.writable())
     }
 
     fn retain(&mut self, slot: Slot) {

@@ -166,7 +166,7 @@ impl Disk {
                 let file = &self.files[name];
                 let at = *position as usize;
                 let bytes = file.live[at..at + *len as usize].to_vec();
-                memory.deliver(*slot, 0, &bytes);
+                memory.deliver_read(*slot, &bytes);
                 DiskDone::Done
             }
             DiskOrder::Write { file, position, slot, len } => {

@@ -284,7 +284,7 @@ impl SimDisk {
                 let live = self.files.live(inode);
                 let (start, len) = (position as usize, len as usize);
                 match live.get(start..start + len) {
-                    Some(bytes) => memory.deliver(slot, 0, bytes),
+                    Some(bytes) => memory.deliver_read(slot, bytes),
                     None => return DiskDone::Failed(DiskError::Io),
                 }
             }

@@ -107,7 +107,7 @@ impl World {
                 let bytes = &self.disk[&node.files[&file]];
                 let range = position as usize..position as usize + len as usize;
                 let bytes = bytes.get(range).ok_or(DiskError::Io)?;
-                node.memory.bytes_mut(slot)[..len as usize].copy_from_slice(bytes);
+                node.memory.deliver_read(slot, bytes);
             }
             DiskOrder::Write { file, position, slot, len } => {
                 let key = &node.files[&file];
