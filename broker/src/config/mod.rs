@@ -136,8 +136,8 @@ pub struct RuntimeSettings {
     /// Time for which an idle executor spins before it sleeps. Must not be used with durable writes: flushes run on the
     /// same core.
     pub spin_us: u64,
-    /// Longest time that an idle shard waits for a small write or a flush without parking its executor. 0 turns this off.
-    /// Bytes on the shard's own connections end the wait. Timers and forwarded requests do not.
+    /// Longest time that an idle shard waits for a small write, a flush or the next request without parking its executor.
+    /// 0 turns this off. Timers, new connections and forwarded requests may be delayed by four times this.
     pub disk_wait_us_max: u64,
     /// The process aborts if a shard sends no heartbeat for this long.
     pub watchdog_ms: u64,

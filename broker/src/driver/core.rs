@@ -35,6 +35,10 @@ use crate::shard::Shard;
 use crate::shard::effect::{Effect, Effects};
 use crate::shard::event::Event;
 
+/// Yields after which a shard counts as busy. A request needs one each for its connection, the turn, and a task that the turn
+/// wakes. The last one shows that no task is left.
+const YIELDS_MAX: u32 = 4;
+
 /// Lifecycle of a shard, as the driver sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Life {
@@ -69,6 +73,8 @@ pub struct Inner {
     pub schedule: Schedule,
     pub counters: DriverCounters,
     lifecycle: Lifecycle,
+    /// Steps of the state machine so far.
+    steps: u64,
     effects: Effects,
     /// Completions that occurred while an effect was applied, for the next steps.
     pub pending: VecDeque<Event>,
@@ -113,6 +119,7 @@ impl Core {
                 schedule: Schedule::new(),
                 counters: DriverCounters::default(),
                 lifecycle: Lifecycle { life: Life::Recovering, task: WaitingTask::default() },
+                steps: 0,
                 effects: Effects::default(),
                 pending: VecDeque::new(),
             }),
@@ -131,6 +138,26 @@ impl Core {
 
     pub fn life(&self) -> Life {
         self.inner.borrow().life()
+    }
+
+    /// Lets the other tasks run. Returns whether they have no work left, and the caller's `own_orders` are the only disk orders.
+    pub async fn run_until_idle(&self, own_orders: usize) -> bool {
+        for _ in 0..YIELDS_MAX {
+            let steps_before = self.with(|inner| inner.steps);
+            glommio::executor().yield_now().await;
+            let inner = self.inner.borrow();
+            if inner.disks.orders() != own_orders {
+                break;
+            }
+            // Any step may have woken a task, which is then queued behind this one.
+            if inner.steps == steps_before
+                && !inner.schedule.is_turn_requested()
+                && !inner.readiness.has_unread()
+            {
+                return true;
+            }
+        }
+        false
     }
 }
 
@@ -175,6 +202,7 @@ impl Inner {
             }
             let now = self.schedule.now();
             let mut effects = std::mem::take(&mut self.effects);
+            self.steps += 1;
             self.machine.step(now, event, &mut self.memory, &mut effects);
             for effect in effects.list.drain(..) {
                 self.apply(effect, &effects.pieces);
@@ -242,6 +270,15 @@ impl Inner {
             self.counters.on_disk_order(&order);
             Some((op, order))
         })
+    }
+
+    /// Wakes the connections that have an event.
+    pub fn wake_ready_connections(&mut self) {
+        self.readiness.take_events(|conn, input| {
+            if let Some(connection) = self.connections.get(conn) {
+                connection.on_ready(input);
+            }
+        });
     }
 
     /// Reports a completed disk order to the shard.

@@ -42,6 +42,8 @@ pub struct DriverCounters {
     pub disk_others: u64,
     /// Writes and flushes that went through the commit ring.
     pub commit_ring_orders: u64,
+    /// Requests that came after a flush, before the executor had parked.
+    pub request_wait_hits: u64,
     pub sockets_handed_over: u64,
     pub preambles_refused: u64,
 }
@@ -68,6 +70,7 @@ impl DriverCounters {
         visit("driver_disk_zeroes", self.disk_zeroes);
         visit("driver_disk_others", self.disk_others);
         visit("driver_commit_ring_orders", self.commit_ring_orders);
+        visit("driver_request_wait_hits", self.request_wait_hits);
         visit("driver_sockets_handed_over", self.sockets_handed_over);
         visit("driver_preambles_refused", self.preambles_refused);
     }

@@ -14,7 +14,7 @@ use glommio::io::{DmaBuffer, DmaFile, OpenOptions};
 
 use crate::config::FlushMethod;
 use crate::driver::commit_ring::{self, CommitRing};
-use crate::driver::core::{Core, Life};
+use crate::driver::core::{Core, Inner, Life};
 use crate::driver::disks::OpenFile;
 use crate::driver::identity;
 use crate::driver::open_files::SHORTAGE_PAUSE;
@@ -48,6 +48,9 @@ pub async fn work(core: Rc<Core>) {
             }
         };
         core.with(|inner| inner.on_disk_done(op, done));
+        if matches!(order, DiskOrder::Flush { .. }) {
+            wait_for_request_if_idle(&core).await;
+        }
     }
 }
 
@@ -63,7 +66,10 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
             let file = file_of(core, file)?;
             if file.needs_flush.get() {
                 match commit_ring_if_idle(core).await {
-                    Some(ring) => ring.flush(&file.dma).await.map_err(disk_error_of_io)?,
+                    Some(ring) => {
+                        let flushed = ring.flush(&file.dma, || serve_requests(core)).await;
+                        flushed.map_err(disk_error_of_io)?
+                    }
                     None => file.dma.fdatasync().await.map_err(disk_error)?,
                 }
                 file.needs_flush.set(core.with(|inner| inner.disks.flush) != FlushMethod::Dsync);
@@ -147,17 +153,31 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
 /// until it completes, so the ring never gets a second one.
 async fn commit_ring_if_idle(core: &Core) -> Option<Rc<CommitRing>> {
     let ring =
-        core.with(|inner| inner.disks.commit_ring.clone().filter(|_| inner.disks.has_one_order()));
-    let ring = ring.filter(|ring| ring.try_admit())?;
+        core.with(|inner| inner.disks.commit_ring.clone().filter(|_| inner.disks.orders() == 1));
+    let ring = ring.filter(|ring| ring.try_admit_order())?;
     // The step that gave this order may have woken other tasks.
-    glommio::executor().yield_now().await;
-    core.with(|inner| {
-        let is_idle = inner.disks.has_one_order()
-            && !inner.schedule.is_turn_requested()
-            && !inner.readiness.has_unread();
-        inner.counters.commit_ring_orders += u64::from(is_idle);
-        is_idle.then_some(ring)
-    })
+    let is_idle = core.run_until_idle(1).await;
+    core.with(|inner| inner.counters.commit_ring_orders += u64::from(is_idle));
+    is_idle.then_some(ring)
+}
+
+/// Serves the requests that have come during an order of the commit ring. Returns whether the shard is idle again.
+async fn serve_requests(core: &Core) -> bool {
+    core.with(Inner::wake_ready_connections);
+    core.run_until_idle(1).await
+}
+
+/// Waits for the next request without parking the executor, if the shard has nothing else to do.
+async fn wait_for_request_if_idle(core: &Core) {
+    let ring =
+        core.with(|inner| inner.disks.commit_ring.clone().filter(|_| inner.disks.orders() == 0));
+    if let Some(ring) = ring.filter(|ring| ring.try_begin_request_wait())
+        && core.run_until_idle(0).await
+        && ring.block_for_request()
+    {
+        core.with(|inner| inner.counters.request_wait_hits += 1);
+        core.with(Inner::wake_ready_connections);
+    }
 }
 
 async fn open(core: &Core, path: &Path, is_new: bool) -> Result<DmaFile, DiskError> {
@@ -179,7 +199,10 @@ async fn write(core: &Core, file: FileId, position: u64, slot: Slot, len: usize)
     let ring =
         if len <= commit_ring::WRITE_BYTES_MAX { commit_ring_if_idle(core).await } else { None };
     let written = match ring {
-        Some(ring) => ring.write(&file.dma, buffer, position).await.map_err(disk_error_of_io)?,
+        Some(ring) => {
+            let written = ring.write(&file.dma, buffer, position, || serve_requests(core)).await;
+            written.map_err(disk_error_of_io)?
+        }
         None => file.dma.write_rc_at(buffer, position).await.map_err(disk_error)?,
     };
     check_full_length(written, first_len)?;

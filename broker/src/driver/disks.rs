@@ -133,9 +133,9 @@ impl Disks {
         self.in_flight
     }
 
-    /// Whether a single order has started, and no other one waits.
-    pub fn has_one_order(&self) -> bool {
-        self.in_flight == 1 && self.queue.is_empty()
+    /// Number of orders that are queued or in flight.
+    pub fn orders(&self) -> usize {
+        self.in_flight + self.queue.len()
     }
 
     /// Drops the orders that have not started, and wakes the idle workers so that they end.

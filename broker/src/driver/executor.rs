@@ -33,6 +33,7 @@ use crate::driver::reclaim::Reclaimer;
 use crate::driver::side_ring::SideRing;
 use crate::driver::task::yield_to_io;
 use crate::shard::event::Event;
+use crate::shard::message::ShardMessage;
 use corelog_protocol::ids::ShardId;
 
 /// Interval of a shard's heartbeats to the watchdog.
@@ -283,6 +284,13 @@ async fn receive_loop(core: Rc<Core>, from: usize, receiver: SharedReceiver<Mail
         match mail {
             Mail::Socket { descriptor, peer } => core.open(descriptor, peer),
             Mail::Message(message) => {
+                if let ShardMessage::Produce { .. }
+                | ShardMessage::Fetch { .. }
+                | ShardMessage::Answer { .. } = *message
+                    && let Some(ring) = core.with(|inner| inner.disks.commit_ring.clone())
+                {
+                    ring.on_forwarded();
+                }
                 core.deliver(Event::FromShard { from: ShardId(from as u16), message });
             }
         }

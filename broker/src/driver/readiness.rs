@@ -16,7 +16,7 @@ use rustix::event::Timespec;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 
 use crate::driver::conn::Input;
-use crate::driver::core::Core;
+use crate::driver::core::{Core, Inner};
 use crate::driver::open_files::SHORTAGE_PAUSE;
 use crate::driver::side_ring::SideRing;
 use crate::io::connection::Conn;
@@ -94,13 +94,7 @@ pub async fn poll_loop(core: Rc<Core>, ring: SideRing) {
         if ring.result().await.is_err() {
             glommio::timer::sleep(SHORTAGE_PAUSE).await;
         }
-        core.with(|inner| {
-            readiness.take_events(|conn, input| {
-                if let Some(connection) = inner.connections.get(conn) {
-                    connection.on_ready(input);
-                }
-            });
-        });
+        core.with(Inner::wake_ready_connections);
         // The woken connections read before the poll is armed again.
         readiness.hold_unread(glommio::executor().yield_now()).await;
     }
