@@ -15,6 +15,8 @@
 
 #![warn(missing_docs)]
 
+#[cfg(any(feature = "thread", feature = "glommio"))]
+mod clock;
 pub mod cluster;
 pub mod engine;
 mod error;

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::ops::{Add, Sub};
+use std::time::Duration;
 
 /// Nanoseconds on a monotonic clock. The zero point is arbitrary, so values of two processes cannot be compared.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -23,6 +24,28 @@ pub struct Now {
 /// A duration in nanoseconds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct Nanos(pub u64);
+
+/// The time of the wall clock, exact to the millisecond, with only one reading of that clock per millisecond.
+#[derive(Default, Debug)]
+pub struct WallCache {
+    wall: Wall,
+    /// Time at which the wall clock reaches its next millisecond, or a little earlier.
+    valid_until: Monotonic,
+}
+
+impl WallCache {
+    /// Returns both clocks at `monotonic`. `read_wall` returns the time since the Unix epoch.
+    #[inline]
+    pub fn now(&mut self, monotonic: Monotonic, read_wall: impl FnOnce() -> Duration) -> Now {
+        const MILLI: Nanos = Nanos::from_millis(1);
+        if monotonic >= self.valid_until {
+            let wall = read_wall();
+            self.wall = Wall(wall.as_millis() as i64);
+            self.valid_until = monotonic.after(MILLI.0 - u64::from(wall.subsec_nanos()) % MILLI.0);
+        }
+        Now { monotonic, wall: self.wall }
+    }
+}
 
 impl Nanos {
     /// Creates a duration from microseconds.
@@ -82,5 +105,24 @@ impl Sub for Monotonic {
 impl fmt::Debug for Monotonic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{:09}s", self.0 / 1_000_000_000, self.0 % 1_000_000_000)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wall_time_is_exact_with_one_reading_per_millisecond() {
+        let (mut cache, mut readings) = (WallCache::default(), 0);
+        for micros in 0..3_000 {
+            let wall = Duration::from_micros(7_000_300 + micros);
+            let now = cache.now(Monotonic(micros * 1_000), || {
+                readings += 1;
+                wall
+            });
+            assert_eq!(now.wall, Wall(wall.as_millis() as i64));
+        }
+        assert_eq!(readings, 4);
     }
 }

@@ -1,12 +1,11 @@
-//! The clock of the broker. No other module reads the time.
+//! The clock that gives a shard the time of each step.
 
 use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use crate::io::time::{Monotonic, Nanos, Now, Wall};
+use corelog_protocol::time::WallCache;
 
-/// The wall clock is read at most this often; its users need milliseconds.
-const WALL_AGE_MAX: Nanos = Nanos::from_millis(1);
+use crate::io::time::{Monotonic, Now};
 
 /// All shards of a process count from the same instant.
 fn start() -> Instant {
@@ -18,23 +17,16 @@ fn start() -> Instant {
 #[derive(Debug)]
 pub struct Clock {
     start: Instant,
-    wall: Wall,
-    wall_read_at: Monotonic,
+    wall: WallCache,
 }
 
 impl Clock {
     pub fn new() -> Self {
-        let start = start();
-        Self { start, wall: read_wall(), wall_read_at: since(start) }
+        Self { start: start(), wall: WallCache::default() }
     }
 
     pub fn now(&mut self) -> Now {
-        let monotonic = since(self.start);
-        if monotonic - self.wall_read_at >= WALL_AGE_MAX {
-            self.wall = read_wall();
-            self.wall_read_at = monotonic;
-        }
-        Now { monotonic, wall: self.wall }
+        self.wall.now(since(self.start), read_wall)
     }
 
     /// Time until `then`, or zero if it has passed.
@@ -48,9 +40,10 @@ fn since(start: Instant) -> Monotonic {
     Monotonic(start.elapsed().as_nanos() as u64 + 1_000_000_000)
 }
 
-fn read_wall() -> Wall {
+/// Returns the time since the Unix epoch.
+fn read_wall() -> Duration {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     #[cfg(feature = "delays")]
     let since_epoch = since_epoch + super::delays::CLOCK_AHEAD.get();
-    Wall(since_epoch.as_millis() as i64)
+    since_epoch
 }

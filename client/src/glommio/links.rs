@@ -165,8 +165,8 @@ fn report(core: &Rc<RefCell<Core>>, event: Event<'_>) {
 pub(super) async fn keep_time(core: Rc<RefCell<Core>>) {
     loop {
         let (is_closed, wake, now) = {
-            let core = core.borrow();
-            (core.is_closed, core.engine.next_wake(), core.now())
+            let mut core = core.borrow_mut();
+            (core.is_closed, core.engine.next_wake(), core.clock.now())
         };
         if is_closed {
             return;

@@ -6,9 +6,10 @@ mod links;
 
 pub use cell::Delivered;
 
+use crate::clock::Clock;
 use crate::engine::{
     AdminReply, AdminRequest, AssignmentId, Config, ConsumerConfig, ConsumerId, Effect, Effects,
-    Engine, Fetched, FlushId, LinkId, Monotonic, Now, ObjectiveReport, Position, RequestId, Wall,
+    Engine, Fetched, FlushId, LinkId, Now, ObjectiveReport, Position, RequestId,
 };
 use crate::{Error, Offset, Record};
 use cell::Cell;
@@ -18,7 +19,7 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 /// A client of a cluster, for the executor that created it. Cheap to clone. Its tasks end when it is
 /// [closed](Self::close) or its last clone is dropped.
@@ -63,7 +64,7 @@ struct Core {
     /// Waker of the timer task.
     timer: Option<Waker>,
     is_closed: bool,
-    started: Instant,
+    clock: Clock,
 }
 
 impl GlommioClient {
@@ -84,7 +85,7 @@ impl GlommioClient {
             to_resolve: Vec::new(),
             timer: None,
             is_closed: false,
-            started: Instant::now(),
+            clock: Clock::new(),
         }));
         ::glommio::spawn_local(links::keep_time(Rc::clone(&core))).detach();
         Self { inner: Rc::new(Inner { core }) }
@@ -252,7 +253,7 @@ fn close(core: &Rc<RefCell<Core>>) {
 /// Lets `act` step the engine, and carries out the effects. Never reentrant: users are woken, not called.
 fn step<R>(shared: &Rc<RefCell<Core>>, act: impl FnOnce(&mut Core, Now) -> R) -> R {
     let mut core = shared.borrow_mut();
-    let now = core.now();
+    let now = core.clock.now();
     let wanted = core.engine.next_wake();
     let result = act(&mut core, now);
     core.carry_out();
@@ -272,14 +273,6 @@ fn step<R>(shared: &Rc<RefCell<Core>>, act: impl FnOnce(&mut Core, Now) -> R) ->
 }
 
 impl Core {
-    fn now(&self) -> Now {
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Now {
-            monotonic: Monotonic(self.started.elapsed().as_nanos() as u64),
-            wall: Wall(wall.as_millis() as i64),
-        }
-    }
-
     fn carry_out(&mut self) {
         while !self.effects.is_empty() {
             let mut effects = std::mem::take(&mut self.effects);

@@ -2,7 +2,6 @@
 //! sender's thread writes its batch to the socket itself, without a hop to the IO thread. Handles and waiting threads
 //! are notified after the lock is released. Callbacks run only on the IO thread.
 
-use super::clock::Clock;
 use super::delivery::Token;
 use super::notifications::{Notifications, PendingNotifications, Ticket};
 use super::poller::Poller;
@@ -10,6 +9,7 @@ use super::pool::PoolSlot;
 use super::signal::Signal;
 use super::socket::Sockets;
 use super::standby::Standby;
+use crate::clock::Clock;
 use crate::engine::{Accepted, Effect, Effects, Engine, Event, LinkId, Monotonic, Now};
 use mio::net::TcpStream;
 use std::cell::Cell;

@@ -5,7 +5,6 @@ mod admin;
 mod async_admin;
 mod async_client;
 mod blocking;
-mod clock;
 mod completion;
 mod consumer;
 mod core;

@@ -1,0 +1,22 @@
+//! The time of each step of the engine, for both drivers.
+
+use corelog_protocol::time::{Monotonic, Now, WallCache};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+#[derive(Debug)]
+pub(crate) struct Clock {
+    started: Instant,
+    wall: WallCache,
+}
+
+impl Clock {
+    pub fn new() -> Self {
+        Self { started: Instant::now(), wall: WallCache::default() }
+    }
+
+    pub fn now(&mut self) -> Now {
+        let monotonic = Monotonic(self.started.elapsed().as_nanos() as u64);
+        self.wall
+            .now(monotonic, || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+    }
+}
