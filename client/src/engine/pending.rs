@@ -107,7 +107,7 @@ impl<T> Producer<T> {
                 Err(error) => Err((error, token)),
                 Ok(at) => self
                     .append(cx, at, &record, kind, token, deadline)
-                    .map(|()| self.wake_queue(cx, at)),
+                    .map(|_| self.wake_queue(cx, at)),
             };
             if let Err((error, token)) = appended {
                 self.fail_one(cx, topic, partition, (token, kind.flush), error, effects);

@@ -61,6 +61,13 @@ pub(super) enum Sendable {
     Anywhere,
 }
 
+/// The batch that has taken a record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Appended {
+    ToOpenBatch,
+    ToNewBatch,
+}
+
 impl<T> Producer<T> {
     pub(super) fn new(config: &ProducerConfig, id: ProducerId) -> Self {
         let ProducerConfig { objective_nanos, batch_bytes_max, .. } = *config;
@@ -123,8 +130,7 @@ impl<T> Producer<T> {
             Ok(at) => at,
             Err(error) => return Err((error, token)),
         };
-        let next_batch = self.next_batch;
-        self.append(cx, at, &new, kind, token, deadline)?;
+        let appended = self.append(cx, at, &new, kind, token, deadline)?;
         self.on_accepted(cx, kind.flush);
         self.wake_queue(cx, at);
         let has_leader = cx.topics.partitions[at].leader().is_some();
@@ -133,10 +139,9 @@ impl<T> Producer<T> {
             return Ok(Sendable::Anywhere);
         }
         // A new batch sets timers, and so may any record under an objective.
-        let has_joined = self.next_batch == next_batch;
-        let may_set_timer = !has_joined || self.objective.is_some();
+        let keeps_timers = appended == Appended::ToOpenBatch && self.objective.is_none();
         let queue = &self.queues[at];
-        Ok(match !may_set_timer && queue.is_waiting_for_answer(cx.now) {
+        Ok(match keeps_timers && queue.is_waiting_for_answer(cx.now) {
             true => Sendable::Nothing,
             false => Sendable::On(queue.connection),
         })
@@ -195,7 +200,7 @@ impl<T> Producer<T> {
         kind: BatchKind,
         token: T,
         deadline: Monotonic,
-    ) -> Result<(), (Error, T)> {
+    ) -> Result<Appended, (Error, T)> {
         if let Some(batch) = self.queues[at].waiting.back_mut()
             && batch.is_open()
             && let Body::Open(builder) = &mut batch.body
@@ -215,14 +220,14 @@ impl<T> Producer<T> {
                 batch.tokens.push(token);
                 batch.record_count += 1;
                 self.memory_used += added;
-                return Ok(());
+                return Ok(Appended::ToOpenBatch);
             }
             batch.filling = if is_alike { Filling::Full } else { Filling::Closed };
         }
         match self.builder_with(record) {
             Ok(builder) => {
                 self.add_batch(cx, at, builder, kind, token, deadline);
-                Ok(())
+                Ok(Appended::ToNewBatch)
             }
             Err(reason) => Err((Error::InvalidRecord(reason), token)),
         }
