@@ -55,9 +55,7 @@ impl Subscriber for Shipper {
 fn log_lines_of_clients_do_not_deadlock() {
     tracing::subscriber::set_global_default(Shipper).unwrap();
     let (_peer, address) = Peer::start();
-    let mut cores = rustix::thread::CpuSet::new();
-    cores.set(rustix::thread::sched_getcpu());
-    rustix::thread::sched_setaffinity(None, &cores).unwrap();
+    peer::pin_to_current_core();
     let client = Client::builder().address(address).connect().unwrap();
     assert!(PRODUCER.set(client.producer()).is_ok());
     tracing::info!("a line of another library");

@@ -193,9 +193,7 @@ fn run_on_io_thread(producer: &Producer, act: impl Fn() + Send + Sync + 'static)
 
 /// The producers of three clients. The calling thread is limited to one core, so they share one IO thread.
 fn pooled_producers(address: SocketAddr) -> Vec<Producer> {
-    let mut cores = rustix::thread::CpuSet::new();
-    cores.set(rustix::thread::sched_getcpu());
-    rustix::thread::sched_setaffinity(None, &cores).unwrap();
+    peer::pin_to_current_core();
     (0..3).map(|_| Client::builder().address(address).connect().unwrap().producer()).collect()
 }
 
@@ -298,10 +296,10 @@ fn full_memory_budget_blocks_send_and_refuses_try_send() {
     for _ in 0..200 {
         producer.send_and_forget(&record(0, &value)).unwrap();
     }
-    let mut refused = 0;
+    let (mut refused, mut deliveries) = (0, Vec::new());
     for _ in 0..2000 {
         match producer.try_send(&record(0, &value)) {
-            Ok(delivery) => drop(delivery),
+            Ok(delivery) => deliveries.push(delivery),
             Err(error) => {
                 assert_eq!(error, Error::Full);
                 refused += 1;
@@ -309,7 +307,11 @@ fn full_memory_budget_blocks_send_and_refuses_try_send() {
         }
     }
     assert!(refused > 0);
-    producer.flush();
+    // These records may get the cell of a refused one.
+    deliveries.extend((0..2).map(|_| producer.send(&record(0, &value)).unwrap()));
+    for (offset, delivery) in (200..).zip(deliveries) {
+        assert_eq!(delivery.wait().unwrap().offset, Some(Offset(offset)));
+    }
     assert_eq!(client.counters().records_failed, 0);
 }
 

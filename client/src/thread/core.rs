@@ -2,6 +2,7 @@
 //! sender's thread writes its batch to the socket itself, without a hop to the IO thread. Handles and waiting threads
 //! are notified after the lock is released. Callbacks run only on the IO thread.
 
+use super::cell::CellAllocator;
 use super::delivery::Token;
 use super::notifications::{Notifications, PendingNotifications, Ticket};
 use super::poller::Poller;
@@ -45,6 +46,7 @@ pub(super) struct Core {
     /// Names to look up. Only timers order that, so the IO thread finds them right away.
     pub lookups: Vec<String>,
     pub notifications: Notifications,
+    pub cells: CellAllocator,
     pub io: IoState,
     /// Number of threads that wait for memory budget.
     waiting_for_room: usize,
@@ -145,6 +147,7 @@ impl Shared {
             clock: Clock::new(),
             lookups: Vec::new(),
             notifications: Notifications::default(),
+            cells: CellAllocator::default(),
             io: IoState::default(),
             waiting_for_room: 0,
             is_stopping: false,

@@ -1,13 +1,13 @@
 //! Delivery reports: a handle that can be waited for or awaited, or a callback.
 
-use super::core::Shared;
+use super::cell::{BatchResult, Cell};
 use super::deliveries::Results;
 use crate::engine::{Delivered, Failed, ObjectiveReport};
 use crate::{Durability, Error, Leader, Offset, StageTimes};
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::task::{Context, Poll, Waker};
+use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 /// Report of a delivered record.
@@ -48,20 +48,7 @@ pub struct Report {
 #[derive(Debug)]
 #[must_use = "the result of the record is reported only here"]
 pub struct Delivery {
-    cell: Arc<Cell>,
-    client: Weak<Shared>,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Cell {
-    state: Mutex<State>,
-}
-
-#[derive(Debug, Default)]
-struct State {
-    outcome: Option<Result<Report, Error>>,
-    is_done: bool,
-    waker: Option<Waker>,
+    cell: Cell,
 }
 
 /// Callback with the tag and the result of a record.
@@ -70,16 +57,16 @@ pub(super) type Callback = dyn Fn(u64, Result<&Report, &Error>) + Send + Sync;
 /// Recipient of a record's delivery report.
 pub(super) enum Token {
     Unreported,
-    Handle(Arc<Cell>),
+    Handle(Cell),
     /// One of the records of a `send_all`, by its position there.
     OneOf(Arc<Results>, usize),
     Callback(Arc<Callback>, u64),
 }
 
 impl Delivery {
-    pub(super) fn new(client: &Arc<Shared>) -> (Self, Arc<Cell>) {
-        let cell = Arc::new(Cell::default());
-        (Self { cell: Arc::clone(&cell), client: Arc::downgrade(client) }, cell)
+    /// Returns the handle, and the token that completes it.
+    pub(super) fn new(cell: Cell) -> (Self, Token) {
+        (Self { cell: cell.clone() }, Token::Handle(cell))
     }
 
     /// Blocks until the record is delivered or failed, at most for the delivery timeout.
@@ -101,17 +88,17 @@ impl Delivery {
     fn wait_until(&mut self, until: Option<Instant>) -> Option<Result<Report, Error>> {
         // A client reports all its records before it ends.
         if !self.is_done()
-            && let Some(client) = self.client.upgrade()
+            && let Some(client) = self.cell.client()
         {
             return client.block_until(until, self);
         }
-        Some(self.cell.lock().outcome.take().unwrap_or(Err(Error::Closed)))
+        Some(self.cell.take())
     }
 
     /// True if [`wait`](Self::wait) would not block.
     #[must_use]
     pub fn is_done(&self) -> bool {
-        self.cell.lock().is_done
+        self.cell.is_done()
     }
 }
 
@@ -119,32 +106,7 @@ impl Future for Delivery {
     type Output = Result<Report, Error>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut state = self.cell.lock();
-        if state.is_done {
-            return Poll::Ready(state.outcome.take().unwrap_or(Err(Error::Closed)));
-        }
-        match &mut state.waker {
-            Some(waker) => waker.clone_from(context.waker()),
-            None => state.waker = Some(context.waker().clone()),
-        }
-        Poll::Pending
-    }
-}
-
-impl Cell {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn complete(&self, outcome: Result<Report, Error>) {
-        let mut state = self.lock();
-        state.outcome = Some(outcome);
-        state.is_done = true;
-        let waker = state.waker.take();
-        drop(state);
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+        self.cell.poll(context)
     }
 }
 
@@ -212,11 +174,16 @@ impl Outcome {
                     leader: delivered.leader,
                     stages: delivered.stages,
                 };
-                for (index, token) in (0u64..).zip(tokens.drain(..)) {
-                    report.offset = base_offset.map(|base| base.advance(index));
+                let mut shared: Option<BatchResult> = None;
+                for (index, token) in (0u32..).zip(tokens.drain(..)) {
+                    report.offset = base_offset.map(|base| base.advance(index.into()));
                     match token {
                         Token::Unreported => {}
-                        Token::Handle(cell) => cell.complete(Ok(report.clone())),
+                        Token::Handle(cell) => {
+                            let first =
+                                || Arc::new(Ok(Report { offset: base_offset, ..report.clone() }));
+                            cell.complete(shared.get_or_insert_with(first), index);
+                        }
                         Token::OneOf(results, at) => results.complete(at, Ok(report.clone())),
                         Token::Callback(callback, tag) => guarded(|| callback(tag, Ok(&report))),
                     }
@@ -224,10 +191,11 @@ impl Outcome {
                 tokens
             }
             Self::Failed(Failed { mut tokens, error, .. }) => {
+                let shared = Arc::new(Err(error.clone()));
                 for token in tokens.drain(..) {
                     match token {
                         Token::Unreported => {}
-                        Token::Handle(cell) => cell.complete(Err(error.clone())),
+                        Token::Handle(cell) => cell.complete(&shared, 0),
                         Token::OneOf(results, at) => results.complete(at, Err(error.clone())),
                         Token::Callback(callback, tag) => guarded(|| callback(tag, Err(&error))),
                     }

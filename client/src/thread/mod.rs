@@ -5,6 +5,7 @@ mod admin;
 mod async_admin;
 mod async_client;
 mod blocking;
+mod cell;
 mod completion;
 mod consumer;
 mod core;

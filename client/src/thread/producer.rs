@@ -1,5 +1,6 @@
 //! The producer for blocking code, futures and callbacks.
 
+use super::core::Step;
 use super::delivery::{Callback, Delivery, Report, Token};
 use super::{Deliveries, Inner};
 use crate::{Error, Record};
@@ -41,9 +42,7 @@ impl Producer {
     /// # Errors
     /// If the record was not accepted; then nothing happened. Later failures are reported by the [`Delivery`].
     pub fn send(&self, record: &Record<'_>) -> Result<Delivery, Error> {
-        let (delivery, cell) = Delivery::new(&self.inner.shared);
-        self.accept(record, Token::Handle(cell), true)?;
-        Ok(delivery)
+        self.accept_with_handle(record, true)
     }
 
     /// Like [`send`](Self::send), but returns [`Error::Full`] instead of blocking.
@@ -51,9 +50,7 @@ impl Producer {
     /// # Errors
     /// If the record was not accepted.
     pub fn try_send(&self, record: &Record<'_>) -> Result<Delivery, Error> {
-        let (delivery, cell) = Delivery::new(&self.inner.shared);
-        self.accept(record, Token::Handle(cell), false)?;
-        Ok(delivery)
+        self.accept_with_handle(record, false)
     }
 
     /// Sends many records with one handle. Records for the same partition share batches from the first one on, and the
@@ -142,12 +139,33 @@ impl Producer {
         self.inner.flush(None);
     }
 
-    fn accept(&self, record: &Record<'_>, mut token: Token, may_block: bool) -> Result<(), Error> {
-        if self.inner.shared.is_stepping_here() {
-            return Err(Error::Full);
+    fn accept_with_handle(&self, record: &Record<'_>, may_block: bool) -> Result<Delivery, Error> {
+        let mut step = self.step()?;
+        let (delivery, token) = Delivery::new(step.core.cells.allocate(&self.inner.shared));
+        self.accept_in(step, record, token, may_block)?;
+        Ok(delivery)
+    }
+
+    fn accept(&self, record: &Record<'_>, token: Token, may_block: bool) -> Result<(), Error> {
+        self.accept_in(self.step()?, record, token, may_block)
+    }
+
+    /// Locks the engine. Returns [`Error::Full`] to a reentrant call.
+    fn step(&self) -> Result<Step<'_>, Error> {
+        match self.inner.shared.is_stepping_here() {
+            true => Err(Error::Full),
+            false => Ok(self.inner.shared.step()),
         }
+    }
+
+    fn accept_in(
+        &self,
+        mut step: Step<'_>,
+        record: &Record<'_>,
+        mut token: Token,
+        may_block: bool,
+    ) -> Result<(), Error> {
         let mut until = None;
-        let mut step = self.inner.shared.step();
         loop {
             let now = step.now;
             let core = &mut *step.core;
@@ -157,7 +175,12 @@ impl Producer {
                     return Ok(());
                 }
                 Err((Error::Full, back)) if may_block => token = back,
-                Err((error, _)) => return Err(error),
+                Err((error, token)) => {
+                    if let Token::Handle(cell) = token {
+                        core.cells.give_back(cell);
+                    }
+                    return Err(error);
+                }
             }
             let until = *until.get_or_insert_with(|| Instant::now() + self.inner.delivery_max);
             if self.inner.shared.is_io_thread() || Instant::now() >= until {
