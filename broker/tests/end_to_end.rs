@@ -43,6 +43,29 @@ fn read_all(client: &Client, topic: &str, partitions: u32, count: usize) -> Vec<
 }
 
 #[test]
+fn idle_shard_commits_on_its_own_ring_and_waits_there_for_the_next_request() {
+    let Some(directory) = real_directory() else { return };
+    let broker = start(directory.path(), 1);
+    let client = client(&broker);
+    client.admin().create_topic("orders", 1).expect("created");
+    let send = || {
+        let delivery = client.producer().send(&Record::to("orders").value("one"));
+        delivery.expect("accepted").wait().expect("acknowledged");
+    };
+    send();
+    for counter in ["driver_commit_ring_orders", "driver_request_wait_hits"] {
+        let before = broker.counters().total(counter);
+        // On a busy machine many waits miss, and up to 256 are skipped after each miss.
+        let has_grown = (0..200).any(|_| {
+            (0..100).for_each(|_| send());
+            broker.counters().total(counter) > before
+        });
+        assert!(has_grown, "{counter}");
+    }
+    broker.stop();
+}
+
+#[test]
 fn records_of_every_durability_level_are_acked_and_read_in_order() {
     let Some(directory) = real_directory() else { return };
     let broker = start(directory.path(), shards());

@@ -78,12 +78,12 @@ impl CommitRing {
     }
 
     /// Writes the buffer at `position`. Returns the number of bytes written. `serve`: see [`Self::execute`].
-    pub async fn write<F: Future<Output = bool>>(
+    pub async fn write(
         &self,
         file: &DmaFile,
         buffer: Rc<DmaBuffer>,
         position: u64,
-        serve: impl Fn() -> F,
+        serve: impl AsyncFn() -> bool,
     ) -> io::Result<usize> {
         // If the task is dropped, the buffer leaks, since the kernel may still read it.
         let buffer = ManuallyDrop::new(buffer);
@@ -95,11 +95,7 @@ impl CommitRing {
     }
 
     /// Does what `fdatasync` does.
-    pub async fn flush<F: Future<Output = bool>>(
-        &self,
-        file: &DmaFile,
-        serve: impl Fn() -> F,
-    ) -> io::Result<()> {
+    pub async fn flush(&self, file: &DmaFile, serve: impl AsyncFn() -> bool) -> io::Result<()> {
         let flush = opcode::Fsync::new(Fd(file.as_raw_fd())).flags(FsyncFlags::DATASYNC);
         // SAFETY: a flush refers to no memory.
         unsafe { self.execute(flush.build(), serve) }.await.map(drop)
@@ -110,10 +106,10 @@ impl CommitRing {
     ///
     /// # Safety
     /// The memory that the operation refers to must stay valid until this returns.
-    async unsafe fn execute<F: Future<Output = bool>>(
+    async unsafe fn execute(
         &self,
         operation: squeue::Entry,
-        serve: impl Fn() -> F,
+        serve: impl AsyncFn() -> bool,
     ) -> io::Result<usize> {
         // SAFETY: the caller keeps the memory valid.
         unsafe { self.ring.submit(operation) }.await;
@@ -129,10 +125,7 @@ impl CommitRing {
     }
 
     /// `None`: the wait has missed.
-    async fn wait_for_result<F: Future<Output = bool>>(
-        &self,
-        serve: impl Fn() -> F,
-    ) -> Option<io::Result<usize>> {
+    async fn wait_for_result(&self, serve: impl AsyncFn() -> bool) -> Option<io::Result<usize>> {
         let mut now = Instant::now();
         let until = now + self.wait_max;
         while now < until {
@@ -215,9 +208,11 @@ impl Backoff {
 mod tests {
     use super::*;
     use crate::io::connection::Conn;
-    use std::io::Write;
+    use std::cell::OnceCell;
+    use std::io::{PipeWriter, Write};
 
-    const HOUR: Duration = Duration::from_secs(3_600);
+    /// Longer than any wait that is meant to hit, also on a busy machine.
+    const PATIENCE: Duration = Duration::from_secs(20);
 
     fn new_ring(wait_max: Duration) -> CommitRing {
         CommitRing::new(Rc::new(Readiness::new().unwrap()), wait_max).unwrap()
@@ -251,8 +246,13 @@ mod tests {
     #[test]
     fn request_that_keeps_the_shard_busy_ends_the_wait_for_the_disk() {
         glommio::LocalExecutor::default().run(async {
-            let (ring, _connection) = flooded_ring(HOUR);
-            assert_eq!(read_stalled_pipe(&ring).await, 7);
+            let ((ring, _connection), rounds) = (flooded_ring(PATIENCE), Cell::new(0));
+            let serve = |_: &Rc<PipeWriter>| {
+                rounds.update(|count| count + 1);
+                false
+            };
+            assert!(!wait_for_pipe(&ring, serve).await);
+            assert_eq!(rounds.get(), 1);
         });
     }
 
@@ -261,27 +261,58 @@ mod tests {
         let ring = new_ring(wait_max);
         let (mut client, connection) = std::os::unix::net::UnixStream::pair().unwrap();
         ring.readiness.watch(connection.as_fd(), Conn { index: 0, generation: 0 }).unwrap();
+        // A new socket is writable. That event must not be mistaken for a request.
+        ring.readiness.take_events(|_, input| assert_eq!(input, None));
         client.write_all(b"request").unwrap();
         (ring, (client, connection))
+    }
+
+    /// Lets the ring read a pipe, which stands for a disk. Returns whether the wait has hit. `serve` gets the pipe's other end.
+    async fn wait_for_pipe(ring: &CommitRing, serve: impl Fn(&Rc<PipeWriter>) -> bool) -> bool {
+        let (reader, writer) = io::pipe().unwrap();
+        let (writer, byte) = (Rc::new(writer), Box::into_raw(Box::new(0_u8)));
+        // SAFETY: the byte is never freed.
+        unsafe { ring.ring.submit(opcode::Read::new(Fd(reader.as_raw_fd()), byte, 1).build()) }
+            .await;
+        ring.wait_for_result(async || serve(&writer)).await.is_some()
+    }
+
+    fn complete_read(mut writer: &PipeWriter) {
+        writer.write_all(&[7]).unwrap();
     }
 
     #[test]
     fn requests_are_served_during_the_wait_for_the_disk() {
         glommio::LocalExecutor::default().run(async {
-            let (ring, _connection) = flooded_ring(HOUR);
-            // Stands for a disk that completes only after three rounds of requests.
-            let ((reader, writer), served, mut byte) = (io::pipe().unwrap(), Cell::new(0), 0_u8);
-            let serve = || async {
-                served.update(|count| count + 1);
-                if served.get() == 3 {
-                    (&writer).write_all(&[7]).unwrap();
+            let ((ring, _connection), rounds) = (flooded_ring(PATIENCE), Cell::new(0));
+            let serve = |writer: &Rc<PipeWriter>| {
+                rounds.update(|count| count + 1);
+                if rounds.get() == 3 {
+                    complete_read(writer);
                 }
                 true
             };
-            let read = opcode::Read::new(Fd(reader.as_raw_fd()), &raw mut byte, 1).build();
-            // SAFETY: `byte` outlives the call.
-            assert_eq!(unsafe { ring.execute(read, serve) }.await.unwrap(), 1);
-            assert_eq!(byte, 7);
+            assert!(wait_for_pipe(&ring, serve).await);
+        });
+    }
+
+    #[test]
+    fn timers_fire_during_the_wait_for_the_disk_once_the_reactor_is_due() {
+        glommio::LocalExecutor::default().run(async {
+            let ((ring, _connection), timer) = (flooded_ring(PATIENCE), OnceCell::new());
+            let serve = |writer: &Rc<PipeWriter>| {
+                let writer = Rc::clone(writer);
+                timer.get_or_init(|| {
+                    glommio::spawn_local(async move {
+                        glommio::timer::sleep(Duration::from_millis(1)).await;
+                        complete_read(&writer);
+                    })
+                });
+                // Makes the reactor due after each bypass.
+                ring.bypassed_since.update(|since| since?.checked_sub(PATIENCE));
+                true
+            };
+            assert!(wait_for_pipe(&ring, serve).await);
         });
     }
 
@@ -302,7 +333,7 @@ mod tests {
     #[test]
     fn shard_that_gets_forwarded_requests_parks_its_executor() {
         glommio::LocalExecutor::default().run(async {
-            let ring = new_ring(HOUR);
+            let ring = new_ring(PATIENCE);
             (0..10).for_each(|_| ring.on_forwarded());
             assert!(!(0..100).any(|_| ring.try_admit_order() || ring.try_begin_request_wait()));
         });
@@ -311,7 +342,7 @@ mod tests {
     #[test]
     fn failed_operation_returns_its_error_number() {
         glommio::LocalExecutor::default().run(async {
-            let ring = new_ring(HOUR);
+            let ring = new_ring(PATIENCE);
             // SAFETY: a flush refers to no memory.
             let flushed =
                 unsafe { ring.execute(opcode::Fsync::new(Fd(-1)).build(), async || true) }.await;

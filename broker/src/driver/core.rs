@@ -322,3 +322,58 @@ impl Inner {
         )
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::FlushMethod;
+    use crate::driver::reclaim::Reclaimer;
+    use crate::io::disk::FileId;
+
+    struct IgnoresEvents;
+
+    impl Machine for IgnoresEvents {
+        fn step(&mut self, _: Now, _: Event, _: &mut DmaMemory, _: &mut Effects) {}
+
+        fn each_counter(&self, _: &mut dyn FnMut(&'static str, u64)) {}
+    }
+
+    /// Returns whether a shard without disk orders of its own becomes idle while `other_task` runs on its executor.
+    fn becomes_idle(other_task: impl AsyncFnOnce(&Core) + 'static) -> bool {
+        glommio::LocalExecutor::default().run(async {
+            let disks = Disks::new(Vec::new(), FlushMethod::Fdatasync, Reclaimer::start(), None);
+            let core =
+                Core::new(Box::new(IgnoresEvents), Rc::new(Readiness::new().unwrap()), disks, 1);
+            let shared = Rc::clone(&core);
+            let task = glommio::spawn_local(async move { other_task(&shared).await });
+            let is_idle = core.run_until_idle(0).await;
+            task.cancel().await;
+            is_idle
+        })
+    }
+
+    async fn make_steps(core: &Core, count: u32) {
+        for _ in 0..count {
+            core.deliver(Event::Turn);
+            glommio::executor().yield_now().await;
+        }
+    }
+
+    #[test]
+    fn shard_is_idle_once_its_other_tasks_stop_stepping() {
+        assert!(becomes_idle(async |core| make_steps(core, 2).await));
+        assert!(!becomes_idle(async |core| make_steps(core, 100).await));
+    }
+
+    #[test]
+    fn shard_is_busy_with_a_requested_turn_a_disk_order_or_unread_input() {
+        assert!(!becomes_idle(async |core| core.with(|inner| inner.schedule.request_turn())));
+        assert!(!becomes_idle(async |core| {
+            core.with(|inner| inner.disks.push(OpId(1), DiskOrder::Flush { file: FileId(1) }));
+        }));
+        assert!(!becomes_idle(async |core| {
+            let readiness = core.with(|inner| Rc::clone(&inner.readiness));
+            readiness.hold_unread(std::future::pending()).await;
+        }));
+    }
+}

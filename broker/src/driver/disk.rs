@@ -153,8 +153,7 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
 /// until it completes, so the ring never gets a second one.
 async fn commit_ring_if_idle(core: &Core) -> Option<Rc<CommitRing>> {
     let ring =
-        core.with(|inner| inner.disks.commit_ring.clone().filter(|_| inner.disks.orders() == 1));
-    let ring = ring.filter(|ring| ring.try_admit_order())?;
+        core.with(|inner| inner.disks.commit_ring_for(1)).filter(|it| it.try_admit_order())?;
     // The step that gave this order may have woken other tasks.
     let is_idle = core.run_until_idle(1).await;
     core.with(|inner| inner.counters.commit_ring_orders += u64::from(is_idle));
@@ -169,9 +168,8 @@ async fn serve_requests(core: &Core) -> bool {
 
 /// Waits for the next request without parking the executor, if the shard has nothing else to do.
 async fn wait_for_request_if_idle(core: &Core) {
-    let ring =
-        core.with(|inner| inner.disks.commit_ring.clone().filter(|_| inner.disks.orders() == 0));
-    if let Some(ring) = ring.filter(|ring| ring.try_begin_request_wait())
+    if let Some(ring) = core.with(|inner| inner.disks.commit_ring_for(0))
+        && ring.try_begin_request_wait()
         && core.run_until_idle(0).await
         && ring.block_for_request()
     {

@@ -138,6 +138,11 @@ impl Disks {
         self.in_flight + self.queue.len()
     }
 
+    /// Returns the commit ring if the caller's `own_orders` are the only orders.
+    pub fn commit_ring_for(&self, own_orders: usize) -> Option<Rc<CommitRing>> {
+        self.commit_ring.as_ref().filter(|_| self.orders() == own_orders).cloned()
+    }
+
     /// Drops the orders that have not started, and wakes the idle workers so that they end.
     pub fn clear_queue(&mut self) {
         self.queue.clear();

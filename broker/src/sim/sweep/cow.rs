@@ -179,10 +179,11 @@ impl CowDisk {
                 let Some(blocks) = self.blocks(index, position, len) else {
                     return DiskDone::Failed(DiskError::Io);
                 };
-                let targets = memory.bytes_mut(slot)[..len as usize].chunks_exact_mut(BLOCK_BYTES);
-                for (number, target) in blocks.zip(targets) {
+                let mut bytes = vec![0; len as usize];
+                for (number, target) in blocks.zip(bytes.chunks_exact_mut(BLOCK_BYTES)) {
                     self.files[index].block(number, target);
                 }
+                memory.deliver_read(slot, &bytes);
             }
             DiskOrder::Write { file, position, slot, len } => {
                 let index = self.handle(file);
