@@ -251,7 +251,9 @@ mod tests {
                 rounds.update(|count| count + 1);
                 false
             };
+            let timeout_at = Instant::now() + PATIENCE;
             assert!(!wait_for_pipe(&ring, serve).await);
+            assert!(Instant::now() < timeout_at, "the request has not interrupted the wait");
             assert_eq!(rounds.get(), 1);
         });
     }
