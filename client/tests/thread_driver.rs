@@ -307,6 +307,7 @@ fn full_memory_budget_blocks_send_and_refuses_try_send() {
         }
     }
     assert!(refused > 0);
+    producer.flush();
     // These records may get the cell of a refused one.
     deliveries.extend((0..2).map(|_| producer.send(&record(0, &value)).unwrap()));
     for (offset, delivery) in (200..).zip(deliveries) {

@@ -255,6 +255,8 @@ mod tests {
             assert!(!wait_for_pipe(&ring, serve).await);
             assert!(Instant::now() < timeout_at, "the request has not interrupted the wait");
             assert_eq!(rounds.get(), 1);
+            let (ring, _connection) = flooded_ring(PATIENCE);
+            assert_eq!(read_stalled_pipe(&ring).await, 7);
         });
     }
 
@@ -276,7 +278,13 @@ mod tests {
         // SAFETY: the byte is never freed.
         unsafe { ring.ring.submit(opcode::Read::new(Fd(reader.as_raw_fd()), byte, 1).build()) }
             .await;
-        ring.wait_for_result(async || serve(&writer)).await.is_some()
+        let Some(result) = ring.wait_for_result(async || serve(&writer)).await else {
+            return false;
+        };
+        assert_eq!(result.unwrap(), 1);
+        // SAFETY: the read is complete.
+        assert_eq!(unsafe { *byte }, 7);
+        true
     }
 
     fn complete_read(mut writer: &PipeWriter) {
