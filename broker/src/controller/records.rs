@@ -7,7 +7,6 @@ use corelog_protocol::entry::EntryKind;
 use corelog_protocol::ids::Lsn;
 
 use super::raft::RecordNumber;
-use crate::io::memory::Memory;
 use crate::log::{AppendError, Body, Io, Log, NO_PARTITION, NewEntry};
 use crate::replica::IdleTicks;
 
@@ -73,11 +72,7 @@ impl Records {
     ///
     /// # Errors
     /// Why the next record does not fit now. It keeps waiting.
-    pub fn append_to<M: Memory>(
-        &mut self,
-        log: &mut Log,
-        io: &mut Io<'_, M>,
-    ) -> Result<(), AppendError> {
+    pub fn append_to(&mut self, log: &mut Log, io: &mut Io<'_>) -> Result<(), AppendError> {
         while let Some((number, body)) = self.waiting.pop_front() {
             let entry = NewEntry {
                 kind: EntryKind::Consensus.to_wire(),

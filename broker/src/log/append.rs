@@ -21,7 +21,6 @@ use super::replica::Uncommitted;
 use super::segment::{Indexed, states};
 use super::segments::SegmentSizes;
 use super::{Io, LOCAL_PARTITION, Log, State, is_replayed_to_shard};
-use crate::io::memory::Memory;
 use crate::io::time::Nanos;
 
 /// Delay after a roll at which retention checks again. By then the new checkpoint is nearly always durable.
@@ -74,9 +73,9 @@ impl<'a> EntrySpec<'a> {
 
 impl Log {
     /// Appends an entry to the open commit, copying the body once. The shard must call `on_turn` afterwards.
-    pub fn append<M: Memory>(
+    pub fn append(
         &mut self,
-        io: &mut Io<'_, M>,
+        io: &mut Io<'_>,
         entry: NewEntry<'_>,
     ) -> Result<Appended, AppendError> {
         self.check_open()?;
@@ -137,11 +136,7 @@ impl Log {
     ///
     /// # Errors
     /// The reason why that append would be refused.
-    pub fn make_room_for<M: Memory>(
-        &mut self,
-        io: &mut Io<'_, M>,
-        body_len: usize,
-    ) -> Result<(), AppendError> {
+    pub fn make_room_for(&mut self, io: &mut Io<'_>, body_len: usize) -> Result<(), AppendError> {
         self.check_open()?;
         let bytes_max = self.common.config.body_bytes_max;
         if body_len > bytes_max as usize {
@@ -152,9 +147,9 @@ impl Log {
     }
 
     /// Appends an entry, without regard to the state of the log.
-    pub(super) fn append_entry<M: Memory>(
+    pub(super) fn append_entry(
         &mut self,
-        io: &mut Io<'_, M>,
+        io: &mut Io<'_>,
         entry: EntrySpec<'_>,
     ) -> Result<Appended, AppendError> {
         let EntrySpec { kind, partition, record_count, body, .. } = entry;
@@ -259,9 +254,9 @@ impl Log {
     /// Makes room in the open commit for an entry of `bytes`. Closes the commit or changes the segment if necessary.
     /// `with`: bytes of all entries that arrived together, including this one. A new segment of reserved space should
     /// hold them all.
-    pub(super) fn make_room<M: Memory>(
+    pub(super) fn make_room(
         &mut self,
-        io: &mut Io<'_, M>,
+        io: &mut Io<'_>,
         bytes: usize,
         with: usize,
         access: ReserveAccess,
@@ -313,7 +308,7 @@ impl Log {
     }
 
     /// Writes the open commit. The writer must have room.
-    pub(super) fn write_commit<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+    pub(super) fn write_commit(&mut self, io: &mut Io<'_>) {
         self.writer.write(&mut self.common, io, &self.tail, &mut self.segments);
     }
 
@@ -326,7 +321,7 @@ impl Log {
     }
 
     /// Writes a commit without entries for readers. Only the durable end in its header matters.
-    pub(super) fn write_padding<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+    pub(super) fn write_padding(&mut self, io: &mut Io<'_>) {
         let body = crc32c(&[]).to_be_bytes();
         let entry = EntrySpec::own(EntryKind::Padding, NO_PARTITION, &body);
         // One attempt is enough. If there is no room, the next commit records the same.
@@ -347,9 +342,9 @@ impl Log {
 impl Log {
     /// Changes to the prepared segment if it is ready and has room for an entry of `bytes`. The other arguments are
     /// those of [`Log::make_room`].
-    pub(super) fn roll<M: Memory>(
+    pub(super) fn roll(
         &mut self,
-        io: &mut Io<'_, M>,
+        io: &mut Io<'_>,
         bytes: usize,
         with: usize,
         access: ReserveAccess,
@@ -386,7 +381,7 @@ impl Log {
     }
 
     /// Makes a prepared segment the active one, and appends its checkpoint.
-    fn activate<M: Memory>(&mut self, io: &mut Io<'_, M>, prepared: Prepared) {
+    fn activate(&mut self, io: &mut Io<'_>, prepared: Prepared) {
         self.refused.on_activated(prepared.is_reserved);
         self.writer.zero_fill.on_activated(prepared.written_bytes);
         self.segments.activate(prepared, self.tail.next_lsn);
@@ -400,7 +395,7 @@ impl Log {
     }
 
     /// Begins the first segment after a start. A lane with one copy also starts its epoch there.
-    pub(super) fn advance_start<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+    pub(super) fn advance_start(&mut self, io: &mut Io<'_>) {
         if self.segments.active.is_some() || self.is_closing() || self.state == State::Dormant {
             return;
         }
@@ -418,9 +413,9 @@ impl Log {
     }
 
     /// Appends an epoch start. Later appends belong to this epoch.
-    pub(super) fn append_epoch_start<M: Memory>(
+    pub(super) fn append_epoch_start(
         &mut self,
-        io: &mut Io<'_, M>,
+        io: &mut Io<'_>,
         before: Epoch,
     ) -> Result<Appended, AppendError> {
         let mut body = [0; 16];
@@ -447,7 +442,7 @@ impl Log {
         self.segments.begin_preparation(&sizes);
     }
 
-    pub(super) fn advance_preparer<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+    pub(super) fn advance_preparer(&mut self, io: &mut Io<'_>) {
         self.segments.advance_preparer(&mut self.common, io, &self.tail, &self.replica);
     }
 

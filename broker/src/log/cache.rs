@@ -100,7 +100,7 @@ impl TailCache {
     }
 
     /// Releases all slots.
-    pub fn clear<M: Memory>(&mut self, memory: &mut M) {
+    pub fn clear(&mut self, memory: &mut dyn Memory) {
         for commit in self.commits.drain(..) {
             self.first += 1;
             memory.release(commit.slot);

@@ -52,8 +52,8 @@ struct Offer {
 }
 
 impl OpenCommit {
-    pub fn open<M: Memory>(
-        memory: &mut M,
+    pub fn open(
+        memory: &mut dyn Memory,
         number: u64,
         position: u64,
         first_lsn: Lsn,
@@ -86,7 +86,7 @@ impl OpenCommit {
     }
 
     /// Makes room for an entry in the slot. Returns true if earlier entries had to be copied to a larger slot.
-    pub fn make_room<M: Memory>(&mut self, memory: &mut M, entry_bytes: usize) -> bool {
+    pub fn make_room(&mut self, memory: &mut dyn Memory, entry_bytes: usize) -> bool {
         let need = (self.len + entry_bytes).next_multiple_of(BLOCK_BYTES);
         if need <= self.capacity {
             return false;
@@ -104,9 +104,9 @@ impl OpenCommit {
 
     /// Copies the body behind room for its header, and returns the body's CRC. `None` if the body does not match its
     /// CRC: then nothing has changed. Call `make_room` before and `push` after.
-    pub fn copy_body<M: Memory>(
+    pub fn copy_body(
         &mut self,
-        memory: &mut M,
+        memory: &mut dyn Memory,
         body: Body<'_>,
         crc_checked: bool,
     ) -> Option<u32> {
@@ -137,7 +137,7 @@ impl OpenCommit {
     }
 
     /// Adds the header of the entry whose body was just copied. Returns where the entry starts in the slot.
-    pub fn push<M: Memory>(&mut self, memory: &mut M, header: &EntryHeader) -> usize {
+    pub fn push(&mut self, memory: &mut dyn Memory, header: &EntryHeader) -> usize {
         let start = self.len;
         let bytes = header.encode();
         memory.bytes_mut(self.slot)[start..start + ENTRY_HEADER_BYTES].copy_from_slice(&bytes);
@@ -195,7 +195,7 @@ impl OpenCommit {
     }
 
     /// Writes the header and zeroes the padding.
-    pub fn finish<M: Memory>(&self, memory: &mut M, nonce: u64, number: u64, durable_end: Lsn) {
+    pub fn finish(&self, memory: &mut dyn Memory, nonce: u64, number: u64, durable_end: Lsn) {
         assert!(self.entry_count > 0, "an empty commit says nothing");
         let header = CommitHeader {
             nonce,

@@ -6,7 +6,6 @@ use super::event::{LogEvent, LogFailure, ReadId};
 use super::prepare::Spare;
 use super::{Io, LogConfig, LogCounters};
 use crate::io::disk::{DiskOrder, OpId};
-use crate::io::memory::Memory;
 
 /// Why a disk order was given. Decides which part of the log handles its completion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,7 +52,7 @@ impl Common {
     }
 
     /// Gives an order to the disk.
-    pub fn order<M: Memory>(&mut self, io: &mut Io<'_, M>, purpose: Purpose, order: DiskOrder) {
+    pub fn order(&mut self, io: &mut Io<'_>, purpose: Purpose, order: DiskOrder) {
         let op = io.disk(self.config.owner, order);
         self.orders.push((op, purpose));
     }
@@ -80,7 +79,7 @@ impl Common {
     }
 
     /// Closes and removes a spare file. If that fails, the next start removes it, because of its `.new` name.
-    pub fn discard_spare<M: Memory>(&mut self, io: &mut Io<'_, M>, spare: Spare) {
+    pub fn discard_spare(&mut self, io: &mut Io<'_>, spare: Spare) {
         self.order(io, Purpose::CloseSpare(spare.sequence), DiskOrder::Close { file: spare.file });
     }
 

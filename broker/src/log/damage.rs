@@ -108,9 +108,9 @@ impl Damage {
     }
 
     /// Begins the repair of the next damaged segment, if none is in progress. Only a dormant log repairs its gap.
-    pub fn advance_repair<M: Memory>(
+    pub fn advance_repair(
         &mut self,
-        cx: &mut RepairContext<'_, '_, M>,
+        cx: &mut RepairContext<'_, '_>,
         segments: &Segments,
         tail: &Tail,
         is_dormant: bool,
@@ -144,9 +144,9 @@ impl Damage {
     }
 
     /// A disk order of the repair is complete.
-    pub fn on_repair_done<M: Memory>(
+    pub fn on_repair_done(
         &mut self,
-        cx: &mut RepairContext<'_, '_, M>,
+        cx: &mut RepairContext<'_, '_>,
         tail: &Tail,
         done: &DiskDone,
         is_closing: bool,
@@ -161,11 +161,11 @@ impl Damage {
 
     /// Lets `change` continue a repair that waits for a missing entry. `None` if there is none, or the log must not write
     /// any more.
-    pub fn continue_repair<M: Memory, T>(
+    pub fn continue_repair<T>(
         &mut self,
-        cx: &mut RepairContext<'_, '_, M>,
+        cx: &mut RepairContext<'_, '_>,
         tail: &Tail,
-        change: impl FnOnce(&mut Repair, &mut RepairContext<'_, '_, M>) -> T,
+        change: impl FnOnce(&mut Repair, &mut RepairContext<'_, '_>) -> T,
     ) -> Option<T> {
         if cx.common.failure.is_some() {
             return None;
@@ -177,9 +177,9 @@ impl Damage {
     }
 
     /// Keeps a repair, or reports its result if it is over.
-    fn keep_repair<M: Memory>(
+    fn keep_repair(
         &mut self,
-        cx: &mut RepairContext<'_, '_, M>,
+        cx: &mut RepairContext<'_, '_>,
         tail: &Tail,
         mut repair: Box<Repair>,
     ) {
@@ -239,7 +239,7 @@ impl Damage {
     }
 
     /// Abandons the repair: the log continues without the missing entries, or closes.
-    pub fn abandon_repair<M: Memory>(&mut self, memory: &mut M) {
+    pub fn abandon_repair(&mut self, memory: &mut dyn Memory) {
         self.gap = GapState::None;
         if let Some(repair) = &mut self.repair {
             repair.abandon();
@@ -256,7 +256,7 @@ impl Damage {
     }
 
     /// Forgets the corrupt entries of a segment that is dropped or replaced.
-    pub fn forget_segment<M: Memory>(&mut self, memory: &mut M, sealed: &SealedSegment) {
+    pub fn forget_segment(&mut self, memory: &mut dyn Memory, sealed: &SealedSegment) {
         self.corrupt.retain(|lsn, _| *lsn < sealed.first_lsn || sealed.end_lsn <= *lsn);
         self.needs_rewrite.take_if(|(lsn, _)| !self.corrupt.contains_key(lsn));
         let is_here = |repair: &mut Box<Repair>| repair.target().sequence == sealed.sequence;

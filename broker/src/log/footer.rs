@@ -30,10 +30,10 @@ impl Segments {
     }
 
     /// Begins the next footer if one is due. One at a time.
-    pub fn advance_footer<M: Memory>(
+    pub fn advance_footer(
         &mut self,
         common: &mut Common,
-        io: &mut Io<'_, M>,
+        io: &mut Io<'_>,
         durable_end: Lsn,
         pipeline: &Pipeline,
     ) {
@@ -60,12 +60,7 @@ impl Segments {
     }
 
     /// An order for the footer is complete.
-    pub fn on_footer_done<M: Memory>(
-        &mut self,
-        common: &mut Common,
-        io: &mut Io<'_, M>,
-        done: &DiskDone,
-    ) {
+    pub fn on_footer_done(&mut self, common: &mut Common, io: &mut Io<'_>, done: &DiskDone) {
         let Some(job) = self.footer.take() else { return };
         if matches!(done, DiskDone::Failed(_)) {
             common.fail(if job.is_written { LogFailure::Flush } else { LogFailure::Write });
@@ -85,8 +80,8 @@ impl Segments {
 }
 
 /// Lays out the footer of a segment whose index is in memory. Returns its slot and bytes, or `None` if it has no room.
-pub fn footer_blocks<M: Memory>(
-    memory: &mut M,
+pub fn footer_blocks(
+    memory: &mut dyn Memory,
     sealed: &SealedSegment,
 ) -> Option<(Trailer, Slot, u32)> {
     let image = footer::encode(sealed.index.as_ref()?);

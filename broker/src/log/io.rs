@@ -32,15 +32,15 @@ impl OpIds {
 }
 
 /// Lent to the log for one step of the shard.
-pub struct Io<'a, M: Memory> {
+pub struct Io<'a> {
     pub now: Now,
-    pub memory: &'a mut M,
+    pub memory: &'a mut dyn Memory,
     /// Called once per disk order, so dynamic dispatch costs nothing that counts.
     pub disk_queue: &'a mut dyn DiskQueue,
     pub ops: &'a mut OpIds,
 }
 
-impl<M: Memory> Io<'_, M> {
+impl Io<'_> {
     /// Gives an order to the disk.
     pub(super) fn disk(&mut self, owner: u16, order: DiskOrder) -> OpId {
         let op = self.ops.next(owner);

@@ -77,7 +77,6 @@ use corelog_protocol::ids::{Epoch, Lsn, PartitionId};
 use corelog_protocol::produce::PreviousSequence;
 
 use crate::io::disk::{DiskDone, DiskOrder, OpId};
-use crate::io::memory::Memory;
 use crate::io::random::Random;
 use crate::io::time::Monotonic;
 use crate::planted::{Bug, is_planted};
@@ -171,14 +170,14 @@ impl Log {
     }
 
     /// Begins recovery. [`LogEvent::Recovered`] or [`LogEvent::Failed`] ends it.
-    pub fn start<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+    pub fn start(&mut self, io: &mut Io<'_>) {
         self.begin_recovery(io, None, None);
     }
 
     /// `resume`: where the log has to continue. `snapshot`: replaces everything on disk.
-    fn begin_recovery<M: Memory>(
+    fn begin_recovery(
         &mut self,
-        io: &mut Io<'_, M>,
+        io: &mut Io<'_>,
         resume: Option<Resume>,
         snapshot: Option<Box<LaneSnapshot>>,
     ) {
@@ -190,7 +189,7 @@ impl Log {
         self.recovery = Some(recovery);
     }
 
-    fn on_recovery_order_done<M: Memory>(&mut self, io: &mut Io<'_, M>, done: DiskDone) {
+    fn on_recovery_order_done(&mut self, io: &mut Io<'_>, done: DiskDone) {
         if self.is_closing() || self.common.failure.is_some() {
             return;
         }
@@ -246,7 +245,7 @@ impl Log {
     }
 
     /// A disk order of this log (see [`OpIds::owner`]) is complete.
-    pub fn on_disk<M: Memory>(&mut self, io: &mut Io<'_, M>, op: OpId, done: DiskDone) {
+    pub fn on_disk(&mut self, io: &mut Io<'_>, op: OpId, done: DiskDone) {
         let common = &mut self.common;
         let purpose = common.on_order_done(op);
         let has_failed = matches!(done, DiskDone::Failed(_)) && !is_planted(Bug::WriteErrorIgnored);
@@ -315,7 +314,7 @@ impl Log {
     }
 
     /// Advances the durable end after a write or flush.
-    fn advance_durable<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+    fn advance_durable(&mut self, io: &mut Io<'_>) {
         let (tail, segments, partitions) =
             (&mut self.tail, &mut self.segments, &mut self.partitions);
         self.writer.advance_durable(&mut self.common, io, tail, segments, partitions);
@@ -329,7 +328,7 @@ impl Log {
     }
 
     /// The shard has handled all input that was ready. Writes the open commit if one is due, or offers it to followers.
-    pub fn on_turn<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+    pub fn on_turn(&mut self, io: &mut Io<'_>) {
         if self.common.failure.is_none() && self.writer.is_write_due(&self.common.config) {
             self.write_commit(io);
         } else if let Some(open) = &mut self.writer.open {
@@ -351,7 +350,7 @@ impl Log {
     }
 
     /// The deadline of `next_deadline` may have passed. Cheap if it has not.
-    pub fn on_wake<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+    pub fn on_wake(&mut self, io: &mut Io<'_>) {
         self.advance(io);
     }
 
@@ -376,7 +375,7 @@ impl Log {
     }
 
     /// Starts all work that has become possible. Called after every event.
-    fn advance<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+    fn advance(&mut self, io: &mut Io<'_>) {
         if self.common.failure.is_none() && self.is_recovered {
             self.writer.advance_linger(io.now.monotonic);
             self.writer.order_flushes(&mut self.common, io);
@@ -396,7 +395,7 @@ impl Log {
     }
 
     /// The work of a log that is not closing.
-    fn advance_segments<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+    fn advance_segments(&mut self, io: &mut Io<'_>) {
         self.advance_preparer(io);
         // Recovery trusts a footer and does not scan the segment, so it would miss unreadable entries. A replicated log
         // writes no footer before the first segment of this start lists those entries in its header.
@@ -555,7 +554,7 @@ impl Log {
     }
 
     /// Takes no more entries, makes the appended ones durable and closes the files. [`LogEvent::Stopped`] follows.
-    pub fn stop<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+    pub fn stop(&mut self, io: &mut Io<'_>) {
         if !self.is_closing() {
             self.state = State::Stopping;
         }
@@ -566,7 +565,7 @@ impl Log {
         matches!(self.state, State::Stopping | State::Closing | State::Stopped)
     }
 
-    fn advance_stop<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+    fn advance_stop(&mut self, io: &mut Io<'_>) {
         if self.state == State::Stopping {
             let can_write = self.common.failure.is_none() && self.is_recovered;
             if can_write && self.segments.active.is_some() && !self.write_rest(io) {
@@ -585,7 +584,7 @@ impl Log {
     }
 
     /// Writes the last entries. Returns true once all of them are durable.
-    fn write_rest<M: Memory>(&mut self, io: &mut Io<'_, M>) -> bool {
+    fn write_rest(&mut self, io: &mut Io<'_>) -> bool {
         if self.writer.begun().is_some() && self.writer.has_room(&self.common.config) {
             self.write_commit(io);
         }
@@ -598,7 +597,7 @@ impl Log {
         self.writer.begun().is_none() && self.writer.pipeline.is_empty()
     }
 
-    fn close_files<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+    fn close_files(&mut self, io: &mut Io<'_>) {
         self.damage.abandon_repair(io.memory);
         self.writer.clear(io.memory);
         self.reads.ahead.expire(io.memory, Monotonic(u64::MAX));

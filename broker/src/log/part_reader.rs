@@ -40,9 +40,9 @@ pub enum PartStep {
 
 impl PartReader {
     /// Reads a part of a file. `room`: bytes to allocate if the memory at hand is too small.
-    pub fn read<M: Memory>(
+    pub fn read(
         &mut self,
-        memory: &mut M,
+        memory: &mut dyn Memory,
         file: FileId,
         position: u64,
         bytes: u64,
@@ -64,9 +64,9 @@ impl PartReader {
     }
 
     /// A read is done. Also returns the position of a block that the device could not read.
-    pub fn on_done<M: Memory>(
+    pub fn on_done(
         &mut self,
-        memory: &mut M,
+        memory: &mut dyn Memory,
         file: FileId,
         has_failed: bool,
     ) -> (PartStep, Option<u64>) {
@@ -125,7 +125,7 @@ impl PartReader {
     }
 
     /// The last part that was read. Empty before the first read.
-    pub fn part<'a, M: Memory>(&self, memory: &'a M) -> &'a [u8] {
+    pub fn part<'a>(&self, memory: &'a dyn Memory) -> &'a [u8] {
         self.slot.map_or(&[], |slot| &memory.bytes(slot)[..self.bytes as usize])
     }
 
@@ -138,7 +138,7 @@ impl PartReader {
         self.slot_bytes
     }
 
-    pub fn release<M: Memory>(&mut self, memory: &mut M) {
+    pub fn release(&mut self, memory: &mut dyn Memory) {
         let blocks = self.blocks.take().map(|blocks| blocks.slot);
         for slot in self.slot.take().into_iter().chain(blocks) {
             memory.release(slot);

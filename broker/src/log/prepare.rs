@@ -272,10 +272,10 @@ impl Preparer {
     }
 
     /// The next disk order, if one is due. At most one is in flight.
-    pub fn advance<M: Memory>(
+    pub fn advance(
         &mut self,
         around: &mut PrepareContext<'_>,
-        memory: &mut M,
+        memory: &mut dyn Memory,
         new_file: impl FnOnce() -> FileId,
     ) -> Option<DiskOrder> {
         if self.in_flight {
@@ -286,10 +286,10 @@ impl Preparer {
         Some(order)
     }
 
-    fn next_order<M: Memory>(
+    fn next_order(
         &mut self,
         around: &mut PrepareContext<'_>,
-        memory: &mut M,
+        memory: &mut dyn Memory,
         new_file: impl FnOnce() -> FileId,
     ) -> Option<DiskOrder> {
         let config = around.config;

@@ -27,7 +27,7 @@ use super::partitions::Partitions;
 use super::producers::{KnownBatch, ProducerInfo};
 use super::retention::Retainer;
 use super::{Io, LOCAL_PARTITION, LaneSnapshot, Log, State};
-use crate::io::memory::{Memory, Piece};
+use crate::io::memory::Piece;
 use crate::io::time::Monotonic;
 use crate::limits::{FRAME_BYTES_HARD, REPLICATION_WINDOW_BYTES};
 use crate::planted::{Bug, is_planted};
@@ -109,7 +109,7 @@ impl Log {
     /// As [`Self::start`], but entries from LSN `resume.at` on are void, and the log continues there.
     /// [`LogEvent::Recovered`] is sent when everything in `resume` is durable. If the log is not readable that far, or
     /// has accepted a later epoch, it stays dormant, and the report says so.
-    pub fn start_at<M: Memory>(&mut self, io: &mut Io<'_, M>, resume: Resume) {
+    pub fn start_at(&mut self, io: &mut Io<'_>, resume: Resume) {
         assert!(self.common.config.replicated);
         self.begin_recovery(io, Some(resume), None);
     }
@@ -119,19 +119,14 @@ impl Log {
     ///
     /// # Panics
     /// If `resume` does not continue where the snapshot ends.
-    pub fn start_from_snapshot<M: Memory>(
-        &mut self,
-        io: &mut Io<'_, M>,
-        resume: Resume,
-        snapshot: LaneSnapshot,
-    ) {
+    pub fn start_from_snapshot(&mut self, io: &mut Io<'_>, resume: Resume, snapshot: LaneSnapshot) {
         assert!(self.common.config.replicated);
         assert_eq!(resume.at, snapshot.first());
         self.begin_recovery(io, Some(resume), Some(Box::new(snapshot)));
     }
 
     /// Opens a dormant log where it ends. [`LogEvent::Resumed`] is sent when that is durable.
-    pub fn resume<M: Memory>(&mut self, io: &mut Io<'_, M>, resume: Resume) {
+    pub fn resume(&mut self, io: &mut Io<'_>, resume: Resume) {
         assert_eq!(self.state, State::Dormant);
         assert_eq!(resume.at, self.tail.next_lsn);
         assert!(resume.accepted >= self.replica.accepted);
@@ -248,11 +243,7 @@ impl Log {
     ///
     /// # Panics
     /// If another epoch was accepted, or this one already has entries. An epoch has one log.
-    pub fn begin_epoch<M: Memory>(
-        &mut self,
-        io: &mut Io<'_, M>,
-        epoch: Epoch,
-    ) -> Result<Appended, AppendError> {
+    pub fn begin_epoch(&mut self, io: &mut Io<'_>, epoch: Epoch) -> Result<Appended, AppendError> {
         assert!(self.common.config.replicated);
         match self.check_open() {
             Err(AppendError::Recovering) if self.state == State::Running => {}
@@ -368,9 +359,9 @@ impl Log {
     ///
     /// # Errors
     /// Nothing was taken.
-    pub fn append_copy<M: Memory>(
+    pub fn append_copy(
         &mut self,
-        io: &mut Io<'_, M>,
+        io: &mut Io<'_>,
         bytes: Piece,
         may_use_reserve: bool,
         may_linger: bool,
@@ -402,9 +393,9 @@ impl Log {
         Ok(used)
     }
 
-    fn copy_entry<M: Memory>(
+    fn copy_entry(
         &mut self,
-        io: &mut Io<'_, M>,
+        io: &mut Io<'_>,
         piece: Piece,
         may_use_reserve: bool,
     ) -> Result<u32, CopyError> {

@@ -121,10 +121,10 @@ impl Retainer {
     }
 
     /// Finds the records that have expired. May order the read of a footer, and is called again after it.
-    pub fn find_expired<M: Memory>(
+    pub fn find_expired(
         &mut self,
         common: &mut Common,
-        io: &mut Io<'_, M>,
+        io: &mut Io<'_>,
         segments: &Segments,
         partitions: &mut Partitions,
         time: LaneTime<'_>,
@@ -159,7 +159,7 @@ impl Retainer {
 
     pub fn on_footer_read(
         &mut self,
-        memory: &mut impl Memory,
+        memory: &mut dyn Memory,
         segments: &Segments,
         done: &DiskDone,
     ) {

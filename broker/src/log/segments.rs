@@ -18,7 +18,6 @@ use super::segment::{ActiveSegment, SealedSegment, SparePoints};
 use super::tail::Tail;
 use super::{Io, LogConfig};
 use crate::io::disk::FileId;
-use crate::io::memory::Memory;
 use crate::io::random::Random;
 use crate::planted::{Bug, is_planted};
 
@@ -149,10 +148,10 @@ impl Segments {
     }
 
     /// Gives the next order of the preparation, if one is due.
-    pub fn advance_preparer<M: Memory>(
+    pub fn advance_preparer(
         &mut self,
         common: &mut Common,
-        io: &mut Io<'_, M>,
+        io: &mut Io<'_>,
         tail: &Tail,
         replica: &ReplicaState,
     ) {

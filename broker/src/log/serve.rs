@@ -17,10 +17,10 @@ use crate::limits::FRAME_BYTES_HARD;
 
 impl Log {
     /// The reads, the compactor as one of their users, and the parts of the log that they need.
-    pub(super) fn reading<'a, 'i, M: Memory>(
+    pub(super) fn reading<'a, 'i>(
         &'a mut self,
-        io: &'a mut Io<'i, M>,
-    ) -> (&'a mut Reads, &'a mut Compactor, ReadContext<'a, 'i, M>) {
+        io: &'a mut Io<'i>,
+    ) -> (&'a mut Reads, &'a mut Compactor, ReadContext<'a, 'i>) {
         let is_closing = self.is_closing();
         let cx = ReadContext {
             io,
@@ -36,9 +36,9 @@ impl Log {
 
     /// Reads whole batches of a partition, from the one that contains `offset`: about `bytes_max` bytes, and at least
     /// one batch. Pieces are added to `pieces` only with [`Read::Ready`]. `partition_at`: see [`Self::partition_at`].
-    pub fn read<M: Memory>(
+    pub fn read(
         &mut self,
-        io: &mut Io<'_, M>,
+        io: &mut Io<'_>,
         (partition, partition_at): (PartitionId, u32),
         offset: Offset,
         bytes_max: u32,
@@ -56,9 +56,9 @@ impl Log {
 
     /// As [`Self::read`], for a consumer that reads on from the disk. Starts reads of the following offsets, with at most
     /// `room` bytes of new memory. Answers [`Read::Ready`] or [`Read::Busy`]. `None`: the consumer needs a read of its own.
-    pub fn read_ahead<M: Memory>(
+    pub fn read_ahead(
         &mut self,
-        io: &mut Io<'_, M>,
+        io: &mut Io<'_>,
         (partition, partition_at): (PartitionId, u32),
         offset: Offset,
         bytes_max: u32,
@@ -73,12 +73,7 @@ impl Log {
     }
 
     /// Finds the first offset whose append time is not earlier than `time`, in ms since the Unix epoch.
-    pub fn offset_at_time<M: Memory>(
-        &mut self,
-        io: &mut Io<'_, M>,
-        partition: PartitionId,
-        time: i64,
-    ) -> Lookup {
+    pub fn offset_at_time(&mut self, io: &mut Io<'_>, partition: PartitionId, time: i64) -> Lookup {
         if !self.is_recovered || self.is_closing() {
             return Lookup::Failed;
         }
@@ -91,9 +86,9 @@ impl Log {
 
     /// Reads entries from LSN `from` on, for a follower: about `bytes_max` bytes, and at least one entry. Includes
     /// commits that are not durable yet. Pieces are added to `pieces` only with [`LaneRead::Ready`].
-    pub fn read_lane<M: Memory>(
+    pub fn read_lane(
         &mut self,
-        io: &mut Io<'_, M>,
+        io: &mut Io<'_>,
         from: Lsn,
         bytes_max: u32,
         pieces: &mut Vec<Piece>,
@@ -107,12 +102,7 @@ impl Log {
 
     /// Reads one entry for a replica that has lost it, even if the entries in front of it are unreadable here. Answers as
     /// [`Self::read_lane`]. The receiver verifies that it is the right entry.
-    pub fn read_entry<M: Memory>(
-        &mut self,
-        io: &mut Io<'_, M>,
-        lsn: Lsn,
-        pieces: &mut Vec<Piece>,
-    ) -> LaneRead {
+    pub fn read_entry(&mut self, io: &mut Io<'_>, lsn: Lsn, pieces: &mut Vec<Piece>) -> LaneRead {
         if !self.is_recovered || self.is_closing() {
             return LaneRead::Failed;
         }
@@ -122,7 +112,7 @@ impl Log {
 
     /// Reads the checkpoint at the beginning of the log, as a snapshot for a follower that is further behind. Answers as
     /// [`Self::read_lane`], with one entry. `from` and `end` are the first LSN of the log.
-    pub fn read_snapshot<M: Memory>(&mut self, io: &mut Io<'_, M>) -> LaneRead {
+    pub fn read_snapshot(&mut self, io: &mut Io<'_>) -> LaneRead {
         if !self.is_recovered || self.is_closing() {
             return LaneRead::Failed;
         }
@@ -135,12 +125,7 @@ impl Log {
         self.reads.cancel(read);
     }
 
-    pub(super) fn on_read_done<M: Memory>(
-        &mut self,
-        io: &mut Io<'_, M>,
-        read: ReadId,
-        done: &DiskDone,
-    ) {
+    pub(super) fn on_read_done(&mut self, io: &mut Io<'_>, read: ReadId, done: &DiskDone) {
         let (reads, compactor, mut cx) = self.reading(io);
         let outcome = reads.on_done(&mut cx, read, done);
         // The answer to a read of the compactor is not for the shard.
@@ -184,7 +169,7 @@ impl Log {
     }
 
     /// Orders the next read of the scrub if it is time.
-    pub(super) fn advance_scrub<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+    pub(super) fn advance_scrub(&mut self, io: &mut Io<'_>) {
         let now = io.now.monotonic;
         let due = self.damage.scrub.deadline(&self.common, &self.segments);
         if due.is_none_or(|due| now < due) {
@@ -233,9 +218,9 @@ impl Log {
 
     /// An entry of the commit that is being rebuilt, which readers cannot reach yet: the whole entry, or only its header
     /// if the body is lost.
-    pub fn salvaged_entry<M: Memory>(
+    pub fn salvaged_entry(
         &self,
-        memory: &M,
+        memory: &dyn Memory,
         lsn: Lsn,
     ) -> Option<Result<Vec<u8>, EntryHeader>> {
         self.damage.repair.as_ref()?.salvaged_entry(memory, lsn)
@@ -253,7 +238,7 @@ impl Log {
         name::segment(self.common.config.directory, self.common.config.lane, sequence).path
     }
 
-    pub(super) fn advance_repair<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+    pub(super) fn advance_repair(&mut self, io: &mut Io<'_>) {
         if !matches!(self.state, State::Dormant | State::Running) {
             return;
         }
@@ -263,7 +248,7 @@ impl Log {
         self.damage.advance_repair(cx, &self.segments, &self.tail, is_dormant);
     }
 
-    pub(super) fn on_repair_done<M: Memory>(&mut self, io: &mut Io<'_, M>, done: &DiskDone) {
+    pub(super) fn on_repair_done(&mut self, io: &mut Io<'_>, done: &DiskDone) {
         let is_closing = self.is_closing();
         let (common, reads) = (&mut self.common, &mut self.reads);
         let cx = &mut RepairContext { io, common, reads };
@@ -271,7 +256,7 @@ impl Log {
     }
 
     /// Supplies the missing entry from another replica. Returns false if it is not the entry that was here.
-    pub fn fill_missing<M: Memory>(&mut self, io: &mut Io<'_, M>, entry: Piece) -> bool {
+    pub fn fill_missing(&mut self, io: &mut Io<'_>, entry: Piece) -> bool {
         if self.is_closing() {
             return false;
         }
@@ -283,7 +268,7 @@ impl Log {
         let (common, reads) = (&mut self.common, &mut self.reads);
         let cx = &mut RepairContext { io, common, reads };
         let change =
-            |repair: &mut Repair, cx: &mut RepairContext<'_, '_, M>| repair.fill_missing(cx, entry);
+            |repair: &mut Repair, cx: &mut RepairContext<'_, '_>| repair.fill_missing(cx, entry);
         let Some(is_filled) = self.damage.continue_repair(cx, &self.tail, change) else {
             return false;
         };
@@ -293,11 +278,7 @@ impl Log {
 
     /// Marks the missing entry as lost, since no replica has it. `header`: its header, if another replica still has
     /// that. Returns false if the mark has no room or no header is known: then the range stays as it is.
-    pub fn mark_lost<M: Memory>(
-        &mut self,
-        io: &mut Io<'_, M>,
-        header: Option<EntryHeader>,
-    ) -> bool {
+    pub fn mark_lost(&mut self, io: &mut Io<'_>, header: Option<EntryHeader>) -> bool {
         if self.is_closing() {
             return false;
         }
@@ -314,7 +295,7 @@ impl Log {
         let (common, reads) = (&mut self.common, &mut self.reads);
         let cx = &mut RepairContext { io, common, reads };
         let change =
-            |repair: &mut Repair, cx: &mut RepairContext<'_, '_, M>| repair.mark_lost(cx, header);
+            |repair: &mut Repair, cx: &mut RepairContext<'_, '_>| repair.mark_lost(cx, header);
         let Some(is_marked) = self.damage.continue_repair(cx, &self.tail, change) else {
             return false;
         };
@@ -323,7 +304,7 @@ impl Log {
     }
 
     /// Gives up the missing entry, which may never have been committed, or which other replicas have in another version.
-    pub fn give_up_missing<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+    pub fn give_up_missing(&mut self, io: &mut Io<'_>) {
         if let Some(rewrite) = self.upkeep.cleaner.waiting_repair() {
             rewrite.discard();
         }

@@ -17,7 +17,6 @@ use super::format::upkeep::{ClockStep, Tombstones};
 use super::partitions::Partition;
 use super::retention::{LaneTime, Retainer};
 use super::{Compaction, Io, Log, State};
-use crate::io::memory::Memory;
 use crate::io::time::{Monotonic, Now, Wall};
 use crate::limits::BODY_BYTES_HARD;
 use crate::planted::{Bug, is_planted};
@@ -193,10 +192,10 @@ impl Log {
     }
 
     /// The cleaner, and the parts of the log that it uses.
-    pub(super) fn cleaning<'a, 'i, M: Memory>(
+    pub(super) fn cleaning<'a, 'i>(
         &'a mut self,
-        io: &'a mut Io<'i, M>,
-    ) -> (&'a mut Cleaner, CleanContext<'a, 'i, M>) {
+        io: &'a mut Io<'i>,
+    ) -> (&'a mut Cleaner, CleanContext<'a, 'i>) {
         let cx = CleanContext {
             committed_end: self.settled_end(),
             cleanable_end: self.cleanable_end(),
@@ -215,7 +214,7 @@ impl Log {
         (&mut self.upkeep.cleaner, cx)
     }
 
-    pub(super) fn advance_upkeep<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+    pub(super) fn advance_upkeep(&mut self, io: &mut Io<'_>) {
         let now = io.now.monotonic;
         if now >= self.upkeep.tick_at {
             self.upkeep.tick_at = now + self.common.config.ticks(1);
@@ -232,7 +231,7 @@ impl Log {
         }
     }
 
-    fn tick<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+    fn tick(&mut self, io: &mut Io<'_>) {
         let (cleaner, mut cx) = self.cleaning(io);
         cleaner.drop_unused(&mut cx);
         self.segments.count_expired(&mut self.partitions);
@@ -259,7 +258,7 @@ impl Log {
     }
 
     /// Changes to the next segment early, if the active one has to be rewritten.
-    fn seal_for_cleaner<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+    fn seal_for_cleaner(&mut self, io: &mut Io<'_>) {
         let Some(first) = self.segments.active_first_lsn() else { return };
         let is_strict = self.upkeep.compactor.superseded_in(first..Lsn(u64::MAX)).is_strict;
         let is_needed = is_strict && !self.upkeep.cleaner.is_paused
@@ -274,7 +273,7 @@ impl Log {
     }
 
     /// The leader's part of a tick.
-    fn decide<M: Memory>(&mut self, io: &mut Io<'_, M>) {
+    fn decide(&mut self, io: &mut Io<'_>) {
         let (time, now) = (self.follow_clock(io), io.now.monotonic);
         let lane_time = LaneTime { now: time, steps: &self.tail.upkeep.clock_steps };
         self.upkeep.retention.find_expired(
@@ -313,7 +312,7 @@ impl Log {
     }
 
     /// Records a jump of the wall clock, if there was one. Returns the lane's time.
-    pub(super) fn follow_clock<M: Memory>(&mut self, io: &mut Io<'_, M>) -> i64 {
+    pub(super) fn follow_clock(&mut self, io: &mut Io<'_>) -> i64 {
         let (time, wall) = (self.tail.clock.read(io.now, self.tail.append_time), io.now.wall.0);
         if time == wall || !self.common.config.has_topics() {
             return time;
@@ -329,9 +328,9 @@ impl Log {
     }
 
     /// Appends a lane checkpoint, if there is room. `step`: the lane's clock jumps with it.
-    fn append_lane_checkpoint<M: Memory>(
+    fn append_lane_checkpoint(
         &mut self,
-        io: &mut Io<'_, M>,
+        io: &mut Io<'_>,
         mut image: CheckpointImage,
         step: Option<ClockStep>,
     ) {

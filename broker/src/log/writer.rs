@@ -95,7 +95,7 @@ impl Writer {
     }
 
     /// Opens a commit at this position, if none is open.
-    pub fn ensure_open<M: Memory>(&mut self, io: &mut Io<'_, M>, position: u64, first_lsn: Lsn) {
+    pub fn ensure_open(&mut self, io: &mut Io<'_>, position: u64, first_lsn: Lsn) {
         if self.open.is_none() {
             let (number, ends) = (self.cache.next_number(), self.cache.spare_list());
             let expected = self.forecast.slot_bytes();
@@ -105,10 +105,10 @@ impl Writer {
     }
 
     /// Writes the open commit to the active segment. [`Self::has_room`] must be true.
-    pub fn write<M: Memory>(
+    pub fn write(
         &mut self,
         common: &mut Common,
-        io: &mut Io<'_, M>,
+        io: &mut Io<'_>,
         tail: &Tail,
         segments: &mut Segments,
     ) {
@@ -149,12 +149,7 @@ impl Writer {
     }
 
     /// Writes zeros ahead of small commits, between two of them.
-    pub fn advance_zero_fill<M: Memory>(
-        &mut self,
-        common: &mut Common,
-        io: &mut Io<'_, M>,
-        segments: &Segments,
-    ) {
+    pub fn advance_zero_fill(&mut self, common: &mut Common, io: &mut Io<'_>, segments: &Segments) {
         if let Some(active) = &segments.active
             && self.pipeline.is_empty()
             && !segments.needs_roll
@@ -166,7 +161,7 @@ impl Writer {
     }
 
     /// Orders the flushes that are due.
-    pub fn order_flushes<M: Memory>(&mut self, common: &mut Common, io: &mut Io<'_, M>) {
+    pub fn order_flushes(&mut self, common: &mut Common, io: &mut Io<'_>) {
         while let Some((flush, file)) = self.pipeline.next_flush() {
             common.counters.flushes += 1;
             common.order(io, Purpose::CommitFlush(flush), DiskOrder::Flush { file });
@@ -175,10 +170,10 @@ impl Writer {
 
     /// Advances the durable end over all commits that the flushes have covered. Then evicts old commits from the tail
     /// cache.
-    pub fn advance_durable<M: Memory>(
+    pub fn advance_durable(
         &mut self,
         common: &mut Common,
-        io: &mut Io<'_, M>,
+        io: &mut Io<'_>,
         tail: &mut Tail,
         segments: &mut Segments,
         partitions: &mut Partitions,
@@ -216,9 +211,9 @@ impl Writer {
     }
 
     /// Removes the oldest commits from the tail cache, as [`TailCache::evict_if`] does.
-    pub fn evict<M: Memory>(
+    pub fn evict(
         &mut self,
-        memory: &mut M,
+        memory: &mut dyn Memory,
         partitions: &mut Partitions,
         is_due: impl Fn(usize, &CachedCommit) -> bool,
     ) {
@@ -259,7 +254,7 @@ impl Writer {
     }
 
     /// Drops the open commit if it has no entries. It belongs to a segment that is being sealed.
-    pub fn drop_open<M: Memory>(&mut self, memory: &mut M) {
+    pub fn drop_open(&mut self, memory: &mut dyn Memory) {
         if let Some(commit) = self.open.take() {
             assert_eq!(commit.entry_count, 0);
             memory.release(commit.slot);
@@ -268,7 +263,7 @@ impl Writer {
     }
 
     /// Releases all memory.
-    pub fn clear<M: Memory>(&mut self, memory: &mut M) {
+    pub fn clear(&mut self, memory: &mut dyn Memory) {
         if let Some(commit) = self.open.take() {
             memory.release(commit.slot);
         }

@@ -15,7 +15,6 @@ use super::event::LogFailure;
 use super::format::blocks;
 use super::segment::ActiveSegment;
 use crate::io::disk::{DiskDone, DiskError, DiskOrder};
-use crate::io::memory::Memory;
 use crate::planted::{Bug, is_planted};
 
 /// Bytes of zeros written at once, but at most a quarter of the segment. All records that arrive during a step wait for
@@ -40,10 +39,10 @@ impl ZeroFill {
     }
 
     /// Orders the next step, if it is due. `open_bytes`: size of the open commit.
-    pub fn advance<M: Memory>(
+    pub fn advance(
         &mut self,
         common: &mut Common,
-        io: &mut Io<'_, M>,
+        io: &mut Io<'_>,
         active: &ActiveSegment,
         open_bytes: usize,
     ) {

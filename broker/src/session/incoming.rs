@@ -62,7 +62,7 @@ impl Incoming {
     }
 
     /// Copies bytes from the shared receive buffer into the own one.
-    pub fn hold<M: Memory>(&mut self, memory: &mut M, piece: Piece) {
+    pub fn hold(&mut self, memory: &mut dyn Memory, piece: Piece) {
         let wanted = self.held_bytes() + piece.len as usize;
         self.make_room(memory, wanted);
         let slot = self.own.expect("room was made");
@@ -72,7 +72,7 @@ impl Incoming {
     }
 
     /// Consumes the first bytes. Releases the buffer when it is empty.
-    pub fn use_up<M: Memory>(&mut self, memory: &mut M, bytes: usize) {
+    pub fn use_up(&mut self, memory: &mut dyn Memory, bytes: usize) {
         self.start += bytes;
         assert!(self.start <= self.end);
         if self.start == self.end {
@@ -80,7 +80,7 @@ impl Incoming {
         }
     }
 
-    pub fn release<M: Memory>(&mut self, memory: &mut M) {
+    pub fn release(&mut self, memory: &mut dyn Memory) {
         if let Some(slot) = self.own.take() {
             memory.release(slot);
         }
@@ -101,7 +101,7 @@ impl Incoming {
     /// A large frame is read to its end and no further, so that it need not be moved. Small frames that arrive in a
     /// stream would cost a system call each. For them the buffer is sized by the last read and filled, if memory is
     /// `roomy`.
-    pub fn target<M: Memory>(&mut self, memory: &mut M, frame_bytes: usize, roomy: bool) -> Piece {
+    pub fn target(&mut self, memory: &mut dyn Memory, frame_bytes: usize, roomy: bool) -> Piece {
         let granted = self.grant(self.held_bytes(), frame_bytes);
         let is_small = frame_bytes < STREAM_BYTES / 2;
         let streamed = if is_small && roomy { (4 * self.last_bytes).min(STREAM_BYTES) } else { 0 };
@@ -115,7 +115,7 @@ impl Incoming {
     }
 
     /// Ensures that the buffer can hold `wanted` bytes from `start` on, and at least one more than it holds now.
-    fn make_room<M: Memory>(&mut self, memory: &mut M, wanted: usize) {
+    fn make_room(&mut self, memory: &mut dyn Memory, wanted: usize) {
         let wanted = wanted.max(self.held_bytes() + 1);
         let Some(old) = self.own else {
             self.own = Some(memory.allocate(wanted));

@@ -25,7 +25,7 @@ pub struct Outgoing {
 
 impl Outgoing {
     /// Reserves `len` bytes for a frame. The caller fills them at once.
-    pub fn frame<'m, M: Memory>(&mut self, memory: &'m mut M, len: usize) -> &'m mut [u8] {
+    pub fn frame<'m>(&mut self, memory: &'m mut dyn Memory, len: usize) -> &'m mut [u8] {
         if self.slot.is_none() || self.capacity - self.filled < len {
             self.close_slot(memory);
             let slot = memory.allocate(len.max(SLOT_BYTES_MIN));
@@ -39,14 +39,14 @@ impl Outgoing {
     }
 
     /// Adds a payload behind the last frame. Takes over the caller's reference.
-    pub fn payload<M: Memory>(&mut self, memory: &mut M, piece: Piece) {
+    pub fn payload(&mut self, memory: &mut dyn Memory, piece: Piece) {
         self.cut(memory);
         self.pieces_bytes += piece.len as usize;
         self.pieces.push(piece);
     }
 
     /// Turns the bytes written since the last piece into a new piece.
-    fn cut<M: Memory>(&mut self, memory: &mut M) {
+    fn cut(&mut self, memory: &mut dyn Memory) {
         let Some(slot) = self.slot else { return };
         if self.filled == self.mark {
             return;
@@ -60,7 +60,7 @@ impl Outgoing {
         self.mark = self.filled;
     }
 
-    fn close_slot<M: Memory>(&mut self, memory: &mut M) {
+    fn close_slot(&mut self, memory: &mut dyn Memory) {
         self.cut(memory);
         if let Some(slot) = self.slot.take()
             && !self.is_shared
@@ -71,9 +71,9 @@ impl Outgoing {
     }
 
     /// Orders everything queued to be sent. Returns the number of bytes, 0 if the queue is empty.
-    pub fn flush<M: Memory>(
+    pub fn flush(
         &mut self,
-        memory: &mut M,
+        memory: &mut dyn Memory,
         sends: &mut impl SendQueue,
         conn: Conn,
     ) -> usize {
@@ -109,7 +109,7 @@ impl Outgoing {
     }
 
     /// Drops the queue and releases its buffers, when the connection is closed.
-    pub fn release<M: Memory>(&mut self, memory: &mut M) {
+    pub fn release(&mut self, memory: &mut dyn Memory) {
         self.close_slot(memory);
         for piece in self.pieces.drain(..) {
             memory.release(piece.slot);

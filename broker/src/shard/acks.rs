@@ -16,7 +16,6 @@ use super::batch::NewBatch;
 use super::lane::{PendingAck, ReplyTarget};
 use super::message::Refusal;
 use super::produce::{KIND, ProduceHandler};
-use crate::io::memory::Memory;
 use crate::io::time::{Monotonic, Nanos};
 use crate::log::{Appended, KnownBatch};
 use crate::planted::{Bug, is_planted};
@@ -28,9 +27,9 @@ const STORAGE_FAILED: Refusal = Refusal::new(
 
 impl ProduceHandler<'_> {
     /// Acknowledges an appended batch, now or when it reaches the requested level.
-    pub(super) fn acknowledge<M: Memory>(
+    pub(super) fn acknowledge(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         lane: usize,
         new: &NewBatch,
         place: &Appended,
@@ -52,9 +51,9 @@ impl ProduceHandler<'_> {
 
     /// Acknowledges a batch that is already in the log, with the offset that it got the first time. Now, or when it
     /// reaches the requested level.
-    pub(super) fn acknowledge_duplicate<M: Memory>(
+    pub(super) fn acknowledge_duplicate(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         lane: usize,
         new: &NewBatch,
         known: &KnownBatch,
@@ -92,9 +91,9 @@ impl ProduceHandler<'_> {
         self.acknowledge_now(cx, lane, new, &pending, reached);
     }
 
-    fn acknowledge_now<M: Memory>(
+    fn acknowledge_now(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         lane: usize,
         new: &NewBatch,
         pending: &PendingAck,
@@ -108,9 +107,9 @@ impl ProduceHandler<'_> {
 
     /// Records a batch whose producer gets its answer now. Returns its stage times, if the recorder or the producer wants them.
     #[inline]
-    fn record<M: Memory>(
+    fn record(
         &mut self,
-        cx: &Cx<'_, M>,
+        cx: &Cx<'_>,
         lane: usize,
         pending: &PendingAck,
         outcome: SlowOutcome,
@@ -131,12 +130,7 @@ impl ProduceHandler<'_> {
     }
 
     /// Every entry up to and including this LSN is committed: acknowledges the batches that waited for it.
-    pub(super) fn on_committed<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        lane: usize,
-        through: Lsn,
-    ) {
+    pub(super) fn on_committed(&mut self, cx: &mut Cx<'_>, lane: usize, through: Lsn) {
         let now = cx.now.monotonic;
         loop {
             let target = &mut self.lanes[lane];
@@ -164,9 +158,9 @@ impl ProduceHandler<'_> {
 
     /// Acknowledges a batch of a replicated lane now if it has reached its level, as a duplicate may have. Otherwise
     /// the batch waits.
-    fn await_ack_level<M: Memory>(
+    fn await_ack_level(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         lane: usize,
         new: &NewBatch,
         mut pending: PendingAck,
@@ -189,7 +183,7 @@ impl ProduceHandler<'_> {
     }
 
     /// Replicated lane: more entries may be durable here, in the memory of a quorum, or committed.
-    pub(super) fn on_replication_progress<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize) {
+    pub(super) fn on_replication_progress(&mut self, cx: &mut Cx<'_>, lane: usize) {
         if let Some(through) = self.lanes[lane].log.committed_end().0.checked_sub(1) {
             self.on_committed(cx, lane, Lsn(through));
         }
@@ -204,9 +198,9 @@ impl ProduceHandler<'_> {
 
     /// Acknowledges the batches in this range that asked for exactly this level, which is below a commit. Looks at no
     /// other batches: there may be very many.
-    fn acknowledge_early<M: Memory>(
+    fn acknowledge_early(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         lane: usize,
         level: Durability,
         entries: Range<Lsn>,
@@ -227,16 +221,11 @@ impl ProduceHandler<'_> {
     }
 
     /// The lane's data directory failed: batches that are not durable may or may not survive.
-    pub(super) fn fail_pending<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize) {
+    pub(super) fn fail_pending(&mut self, cx: &mut Cx<'_>, lane: usize) {
         self.fail_pending_with(cx, lane, STORAGE_FAILED);
     }
 
-    pub(super) fn fail_pending_with<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        lane: usize,
-        refusal: Refusal,
-    ) {
+    pub(super) fn fail_pending_with(&mut self, cx: &mut Cx<'_>, lane: usize, refusal: Refusal) {
         while let Some(pending) = self.lanes[lane].pending.pop_front() {
             if pending.origin != ReplyTarget::None {
                 self.record(cx, lane, &pending, SlowOutcome::Failed);
@@ -247,7 +236,7 @@ impl ProduceHandler<'_> {
     }
 
     /// Tells producers whose deadline has passed that the outcome is unknown. Their batches stay in the log.
-    pub(super) fn expire_pending<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize) {
+    pub(super) fn expire_pending(&mut self, cx: &mut Cx<'_>, lane: usize) {
         let now = cx.now.monotonic;
         if self.lanes[lane].deadline_min > now {
             return;

@@ -7,10 +7,9 @@
 //! ```
 
 use super::context::Cx;
-use crate::io::memory::Memory;
 use crate::planted::{Bug, is_planted};
 
-impl<M: Memory> Cx<'_, M> {
+impl Cx<'_> {
     /// Whether the budget admits this many more bytes for a client.
     #[inline]
     pub fn can_hold(&self, bytes: usize) -> bool {

@@ -10,7 +10,6 @@ use super::lanes::Lanes;
 use super::partitions::Partitions;
 use super::topics::open_in_log;
 use crate::controller::Topic;
-use crate::io::memory::Memory;
 
 /// Borrows what changes when partitions come and go.
 pub(super) struct Assignment<'a> {
@@ -21,7 +20,7 @@ pub(super) struct Assignment<'a> {
 
 impl Assignment<'_> {
     /// Starts to serve the partitions of a lane that was just added.
-    pub fn open_partitions_in(&mut self, cx: &Cx<'_, impl Memory>, id: LaneId) {
+    pub fn open_partitions_in(&mut self, cx: &Cx<'_>, id: LaneId) {
         let Some(lane) = self.lanes.index_of(id) else { return };
         let view = Arc::clone(cx.view);
         for topic in view.state().topics().values() {

@@ -20,7 +20,6 @@ use crate::controller::raft::{Members, ReplicaId};
 use crate::controller::status::ReplicationStatus;
 use crate::controller::{BrokerRecord, LaneRecord};
 use crate::io::connection::Conn;
-use crate::io::memory::Memory;
 
 /// Upper bounds for a lane, a replica and a broker in a reply, in bytes.
 const LANE_BYTES: usize = 176;
@@ -28,9 +27,9 @@ const REPLICA_BYTES: usize = 40;
 const BROKER_BYTES: usize = 512;
 
 impl AdminHandler<'_> {
-    pub(super) fn on_operate<M: Memory>(
+    pub(super) fn on_operate(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         operate: Operate,
@@ -40,9 +39,9 @@ impl AdminHandler<'_> {
         self.ask_change(cx, conn, ForwardKind::Operate { conn, correlation }, change)
     }
 
-    pub(super) fn on_operated<M: Memory>(
+    pub(super) fn on_operated(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         answer: Answer,
@@ -55,9 +54,9 @@ impl AdminHandler<'_> {
         self.connections.reply(cx, conn, correlation, FrameKind::Operate, reply);
     }
 
-    pub(super) fn on_cluster_status_answer<M: Memory>(
+    pub(super) fn on_cluster_status_answer(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         answer: Answer,
@@ -81,9 +80,9 @@ impl AdminHandler<'_> {
     }
 
     /// Handles a request for the cluster status. On shard 0 it returns where the controller's answer goes.
-    pub(super) fn on_cluster_status<M: Memory>(
+    pub(super) fn on_cluster_status(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
     ) -> Option<ReplyTarget> {
@@ -110,7 +109,7 @@ impl AdminHandler<'_> {
 /// Builds the status of brokers and lanes from this broker's view. `survey`: replication status from the metadata
 /// leader, if it answered.
 pub(super) fn cluster_status(
-    cx: &Cx<'_, impl Memory>,
+    cx: &Cx<'_>,
     members: Option<&Members>,
     metadata_leader: Option<BrokerId>,
     survey: Option<&ReplicationStatus>,

@@ -14,7 +14,7 @@ use super::message::Refusal;
 use super::receive::Flow;
 use super::warnings::Warnings;
 use crate::io::connection::{Conn, RemoteAddr};
-use crate::io::memory::{Memory, Piece};
+use crate::io::memory::Piece;
 use crate::limits::{
     FRAME_BYTES_PER_TICK_MIN, FRAME_TICKS_MAX, FRAMES_MALFORMED_MAX, FRAMES_UNSUPPORTED_MAX,
     HELLO_TICKS_MAX, SEND_BYTES_MAX, SEND_TICKS_MAX,
@@ -50,7 +50,7 @@ impl Connections {
     /// Whether the client limits are reached, for the shard or for this address. `reserved` raises both.
     pub(super) fn is_at_connection_limit(
         &self,
-        cx: &Cx<'_, impl Memory>,
+        cx: &Cx<'_>,
         peer: RemoteAddr,
         reserved: u32,
     ) -> bool {
@@ -60,7 +60,7 @@ impl Connections {
             || from >= config.connections_per_address_max.saturating_add(reserved)
     }
 
-    pub(super) fn on_sent<M: Memory>(&mut self, _cx: &mut Cx<'_, M>, conn: Conn) {
+    pub(super) fn on_sent(&mut self, _cx: &mut Cx<'_>, conn: Conn) {
         let Some(session) = self.sessions.get_mut(conn) else { return };
         session.outgoing.sent();
         session.timeouts.ticks_send = 0;
@@ -70,12 +70,7 @@ impl Connections {
         }
     }
 
-    pub(super) fn order_receive<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        conn: Conn,
-        target: Option<Piece>,
-    ) {
+    pub(super) fn order_receive(&mut self, cx: &mut Cx<'_>, conn: Conn, target: Option<Piece>) {
         let Some(session) = self.sessions.answerable(conn) else { return };
         let reading = if target.is_some() { Reading::Own } else { Reading::Shared };
         if reading == Reading::Shared && session.reading == Reading::Shared {
@@ -86,7 +81,7 @@ impl Connections {
     }
 
     /// Orders the connection to be closed. The session and its buffers stay until `Event::Closed`.
-    pub(super) fn close<M: Memory>(&mut self, cx: &mut Cx<'_, M>, conn: Conn, after_sends: bool) {
+    pub(super) fn close(&mut self, cx: &mut Cx<'_>, conn: Conn, after_sends: bool) {
         let Some(session) = self.sessions.answerable(conn) else { return };
         // Replies written in this step leave before the close.
         let bytes = session.outgoing.flush(cx.memory, cx.effects, conn);
@@ -112,7 +107,7 @@ impl Connections {
     }
 
     /// Advances the timeouts of a connection. Returns whether any is still running.
-    pub(super) fn tick_session<M: Memory>(&mut self, cx: &mut Cx<'_, M>, conn: Conn) -> bool {
+    pub(super) fn tick_session(&mut self, cx: &mut Cx<'_>, conn: Conn) -> bool {
         let Some(session) = self.sessions.get_mut(conn) else { return false };
         let is_sending = session.outgoing.has_sends();
         if is_sending {
@@ -153,7 +148,7 @@ impl Connections {
         is_sending || is_partial
     }
 
-    pub(super) fn flush_dirty<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(super) fn flush_dirty(&mut self, cx: &mut Cx<'_>) {
         let mut dirty: Vec<Conn> = std::mem::take(&mut self.dirty);
         for &conn in &dirty {
             let Some(session) = self.sessions.get_mut(conn) else { continue };
@@ -171,9 +166,9 @@ impl Connections {
 
     /// Replies to an invalid frame if its header allows that, and closes the connection unless the frame can be
     /// skipped. Returns the number of bytes consumed, out of `rest`.
-    pub(super) fn on_bad_frame<M: Memory>(
+    pub(super) fn on_bad_frame(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         error: FrameError,
         rest: usize,
@@ -204,9 +199,9 @@ impl Connections {
         rest
     }
 
-    pub(super) fn on_unsupported<M: Memory>(
+    pub(super) fn on_unsupported(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         frame: UnsupportedFrame,
         rest: usize,
@@ -229,9 +224,9 @@ impl Connections {
     }
 
     /// A frame whose control part violates a rule of its kind.
-    pub(super) fn on_malformed<M: Memory>(
+    pub(super) fn on_malformed(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         header: &FrameHeader,
         reason: &'static str,

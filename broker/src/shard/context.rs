@@ -12,9 +12,9 @@ use crate::io::time::Now;
 use crate::log::{Io, OpIds};
 
 /// Everything that a handler may use without owning it: the arguments of `Shard::step`, and what all parts have in common.
-pub(crate) struct Cx<'a, M: Memory> {
+pub(crate) struct Cx<'a> {
     pub now: Now,
-    pub memory: &'a mut M,
+    pub memory: &'a mut dyn Memory,
     pub effects: &'a mut Effects,
     pub config: &'a mut ShardConfig,
     /// The metadata that is in force on this shard.
@@ -28,9 +28,9 @@ pub(crate) struct Cx<'a, M: Memory> {
     pub random: &'a mut Random,
 }
 
-impl<M: Memory> Cx<'_, M> {
+impl Cx<'_> {
     /// The part that a log needs.
-    pub fn io(&mut self) -> Io<'_, M> {
+    pub fn io(&mut self) -> Io<'_> {
         Io { now: self.now, memory: self.memory, disk_queue: self.effects, ops: self.ops }
     }
 }

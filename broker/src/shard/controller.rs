@@ -33,7 +33,6 @@ use super::replies::STOPPING;
 use super::{Cx, Parts};
 use crate::controller::Command;
 use crate::controller::membership::member_id;
-use crate::io::memory::Memory;
 use crate::io::random::Random;
 use crate::limits::RETRY_AFTER_MS;
 use crate::log::Replayed;
@@ -72,12 +71,7 @@ impl Parts {
     }
 
     /// Handles a request to change the metadata.
-    pub(super) fn on_change<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        origin: ReplyTarget,
-        change: Change,
-    ) {
+    pub(super) fn on_change(&mut self, cx: &mut Cx<'_>, origin: ReplyTarget, change: Change) {
         match self.controller() {
             Some(mut controller) => controller.on_change(cx, origin, change),
             None => {
@@ -88,20 +82,16 @@ impl Parts {
     }
 
     /// Handles a request for the status of the cluster.
-    pub(super) fn on_cluster_status_request<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        origin: ReplyTarget,
-    ) {
+    pub(super) fn on_cluster_status_request(&mut self, cx: &mut Cx<'_>, origin: ReplyTarget) {
         if let Some(mut controller) = self.controller() {
             controller.on_status_request(cx, origin);
         }
     }
 
     /// Handles a message from the controller of another broker.
-    pub(super) fn on_controller_message<M: Memory>(
+    pub(super) fn on_controller_message(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         from: BrokerId,
         kind: FrameKind,
         control: &[u8],
@@ -132,7 +122,7 @@ impl Parts {
     }
 
     /// Proposes queued changes and the leader's own commands, as far as the log has space.
-    pub(super) fn run_controller<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(super) fn run_controller(&mut self, cx: &mut Cx<'_>) {
         let Some(mut handler) = self.controller().filter(ControllerHandler::is_open) else {
             return;
         };
@@ -158,9 +148,9 @@ impl Parts {
         }
     }
 
-    fn propose<M: Memory>(
+    fn propose(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         proposer: Proposer,
         command: &Command,
     ) -> Result<(), NotProposed> {
@@ -172,7 +162,7 @@ impl Parts {
 
     /// Handles everything that the group has produced: sends messages, writes records, publishes a changed view, and
     /// answers requests.
-    fn process_group_work<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    fn process_group_work(&mut self, cx: &mut Cx<'_>) {
         let Some(mut handler) = self.controller() else { return };
         let dropped = handler.run_group(cx);
         handler.append_records(cx);
@@ -192,7 +182,7 @@ impl Parts {
     }
 
     /// Sends a view of the current state to all shards.
-    pub(super) fn publish_view<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(super) fn publish_view(&mut self, cx: &mut Cx<'_>) {
         let Some(controller) = &mut self.controller else { return };
         let view = Arc::new(controller.metadata.next_view());
         for to in (1..cx.config.shards).map(ShardId) {
@@ -204,12 +194,7 @@ impl Parts {
         self.on_view_applied(cx, cx.config.shard, version);
     }
 
-    pub(super) fn on_view_applied<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        shard: ShardId,
-        version: u64,
-    ) {
+    pub(super) fn on_view_applied(&mut self, cx: &mut Cx<'_>, shard: ShardId, version: u64) {
         if let Some(mut handler) = self.controller() {
             handler.controller.requests.on_view_applied(shard, version);
             handler.answer_applied_changes(cx);
@@ -217,12 +202,7 @@ impl Parts {
     }
 
     /// Recovery has found an entry that is not a record batch.
-    pub(super) fn on_replayed<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        lane: usize,
-        entry: &Replayed,
-    ) {
+    pub(super) fn on_replayed(&mut self, cx: &mut Cx<'_>, lane: usize, entry: &Replayed) {
         let is_metadata = self.lanes[lane].id == LaneId::METADATA;
         if let Some(controller) = self.controller.as_mut().filter(|_| is_metadata) {
             controller.replay(entry.kind, cx.memory.piece(entry.body));
@@ -231,11 +211,7 @@ impl Parts {
     }
 
     /// Recovery has replayed all of lane 0.
-    pub(super) fn on_metadata_recovered<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        is_corrupt: bool,
-    ) {
+    pub(super) fn on_metadata_recovered(&mut self, cx: &mut Cx<'_>, is_corrupt: bool) {
         let random = Random::new(cx.random.next_u64());
         let Some(mut handler) = self.controller() else { return };
         handler.controller.end_recovery(cx.config, is_corrupt, random);
@@ -255,14 +231,14 @@ impl Parts {
     }
 
     /// All entries of lane 0 through this LSN are durable.
-    pub(super) fn on_metadata_durable<M: Memory>(&mut self, cx: &mut Cx<'_, M>, through: Lsn) {
+    pub(super) fn on_metadata_durable(&mut self, cx: &mut Cx<'_>, through: Lsn) {
         if self.controller().is_some_and(|mut handler| handler.on_durable(through)) {
             self.process_group_work(cx);
         }
     }
 
     /// One tick of the group has passed.
-    pub(super) fn tick_controller<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(super) fn tick_controller(&mut self, cx: &mut Cx<'_>) {
         let Some(controller) = &mut self.controller else { return };
         controller.on_tick();
         self.process_group_work(cx);
@@ -282,7 +258,7 @@ impl Parts {
 
     /// Transfers the leadership of the metadata's group to another broker. That is due if this broker stops, drains
     /// or was removed, and leads no lane any more. It is also due if its disk has stalled.
-    fn transfer_group_leadership<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    fn transfer_group_leadership(&mut self, cx: &mut Cx<'_>) {
         let is_done_here = self.lifecycle.must_not_lead(cx) && !leads_lanes(cx);
         let directory = self.lanes[LANE].log.config().directory;
         let is_directory_stalled = self.is_directory_stalled(directory);
@@ -305,7 +281,7 @@ impl Parts {
 
     /// Sends a report of a replica on this broker to the controller leader. Without a known leader the report is
     /// lost; replicas repeat it while it holds.
-    pub(super) fn report_lane<M: Memory>(&mut self, cx: &mut Cx<'_, M>, report: LaneReport) {
+    pub(super) fn report_lane(&mut self, cx: &mut Cx<'_>, report: LaneReport) {
         let Some(mut handler) = self.controller() else {
             let message = Box::new(ShardMessage::LaneReport(report));
             return cx.effects.push(Effect::SendToShard { to: ShardId(0), message });
@@ -317,12 +293,7 @@ impl Parts {
         }
     }
 
-    fn on_lane_report<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        from: BrokerId,
-        report: LaneReport,
-    ) {
+    fn on_lane_report(&mut self, cx: &mut Cx<'_>, from: BrokerId, report: LaneReport) {
         let leading = self.controller.as_mut().filter(|controller| controller.is_leading());
         if let Some(command) = leading.and_then(|it| it.on_lane_report(from, report)) {
             // If this fails, the leader of the lane reports again.
@@ -331,7 +302,7 @@ impl Parts {
     }
 
     /// Proposes the commands that are due for lanes.
-    fn supervise_lanes<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    fn supervise_lanes(&mut self, cx: &mut Cx<'_>) {
         let commands = self.controller.as_mut().map(Controller::due_lane_commands);
         let mut are_refused = false;
         for command in commands.into_iter().flatten() {
@@ -345,7 +316,7 @@ impl Parts {
     }
 
     /// Transfers a lane to a less loaded broker, if that is due.
-    fn balance_leaders<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    fn balance_leaders(&mut self, cx: &mut Cx<'_>) {
         if self.lifecycle.must_not_lead(cx) {
             return;
         }
@@ -360,7 +331,7 @@ impl Parts {
 
     /// The process of a broker has exited. Its lanes get other leaders without waiting for `detect`. If it was the
     /// controller leader, an election starts at once.
-    pub(super) fn on_broker_exited<M: Memory>(&mut self, cx: &mut Cx<'_, M>, broker: BrokerId) {
+    pub(super) fn on_broker_exited(&mut self, cx: &mut Cx<'_>, broker: BrokerId) {
         let Some(controller) = &mut self.controller else { return };
         tracing::debug!(%broker, "broker process exited");
         controller.on_broker_exited(broker);
@@ -369,11 +340,7 @@ impl Parts {
 
     /// A broker has restarted. If its previous process was the controller leader, an election starts at once. For its
     /// lanes, the new process itself reports that it does not lead them.
-    pub(super) fn on_former_process_ended<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        broker: BrokerId,
-    ) {
+    pub(super) fn on_former_process_ended(&mut self, cx: &mut Cx<'_>, broker: BrokerId) {
         if let Some(node) = self.controller.as_mut().and_then(|it| it.group.node_mut()) {
             tracing::debug!(%broker, "broker restarted");
             node.on_peer_exited(member_id(broker));
@@ -382,11 +349,7 @@ impl Parts {
     }
 
     /// The connection to shard 0 of a broker is lost, and messages in flight with it.
-    pub(super) fn on_metadata_peer_down<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        broker: BrokerId,
-    ) {
+    pub(super) fn on_metadata_peer_down(&mut self, cx: &mut Cx<'_>, broker: BrokerId) {
         let Some(controller) = &mut self.controller else { return };
         controller.on_send_failed(member_id(broker), true);
         self.process_group_work(cx);
@@ -396,7 +359,7 @@ impl Parts {
     }
 
     /// The directory of the metadata has failed, or the metadata cannot be read.
-    pub(super) fn fail_controller<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(super) fn fail_controller(&mut self, cx: &mut Cx<'_>) {
         let Some(mut handler) = self.controller() else { return };
         handler.controller.metadata.fail();
         let unknown = Refusal::new(
@@ -408,7 +371,7 @@ impl Parts {
 
     /// Leaves the group when the broker stops: the log of lane 0 has stopped, or `is_silent` tells not to wait for
     /// it. A leader that cannot write but still sends heartbeats would prevent the election of another one.
-    pub(super) fn stop_controller<M: Memory>(&mut self, cx: &mut Cx<'_, M>, is_silent: bool) {
+    pub(super) fn stop_controller(&mut self, cx: &mut Cx<'_>, is_silent: bool) {
         let Some(mut handler) = self.controller() else { return };
         let is_log_stopped = handler.lanes[LANE].state == LaneState::Stopped;
         if handler.controller.group.node().is_some() && (is_silent || is_log_stopped) {
@@ -422,7 +385,7 @@ impl Parts {
 
     /// Leaves the Raft group for good, because this broker was removed from the cluster. It has seen that in its own
     /// state, or other brokers have reported it.
-    pub(super) fn leave_cluster<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(super) fn leave_cluster(&mut self, cx: &mut Cx<'_>) {
         let Some(mut handler) = self.controller() else { return };
         if !handler.controller.metadata.remove_self() {
             return;
@@ -440,7 +403,7 @@ impl Parts {
 
     /// True if a broker was removed and its vote is not needed any more, so that this one does not connect to it.
     /// Always false without membership in the group.
-    pub(super) fn is_gone(&self, cx: &Cx<'_, impl Memory>, broker: BrokerId) -> bool {
+    pub(super) fn is_gone(&self, cx: &Cx<'_>, broker: BrokerId) -> bool {
         let members = self.controller.as_ref().map(Controller::members);
         let may_vote = members.is_some_and(|known| {
             known.is_none_or(|members| members.all().contains(&member_id(broker)))
@@ -449,7 +412,7 @@ impl Parts {
     }
 
     /// True if this broker was removed and its vote is not needed any more.
-    pub(super) fn has_left(&self, cx: &Cx<'_, impl Memory>) -> bool {
+    pub(super) fn has_left(&self, cx: &Cx<'_>) -> bool {
         let has_left = self.controller.as_ref().is_none_or(|it| it.metadata.is_removed());
         cx.view.is_self_removed() && has_left
     }

@@ -18,7 +18,6 @@ use super::produce::append_refusal;
 use super::replies::OVERLOADED;
 use crate::io::connection::Conn;
 use crate::io::jobs::Jobs;
-use crate::io::memory::Memory;
 use crate::io::time::{Monotonic, Nanos};
 
 /// Requests that may wait on one shard. Each step looks at all of them.
@@ -50,9 +49,9 @@ pub(super) struct DeletionHandler<'a> {
 
 impl DeletionHandler<'_> {
     /// Starts a client's request here, or forwards it to the shard that leads the partition.
-    pub fn on_request<M: Memory>(
+    pub fn on_request(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         request: DeleteRecords,
@@ -76,12 +75,7 @@ impl DeletionHandler<'_> {
         }
     }
 
-    pub fn start<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        origin: ReplyTarget,
-        request: DeleteRecords,
-    ) {
+    pub fn start(&mut self, cx: &mut Cx<'_>, origin: ReplyTarget, request: DeleteRecords) {
         let lane = match self.check(cx, request) {
             Ok(lane) => lane,
             Err(refusal) => return self.connections.answer_deletion(cx, origin, Err(refusal)),
@@ -98,7 +92,7 @@ impl DeletionHandler<'_> {
     }
 
     /// Returns the index of the partition's lane, if its log can take the request.
-    fn check(&self, cx: &Cx<'_, impl Memory>, request: DeleteRecords) -> Result<usize, Refusal> {
+    fn check(&self, cx: &Cx<'_>, request: DeleteRecords) -> Result<usize, Refusal> {
         if self.groups.is_home(request.partition) {
             return Err(INTERNAL_TOPIC);
         }
@@ -118,7 +112,7 @@ impl DeletionHandler<'_> {
     }
 
     /// Answers the requests that have an outcome.
-    pub fn answer_finished<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub fn answer_finished(&mut self, cx: &mut Cx<'_>) {
         self.waiting.retain(|deletion| {
             let Some(outcome) = deletion.outcome(self.lanes, cx.now.monotonic) else { return true };
             self.connections.answer_deletion(cx, deletion.origin, outcome);
@@ -148,9 +142,9 @@ impl Deletion {
 }
 
 impl Connections {
-    pub(super) fn answer_deletion<M: Memory>(
+    pub(super) fn answer_deletion(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         origin: ReplyTarget,
         outcome: Result<Offset, Refusal>,
     ) {

@@ -24,7 +24,7 @@ use super::space::{SpaceQuery, add_report};
 use super::status::CounterSelection;
 use crate::io::connection::Conn;
 use crate::io::jobs::JobId;
-use crate::io::memory::{Memory, Piece};
+use crate::io::memory::Piece;
 
 /// Estimate of one shard's part of a report: its counters, its slowest requests or its disk space.
 const REPORT_BYTES: usize = 32 << 10;
@@ -74,7 +74,7 @@ type Part = (ShardId, Vec<u16>);
 impl FetchHandler<'_> {
     fn assign_part(
         &self,
-        cx: &Cx<'_, impl Memory>,
+        cx: &Cx<'_>,
         parts: &mut Vec<Part>,
         partition: corelog_protocol::ids::PartitionId,
         any_replica: bool,
@@ -114,7 +114,7 @@ impl FetchHandler<'_> {
     }
 
     /// The client's connection is closed. Releases the results of a fetch, and makes its parts on other shards finish.
-    pub(super) fn abandon_fan_out<M: Memory>(&mut self, cx: &mut Cx<'_, M>, id: JobId) {
+    pub(super) fn abandon_fan_out(&mut self, cx: &mut Cx<'_>, id: JobId) {
         let Some(gather) = self.fan_outs.remove(id) else { return };
         let FanOutKind::Fetch { pieces, .. } = gather.what else { return };
         for piece in pieces {
@@ -131,9 +131,9 @@ impl FetchHandler<'_> {
         }
     }
 
-    pub(super) fn fan_out_fetch<M: Memory>(
+    pub(super) fn fan_out_fetch(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         fetch: Fetch,
@@ -177,7 +177,7 @@ impl FetchHandler<'_> {
     }
 
     /// Makes the unanswered parts of a fetch answer with the records found so far.
-    fn force_complete_parts<M: Memory>(&mut self, cx: &mut Cx<'_, M>, id: JobId) {
+    fn force_complete_parts(&mut self, cx: &mut Cx<'_>, id: JobId) {
         let Some(gather) = self.fan_outs.get_mut(id) else { return };
         let local = gather.local;
         for &(to, token) in &gather.remote {
@@ -190,9 +190,9 @@ impl FetchHandler<'_> {
     }
 
     /// Requests a part from another shard. Counts it as refused if too many requests are in flight.
-    fn request_part<M: Memory>(
+    fn request_part(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         gather: JobId,
         forward: Forward,
         message: impl FnOnce(Token) -> ShardMessage,
@@ -215,9 +215,9 @@ impl FetchHandler<'_> {
         }
     }
 
-    pub(super) fn fan_out_offsets<M: Memory>(
+    pub(super) fn fan_out_offsets(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         queries: Vec<OffsetsQuery>,
@@ -246,9 +246,9 @@ impl FetchHandler<'_> {
         }
     }
 
-    pub(super) fn fan_out_status<M: Memory>(
+    pub(super) fn fan_out_status(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         selection: CounterSelection,
@@ -258,9 +258,9 @@ impl FetchHandler<'_> {
         self.ask_all_shards(cx, conn, correlation, what, |token| ShardMessage::Status { token });
     }
 
-    pub(super) fn fan_out_slow_requests<M: Memory>(
+    pub(super) fn fan_out_slow_requests(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         query: &SlowRequests,
@@ -270,9 +270,9 @@ impl FetchHandler<'_> {
         self.ask_all_shards(cx, conn, correlation, FanOutKind::SlowRequests(own), message);
     }
 
-    pub(super) fn fan_out_space<M: Memory>(
+    pub(super) fn fan_out_space(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         query: &SpaceQuery,
@@ -283,9 +283,9 @@ impl FetchHandler<'_> {
     }
 
     /// Sends a message to every other shard. `what` holds the part of this shard already.
-    fn ask_all_shards<M: Memory>(
+    fn ask_all_shards(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         what: FanOutKind,
@@ -318,9 +318,9 @@ impl FetchHandler<'_> {
     }
 
     /// The part of a fetch on this shard is complete.
-    pub(super) fn on_own_fetch_part<M: Memory>(
+    pub(super) fn on_own_fetch_part(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         id: JobId,
         partitions: Vec<FetchedPartition>,
         new: Vec<Piece>,
@@ -336,9 +336,9 @@ impl FetchHandler<'_> {
         self.part_done(cx, id);
     }
 
-    fn add_fetched<M: Memory>(
+    fn add_fetched(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         id: JobId,
         mut partitions: Vec<FetchedPartition>,
         new: Vec<Piece>,
@@ -369,9 +369,9 @@ impl FetchHandler<'_> {
     }
 
     /// The part of an offsets request on this shard is complete.
-    pub(super) fn on_own_offsets_part<M: Memory>(
+    pub(super) fn on_own_offsets_part(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         id: JobId,
         new: Vec<OffsetsAnswer>,
     ) {
@@ -396,9 +396,9 @@ impl FetchHandler<'_> {
     }
 
     /// Another shard has answered its part.
-    pub(super) fn on_part_answered<M: Memory>(
+    pub(super) fn on_part_answered(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         id: JobId,
         shard: ShardId,
         token: Token,
@@ -455,7 +455,7 @@ impl FetchHandler<'_> {
         self.part_done(cx, id);
     }
 
-    fn part_done<M: Memory>(&mut self, cx: &mut Cx<'_, M>, id: JobId) {
+    fn part_done(&mut self, cx: &mut Cx<'_>, id: JobId) {
         let Some(gather) = self.fan_outs.get_mut(id) else { return };
         gather.open_parts -= 1;
         if gather.open_parts > 0 {

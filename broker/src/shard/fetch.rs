@@ -34,7 +34,7 @@ use super::partitions::{Partitions, Waiter};
 use super::replies::{OVERLOADED, STOPPING};
 use crate::io::connection::Conn;
 use crate::io::jobs::{JobId, Jobs};
-use crate::io::memory::{Memory, Piece};
+use crate::io::memory::Piece;
 use crate::io::time::{Monotonic, Nanos};
 use crate::limits::{FETCH_BYTES_MAX, FETCH_WAIT_MS_MAX, FETCHES_MAX};
 use crate::log::{PartitionBounds, Read, ReadId};
@@ -141,9 +141,9 @@ pub(super) struct FetchHandler<'a> {
 }
 
 impl FetchHandler<'_> {
-    pub(super) fn on_fetch_request<M: Memory>(
+    pub(super) fn on_fetch_request(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         header: &FrameHeader,
         fetch: Fetch,
@@ -165,15 +165,15 @@ impl FetchHandler<'_> {
         }
     }
 
-    fn can_admit_fetch<M: Memory>(&self, cx: &Cx<'_, M>, fetch: &Fetch) -> bool {
+    fn can_admit_fetch(&self, cx: &Cx<'_>, fetch: &Fetch) -> bool {
         let bytes = fetch.bytes_max.min(FETCH_BYTES_MAX) as usize;
         self.fetches.jobs.len() < FETCHES_MAX
             && cx.can_hold(bytes.min(cx.config.frame_bytes_max) / 4)
     }
 
-    pub(super) fn on_forwarded_fetch<M: Memory>(
+    pub(super) fn on_forwarded_fetch(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         shard: ShardId,
         token: Token,
         fetch: Fetch,
@@ -192,9 +192,9 @@ impl FetchHandler<'_> {
     }
 
     /// Queues a fetch to run. Clamps its limits to those of the broker.
-    pub(super) fn start_fetch<M: Memory>(
+    pub(super) fn start_fetch(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         origin: ReplyTarget,
         mut fetch: Fetch,
     ) -> JobId {
@@ -234,11 +234,7 @@ impl FetchHandler<'_> {
 
     /// Runs a fetch until it has to wait, is answered, or meets damage. In the last case the caller passes the damage to
     /// `add_damaged` and calls again.
-    pub(super) fn run_fetch<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        id: JobId,
-    ) -> Option<DamagedRead> {
+    pub(super) fn run_fetch(&mut self, cx: &mut Cx<'_>, id: JobId) -> Option<DamagedRead> {
         let job = self.fetches.jobs.get_mut(id)?;
         match job.waiting {
             FetchWait::Disk(..) => return None,
@@ -336,9 +332,9 @@ impl FetchHandler<'_> {
     }
 
     /// Adds a completed read to the result of the current partition. Its pieces start at index `before`.
-    fn take_read<M: Memory>(
+    fn take_read(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         id: JobId,
         read: Read,
         before: usize,
@@ -462,7 +458,7 @@ impl FetchHandler<'_> {
     }
 
     /// The pass is complete: answers the client, or starts a long poll.
-    fn end_pass<M: Memory>(&mut self, cx: &mut Cx<'_, M>, id: JobId) {
+    fn end_pass(&mut self, cx: &mut Cx<'_>, id: JobId) {
         let now = cx.now.monotonic;
         let is_stopping = self.lifecycle.is_stopping();
         let Some(job) = self.fetches.jobs.get_mut(id) else { return };
@@ -514,9 +510,9 @@ impl FetchHandler<'_> {
     }
 
     /// A read from the disk is complete.
-    pub(super) fn on_fetch_read<M: Memory>(
+    pub(super) fn on_fetch_read(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         id: JobId,
         read: Read,
         pieces: Vec<Piece>,
@@ -565,7 +561,7 @@ impl FetchHandler<'_> {
         None
     }
 
-    fn finish_fetch<M: Memory>(&mut self, cx: &mut Cx<'_, M>, id: JobId) {
+    fn finish_fetch(&mut self, cx: &mut Cx<'_>, id: JobId) {
         let Some(mut job) = self.fetches.jobs.remove(id) else { return };
         *cx.held_bytes -= job.held_bytes;
         cx.counters.fetch_bytes_out += job.bytes as u64;
@@ -605,7 +601,7 @@ impl FetchHandler<'_> {
     }
 
     /// The client's connection is closed: releases everything that the fetch holds.
-    pub(super) fn abandon_fetch<M: Memory>(&mut self, cx: &mut Cx<'_, M>, id: JobId) {
+    pub(super) fn abandon_fetch(&mut self, cx: &mut Cx<'_>, id: JobId) {
         let Some(job) = self.fetches.jobs.get_mut(id) else { return };
         match job.waiting {
             FetchWait::Commit => self.fetches.unpark(id),
@@ -624,9 +620,9 @@ impl FetchHandler<'_> {
     }
 
     /// The connection is closed: ends its long polls and drops its fan-outs.
-    pub(super) fn abandon_requests<M: Memory>(
+    pub(super) fn abandon_requests(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         fetches: Vec<JobId>,
         gathers: Vec<JobId>,
     ) {

@@ -13,7 +13,7 @@ use super::message::ShardMessage;
 use super::{Cx, Parts};
 use crate::io::disk::DirectoryId;
 use crate::io::jobs::JobId;
-use crate::io::memory::{Memory, Piece};
+use crate::io::memory::Piece;
 use crate::io::time::{Monotonic, Nanos};
 use crate::limits::{GROUP_TICK_MS, LANE_WAKE_MS_MIN, PARTITIONS_PER_REQUEST_MAX, TICK_MS};
 use crate::log::{LogEvent, LogFailure, Read};
@@ -23,7 +23,7 @@ const FETCHES_PER_STEP: usize = 256;
 const PARTITIONS_PER_STEP: usize = 8 * PARTITIONS_PER_REQUEST_MAX;
 
 impl Parts {
-    pub(super) fn finish_step<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(super) fn finish_step(&mut self, cx: &mut Cx<'_>) {
         // A log event can make a fetch ready, and a fetch can cause a log event. The loop ends because fetches beyond a
         // limit wait for the next turn.
         loop {
@@ -69,7 +69,7 @@ impl Parts {
     }
 
     /// Runs the queues that are due. One run serves all requests since the last turn, with one batch of the journal.
-    pub(super) fn run_queues<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(super) fn run_queues(&mut self, cx: &mut Cx<'_>) {
         let follow_up = self.queues().run_due(cx);
         for lane in follow_up.damaged_lanes {
             self.steps_down_for_damage(cx, lane);
@@ -84,7 +84,7 @@ impl Parts {
         }
     }
 
-    fn handle_log_events<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    fn handle_log_events(&mut self, cx: &mut Cx<'_>) {
         for lane in 0..self.lanes.len() {
             while let Some(event) = self.lanes[lane].log.poll_event() {
                 self.on_log_event(cx, lane, event);
@@ -92,7 +92,7 @@ impl Parts {
         }
     }
 
-    fn on_log_event<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize, event: LogEvent) {
+    fn on_log_event(&mut self, cx: &mut Cx<'_>, lane: usize, event: LogEvent) {
         let is_metadata = self.lanes[lane].id == LaneId::METADATA;
         match event {
             LogEvent::Durable { through, write_ordered_at, write_done_at, flush_done_at } => {
@@ -192,7 +192,7 @@ impl Parts {
     }
 
     /// Runs queued fetches. Returns whether there were any.
-    fn run_ready_fetches<M: Memory>(&mut self, cx: &mut Cx<'_, M>) -> bool {
+    fn run_ready_fetches(&mut self, cx: &mut Cx<'_>) -> bool {
         let mut ran = false;
         let mut left = PARTITIONS_PER_STEP;
         for _ in 0..FETCHES_PER_STEP {
@@ -210,9 +210,9 @@ impl Parts {
     }
 
     /// A read from the disk is complete.
-    pub(super) fn on_fetch_read<M: Memory>(
+    pub(super) fn on_fetch_read(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         id: JobId,
         read: Read,
         pieces: Vec<Piece>,
@@ -224,7 +224,7 @@ impl Parts {
     }
 
     /// Repairs the replica. Its leader steps down if another replica has the entries intact.
-    fn on_damaged_read<M: Memory>(&mut self, cx: &mut Cx<'_, M>, damaged: DamagedRead) {
+    fn on_damaged_read(&mut self, cx: &mut Cx<'_>, damaged: DamagedRead) {
         let is_led_elsewhere = match damaged.role {
             ReadRole::Leader => self.steps_down_for_damage(cx, damaged.lane),
             ReadRole::Follower => {
@@ -235,7 +235,7 @@ impl Parts {
         self.reads().add_damaged(damaged, is_led_elsewhere);
     }
 
-    fn on_lane_failed<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize, failure: LogFailure) {
+    fn on_lane_failed(&mut self, cx: &mut Cx<'_>, lane: usize, failure: LogFailure) {
         tracing::error!(
             lane = self.lanes[lane].id.0,
             ?failure,
@@ -259,11 +259,7 @@ impl Parts {
     }
 
     /// A write or flush in this directory failed: no shard writes to it any more.
-    pub(super) fn fail_directory_everywhere<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        directory: DirectoryId,
-    ) {
+    pub(super) fn fail_directory_everywhere(&mut self, cx: &mut Cx<'_>, directory: DirectoryId) {
         self.lanes.fail_directory(directory);
         for to in (0..cx.config.shards).map(ShardId) {
             if to != cx.config.shard {
@@ -274,7 +270,7 @@ impl Parts {
     }
 
     /// A read is complete: repeats the reads that the log refused for lack of capacity.
-    fn retry_reads<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize) {
+    fn retry_reads(&mut self, cx: &mut Cx<'_>, lane: usize) {
         let put_off: VecDeque<ReadOwner> = std::mem::take(&mut self.lanes[lane].reads_to_retry);
         for reader in put_off {
             match reader {
@@ -285,7 +281,7 @@ impl Parts {
         }
     }
 
-    fn order_turn<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    fn order_turn(&mut self, cx: &mut Cx<'_>) {
         if self.timers.is_turn_requested {
             return;
         }
@@ -301,7 +297,7 @@ impl Parts {
     }
 
     /// Reports the next deadline to the driver, if it is earlier than the one that the driver knows.
-    pub(super) fn order_wake<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(super) fn order_wake(&mut self, cx: &mut Cx<'_>) {
         let never = Monotonic(u64::MAX);
         let is_waited_for = self.lanes.iter().any(|lane| !lane.waiting.is_empty());
         if self.timers.tick_at == never && (is_waited_for || !self.connections.watched.is_empty()) {

@@ -14,7 +14,6 @@ use super::replies::RECOVERING;
 use super::topics::AdminHandler;
 use crate::io::connection::Conn;
 use crate::io::jobs::{JobId, Jobs};
-use crate::io::memory::Memory;
 use crate::limits::FORWARDS_MAX;
 
 /// A request to another shard that is not answered yet.
@@ -62,7 +61,7 @@ pub(super) enum ForwardKind {
     },
 }
 
-impl<M: Memory> Cx<'_, M> {
+impl Cx<'_> {
     /// The shard of this broker that serves a partition which is not served here.
     pub(super) fn forward_target(&self, partition: PartitionId) -> Result<ShardId, Refusal> {
         match self.view.locate(partition, self.config.shards) {
@@ -97,9 +96,9 @@ impl<M: Memory> Cx<'_, M> {
 
 impl Jobs<Forward> {
     /// Sends a request to another shard. `None`: too many are in flight.
-    pub(super) fn send<M: Memory>(
+    pub(super) fn send(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         forward: Forward,
         message: impl FnOnce(Token) -> ShardMessage,
     ) -> Option<Token> {
@@ -127,24 +126,14 @@ pub(super) const NOT_LEADER: Refusal = Refusal {
 
 impl AdminHandler<'_> {
     /// Handles the controller's answer to a request that was recorded on shard 0 itself.
-    pub(super) fn on_own_answer<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        id: JobId,
-        answer: Answer,
-    ) {
+    pub(super) fn on_own_answer(&mut self, cx: &mut Cx<'_>, id: JobId, answer: Answer) {
         let Some(forward) = self.forwards.remove(id) else { return };
         *cx.held_bytes -= forward.held_bytes;
         self.on_answer(cx, forward.kind, answer);
     }
 
     /// Answers a client after the controller has answered.
-    pub(super) fn on_answer<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        kind: ForwardKind,
-        answer: Answer,
-    ) {
+    pub(super) fn on_answer(&mut self, cx: &mut Cx<'_>, kind: ForwardKind, answer: Answer) {
         match (kind, answer) {
             (ForwardKind::Create { conn, correlation, name }, answer) => {
                 self.connections.end_request(conn);

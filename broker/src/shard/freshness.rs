@@ -10,7 +10,6 @@ use super::controller::{Controller, REMOVED};
 use super::forward::METADATA_LOST;
 use super::message::Refusal;
 use super::replies::RECOVERING;
-use crate::io::memory::Memory;
 
 const NOT_CAUGHT_UP: Refusal = Refusal {
     message: "this broker has not caught up with the metadata: it is starting, the cluster has no quorum, or the \
@@ -27,7 +26,7 @@ const NO_CONTROLLER: Refusal = Refusal {
 /// Why the view cannot answer this request. `None`: it can, or the request is malformed or needs no view.
 pub(super) fn stale_view_refusal(
     controller: Option<&Controller>,
-    cx: &Cx<'_, impl Memory>,
+    cx: &Cx<'_>,
     kind: FrameKind,
     control: &[u8],
 ) -> Option<Refusal> {

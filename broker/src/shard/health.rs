@@ -14,7 +14,6 @@ use super::replies::RECOVERING;
 use crate::controller::BROKERS_MAX;
 use crate::health::report::REPORT_BYTES_MAX;
 use crate::io::connection::Conn;
-use crate::io::memory::Memory;
 use crate::io::time::{Monotonic, Nanos, Wall};
 
 /// The evaluation runs every second, unless a shard does not answer.
@@ -33,7 +32,7 @@ pub(super) struct HealthExchange {
 }
 
 impl HealthExchange {
-    pub fn on_peer_report(&mut self, cx: &mut Cx<'_, impl Memory>, from: BrokerId, report: &[u8]) {
+    pub fn on_peer_report(&mut self, cx: &mut Cx<'_>, from: BrokerId, report: &[u8]) {
         if report.len() > REPORT_BYTES_MAX || self.inbox.len() >= BROKERS_MAX {
             cx.counters.peer_frames_dropped += 1;
         } else {
@@ -43,7 +42,7 @@ impl HealthExchange {
 
     pub fn on_request(
         &self,
-        cx: &mut Cx<'_, impl Memory>,
+        cx: &mut Cx<'_>,
         connections: &mut Connections,
         conn: Conn,
         correlation: u64,
@@ -57,11 +56,7 @@ impl HealthExchange {
     }
 }
 
-pub(super) fn broadcast(
-    cx: &mut Cx<'_, impl Memory>,
-    connections: &mut Connections,
-    report: &[u8],
-) {
+pub(super) fn broadcast(cx: &mut Cx<'_>, connections: &mut Connections, report: &[u8]) {
     for broker in connections.links.brokers_up() {
         connections.send_peer(cx, broker, ShardId(0), FrameKind::PeerHealth, report, &[]);
     }

@@ -17,7 +17,6 @@ use super::log_config::entry_body_bytes_max;
 use super::message::Refusal;
 use super::receive::Flow;
 use crate::io::connection::{Conn, RemoteAddr};
-use crate::io::memory::Memory;
 use crate::io::time::Nanos;
 use crate::limits::RETRY_AFTER_MS;
 use crate::session::{Phase, Role, Session, Wait};
@@ -44,7 +43,7 @@ fn name_of(config: &ShardConfig, conn: Conn) -> u64 {
 
 /// Whether a connection has a reason to leave a ping unanswered: the batch before the ping waits for the disk, or is
 /// still arriving. A new connection would only carry the same bytes again.
-fn is_only_slow(cx: &Cx<'_, impl Memory>, session: &Session) -> bool {
+fn is_only_slow(cx: &Cx<'_>, session: &Session) -> bool {
     let incoming = &session.incoming;
     let is_arriving =
         incoming.held_bytes() > 0 && cx.now.monotonic < incoming.last_byte_at + ARRIVING;
@@ -52,9 +51,9 @@ fn is_only_slow(cx: &Cx<'_, impl Memory>, session: &Session) -> bool {
 }
 
 impl Connections {
-    pub(super) fn on_hello<M: Memory>(
+    pub(super) fn on_hello(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         header: &FrameHeader,
         hello: &Hello,
@@ -137,11 +136,7 @@ impl Connections {
     }
 
     /// Returns the limit that keeps this client out, as a sentence, and logs it once a minute.
-    pub(super) fn report_connection_limit(
-        &mut self,
-        cx: &Cx<'_, impl Memory>,
-        peer: RemoteAddr,
-    ) -> String {
+    pub(super) fn report_connection_limit(&mut self, cx: &Cx<'_>, peer: RemoteAddr) -> String {
         let address = Ipv6Addr::from(peer.address).to_canonical();
         let (all, each) = (cx.config.connections_max, cx.config.connections_per_address_max);
         let reason = match self.sessions.count_from(peer) > each {

@@ -8,7 +8,6 @@ use super::Cx;
 use super::lane::{Lane, LaneState};
 use super::latency::RecentLatency;
 use crate::io::disk::DirectoryId;
-use crate::io::memory::Memory;
 
 #[derive(Debug, Default)]
 pub(super) struct Lanes {
@@ -63,7 +62,7 @@ impl Lanes {
     }
 
     /// Closes the vote files of removed lanes, as soon as no write to them is in flight.
-    pub fn close_votes_of_removed<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub fn close_votes_of_removed(&mut self, cx: &mut Cx<'_>) {
         for lane in 0..self.list.len() {
             if self.is_removed(lane)
                 && let Some(seat) = &mut self.list[lane].replica_context

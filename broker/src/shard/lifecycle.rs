@@ -30,7 +30,6 @@ use super::{Cx, Parts};
 use crate::controller::view::View;
 use crate::io::connection::Conn;
 use crate::io::disk::DirectoryId;
-use crate::io::memory::Memory;
 use crate::io::random::Random;
 use crate::io::time::{Monotonic, Nanos};
 use crate::limits::{STOP_DRAIN_MS, STOP_GRACE_MS, STOP_METADATA_GROUP_MS};
@@ -104,14 +103,14 @@ impl Lifecycle {
     }
 
     /// Whether this broker must lead nothing: it is shutting down, draining or removed.
-    pub fn must_not_lead(&self, cx: &Cx<'_, impl Memory>) -> bool {
+    pub fn must_not_lead(&self, cx: &Cx<'_>) -> bool {
         let (state, me) = (cx.view.state(), cx.config.broker);
         self.is_transferring() || state.is_draining(me) || state.is_removed(me)
     }
 }
 
 impl Parts {
-    pub(super) fn on_start<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(super) fn on_start(&mut self, cx: &mut Cx<'_>) {
         self.lifecycle.started_at = Some(cx.now.monotonic);
         if cx.config.shard == ShardId(0) {
             self.controller = Some(Controller::new(cx.config));
@@ -126,7 +125,7 @@ impl Parts {
     }
 
     /// Reports once that connections are welcome, when recovery has ended on all lanes.
-    pub(super) fn check_ready<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(super) fn check_ready(&mut self, cx: &mut Cx<'_>) {
         if self.lifecycle.is_ready || self.lifecycle.started_at.is_none() {
             return;
         }
@@ -151,7 +150,7 @@ impl Parts {
     }
 
     /// Applies new metadata: adds and removes lanes and partitions, and reports the version to shard 0.
-    pub(super) fn on_view<M: Memory>(&mut self, cx: &mut Cx<'_, M>, view: Arc<View>) {
+    pub(super) fn on_view(&mut self, cx: &mut Cx<'_>, view: Arc<View>) {
         let version = view.version();
         let is_first = !self.lifecycle.has_view;
         let is_news = view.is_incomplete() || view.is_self_removed() && !cx.view.is_self_removed();
@@ -203,7 +202,7 @@ impl Parts {
     }
 
     /// Creates the lanes with a replica on this shard, and starts their recovery.
-    pub(super) fn make_lanes<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(super) fn make_lanes(&mut self, cx: &mut Cx<'_>) {
         if cx.view.state().lanes().is_empty() {
             return;
         }
@@ -216,9 +215,9 @@ impl Parts {
         }
     }
 
-    pub(super) fn make_lane<M: Memory>(
+    pub(super) fn make_lane(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         id: LaneId,
         directory: DirectoryId,
         is_replicated: bool,
@@ -241,7 +240,7 @@ impl Parts {
     }
 
     /// Compares the lanes here with the replica sets in the view.
-    pub(super) fn apply_lane_assignment<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(super) fn apply_lane_assignment(&mut self, cx: &mut Cx<'_>) {
         // Metadata that is not completely readable may be outdated.
         if !self.lifecycle.are_lanes_created
             || self.lifecycle.is_stopping()
@@ -276,7 +275,7 @@ impl Parts {
         }
     }
 
-    fn remove_lane<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize) {
+    fn remove_lane(&mut self, cx: &mut Cx<'_>, lane: usize) {
         let id = self.lanes[lane].id;
         tracing::info!(lane = id.0, "replica removed: the lane was reassigned to other brokers");
         cx.counters.lanes_parted += 1;
@@ -301,7 +300,7 @@ impl Parts {
         self.lanes.close_votes_of_removed(cx);
     }
 
-    pub(super) fn on_stop<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(super) fn on_stop(&mut self, cx: &mut Cx<'_>) {
         if !matches!(self.lifecycle.shutdown, Shutdown::No) {
             return;
         }
@@ -312,7 +311,7 @@ impl Parts {
     }
 
     /// Stops the broker once it leads nothing any more, or when the time is up. Returns whether that happened now.
-    pub(super) fn progress_controlled_shutdown<M: Memory>(&mut self, cx: &mut Cx<'_, M>) -> bool {
+    pub(super) fn progress_controlled_shutdown(&mut self, cx: &mut Cx<'_>) -> bool {
         let Shutdown::Transferring { until } = self.lifecycle.shutdown else { return false };
         let has_others = self.connections.links.links_up() > 0;
         let leads = leads_lanes(cx) || cx.config.is_clustered() && self.is_leading_metadata();
@@ -326,7 +325,7 @@ impl Parts {
     }
 
     /// Ends the controlled shutdown, and begins to stop.
-    pub(super) fn stop_now<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(super) fn stop_now(&mut self, cx: &mut Cx<'_>) {
         if self.lifecycle.is_stopping() {
             return;
         }
@@ -338,7 +337,7 @@ impl Parts {
         self.begin_stop(cx);
     }
 
-    fn begin_stop<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    fn begin_stop(&mut self, cx: &mut Cx<'_>) {
         // Acceptances since the last turn still reach the log.
         self.run_queues(cx);
         let deadline = cx.now.monotonic + Nanos::from_millis(STOP_GRACE_MS);
@@ -362,7 +361,7 @@ impl Parts {
     }
 
     /// Advances the stop as far as possible in this step.
-    pub(super) fn progress_stop<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(super) fn progress_stop(&mut self, cx: &mut Cx<'_>) {
         let Some(stopping) = self.lifecycle.stopping() else { return };
         let is_late = cx.now.monotonic >= stopping.deadline;
         let must_exit_group = cx.now.monotonic >= stopping.group_exit_at;
@@ -397,7 +396,7 @@ impl Parts {
 
     /// Disconnects clients after the removal of this broker, so that they reconnect to other brokers. Requests in
     /// progress are answered first, and no new ones are accepted.
-    pub(super) fn disconnect_clients<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(super) fn disconnect_clients(&mut self, cx: &mut Cx<'_>) {
         if !self.connections.must_disconnect_clients || !self.forwards.is_empty() {
             return;
         }
@@ -419,7 +418,7 @@ impl Parts {
 }
 
 /// Whether this broker leads any lane with followers, according to the view.
-pub(super) fn leads_lanes(cx: &Cx<'_, impl Memory>) -> bool {
+pub(super) fn leads_lanes(cx: &Cx<'_>) -> bool {
     let me = Some(cx.config.broker);
     let lanes = cx.view.state().lanes();
     lanes.iter().any(|lane| lane.is_replicated() && lane.leader_id() == me)

@@ -190,13 +190,7 @@ impl Shard {
     }
 
     /// Handles one event and appends the resulting orders to `effects`.
-    pub fn step<M: Memory>(
-        &mut self,
-        now: Now,
-        event: Event,
-        memory: &mut M,
-        effects: &mut Effects,
-    ) {
+    pub fn step(&mut self, now: Now, event: Event, memory: &mut dyn Memory, effects: &mut Effects) {
         self.counters.steps += 1;
         let (parts, cx) = &mut self.split(now, memory, effects);
         parts.on_event(cx, event);
@@ -205,12 +199,12 @@ impl Shard {
 
     /// For tests: calls `act` instead of an event handler, then finishes the step as usual.
     #[cfg(all(test, feature = "sim"))]
-    pub(crate) fn act<M: Memory, R>(
+    pub(crate) fn act<R>(
         &mut self,
         now: Now,
-        memory: &mut M,
+        memory: &mut dyn Memory,
         effects: &mut Effects,
-        act: impl FnOnce(&mut Parts, &mut Cx<'_, M>) -> R,
+        act: impl FnOnce(&mut Parts, &mut Cx<'_>) -> R,
     ) -> R {
         let (parts, cx) = &mut self.split(now, memory, effects);
         let result = act(parts, cx);
@@ -218,12 +212,12 @@ impl Shard {
         result
     }
 
-    fn split<'a, M: Memory>(
+    fn split<'a>(
         &'a mut self,
         now: Now,
-        memory: &'a mut M,
+        memory: &'a mut dyn Memory,
         effects: &'a mut Effects,
-    ) -> (&'a mut Parts, Cx<'a, M>) {
+    ) -> (&'a mut Parts, Cx<'a>) {
         let Self { config, view, counters, held_bytes, ops, random, parts } = self;
         (parts, Cx { now, memory, effects, config, view, counters, held_bytes, ops, random })
     }
@@ -381,7 +375,7 @@ impl Parts {
         }
     }
 
-    fn on_event<M: Memory>(&mut self, cx: &mut Cx<'_, M>, event: Event) {
+    fn on_event(&mut self, cx: &mut Cx<'_>, event: Event) {
         match event {
             Event::Start => self.on_start(cx),
             Event::Opened { conn, peer } => self.on_opened(cx, conn, peer),
@@ -408,7 +402,7 @@ impl Parts {
         }
     }
 
-    fn on_disk<M: Memory>(&mut self, cx: &mut Cx<'_, M>, op: OpId, done: DiskDone) {
+    fn on_disk(&mut self, cx: &mut Cx<'_>, op: OpId, done: DiskDone) {
         // The number of an order names the lane whose log or vote file gave it.
         if let Some(lane) = Self::lane_of_vote(OpIds::owner(op)) {
             return self.on_vote_disk(cx, lane, done);
@@ -420,7 +414,7 @@ impl Parts {
 
     /// Handles `Event::Turn`: the driver has delivered all I/O that was ready. Queues run, connections that had used up
     /// their share continue, and each log writes the batches that it has gathered.
-    fn on_turn<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    fn on_turn(&mut self, cx: &mut Cx<'_>) {
         cx.counters.turns += 1;
         self.timers.is_turn_requested = false;
         // The queues go first, so that waiting producers cannot keep a busy log from their journal.
@@ -432,7 +426,7 @@ impl Parts {
         }
     }
 
-    fn on_woken<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    fn on_woken(&mut self, cx: &mut Cx<'_>) {
         let now = cx.now.monotonic;
         self.timers.wake_at = Monotonic(u64::MAX);
         while let Some(&(deadline, id)) = self.fetches.deadlines.first() {
@@ -461,7 +455,7 @@ impl Parts {
         }
     }
 
-    fn tick<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    fn tick(&mut self, cx: &mut Cx<'_>) {
         self.timers.tick_at = Monotonic(u64::MAX);
         for lane in 0..self.lanes.len() {
             self.expire_waiting(cx, lane);
@@ -479,12 +473,7 @@ impl Parts {
         self.connections.watched = watched;
     }
 
-    fn on_shard_message<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        from: ShardId,
-        message: ShardMessage,
-    ) {
+    fn on_shard_message(&mut self, cx: &mut Cx<'_>, from: ShardId, message: ShardMessage) {
         let origin = |token| ReplyTarget::Shard { shard: from, token };
         match message {
             ShardMessage::View(view) => self.on_view(cx, view),
@@ -545,12 +534,7 @@ impl Parts {
         }
     }
 
-    pub(super) fn on_answer<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        token: Token,
-        answer: Answer,
-    ) {
+    pub(super) fn on_answer(&mut self, cx: &mut Cx<'_>, token: Token, answer: Answer) {
         let Some(forward) = self.forwards.remove(JobId::unpack(token.0)) else { return };
         *cx.held_bytes -= forward.held_bytes;
         match (forward.kind, answer) {

@@ -20,7 +20,7 @@ const FOLLOWER_SILENCE: Nanos = Nanos::from_secs(2);
 
 impl Shard {
     /// Takes the traffic and the reports since the previous call, so a shard can have only one observer.
-    pub fn observe(&mut self, now: Now, memory: &mut impl Memory, depth: Depth) -> Observation {
+    pub fn observe(&mut self, now: Now, memory: &mut dyn Memory, depth: Depth) -> Observation {
         let mut effects = Effects::default();
         let (parts, cx) = &mut self.split(now, memory, &mut effects);
         let core = parts.recorder.core_total();
@@ -58,7 +58,7 @@ impl Shard {
     }
 
     /// Returns the counters of a status reply.
-    pub fn status(&mut self, now: Now, memory: &mut impl Memory) -> Vec<(String, u64)> {
+    pub fn status(&mut self, now: Now, memory: &mut dyn Memory) -> Vec<(String, u64)> {
         let mut effects = Effects::default();
         let (parts, cx) = &self.split(now, memory, &mut effects);
         let counters = parts.counters();
@@ -67,7 +67,7 @@ impl Shard {
 }
 
 impl Parts {
-    fn cluster_facts(&mut self, cx: &Cx<'_, impl Memory>) -> Option<ClusterFacts> {
+    fn cluster_facts(&mut self, cx: &Cx<'_>) -> Option<ClusterFacts> {
         let (controller, state) = (self.controller.as_ref()?, cx.view.state());
         let is_forming = state.lanes().is_empty();
         let configured = cx.config.cluster_brokers.iter().copied().filter(|_| is_forming);

@@ -15,7 +15,6 @@ use super::message::Answer;
 use super::replies::{OVERLOADED, STOPPING};
 use crate::io::connection::Conn;
 use crate::io::jobs::{JobId, Jobs};
-use crate::io::memory::Memory;
 use crate::limits::FETCHES_MAX;
 use crate::log::Lookup;
 
@@ -40,9 +39,9 @@ pub(super) struct OffsetsJobs {
 }
 
 impl FetchHandler<'_> {
-    pub(super) fn on_offsets_request<M: Memory>(
+    pub(super) fn on_offsets_request(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         header: &FrameHeader,
         queries: Vec<OffsetsQuery>,
@@ -59,9 +58,9 @@ impl FetchHandler<'_> {
         }
     }
 
-    pub(super) fn start_offsets<M: Memory>(
+    pub(super) fn start_offsets(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         origin: ReplyTarget,
         queries: Vec<OffsetsQuery>,
     ) {
@@ -85,7 +84,7 @@ impl FetchHandler<'_> {
     }
 
     /// Continues with the first unanswered query.
-    pub(super) fn run_offsets<M: Memory>(&mut self, cx: &mut Cx<'_, M>, id: JobId) {
+    pub(super) fn run_offsets(&mut self, cx: &mut Cx<'_>, id: JobId) {
         let mut left = TIMES_PER_STEP;
         loop {
             let Some(job) = self.offsets.jobs.get_mut(id) else { return };
@@ -144,12 +143,7 @@ impl FetchHandler<'_> {
     }
 
     /// A lookup that read the disk is complete.
-    pub(super) fn on_offsets_lookup<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        id: JobId,
-        lookup: Lookup,
-    ) {
+    pub(super) fn on_offsets_lookup(&mut self, cx: &mut Cx<'_>, id: JobId, lookup: Lookup) {
         let Some(job) = self.offsets.jobs.get_mut(id) else { return };
         let query = job.queries[job.answers.len()];
         let lane = self.partitions.get(query.partition).map(|local| usize::from(local.lane));
@@ -171,7 +165,7 @@ impl FetchHandler<'_> {
         self.run_offsets(cx, id);
     }
 
-    fn finish_offsets<M: Memory>(&mut self, cx: &mut Cx<'_, M>, id: JobId) {
+    fn finish_offsets(&mut self, cx: &mut Cx<'_>, id: JobId) {
         let Some(job) = self.offsets.jobs.remove(id) else { return };
         *cx.held_bytes -= job.held_bytes;
         match job.origin {

@@ -5,7 +5,6 @@ use corelog_protocol::ids::PartitionId;
 
 use super::Cx;
 use super::lane::Lane;
-use crate::io::memory::Memory;
 use crate::log::{AppendError, Appended, Body, NewEntry};
 use crate::replica::Leader;
 
@@ -15,8 +14,8 @@ pub(super) fn must_wait(lane: &Lane) -> bool {
 }
 
 /// Appends a batch, unless the log is busy. The caller has asked [`must_wait`].
-pub(super) fn append<M: Memory>(
-    cx: &mut Cx<'_, M>,
+pub(super) fn append(
+    cx: &mut Cx<'_>,
     lane: &mut Lane,
     partition: PartitionId,
     record_count: u32,

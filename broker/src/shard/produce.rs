@@ -27,7 +27,7 @@ use super::recorder::Recorder;
 use super::replies::{OVERLOADED, RECOVERING, STOPPING};
 use crate::io::connection::Conn;
 use crate::io::jobs::Jobs;
-use crate::io::memory::{Memory, Piece};
+use crate::io::memory::Piece;
 use crate::limits::{RETRY_AFTER_MS, SESSION_QUANTUM_BYTES};
 use crate::log::{AppendError, Body, DedupResult, NewEntry};
 use crate::replica::Leader;
@@ -56,9 +56,9 @@ pub(super) struct ProduceHandler<'a> {
 }
 
 impl ProduceHandler<'_> {
-    pub(super) fn on_produce<M: Memory>(
+    pub(super) fn on_produce(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         header: &FrameHeader,
         produce: Produce,
@@ -123,9 +123,9 @@ impl ProduceHandler<'_> {
         }
     }
 
-    fn refuse_for_memory<M: Memory>(
+    fn refuse_for_memory(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         origin: ReplyTarget,
         produce: &Produce,
         bytes: u32,
@@ -134,21 +134,16 @@ impl ProduceHandler<'_> {
         self.connections.refuse(cx, origin, KIND, OVERLOADED);
     }
 
-    fn refuse_batch<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        origin: ReplyTarget,
-        error: BatchError,
-    ) {
+    fn refuse_batch(&mut self, cx: &mut Cx<'_>, origin: ReplyTarget, error: BatchError) {
         cx.counters.batches_invalid += 1;
         let refusal = Refusal::new(error.code(), "the batch is invalid; nothing was appended");
         self.connections.refuse(cx, origin, KIND, refusal);
     }
 
     /// The partition belongs to another shard or broker, or does not exist: forwards the batch or refuses it.
-    fn route_produce<M: Memory>(
+    fn route_produce(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         header: &FrameHeader,
         produce: Produce,
@@ -172,9 +167,9 @@ impl ProduceHandler<'_> {
     }
 
     /// A batch that another shard forwarded. Appended now, or when the log has space, in order of arrival.
-    pub(super) fn on_forwarded_produce<M: Memory>(
+    pub(super) fn on_forwarded_produce(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         origin: ReplyTarget,
         produce: Produce,
         checked: CheckedBatch,
@@ -200,7 +195,7 @@ impl ProduceHandler<'_> {
         self.append_forwarded_batches(cx, usize::from(lane));
     }
 
-    fn append_forwarded_batches<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize) {
+    fn append_forwarded_batches(&mut self, cx: &mut Cx<'_>, lane: usize) {
         let mut left = SESSION_QUANTUM_BYTES as i64;
         while left > 0
             && !self.lanes[lane].is_busy
@@ -211,11 +206,7 @@ impl ProduceHandler<'_> {
     }
 
     /// Appends the oldest forwarded batch. Returns the bytes touched.
-    pub(super) fn append_next_forwarded<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        lane: usize,
-    ) -> i64 {
+    pub(super) fn append_next_forwarded(&mut self, cx: &mut Cx<'_>, lane: usize) -> i64 {
         let Some(&adopted) = self.lanes[lane].waiting.forwarded.front() else { return 0 };
         let NewBatch { origin, batch, .. } = adopted;
         let inflated_before = self.keys.inflated_bytes;
@@ -237,9 +228,9 @@ impl ProduceHandler<'_> {
         i64::from(batch.len) + inflated
     }
 
-    fn append_batch<M: Memory>(
+    fn append_batch(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         lane: usize,
         new: &NewBatch,
     ) -> Result<(), NotAppended> {
@@ -338,9 +329,9 @@ impl ProduceHandler<'_> {
     }
 
     #[expect(clippy::too_many_arguments, reason = "the request, in its parts")]
-    pub(super) fn forward_produce<M: Memory>(
+    pub(super) fn forward_produce(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         shard: ShardId,
         conn: Conn,
         header: &FrameHeader,

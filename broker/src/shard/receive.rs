@@ -23,7 +23,7 @@ use super::space::SpaceQuery;
 use super::topics::LocalChange;
 use super::{Cx, Parts};
 use crate::io::connection::{Conn, RemoteAddr};
-use crate::io::memory::{Memory, Piece};
+use crate::io::memory::Piece;
 use crate::limits::{
     FRAME_BYTES_HARD, FRAME_BYTES_PRE_HELLO, PEER_CONNECTIONS_RESERVED, RECEIVE_BYTES,
     REQUESTS_PER_SESSION_MAX, SEND_BYTES_MAX, SEND_BYTES_MAX_LOW_MEMORY, SESSION_QUANTUM_BYTES,
@@ -61,12 +61,7 @@ macro_rules! read {
 }
 
 impl Parts {
-    pub(super) fn on_opened<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        conn: Conn,
-        peer: RemoteAddr,
-    ) {
+    pub(super) fn on_opened(&mut self, cx: &mut Cx<'_>, conn: Conn, peer: RemoteAddr) {
         // Clients must not use up the connections that other brokers need. Hosts of brokers get a few more, until the
         // hello identifies the sender.
         let reserved = match self.connections.links.is_host_of_broker(cx, peer) {
@@ -90,7 +85,7 @@ impl Parts {
         self.connections.watch(conn);
     }
 
-    pub(super) fn on_closed<M: Memory>(&mut self, cx: &mut Cx<'_, M>, conn: Conn) {
+    pub(super) fn on_closed(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         let Some(mut session) = self.connections.sessions.remove(conn) else { return };
         cx.counters.connections_closed += 1;
         if !is_planted(Bug::SlotLeaked) {
@@ -101,7 +96,7 @@ impl Parts {
         self.reads().abandon_requests(cx, session.fetches, session.fan_outs);
     }
 
-    pub(super) fn on_received<M: Memory>(&mut self, cx: &mut Cx<'_, M>, conn: Conn, piece: Piece) {
+    pub(super) fn on_received(&mut self, cx: &mut Cx<'_>, conn: Conn, piece: Piece) {
         let Some(session) = self.connections.sessions.get_mut(conn) else { return };
         cx.counters.bytes_in += u64::from(piece.len);
         let now = cx.now.monotonic;
@@ -148,7 +143,7 @@ impl Parts {
     }
 
     /// Continues with the bytes in the session's own buffer.
-    pub(super) fn parse_held_frames<M: Memory>(&mut self, cx: &mut Cx<'_, M>, conn: Conn) {
+    pub(super) fn parse_held_frames(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         let Some(session) = self.connections.sessions.get(conn) else { return };
         let Some(piece) = session.incoming.held() else {
             return self.after_parse(cx, conn, ParseEnd::Empty);
@@ -162,12 +157,7 @@ impl Parts {
 
     /// Handles frames from the start of `piece` until one has to wait or is incomplete. Returns the number of bytes
     /// consumed.
-    fn parse_frames<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        conn: Conn,
-        piece: Piece,
-    ) -> (usize, ParseEnd) {
+    fn parse_frames(&mut self, cx: &mut Cx<'_>, conn: Conn, piece: Piece) -> (usize, ParseEnd) {
         let len = piece.len as usize;
         let mut used = 0;
         loop {
@@ -250,7 +240,7 @@ impl Parts {
     }
 
     /// Orders the next read, or pauses the connection.
-    fn after_parse<M: Memory>(&mut self, cx: &mut Cx<'_, M>, conn: Conn, stop: ParseEnd) {
+    fn after_parse(&mut self, cx: &mut Cx<'_>, conn: Conn, stop: ParseEnd) {
         let is_roomy = cx.can_hold(cx.config.memory_bytes / 4);
         let Some(session) = self.connections.sessions.answerable(conn) else { return };
         match stop {
@@ -287,7 +277,7 @@ impl Parts {
 
     /// Continues sessions and forwarded batches that wait for their turn or for space in a lane. In order, each with a
     /// bounded share, until the step has touched enough bytes.
-    pub(super) fn resume_waiting<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(super) fn resume_waiting(&mut self, cx: &mut Cx<'_>) {
         let mut left = RECEIVE_BYTES as i64;
         for lane in 0..self.lanes.len() {
             while left > 0 && self.lanes[lane].can_serve_waiting() {
@@ -322,12 +312,7 @@ impl Parts {
 
     /// Continues a session with its share of bytes, if it still waits for `wait`. Returns the bytes touched, and
     /// whether a frame was consumed.
-    pub(super) fn resume<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        conn: Conn,
-        wait: Wait,
-    ) -> (i64, bool) {
+    pub(super) fn resume(&mut self, cx: &mut Cx<'_>, conn: Conn, wait: Wait) -> (i64, bool) {
         let Some(session) = self.connections.sessions.answerable(conn) else { return (0, false) };
         if session.wait != wait {
             return (0, false);
@@ -351,9 +336,9 @@ impl Parts {
     }
 
     /// Handles a complete frame whose control part matches its checksum.
-    pub(super) fn on_frame<M: Memory>(
+    pub(super) fn on_frame(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         header: &FrameHeader,
         frame: Piece,
@@ -582,16 +567,16 @@ impl Parts {
         Flow::Done
     }
 
-    fn apply_local_change<M: Memory>(&mut self, cx: &mut Cx<'_, M>, change: Option<LocalChange>) {
+    fn apply_local_change(&mut self, cx: &mut Cx<'_>, change: Option<LocalChange>) {
         if let Some((reply_to, change)) = change {
             self.on_change(cx, reply_to, change);
         }
     }
 
     /// A request before hello, or a second hello.
-    fn on_frame_in_wrong_phase<M: Memory>(
+    fn on_frame_in_wrong_phase(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         header: &FrameHeader,
         is_open: bool,
@@ -609,7 +594,7 @@ impl Parts {
     }
 
     /// Refuses batches whose deadline passed while they waited for space.
-    pub(super) fn expire_waiting<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize) {
+    pub(super) fn expire_waiting(&mut self, cx: &mut Cx<'_>, lane: usize) {
         if !self.lanes[lane].is_busy {
             return;
         }

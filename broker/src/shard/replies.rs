@@ -11,7 +11,7 @@ use super::effect::Effect;
 use super::lane::ReplyTarget;
 use super::message::{Answer, Refusal, ShardMessage};
 use crate::io::connection::Conn;
-use crate::io::memory::{Memory, Piece};
+use crate::io::memory::Piece;
 use crate::limits::RETRY_AFTER_MS;
 use crate::planted::{Bug, is_planted};
 
@@ -39,12 +39,7 @@ pub(super) struct Requester {
 }
 
 impl Requester {
-    pub(super) fn refuse<M: Memory>(
-        self,
-        cx: &mut Cx<'_, M>,
-        connections: &mut Connections,
-        refusal: Refusal,
-    ) {
+    pub(super) fn refuse(self, cx: &mut Cx<'_>, connections: &mut Connections, refusal: Refusal) {
         connections.refuse_conn(cx, self.conn, self.correlation, self.kind.to_wire(), refusal);
     }
 }
@@ -52,12 +47,7 @@ impl Requester {
 impl Connections {
     /// Sends the acknowledgment of a batch.
     #[inline]
-    pub(super) fn ack<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        origin: ReplyTarget,
-        ack: &ProduceAck,
-    ) {
+    pub(super) fn ack(&mut self, cx: &mut Cx<'_>, origin: ReplyTarget, ack: &ProduceAck) {
         match origin {
             ReplyTarget::None => {}
             ReplyTarget::Conn { conn, correlation } => {
@@ -76,7 +66,7 @@ impl Connections {
         }
     }
 
-    pub(super) fn pong<M: Memory>(&mut self, cx: &mut Cx<'_, M>, conn: Conn, correlation: u64) {
+    pub(super) fn pong(&mut self, cx: &mut Cx<'_>, conn: Conn, correlation: u64) {
         let Some(session) = self.sessions.answerable(conn) else { return };
         let pong = FrameHeader::new(FrameKind::Pong, correlation, &[], 0).encode();
         session.outgoing.frame(cx.memory, pong.len()).copy_from_slice(&pong);
@@ -87,9 +77,9 @@ impl Connections {
     }
 
     /// Answers a request with an error.
-    pub(super) fn refuse<M: Memory>(
+    pub(super) fn refuse(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         origin: ReplyTarget,
         kind: u8,
         refusal: Refusal,
@@ -106,21 +96,16 @@ impl Connections {
     }
 
     /// Answers another shard. Does nothing for other reply targets.
-    pub(super) fn answer<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        origin: ReplyTarget,
-        answer: Answer,
-    ) {
+    pub(super) fn answer(&mut self, cx: &mut Cx<'_>, origin: ReplyTarget, answer: Answer) {
         if let ReplyTarget::Shard { shard, token } = origin {
             let message = Box::new(ShardMessage::Answer { token, answer });
             cx.effects.push(Effect::SendToShard { to: shard, message });
         }
     }
 
-    pub(super) fn refuse_conn<M: Memory>(
+    pub(super) fn refuse_conn(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         kind: u8,
@@ -142,18 +127,13 @@ impl Connections {
         self.send_error(cx, conn, correlation, &error);
     }
 
-    pub(super) fn refuse_overloaded<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        conn: Conn,
-        header: &FrameHeader,
-    ) {
+    pub(super) fn refuse_overloaded(&mut self, cx: &mut Cx<'_>, conn: Conn, header: &FrameHeader) {
         self.refuse_conn(cx, conn, header.correlation, header.kind.to_wire(), OVERLOADED);
     }
 
-    pub(super) fn refuse_unsupported<M: Memory>(
+    pub(super) fn refuse_unsupported(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         kind: u8,
@@ -167,9 +147,9 @@ impl Connections {
         self.send_error(cx, conn, correlation, &error);
     }
 
-    pub(super) fn send_error<M: Memory>(
+    pub(super) fn send_error(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         error: &ErrorReply,
@@ -179,9 +159,9 @@ impl Connections {
     }
 
     /// Answers a request of this kind with its reply or its refusal.
-    pub(super) fn reply<M: Memory>(
+    pub(super) fn reply(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         kind: FrameKind,
@@ -194,9 +174,9 @@ impl Connections {
     }
 
     /// Sends a message without a payload.
-    pub(super) fn send_message<M: Memory>(
+    pub(super) fn send_message(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         message: &impl Message,
@@ -205,9 +185,9 @@ impl Connections {
     }
 
     /// Sends a message with its payload. Takes over the references of the payload's pieces.
-    pub(super) fn send_with_payload<M: Memory>(
+    pub(super) fn send_with_payload(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         message: &impl Message,

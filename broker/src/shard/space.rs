@@ -11,7 +11,6 @@ use super::Cx;
 use super::lane::LaneState;
 use super::lanes::Lanes;
 use crate::controller::Topic;
-use crate::io::memory::Memory;
 use crate::io::time::{Monotonic, Nanos};
 use crate::limits::PARTITIONS_PER_TOPIC_MAX;
 
@@ -30,7 +29,7 @@ impl SpaceQuery {
     const END: TopicId = TopicId(u32::MAX);
 
     /// Chooses a page that fills at most half a frame, and has no more partitions than one topic may have.
-    pub(super) fn new(cx: &Cx<'_, impl Memory>, request: Space) -> Self {
+    pub(super) fn new(cx: &Cx<'_>, request: Space) -> Self {
         let from = request.topics_from.unwrap_or(Self::END);
         let count_max = TOPIC_LIST_MAX.min(cx.config.frame_bytes_max / 2 / size_of::<TopicSpace>());
         let mut partitions = 0;
@@ -55,7 +54,7 @@ pub(super) struct DiskSpace {
 }
 
 impl DiskSpace {
-    pub fn on_measured(&mut self, cx: &Cx<'_, impl Memory>, lanes: &Lanes, free_bytes: Vec<u64>) {
+    pub fn on_measured(&mut self, cx: &Cx<'_>, lanes: &Lanes, free_bytes: Vec<u64>) {
         self.free_bytes = free_bytes;
         let now = cx.now.monotonic;
         if cx.view.version() == 0 || lanes.iter().any(|lane| lane.state == LaneState::Recovering) {
@@ -68,12 +67,7 @@ impl DiskSpace {
     }
 
     /// Pauses or resumes the cleaner as requested, and returns this shard's report.
-    pub fn on_query(
-        &mut self,
-        cx: &Cx<'_, impl Memory>,
-        lanes: &mut Lanes,
-        query: &SpaceQuery,
-    ) -> SpaceReply {
+    pub fn on_query(&mut self, cx: &Cx<'_>, lanes: &mut Lanes, query: &SpaceQuery) -> SpaceReply {
         if let Some(is_paused) = query.pause_cleaner.filter(|it| *it != self.is_cleaner_paused) {
             tracing::info!(
                 shard = cx.config.shard.0,
@@ -95,7 +89,7 @@ impl DiskSpace {
         }
     }
 
-    pub fn directories(&self, cx: &Cx<'_, impl Memory>, lanes: &Lanes) -> Vec<DirectorySpace> {
+    pub fn directories(&self, cx: &Cx<'_>, lanes: &Lanes) -> Vec<DirectorySpace> {
         let directory = |at: usize| {
             let free = self.free_bytes.get(at).copied().unwrap_or(0);
             let mut sum = DirectorySpace { free, ..DirectorySpace::default() };

@@ -13,7 +13,6 @@ use super::partitions::Partitions;
 use super::queues::Queues;
 use super::recorder::Recorder;
 use crate::io::connection::Conn;
-use crate::io::memory::Memory;
 use crate::io::time::Monotonic;
 use crate::log::LogCounters;
 
@@ -39,7 +38,7 @@ impl Counters<'_> {
     /// Visits all counters, in the same order on every shard.
     fn each_counter(
         &self,
-        cx: &Cx<'_, impl Memory>,
+        cx: &Cx<'_>,
         now: Monotonic,
         memory_used_bytes: u64,
         mut visit: impl FnMut(&str, u64),
@@ -84,7 +83,7 @@ impl Counters<'_> {
         self.recorder.each_counter(visit);
     }
 
-    pub(super) fn select(&self, cx: &Cx<'_, impl Memory>, prefix: &str) -> CounterSelection {
+    pub(super) fn select(&self, cx: &Cx<'_>, prefix: &str) -> CounterSelection {
         let mut selection = CounterSelection { names: Vec::new(), positions: Vec::new() };
         let mut at = 0;
         self.each_counter(cx, cx.now.monotonic, 0, |name, _| {
@@ -97,7 +96,7 @@ impl Counters<'_> {
         selection
     }
 
-    pub(super) fn values<M: Memory>(&self, cx: &Cx<'_, M>) -> Vec<u64> {
+    pub(super) fn values(&self, cx: &Cx<'_>) -> Vec<u64> {
         let used = (cx.memory.used_bytes() + *cx.held_bytes) as u64;
         let mut values = Vec::new();
         self.each_counter(cx, cx.now.monotonic, used, |_, value| values.push(value));
@@ -106,9 +105,9 @@ impl Counters<'_> {
 }
 
 impl FetchHandler<'_> {
-    pub(super) fn send_status<M: Memory>(
+    pub(super) fn send_status(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         selection: CounterSelection,

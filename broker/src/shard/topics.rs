@@ -28,7 +28,6 @@ use crate::controller::topic::is_valid_name;
 use crate::controller::{Topic, TopicSettings};
 use crate::io::connection::Conn;
 use crate::io::jobs::Jobs;
-use crate::io::memory::Memory;
 use crate::limits::RETRY_AFTER_MS;
 use crate::log::{Compaction, Log, Retention};
 
@@ -43,9 +42,9 @@ pub(super) struct AdminHandler<'a> {
 }
 
 impl AdminHandler<'_> {
-    pub(super) fn on_topic_create<M: Memory>(
+    pub(super) fn on_topic_create(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         create: TopicCreate,
@@ -83,9 +82,9 @@ impl AdminHandler<'_> {
         self.ask_change(cx, conn, ForwardKind::Create { conn, correlation, name }, change)
     }
 
-    pub(super) fn on_topic_delete<M: Memory>(
+    pub(super) fn on_topic_delete(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         delete: TopicDelete,
@@ -94,9 +93,9 @@ impl AdminHandler<'_> {
         self.ask_change(cx, conn, ForwardKind::Delete { conn, correlation }, change)
     }
 
-    pub(super) fn on_topic_alter<M: Memory>(
+    pub(super) fn on_topic_alter(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         alter: TopicAlter,
@@ -108,9 +107,9 @@ impl AdminHandler<'_> {
 
     /// Sends a metadata change to shard 0. On shard 0 itself the request is recorded in the same way, but answered
     /// without a message.
-    pub(super) fn ask_change<M: Memory>(
+    pub(super) fn ask_change(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         kind: ForwardKind,
         change: Change,
@@ -150,9 +149,9 @@ impl AdminHandler<'_> {
         None
     }
 
-    pub(super) fn on_created<M: Memory>(
+    pub(super) fn on_created(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         name: &str,
@@ -164,9 +163,9 @@ impl AdminHandler<'_> {
         self.connections.reply(cx, conn, correlation, FrameKind::TopicCreate, reply);
     }
 
-    pub(super) fn on_altered<M: Memory>(
+    pub(super) fn on_altered(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         name: &str,
@@ -181,7 +180,7 @@ impl AdminHandler<'_> {
     /// The topic after a change. Fails if it was deleted before the answer.
     fn changed_topic(
         &self,
-        cx: &Cx<'_, impl Memory>,
+        cx: &Cx<'_>,
         name: &str,
         answer: Answer,
         meanwhile: &'static str,
@@ -196,9 +195,9 @@ impl AdminHandler<'_> {
         }
     }
 
-    pub(super) fn on_deleted<M: Memory>(
+    pub(super) fn on_deleted(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         id: TopicId,
@@ -206,9 +205,9 @@ impl AdminHandler<'_> {
         self.connections.send_message(cx, conn, correlation, &TopicDeleteReply { id });
     }
 
-    pub(super) fn on_topic_list<M: Memory>(
+    pub(super) fn on_topic_list(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         list: &TopicList,
@@ -238,9 +237,9 @@ impl AdminHandler<'_> {
         self.connections.send_message(cx, conn, correlation, &reply);
     }
 
-    pub(super) fn on_topic_describe<M: Memory>(
+    pub(super) fn on_topic_describe(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
         describe: &TopicDescribe,
@@ -270,7 +269,7 @@ impl AdminHandler<'_> {
         self.connections.refuse_conn(cx, conn, correlation, kind, refusal);
     }
 
-    fn topic_info(&self, cx: &Cx<'_, impl Memory>, topic: &Topic) -> TopicInfo {
+    fn topic_info(&self, cx: &Cx<'_>, topic: &Topic) -> TopicInfo {
         let epoch_here =
             |lane| self.lanes.index_of(lane).map(|at| self.lanes[usize::from(at)].log.epoch());
         topic_info(cx.view, topic, cx.config.shards, epoch_here)

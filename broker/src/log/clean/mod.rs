@@ -70,8 +70,8 @@ pub struct Cleaner {
 }
 
 /// The parts of the log that the cleaner uses.
-pub struct CleanContext<'a, 'i, M: Memory> {
-    pub io: &'a mut Io<'i, M>,
+pub struct CleanContext<'a, 'i> {
+    pub io: &'a mut Io<'i>,
     pub common: &'a mut Common,
     pub tail: &'a mut Tail,
     pub writer: &'a mut Writer,
@@ -89,7 +89,7 @@ pub struct CleanContext<'a, 'i, M: Memory> {
     pub reusable_bytes: u64,
 }
 
-impl<M: Memory> CleanContext<'_, '_, M> {
+impl CleanContext<'_, '_> {
     fn read_from_disk(&mut self, from: Lsn, bytes: u32, is_thorough: bool) -> LaneRead {
         let Self { io, common, tail, writer, segments, partitions, reads, .. } = self;
         let cx =
@@ -131,7 +131,7 @@ impl Cleaner {
     }
 
     /// True if the segment has to stay as it is, however little of it is alive.
-    fn is_pinned<M: Memory>(&self, cx: &CleanContext<'_, '_, M>, sealed: &SealedSegment) -> bool {
+    fn is_pinned(&self, cx: &CleanContext<'_, '_>, sealed: &SealedSegment) -> bool {
         // The active segment's checkpoint must be durable before an older one goes.
         cx.segments.active.as_ref().is_none_or(|active| active.durable_position == COMMITS_START)
             || cx.committed_end < Some(sealed.end_lsn)
@@ -139,7 +139,7 @@ impl Cleaner {
             || sealed.replay_end > self.needed_from.0
     }
 
-    fn may_rewrite<M: Memory>(&self, cx: &CleanContext<'_, '_, M>, sealed: &SealedSegment) -> bool {
+    fn may_rewrite(&self, cx: &CleanContext<'_, '_>, sealed: &SealedSegment) -> bool {
         !self.is_pinned(cx, sealed)
             && sealed.first_lsn < cx.cleanable_end
             && !sealed.is_empty()
@@ -147,13 +147,13 @@ impl Cleaner {
     }
 
     /// Drops the segments that recovery has found void or empty. Only then are the sealed ones sorted by sequence and LSN.
-    pub fn drop_unused<M: Memory>(&mut self, cx: &mut CleanContext<'_, '_, M>) {
+    pub fn drop_unused(&mut self, cx: &mut CleanContext<'_, '_>) {
         while let Some(at) = cx.segments.sealed.iter().position(|sealed| sealed.is_unused) {
             self.drop_segment(cx, at);
         }
     }
 
-    fn drop_segment<M: Memory>(&mut self, cx: &mut CleanContext<'_, '_, M>, at: usize) {
+    fn drop_segment(&mut self, cx: &mut CleanContext<'_, '_>, at: usize) {
         let sealed = cx.take_segment(at);
         cx.common.counters.segments_dropped += 1;
         cx.common.counters.bytes_reclaimed += sealed.file_bytes;
@@ -161,7 +161,7 @@ impl Cleaner {
     }
 
     /// Looks for segments to drop or to rewrite.
-    pub fn on_tick<M: Memory>(&mut self, cx: &mut CleanContext<'_, '_, M>) {
+    pub fn on_tick(&mut self, cx: &mut CleanContext<'_, '_>) {
         if self.rewrite.is_some() {
             return;
         }
@@ -184,7 +184,7 @@ impl Cleaner {
         self.rewrite = run.filter(|_| !self.is_paused).map(|run| Box::new(Rewrite::new(cx, run)));
     }
 
-    fn may_drop_oldest<M: Memory>(&self, cx: &CleanContext<'_, '_, M>) -> bool {
+    fn may_drop_oldest(&self, cx: &CleanContext<'_, '_>) -> bool {
         let sealed = &cx.segments.sealed;
 
         let Some(oldest) = sealed.front() else { return false };
@@ -199,7 +199,7 @@ impl Cleaner {
             && !cx.is_in_use(oldest)
     }
 
-    fn remove<M: Memory>(&mut self, cx: &CleanContext<'_, '_, M>, sealed: &SealedSegment) {
+    fn remove(&mut self, cx: &CleanContext<'_, '_>, sealed: &SealedSegment) {
         self.removals.push(sealed, cx.reusable_bytes);
         // The metadata lane rarely needs another segment, and does not watch the free space.
         if cx.common.config.has_topics() {
@@ -208,7 +208,7 @@ impl Cleaner {
     }
 
     /// Gives up spare files that other lanes may need, and polls the free space while this lane has files to give back.
-    fn watch_space<M: Memory>(&mut self, cx: &mut CleanContext<'_, '_, M>) {
+    fn watch_space(&mut self, cx: &mut CleanContext<'_, '_>) {
         if self.is_space_low || cx.io.now.monotonic >= self.spares_until {
             cx.segments
                 .preparer
@@ -234,7 +234,7 @@ impl Cleaner {
     }
 
     /// Decides whether a sealed segment is due for a rewrite.
-    fn assess<M: Memory>(&mut self, cx: &mut CleanContext<'_, '_, M>, at: usize) -> Candidate {
+    fn assess(&mut self, cx: &mut CleanContext<'_, '_>, at: usize) -> Candidate {
         let (sealed, now) = (&cx.segments.sealed[at], cx.io.now.monotonic);
         let SealedSegment { first_lsn, end_lsn, file_bytes, .. } = *sealed;
         let superseded = cx.compactor.superseded_in(first_lsn..end_lsn);
@@ -278,12 +278,7 @@ impl Cleaner {
         Candidate { file_bytes, kept_bytes, readiness, is_adjacent }
     }
 
-    fn begin_repair<M: Memory>(
-        &mut self,
-        cx: &mut CleanContext<'_, '_, M>,
-        lsn: Lsn,
-        since: Monotonic,
-    ) {
+    fn begin_repair(&mut self, cx: &mut CleanContext<'_, '_>, lsn: Lsn, since: Monotonic) {
         let is_target = |it: &SealedSegment| {
             (it.first_lsn..it.end_lsn).contains(&lsn) && self.may_rewrite(cx, it)
         };
@@ -296,7 +291,7 @@ impl Cleaner {
     }
 
     /// Continues the work in progress. True if a rewrite has ended, so that the next one may be due.
-    pub fn advance<M: Memory>(&mut self, cx: &mut CleanContext<'_, '_, M>) -> bool {
+    pub fn advance(&mut self, cx: &mut CleanContext<'_, '_>) -> bool {
         let has_ended = self.rewrite.as_mut().is_some_and(|rewrite| {
             let is_repair = rewrite.repair.is_some();
             if !is_repair
@@ -328,7 +323,7 @@ impl Cleaner {
     }
 
     /// Puts the new segment in the place of the old ones, or postpones them.
-    fn on_ended<M: Memory>(&mut self, cx: &mut CleanContext<'_, '_, M>, rewrite: &mut Rewrite) {
+    fn on_ended(&mut self, cx: &mut CleanContext<'_, '_>, rewrite: &mut Rewrite) {
         let indexes = cx.segments.indexes_of(&rewrite.run.sequences);
         let Some(mut new) = rewrite.finish(cx.io.memory) else {
             let retry =
@@ -371,7 +366,7 @@ impl Cleaner {
     }
 
     /// Releases the memory, and returns the open files. No disk order may be in flight.
-    pub fn abandon<M: Memory>(&mut self, memory: &mut M) -> Vec<FileId> {
+    pub fn abandon(&mut self, memory: &mut dyn Memory) -> Vec<FileId> {
         let file = self.rewrite.take().and_then(|mut rewrite| {
             rewrite.finish(memory);
             rewrite.open_file()

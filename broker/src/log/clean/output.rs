@@ -44,8 +44,8 @@ pub struct Output {
 
 impl Output {
     /// Begins the segment with a checkpoint that has only epochs. All other state is in a later lane checkpoint.
-    pub fn new<M: Memory>(
-        memory: &mut M,
+    pub fn new(
+        memory: &mut dyn Memory,
         lane: LaneId,
         segment: ActiveSegment,
         epochs: Epochs,
@@ -73,13 +73,13 @@ impl Output {
     }
 
     /// Adds a surviving entry, behind gaps for the entries that were left out.
-    pub fn push<M: Memory>(&mut self, memory: &mut M, header: &EntryHeader, body: Body<'_>) {
+    pub fn push(&mut self, memory: &mut dyn Memory, header: &EntryHeader, body: Body<'_>) {
         self.put_gaps(memory, header.lsn);
         self.put(memory, header, body);
     }
 
     /// Each epoch gets a gap of its own, so that a follower learns the whole epoch history.
-    fn put_gaps<M: Memory>(&mut self, memory: &mut M, end: Lsn) {
+    fn put_gaps(&mut self, memory: &mut dyn Memory, end: Lsn) {
         assert!(self.next <= end);
         while self.next < end {
             let epoch = self.epochs.of(self.next).expect("a run begins in a known epoch");
@@ -94,7 +94,7 @@ impl Output {
         }
     }
 
-    fn put<M: Memory>(&mut self, memory: &mut M, header: &EntryHeader, body: Body<'_>) {
+    fn put(&mut self, memory: &mut dyn Memory, header: &EntryHeader, body: Body<'_>) {
         let bytes = header.entry_bytes();
         if self
             .open
@@ -121,7 +121,7 @@ impl Output {
         }
     }
 
-    fn close_commit<M: Memory>(&mut self, memory: &mut M) {
+    fn close_commit(&mut self, memory: &mut dyn Memory) {
         let Some(commit) = self.open.take() else { return };
         commit.finish(memory, self.segment.nonce, commit.number, commit.first_lsn);
         let len = commit.disk_bytes() as u32;
@@ -131,7 +131,7 @@ impl Output {
     }
 
     /// Ends the segment at this LSN, and returns its index, without the states of partitions.
-    pub fn finish<M: Memory>(&mut self, memory: &mut M, end: Lsn) -> SegmentIndex {
+    pub fn finish(&mut self, memory: &mut dyn Memory, end: Lsn) -> SegmentIndex {
         self.put_gaps(memory, end);
         self.close_commit(memory);
         SegmentIndex {
@@ -140,11 +140,11 @@ impl Output {
         }
     }
 
-    pub fn drop_ready<M: Memory>(&mut self, memory: &mut M) {
+    pub fn drop_ready(&mut self, memory: &mut dyn Memory) {
         self.ready.drain(..).for_each(|blocks| memory.release(blocks.slot));
     }
 
-    pub fn release<M: Memory>(&mut self, memory: &mut M) {
+    pub fn release(&mut self, memory: &mut dyn Memory) {
         self.close_commit(memory);
         self.drop_ready(memory);
     }

@@ -4,7 +4,6 @@
 use std::collections::VecDeque;
 
 use crate::io::disk::{DiskDone, DiskOrder, FileId};
-use crate::io::memory::Memory;
 use crate::log::common::{Common, Purpose};
 use crate::log::format::name;
 use crate::log::prepare::Spare;
@@ -52,14 +51,14 @@ impl Removals {
     }
 
     /// Begins the next removal, if none is in progress.
-    pub fn advance<M: Memory>(&mut self, common: &mut Common, io: &mut Io<'_, M>) {
+    pub fn advance(&mut self, common: &mut Common, io: &mut Io<'_>) {
         if let (None, Some(next)) = (self.step, self.queue.front()) {
             let step = if next.is_void { Step::SyncingBefore } else { next.first_step() };
             self.order(common, io, step);
         }
     }
 
-    fn order<M: Memory>(&mut self, common: &mut Common, io: &mut Io<'_, M>, step: Step) {
+    fn order(&mut self, common: &mut Common, io: &mut Io<'_>, step: Step) {
         let (directory, lane) = (common.config.directory, common.config.lane);
         let Spare { sequence, file, .. } = self.queue[0].spare;
         let order = match step {
@@ -77,10 +76,10 @@ impl Removals {
     }
 
     /// The disk order is complete. Returns a file that may be reused.
-    pub fn on_done<M: Memory>(
+    pub fn on_done(
         &mut self,
         common: &mut Common,
-        io: &mut Io<'_, M>,
+        io: &mut Io<'_>,
         done: &DiskDone,
     ) -> Option<Spare> {
         let step = match self.step.take()? {

@@ -82,7 +82,7 @@ enum Wait {
 }
 
 impl Run {
-    fn output<M: Memory>(&self, cx: &mut CleanContext<'_, '_, M>) -> Output {
+    fn output(&self, cx: &mut CleanContext<'_, '_>) -> Output {
         let Self { file, file_bytes, nonce, .. } = *self;
         let segment =
             ActiveSegment::new(*self.sequences.start(), file, file_bytes, nonce, self.lsns.start);
@@ -94,7 +94,7 @@ impl Run {
         )
     }
 
-    fn header<M: Memory>(&self, cx: &mut CleanContext<'_, '_, M>) -> Blocks {
+    fn header(&self, cx: &mut CleanContext<'_, '_>) -> Blocks {
         let config = &cx.common.config;
         let header = SegmentHeader {
             lane: config.lane,
@@ -119,7 +119,7 @@ impl Run {
 
 impl Rewrite {
     /// `indexes`: the run among the sealed segments. The latest lane checkpoint must be committed.
-    pub fn new<M: Memory>(cx: &mut CleanContext<'_, '_, M>, indexes: Range<usize>) -> Self {
+    pub fn new(cx: &mut CleanContext<'_, '_>, indexes: Range<usize>) -> Self {
         let (file, nonce) = (cx.io.ops.next_file(cx.common.config.owner), cx.segments.new_nonce());
         let (first, last) =
             (&cx.segments.sealed[indexes.start], &cx.segments.sealed[indexes.end - 1]);
@@ -155,7 +155,7 @@ impl Rewrite {
     }
 
     /// Gives the next disk order, if the pace allows it.
-    pub fn advance<M: Memory>(&mut self, cx: &mut CleanContext<'_, '_, M>, priority: Priority) {
+    pub fn advance(&mut self, cx: &mut CleanContext<'_, '_>, priority: Priority) {
         while self.can_continue()
             && self.pace.admit(cx.io.now.monotonic, cx.tail.next_lsn, priority)
         {
@@ -166,7 +166,7 @@ impl Rewrite {
         }
     }
 
-    fn next_order<M: Memory>(&mut self, cx: &mut CleanContext<'_, '_, M>) -> Option<DiskOrder> {
+    fn next_order(&mut self, cx: &mut CleanContext<'_, '_>) -> Option<DiskOrder> {
         let (directory, lane) = (cx.common.config.directory, cx.common.config.lane);
         let (file, sequence) = (self.run.file, *self.run.sequences.start());
         let temporary = || name::preparation(directory, lane, sequence);
@@ -189,7 +189,7 @@ impl Rewrite {
         }
     }
 
-    fn measure<M: Memory>(&mut self, cx: &mut CleanContext<'_, '_, M>) {
+    fn measure(&mut self, cx: &mut CleanContext<'_, '_>) {
         self.output.drop_ready(cx.io.memory);
         if let Some(from) = self.source.next() {
             return self.read(cx, from);
@@ -204,7 +204,7 @@ impl Rewrite {
         self.stage = Stage::Create;
     }
 
-    fn copy<M: Memory>(&mut self, cx: &mut CleanContext<'_, '_, M>) -> Option<DiskOrder> {
+    fn copy(&mut self, cx: &mut CleanContext<'_, '_>) -> Option<DiskOrder> {
         let Run { file, file_bytes, .. } = self.run;
         let is_written = self.sealed.is_some() && self.output.ready.is_empty();
         let is_flush_due = self.unflushed_bytes > if is_written { 0 } else { UNFLUSHED_BYTES_MAX };
@@ -228,7 +228,7 @@ impl Rewrite {
         None
     }
 
-    fn finish_output<M: Memory>(&mut self, cx: &mut CleanContext<'_, '_, M>) -> SegmentIndex {
+    fn finish_output(&mut self, cx: &mut CleanContext<'_, '_>) -> SegmentIndex {
         let mut index = self.output.finish(cx.io.memory, self.run.lsns.end);
         // A lane with one copy must not reuse offsets if later checkpoints rot. A replica's log may be truncated here,
         // so it must not know later offsets.
@@ -238,7 +238,7 @@ impl Rewrite {
         index
     }
 
-    fn add_footer<M: Memory>(&mut self, cx: &mut CleanContext<'_, '_, M>) {
+    fn add_footer(&mut self, cx: &mut CleanContext<'_, '_>) {
         let index = Rc::new(self.finish_output(cx));
         let Run { file, file_bytes, nonce, ref sequences, .. } = self.run;
         let mut sealed = SealedSegment::new(
@@ -258,7 +258,7 @@ impl Rewrite {
         self.sealed = Some(sealed);
     }
 
-    fn read<M: Memory>(&mut self, cx: &mut CleanContext<'_, '_, M>, from: Lsn) {
+    fn read(&mut self, cx: &mut CleanContext<'_, '_>, from: Lsn) {
         if let Some(copy) = self.source.copy_at(cx.io.memory, from) {
             self.source.sift(cx, &[copy], &mut self.output);
             return cx.io.memory.release(copy.slot);
@@ -274,12 +274,7 @@ impl Rewrite {
         self.wait == Wait::Read(read)
     }
 
-    pub fn on_read<M: Memory>(
-        &mut self,
-        cx: &mut CleanContext<'_, '_, M>,
-        answer: LaneRead,
-        pieces: &[Piece],
-    ) {
+    pub fn on_read(&mut self, cx: &mut CleanContext<'_, '_>, answer: LaneRead, pieces: &[Piece]) {
         self.wait = Wait::Nothing;
         let may_ask = self.repair.is_some() && self.source.has_room_for_copy();
         match (answer, self.source.next()) {
@@ -369,7 +364,7 @@ impl Rewrite {
     }
 
     /// Releases the memory. Returns the new segment if the rewrite is done.
-    pub fn finish<M: Memory>(&mut self, memory: &mut M) -> Option<SealedSegment> {
+    pub fn finish(&mut self, memory: &mut dyn Memory) -> Option<SealedSegment> {
         self.output.release(memory);
         self.sealed.take().filter(|_| self.stage == Stage::Done)
     }

@@ -107,7 +107,7 @@ impl Source {
     }
 
     /// Another replica's entry for this LSN. The caller owns its slot.
-    pub fn copy_at<M: Memory>(&self, memory: &mut M, lsn: Lsn) -> Option<Piece> {
+    pub fn copy_at(&self, memory: &mut dyn Memory, lsn: Lsn) -> Option<Piece> {
         let entry = self.copies.get(&lsn)?;
         let slot = memory.allocate(entry.len());
         memory.bytes_mut(slot)[..entry.len()].copy_from_slice(entry);
@@ -115,12 +115,7 @@ impl Source {
     }
 
     /// Passes the survivors among these verified entries, which begin at [`Self::next`], to the output.
-    pub fn sift<M: Memory>(
-        &mut self,
-        cx: &mut CleanContext<'_, '_, M>,
-        pieces: &[Piece],
-        output: &mut Output,
-    ) {
+    pub fn sift(&mut self, cx: &mut CleanContext<'_, '_>, pieces: &[Piece], output: &mut Output) {
         let Some(mut range) = self.unread.pop_front() else { return };
         if let Pass::First { live_map: live_map @ None, .. } = &mut self.pass {
             // Only a footer is known to list every batch.
@@ -171,12 +166,7 @@ impl Source {
         self.unread.push_front(range);
     }
 
-    fn fate<M: Memory>(
-        &mut self,
-        cx: &CleanContext<'_, '_, M>,
-        header: &EntryHeader,
-        body: &[u8],
-    ) -> Fate {
+    fn fate(&mut self, cx: &CleanContext<'_, '_>, header: &EntryHeader, body: &[u8]) -> Fate {
         match header.kind {
             _ if header.is_local() => return Fate::Dropped,
             EntryKind::Gap => return Fate::Dropped,

@@ -22,7 +22,6 @@ use super::partitions::{Partition, Partitions};
 use super::read::{ReadContext, Reads};
 use super::segment::SealedSegment;
 use super::{Compaction, LogConfig, ReadId};
-use crate::io::memory::Memory;
 use crate::io::time::{Monotonic, Nanos};
 use crate::planted::{Bug, is_planted};
 use scan::{Findings, Scan, ScanState};
@@ -206,11 +205,7 @@ impl Compactor {
     }
 
     /// Continues the scan. True if it has just ended.
-    pub fn advance<M: Memory>(
-        &mut self,
-        reads: &mut Reads,
-        cx: &mut ReadContext<'_, '_, M>,
-    ) -> bool {
+    pub fn advance(&mut self, reads: &mut Reads, cx: &mut ReadContext<'_, '_>) -> bool {
         let Some(scan) = self.scan.as_mut().filter(|scan| scan.state == ScanState::Ready) else {
             return false;
         };

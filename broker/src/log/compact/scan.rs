@@ -11,7 +11,7 @@ use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 use roaring::RoaringTreemap;
 
-use crate::io::memory::{Memory, Piece};
+use crate::io::memory::Piece;
 use crate::io::time::Monotonic;
 use crate::log::clock::corrected_time;
 use crate::log::format::upkeep::{CompactionPoint, Tombstones};
@@ -134,7 +134,7 @@ impl Scan {
     }
 
     /// Reads the next batches, if it is time.
-    pub fn advance<M: Memory>(&mut self, reads: &mut Reads, cx: &mut ReadContext<'_, '_, M>) {
+    pub fn advance(&mut self, reads: &mut Reads, cx: &mut ReadContext<'_, '_>) {
         let now = cx.io.now.monotonic;
         let priority = Priority::by_age(self.began_at, now, &cx.common.config);
         if self.state != ScanState::Ready || !self.pace.admit(now, cx.tail.next_lsn, priority) {
@@ -156,12 +156,7 @@ impl Scan {
         }
     }
 
-    pub fn on_read<M: Memory>(
-        &mut self,
-        cx: &mut ReadContext<'_, '_, M>,
-        answer: Read,
-        pieces: Vec<Piece>,
-    ) {
+    pub fn on_read(&mut self, cx: &mut ReadContext<'_, '_>, answer: Read, pieces: Vec<Piece>) {
         self.state = ScanState::Ready;
         match answer {
             Read::Ready { .. } | Read::Busy => {}
@@ -181,12 +176,7 @@ impl Scan {
         }
     }
 
-    fn on_batch<M: Memory>(
-        &mut self,
-        cx: &ReadContext<'_, '_, M>,
-        header: &EntryHeader,
-        body: &[u8],
-    ) {
+    fn on_batch(&mut self, cx: &ReadContext<'_, '_>, header: &EntryHeader, body: &[u8]) {
         let base = header.base_offset.0;
         self.next = header.next_offset();
         let time = corrected_time(

@@ -59,9 +59,9 @@ enum SpanState {
 
 impl Reads {
     /// See [`crate::log::Log::read_ahead`]. `at`: index of the partition.
-    pub fn read_ahead<M: Memory>(
+    pub fn read_ahead(
         &mut self,
-        cx: &mut ReadContext<'_, '_, M>,
+        cx: &mut ReadContext<'_, '_>,
         at: u32,
         offset: Offset,
         bytes_max: u32,
@@ -106,9 +106,9 @@ impl Reads {
     }
 
     /// Starts to read the first span of `offsets`, and returns its end. Spans take at most half of a log's reads.
-    fn start_span<M: Memory>(
+    fn start_span(
         &mut self,
-        cx: &mut ReadContext<'_, '_, M>,
+        cx: &mut ReadContext<'_, '_>,
         partition: &Partition,
         offsets: Range<Offset>,
         bytes_max: u32,
@@ -192,9 +192,9 @@ impl ReadAhead {
     }
 
     /// Hands out the entries from the one with offset `next` on: up to `bytes_max`, or one entry. Returns their bytes.
-    fn serve<M: Memory>(
+    fn serve(
         &mut self,
-        memory: &mut M,
+        memory: &mut dyn Memory,
         partition: PartitionId,
         mut next: Offset,
         bytes_max: u32,
@@ -230,11 +230,11 @@ impl ReadAhead {
     }
 
     /// Drops the spans whose lifetime is over at `now`.
-    pub fn expire<M: Memory>(&mut self, memory: &mut M, now: Monotonic) {
+    pub fn expire(&mut self, memory: &mut dyn Memory, now: Monotonic) {
         self.drop_spans(memory, |it| matches!(it.state, SpanState::Read { expires } | SpanState::Served { expires } if expires <= now));
     }
 
-    fn drop_spans<M: Memory>(&mut self, memory: &mut M, is_unwanted: impl Fn(&Span) -> bool) {
+    fn drop_spans(&mut self, memory: &mut dyn Memory, is_unwanted: impl Fn(&Span) -> bool) {
         for mut span in self.spans.extract_if(.., |it| is_unwanted(it)) {
             release_all(memory, &mut span.pieces);
         }

@@ -14,8 +14,8 @@ use crate::log::partitions::Partition;
 
 /// Hands out the cached batches of a partition in the range `offsets`: about `bytes_max` bytes, and at least one
 /// batch. Returns the number of bytes.
-pub fn read_partition<M: Memory>(
-    memory: &mut M,
+pub fn read_partition(
+    memory: &mut dyn Memory,
     cache: &TailCache,
     partition: &Partition,
     offsets: Range<Offset>,
@@ -52,8 +52,8 @@ pub fn read_partition<M: Memory>(
 }
 
 /// Hands out cached commits from LSN `from` on, the last one in part if they exceed `bytes_max`.
-pub fn read_lane<'a, M: Memory>(
-    memory: &mut M,
+pub fn read_lane<'a>(
+    memory: &mut dyn Memory,
     commits: impl Iterator<Item = &'a CachedCommit>,
     from: Lsn,
     bytes_max: u32,
@@ -85,8 +85,8 @@ pub fn read_lane<'a, M: Memory>(
 }
 
 /// Hands out a copy of the open commit's entries from LSN `from` on. Its own slot still changes, so it cannot be sent.
-pub fn read_open<M: Memory>(
-    memory: &mut M,
+pub fn read_open(
+    memory: &mut dyn Memory,
     entries: Piece,
     from: Lsn,
     bytes_max: u32,
@@ -104,8 +104,8 @@ pub fn read_open<M: Memory>(
 
 /// The entries of a commit from LSN `from` on that fit `room`, but at least `least` entries. Also returns the LSN behind
 /// them.
-fn part_of<M: Memory>(
-    memory: &M,
+fn part_of(
+    memory: &dyn Memory,
     commit: Piece,
     from: Lsn,
     room: u32,

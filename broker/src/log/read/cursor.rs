@@ -159,10 +159,10 @@ impl SegmentCursor {
     }
 
     /// Walks through a part of the file, and adds the wanted entries to `pieces`.
-    pub fn feed<M: Memory, S: Selection>(
+    pub fn feed<S: Selection>(
         &mut self,
         selection: &mut S,
-        memory: &mut M,
+        memory: &mut dyn Memory,
         part: FilePart,
         pieces: &mut Vec<Piece>,
     ) -> Progress<S::End> {
@@ -198,10 +198,10 @@ impl SegmentCursor {
     }
 
     /// Handles the next commit header or entry.
-    fn step<M: Memory, S: Selection>(
+    fn step<S: Selection>(
         &mut self,
         selection: &mut S,
-        memory: &mut M,
+        memory: &mut dyn Memory,
         part: FilePart,
     ) -> Step<S::End> {
         if selection.is_past_end(self.next_lsn) || self.position >= self.end_position {
@@ -336,10 +336,10 @@ impl SegmentCursor {
     }
 
     /// The entry extends beyond the part in memory. It is read again from its first block, or in several parts.
-    fn want_whole<M: Memory, S: Selection>(
+    fn want_whole<S: Selection>(
         &mut self,
         selection: &S,
-        memory: &mut M,
+        memory: &mut dyn Memory,
         header: &EntryHeader,
     ) -> Step<S::End> {
         let entry_bytes = header.entry_bytes() as u64;
@@ -354,10 +354,10 @@ impl SegmentCursor {
         Step::Done(Progress::More)
     }
 
-    fn feed_large<M: Memory, S: Selection>(
+    fn feed_large<S: Selection>(
         &mut self,
         selection: &mut S,
-        memory: &mut M,
+        memory: &mut dyn Memory,
         part: FilePart,
         mut large: Large,
         pieces: &mut Vec<Piece>,
@@ -388,7 +388,7 @@ impl SegmentCursor {
     }
 
     /// Releases the memory of an entry that is being assembled.
-    pub fn release<M: Memory>(&mut self, memory: &mut M) {
+    pub fn release(&mut self, memory: &mut dyn Memory) {
         if let Some(large) = self.large.take() {
             memory.release(large.slot);
         }
@@ -404,7 +404,7 @@ enum Step<End> {
 
 /// Copies the entries to a smaller slot if they fill at most half of theirs. So a slow reader does not pin a large slot
 /// for a few entries.
-fn compact<M: Memory>(memory: &mut M, slot: Slot, bytes: usize, pieces: &mut Vec<Piece>) {
+fn compact(memory: &mut dyn Memory, slot: Slot, bytes: usize, pieces: &mut Vec<Piece>) {
     if bytes * 2 > memory.capacity(slot) {
         return;
     }

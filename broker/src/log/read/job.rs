@@ -13,7 +13,6 @@ use super::{
     reads_max, release_all,
 };
 use crate::io::disk::{DiskDone, DiskOrder};
-use crate::io::memory::Memory;
 use crate::limits::BLOCK_BYTES;
 use crate::log::common::Purpose;
 use crate::log::event::{LaneRead, LogEvent, Lookup, Read, ReadId};
@@ -24,9 +23,9 @@ use crate::log::segments::Segments;
 
 impl Reads {
     /// Starts a read from the disk, with a first piece of `piece_bytes`. `None` if too many reads wait already.
-    pub(super) fn start<M: Memory>(
+    pub(super) fn start(
         &mut self,
-        cx: &mut ReadContext<'_, '_, M>,
+        cx: &mut ReadContext<'_, '_>,
         segment: ReadableSegment,
         target: Target,
         piece_bytes: u64,
@@ -59,7 +58,7 @@ impl Reads {
     }
 
     /// Finds the position at which the cursor starts. Reads the footer first if the index is not in memory.
-    fn begin<M: Memory>(&mut self, cx: &mut ReadContext<'_, '_, M>, at: usize) {
+    fn begin(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) {
         let job = &self.jobs[at];
         let sequence = job.segment.sequence;
         if let Target::Lane(selection) = &job.target {
@@ -97,12 +96,7 @@ impl Reads {
     }
 
     /// Starts at a point of the index, or else with the segment's first commit.
-    fn start_at<M: Memory>(
-        &mut self,
-        cx: &mut ReadContext<'_, '_, M>,
-        at: usize,
-        point: Option<IndexPoint>,
-    ) {
+    fn start_at(&mut self, cx: &mut ReadContext<'_, '_>, at: usize, point: Option<IndexPoint>) {
         let job = &mut self.jobs[at];
         job.needs_index = false;
         let first_lsn = job.segment.first_lsn;
@@ -113,7 +107,7 @@ impl Reads {
         self.order_next_part(cx, at);
     }
 
-    fn order_next_part<M: Memory>(&mut self, cx: &mut ReadContext<'_, '_, M>, at: usize) {
+    fn order_next_part(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) {
         let Job { cursor, piece_bytes, .. } = &mut self.jobs[at];
         let wanted = std::mem::replace(piece_bytes, PIECE_BYTES);
         let (position, least) = cursor.next_read();
@@ -122,13 +116,7 @@ impl Reads {
         self.order_part(cx, at, position, bytes);
     }
 
-    fn order_part<M: Memory>(
-        &mut self,
-        cx: &mut ReadContext<'_, '_, M>,
-        at: usize,
-        position: u64,
-        bytes: u64,
-    ) {
+    fn order_part(&mut self, cx: &mut ReadContext<'_, '_>, at: usize, position: u64, bytes: u64) {
         let job = &mut self.jobs[at];
         if job.slot_bytes < bytes {
             cx.io.memory.release(job.part.slot);
@@ -143,9 +131,9 @@ impl Reads {
     }
 
     /// A disk order of a read is complete.
-    pub fn on_done<M: Memory>(
+    pub fn on_done(
         &mut self,
-        cx: &mut ReadContext<'_, '_, M>,
+        cx: &mut ReadContext<'_, '_>,
         read: ReadId,
         done: &DiskDone,
     ) -> Option<ReadOutcome> {
@@ -204,9 +192,9 @@ impl Reads {
     }
 
     /// The device has failed twice to read a part of the file.
-    fn on_unreadable_part<M: Memory>(
+    fn on_unreadable_part(
         &mut self,
-        cx: &mut ReadContext<'_, '_, M>,
+        cx: &mut ReadContext<'_, '_>,
         at: usize,
     ) -> Option<ReadOutcome> {
         let job = &mut self.jobs[at];
@@ -230,7 +218,7 @@ impl Reads {
     }
 
     /// A footer was read: its index tells where to start.
-    fn on_index_read<M: Memory>(&mut self, cx: &mut ReadContext<'_, '_, M>, at: usize) {
+    fn on_index_read(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) {
         let job = &self.jobs[at];
         let sequence = job.segment.sequence;
         let mut segments = cx.segments.sealed.iter_mut();
@@ -280,9 +268,9 @@ impl Reads {
     }
 
     /// A read of one partition ends without records.
-    fn on_no_records<M: Memory>(
+    fn on_no_records(
         &mut self,
-        cx: &mut ReadContext<'_, '_, M>,
+        cx: &mut ReadContext<'_, '_>,
         at: usize,
         end: NoRecords,
     ) -> Option<ReadOutcome> {
@@ -329,11 +317,7 @@ impl Reads {
         None
     }
 
-    fn finish_failed<M: Memory>(
-        &mut self,
-        cx: &mut ReadContext<'_, '_, M>,
-        at: usize,
-    ) -> Option<ReadOutcome> {
+    fn finish_failed(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) -> Option<ReadOutcome> {
         if matches!(self.jobs[at].target, Target::Lane(_)) {
             return self.finish_lane(cx, at, LaneRead::Failed);
         }
@@ -341,12 +325,7 @@ impl Reads {
         None
     }
 
-    fn finish_partition<M: Memory>(
-        &mut self,
-        cx: &mut ReadContext<'_, '_, M>,
-        at: usize,
-        answer: Read,
-    ) {
+    fn finish_partition(&mut self, cx: &mut ReadContext<'_, '_>, at: usize, answer: Read) {
         if let Target::Partition(selection) = &self.jobs[at].target
             && matches!(selection.question(), Question::Time { .. })
         {
@@ -369,20 +348,15 @@ impl Reads {
         }
     }
 
-    fn finish_lookup<M: Memory>(
-        &mut self,
-        cx: &mut ReadContext<'_, '_, M>,
-        at: usize,
-        answer: Lookup,
-    ) {
+    fn finish_lookup(&mut self, cx: &mut ReadContext<'_, '_>, at: usize, answer: Lookup) {
         if let Some(job) = self.remove(cx, at) {
             cx.common.events.push_back(LogEvent::LookupDone { read: job.id, answer });
         }
     }
 
-    fn finish_lane<M: Memory>(
+    fn finish_lane(
         &mut self,
-        cx: &mut ReadContext<'_, '_, M>,
+        cx: &mut ReadContext<'_, '_>,
         at: usize,
         answer: LaneRead,
     ) -> Option<ReadOutcome> {
@@ -399,7 +373,7 @@ impl Reads {
     }
 
     /// Removes a read that is done. `None` if it was canceled.
-    fn remove<M: Memory>(&mut self, cx: &mut ReadContext<'_, '_, M>, at: usize) -> Option<Job> {
+    fn remove(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) -> Option<Job> {
         let mut job = self.jobs.swap_remove(at);
         // Sent even if this read was canceled: there may be no other event for the refused reads.
         if std::mem::take(&mut self.has_refused) {

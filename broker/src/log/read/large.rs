@@ -15,7 +15,7 @@ pub struct Large {
 }
 
 impl Large {
-    pub fn new<M: Memory>(memory: &mut M, header: &EntryHeader) -> Self {
+    pub fn new(memory: &mut dyn Memory, header: &EntryHeader) -> Self {
         let slot = memory.allocate(header.entry_bytes());
         Self { slot, capacity: memory.capacity(slot), header: *header, have: 0 }
     }
@@ -25,7 +25,7 @@ impl Large {
     }
 
     /// Copies the next bytes of the entry. Returns how many there were.
-    pub fn feed<M: Memory>(&mut self, memory: &mut M, piece: Piece) -> u64 {
+    pub fn feed(&mut self, memory: &mut dyn Memory, piece: Piece) -> u64 {
         let part = (self.header.entry_bytes() - self.have).min(piece.len as usize);
         let (source, target) = memory.pair(piece.slot, self.slot);
         let source = &source[piece.range()];
@@ -39,14 +39,14 @@ impl Large {
     }
 
     /// True if the entry is marked as lost on all replicas.
-    pub fn is_lost<M: Memory>(&self, memory: &M) -> bool {
+    pub fn is_lost(&self, memory: &dyn Memory) -> bool {
         let body_end = ENTRY_HEADER_BYTES + self.header.body_len as usize;
         self.header.is_lost(&memory.bytes(self.slot)[ENTRY_HEADER_BYTES..body_end])
     }
 
     /// True if the body matches the header. Also writes the header in front of it, since the stored one may have had a
     /// wrong bit.
-    pub fn is_intact<M: Memory>(&self, memory: &mut M) -> bool {
+    pub fn is_intact(&self, memory: &mut dyn Memory) -> bool {
         let stored = &mut memory.bytes_mut(self.slot)[..ENTRY_HEADER_BYTES];
         stored.copy_from_slice(&self.header.encode());
         let body_end = ENTRY_HEADER_BYTES + self.header.body_len as usize;

@@ -91,8 +91,8 @@ pub enum ReadOutcome {
 }
 
 /// The parts of the log that a read uses.
-pub struct ReadContext<'a, 'i, M: Memory> {
-    pub io: &'a mut Io<'i, M>,
+pub struct ReadContext<'a, 'i> {
+    pub io: &'a mut Io<'i>,
     pub common: &'a mut Common,
     pub tail: &'a Tail,
     pub writer: &'a Writer,
@@ -149,9 +149,9 @@ impl Reads {
     }
 
     /// Reads whole batches of a partition, from the one that contains `offset`. `at`: index of the partition.
-    pub fn read_partition<M: Memory>(
+    pub fn read_partition(
         &mut self,
-        cx: &mut ReadContext<'_, '_, M>,
+        cx: &mut ReadContext<'_, '_>,
         at: u32,
         offset: Offset,
         bytes_max: u32,
@@ -210,12 +210,7 @@ impl Reads {
     }
 
     /// Finds the first offset of a partition whose append time is not earlier than `time`. `at`: index of the partition.
-    pub fn find_time<M: Memory>(
-        &mut self,
-        cx: &mut ReadContext<'_, '_, M>,
-        at: u32,
-        time: i64,
-    ) -> Lookup {
+    pub fn find_time(&mut self, cx: &mut ReadContext<'_, '_>, at: u32, time: i64) -> Lookup {
         let partition = &cx.partitions.list[at as usize];
         let steps = &cx.tail.upkeep.clock_steps;
         let from = clock::first_lsn_at(steps, time);
@@ -240,9 +235,9 @@ impl Reads {
 
     /// Reads all entries from LSN `from` on, for a follower: from the tail cache, or from the disk. Includes commits that
     /// are not durable yet. `is_thorough`: finds the first entry even behind unreadable ones.
-    pub fn read_lane<M: Memory>(
+    pub fn read_lane(
         &mut self,
-        cx: &mut ReadContext<'_, '_, M>,
+        cx: &mut ReadContext<'_, '_>,
         from: Lsn,
         bytes_max: u32,
         is_thorough: bool,
@@ -269,9 +264,9 @@ impl Reads {
     }
 
     /// As [`Self::read_lane`], but from the disk even if the entries are cached.
-    pub fn read_lane_from_disk<M: Memory>(
+    pub fn read_lane_from_disk(
         &mut self,
-        cx: &mut ReadContext<'_, '_, M>,
+        cx: &mut ReadContext<'_, '_>,
         from: Lsn,
         bytes_max: u32,
         is_thorough: bool,
@@ -287,7 +282,7 @@ impl Reads {
     }
 
     /// Reads the checkpoint at the beginning of the log, which is a snapshot for followers that are further behind.
-    pub fn read_snapshot<M: Memory>(&mut self, cx: &mut ReadContext<'_, '_, M>) -> LaneRead {
+    pub fn read_snapshot(&mut self, cx: &mut ReadContext<'_, '_>) -> LaneRead {
         let sealed = cx.segments.sealed_with_entries().next().map(ReadableSegment::from);
         let active = cx.segments.active.as_ref().map(ReadableSegment::from);
         let Some(segment) = sealed.or(active) else { return LaneRead::AtEnd };
@@ -310,12 +305,12 @@ fn reads_max(config: &LogConfig) -> usize {
 }
 
 /// Adds a piece to `pieces`. The caller owns the new reference to its slot.
-fn hand_out<M: Memory>(memory: &mut M, piece: Piece, pieces: &mut Vec<Piece>) {
+fn hand_out(memory: &mut dyn Memory, piece: Piece, pieces: &mut Vec<Piece>) {
     memory.retain(piece.slot);
     pieces.push(piece);
 }
 
-fn release_all<M: Memory>(memory: &mut M, pieces: &mut Vec<Piece>) {
+fn release_all(memory: &mut dyn Memory, pieces: &mut Vec<Piece>) {
     for piece in pieces.drain(..) {
         memory.release(piece.slot);
     }

@@ -106,8 +106,8 @@ impl FoundSegment {
 }
 
 /// The parts of the log that recovery uses.
-pub struct RecoveryContext<'a, 'i, M: Memory> {
-    pub io: &'a mut Io<'i, M>,
+pub struct RecoveryContext<'a, 'i> {
+    pub io: &'a mut Io<'i>,
     pub common: &'a mut Common,
     pub partitions: &'a mut Partitions,
 }
@@ -197,7 +197,7 @@ impl Recovery {
         }
     }
 
-    pub fn start<M: Memory>(&mut self, cx: &mut RecoveryContext<'_, '_, M>) {
+    pub fn start(&mut self, cx: &mut RecoveryContext<'_, '_>) {
         cx.common.counters.recoveries += 1;
         self.order_step(cx, Step::MakeFolder);
     }
@@ -208,14 +208,14 @@ impl Recovery {
     }
 
     /// Releases the memory, and returns the open files.
-    pub fn abandon<M: Memory>(mut self, memory: &mut M) -> Vec<FileId> {
+    pub fn abandon(mut self, memory: &mut dyn Memory) -> Vec<FileId> {
         self.reader.release(memory);
         let all = self.voided.iter().chain(&self.segments);
         all.filter(|segment| segment.is_open).map(|segment| segment.file).collect()
     }
 
     /// Gives the disk order of a step, or skips to the next step that needs one.
-    fn order_step<M: Memory>(&mut self, cx: &mut RecoveryContext<'_, '_, M>, step: Step) {
+    fn order_step(&mut self, cx: &mut RecoveryContext<'_, '_>, step: Step) {
         self.step = step;
         let (directory, lane) = (cx.common.config.directory, cx.common.config.lane);
         let folder = name::folder(directory, lane);
@@ -277,9 +277,9 @@ impl Recovery {
     ///
     /// # Errors
     /// The log cannot be recovered.
-    pub fn on_done<M: Memory>(
+    pub fn on_done(
         &mut self,
-        cx: &mut RecoveryContext<'_, '_, M>,
+        cx: &mut RecoveryContext<'_, '_>,
         done: DiskDone,
     ) -> Result<(), LogFailure> {
         let has_failed = matches!(done, DiskDone::Failed(_));
@@ -319,7 +319,7 @@ impl Recovery {
     }
 
     /// All headers and footers are read. Finds out which segments are void, and walks those without a footer.
-    fn begin_walks<M: Memory>(&mut self, cx: &mut RecoveryContext<'_, '_, M>) {
+    fn begin_walks(&mut self, cx: &mut RecoveryContext<'_, '_>) {
         // The log begins with the last segment that begins from a snapshot. All segments are void if this start does.
         let is_first =
             |segment: &FoundSegment| segment.header.is_some_and(|header| header.is_from_snapshot);
@@ -352,7 +352,7 @@ impl Recovery {
     }
 
     /// Walks the next segment without a footer. Behind the last one, decides which entries survive.
-    fn walk_next<M: Memory>(&mut self, cx: &mut RecoveryContext<'_, '_, M>, from: usize) {
+    fn walk_next(&mut self, cx: &mut RecoveryContext<'_, '_>, from: usize) {
         for at in from..self.segments.len() {
             let expected = self.survey.commits.last().map(|found| found.commit.end_lsn);
             let void_from = self.survey.void_from[at];
@@ -375,7 +375,7 @@ impl Recovery {
     }
 
     /// A part of a segment is in memory.
-    fn on_part<M: Memory>(&mut self, cx: &mut RecoveryContext<'_, '_, M>, at: usize) {
+    fn on_part(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
         let (position, part) = (self.reader.position(), self.reader.part(cx.io.memory));
         let Some(walker) = &mut self.walker else { unreachable!("a segment is being walked") };
         if let Step::Walk(_) = self.step {
@@ -394,7 +394,7 @@ impl Recovery {
     }
 
     /// A segment has been walked to its end.
-    fn on_walked<M: Memory>(&mut self, cx: &mut RecoveryContext<'_, '_, M>, at: usize) {
+    fn on_walked(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
         let walker = self.walker.take();
         if let Step::Walk(_) = self.step {
             let has_unreadable_tail = walker.is_some_and(|walker| walker.has_unreadable_tail())
@@ -415,7 +415,7 @@ impl Recovery {
     }
 
     /// Decides which entries survive, and begins to replay them.
-    fn decide<M: Memory>(&mut self, cx: &mut RecoveryContext<'_, '_, M>) {
+    fn decide(&mut self, cx: &mut RecoveryContext<'_, '_>) {
         let is_replicated = cx.common.config.replicated;
         if !is_replicated && self.may_have_lost_acked(&cx.common.config) {
             return cx.common.fail(LogFailure::Recovery);
@@ -451,7 +451,7 @@ impl Recovery {
     }
 
     /// Replays the next segment: from its footer, or by another walk. Behind the last one, flushes the walked files.
-    fn replay_next<M: Memory>(&mut self, cx: &mut RecoveryContext<'_, '_, M>, from: usize) {
+    fn replay_next(&mut self, cx: &mut RecoveryContext<'_, '_>, from: usize) {
         for at in from..self.segments.len() {
             let segment = &self.segments[at];
             self.replay.begin(&self.decision, at, segment.empty());
@@ -488,7 +488,7 @@ impl Recovery {
     }
 
     /// Adds a replayed segment to the sealed ones.
-    fn seal<M: Memory>(&mut self, cx: &mut RecoveryContext<'_, '_, M>, at: usize) {
+    fn seal(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
         let segment = &self.segments[at];
         let mut sealed = match (&segment.index, segment.trailer) {
             (Some(index), Some(trailer)) => {
@@ -519,7 +519,7 @@ impl Recovery {
     }
 
     /// Hands the entries to the shard that only the shard understands.
-    fn deliver_replays<M: Memory>(&mut self, cx: &mut RecoveryContext<'_, '_, M>) {
+    fn deliver_replays(&mut self, cx: &mut RecoveryContext<'_, '_>) {
         for (header, body) in self.replay.take_replays() {
             let slot = cx.io.memory.allocate(body.len());
             cx.io.memory.bytes_mut(slot)[..body.len()].copy_from_slice(&body);
@@ -535,7 +535,7 @@ impl Recovery {
     }
 
     /// Returns the state with which the log continues.
-    pub fn finish<M: Memory>(mut self, cx: &mut RecoveryContext<'_, '_, M>) -> Recovered {
+    pub fn finish(mut self, cx: &mut RecoveryContext<'_, '_>) -> Recovered {
         self.reader.release(cx.io.memory);
         let config = &cx.common.config;
         let last = self.segments.last().or(self.voided.last());

@@ -2,7 +2,6 @@
 
 use super::{FoundSegment, Recovery, RecoveryContext, Step};
 use crate::io::disk::ListedFile;
-use crate::io::memory::Memory;
 use crate::log::event::LogFailure;
 use crate::log::format::footer::{self, Trailer};
 use crate::log::format::name::{self, Name};
@@ -12,11 +11,7 @@ use crate::log::format::segment_header::{SegmentHeader, SegmentHeaderError};
 const IMAGE_BYTES_MAX: u64 = 16 << 20;
 
 impl Recovery {
-    pub(super) fn on_listed<M: Memory>(
-        &mut self,
-        cx: &mut RecoveryContext<'_, '_, M>,
-        files: Vec<ListedFile>,
-    ) {
+    pub(super) fn on_listed(&mut self, cx: &mut RecoveryContext<'_, '_>, files: Vec<ListedFile>) {
         for ListedFile { name: file_name, bytes } in files {
             match name::parse(&file_name) {
                 Name::Segment(sequence) => self.segments.push(FoundSegment {
@@ -38,9 +33,9 @@ impl Recovery {
         self.order_step(cx, Step::RemoveLeftover(0));
     }
 
-    pub(super) fn on_header<M: Memory>(
+    pub(super) fn on_header(
         &mut self,
-        cx: &mut RecoveryContext<'_, '_, M>,
+        cx: &mut RecoveryContext<'_, '_>,
         at: usize,
     ) -> Result<(), LogFailure> {
         let (config, segment) = (&cx.common.config, &mut self.segments[at]);
@@ -65,11 +60,7 @@ impl Recovery {
     }
 
     /// Reads a footer again after an error. After a second error the segment is walked, which gives the same result.
-    pub(super) fn retry_footer<M: Memory>(
-        &mut self,
-        cx: &mut RecoveryContext<'_, '_, M>,
-        at: usize,
-    ) {
+    pub(super) fn retry_footer(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
         if self.reader.may_retry() {
             return self.order_step(cx, self.step);
         }
@@ -79,7 +70,7 @@ impl Recovery {
         self.order_step(cx, Step::Open(at + 1));
     }
 
-    pub(super) fn on_trailer<M: Memory>(&mut self, cx: &mut RecoveryContext<'_, '_, M>, at: usize) {
+    pub(super) fn on_trailer(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
         self.reader.on_success();
         let segment = &mut self.segments[at];
         let trailer = Trailer::decode(self.reader.part(cx.io.memory), segment.file_bytes);
@@ -91,7 +82,7 @@ impl Recovery {
         self.order_step(cx, Step::Image(at));
     }
 
-    pub(super) fn on_image<M: Memory>(&mut self, cx: &mut RecoveryContext<'_, '_, M>, at: usize) {
+    pub(super) fn on_image(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
         self.reader.on_success();
         let segment = &mut self.segments[at];
         if let Some(trailer) = segment.trailer {

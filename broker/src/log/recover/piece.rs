@@ -11,7 +11,6 @@
 use corelog_protocol::ids::Lsn;
 
 use super::{PIECE_BYTES, Recovery, RecoveryContext, Step};
-use crate::io::memory::Memory;
 use crate::log::LogConfig;
 use crate::log::common::Purpose;
 use crate::log::event::LogFailure;
@@ -19,9 +18,9 @@ use crate::log::format::{COMMITS_START, name};
 use crate::log::part_reader::PartStep;
 
 impl Recovery {
-    pub(super) fn order_read<M: Memory>(
+    pub(super) fn order_read(
         &mut self,
-        cx: &mut RecoveryContext<'_, '_, M>,
+        cx: &mut RecoveryContext<'_, '_>,
         at: usize,
         position: u64,
         bytes: u64,
@@ -35,9 +34,9 @@ impl Recovery {
     }
 
     /// Handles a completed read. Returns true when the whole part is in memory.
-    pub(super) fn has_part<M: Memory>(
+    pub(super) fn has_part(
         &mut self,
-        cx: &mut RecoveryContext<'_, '_, M>,
+        cx: &mut RecoveryContext<'_, '_>,
         at: usize,
         has_failed: bool,
     ) -> Result<bool, LogFailure> {

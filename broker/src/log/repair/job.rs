@@ -24,7 +24,7 @@ const TAIL_BYTES: u64 = 1 << 20;
 
 impl Repair {
     /// Continues the walk to the next damaged range.
-    pub fn walk_on<M: Memory>(&mut self, cx: &mut RepairContext<'_, '_, M>) {
+    pub fn walk_on(&mut self, cx: &mut RepairContext<'_, '_>) {
         self.stage = Stage::Walking;
         let end = blocks(self.target.end_position);
         match self.walker.wants().filter(|_| !self.finder.is_done()) {
@@ -33,14 +33,14 @@ impl Repair {
         }
     }
 
-    fn read<M: Memory>(&mut self, cx: &mut RepairContext<'_, '_, M>, position: u64, bytes: u64) {
+    fn read(&mut self, cx: &mut RepairContext<'_, '_>, position: u64, bytes: u64) {
         let file = self.target.file;
         let order = self.reader.read(cx.io.memory, file, position, bytes, bytes);
         cx.common.order(cx.io, Purpose::Repair, order);
     }
 
     /// The disk order in flight is complete.
-    pub fn on_done<M: Memory>(&mut self, cx: &mut RepairContext<'_, '_, M>, done: &DiskDone) {
+    pub fn on_done(&mut self, cx: &mut RepairContext<'_, '_>, done: &DiskDone) {
         let has_failed = matches!(done, DiskDone::Failed(_));
         match self.stage {
             _ if self.is_abandoned => self.stage = Stage::Over(Outcome::Abandoned),
@@ -63,7 +63,7 @@ impl Repair {
         }
     }
 
-    fn on_read<M: Memory>(&mut self, cx: &mut RepairContext<'_, '_, M>, has_failed: bool) {
+    fn on_read(&mut self, cx: &mut RepairContext<'_, '_>, has_failed: bool) {
         // Unreadable blocks count as missing. The device may remap them when they are rewritten.
         let (step, bad_block) = self.reader.on_done(cx.io.memory, self.target.file, has_failed);
         self.bad_blocks.extend(bad_block);
@@ -86,7 +86,7 @@ impl Repair {
     }
 
     /// Handles the end of the walk: it has found a damaged range, or none.
-    fn on_walked<M: Memory>(&mut self, cx: &mut RepairContext<'_, '_, M>) {
+    fn on_walked(&mut self, cx: &mut RepairContext<'_, '_>) {
         self.finder.on_end();
         let Some(range) = self.finder.take_found() else {
             let end = self.finder.position();
@@ -114,7 +114,7 @@ impl Repair {
     }
 
     /// Rewrites an unreadable block that contained no entries. Then it is readable, and no longer hides its neighbors.
-    fn write_zeros<M: Memory>(&mut self, cx: &mut RepairContext<'_, '_, M>, at: usize) {
+    fn write_zeros(&mut self, cx: &mut RepairContext<'_, '_>, at: usize) {
         let position = self.bad_blocks.swap_remove(at);
         self.bad_blocks.retain(|block| *block != position);
         self.stage = Stage::Writing;
@@ -125,7 +125,7 @@ impl Repair {
     }
 
     /// Rebuilds the range as far as possible. Then requests the next missing entry, or writes the commit.
-    fn rebuild_commit<M: Memory>(&mut self, cx: &mut RepairContext<'_, '_, M>) {
+    fn rebuild_commit(&mut self, cx: &mut RepairContext<'_, '_>) {
         self.missing_entry = None;
         let new = self.room_to_write(cx.io.memory, self.reader.bytes());
         let (Some(old), Some(rebuild)) = (self.reader.slot(), &mut self.rebuild) else { return };
@@ -162,11 +162,7 @@ impl Repair {
     }
 
     /// Takes the missing entry from another replica. Returns false if it is not the entry that was here.
-    pub fn fill_missing<M: Memory>(
-        &mut self,
-        cx: &mut RepairContext<'_, '_, M>,
-        entry: Piece,
-    ) -> bool {
+    pub fn fill_missing(&mut self, cx: &mut RepairContext<'_, '_>, entry: Piece) -> bool {
         let Some((_, known)) = self.missing_entry else { return false };
         let Some(bytes) = self.bytes_with(entry.len as usize) else { return false };
         if bytes > RANGE_BYTES_MAX {
@@ -187,9 +183,9 @@ impl Repair {
 
     /// Marks the missing entry as lost, since no replica has it. `header`: its header, if another replica still has
     /// that. Returns false if the mark has no room or no header is known: then the range stays as it is.
-    pub fn mark_lost<M: Memory>(
+    pub fn mark_lost(
         &mut self,
-        cx: &mut RepairContext<'_, '_, M>,
+        cx: &mut RepairContext<'_, '_>,
         header: Option<EntryHeader>,
     ) -> bool {
         let header = self.missing_entry.and_then(|(_, known)| known).or(header);
@@ -203,7 +199,7 @@ impl Repair {
         is_marked
     }
 
-    fn write_mark<M: Memory>(&mut self, memory: &mut M, header: &EntryHeader) -> bool {
+    fn write_mark(&mut self, memory: &mut dyn Memory, header: &EntryHeader) -> bool {
         let Some(bytes) = self.bytes_with(header.entry_bytes()) else { return false };
         let new = self.room_to_write(memory, bytes);
         let target = &mut memory.bytes_mut(new)[..self.new_bytes as usize];

@@ -70,8 +70,8 @@ pub struct Target {
 }
 
 /// The parts of the log that a repair uses.
-pub struct RepairContext<'a, 'i, M: Memory> {
-    pub io: &'a mut Io<'i, M>,
+pub struct RepairContext<'a, 'i> {
+    pub io: &'a mut Io<'i>,
     pub common: &'a mut Common,
     pub reads: &'a mut Reads,
 }
@@ -198,9 +198,9 @@ impl Repair {
 
     /// An entry of the commit that is being rebuilt, which readers cannot reach yet: the whole entry, or only its header
     /// if the body is lost.
-    pub fn salvaged_entry<M: Memory>(
+    pub fn salvaged_entry(
         &self,
-        memory: &M,
+        memory: &dyn Memory,
         lsn: Lsn,
     ) -> Option<Result<Vec<u8>, EntryHeader>> {
         let rebuild = self.rebuild.as_ref().filter(|_| self.is_waiting())?;
@@ -223,7 +223,7 @@ impl Repair {
         (self.reader.held_bytes() + self.new_bytes) as usize
     }
 
-    pub fn release<M: Memory>(&mut self, memory: &mut M) {
+    pub fn release(&mut self, memory: &mut dyn Memory) {
         self.reader.release(memory);
         if let Some(new) = self.new.take() {
             memory.release(new);
@@ -232,7 +232,7 @@ impl Repair {
     }
 
     /// Returns memory for a commit of this size. Its content so far is kept.
-    fn room_to_write<M: Memory>(&mut self, memory: &mut M, bytes: u64) -> Slot {
+    fn room_to_write(&mut self, memory: &mut dyn Memory, bytes: u64) -> Slot {
         if let Some(new) = self.new.filter(|_| self.new_bytes >= bytes) {
             return new;
         }

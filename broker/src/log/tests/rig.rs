@@ -273,7 +273,7 @@ impl Rig {
         Self::started(config(), Disk::new())
     }
 
-    pub fn call<T>(&mut self, f: impl FnOnce(&mut Log, &mut Io<'_, SimMemory>) -> T) -> T {
+    pub fn call<T>(&mut self, f: impl FnOnce(&mut Log, &mut Io<'_>) -> T) -> T {
         let mut io = Io {
             now: self.now,
             memory: &mut self.memory,
@@ -534,7 +534,7 @@ impl Rig {
     pub fn lend<T>(
         &mut self,
         bytes: &[u8],
-        f: impl FnOnce(&mut Log, &mut Io<'_, SimMemory>, Piece) -> T,
+        f: impl FnOnce(&mut Log, &mut Io<'_>, Piece) -> T,
     ) -> T {
         let slot = self.memory.allocate(bytes.len());
         self.memory.bytes_mut(slot)[..bytes.len()].copy_from_slice(bytes);

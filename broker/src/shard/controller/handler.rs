@@ -12,7 +12,6 @@ use crate::controller::raft::{ProposeError, Record};
 use crate::controller::status::{ReplicationStatus, decode_request, encode_request};
 use crate::controller::{ChangeReply, ChangeRequest, ChangeResult, Command};
 use crate::io::jobs::Jobs;
-use crate::io::memory::Memory;
 use crate::log::AppendError;
 use crate::shard::Cx;
 use crate::shard::cluster::cluster_status;
@@ -56,12 +55,7 @@ pub(super) enum Progress {
 /// Requests from clients and from other brokers.
 impl ControllerHandler<'_> {
     /// Handles a request to change the metadata.
-    pub fn on_change<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        origin: ReplyTarget,
-        change: Change,
-    ) {
+    pub fn on_change(&mut self, cx: &mut Cx<'_>, origin: ReplyTarget, change: Change) {
         // While this broker stops, some shards may have stopped already. They would never confirm the new version.
         let refusal = match self.lifecycle.is_transferring() {
             true => Some(STOPPING),
@@ -77,7 +71,7 @@ impl ControllerHandler<'_> {
     }
 
     /// Why a change cannot be queued now. `None` if it can.
-    fn change_refusal(&self, cx: &Cx<'_, impl Memory>, change: &Change) -> Option<Refusal> {
+    fn change_refusal(&self, cx: &Cx<'_>, change: &Change) -> Option<Refusal> {
         let Controller { metadata, group, requests, .. } = &*self.controller;
         // Brokers register before the first lanes exist.
         let is_early = metadata.state().lanes().is_empty() || cx.view.version() == 0;
@@ -93,12 +87,7 @@ impl ControllerHandler<'_> {
     }
 
     /// Forwards a change to the controller leader, if it is known and reachable.
-    fn forward_to_leader<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        origin: ReplyTarget,
-        change: Change,
-    ) {
+    fn forward_to_leader(&mut self, cx: &mut Cx<'_>, origin: ReplyTarget, change: Change) {
         let leader = self.controller.leader_elsewhere();
         let forwarded = &mut self.controller.requests.forwarded;
         let refusal = match leader {
@@ -118,12 +107,7 @@ impl ControllerHandler<'_> {
     }
 
     /// Handles a change that another broker has forwarded.
-    pub fn on_peer_change<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        from: BrokerId,
-        control: &[u8],
-    ) {
+    pub fn on_peer_change(&mut self, cx: &mut Cx<'_>, from: BrokerId, control: &[u8]) {
         let Ok(ChangeRequest { token, change }) = ChangeRequest::decode(control) else {
             cx.counters.frames_malformed += 1;
             return;
@@ -145,12 +129,7 @@ impl ControllerHandler<'_> {
     }
 
     /// Handles the leader's reply to a forwarded change.
-    pub fn on_peer_change_reply<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        from: BrokerId,
-        control: &[u8],
-    ) {
+    pub fn on_peer_change_reply(&mut self, cx: &mut Cx<'_>, from: BrokerId, control: &[u8]) {
         let Ok(ChangeReply { token, result }) = ChangeReply::decode(control) else {
             cx.counters.frames_malformed += 1;
             return;
@@ -173,7 +152,7 @@ impl ControllerHandler<'_> {
     }
 
     /// Handles a request for the cluster status: asks the leader, or answers directly.
-    pub fn on_status_request<M: Memory>(&mut self, cx: &mut Cx<'_, M>, origin: ReplyTarget) {
+    pub fn on_status_request(&mut self, cx: &mut Cx<'_>, origin: ReplyTarget) {
         let own = self.controller.replication_status();
         let leader = self.controller.leader_elsewhere();
         let forwarded = &mut self.controller.requests.forwarded;
@@ -190,9 +169,9 @@ impl ControllerHandler<'_> {
     }
 
     /// Answers a request with the view of this broker, and with the leader's status if available.
-    fn answer_status<M: Memory>(
+    fn answer_status(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         origin: ReplyTarget,
         status: Option<&ReplicationStatus>,
     ) {
@@ -205,12 +184,7 @@ impl ControllerHandler<'_> {
     }
 
     /// Handles a status request of another broker.
-    pub fn on_peer_status_request<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        from: BrokerId,
-        control: &[u8],
-    ) {
+    pub fn on_peer_status_request(&mut self, cx: &mut Cx<'_>, from: BrokerId, control: &[u8]) {
         let Ok(token) = decode_request(control) else {
             cx.counters.frames_malformed += 1;
             return;
@@ -221,12 +195,7 @@ impl ControllerHandler<'_> {
         }
     }
 
-    pub fn on_peer_status_reply<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        from: BrokerId,
-        control: &[u8],
-    ) {
+    pub fn on_peer_status_reply(&mut self, cx: &mut Cx<'_>, from: BrokerId, control: &[u8]) {
         let Ok((token, status)) = ReplicationStatus::decode(control) else {
             cx.counters.frames_malformed += 1;
             return;
@@ -238,9 +207,9 @@ impl ControllerHandler<'_> {
     }
 
     /// Fails forwarded requests that will not be answered any more.
-    pub(super) fn fail_forwarded<M: Memory>(
+    pub(super) fn fail_forwarded(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         is_over: impl Fn(&ForwardedRequest) -> bool,
     ) {
         for request in self.controller.requests.forwarded.take(is_over) {
@@ -255,7 +224,7 @@ impl ControllerHandler<'_> {
     }
 
     /// Answers all clients whose change has reached every shard.
-    pub fn answer_applied_changes<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub fn answer_applied_changes(&mut self, cx: &mut Cx<'_>) {
         let everywhere = match self.lifecycle.is_stopping() {
             // Every shard was sent this version. A shard that has stopped serves nothing that contradicts it.
             true => cx.view.version(),
@@ -266,12 +235,7 @@ impl ControllerHandler<'_> {
         }
     }
 
-    fn answer_client<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        origin: ReplyTarget,
-        answer: Answer,
-    ) {
+    fn answer_client(&mut self, cx: &mut Cx<'_>, origin: ReplyTarget, answer: Answer) {
         if let ReplyTarget::FanOut(id) = origin {
             let Self { connections, lanes, forwards, .. } = self;
             return AdminHandler { connections, lanes, forwards }.on_own_answer(cx, id, answer);
@@ -281,12 +245,7 @@ impl ControllerHandler<'_> {
 
     /// Sends the result of a change to its requester. If the reply to another broker is lost, that one runs into its
     /// timeout.
-    pub(super) fn answer<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        requester: Requester,
-        decision: Decision,
-    ) {
+    pub(super) fn answer(&mut self, cx: &mut Cx<'_>, requester: Requester, decision: Decision) {
         match requester {
             Requester::Local(origin) => self.answer_client(cx, origin, decision.into_answer()),
             Requester::Peer { token: 0, .. } => {}
@@ -298,13 +257,7 @@ impl ControllerHandler<'_> {
     }
 
     /// Sends a message to the controller of another broker. False if there is no connection.
-    pub fn send<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        to: BrokerId,
-        kind: FrameKind,
-        message: &[u8],
-    ) -> bool {
+    pub fn send(&mut self, cx: &mut Cx<'_>, to: BrokerId, kind: FrameKind, message: &[u8]) -> bool {
         self.connections.send_peer(cx, to, ShardId(0), kind, message, &[])
     }
 }
@@ -312,7 +265,7 @@ impl ControllerHandler<'_> {
 /// Proposals, and the log of lane 0.
 impl ControllerHandler<'_> {
     /// Writes the next checkpoint, or proposes the next queued change.
-    pub(super) fn run_next_request<M: Memory>(&mut self, cx: &mut Cx<'_, M>) -> Progress {
+    pub(super) fn run_next_request(&mut self, cx: &mut Cx<'_>) -> Progress {
         let Controller { metadata, group, requests, .. } = &*self.controller;
         if group.records.is_checkpoint_due() {
             // The image is complete only without proposals in flight.
@@ -343,9 +296,9 @@ impl ControllerHandler<'_> {
     }
 
     /// Proposes a command if the log has space for its record. A proposal cannot be withdrawn.
-    pub(super) fn propose<M: Memory>(
+    pub(super) fn propose(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         proposer: Proposer,
         command: &Command,
     ) -> Result<(), NotProposed> {
@@ -361,7 +314,7 @@ impl ControllerHandler<'_> {
     }
 
     /// Proposes the next change of members, if one is due. True if the group has to work.
-    pub fn propose_members<M: Memory>(&mut self, cx: &mut Cx<'_, M>) -> bool {
+    pub fn propose_members(&mut self, cx: &mut Cx<'_>) -> bool {
         let changes = self.controller.next_members().filter(|_| !self.lifecycle.is_stopping());
         let Some(changes) = changes else { return false };
         // Refused until the previous change is applied. A later tick tries again.
@@ -374,11 +327,7 @@ impl ControllerHandler<'_> {
     }
 
     /// Reserves space in the log of lane 0 for a proposal of so many bytes.
-    fn make_room<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        bytes: usize,
-    ) -> Result<(), NotProposed> {
+    fn make_room(&mut self, cx: &mut Cx<'_>, bytes: usize) -> Result<(), NotProposed> {
         let lane = &mut self.lanes[LANE];
         match lane.log.make_room_for(&mut cx.io(), Record::command_bytes(bytes)) {
             Ok(()) => Ok(()),
@@ -400,7 +349,7 @@ impl ControllerHandler<'_> {
 
     /// Applies committed commands, sends messages, and writes records. Returns proposals that will not be committed,
     /// see [`GroupWork::dropped`].
-    pub(super) fn run_group<M: Memory>(&mut self, cx: &mut Cx<'_, M>) -> Vec<(Proposer, bool)> {
+    pub(super) fn run_group(&mut self, cx: &mut Cx<'_>) -> Vec<(Proposer, bool)> {
         let mut work = GroupWork::default();
         loop {
             self.controller.run_group(&mut work);
@@ -420,7 +369,7 @@ impl ControllerHandler<'_> {
     }
 
     /// Appends waiting records of the group to the log. False if some still wait for space.
-    pub fn append_records<M: Memory>(&mut self, cx: &mut Cx<'_, M>) -> bool {
+    pub fn append_records(&mut self, cx: &mut Cx<'_>) -> bool {
         let lane = &mut self.lanes[LANE];
         let result = self.controller.group.records.append_to(&mut lane.log, &mut cx.io());
         lane.is_busy |= matches!(result, Err(AppendError::Busy | AppendError::Full));
@@ -428,7 +377,7 @@ impl ControllerHandler<'_> {
     }
 
     /// Refuses queued changes if the records of the group cannot be written soon.
-    pub fn refuse_queued_changes<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub fn refuse_queued_changes(&mut self, cx: &mut Cx<'_>) {
         let refusal = match self.lifecycle.is_stopping() {
             true => STOPPING,
             false if self.controller.group.records.is_disk_full() => refusal_of(AppendError::Full),
@@ -440,7 +389,7 @@ impl ControllerHandler<'_> {
     }
 
     /// Writes a checkpoint, so that the log can delete older segments, or postpones it. False if the log is busy.
-    fn write_checkpoint<M: Memory>(&mut self, cx: &mut Cx<'_, M>) -> bool {
+    fn write_checkpoint(&mut self, cx: &mut Cx<'_>) -> bool {
         let Controller { metadata, group, .. } = &mut *self.controller;
         let Some(node) = group.node() else { return false };
         let image = metadata.state().image();
@@ -470,11 +419,7 @@ impl ControllerHandler<'_> {
     }
 
     /// Answers what the group has decided or dropped.
-    pub(super) fn answer_decided<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        dropped: Vec<(Proposer, bool)>,
-    ) {
+    pub(super) fn answer_decided(&mut self, cx: &mut Cx<'_>, dropped: Vec<(Proposer, bool)>) {
         for (requester, decision) in std::mem::take(&mut self.controller.requests.replies) {
             self.answer(cx, requester, decision);
         }
@@ -501,12 +446,7 @@ impl ControllerHandler<'_> {
 
     /// Leaves the Raft group. Queued changes fail with `refusal`, proposed ones with `unknown`, because they may
     /// still be committed.
-    pub fn leave_group<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        refusal: Refusal,
-        unknown: Refusal,
-    ) {
+    pub fn leave_group(&mut self, cx: &mut Cx<'_>, refusal: Refusal, unknown: Refusal) {
         let Controller { metadata, group, requests, .. } = &mut *self.controller;
         let proposers = group.leave();
         let queue = std::mem::take(&mut requests.queue);

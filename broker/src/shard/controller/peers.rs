@@ -8,7 +8,6 @@ use super::registration::{RegistrationStep, own_record};
 use crate::controller::membership::{broker_of, member_id};
 use crate::controller::raft::{PeerBody, PeerMessage, Refused};
 use crate::controller::{BrokerRecord, Change, ChangeRequest, Command};
-use crate::io::memory::Memory;
 use crate::shard::Cx;
 
 /// Result of a message from another member.
@@ -22,11 +21,7 @@ pub(super) enum Received {
 
 impl ControllerHandler<'_> {
     /// Sends a message of this broker's member. Reports to the group if that fails.
-    pub(super) fn send_group_message<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        message: &PeerMessage,
-    ) {
+    pub(super) fn send_group_message(&mut self, cx: &mut Cx<'_>, message: &PeerMessage) {
         // Every member id is a broker id.
         let Some(to) = broker_of(message.to) else { return };
         if !self.send(cx, to, FrameKind::PeerMetadata, &message.encode()) {
@@ -36,9 +31,9 @@ impl ControllerHandler<'_> {
     }
 
     /// Handles a message of another member.
-    pub(super) fn on_group_message<M: Memory>(
+    pub(super) fn on_group_message(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         from: BrokerId,
         control: &[u8],
     ) -> Received {
@@ -63,7 +58,7 @@ impl ControllerHandler<'_> {
 
     /// Registers this broker if its record in the metadata is missing or outdated. Returns a command to propose if this
     /// broker is the leader.
-    pub(super) fn register_broker<M: Memory>(&mut self, cx: &mut Cx<'_, M>) -> Option<Command> {
+    pub(super) fn register_broker(&mut self, cx: &mut Cx<'_>) -> Option<Command> {
         if !cx.config.is_clustered() || self.lifecycle.is_stopping() {
             return None;
         }
@@ -93,12 +88,7 @@ impl ControllerHandler<'_> {
     }
 
     /// True if the record was sent. It is sent again only after a while.
-    fn send_own_record<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        to: BrokerId,
-        record: BrokerRecord,
-    ) -> bool {
+    fn send_own_record(&mut self, cx: &mut Cx<'_>, to: BrokerId, record: BrokerRecord) -> bool {
         let is_sent = self.send_record(cx, to, record);
         if is_sent {
             self.controller.registration.on_sent();
@@ -106,12 +96,7 @@ impl ControllerHandler<'_> {
         is_sent
     }
 
-    fn send_record<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        to: BrokerId,
-        record: BrokerRecord,
-    ) -> bool {
+    fn send_record(&mut self, cx: &mut Cx<'_>, to: BrokerId, record: BrokerRecord) -> bool {
         let change = Change::BrokerRegister { record };
         let body = ChangeRequest { token: 0, change }.encode();
         self.send(cx, to, FrameKind::PeerChange, &body)
@@ -119,7 +104,7 @@ impl ControllerHandler<'_> {
 
     /// Sends the record of this broker to another one, because a connection to its shard 0 is up. The other broker
     /// may have been down when this one joined, and need not have it in its configuration.
-    pub(in crate::shard) fn announce_self<M: Memory>(&mut self, cx: &mut Cx<'_, M>, to: BrokerId) {
+    pub(in crate::shard) fn announce_self(&mut self, cx: &mut Cx<'_>, to: BrokerId) {
         if self.controller.may_announce() {
             self.send_record(cx, to, own_record(cx.config));
         }
@@ -127,9 +112,9 @@ impl ControllerHandler<'_> {
 
     /// Handles the record of a broker, sent by itself or, to a joining broker, by another one. True if nothing is
     /// left to do: this broker does not lead, or knows the record already.
-    pub(super) fn on_registration<M: Memory>(
+    pub(super) fn on_registration(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         from: BrokerId,
         record: &BrokerRecord,
     ) -> bool {

@@ -112,9 +112,9 @@ impl Home {
         }
     }
 
-    pub fn advance<M: Memory>(
+    pub fn advance(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         connections: &mut Connections,
         lane: &mut Lane,
         context: &Context<'_>,
@@ -147,12 +147,7 @@ impl Home {
         }
     }
 
-    fn continue_load<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        lane: &mut Lane,
-        context: &Context<'_>,
-    ) {
+    fn continue_load(&mut self, cx: &mut Cx<'_>, lane: &mut Lane, context: &Context<'_>) {
         while let Some(load) = &mut self.load
             && let Some(bounds) = lane.log.partition(self.partition)
         {
@@ -198,7 +193,7 @@ impl Home {
         self.lane == lane && self.load.as_ref().is_some_and(|it| it.step == LoadStep::Reading(read))
     }
 
-    pub fn on_read(&mut self, memory: &impl Memory, read: Read, pieces: &[Piece]) {
+    pub fn on_read(&mut self, memory: &dyn Memory, read: Read, pieces: &[Piece]) {
         let Some(load) = &mut self.load else { return };
         load.step = match read {
             Read::Ready { bytes: 1.. } => {
@@ -226,9 +221,9 @@ impl Home {
         Some(self.lane)
     }
 
-    pub fn on_request<M: Memory>(
+    pub fn on_request(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         connections: &mut Connections,
         context: &Context<'_>,
         from: Requester,
@@ -269,11 +264,7 @@ impl Home {
     }
 
     /// Appends one batch of the journal, if the lane takes batches now. Its commit brings the step for the next one.
-    fn append<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        lane: &mut Lane,
-    ) -> Result<(), AppendError> {
+    fn append(&mut self, cx: &mut Cx<'_>, lane: &mut Lane) -> Result<(), AppendError> {
         let journal = &mut self.coordinator.journal;
         if journal.backlog() == 0 || own_batch::must_wait(lane) {
             return Ok(());
@@ -288,7 +279,7 @@ impl Home {
         Ok(())
     }
 
-    pub fn fail_waiting<M: Memory>(&mut self, cx: &mut Cx<'_, M>, connections: &mut Connections) {
+    pub fn fail_waiting(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
         self.waiting.drain(..).for_each(|waiting| waiting.finish(cx, connections, false));
     }
 }
@@ -319,12 +310,7 @@ impl Load {
 }
 
 impl Waiting {
-    fn finish<M: Memory>(
-        &self,
-        cx: &mut Cx<'_, M>,
-        connections: &mut Connections,
-        is_committed: bool,
-    ) {
+    fn finish(&self, cx: &mut Cx<'_>, connections: &mut Connections, is_committed: bool) {
         *cx.held_bytes -= self.held_bytes;
         match &self.answer {
             _ if !is_committed => self.to.refuse(cx, connections, NOT_COMMITTED),
@@ -335,12 +321,7 @@ impl Waiting {
 }
 
 impl Requester {
-    fn reply<M: Memory>(
-        self,
-        cx: &mut Cx<'_, M>,
-        connections: &mut Connections,
-        reply: &GroupReply,
-    ) {
+    fn reply(self, cx: &mut Cx<'_>, connections: &mut Connections, reply: &GroupReply) {
         let Self { conn, correlation, .. } = self;
         match reply {
             GroupReply::Heartbeat(it) => connections.send_message(cx, conn, correlation, it),

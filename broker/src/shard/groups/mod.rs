@@ -90,7 +90,7 @@ impl Groups {
     }
 
     /// Returns up to `count_max` groups: stuck groups first, empty groups last.
-    pub fn summaries(&self, cx: &Cx<'_, impl Memory>, count_max: usize) -> Vec<GroupSummary> {
+    pub fn summaries(&self, cx: &Cx<'_>, count_max: usize) -> Vec<GroupSummary> {
         let context = &self.context(cx, cx.view);
         let ranks: [fn(GroupState) -> bool; 3] = [
             |it| it == GroupState::Stuck,
@@ -109,7 +109,7 @@ impl Groups {
     /// A read from the disk for a loading home is complete.
     pub fn on_read(
         &mut self,
-        memory: &mut impl Memory,
+        memory: &mut dyn Memory,
         at: (usize, ReadId),
         read: Read,
         pieces: Vec<Piece>,
@@ -125,7 +125,7 @@ impl Groups {
         self.homes.values_mut().find_map(Home::take_damage)
     }
 
-    fn context<'a>(&self, cx: &Cx<'_, impl Memory>, view: &'a View) -> Context<'a> {
+    fn context<'a>(&self, cx: &Cx<'_>, view: &'a View) -> Context<'a> {
         let (usage, settings) = (self.usage(), cx.config.groups);
         let monotonic = Monotonic(cx.now.monotonic.min(self.tick_at).0 - self.paused.0);
         Context {
@@ -153,12 +153,7 @@ pub(super) struct GroupsHandler<'a> {
 }
 
 impl GroupsHandler<'_> {
-    pub fn on_request<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        from: Requester,
-        request: GroupRequest,
-    ) {
+    pub fn on_request(&mut self, cx: &mut Cx<'_>, from: Requester, request: GroupRequest) {
         cx.counters.group_heartbeats += u64::from(matches!(request, GroupRequest::Heartbeat(_)));
         cx.counters.group_commits += u64::from(matches!(request, GroupRequest::Commit(_)));
         let Some(&partition) = self.groups.partitions.get(request.home() as usize) else {
@@ -177,7 +172,7 @@ impl GroupsHandler<'_> {
     /// At the end of a step: loads homes, appends journals, and sends the answers that are committed. Returns whether
     /// there was anything to do.
     #[inline]
-    pub fn finish_step<M: Memory>(&mut self, cx: &mut Cx<'_, M>) -> bool {
+    pub fn finish_step(&mut self, cx: &mut Cx<'_>) -> bool {
         let is_tick = self.groups.next_tick().is_some_and(|at| at <= cx.now.monotonic);
         let has_work = is_tick || self.groups.is_busy;
         if has_work {
@@ -186,7 +181,7 @@ impl GroupsHandler<'_> {
         has_work
     }
 
-    fn advance<M: Memory>(&mut self, cx: &mut Cx<'_, M>, is_tick: bool) {
+    fn advance(&mut self, cx: &mut Cx<'_>, is_tick: bool) {
         if is_tick {
             self.groups.paused.0 += cx.now.monotonic.since(self.groups.tick_at);
             self.groups.tick_at = cx.now.monotonic + TICK;
@@ -213,7 +208,7 @@ impl GroupsHandler<'_> {
     }
 
     /// Drops the coordinator of a leadership that has ended, and creates the one of a new leadership.
-    fn follow_leadership<M: Memory>(&mut self, cx: &mut Cx<'_, M>, partition: PartitionId) {
+    fn follow_leadership(&mut self, cx: &mut Cx<'_>, partition: PartitionId) {
         let serves = |lane: &Lane| lane.state == LaneState::Serving && lane.read_error().is_none();
         let lane = self.partitions.get(partition).map(|found| usize::from(found.lane));
         let led = lane.filter(|at| serves(&self.lanes[*at]));

@@ -6,7 +6,6 @@ use corelog_protocol::ids::BrokerId;
 
 use super::{LinkState, Links, PeerShard};
 use crate::io::connection::{Conn, DialId, RemoteAddr};
-use crate::io::memory::Memory;
 use crate::io::time::{Monotonic, Nanos};
 use crate::limits::{REDIAL_MS_MAX, REDIAL_MS_MIN};
 use crate::session::{Role, Session};
@@ -16,7 +15,7 @@ use crate::shard::effect::Effect;
 
 impl Links {
     /// Dials the links that are due.
-    pub fn dial(&mut self, cx: &mut Cx<'_, impl Memory>) {
+    pub fn dial(&mut self, cx: &mut Cx<'_>) {
         if cx.now.monotonic < self.due_at {
             return;
         }
@@ -37,7 +36,7 @@ impl Links {
     }
 
     /// Schedules the next attempt. The wait about doubles each time, and half of it is random.
-    pub fn schedule_redial<M: Memory>(&mut self, cx: &mut Cx<'_, M>, place: PeerShard) {
+    pub fn schedule_redial(&mut self, cx: &mut Cx<'_>, place: PeerShard) {
         let Some(link) = self.links.get_mut(&place) else { return };
         let half = link.backoff.0 / 2;
         let wait = Nanos(half + cx.random.below(half.max(1)));
@@ -49,7 +48,7 @@ impl Links {
 
     /// A new process of this broker is running: dials its links at once. Only once per process, since two brokers that
     /// reject each other would otherwise dial without pause.
-    pub fn redial_now(&mut self, cx: &Cx<'_, impl Memory>, broker: BrokerId) {
+    pub fn redial_now(&mut self, cx: &Cx<'_>, broker: BrokerId) {
         for (_, link) in self.links.iter_mut().filter(|((to, _), _)| *to == broker) {
             if let LinkState::Waiting { until } = &mut link.state {
                 *until = cx.now.monotonic;
@@ -67,12 +66,7 @@ impl Links {
     }
 
     /// An inbound or outbound link is closed. Returns an established link that was lost.
-    pub fn on_closed(
-        &mut self,
-        cx: &mut Cx<'_, impl Memory>,
-        conn: Conn,
-        role: Role,
-    ) -> Option<PeerShard> {
+    pub fn on_closed(&mut self, cx: &mut Cx<'_>, conn: Conn, role: Role) -> Option<PeerShard> {
         match role {
             Role::Client => None,
             Role::Peer { broker, shard } => {
@@ -105,7 +99,7 @@ impl Links {
     }
 
     /// Whether this address belongs to the host of a known broker.
-    pub fn is_host_of_broker(&self, cx: &Cx<'_, impl Memory>, peer: RemoteAddr) -> bool {
+    pub fn is_host_of_broker(&self, cx: &Cx<'_>, peer: RemoteAddr) -> bool {
         let is_there = |address: &SocketAddr| peer_of(*address).address == peer.address;
         cx.config.cluster_brokers.iter().filter_map(|(_, address)| address.as_ref()).any(is_there)
             || self.links.values().any(|link| link.addresses.iter().any(is_there))
@@ -114,9 +108,9 @@ impl Links {
 
 impl Connections {
     /// Result of a connection attempt.
-    pub(super) fn on_dialed<M: Memory>(
+    pub(super) fn on_dialed(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         dial: DialId,
         conn: Option<Conn>,
         is_stopping: bool,
@@ -145,7 +139,7 @@ impl Connections {
     }
 
     /// Removes a link that is no longer needed. Returns whether it was established.
-    pub(super) fn remove_link(&mut self, cx: &mut Cx<'_, impl Memory>, place: PeerShard) -> bool {
+    pub(super) fn remove_link(&mut self, cx: &mut Cx<'_>, place: PeerShard) -> bool {
         let Some(link) = self.links.links.remove(&place) else { return false };
         match link.state {
             LinkState::Handshake { conn } => self.close(cx, conn, true),
@@ -160,9 +154,9 @@ impl Connections {
     }
 
     /// Closes links to a former process of this broker.
-    pub(super) fn close_links_to_former_process<M: Memory>(
+    pub(super) fn close_links_to_former_process(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         broker: BrokerId,
         life: u64,
     ) {

@@ -9,7 +9,7 @@ use corelog_protocol::message::ErrorReply;
 use corelog_protocol::peer::{PeerHello, PeerHelloReply, PeerRelation, common_peer_version};
 
 use crate::io::connection::{Conn, DialId};
-use crate::io::memory::{Memory, Piece};
+use crate::io::memory::Piece;
 use crate::session::{Phase, Role};
 use crate::shard::links::PeerShard;
 use crate::shard::receive::Flow;
@@ -17,7 +17,7 @@ use crate::shard::{Cx, Parts};
 
 impl Parts {
     /// Computes the links again if the view has changed, and dials those that are due. A single broker has none.
-    pub(in crate::shard) fn dial_due_links<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(in crate::shard) fn dial_due_links(&mut self, cx: &mut Cx<'_>) {
         if !cx.config.is_clustered() || !self.lifecycle.is_ready || self.lifecycle.is_stopping() {
             return;
         }
@@ -30,7 +30,7 @@ impl Parts {
     }
 
     /// Closes links that are no longer needed, and adds new ones.
-    fn refresh_links<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    fn refresh_links(&mut self, cx: &mut Cx<'_>) {
         let has_left = self.has_left(cx);
         let wanted = self.connections.links.wanted(cx, |id| has_left || self.is_gone(cx, id));
         for (broker, shard) in self.connections.links.unwanted(&wanted) {
@@ -45,9 +45,9 @@ impl Parts {
     }
 
     /// Host names in the configuration resolve to new addresses.
-    pub(in crate::shard) fn on_located<M: Memory>(
+    pub(in crate::shard) fn on_located(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         brokers: &[(BrokerId, SocketAddr)],
     ) {
         if let Some((_, own)) = brokers.iter().find(|(id, _)| *id == cx.config.broker) {
@@ -63,9 +63,9 @@ impl Parts {
     }
 
     /// Result of a connection attempt.
-    pub(in crate::shard) fn on_dialed<M: Memory>(
+    pub(in crate::shard) fn on_dialed(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         dial: DialId,
         conn: Option<Conn>,
     ) {
@@ -74,11 +74,7 @@ impl Parts {
 
     /// No process listens at the broker's address. If all connections with the broker have just ended as well, its
     /// process has exited. Then it can be replaced at once, without waiting for a timeout.
-    pub(in crate::shard) fn on_dial_refused<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        dial: DialId,
-    ) {
+    pub(in crate::shard) fn on_dial_refused(&mut self, cx: &mut Cx<'_>, dial: DialId) {
         let lost = self.connections.links.lost_destination(dial);
         self.on_dialed(cx, dial, None);
         if let Some((broker, ShardId(0))) = lost
@@ -90,25 +86,20 @@ impl Parts {
 
     /// A new process of this broker is running: dials its links at once. Only once per process, since two brokers that
     /// reject each other would otherwise dial without pause.
-    fn on_broker_started<M: Memory>(&mut self, cx: &mut Cx<'_, M>, broker: BrokerId) {
+    fn on_broker_started(&mut self, cx: &mut Cx<'_>, broker: BrokerId) {
         self.connections.links.redial_now(cx, broker);
         self.on_former_process_ended(cx, broker);
     }
 
     /// An inbound or outbound link is closed.
-    pub(in crate::shard) fn on_peer_closed<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        conn: Conn,
-        role: Role,
-    ) {
+    pub(in crate::shard) fn on_peer_closed(&mut self, cx: &mut Cx<'_>, conn: Conn, role: Role) {
         if let Some((broker, shard)) = self.connections.links.on_closed(cx, conn, role) {
             self.on_peer_down(cx, broker, shard);
         }
     }
 
     /// A link is established. Messages sent over the previous one may be lost.
-    fn on_peer_up<M: Memory>(&mut self, cx: &mut Cx<'_, M>, broker: BrokerId, shard: ShardId) {
+    fn on_peer_up(&mut self, cx: &mut Cx<'_>, broker: BrokerId, shard: ShardId) {
         cx.counters.peer_links_made += 1;
         self.on_lanes_peer_up(cx, broker, shard);
         if shard == ShardId(0)
@@ -119,7 +110,7 @@ impl Parts {
     }
 
     /// An established link is lost. It is dialed again soon.
-    fn on_peer_down<M: Memory>(&mut self, cx: &mut Cx<'_, M>, broker: BrokerId, shard: ShardId) {
+    fn on_peer_down(&mut self, cx: &mut Cx<'_>, broker: BrokerId, shard: ShardId) {
         cx.counters.peer_links_lost += 1;
         self.on_lanes_peer_down(cx, broker, shard);
         if shard == ShardId(0) {
@@ -128,9 +119,9 @@ impl Parts {
     }
 
     /// An inbound connection claims to be from a broker of this cluster.
-    pub(in crate::shard) fn on_peer_hello<M: Memory>(
+    pub(in crate::shard) fn on_peer_hello(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         header: &FrameHeader,
         hello: &PeerHello,
@@ -160,9 +151,9 @@ impl Parts {
     }
 
     /// The dialed broker has answered with its identity.
-    fn on_peer_hello_reply<M: Memory>(
+    fn on_peer_hello_reply(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         place: PeerShard,
         reply: &PeerHelloReply,
@@ -192,12 +183,7 @@ impl Parts {
     }
 
     /// The dialed broker rejected this one.
-    fn on_hello_refused<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        (by, shard): PeerShard,
-        error: &ErrorReply,
-    ) {
+    fn on_hello_refused(&mut self, cx: &mut Cx<'_>, (by, shard): PeerShard, error: &ErrorReply) {
         // Only the answer of shard 0 to shard 0 counts: the other shards do not know whether a removed broker still has
         // to vote.
         if self.controller.is_none() || shard != ShardId(0) {
@@ -210,9 +196,9 @@ impl Parts {
     }
 
     /// Handles a complete frame on a link between brokers, in either direction.
-    pub(in crate::shard) fn on_frame_of_peer<M: Memory>(
+    pub(in crate::shard) fn on_frame_of_peer(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         role: Role,
         header: &FrameHeader,
@@ -230,9 +216,9 @@ impl Parts {
         }
     }
 
-    fn on_answer_of_peer<M: Memory>(
+    fn on_answer_of_peer(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         place: PeerShard,
         header: &FrameHeader,
@@ -269,9 +255,9 @@ impl Parts {
         }
     }
 
-    fn on_message_of_peer<M: Memory>(
+    fn on_message_of_peer(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         (from, shard): PeerShard,
         header: &FrameHeader,

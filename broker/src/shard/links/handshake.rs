@@ -12,7 +12,6 @@ use corelog_protocol::peer::{PEER_VERSION, PeerHello, PeerHelloReply, PeerIdenti
 use super::{LinkState, Links, PeerShard};
 use crate::controller::view::View;
 use crate::io::connection::Conn;
-use crate::io::memory::Memory;
 use crate::io::time::Nanos;
 use crate::limits::{KNOWN_PEERS_MAX, REDIAL_MS_MAX, REDIAL_MS_MIN};
 use crate::session::{Phase, Role};
@@ -47,7 +46,7 @@ impl Links {
     /// this is a new process of the broker.
     pub fn check_identity(
         &mut self,
-        cx: &Cx<'_, impl Memory>,
+        cx: &Cx<'_>,
         from: &PeerIdentity,
         is_gone: bool,
     ) -> Result<bool, Refusal> {
@@ -89,7 +88,7 @@ impl Links {
     /// Registered brokers: the one in the metadata. Founders that are not registered yet, and removed brokers that
     /// still vote: the one from the first handshake with this process, since they may have voted. Brokers that are
     /// joining have not voted, so their disks may still be replaced.
-    fn known_incarnation(&self, cx: &Cx<'_, impl Memory>, broker: BrokerId) -> Option<Incarnation> {
+    fn known_incarnation(&self, cx: &Cx<'_>, broker: BrokerId) -> Option<Incarnation> {
         if let Some(record) = cx.view.broker(broker) {
             return Some(record.incarnation);
         }
@@ -128,7 +127,7 @@ impl Links {
 
 impl Connections {
     /// Sends this broker's identity to the broker that was dialed.
-    pub(super) fn send_hello<M: Memory>(&mut self, cx: &mut Cx<'_, M>, conn: Conn) {
+    pub(super) fn send_hello(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         let hello = PeerHello { version: PEER_VERSION, from: identity(cx.config) };
         self.send_bytes(cx, conn, &hello.encode_frame());
     }
@@ -136,7 +135,7 @@ impl Connections {
     /// Refuses a broker whose version is too old or too new. That broker logs the reason.
     pub(super) fn refuse_version(
         &mut self,
-        cx: &mut Cx<'_, impl Memory>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         header: &FrameHeader,
         hello: &PeerHello,
@@ -159,7 +158,7 @@ impl Connections {
     /// Accepts an inbound link whose handshake was correct.
     pub(super) fn accept_link(
         &mut self,
-        cx: &mut Cx<'_, impl Memory>,
+        cx: &mut Cx<'_>,
         conn: Conn,
         hello: &PeerHello,
         relation: PeerRelation,
@@ -203,12 +202,7 @@ impl Connections {
     }
 
     /// The handshake failed: closes the connection, and waits long before the next attempt.
-    pub(super) fn close_refused<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        conn: Conn,
-        place: super::PeerShard,
-    ) {
+    pub(super) fn close_refused(&mut self, cx: &mut Cx<'_>, conn: Conn, place: super::PeerShard) {
         if let Some(link) = self.links.links.get_mut(&place) {
             link.backoff = Nanos::from_millis(REDIAL_MS_MAX);
         }

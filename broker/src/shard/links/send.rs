@@ -4,7 +4,7 @@ use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind};
 use corelog_protocol::ids::{BrokerId, ShardId};
 
 use crate::io::connection::Conn;
-use crate::io::memory::{Memory, Piece};
+use crate::io::memory::Piece;
 use crate::limits::{FRAME_BYTES_HARD, PEER_SEND_BYTES_MAX, REPLICATION_FRAME_BYTES};
 use crate::shard::Cx;
 use crate::shard::connections::Connections;
@@ -18,9 +18,9 @@ impl Connections {
     ///
     /// # Panics
     /// If control and payload are longer than `FRAME_BYTES_HARD`.
-    pub(in crate::shard) fn send_peer<M: Memory>(
+    pub(in crate::shard) fn send_peer(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         to: BrokerId,
         shard: ShardId,
         kind: FrameKind,
@@ -69,7 +69,7 @@ impl Connections {
     }
 
     /// Sends a complete frame.
-    pub(super) fn send_bytes<M: Memory>(&mut self, cx: &mut Cx<'_, M>, conn: Conn, frame: &[u8]) {
+    pub(super) fn send_bytes(&mut self, cx: &mut Cx<'_>, conn: Conn, frame: &[u8]) {
         let Some(session) = self.sessions.answerable(conn) else { return };
         session.outgoing.frame(cx.memory, frame.len()).copy_from_slice(frame);
         if !session.is_dirty {

@@ -9,7 +9,6 @@ use super::handshake::has_stale_disks;
 use super::{Link, LinkState, Links, PeerShard};
 use crate::controller::view::lane_shard;
 use crate::io::connection::Conn;
-use crate::io::memory::Memory;
 use crate::io::time::Nanos;
 use crate::limits::REDIAL_MS_MIN;
 use crate::shard::Cx;
@@ -33,11 +32,7 @@ impl Links {
     /// configuration.
     ///
     /// `is_gone`: brokers that were removed and whose vote is not needed any more.
-    pub fn wanted(
-        &self,
-        cx: &Cx<'_, impl Memory>,
-        is_gone: impl Fn(BrokerId) -> bool,
-    ) -> WantedLinks {
+    pub fn wanted(&self, cx: &Cx<'_>, is_gone: impl Fn(BrokerId) -> bool) -> WantedLinks {
         let (shard, shards) = (cx.config.shard, cx.config.shards);
         let mut wanted = WantedLinks::new();
         if shard == ShardId(0) {
@@ -78,11 +73,7 @@ impl Links {
     }
 
     /// Connections to brokers that were removed, or whose disks turned out to be an old copy after their handshake.
-    pub fn outdated(
-        &self,
-        cx: &Cx<'_, impl Memory>,
-        is_gone: impl Fn(BrokerId) -> bool,
-    ) -> Vec<Conn> {
+    pub fn outdated(&self, cx: &Cx<'_>, is_gone: impl Fn(BrokerId) -> bool) -> Vec<Conn> {
         let is_copy =
             |id| self.known_identities.get(&id).is_some_and(|met| has_stale_disks(cx.view, met));
         let inbound = self.incoming.iter().filter(|((id, _), _)| is_gone(*id) || is_copy(*id));
@@ -94,7 +85,7 @@ impl Links {
     }
 
     /// Adds links that are missing, and updates the addresses of all.
-    pub fn add_wanted(&mut self, cx: &Cx<'_, impl Memory>, wanted: WantedLinks) {
+    pub fn add_wanted(&mut self, cx: &Cx<'_>, wanted: WantedLinks) {
         for (place, addresses) in wanted {
             let Some(&address) = addresses.first() else { continue };
             let new = || Link {

@@ -6,7 +6,6 @@ use corelog_protocol::ids::{Offset, PartitionId};
 
 use super::reader::{Found, READ_BYTES_MAX, Reader};
 use crate::codec::DecodeError;
-use crate::io::memory::Memory;
 use crate::queue::{Journal, Replay};
 use crate::shard::Cx;
 use crate::shard::lane::Lane;
@@ -23,9 +22,9 @@ pub struct Load {
 
 impl Load {
     /// Applies the last read, and starts the next one. Returns the journal when the replay is complete.
-    pub fn advance<M: Memory>(
+    pub fn advance(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         lane: &mut Lane,
         reader: &mut Reader,
         partition: PartitionId,

@@ -28,7 +28,7 @@ use super::lanes::Lanes;
 use super::message::{Change, Refusal};
 use super::partitions::Partitions;
 use super::replies::{OVERLOADED, RECOVERING, Requester};
-use crate::io::memory::{Memory, Piece};
+use crate::io::memory::Piece;
 use crate::io::time::{Monotonic, Nanos};
 use crate::limits::BODY_BYTES_HARD;
 use crate::log::{Read, ReadId, Retention};
@@ -106,9 +106,9 @@ impl Queues {
     }
 
     /// A read from the disk is complete.
-    pub fn on_read<M: Memory>(
+    pub fn on_read(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         lane: &Lane,
         partition: PartitionId,
         id: ReadId,
@@ -176,9 +176,9 @@ impl Host {
         usage
     }
 
-    fn continue_load<M: Memory>(
+    fn continue_load(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         lane: &mut Lane,
         partition: PartitionId,
         all: Usage,
@@ -199,7 +199,7 @@ impl Host {
 }
 
 fn context<'a>(
-    cx: &Cx<'_, impl Memory>,
+    cx: &Cx<'_>,
     lane: &Lane,
     partition: PartitionId,
     all: Usage,
@@ -223,20 +223,15 @@ pub(super) struct QueuesHandler<'a> {
 }
 
 impl QueuesHandler<'_> {
-    pub fn on_request<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        from: Requester,
-        request: QueueRequest,
-    ) {
+    pub fn on_request(&mut self, cx: &mut Cx<'_>, from: Requester, request: QueueRequest) {
         if let Err(refusal) = self.execute(cx, from, request) {
             from.refuse(cx, self.connections, refusal);
         }
     }
 
-    fn execute<M: Memory>(
+    fn execute(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         from: Requester,
         mut request: QueueRequest,
     ) -> Result<(), Refusal> {
@@ -284,7 +279,7 @@ impl QueuesHandler<'_> {
     }
 
     /// Runs some of the hosts that are due, each once. The rest waits for the next turn.
-    pub fn run_due<M: Memory>(&mut self, cx: &mut Cx<'_, M>) -> FollowUp {
+    pub fn run_due(&mut self, cx: &mut Cx<'_>) -> FollowUp {
         let due = self.queues.schedule.iter().take_while(|it| it.0 <= cx.now.monotonic);
         let mut follow_up = FollowUp::default();
         for partition in due.take(HOSTS_PER_TURN).map(|it| it.1).collect::<Vec<_>>() {
@@ -294,12 +289,7 @@ impl QueuesHandler<'_> {
         follow_up
     }
 
-    fn run<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        partition: PartitionId,
-        follow_up: &mut FollowUp,
-    ) {
+    fn run(&mut self, cx: &mut Cx<'_>, partition: PartitionId, follow_up: &mut FollowUp) {
         let Queues { hosts, schedule, usage } = &mut *self.queues;
         let Some(host) = hosts.get_mut(&partition) else { return };
         let (lane, now) = (&mut self.lanes[host.led.0], cx.now.monotonic);
@@ -327,9 +317,9 @@ impl QueuesHandler<'_> {
     }
 
     /// Drops a host that is unused, or whose leadership has ended. Returns the current leadership.
-    fn follow_leadership<M: Memory>(
+    fn follow_leadership(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         partition: PartitionId,
     ) -> Option<(usize, Epoch)> {
         let serves = |lane: &Lane| lane.state == LaneState::Serving && lane.read_error().is_none();

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use corelog_protocol::ids::{Offset, PartitionId};
 
-use crate::io::memory::{Memory, Piece};
+use crate::io::memory::Piece;
 use crate::io::time::{Monotonic, Nanos};
 use crate::log::{Read, ReadId};
 use crate::shard::Cx;
@@ -48,9 +48,9 @@ impl Reader {
         matches!(self, Self::Idle)
     }
 
-    pub fn start<M: Memory>(
+    pub fn start(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         lane: &mut Lane,
         partition: PartitionId,
         from: Offset,
@@ -69,9 +69,9 @@ impl Reader {
     }
 
     /// A read from the disk is complete. It may be that of an earlier leadership.
-    pub fn on_read<M: Memory>(
+    pub fn on_read(
         &mut self,
-        cx: &Cx<'_, M>,
+        cx: &Cx<'_>,
         lane: &Lane,
         done: ReadId,
         read: Read,
@@ -84,13 +84,7 @@ impl Reader {
         }
     }
 
-    fn after<M: Memory>(
-        cx: &Cx<'_, M>,
-        lane: &Lane,
-        from: Offset,
-        read: Read,
-        pieces: &[Piece],
-    ) -> Self {
+    fn after(cx: &Cx<'_>, lane: &Lane, from: Offset, read: Read, pieces: &[Piece]) -> Self {
         match read {
             Read::Ready { bytes: 1.. } => {
                 let bytes =

@@ -21,7 +21,6 @@ use super::polls::Polls;
 use super::prepared::Pipelining;
 use super::reader::{Found, READ_BYTES_MAX, Reader};
 use super::store::Store;
-use crate::io::memory::Memory;
 use crate::io::time::{Monotonic, Now, Wall};
 use crate::queue::{Context, Queue, Replay};
 use crate::shard::Cx;
@@ -62,9 +61,9 @@ impl Served {
         Self { journal_start, queues, ..Self::default() }
     }
 
-    pub fn on_request<M: Memory>(
+    pub fn on_request(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         connections: &mut Connections,
         context: &mut Context<'_>,
         from: Requester,
@@ -140,7 +139,7 @@ impl Served {
 
     fn configure(
         &mut self,
-        cx: &Cx<'_, impl Memory>,
+        cx: &Cx<'_>,
         context: &mut Context<'_>,
         request: QueueConfigure,
     ) -> Result<QueueStatus, Refusal> {
@@ -183,9 +182,9 @@ impl Served {
     }
 
     /// Does the work that is possible now. `may_grow`: the shard has memory for further records.
-    pub fn advance<M: Memory>(
+    pub fn advance(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         connections: &mut Connections,
         lane: &mut Lane,
         reader: &mut Reader,
@@ -232,7 +231,7 @@ impl Served {
         self.store.append_journal(cx, lane, context.partition, context.journal);
     }
 
-    fn on_found<M: Memory>(&mut self, cx: &mut Cx<'_, M>, context: &mut Context<'_>, found: Found) {
+    fn on_found(&mut self, cx: &mut Cx<'_>, context: &mut Context<'_>, found: Found) {
         let Some((queue, _)) = self.queues.get_mut(&self.reading) else { return };
         let unreadable = match found {
             Found::Entries { from, bytes } => feed(context, queue, from, &bytes).err(),
@@ -254,9 +253,9 @@ impl Served {
         }
     }
 
-    fn send_answers<M: Memory>(
+    fn send_answers(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         connections: &mut Connections,
         context: &mut Context<'_>,
     ) {
@@ -295,7 +294,7 @@ impl Served {
     }
 
     /// The leadership has ended.
-    pub fn fail_requests<M: Memory>(self, cx: &mut Cx<'_, M>, connections: &mut Connections) {
+    pub fn fail_requests(self, cx: &mut Cx<'_>, connections: &mut Connections) {
         for to in
             self.answers.requesters().chain(self.queues.values().flat_map(|it| it.1.requesters()))
         {

@@ -7,7 +7,6 @@ use corelog_protocol::Durability;
 use corelog_protocol::entry::entry_bytes;
 use corelog_protocol::ids::{Offset, PartitionId};
 
-use crate::io::memory::Memory;
 use crate::io::time::{Monotonic, Nanos};
 use crate::limits::RECEIVE_BYTES;
 use crate::log::Appended;
@@ -41,9 +40,9 @@ impl Store {
     }
 
     /// Appends one batch of the journal. Its commit wakes the queues, which append the next one.
-    pub fn append_journal<M: Memory>(
+    pub fn append_journal(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         lane: &mut Lane,
         partition: PartitionId,
         journal: &mut Journal,
@@ -62,9 +61,9 @@ impl Store {
     }
 
     /// Writes a snapshot when one is due. Once it is committed, deletes the records before it.
-    pub fn advance_snapshot<'a, M: Memory>(
+    pub fn advance_snapshot<'a>(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         lane: &mut Lane,
         context: &mut Context<'_>,
         queues: impl Iterator<Item = &'a Queue> + Clone,
@@ -86,9 +85,9 @@ impl Store {
     }
 
     /// Copies rejected records to a partition of the dead-letter topic in the same lane. Asks for one if there is none.
-    pub fn append_dead_letters<M: Memory>(
+    pub fn append_dead_letters(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         lane: &mut Lane,
         context: &mut Context<'_>,
         queue: &mut Queue,
@@ -123,9 +122,9 @@ impl Store {
     }
 
     /// Appends a batch whose commit wakes the consumers and queues of its partition. Returns its offset.
-    fn append<M: Memory>(
+    fn append(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         lane: &mut Lane,
         partition: PartitionId,
         record_count: u32,

@@ -25,7 +25,6 @@ pub(super) use slow_log::merge_slowest;
 use super::Cx;
 use super::lane::{Lane, PendingAck};
 use super::lanes::Lanes;
-use crate::io::memory::Memory;
 use crate::io::time::{Monotonic, Nanos};
 use crate::limits::RETRY_AFTER_MS;
 use core_use::CoreUse;
@@ -61,7 +60,7 @@ impl Recorder {
     }
 
     /// Notes the background work that a step leaves in flight.
-    pub fn on_step_end(&mut self, cx: &Cx<'_, impl Memory>, lanes: &Lanes) {
+    pub fn on_step_end(&mut self, cx: &Cx<'_>, lanes: &Lanes) {
         if !cx.config.records_requests {
             return;
         }
@@ -75,7 +74,7 @@ impl Recorder {
     /// Records an appended batch whose producer gets its answer now.
     pub fn on_answered(
         &mut self,
-        cx: &Cx<'_, impl Memory>,
+        cx: &Cx<'_>,
         lane: &mut Lane,
         pending: &PendingAck,
         stages: StageTimes,
@@ -115,12 +114,7 @@ impl Recorder {
     }
 
     /// Records a batch that the memory budget does not admit. The refusal is quick, but the producer has to wait.
-    pub fn on_memory_refusal(
-        &mut self,
-        cx: &Cx<'_, impl Memory>,
-        partition: Option<PartitionId>,
-        bytes: u32,
-    ) {
+    pub fn on_memory_refusal(&mut self, cx: &Cx<'_>, partition: Option<PartitionId>, bytes: u32) {
         if !cx.config.records_requests {
             return;
         }
@@ -157,7 +151,7 @@ impl Recorder {
     }
 
     /// This shard's part of the answer.
-    pub fn slowest(&self, cx: &Cx<'_, impl Memory>, query: &SlowRequests) -> SlowRequestsReply {
+    pub fn slowest(&self, cx: &Cx<'_>, query: &SlowRequests) -> SlowRequestsReply {
         let requests = self.slowest.report(cx, Nanos::from_millis(query.within_ms.into()));
         SlowRequestsReply { is_recording: cx.config.records_requests, requests }
     }

@@ -10,7 +10,6 @@ use corelog_protocol::message::{
 };
 use corelog_protocol::produce::StageTimes;
 
-use crate::io::memory::Memory;
 use crate::io::time::{Monotonic, Nanos};
 use crate::shard::Cx;
 
@@ -71,7 +70,7 @@ impl SlowLog {
     }
 
     /// The slowest of the requests that ended within this time, slowest first.
-    pub fn report(&self, cx: &Cx<'_, impl Memory>, within: Nanos) -> Vec<SlowRequest> {
+    pub fn report(&self, cx: &Cx<'_>, within: Nanos) -> Vec<SlowRequest> {
         let recent =
             self.entries.iter().rev().take_while(|it| cx.now.monotonic - it.ended_at <= within);
         let mut recent: Vec<_> = recent.collect();
@@ -95,7 +94,7 @@ impl SlowEntry {
         *sum = sum.saturating_add(saturating_us(overlap)).min(saturating_us(self.total));
     }
 
-    fn describe(&self, cx: &Cx<'_, impl Memory>) -> SlowRequest {
+    fn describe(&self, cx: &Cx<'_>) -> SlowRequest {
         let named = self.partition.and_then(|id| {
             let topic = cx.view.state().topic_of(id)?;
             Some((topic.name.to_string(), topic.index_of(id)?))

@@ -112,14 +112,14 @@ impl ReplicaContext {
     }
 
     /// The lane leaves this broker: discards everything that waits for its log.
-    pub fn discard_pending(&mut self, memory: &mut impl Memory) {
+    pub fn discard_pending(&mut self, memory: &mut dyn Memory) {
         self.reopen = None;
         self.pending_epoch_start = None;
         self.inbox.clear(memory);
     }
 
     /// Closes the vote file, if no write to it is in flight. True if it is closed.
-    pub fn close<M: Memory>(&mut self, cx: &mut Cx<'_, M>) -> bool {
+    pub fn close(&mut self, cx: &mut Cx<'_>) -> bool {
         self.vote.close(cx)
     }
 

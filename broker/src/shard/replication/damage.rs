@@ -3,14 +3,13 @@
 use corelog_protocol::ids::Lsn;
 
 use super::context::Reopen;
-use crate::io::memory::Memory;
 use crate::shard::{Cx, Parts};
 
 impl Parts {
     /// An entry that was durable cannot be read any more.
-    pub(in crate::shard) fn on_damaged<M: Memory>(
+    pub(in crate::shard) fn on_damaged(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         lane: usize,
         lsn: Lsn,
         sequence: u64,
@@ -25,9 +24,9 @@ impl Parts {
     }
 
     /// The log has repaired a range with `filled` copies of entries and `marked_lost` marks that one is lost.
-    pub(in crate::shard) fn on_repaired<M: Memory>(
+    pub(in crate::shard) fn on_repaired(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         lane: usize,
         sequence: u64,
         filled: u64,
@@ -53,9 +52,9 @@ impl Parts {
     }
 
     /// An entry cannot be repaired in place.
-    pub(in crate::shard) fn on_unrepairable<M: Memory>(
+    pub(in crate::shard) fn on_unrepairable(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         lane: usize,
         lsn: Lsn,
         sequence: u64,
@@ -71,7 +70,7 @@ impl Parts {
 
     /// Handles damage that is located and cannot be repaired in place: a leader steps down, a follower truncates its
     /// log.
-    pub(in crate::shard) fn resolve_damage<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize) {
+    pub(in crate::shard) fn resolve_damage(&mut self, cx: &mut Cx<'_>, lane: usize) {
         let mut is_resolved = false;
         self.with_replica(cx, lane, |replica, log, now| {
             is_resolved = log.is_damaged() && !log.is_repairing() && replica.on_damaged(log, now);
@@ -81,11 +80,7 @@ impl Parts {
 
     /// A consumer has met an unreadable entry on this leader. True if the consumer should try again instead of getting
     /// an error: the entry may soon be repaired, or another replica that has it will lead.
-    pub(in crate::shard) fn steps_down_for_damage<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        lane: usize,
-    ) -> bool {
+    pub(in crate::shard) fn steps_down_for_damage(&mut self, cx: &mut Cx<'_>, lane: usize) -> bool {
         let target = &self.lanes[lane];
         if target.log.is_repairing() || target.log.is_locating_damage() {
             let context = target.replica_context.as_ref();

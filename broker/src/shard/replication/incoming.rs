@@ -50,7 +50,7 @@ impl Inbox {
         self.held.is_empty()
     }
 
-    pub fn clear(&mut self, memory: &mut impl Memory) {
+    pub fn clear(&mut self, memory: &mut dyn Memory) {
         for entries in self.held.drain(..) {
             memory.release(entries.piece.slot);
         }
@@ -90,9 +90,9 @@ impl Lane {
     }
 
     /// Appends entries of the leader, as far as the log has room.
-    pub(super) fn append_received<M: Memory>(
+    pub(super) fn append_received(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         entries: &ReceivedEntries,
     ) -> AppendOutcome {
         let ReceivedEntries { from, epoch, append, piece } = *entries;
@@ -143,12 +143,7 @@ impl Lane {
 
     /// Holds a copy of the entries after the first `used` bytes, for which the log has no room, up to a limit. With a
     /// full disk the limit is one message, since the wait may take days.
-    pub(super) fn hold_received<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        entries: ReceivedEntries,
-        used: u32,
-    ) {
+    pub(super) fn hold_received(&mut self, cx: &mut Cx<'_>, entries: ReceivedEntries, used: u32) {
         if let Some(replica) = self.replica_mut() {
             replica.on_entries_held(entries.from, entries.epoch, entries.append.committed);
         }
@@ -170,7 +165,7 @@ impl Lane {
     }
 
     /// Appends the entries that have waited longest. `None` if none wait.
-    pub(super) fn append_held<M: Memory>(&mut self, cx: &mut Cx<'_, M>) -> Option<AppendOutcome> {
+    pub(super) fn append_held(&mut self, cx: &mut Cx<'_>) -> Option<AppendOutcome> {
         let entries = self.replica_context.as_mut()?.inbox.held.pop_front()?;
         let outcome = self.append_received(cx, &entries);
         let AppendOutcome::Part(used) = outcome else {
@@ -189,11 +184,7 @@ impl Lane {
     }
 
     /// Sends the acknowledgment that this follower owes its leader, if one is due.
-    pub(super) fn send_due_ack<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        connections: &mut Connections,
-    ) {
+    pub(super) fn send_due_ack(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
         let Some(context) = &mut self.replica_context else { return };
         let ack = context.replica_mut().and_then(|replica| replica.poll_ack(&self.log));
         if let Some((to, epoch, message)) = ack {
@@ -219,11 +210,7 @@ impl Lane {
     }
 
     /// While tombstones wait for it, a follower reports how far it has compacted, and the leader collects the reports.
-    pub(super) fn exchange_purged_round<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        connections: &mut Connections,
-    ) {
+    pub(super) fn exchange_purged_round(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
         let Some(round) = self.log.purged_round() else { return };
         if let Some(leader) = self.leader() {
             let lowest = leader.followers.iter().map(|it| it.purged_round).min();
@@ -236,9 +223,9 @@ impl Lane {
 
     /// The leader's log starts above this log's end: accepts the leader's snapshot in place of this log, if it fits.
     /// `payload`: the checkpoint at the start of the leader's log. `end`: the end of that log.
-    pub(super) fn accept_snapshot<M: Memory>(
+    pub(super) fn accept_snapshot(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         from: BrokerId,
         epoch: Epoch,
         first: Lsn,

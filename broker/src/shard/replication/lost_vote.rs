@@ -11,14 +11,13 @@
 use corelog_protocol::ids::{Epoch, Lsn};
 
 use super::context::{LostVote, Member};
-use crate::io::memory::Memory;
 use crate::replica::Vote;
 use crate::shard::Cx;
 use crate::shard::lane::{Lane, LaneState};
 
 impl Lane {
     /// Replaces a lost vote, if its upper bound is known. Called again whenever that may have changed.
-    pub(super) fn replace_lost_vote<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(super) fn replace_lost_vote(&mut self, cx: &mut Cx<'_>) {
         let Some(context) = &mut self.replica_context else { return };
         let Member::AwaitingVote { is_log_open: true, lost_vote } = &mut context.member else {
             return;

@@ -37,7 +37,7 @@ use super::receive::Flow;
 use super::recorder::Leaderless;
 use super::{Cx, Parts};
 use crate::io::disk::{DirectoryId, DiskDone};
-use crate::io::memory::{Memory, Piece};
+use crate::io::memory::Piece;
 use crate::io::time::{Monotonic, Nanos};
 use crate::limits::REPLICA_TICK_MS;
 use crate::log::{AppendError, LaneRead, Log, Read, ReadId};
@@ -60,7 +60,7 @@ const LEADER_CHANGED: Refusal = Refusal {
 /// Inputs for the replicas.
 impl Parts {
     /// Creates the context of a replicated lane, and reads its vote.
-    pub(super) fn open_replica<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize) {
+    pub(super) fn open_replica(&mut self, cx: &mut Cx<'_>, lane: usize) {
         let target = &mut self.lanes[lane];
         let directory = target.log.config().directory;
         let owner = VOTE_OWNER | lane as u16;
@@ -77,12 +77,7 @@ impl Parts {
     }
 
     /// A disk order for a vote file is complete.
-    pub(super) fn on_vote_disk<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        lane: usize,
-        done: DiskDone,
-    ) {
+    pub(super) fn on_vote_disk(&mut self, cx: &mut Cx<'_>, lane: usize, done: DiskDone) {
         let Some(context) = &mut self.lanes[lane].replica_context else { return };
         match context.vote.on_done(cx, done) {
             VoteEvent::None => {}
@@ -100,7 +95,7 @@ impl Parts {
         }
     }
 
-    fn on_vote_known<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize, vote: Vote) {
+    fn on_vote_known(&mut self, cx: &mut Cx<'_>, lane: usize, vote: Vote) {
         if self.lanes.is_removed(lane) {
             // The lane left this broker before its vote was read.
             return;
@@ -115,7 +110,7 @@ impl Parts {
         }
     }
 
-    fn on_vote_lost<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize, reason: LostVote) {
+    fn on_vote_lost(&mut self, cx: &mut Cx<'_>, lane: usize, reason: LostVote) {
         if let Some(context) = &mut self.lanes[lane].replica_context
             && let Member::AwaitingVote { lost_vote, .. } = &mut context.member
         {
@@ -124,16 +119,16 @@ impl Parts {
         self.replace_lost_vote(cx, lane);
     }
 
-    fn replace_lost_vote<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize) {
+    fn replace_lost_vote(&mut self, cx: &mut Cx<'_>, lane: usize) {
         if !self.lifecycle.is_stopping() && !self.lanes.is_removed(lane) {
             self.lanes[lane].replace_lost_vote(cx);
         }
     }
 
     /// Gives a lane's replica an input, then executes its orders.
-    fn with_replica<M: Memory>(
+    fn with_replica(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         lane: usize,
         act: impl FnOnce(&mut Replica, &Log, Monotonic),
     ) {
@@ -145,7 +140,7 @@ impl Parts {
     }
 
     /// Gives a lane's replica the latest metadata.
-    fn apply_view_to_lane<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize) {
+    fn apply_view_to_lane(&mut self, cx: &mut Cx<'_>, lane: usize) {
         if self.lanes[lane].replica_context.is_none() {
             return;
         }
@@ -155,11 +150,7 @@ impl Parts {
     }
 
     /// The same for all lanes that a new view has changed.
-    pub(super) fn apply_view_to_lanes<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        changed: &[LaneId],
-    ) {
+    pub(super) fn apply_view_to_lanes(&mut self, cx: &mut Cx<'_>, changed: &[LaneId]) {
         for id in changed {
             if let Some(lane) = self.lanes.index_of(*id) {
                 self.apply_view_to_lane(cx, usize::from(lane));
@@ -168,7 +159,7 @@ impl Parts {
     }
 
     /// The log is recovered, or was reopened as ordered.
-    pub(super) fn on_log_open<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize) {
+    pub(super) fn on_log_open(&mut self, cx: &mut Cx<'_>, lane: usize) {
         let target = &mut self.lanes[lane];
         let Some(context) = &mut target.replica_context else { return };
         if context.end_before_reopen.take() == Some(target.log.next_lsn()) {
@@ -183,7 +174,7 @@ impl Parts {
     }
 
     /// The log has stopped. True if it is being opened again.
-    pub(super) fn reopen_log<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize) -> bool {
+    pub(super) fn reopen_log(&mut self, cx: &mut Cx<'_>, lane: usize) -> bool {
         if self.lifecycle.is_stopping() {
             return false;
         }
@@ -200,14 +191,14 @@ impl Parts {
     }
 
     /// A flush of the lane's log has completed.
-    pub(super) fn on_replica_durable<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize) {
+    pub(super) fn on_replica_durable(&mut self, cx: &mut Cx<'_>, lane: usize) {
         self.with_replica(cx, lane, |replica, log, now| replica.on_durable(log, now));
         self.produce().on_replication_progress(cx, lane);
         self.on_more_committed(lane);
     }
 
     /// The log has room for entries again.
-    pub(super) fn on_log_room<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize) {
+    pub(super) fn on_log_room(&mut self, cx: &mut Cx<'_>, lane: usize) {
         if let Some(context) = &self.lanes[lane].replica_context {
             if let Some(epoch) = context.pending_epoch_start {
                 self.begin_epoch(cx, lane, epoch);
@@ -217,28 +208,17 @@ impl Parts {
     }
 
     /// The data directory failed, or the lane left this broker: its replica takes no part any more.
-    pub(super) fn on_replica_failed<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize) {
+    pub(super) fn on_replica_failed(&mut self, cx: &mut Cx<'_>, lane: usize) {
         self.with_replica(cx, lane, |replica, _, _| replica.fail());
     }
 
     /// Whether this lane is replicated, and has a replica on that shard of another broker.
-    fn is_shared_with(
-        &self,
-        cx: &Cx<'_, impl Memory>,
-        lane: usize,
-        broker: BrokerId,
-        shard: ShardId,
-    ) -> bool {
+    fn is_shared_with(&self, cx: &Cx<'_>, lane: usize, broker: BrokerId, shard: ShardId) -> bool {
         let lane = &self.lanes[lane];
         lane.replica_context.is_some() && peer_shard(cx, broker, lane.id) == Some(shard)
     }
 
-    pub(super) fn on_lanes_peer_up<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        broker: BrokerId,
-        shard: ShardId,
-    ) {
+    pub(super) fn on_lanes_peer_up(&mut self, cx: &mut Cx<'_>, broker: BrokerId, shard: ShardId) {
         for lane in 0..self.lanes.len() {
             if self.is_shared_with(cx, lane, broker, shard) {
                 self.with_replica(cx, lane, |replica, log, now| {
@@ -249,12 +229,7 @@ impl Parts {
         }
     }
 
-    pub(super) fn on_lanes_peer_down<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        broker: BrokerId,
-        shard: ShardId,
-    ) {
+    pub(super) fn on_lanes_peer_down(&mut self, cx: &mut Cx<'_>, broker: BrokerId, shard: ShardId) {
         for lane in 0..self.lanes.len() {
             if self.is_shared_with(cx, lane, broker, shard) {
                 self.with_replica(cx, lane, |replica, _, _| replica.on_peer_down(broker));
@@ -263,9 +238,9 @@ impl Parts {
     }
 
     /// Handles a replication message from the shard of another broker.
-    pub(super) fn on_lane_message<M: Memory>(
+    pub(super) fn on_lane_message(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         from: BrokerId,
         shard: ShardId,
         control: &[u8],
@@ -328,7 +303,7 @@ impl Parts {
     }
 
     /// Entries of the leader have arrived. They are appended, unless earlier ones still wait for room.
-    fn on_entries<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize, entries: ReceivedEntries) {
+    fn on_entries(&mut self, cx: &mut Cx<'_>, lane: usize, entries: ReceivedEntries) {
         if self.lanes[lane].update_reserve_permission(&entries) {
             self.append_held(cx, lane);
         }
@@ -348,7 +323,7 @@ impl Parts {
 
     /// The log may have room again: appends the entries that wait for it. If any were dropped, requests them from the
     /// leader.
-    fn append_held<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize) {
+    fn append_held(&mut self, cx: &mut Cx<'_>, lane: usize) {
         while let Some(outcome) = self.lanes[lane].append_held(cx) {
             match outcome {
                 AppendOutcome::All => self.on_more_committed(lane),
@@ -375,9 +350,9 @@ impl Parts {
     }
 
     /// A disk read for a follower, or for a repair, is complete.
-    pub(super) fn on_follower_read<M: Memory>(
+    pub(super) fn on_follower_read(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         lane: usize,
         read: ReadId,
         first: Lsn,
@@ -395,7 +370,7 @@ impl Parts {
     }
 
     /// At the end of a step: sends new entries to followers at the latest when they go to the disk.
-    pub(super) fn replicate_lanes<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(super) fn replicate_lanes(&mut self, cx: &mut Cx<'_>) {
         for lane in 0..self.lanes.len() {
             if self.lanes[lane].has_entries_to_send() {
                 self.replicate_lane(cx, lane);
@@ -404,7 +379,7 @@ impl Parts {
     }
 
     /// Sends missing entries to the lane's followers.
-    pub(super) fn replicate_lane<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize) {
+    pub(super) fn replicate_lane(&mut self, cx: &mut Cx<'_>, lane: usize) {
         let state = self.lanes[lane].replicate(cx, &mut self.connections);
         if state == LeaderState::MustStepDown {
             self.with_replica(cx, lane, |replica, _, _| replica.step_down("unreadable entry"));
@@ -412,7 +387,7 @@ impl Parts {
     }
 
     /// Runs every `REPLICA_TICK_MS`: heartbeats, repeated messages, timeouts.
-    pub(super) fn tick_replicas<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(super) fn tick_replicas(&mut self, cx: &mut Cx<'_>) {
         if self.lanes.has_removed() {
             self.lanes.close_votes_of_removed(cx);
             // A removed lane may have been assigned to this broker again.
@@ -443,7 +418,7 @@ impl Parts {
     }
 
     /// Tells all replicas whether this broker is draining. If it is, they offer their leaderships to followers.
-    pub(super) fn offer_transfers<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub(super) fn offer_transfers(&mut self, cx: &mut Cx<'_>) {
         let is_draining = self.lifecycle.must_not_lead(cx);
         for lane in 0..self.lanes.len() {
             self.with_replica(cx, lane, |replica, _, _| replica.set_draining(is_draining));
@@ -452,7 +427,7 @@ impl Parts {
 
     /// A disk that stalls for one lane stalls for all lanes in the same directory, including those without writes now.
     /// Steps down for all of them.
-    fn step_down_on_stalled_disks<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    fn step_down_on_stalled_disks(&mut self, cx: &mut Cx<'_>) {
         if self.lanes.iter().all(|lane| !lane.is_disk_stalled()) {
             return;
         }
@@ -474,7 +449,7 @@ impl Parts {
     }
 
     /// Closes all vote files. True when none is open.
-    pub(super) fn close_votes<M: Memory>(&mut self, cx: &mut Cx<'_, M>) -> bool {
+    pub(super) fn close_votes(&mut self, cx: &mut Cx<'_>) -> bool {
         let mut is_closed = true;
         for context in self.lanes.iter_mut().filter_map(|lane| lane.replica_context.as_mut()) {
             is_closed &= context.close(cx);
@@ -488,7 +463,7 @@ impl Parts {
 impl Parts {
     /// Executes the replica's orders. Then sends a due acknowledgment and entries for followers, and completes the long
     /// polls of a lane that this follower no longer serves. Their consumers go to the leader.
-    fn execute_orders<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize) {
+    fn execute_orders(&mut self, cx: &mut Cx<'_>, lane: usize) {
         loop {
             let Some(replica) = self.lanes[lane].replica_mut() else { return };
             let Some(order) = replica.poll() else { break };
@@ -505,7 +480,7 @@ impl Parts {
         }
     }
 
-    fn execute_order<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize, order: Order) {
+    fn execute_order(&mut self, cx: &mut Cx<'_>, lane: usize, order: Order) {
         let target = &mut self.lanes[lane];
         let id = target.id;
         match order {
@@ -561,7 +536,7 @@ impl Parts {
         }
     }
 
-    fn stop_to_reopen<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize, reopen: Reopen) {
+    fn stop_to_reopen(&mut self, cx: &mut Cx<'_>, lane: usize, reopen: Reopen) {
         // If the broker is stopping, the log will not report a second time that it has stopped.
         if !self.lifecycle.is_stopping() {
             cx.counters.lane_truncations += 1;
@@ -570,7 +545,7 @@ impl Parts {
     }
 
     /// Appends the epoch-start entry. If the log has no room, tries again as soon as it has.
-    fn begin_epoch<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize, epoch: Epoch) {
+    fn begin_epoch(&mut self, cx: &mut Cx<'_>, lane: usize, epoch: Epoch) {
         let target = &mut self.lanes[lane];
         let Some(context) = &mut target.replica_context else { return };
         context.pending_epoch_start = None;
@@ -588,7 +563,7 @@ impl Parts {
     }
 
     /// Reports the lane's load to the controller, once it is measured.
-    fn report_load<M: Memory>(&mut self, cx: &mut Cx<'_, M>, lane: usize, epoch: Epoch) {
+    fn report_load(&mut self, cx: &mut Cx<'_>, lane: usize, epoch: Epoch) {
         let target = &mut self.lanes[lane];
         let Some(meter) = &mut target.meter else { return };
         meter.update(target.traffic, cx.now.monotonic);
@@ -599,13 +574,7 @@ impl Parts {
     }
 
     /// Ends this broker's leadership of the lane. Pending appends fail with `OutcomeUnknown`.
-    fn stop_serving_lane<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        lane: usize,
-        epoch: Epoch,
-        reason: &str,
-    ) {
+    fn stop_serving_lane(&mut self, cx: &mut Cx<'_>, lane: usize, epoch: Epoch, reason: &str) {
         cx.counters.lanes_yielded += 1;
         let target = &mut self.lanes[lane];
         if target.meter.take().is_some() {

@@ -2,7 +2,6 @@
 //! with entries that no quorum had, or with damage on its disk.
 
 use super::context::{Member, Reopen};
-use crate::io::memory::Memory;
 use crate::io::random::Random;
 use crate::log::Log;
 use crate::shard::Cx;
@@ -11,7 +10,7 @@ use crate::shard::topics::open_in_log;
 
 impl Lane {
     /// Stops the log in order to open it again.
-    pub(super) fn stop_to_reopen<M: Memory>(&mut self, cx: &mut Cx<'_, M>, reopen: Reopen) {
+    pub(super) fn stop_to_reopen(&mut self, cx: &mut Cx<'_>, reopen: Reopen) {
         let Some(context) = &mut self.replica_context else { return };
         match reopen {
             Reopen::Truncated(_) | Reopen::FromSnapshot(..) => context.reopen = Some(reopen),
@@ -33,7 +32,7 @@ impl Lane {
     }
 
     /// The log has stopped. Opens it again if that was the purpose, and returns the requests whose reads are lost.
-    pub(super) fn reopen<M: Memory>(&mut self, cx: &mut Cx<'_, M>) -> Option<Vec<ReadOwner>> {
+    pub(super) fn reopen(&mut self, cx: &mut Cx<'_>) -> Option<Vec<ReadOwner>> {
         let context = self.replica_context.as_mut()?;
         let reopen = context.reopen.take()?;
         if self.log.failure().is_some() {
@@ -57,7 +56,7 @@ impl Lane {
     }
 
     /// Tells a new log which partitions of the view it holds.
-    pub(in crate::shard) fn open_partitions(&mut self, cx: &Cx<'_, impl Memory>) {
+    pub(in crate::shard) fn open_partitions(&mut self, cx: &Cx<'_>) {
         for topic in cx.view.state().topics().values() {
             for (partition, assignment) in topic.partitions() {
                 if assignment.lane == self.id {

@@ -11,7 +11,7 @@
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::{BrokerId, Epoch, Lsn};
 
-use crate::io::memory::{Memory, Piece};
+use crate::io::memory::Piece;
 use crate::io::time::{Monotonic, Nanos};
 use crate::limits::{REPAIR_MISS_VALID_NS, REPAIR_RETRY_NS_MAX};
 use crate::log::{LaneRead, ReadId};
@@ -93,9 +93,9 @@ impl Lane {
     }
 
     /// The log needs a copy of this entry: starts to request it.
-    pub(in crate::shard) fn on_missing_entry<M: Memory>(
+    pub(in crate::shard) fn on_missing_entry(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         connections: &mut Connections,
         lsn: Lsn,
     ) {
@@ -114,11 +114,7 @@ impl Lane {
 
     /// Requests the missing entry from the replicas that have not answered. Repeated with each tick, since messages may
     /// be lost. Gives the entry up after the second round of misses.
-    pub(super) fn request_missing_entry<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        connections: &mut Connections,
-    ) {
+    pub(super) fn request_missing_entry(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
         if self.repair().is_none_or(|repair| repair.missing.is_none()) {
             return;
         }
@@ -151,7 +147,7 @@ impl Lane {
     }
 
     /// All other brokers with a replica of this lane, including those of the previous and of the next replica set.
-    fn other_replicas(&self, cx: &Cx<'_, impl Memory>) -> Vec<BrokerId> {
+    fn other_replicas(&self, cx: &Cx<'_>) -> Vec<BrokerId> {
         let Some(record) = cx.view.lane(self.id) else { return Vec::new() };
         let mut others: Vec<_> =
             record.replicas_in_all_sets().map(|replica| replica.broker).collect();
@@ -162,7 +158,7 @@ impl Lane {
     }
 
     /// Whether `brokers` and this one are a quorum of the lane's replicas, or of the previous replica set.
-    fn is_quorum(&self, cx: &Cx<'_, impl Memory>, brokers: &[BrokerId]) -> bool {
+    fn is_quorum(&self, cx: &Cx<'_>, brokers: &[BrokerId]) -> bool {
         let Some(record) = cx.view.lane(self.id) else { return false };
         let sets = std::iter::once(&record.replicas[..]).chain(record.previous_replicas.as_deref());
         let is_one = |id: BrokerId| id == cx.config.broker || brokers.contains(&id);
@@ -174,7 +170,7 @@ impl Lane {
 
     /// All other replicas have missed the entry twice. It is lost if a quorum once had it, and was never committed
     /// otherwise.
-    fn give_up_entry<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    fn give_up_entry(&mut self, cx: &mut Cx<'_>) {
         let Some(missing) = self.repair().and_then(|repair| repair.missing.take()) else { return };
         let had_it: Vec<_> =
             missing.misses.iter().filter(|it| it.had_it).map(|it| it.broker).collect();
@@ -188,7 +184,7 @@ impl Lane {
     }
 
     /// Marks the entry as lost in this log.
-    fn mark_entry_lost<M: Memory>(&mut self, cx: &mut Cx<'_, M>, missing: &MissingEntry) {
+    fn mark_entry_lost(&mut self, cx: &mut Cx<'_>, missing: &MissingEntry) {
         let header = self.log.missing_entry().and_then(|(_, header)| header).or(missing.header);
         let file = self.log.repair_file().unwrap_or_default();
         let is_marked = self.log.mark_lost(&mut cx.io(), header);
@@ -215,9 +211,9 @@ impl Lane {
     }
 
     /// Another replica has sent a copy of the missing entry.
-    pub(super) fn on_repair_data<M: Memory>(
+    pub(super) fn on_repair_data(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         connections: &mut Connections,
         from: BrokerId,
         lsn: Lsn,
@@ -247,9 +243,9 @@ impl Lane {
     }
 
     /// Another replica does not have the missing entry either. `header`: the entry's header, if it is left there.
-    pub(super) fn on_repair_miss<M: Memory>(
+    pub(super) fn on_repair_miss(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         connections: &mut Connections,
         from: BrokerId,
         lsn: Lsn,
@@ -270,9 +266,9 @@ impl Lane {
 
     /// Another replica requests this entry. If it is not known yet whether the entry is here, there is no answer, and
     /// the other replica asks again.
-    pub(super) fn on_repair_request<M: Memory>(
+    pub(super) fn on_repair_request(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         connections: &mut Connections,
         to: BrokerId,
         lsn: Lsn,
@@ -308,9 +304,9 @@ impl Lane {
     }
 
     /// A disk read is complete. Returns its pieces if it was not for a repair request.
-    pub(super) fn on_repair_read<M: Memory>(
+    pub(super) fn on_repair_read(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         connections: &mut Connections,
         read: ReadId,
         answer: LaneRead,
@@ -330,9 +326,9 @@ impl Lane {
         None
     }
 
-    fn send_repair_pieces<M: Memory>(
+    fn send_repair_pieces(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         connections: &mut Connections,
         to: BrokerId,
         lsn: Lsn,
@@ -348,9 +344,9 @@ impl Lane {
         }
     }
 
-    fn send_repair_data<M: Memory>(
+    fn send_repair_data(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         connections: &mut Connections,
         to: BrokerId,
         lsn: Lsn,
@@ -366,9 +362,9 @@ impl Lane {
         }
     }
 
-    fn send_repair_miss<M: Memory>(
+    fn send_repair_miss(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         connections: &mut Connections,
         to: BrokerId,
         lsn: Lsn,
@@ -382,9 +378,9 @@ impl Lane {
     }
 
     /// Sends a message with a copy of `payload`.
-    pub(super) fn send_with_bytes<M: Memory>(
+    pub(super) fn send_with_bytes(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         connections: &mut Connections,
         to: BrokerId,
         epoch: Epoch,

@@ -10,7 +10,7 @@ use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn, ShardId};
 
 use crate::controller::view::lane_shard;
-use crate::io::memory::{Memory, Piece};
+use crate::io::memory::Piece;
 use crate::limits::{FRAME_BYTES_HARD, REPLICATION_FRAME_BYTES};
 use crate::log::{LaneRead, ReadId};
 use crate::replica::{Append, ExpectedRead, LaneMessage, Progress};
@@ -46,19 +46,15 @@ enum Next {
 }
 
 /// Shard of another broker that has this lane.
-pub(super) fn peer_shard(
-    cx: &Cx<'_, impl Memory>,
-    broker: BrokerId,
-    lane: LaneId,
-) -> Option<ShardId> {
+pub(super) fn peer_shard(cx: &Cx<'_>, broker: BrokerId, lane: LaneId) -> Option<ShardId> {
     Some(lane_shard(lane, cx.view.broker(broker)?.shards))
 }
 
 impl Lane {
     /// Sends a message to the lane's shard on broker `to`. False if it could not be sent.
-    pub(super) fn send_message<M: Memory>(
+    pub(super) fn send_message(
         &self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         connections: &mut Connections,
         to: BrokerId,
         epoch: Epoch,
@@ -78,9 +74,9 @@ impl Lane {
     }
 
     /// Sends missing entries to the lane's followers, as far as their windows allow.
-    pub(super) fn replicate<M: Memory>(
+    pub(super) fn replicate(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         connections: &mut Connections,
     ) -> LeaderState {
         let leader = self.leader().filter(|leader| leader.epoch_start.is_some());
@@ -97,9 +93,9 @@ impl Lane {
     }
 
     /// Sends the next entries to the follower with index `at`, or has them read from the disk.
-    fn send_next_entries<M: Memory>(
+    fn send_next_entries(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         connections: &mut Connections,
         at: usize,
     ) -> Next {
@@ -178,9 +174,9 @@ impl Lane {
     }
 
     /// A disk read for a follower is complete: sends the entries or the snapshot. `first`: LSN of the first entry read.
-    pub(super) fn on_follower_read<M: Memory>(
+    pub(super) fn on_follower_read(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         connections: &mut Connections,
         read: ReadId,
         first: Lsn,
@@ -220,9 +216,9 @@ impl Lane {
 
     /// Sends the checkpoint at the start of the log as a snapshot. The follower gets nothing else until it announces
     /// its position.
-    fn send_snapshot<M: Memory>(
+    fn send_snapshot(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         connections: &mut Connections,
         to: BrokerId,
         epoch: Epoch,
@@ -245,9 +241,9 @@ impl Lane {
     }
 
     /// Sends the entries from `first` up to `end`, and releases their pieces. True if they were sent.
-    fn send_entries<M: Memory>(
+    fn send_entries(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         connections: &mut Connections,
         to: BrokerId,
         first: Lsn,
@@ -276,9 +272,9 @@ impl Lane {
     }
 
     /// Tells a follower with a full disk which of its records have expired.
-    pub(super) fn send_log_starts<M: Memory>(
+    pub(super) fn send_log_starts(
         &mut self,
-        cx: &mut Cx<'_, M>,
+        cx: &mut Cx<'_>,
         connections: &mut Connections,
         to: BrokerId,
     ) {
@@ -290,11 +286,7 @@ impl Lane {
     }
 
     /// Sends the committed LSN to followers that are due it.
-    pub(super) fn send_commit_updates<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        connections: &mut Connections,
-    ) {
+    pub(super) fn send_commit_updates(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
         let now = cx.now.monotonic;
         let Some(leader) = self.leader() else { return };
         for (to, next) in leader.due_commit_updates(self.log.is_disk_full(), now) {
@@ -310,11 +302,7 @@ impl Lane {
 }
 
 /// Tells every shard that shares a lane with this one that this broker is alive.
-pub(super) fn send_heartbeats<M: Memory>(
-    cx: &mut Cx<'_, M>,
-    lanes: &Lanes,
-    connections: &mut Connections,
-) {
+pub(super) fn send_heartbeats(cx: &mut Cx<'_>, lanes: &Lanes, connections: &mut Connections) {
     let mut peers = BTreeSet::new();
     for lane in lanes.iter().filter(|lane| lane.replica_context.is_some()) {
         let Some(record) = cx.view.lane(lane.id) else { continue };

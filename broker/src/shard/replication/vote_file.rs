@@ -8,7 +8,7 @@
 use corelog_protocol::ids::{Incarnation, LaneId};
 
 use crate::io::disk::{DirectoryId, DiskDone, DiskError, DiskOrder, DiskPath, FileId};
-use crate::io::memory::{Memory, Slot};
+use crate::io::memory::Slot;
 use crate::limits::BLOCK_BYTES;
 use crate::replica::{VOTE_BYTES, Vote, VoteRecord};
 use crate::shard::Cx;
@@ -97,14 +97,14 @@ impl VoteFile {
         DiskPath { directory: self.directory, path }
     }
 
-    fn submit<M: Memory>(&mut self, cx: &mut Cx<'_, M>, step: Step, order: DiskOrder) {
+    fn submit(&mut self, cx: &mut Cx<'_>, step: Step, order: DiskOrder) {
         self.step = step;
         let op = cx.ops.next(self.owner);
         cx.effects.push(Effect::Disk { op, order });
     }
 
     /// Opens the file. `on_done` returns the vote, or that there is none.
-    pub fn start<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub fn start(&mut self, cx: &mut Cx<'_>) {
         assert_eq!(self.step, Step::New);
         let file = cx.ops.next_file(self.owner);
         self.file = Some(file);
@@ -113,7 +113,7 @@ impl VoteFile {
     }
 
     /// Creates the file with this vote, or replaces an unreadable one.
-    pub fn create<M: Memory>(&mut self, cx: &mut Cx<'_, M>, vote: Vote) {
+    pub fn create(&mut self, cx: &mut Cx<'_>, vote: Vote) {
         assert_eq!(self.step, Step::None);
         self.file = Some(cx.ops.next_file(self.owner));
         self.stored = VoteRecord { number: 0, vote };
@@ -122,21 +122,21 @@ impl VoteFile {
     }
 
     /// Tries again to create the file, if the disk was full. The replica takes no part until that succeeds.
-    pub fn retry_creation<M: Memory>(&mut self, cx: &mut Cx<'_, M>) {
+    pub fn retry_creation(&mut self, cx: &mut Cx<'_>) {
         if self.step == Step::AwaitingSpace {
             self.step = Step::None;
             self.create(cx, self.stored.vote);
         }
     }
 
-    fn read<M: Memory>(&mut self, cx: &mut Cx<'_, M>, file: FileId) {
+    fn read(&mut self, cx: &mut Cx<'_>, file: FileId) {
         let slot = *self.slot.get_or_insert_with(|| cx.memory.allocate(VOTE_BYTES));
         let order = DiskOrder::Read { file, position: 0, slot, len: VOTE_BYTES as u32 };
         self.submit(cx, Step::Reading, order);
     }
 
     /// Writes a vote. The write before it must be complete.
-    pub fn store<M: Memory>(&mut self, cx: &mut Cx<'_, M>, vote: Vote) {
+    pub fn store(&mut self, cx: &mut Cx<'_>, vote: Vote) {
         if matches!(self.step, Step::Failed | Step::Closing | Step::Closed) {
             // The file is closing. A vote that is not stored was never promised.
             return;
@@ -150,21 +150,14 @@ impl VoteFile {
         self.write(cx, Step::Writing, slot, position, BLOCK_BYTES);
     }
 
-    fn write<M: Memory>(
-        &mut self,
-        cx: &mut Cx<'_, M>,
-        step: Step,
-        slot: Slot,
-        position: u64,
-        len: usize,
-    ) {
+    fn write(&mut self, cx: &mut Cx<'_>, step: Step, slot: Slot, position: u64, len: usize) {
         // The disk order owns the slot.
         let Some(file) = self.file else { return };
         self.submit(cx, step, DiskOrder::Write { file, position, slot, len: len as u32 });
     }
 
     /// Handles the completion of the disk order in flight, and submits the next one.
-    pub fn on_done<M: Memory>(&mut self, cx: &mut Cx<'_, M>, done: DiskDone) -> VoteEvent {
+    pub fn on_done(&mut self, cx: &mut Cx<'_>, done: DiskDone) -> VoteEvent {
         let Some(file) = self.file else { return VoteEvent::None };
         let error = match done {
             DiskDone::Failed(error) => Some(error),
@@ -271,7 +264,7 @@ impl VoteFile {
     }
 
     /// Closes the file if no disk order is in flight. True if the file is closed.
-    pub fn close<M: Memory>(&mut self, cx: &mut Cx<'_, M>) -> bool {
+    pub fn close(&mut self, cx: &mut Cx<'_>) -> bool {
         if self.step == Step::Idle {
             let Some(file) = self.file else { return true };
             self.submit(cx, Step::Closing, DiskOrder::Close { file });

@@ -7,7 +7,7 @@ use corelog_protocol::{Durability, ErrorCode};
 
 use super::data::{fetch_of, records};
 use super::world::{Client, batch, produce};
-use crate::io::memory::{Memory, Piece};
+use crate::io::memory::Piece;
 use crate::io::time::Nanos;
 use crate::planted::{self, Bug};
 use crate::replica::{Append, LaneMessage};

@@ -276,7 +276,7 @@ impl World {
     pub(crate) fn act<R>(
         &mut self,
         shard: usize,
-        act: impl FnOnce(&mut crate::shard::Parts, &mut crate::shard::Cx<'_, SimMemory>) -> R,
+        act: impl FnOnce(&mut crate::shard::Parts, &mut crate::shard::Cx<'_>) -> R,
     ) -> R {
         let node = &mut self.nodes[shard];
         let mut effects = std::mem::take(&mut node.effects);

@@ -162,7 +162,7 @@ impl<D: Device> Rig<D> {
     }
 
     /// Makes one call into the log, and carries out its effects.
-    pub fn call<R>(&mut self, call: impl FnOnce(&mut Log, &mut Io<'_, SimMemory>) -> R) -> R {
+    pub fn call<R>(&mut self, call: impl FnOnce(&mut Log, &mut Io<'_>) -> R) -> R {
         let mut io = Io {
             now: self.now,
             memory: &mut self.memory,
