@@ -6,13 +6,13 @@
 pub mod codec;
 pub mod config;
 pub mod controller;
-#[cfg(feature = "driver")]
 pub mod driver;
 pub mod fatal;
 pub mod group;
 pub mod health;
 pub mod io;
 pub mod journal;
+pub mod lane_log;
 pub mod limits;
 pub mod log;
 pub mod planted;
@@ -20,5 +20,4 @@ pub mod queue;
 pub mod replica;
 pub mod session;
 pub mod shard;
-#[cfg(feature = "sim")]
 pub mod sim;

@@ -1,5 +1,7 @@
-//! Deliberate bugs, one for each kind of violation that the simulator and the random tests must detect. Without the
-//! feature `planted` every check is a constant `false` and costs nothing.
+//! Deliberate bugs, one for each kind of violation that the simulator and the random tests must detect. They exist only
+//! in builds with debug assertions. In a release build every check is a constant `false` and costs nothing.
+
+use std::cell::Cell;
 
 /// The bugs that can be planted. The name says what goes wrong.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -351,42 +353,33 @@ impl Bug {
     ];
 }
 
-#[cfg(feature = "planted")]
-mod switch {
-    use super::Bug;
-    use std::cell::Cell;
+// Per thread, so that tests with and without a bug can run in parallel.
+thread_local! {
+    static PLANTED: Cell<Bug> = const { Cell::new(Bug::None) };
+}
 
-    // Per thread, so that tests with and without a bug can run in parallel.
-    thread_local! {
-        static PLANTED: Cell<Bug> = const { Cell::new(Bug::None) };
-    }
+/// Removes the bug at the end of its scope, also during a panic.
+struct Planted;
 
-    /// Removes the bug at the end of its scope, also during a panic.
-    struct Planted;
-
-    impl Drop for Planted {
-        fn drop(&mut self) {
-            PLANTED.set(Bug::None);
-        }
-    }
-
-    /// Runs `work` on this thread with `bug` planted, and returns its result.
-    pub fn with<T>(bug: Bug, work: impl FnOnce() -> T) -> T {
-        PLANTED.set(bug);
-        let _planted = Planted;
-        work()
-    }
-
-    pub fn is_planted(bug: Bug) -> bool {
-        PLANTED.get() == bug
+impl Drop for Planted {
+    fn drop(&mut self) {
+        PLANTED.set(Bug::None);
     }
 }
 
-#[cfg(feature = "planted")]
-pub use switch::{is_planted, with};
+/// Runs `work` on this thread with `bug` planted, and returns its result.
+///
+/// # Panics
+/// In a build without debug assertions, where no bug can be planted.
+pub fn with<T>(bug: Bug, work: impl FnOnce() -> T) -> T {
+    assert!(cfg!(debug_assertions) || bug == Bug::None, "planted bugs need debug assertions");
+    PLANTED.set(bug);
+    let _planted = Planted;
+    work()
+}
 
-#[cfg(not(feature = "planted"))]
-#[inline(always)]
-pub const fn is_planted(_bug: Bug) -> bool {
-    false
+/// Whether the code under test must show this bug now.
+#[inline]
+pub fn is_planted(bug: Bug) -> bool {
+    cfg!(debug_assertions) && PLANTED.get() == bug
 }

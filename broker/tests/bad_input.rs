@@ -1,6 +1,5 @@
 //! Tests the driver's handling of invalid input over real sockets, while a normal client is served. Invalid input that
 //! concerns only the shard is tested there.
-#![cfg(feature = "driver")]
 
 mod support;
 

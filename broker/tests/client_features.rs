@@ -1,5 +1,4 @@
 //! Tests the features of the client crate against a real broker, over real sockets and files.
-#![cfg(feature = "driver")]
 
 mod support;
 

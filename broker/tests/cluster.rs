@@ -1,5 +1,4 @@
 //! Tests that brokers connect to each other, over real sockets and files.
-#![cfg(feature = "driver")]
 
 mod support;
 

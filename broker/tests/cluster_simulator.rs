@@ -2,8 +2,6 @@
 //!
 //! The binary `simulate --brokers 3` runs many more seeds.
 
-#![cfg(feature = "sim")]
-
 use corelog_broker::planted::Bug;
 use corelog_broker::sim::tally::Tally;
 use corelog_broker::sim::world::plan::{Plan, length_default};

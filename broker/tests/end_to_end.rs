@@ -1,5 +1,4 @@
 //! Tests a broker and its client together, over real sockets and files.
-#![cfg(feature = "driver")]
 
 mod support;
 

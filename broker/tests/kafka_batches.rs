@@ -1,6 +1,5 @@
 //! Tests that stored batches are Kafka's, with a real broker, batches of Kafka clients, and the independent decoder of
 //! the crate `kafka-protocol`.
-#![cfg(feature = "driver")]
 
 mod support;
 

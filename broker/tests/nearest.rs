@@ -1,6 +1,5 @@
 //! Tests follower fetch with three brokers in three racks, over real sockets and files. Consumers with a rack read from
 //! the broker in it. They receive each record once and in order, while leaders change and brokers restart.
-#![cfg(feature = "driver")]
 
 mod support;
 

@@ -1,6 +1,5 @@
 //! Tests replication with three or more brokers in one process, over real sockets and files: acknowledged records
 //! survive restarts, failures and changes of the cluster.
-#![cfg(feature = "driver")]
 
 mod support;
 

@@ -2,8 +2,6 @@
 //!
 //! The binary `simulate` runs many more seeds: `simulate --seeds 5000`, `simulate --planted`.
 
-#![cfg(feature = "sim")]
-
 use corelog_broker::planted::Bug;
 use corelog_broker::sim::stories;
 use corelog_broker::sim::world::plan::{Plan, Theme, length_default};

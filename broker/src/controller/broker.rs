@@ -39,7 +39,7 @@ const HAS_AGE: u16 = 1 << 15;
 
 impl BrokerRecord {
     /// A broker with default settings, at its first start.
-    #[cfg(test)]
+    #[doc(hidden)]
     pub fn for_test(id: BrokerId, shards: u16) -> Self {
         Self {
             id,

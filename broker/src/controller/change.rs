@@ -30,7 +30,7 @@ use super::command::{Command, read_name};
 use super::operation::{self, LiveCluster};
 use super::state::{Outcome, State};
 use super::topic::{TopicChanges, TopicSettings};
-use crate::codec::{self, DecodeError, Field, Reader, Variants, Writer, values, variants};
+use crate::codec::{self, DecodeError, Field, Reader, Variants, Writer, variants};
 
 const FORMAT: u8 = 1;
 
@@ -181,15 +181,6 @@ impl Variants for Change {
     }
 }
 
-variants!(Operation {
-    5 => Transfer { lane, to },
-    6 => Drain { broker },
-    7 => Undrain { broker },
-    8 => Replace { lane, replicas },
-    9 => Remove { broker },
-    10 => AddLanes { up_to, broker },
-});
-
 impl ChangeReply {
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(FORMAT, &self.token, &self.result)
@@ -206,10 +197,6 @@ variants!(ChangeResult {
     16 => Decided { version, outcome },
     17 => Refused { code, retry_after_ms },
 });
-
-values! {
-    ErrorCode: |writer, code| writer.u16(code.to_wire()), |reader| Self::from_wire(reader.u16()?).ok_or(DecodeError);
-}
 
 impl Field for Outcome {
     fn write(&self, writer: &mut Writer) {

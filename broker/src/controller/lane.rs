@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Position};
 
-use crate::codec::{DecodeError, Field, Reader, Writer, fields, values};
+use crate::codec::{DecodeError, Reader, Writer, fields};
 use crate::io::disk::DirectoryId;
 use crate::limits;
 
@@ -185,21 +185,6 @@ pub(super) fn is_valid_replica_set(replicas: &[LaneReplica]) -> bool {
         && replicas.iter().enumerate().all(|(at, replica)| is_first(at, replica))
 }
 
-values! {
-    DirectoryId: |writer, id| writer.u16(id.0), |reader| reader.u16().map(Self);
-}
 fields!(LaneReplica { broker, directory });
 fields!(LaneLeader { broker, position });
 fields!(LeaderTransfer { to, number, makes_preferred });
-
-/// Count as u8, then the replicas. Callers validate the set, since an empty one stands for `None` in some fields.
-impl Field for Arc<[LaneReplica]> {
-    fn write(&self, writer: &mut Writer) {
-        writer.u8(u8::try_from(self.len()).expect("a set is small"));
-        writer.items(self);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        (0..reader.u8()?).map(|_| reader.get()).collect()
-    }
-}

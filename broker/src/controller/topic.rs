@@ -2,9 +2,9 @@
 
 use corelog_protocol::ids::{LaneId, Offset, PartitionId, TopicId};
 pub use corelog_protocol::message::TopicChanges;
-use corelog_protocol::message::{Cleanup, CleanupChanges, CleanupPolicy};
+use corelog_protocol::message::{Cleanup, CleanupPolicy};
 
-use crate::codec::{DecodeError, Field, Reader, Writer, fields, values};
+use crate::codec::fields;
 use crate::limits::{PARTITIONS_PER_TOPIC_MAX, TOPIC_NAME_BYTES_MAX};
 
 /// Settings chosen when a topic is created.
@@ -65,32 +65,6 @@ impl TopicSettings {
 }
 
 fields!(TopicSettings { partitions, retention_ms, retention_bytes, cleanup });
-fields!(Cleanup { policy, lag_ms_min, lag_ms_max, tombstone_ms });
-fields!(TopicChanges {
-    partitions(read_change, write_change),
-    retention_ms(read_change, write_change),
-    retention_bytes(read_change, write_change),
-    cleanup
-});
-fields!(CleanupChanges {
-    policy(read_change, write_change),
-    lag_ms_min(read_change, write_change),
-    lag_ms_max(read_change, write_change),
-    tombstone_ms(read_change, write_change)
-});
-values! {
-    CleanupPolicy: |writer, policy| writer.u8(*policy as u8), |reader| Self::from_wire(reader.u8()?).ok_or(DecodeError);
-}
-
-/// Writes whether the setting changes, and if so its new value, which may be 0.
-fn write_change<T: Field>(writer: &mut Writer, change: &Option<T>) {
-    writer.put(&change.is_some());
-    writer.items(change.as_slice());
-}
-
-fn read_change<T: Field>(reader: &mut Reader<'_>) -> Result<Option<T>, DecodeError> {
-    reader.get::<bool>()?.then(|| reader.get()).transpose()
-}
 
 /// Accepts 1 to 249 bytes of `[a-zA-Z0-9._-]`, except `.` and `..`.
 pub fn is_valid_name(name: &str) -> bool {
@@ -173,6 +147,8 @@ impl Topic {
 
 #[cfg(test)]
 mod tests {
+    use corelog_protocol::message::CleanupChanges;
+
     use super::*;
 
     #[test]

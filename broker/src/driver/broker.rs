@@ -309,14 +309,20 @@ impl Broker {
     }
 
     /// For tests: slows down the disks of this broker from now on.
-    #[cfg(feature = "delays")]
+    ///
+    /// # Panics
+    /// In a build without debug assertions.
     pub fn set_delays(&self, delays: super::Delays) {
+        super::delays::assert_enabled();
         self.shards.iter().for_each(|shard| shard.handle.send(Command::Delays(delays)));
     }
 
     /// For tests: lets the wall clock of this broker run ahead of the host's.
-    #[cfg(feature = "delays")]
+    ///
+    /// # Panics
+    /// In a build without debug assertions.
     pub fn set_clock_ahead(&self, time: Duration) {
+        super::delays::assert_enabled();
         self.shards.iter().for_each(|shard| shard.handle.send(Command::ClockAhead(time)));
         // A shard answers commands in order, and reads its wall clock once a millisecond.
         self.counters();

@@ -43,7 +43,8 @@ fn since(start: Instant) -> Monotonic {
 /// Returns the time since the Unix epoch.
 fn read_wall() -> Duration {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    #[cfg(feature = "delays")]
-    let since_epoch = since_epoch + super::delays::CLOCK_AHEAD.get();
-    since_epoch
+    match super::delays::IS_ENABLED {
+        true => since_epoch + super::delays::CLOCK_AHEAD.get(),
+        false => since_epoch,
+    }
 }

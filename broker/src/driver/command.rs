@@ -33,9 +33,7 @@ pub enum Command {
     Located(Vec<(BrokerId, SocketAddr)>),
     /// The age of the data directories has grown.
     Aged(u32),
-    #[cfg(feature = "delays")]
     ClockAhead(std::time::Duration),
-    #[cfg(feature = "delays")]
     Delays(super::Delays),
     /// Free bytes of each data directory.
     SpaceMeasured(Vec<u64>),

@@ -1,5 +1,5 @@
 //! Slows down a disk on purpose, to show that a measurement detects it. Also lets a test set a clock wrong.
-//! Compiled only with the feature `delays`, which no release has.
+//! Both work only in builds with debug assertions, so never in a release.
 //!
 //! `CORELOG_DELAYS=write=50,flush=1000` adds these microseconds to each write and each flush.
 
@@ -7,6 +7,9 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use crate::io::disk::DiskOrder;
+
+/// Whether this build applies delays and a wrong clock.
+pub const IS_ENABLED: bool = cfg!(debug_assertions);
 
 /// Shorter delays spin: a timer would add about as much again.
 const SPIN_MAX: Duration = Duration::from_micros(200);
@@ -31,6 +34,13 @@ pub struct Delays {
     /// Reads and zeros occupy the device: writes wait behind them.
     pub read: Duration,
     pub zero: Duration,
+}
+
+/// Fails a test that would otherwise run without its fault.
+pub fn assert_enabled() {
+    if !IS_ENABLED {
+        panic!("delays and wrong clocks need a build with debug assertions");
+    }
 }
 
 /// Waits for the configured delay of this kind of order.

@@ -38,8 +38,9 @@ pub async fn work(core: Rc<Core>) {
     while let Some((op, order)) =
         std::future::poll_fn(|cx| core.with(|inner| inner.poll_disk_order(cx))).await
     {
-        #[cfg(feature = "delays")]
-        super::delays::before(&order).await;
+        if super::delays::IS_ENABLED {
+            super::delays::before(&order).await;
+        }
         let done = match carry_out(&core, order.clone()).await {
             Ok(done) => done,
             Err(error) => {

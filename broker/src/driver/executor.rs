@@ -128,9 +128,7 @@ pub async fn run(setup: Setup) {
                 Command::SpaceMeasured(free_bytes) => {
                     core.deliver(Event::SpaceMeasured { free_bytes })
                 }
-                #[cfg(feature = "delays")]
                 Command::ClockAhead(time) => super::delays::CLOCK_AHEAD.set(time),
-                #[cfg(feature = "delays")]
                 Command::Delays(delays) => super::delays::DELAYS.set(delays),
                 Command::Aged(age) => core.deliver(Event::DirectoriesAged { age }),
                 Command::Status(reply) => core

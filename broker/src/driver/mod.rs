@@ -22,7 +22,6 @@ mod conn;
 mod core;
 mod core_sampler;
 mod counters;
-#[cfg(feature = "delays")]
 mod delays;
 mod dial;
 mod dial_queue;
@@ -59,7 +58,6 @@ mod watchdog;
 pub use broker::Broker;
 pub use cluster::{LOCAL_BROKERS_MAX, LocalCluster};
 pub use counters::{Counters, ShardCounters};
-#[cfg(feature = "delays")]
 pub use delays::Delays;
 pub use inspect::Inspection;
 pub use signal::{StopRequest, StopSignal};

@@ -144,7 +144,6 @@ fields!(BrokerReport {
     queue_topics
 });
 fields!(Disk { path, used_bytes, free_bytes, reserve_bytes, seconds_until_full(Reader::optional, write_optional) });
-fields!(Traffic { bytes_in, records_in, bytes_out, requests });
 values! {
     Membership: |writer, it| writer.u8(*it as u8), |reader| {
         [Self::Starting, Self::Member, Self::Removed].get(usize::from(reader.u8()?)).copied().ok_or(DecodeError)

@@ -2,6 +2,7 @@
 //! orders, and the driver or the simulator carries them out.
 
 use crate::io::memory::Slot;
+use std::collections::VecDeque;
 
 /// Identifies an order in flight. Unique on its shard for the life of the process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -26,6 +27,13 @@ pub struct DiskPath {
 /// Collects the disk orders of one step of a shard.
 pub trait DiskQueue {
     fn push_disk_order(&mut self, op: OpId, order: DiskOrder);
+}
+
+/// Keeps the orders in the sequence in which they were given.
+impl DiskQueue for VecDeque<(OpId, DiskOrder)> {
+    fn push_disk_order(&mut self, op: OpId, order: DiskOrder) {
+        self.push_back((op, order));
+    }
 }
 
 /// An order to a disk. Orders in flight may complete in any sequence: an order that depends on another is given only

@@ -6,7 +6,6 @@ use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId};
 use super::producers::ProducerInfo;
 use crate::io::memory::Piece;
 use crate::io::time::Monotonic;
-use corelog_protocol::ids::Position;
 
 /// The body of an entry to append. Its first 4 bytes are the CRC32C of the rest, whatever the kind.
 #[derive(Clone, Copy, Debug)]
@@ -74,28 +73,6 @@ pub enum AppendError {
     },
     /// The body does not match its CRC.
     CorruptBody,
-}
-
-/// Where and in which epoch the log of a replica continues after a start. One durable record, the header of the next
-/// segment, holds all three values.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Resume {
-    /// Entries from this LSN on are void.
-    pub at: Lsn,
-    /// Highest epoch whose entries this log takes from now on.
-    pub accepted: Epoch,
-    /// Upper bound of the void entries that this replica may have acknowledged. The log reports it until those entries
-    /// are replaced.
-    pub unreplaced: Option<Position>,
-}
-
-impl Resume {
-    /// `unreplaced_end`: LSN after the last of the void entries that may have been acknowledged.
-    pub fn new(at: Lsn, accepted: Epoch, unreplaced_end: Option<Lsn>) -> Self {
-        // The epoch of a void entry may be unknown. It is at most the one that is accepted now.
-        let unreplaced = unreplaced_end.map(|end| Position { epoch: accepted, end });
-        Self { at, accepted, unreplaced }
-    }
 }
 
 /// Why a follower's log took none of the leader's entries.

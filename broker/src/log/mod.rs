@@ -49,6 +49,7 @@ mod flush;
 mod footer;
 pub(crate) mod format;
 mod io;
+mod lane_log;
 mod pace;
 mod part_reader;
 mod partitions;
@@ -66,7 +67,7 @@ mod segments;
 mod serve;
 mod snapshot;
 mod tail;
-#[cfg(all(test, feature = "sim"))]
+#[cfg(test)]
 mod tests;
 mod upkeep;
 mod writer;
@@ -79,6 +80,7 @@ use corelog_protocol::produce::PreviousSequence;
 use crate::io::disk::{DiskDone, DiskOrder, OpId};
 use crate::io::random::Random;
 use crate::io::time::Monotonic;
+use crate::lane_log::Resume;
 use crate::planted::{Bug, is_planted};
 
 pub use config::{Compaction, LogConfig, Retention};
@@ -86,11 +88,10 @@ pub use counters::LogCounters;
 pub use event::{
     AppendError, Appended, Body, CopyError, LaneRead, LogEvent, LogFailure, LogSpace, Lookup,
     NO_PARTITION, NewEntry, PartitionBounds, PartitionBytes, Read, ReadId, RecoveryReport,
-    Replayed, Resume,
+    Replayed,
 };
 pub use io::{Io, OpIds};
 pub use producers::{DedupResult, KnownBatch, ProducerInfo};
-#[cfg(feature = "driver")]
 pub(crate) use recover::walk::{Item, WalkedCommit, Walker};
 pub use snapshot::LaneSnapshot;
 

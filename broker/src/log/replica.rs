@@ -21,7 +21,7 @@ use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId, Position};
 
 use super::append::ReserveAccess;
 use super::common::Common;
-use super::event::{AppendError, Appended, Body, CopyError, LogEvent, LogFailure, Resume};
+use super::event::{AppendError, Appended, Body, CopyError, LogEvent, LogFailure};
 use super::format::{COMMITS_START, checkpoint, is_possible, log_start};
 use super::partitions::Partitions;
 use super::producers::{KnownBatch, ProducerInfo};
@@ -29,6 +29,7 @@ use super::retention::Retainer;
 use super::{Io, LOCAL_PARTITION, LaneSnapshot, Log, State};
 use crate::io::memory::Piece;
 use crate::io::time::Monotonic;
+use crate::lane_log::Resume;
 use crate::limits::{FRAME_BYTES_HARD, REPLICATION_WINDOW_BYTES};
 use crate::planted::{Bug, is_planted};
 

@@ -1,5 +1,6 @@
 //! The records of a state partition. `log/FORMAT.md` has their bytes.
 
+use crate::codec::{OFFSET_MAX, read_offset};
 use std::ops::Range;
 
 use corelog_protocol::ids::Offset;
@@ -13,8 +14,6 @@ const FORMAT: u8 = 1;
 /// Ranges or words in one record, and attempts in one record. Either list stays below 8 KiB.
 pub const RANGES_MAX: usize = 500;
 pub const ATTEMPTS_MAX: usize = 32;
-/// No log has higher offsets.
-const OFFSET_MAX: u64 = 1 << 62;
 
 /// One change of a queue. The loss of a record can repeat deliveries, but finishes no offset.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -121,23 +120,11 @@ variants!(Stage {
 });
 fields!(Attempt { deliveries, stage });
 fields!(Totals { accepted, rejected, expired, unreadable });
-fields!(QueueSettings {
-    lease_ms, deliveries_max, leases_max, backoff_ms, backoff_ms_max, delay_ms, order_by_key, dead_letter_topic, window_bytes
-} if |it| it.check().is_ok());
 values! {
-String: |writer, text| writer.text(text), |reader| reader.text().map(Self::from);
-Wall: |writer, time| writer.u64(time.0.cast_unsigned()), |reader| Ok(Self(reader.u64()?.cast_signed()));
 Outcome: |writer, outcome| writer.u8(*outcome as u8), |reader| {
     let all = [Self::Uncounted, Self::Accepted, Self::Rejected, Self::Expired, Self::Unreadable];
     all.get(usize::from(reader.u8()?)).copied().ok_or(DecodeError)
 };
-Range<Offset>: |writer, range| writer.items(&[range.start, range.end]), |reader| {
-    Some(read_offset(reader)?..read_offset(reader)?).filter(|it| !it.is_empty()).ok_or(DecodeError)
-};
-}
-
-fn read_offset(reader: &mut Reader<'_>) -> Result<Offset, DecodeError> {
-    reader.get_if(|offset: &Offset| offset.0 <= OFFSET_MAX)
 }
 
 /// Each leased offset takes memory, so a forged range must not pass.

@@ -4,12 +4,10 @@
 //! same epoch at an LSN, they are equal up to there. A history is a step function: (epoch, LSN of its first entry).
 //! Kafka's leader epoch cache serves the same purpose.
 
+use crate::lane_log::History;
 use corelog_protocol::ids::{Epoch, Lsn};
 
 use crate::planted::{Bug, is_planted};
-
-/// Each epoch of a log, with the LSN of its first entry. Both are ascending.
-pub type History = [(Epoch, Lsn)];
 
 /// Returns the epoch of the entry at this LSN. `None` below the start of the history.
 pub fn epoch_at(history: &History, lsn: Lsn) -> Option<Epoch> {

@@ -93,6 +93,7 @@ pub struct LaneLoad {
     pub rates: Rates,
 }
 
+fields!(Traffic { bytes_in, records_in, bytes_out, requests });
 fields!(Rates { bytes_in, records_in, bytes_out, requests });
 fields!(LaneLoad { lane, epoch, rates });
 

@@ -4,8 +4,8 @@
 use corelog_protocol::ids::{BrokerId, Epoch, Lsn, Position};
 
 use super::history::{common_end, epoch_at};
-use super::order::LaneLog;
-use crate::log::Resume;
+use crate::lane_log::LaneLog;
+use crate::lane_log::Resume;
 use crate::planted::{Bug, is_planted};
 
 /// A leader's announcement of itself, as received.

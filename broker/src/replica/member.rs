@@ -33,12 +33,13 @@ use super::log_match::{
     LeaderAnnounce, LogMatch, is_readable_through, match_log, waits_for_repair,
 };
 use super::message::LaneMessage;
-use super::order::{LaneLog, Order};
+use super::order::Order;
 use super::position::FenceAnswer;
 use super::report::LaneReport;
 use super::vote::Vote;
 use crate::io::time::Monotonic;
-use crate::log::Resume;
+use crate::lane_log::LaneLog;
+use crate::lane_log::Resume;
 use crate::planted::{Bug, is_planted};
 
 /// A lane's entry in the cluster metadata, reduced to the part that its replica needs.

@@ -23,18 +23,18 @@ mod progress;
 mod report;
 mod vote;
 
-#[cfg(all(test, feature = "planted"))]
+#[cfg(test)]
 mod tests;
 
 pub use disk_stall::IdleTicks;
 pub use follower::Follower;
 pub use follower_progress::{ExpectedRead, Progress};
-pub use history::{History, common_end, epoch_at};
+pub use history::{common_end, epoch_at};
 pub use leader::Leader;
 pub use load::{LaneLoad, Meter, Rates, Traffic};
 pub use member::{LaneView, Replica, Transfer};
 pub use message::{Append, LaneMessage};
-pub use order::{LaneLog, Order};
+pub use order::Order;
 pub use position::FenceAnswer;
 pub use progress::{FollowerProgress, LaneProgress};
 pub use report::LaneReport;

@@ -1,14 +1,11 @@
-//! The two interfaces of a [`super::Replica`]: [`Order`]s to its shard, and [`LaneLog`], the questions that it asks of
-//! its log. `shard/replication/mod.rs` executes the orders.
+//! The orders of a [`super::Replica`] to its shard, which executes them in its folder `replication/`.
 
-use corelog_protocol::ids::{BrokerId, Epoch, Lsn, Position};
+use corelog_protocol::ids::{BrokerId, Epoch, Lsn};
 
-use super::history::History;
 use super::message::LaneMessage;
 use super::report::LaneReport;
 use super::vote::Vote;
-use crate::io::disk::OpId;
-use crate::log::{LaneSnapshot, Resume};
+use crate::lane_log::Resume;
 
 /// An order of a replica to its shard. Orders are executed one after the other.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -19,8 +16,8 @@ pub enum Order {
     ResumeLog(Resume),
     /// Stop the log and reopen it truncated, then call `on_log_open`. Until then, ignore events of the log.
     TruncateLog(Resume),
-    /// Replace the whole log by the leader's snapshot, then call `on_log_open`.
-    InstallSnapshot(Resume, Box<LaneSnapshot>),
+    /// Replace the whole log by the snapshot that `on_snapshot` has accepted, then call `on_log_open`.
+    InstallSnapshot(Resume),
     /// Append the epoch-start entry, then call `on_epoch_started`.
     AppendEpochStart(Epoch),
     /// Send a message to the replica on broker `to`. The message may get lost.
@@ -39,36 +36,4 @@ pub enum Order {
         /// Why, for the log.
         reason: &'static str,
     },
-}
-
-/// The questions that a replica asks of its log. Implemented by `log::Log`, and by a simple model in tests.
-pub trait LaneLog {
-    /// End of the log up to which every entry is durable and readable.
-    fn readable_end(&self) -> Position;
-    /// End of the durable and readable entries from `committed` on. Unreadable entries below `committed` do not count:
-    /// a quorum has had them, and they are being repaired in place.
-    fn durable_from(&self, committed: Lsn) -> Lsn;
-    /// Upper bound of the entries that are unreadable or not replaced yet: the LSN after the last of them. `None` if
-    /// there are none, `u64::MAX` if the bound is unknown.
-    fn unreadable_end(&self) -> Option<Lsn>;
-    /// A durable entry was found to be unreadable since the start of this process.
-    fn is_damaged(&self) -> bool;
-    /// Unreadable entries are being fetched from other replicas, and may soon be intact again.
-    fn is_repairing(&self) -> bool;
-    /// Highest accepted epoch in the segment headers.
-    fn accepted(&self) -> Epoch;
-    /// LSN of the next entry. In a dormant log, the end of the readable entries.
-    fn next_lsn(&self) -> Lsn;
-    /// The log is recovered, and has not been written to since.
-    fn is_dormant(&self) -> bool;
-    /// Each epoch of the log, with the LSN of its first entry.
-    fn history(&self) -> &History;
-    /// The disk has no room for more batches.
-    fn is_disk_full(&self) -> bool;
-    /// The disk order in flight that prepares a segment, if appends wait for it.
-    fn awaited_segment(&self) -> Option<OpId>;
-    /// Some partition of the lane is or was compacted by key.
-    fn has_compaction(&self) -> bool {
-        false
-    }
 }

@@ -14,6 +14,8 @@
 
 mod handler;
 mod peers;
+mod raft_group;
+mod records;
 mod registration;
 mod requests;
 mod state;

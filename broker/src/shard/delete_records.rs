@@ -1,6 +1,7 @@
 //! Requests to delete the records of a partition below an offset. The leader's log moves the log start; a request waits
 //! here until that is committed.
 
+use super::forward::Forwards;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Epoch, Offset};
@@ -17,7 +18,6 @@ use super::partitions::Partitions;
 use super::produce::append_refusal;
 use super::replies::OVERLOADED;
 use crate::io::connection::Conn;
-use crate::io::jobs::Jobs;
 use crate::io::time::{Monotonic, Nanos};
 
 /// Requests that may wait on one shard. Each step looks at all of them.
@@ -43,7 +43,7 @@ pub(super) struct DeletionHandler<'a> {
     pub lanes: &'a mut Lanes,
     pub partitions: &'a Partitions,
     pub groups: &'a Groups,
-    pub forwards: &'a mut Jobs<Forward>,
+    pub forwards: &'a mut Forwards,
     pub waiting: &'a mut Vec<Deletion>,
 }
 

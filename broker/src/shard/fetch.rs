@@ -13,6 +13,7 @@
 
 mod waking;
 
+use super::forward::Forwards;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
@@ -24,7 +25,6 @@ use corelog_protocol::message::{Fetch, FetchReply, FetchedPartition};
 use super::Cx;
 use super::connections::Connections;
 use super::fan_out::FanOut;
-use super::forward::Forward;
 use super::lane::{ReadOwner, ReadRole, ReplyTarget};
 use super::lanes::Lanes;
 use super::lifecycle::Lifecycle;
@@ -137,7 +137,7 @@ pub(super) struct FetchHandler<'a> {
     pub fetches: &'a mut Fetches,
     pub offsets: &'a mut OffsetsJobs,
     pub fan_outs: &'a mut Jobs<FanOut>,
-    pub forwards: &'a mut Jobs<Forward>,
+    pub forwards: &'a mut Forwards,
 }
 
 impl FetchHandler<'_> {

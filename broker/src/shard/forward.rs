@@ -94,7 +94,23 @@ impl Cx<'_> {
     }
 }
 
-impl Jobs<Forward> {
+/// Requests to other shards that are not answered yet.
+#[derive(Debug, Default)]
+pub(super) struct Forwards(Jobs<Forward>);
+
+impl Forwards {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn insert(&mut self, forward: Forward) -> JobId {
+        self.0.insert(forward)
+    }
+
+    pub(super) fn remove(&mut self, id: JobId) -> Option<Forward> {
+        self.0.remove(id)
+    }
+
     /// Sends a request to another shard. `None`: too many are in flight.
     pub(super) fn send(
         &mut self,
@@ -102,7 +118,7 @@ impl Jobs<Forward> {
         forward: Forward,
         message: impl FnOnce(Token) -> ShardMessage,
     ) -> Option<Token> {
-        if self.len() >= FORWARDS_MAX {
+        if self.0.len() >= FORWARDS_MAX {
             return None;
         }
         *cx.held_bytes += forward.held_bytes;

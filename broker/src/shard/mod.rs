@@ -82,14 +82,16 @@ mod replies;
 mod space;
 mod stage_clock;
 mod status;
+pub mod test_access;
 mod timers;
 mod topic_info;
 mod topics;
 mod warnings;
 
-#[cfg(all(test, feature = "sim"))]
+#[cfg(test)]
 mod tests;
 
+use forward::Forwards;
 use std::sync::Arc;
 
 use corelog_protocol::frame::FrameKind;
@@ -116,7 +118,7 @@ use effect::{Effect, Effects};
 use event::Event;
 use fan_out::FanOut;
 use fetch::{FetchHandler, Fetches};
-use forward::{Forward, ForwardKind};
+use forward::ForwardKind;
 use groups::{Groups, GroupsHandler};
 use health::HealthExchange;
 use lane::ReplyTarget;
@@ -165,7 +167,7 @@ pub(crate) struct Parts {
     /// Requests with parts on several shards.
     fan_outs: Jobs<FanOut>,
     /// Requests to other shards that are not answered yet.
-    forwards: Jobs<Forward>,
+    forwards: Forwards,
     /// Takes part in the metadata's Raft group. Only on shard 0.
     controller: Option<Controller>,
     timers: Timers,
@@ -195,21 +197,6 @@ impl Shard {
         let (parts, cx) = &mut self.split(now, memory, effects);
         parts.on_event(cx, event);
         parts.finish_step(cx);
-    }
-
-    /// For tests: calls `act` instead of an event handler, then finishes the step as usual.
-    #[cfg(all(test, feature = "sim"))]
-    pub(crate) fn act<R>(
-        &mut self,
-        now: Now,
-        memory: &mut dyn Memory,
-        effects: &mut Effects,
-        act: impl FnOnce(&mut Parts, &mut Cx<'_>) -> R,
-    ) -> R {
-        let (parts, cx) = &mut self.split(now, memory, effects);
-        let result = act(parts, cx);
-        parts.finish_step(cx);
-        result
     }
 
     fn split<'a>(
@@ -261,7 +248,6 @@ impl Shard {
     }
 
     /// End of the committed entries of each data lane, as far as this shard knows.
-    #[cfg(feature = "sim")]
     pub fn committed_ends(
         &self,
     ) -> impl Iterator<Item = (LaneId, corelog_protocol::ids::Lsn)> + '_ {

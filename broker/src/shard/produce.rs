@@ -2,6 +2,7 @@
 //!
 //! Every refusal in this file is definite: the batch was not appended.
 
+use super::forward::Forwards;
 use corelog_protocol::batch::BatchError;
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
@@ -26,7 +27,6 @@ use super::receive::Flow;
 use super::recorder::Recorder;
 use super::replies::{OVERLOADED, RECOVERING, STOPPING};
 use crate::io::connection::Conn;
-use crate::io::jobs::Jobs;
 use crate::io::memory::Piece;
 use crate::limits::{RETRY_AFTER_MS, SESSION_QUANTUM_BYTES};
 use crate::log::{AppendError, Body, DedupResult, NewEntry};
@@ -50,7 +50,7 @@ pub(super) struct ProduceHandler<'a> {
     pub lanes: &'a mut Lanes,
     pub partitions: &'a mut Partitions,
     pub fetches: &'a mut Fetches,
-    pub forwards: &'a mut Jobs<Forward>,
+    pub forwards: &'a mut Forwards,
     pub keys: &'a mut KeyCheck,
     pub recorder: &'a mut Recorder,
 }

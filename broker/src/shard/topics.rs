@@ -2,6 +2,7 @@
 //!
 //! Also applies new views: opens and closes the partitions that this shard serves.
 
+use super::forward::Forwards;
 use std::sync::Arc;
 
 use corelog_protocol::ErrorCode;
@@ -27,7 +28,6 @@ use super::topic_info::{
 use crate::controller::topic::is_valid_name;
 use crate::controller::{Topic, TopicSettings};
 use crate::io::connection::Conn;
-use crate::io::jobs::Jobs;
 use crate::limits::RETRY_AFTER_MS;
 use crate::log::{Compaction, Log, Retention};
 
@@ -38,7 +38,7 @@ pub(super) type LocalChange = (ReplyTarget, Change);
 pub(super) struct AdminHandler<'a> {
     pub connections: &'a mut Connections,
     pub lanes: &'a Lanes,
-    pub forwards: &'a mut Jobs<Forward>,
+    pub forwards: &'a mut Forwards,
 }
 
 impl AdminHandler<'_> {

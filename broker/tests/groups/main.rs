@@ -1,5 +1,4 @@
 //! Consumer groups, work queues and the async client against a real broker, over real sockets and files.
-#![cfg(all(feature = "driver", feature = "sim"))]
 
 mod examples;
 mod queues;

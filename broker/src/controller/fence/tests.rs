@@ -293,7 +293,6 @@ fn elected_leader_has_every_entry_that_may_be_committed() {
     }
 }
 
-#[cfg(feature = "planted")]
 #[test]
 fn planted_election_bugs_contradict_the_definition() {
     for &bug in Bug::LEADERS {

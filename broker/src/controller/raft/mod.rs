@@ -29,7 +29,7 @@ mod output;
 mod record;
 mod replay;
 mod store;
-#[cfg(all(test, feature = "planted"))]
+#[cfg(test)]
 mod tests;
 
 pub use entry::{LogEntry, Payload, Snapshot};

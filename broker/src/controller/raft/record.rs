@@ -12,7 +12,8 @@
 
 use super::entry::{LogEntry, Snapshot, read_number};
 use super::members::ReplicaId;
-use crate::codec::{self, DecodeError, fields, values, variants};
+use crate::codec::{self, DecodeError, fields, variants};
+use crate::codec::{Reader, Writer};
 
 /// Format version of new records.
 pub const RECORD_FORMAT: u8 = 1;
@@ -56,9 +57,12 @@ variants!(Record {
     3 => Snapshot(snapshot),
 });
 
-fields!(HardState { term(read_number), vote, commit(read_number) });
+fields!(HardState { term(read_number), vote(read_vote, write_vote), commit(read_number) });
 
-values! {
-    Option<ReplicaId>: |writer, vote| writer.optional(vote.map(|id| id.0)),
-        |reader| reader.optional()?.map(ReplicaId::checked).transpose();
+fn write_vote(writer: &mut Writer, vote: &Option<ReplicaId>) {
+    writer.optional(vote.map(|id| id.0));
+}
+
+fn read_vote(reader: &mut Reader<'_>) -> Result<Option<ReplicaId>, DecodeError> {
+    reader.optional()?.map(ReplicaId::checked).transpose()
 }

@@ -23,7 +23,7 @@ use corelog_protocol::ids::{Epoch, Lsn, Position};
 
 use super::common::{Common, Purpose};
 use super::epochs::Epochs;
-use super::event::{LogEvent, LogFailure, RecoveryReport, Replayed, Resume};
+use super::event::{LogEvent, LogFailure, RecoveryReport, Replayed};
 use super::format::footer::{SegmentIndex, Trailer};
 use super::format::name;
 use super::format::segment_header::SegmentHeader;
@@ -37,6 +37,7 @@ use super::segment::{ActiveSegment, IndexLocation, SealedSegment};
 use super::{Io, LaneSnapshot, LogConfig};
 use crate::io::disk::{DiskDone, DiskOrder, DiskPath, FileId};
 use crate::io::memory::{Memory, Piece};
+use crate::lane_log::Resume;
 use crate::limits::BLOCK_BYTES;
 use crate::planted::{Bug, is_planted};
 use decide::{Found, HeaderBounds, RecoveryDecision, decide};

@@ -3,8 +3,9 @@
 use corelog_protocol::ids::{Epoch, Lsn, Offset, Position};
 
 use super::rig::{Disk, P, Rig, body, config};
+use crate::lane_log::Resume;
 use crate::log::format::commit_header::CommitHeader;
-use crate::log::{AppendError, CopyError, LogConfig, LogEvent, RecoveryReport, Resume, Retention};
+use crate::log::{AppendError, CopyError, LogConfig, LogEvent, RecoveryReport, Retention};
 use crate::planted::{self, Bug};
 
 pub fn replica() -> LogConfig {

@@ -9,7 +9,8 @@ use super::chaos::crash;
 use super::replica::{replica, resume};
 use super::rig::{Disk, P, Q, Rig, body};
 use crate::io::random::Random;
-use crate::log::{LaneRead, LogConfig, LogEvent, Resume};
+use crate::lane_log::Resume;
+use crate::log::{LaneRead, LogConfig, LogEvent};
 
 const COUNT: usize = 3;
 const QUORUM: usize = 2;

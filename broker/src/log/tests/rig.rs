@@ -17,7 +17,6 @@ use crate::log::{
     AppendError, Appended, Body, CopyError, Io, LaneRead, Log, LogConfig, LogEvent, NewEntry,
     OpIds, ProducerInfo, Read, ReadId, Retention,
 };
-use crate::shard::effect::{Effect, Effects};
 use crate::sim::memory::SimMemory;
 
 /// A file: `live` is returned by reads, `durable` survives a power cut.
@@ -43,7 +42,6 @@ pub struct Disk {
 pub struct Rig {
     pub log: Log,
     pub memory: SimMemory,
-    pub effects: Effects,
     pub ops: OpIds,
     pub disk: Disk,
     pub now: Now,
@@ -248,7 +246,6 @@ impl Rig {
         let mut rig = Self {
             log: Log::new(config, Random::new(disk.files.len() as u64 + 9)),
             memory: SimMemory::new(1),
-            effects: Effects::default(),
             ops: OpIds::default(),
             disk,
             now: Now { monotonic: Monotonic(1), wall: Wall(1_000) },
@@ -274,15 +271,15 @@ impl Rig {
     }
 
     pub fn call<T>(&mut self, f: impl FnOnce(&mut Log, &mut Io<'_>) -> T) -> T {
+        let mut new_orders = VecDeque::new();
         let mut io = Io {
             now: self.now,
             memory: &mut self.memory,
-            disk_queue: &mut self.effects,
+            disk_queue: &mut new_orders,
             ops: &mut self.ops,
         };
         let result = f(&mut self.log, &mut io);
-        for effect in self.effects.list.drain(..) {
-            let Effect::Disk { op, order } = effect else { panic!("a log only orders disks") };
+        for (op, order) in new_orders {
             if let DiskOrder::Write { slot, .. } = &order {
                 self.memory.pin(*slot);
             }

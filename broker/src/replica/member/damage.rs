@@ -9,9 +9,10 @@ use corelog_protocol::ids::{BrokerId, Epoch, Lsn};
 
 use super::{NextRole, Replica, ReplicaRole};
 use crate::io::time::Monotonic;
-use crate::log::{LaneSnapshot, Resume};
+use crate::lane_log::LaneLog;
+use crate::lane_log::Resume;
 use crate::replica::log_match::LeaderAnnounce;
-use crate::replica::order::{LaneLog, Order};
+use crate::replica::order::Order;
 
 impl Replica {
     /// Whether this replica leads and a follower has flushed every committed entry.
@@ -51,7 +52,8 @@ impl Replica {
     }
 
     /// The leader has sent a snapshot, since its log starts above this one's end. True if this log lacks entries below
-    /// the start: it is dropped then, and starts again from the snapshot. `end`: the end of the leader's log.
+    /// the start: it is dropped then, and starts again from the snapshot. `first` and `end` are the
+    /// bounds of the leader's log.
     ///
     /// That loses nothing. Entries that the leader's log no longer has were committed, as was every entry that this
     /// replica acknowledged below the start. The snapshot stands for them all.
@@ -59,20 +61,18 @@ impl Replica {
         &mut self,
         from: BrokerId,
         epoch: Epoch,
-        snapshot: LaneSnapshot,
+        first: Lsn,
         end: Lsn,
         log: &impl LaneLog,
     ) -> bool {
         let ReplicaRole::Following(follower) = &self.role else { return false };
         let is_leader = follower.epoch == epoch && follower.leader == from;
-        let first = snapshot.first();
         if !is_leader || self.pending_vote.is_some() || first <= log.next_lsn() {
             return false;
         }
         let unreplaced_end = log.unreadable_end().map(|unreadable| unreadable.min(end));
         let resume = Resume::new(first, epoch, unreplaced_end.filter(|end| *end > first));
-        let install = Order::InstallSnapshot(resume, Box::new(snapshot));
-        self.reopen_and_follow(from, epoch, end, install);
+        self.reopen_and_follow(from, epoch, end, Order::InstallSnapshot(resume));
         true
     }
 

@@ -4,9 +4,10 @@ use corelog_protocol::ids::{BrokerId, Epoch, Lsn};
 
 use super::{Replica, ReplicaRole};
 use crate::io::time::Monotonic;
+use crate::lane_log::LaneLog;
 use crate::planted::{Bug, is_planted};
 use crate::replica::message::{Append, LaneMessage};
-use crate::replica::order::{LaneLog, Order};
+use crate::replica::order::Order;
 
 impl Replica {
     /// Asks the leader to send entries from the end of this log on.

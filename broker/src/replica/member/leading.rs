@@ -7,11 +7,12 @@ use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn};
 
 use super::{Replica, ReplicaRole};
 use crate::io::time::{Monotonic, Nanos};
+use crate::lane_log::LaneLog;
 use crate::limits::{QUORUM_LOST_AFTER_NS, REPLICATION_STALL_NS};
 use crate::planted::{Bug, is_planted};
 use crate::replica::follower_progress::{LastAppend, Progress};
 use crate::replica::message::{Append, LaneMessage};
-use crate::replica::order::{LaneLog, Order};
+use crate::replica::order::Order;
 use crate::replica::report::LaneReport;
 
 const NO_QUORUM: &str = "no quorum of replicas in contact";

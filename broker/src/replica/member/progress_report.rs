@@ -5,8 +5,9 @@ use corelog_protocol::ids::BrokerId;
 
 use super::{Replica, ReplicaRole};
 use crate::io::time::{Monotonic, Nanos};
+use crate::lane_log::LaneLog;
 use crate::limits::PROGRESS_REPORT_NS;
-use crate::replica::order::{LaneLog, Order};
+use crate::replica::order::Order;
 use crate::replica::progress::{FollowerProgress, LaneProgress};
 use crate::replica::report::LaneReport;
 

@@ -17,8 +17,9 @@ use corelog_protocol::ids::{BrokerId, Epoch};
 
 use super::{LaneView, Replica, ReplicaRole, Transfer};
 use crate::io::time::Monotonic;
+use crate::lane_log::LaneLog;
 use crate::replica::follower_progress::Progress;
-use crate::replica::order::{LaneLog, Order};
+use crate::replica::order::Order;
 use crate::replica::report::LaneReport;
 
 impl Replica {

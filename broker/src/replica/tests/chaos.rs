@@ -7,8 +7,8 @@ use corelog_protocol::ids::{BrokerId, Epoch};
 
 use super::world::{Totals, World};
 use crate::io::time::Nanos;
+use crate::lane_log::LaneLog;
 use crate::planted::{self, Bug};
-use crate::replica::LaneLog;
 
 const SEEDS: u64 = 3_000;
 const STEPS: u64 = 400;

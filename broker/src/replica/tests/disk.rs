@@ -4,8 +4,10 @@ use corelog_protocol::ids::{Epoch, Lsn};
 
 use crate::io::disk::OpId;
 use crate::io::random::Random;
-use crate::log::Resume;
-use crate::replica::{History, LaneLog, Vote};
+use crate::lane_log::History;
+use crate::lane_log::LaneLog;
+use crate::lane_log::Resume;
+use crate::replica::Vote;
 use corelog_protocol::ids::Position;
 
 /// Identity of an entry besides its LSN. The checks compare nothing else.

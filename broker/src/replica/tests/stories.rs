@@ -5,8 +5,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use corelog_protocol::ids::{BrokerId, Epoch, Lsn};
 
 use super::world::World;
+use crate::lane_log::LaneLog;
 use crate::planted::{self, Bug};
-use crate::replica::{LaneLog, LaneMessage};
+use crate::replica::LaneMessage;
 
 const A: BrokerId = BrokerId(1);
 const B: BrokerId = BrokerId(2);

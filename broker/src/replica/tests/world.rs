@@ -7,8 +7,9 @@ use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn};
 use super::disk::{Disk, Entry};
 use crate::io::random::Random;
 use crate::io::time::Monotonic;
+use crate::lane_log::LaneLog;
 use crate::planted::{Bug, is_planted};
-use crate::replica::{FenceAnswer, LaneLog, LaneMessage, LaneReport, LaneView, Order, Replica};
+use crate::replica::{FenceAnswer, LaneMessage, LaneReport, LaneView, Order, Replica};
 use corelog_protocol::ids::Position;
 
 pub const LANE: LaneId = LaneId(1);

@@ -1,6 +1,7 @@
 //! Handles requests to the controller, and connects it to the log of lane 0. What changes the view of the shards is
 //! left to the caller: after a method that lets the group work, it calls `Parts::process_group_work`.
 
+use crate::shard::forward::Forwards;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, Lsn, ShardId};
@@ -11,12 +12,11 @@ use super::{LANE, LINK_LOST, NO_LEADER};
 use crate::controller::raft::{ProposeError, Record};
 use crate::controller::status::{ReplicationStatus, decode_request, encode_request};
 use crate::controller::{ChangeReply, ChangeRequest, ChangeResult, Command};
-use crate::io::jobs::Jobs;
 use crate::log::AppendError;
 use crate::shard::Cx;
 use crate::shard::cluster::cluster_status;
 use crate::shard::connections::Connections;
-use crate::shard::forward::{Forward, METADATA_LOST};
+use crate::shard::forward::METADATA_LOST;
 use crate::shard::lane::{LaneState, ReplyTarget};
 use crate::shard::lanes::Lanes;
 use crate::shard::lifecycle::Lifecycle;
@@ -31,7 +31,7 @@ pub(in crate::shard) struct ControllerHandler<'a> {
     pub lifecycle: &'a Lifecycle,
     pub connections: &'a mut Connections,
     pub lanes: &'a mut Lanes,
-    pub forwards: &'a mut Jobs<Forward>,
+    pub forwards: &'a mut Forwards,
     pub controller: &'a mut Controller,
 }
 

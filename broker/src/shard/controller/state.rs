@@ -6,9 +6,9 @@
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::ids::BrokerId;
 
+use super::raft_group::{Group, GroupEvent};
 use super::registration::Registration;
 use super::requests::{Requester, Requests};
-use crate::controller::group::{Group, GroupEvent};
 use crate::controller::membership::{Facts, MembershipStep, broker_of, member_id, next_step};
 use crate::controller::metadata::Metadata;
 use crate::controller::raft::{

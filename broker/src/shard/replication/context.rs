@@ -1,17 +1,17 @@
 //! The state of one replicated lane on this shard, besides its log.
 
-use corelog_protocol::ids::{Epoch, Lsn, Position};
+use corelog_protocol::ids::{Epoch, Lsn};
 
 use super::incoming::Inbox;
 use super::repair::Repair;
 use super::sending::FollowerRead;
 use super::vote_file::VoteFile;
 use crate::controller::LaneRecord;
-use crate::io::disk::OpId;
 use crate::io::memory::Memory;
 use crate::io::time::Monotonic;
-use crate::log::{LaneSnapshot, Log, Resume};
-use crate::replica::{History, LaneLog, LaneView, Replica, Transfer};
+use crate::lane_log::Resume;
+use crate::log::LaneSnapshot;
+use crate::replica::{LaneView, Replica, Transfer};
 use crate::shard::Cx;
 
 pub(in crate::shard) struct ReplicaContext {
@@ -19,6 +19,8 @@ pub(in crate::shard) struct ReplicaContext {
     pub(super) vote: VoteFile,
     /// Set while the log stops in order to be opened again.
     pub(super) reopen: Option<Reopen>,
+    /// The leader's snapshot, from its acceptance until the replica's order to install it.
+    pub(super) accepted_snapshot: Option<Box<LaneSnapshot>>,
     /// End of the log before it was last reopened after a repair.
     pub(super) end_before_reopen: Option<Lsn>,
     /// Epoch whose start entry waits for room in the log.
@@ -67,6 +69,7 @@ impl ReplicaContext {
             member: Member::AwaitingVote { is_log_open: false, lost_vote: None },
             vote,
             reopen: None,
+            accepted_snapshot: None,
             end_before_reopen: None,
             pending_epoch_start: None,
             inbox: Inbox::default(),
@@ -138,55 +141,5 @@ pub(super) fn view_of(record: &LaneRecord) -> LaneView {
         previous_set_counts: record.previous_replicas.is_some(),
         target_replicas: target_replicas.iter().map(|replica| replica.broker).collect(),
         transfer: record.transfer.map(|it| Transfer { to: it.to, number: it.number }),
-    }
-}
-
-impl LaneLog for Log {
-    fn readable_end(&self) -> Position {
-        Log::readable_end(self)
-    }
-
-    fn durable_from(&self, committed: Lsn) -> Lsn {
-        Log::durable_from(self, committed)
-    }
-
-    fn unreadable_end(&self) -> Option<Lsn> {
-        Log::unreadable_end(self)
-    }
-
-    fn is_damaged(&self) -> bool {
-        Log::is_damaged(self)
-    }
-
-    fn is_repairing(&self) -> bool {
-        Log::is_repairing(self)
-    }
-
-    fn accepted(&self) -> Epoch {
-        Log::accepted(self)
-    }
-
-    fn next_lsn(&self) -> Lsn {
-        Log::next_lsn(self)
-    }
-
-    fn is_dormant(&self) -> bool {
-        Log::is_dormant(self)
-    }
-
-    fn history(&self) -> &History {
-        self.epoch_history()
-    }
-
-    fn is_disk_full(&self) -> bool {
-        Log::is_disk_full(self)
-    }
-
-    fn awaited_segment(&self) -> Option<OpId> {
-        Log::awaited_segment(self)
-    }
-
-    fn has_compaction(&self) -> bool {
-        Log::has_compaction(self)
     }
 }

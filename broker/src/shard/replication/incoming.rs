@@ -232,12 +232,18 @@ impl Lane {
         end: Lsn,
         payload: Piece,
     ) -> bool {
-        let context = self.replica_context.as_mut();
-        let Some(replica) = context.and_then(|context| context.replica_mut()) else { return false };
+        let Some(context) = self.replica_context.as_mut() else { return false };
+        let Some(replica) = context.replica_mut() else { return false };
         replica.on_contact(from, cx.now.monotonic);
         let snapshot = LaneSnapshot::read(self.id, cx.memory.piece(payload));
         match snapshot.filter(|it| it.first() == first && it.epoch() <= epoch) {
-            Some(snapshot) => replica.on_snapshot(from, epoch, snapshot, end, &self.log),
+            Some(snapshot) => {
+                let is_accepted = replica.on_snapshot(from, epoch, first, end, &self.log);
+                if is_accepted {
+                    context.accepted_snapshot = Some(Box::new(snapshot));
+                }
+                is_accepted
+            }
             None => {
                 cx.counters.copies_refused += 1;
                 tracing::warn!(

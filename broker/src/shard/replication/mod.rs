@@ -495,7 +495,10 @@ impl Parts {
                 target.log.resume(&mut cx.io(), resume);
             }
             Order::TruncateLog(resume) => self.stop_to_reopen(cx, lane, Reopen::Truncated(resume)),
-            Order::InstallSnapshot(resume, snapshot) => {
+            Order::InstallSnapshot(resume) => {
+                let context = target.replica_context.as_mut();
+                let snapshot = context.and_then(|context| context.accepted_snapshot.take());
+                let snapshot = snapshot.expect("kept when the replica accepted it");
                 cx.counters.lane_rebuilds += 1;
                 tracing::warn!(
                     lane = id.0,

@@ -1,13 +1,13 @@
 //! Follower fetch: what a follower serves, when it redirects the reader to the leader, and when it stops serving.
 
+use crate::shard::test_access::Intervention;
 use corelog_protocol::entry::EntryHeader;
-use corelog_protocol::ids::{LaneId, PartitionId, ShardId};
+use corelog_protocol::ids::{LaneId, PartitionId};
 use corelog_protocol::message::{Fetch, FetchedPartition};
 use corelog_protocol::{Durability, ErrorCode};
 
 use super::data::{fetch_of, records};
 use super::world::{Client, batch, produce};
-use crate::io::memory::Piece;
 use crate::io::time::Nanos;
 use crate::planted::{self, Bug};
 use crate::replica::{Append, LaneMessage};
@@ -324,18 +324,9 @@ fn serves_behind_a_gap() -> bool {
     let gap =
         [&EntryHeader::gap(LANE, epoch, first..first.advance(5)).encode()[..], &[0; 8]].concat();
     cluster.isolate(0);
-    cluster.world(1).act(0, |parts, cx| {
-        let slot = cx.memory.allocate(gap.len());
-        cx.memory.bytes_mut(slot)[..gap.len()].copy_from_slice(&gap);
-        _ = parts.on_lane_message(
-            cx,
-            number(0),
-            ShardId(0),
-            &control,
-            Piece::new(slot, 0, gap.len()),
-        );
-        cx.memory.release(slot);
-    });
+    let message =
+        Intervention::ReceiveLaneMessage { from: number(0), control: &control, payload: &gap };
+    cluster.world(1).intervene(0, message);
     read(&mut cluster, 1, (partition, 0)).is_ok()
 }
 

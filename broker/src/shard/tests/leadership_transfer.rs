@@ -1,7 +1,9 @@
 //! Planned leadership transfers and reassignments. No acknowledged record is lost, not even one that only the old
 //! leader had in memory.
 
+use crate::shard::message::ShardMessage;
 use corelog_protocol::frame::FrameKind;
+use corelog_protocol::ids::ShardId;
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId};
 use corelog_protocol::message::{
     ClusterStatus, ClusterStatusReply, FailedPrecondition, Operate, OperateReply, Operation,
@@ -185,7 +187,8 @@ impl Story {
         let (epoch, candidates) = (self.lane(lane).epoch, vec![number(target)]);
         // The same report as from a leader that prefers not to lead.
         let offer = LaneReport::TransferOffered { lane, epoch, candidates, is_draining: false };
-        self.cluster.world(leader).act(0, |shard, cx| shard.report_lane(cx, offer));
+        let message = Box::new(ShardMessage::LaneReport(offer));
+        self.cluster.world(leader).tell(0, Event::FromShard { from: ShardId(0), message });
         self.cluster.run();
     }
 }

@@ -127,7 +127,7 @@ fn metadata_snapshot_larger_than_a_data_segment_is_stored_and_recovered() {
     }
     assert_eq!(world.nodes[0].shard.view().state(), &before);
     // Each start creates a segment, and a snapshot makes the earlier ones obsolete.
-    let segments = world.nodes[0].shard.parts.lanes[0].log.segment_count();
+    let segments = world.nodes[0].shard.segment_count(corelog_protocol::ids::LaneId::METADATA);
     assert!(segments <= 2, "{segments} segments");
 }
 

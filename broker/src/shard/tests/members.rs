@@ -469,5 +469,5 @@ fn broker_cut_off_from_the_metadata_still_links_to_a_joining_broker() {
     cluster.pass(Nanos::from_secs(5));
     let shard = cluster.shard(behind);
     assert!(shard.view().broker(number(new)).is_none(), "it has not heard of it");
-    assert!(shard.parts.connections.links.brokers_up().contains(&number(new)));
+    assert!(shard.is_linked_to(number(new)));
 }

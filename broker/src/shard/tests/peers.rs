@@ -1,5 +1,7 @@
 //! Links between brokers: dialing, handshake, send queues, and rejected brokers.
 
+use crate::shard::event::Event;
+use crate::shard::test_access::Intervention;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, ClusterId, Incarnation, ShardId};
@@ -7,25 +9,16 @@ use corelog_protocol::message::{ErrorReply, Hello, Status, StatusReply};
 use corelog_protocol::peer::{PEER_VERSION, PeerHello, PeerHelloReply, PeerIdentity};
 
 use super::world::{CLUSTER, Client, World, codes, frame};
-use crate::io::memory::{Memory, Piece};
+use crate::io::memory::Memory;
 use crate::io::time::Nanos;
 use crate::limits::{FRAME_BYTES_HARD, PEER_SEND_BYTES_MAX, REDIAL_MS_MAX, TICK_MS};
 use crate::sim::cluster::{Cluster, Said, address, number};
 
 /// Sends a lane message with a payload, whose buffer is released at once.
 fn say(cluster: &mut Cluster, from: usize, to: usize, control: &[u8], payload: &[u8]) -> bool {
-    cluster.world(from).act(0, |shard, cx| {
-        let slot = cx.memory.allocate(payload.len().max(1));
-        cx.memory.bytes_mut(slot)[..payload.len()].copy_from_slice(payload);
-        let half = payload.len() / 2;
-        let pieces = [Piece::new(slot, 0, half), Piece::new(slot, half, payload.len() - half)];
-        let pieces = if payload.is_empty() { &[] } else { &pieces[..] };
-        let kind = FrameKind::PeerLane;
-        let is_sent =
-            shard.connections.send_peer(cx, number(to), ShardId(0), kind, control, pieces);
-        cx.memory.release(slot);
-        is_sent
-    })
+    cluster
+        .world(from)
+        .intervene(0, Intervention::SendLaneMessage { to: number(to), control, payload })
 }
 
 fn links(cluster: &Cluster) -> Vec<u64> {
@@ -65,10 +58,10 @@ fn broker_is_dialed_once_its_host_name_resolves() {
     cluster.pass(Nanos::from_secs(10));
     assert_eq!(links(&cluster), [0, 0]);
     assert_eq!(cluster.counter(0, 0, "peer_dials"), 0, "there is nothing to dial");
-    cluster.world(0).act(0, |shard, cx| shard.on_located(cx, &[(number(1), address(1))]));
+    cluster.world(0).tell(0, Event::AddressesResolved { brokers: vec![(number(1), address(1))] });
     cluster.pass(soon());
     assert_eq!(links(&cluster), [1, 0]);
-    cluster.world(1).act(0, |shard, cx| shard.on_located(cx, &[(number(0), address(0))]));
+    cluster.world(1).tell(0, Event::AddressesResolved { brokers: vec![(number(0), address(0))] });
     cluster.pass(soon());
     assert_eq!(links(&cluster), [1, 1]);
 }

@@ -1,5 +1,6 @@
 //! Long polls: the state that they leave behind, and the memory that many of them take.
 
+use crate::shard::test_access::Intervention;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{Offsets, OffsetsQuery, OffsetsReply, TopicDescribe};
@@ -29,9 +30,8 @@ fn expired_long_polls_do_not_accumulate_in_waiter_lists() {
         world.pass(Nanos::from_millis(2));
         assert_eq!(world.take(client).len(), 1);
     }
-    let waiters = |world: &World, at: usize| {
-        world.nodes[0].shard.parts.partitions.get(partitions[at]).unwrap().waiters.len()
-    };
+    let waiters =
+        |world: &World, at: usize| world.nodes[0].shard.fetch_waiter_count(partitions[at]);
     assert!(waiters(&world, 0) <= 16, "{}", waiters(&world, 0));
     // Active long polls are woken although the lists contain expired ones.
     world.ask(client, 1_000, &fetch_of(&[(partitions[0], 0), (partitions[1], 0)], 30_000, 1));
@@ -64,10 +64,7 @@ fn lane_that_failed_during_recovery_reports_an_error_instead_of_empty_partitions
     world.commit(client, partitions[0], &batch("kept", 1));
     world.crash_and_restart(1);
     let client = world.client(0);
-    let lane = world.nodes[0].shard.parts.partitions.get(partitions[0]).unwrap().lane;
-    let lane = &mut world.nodes[0].shard.parts.lanes[usize::from(lane)];
-    lane.is_recovered = false;
-    lane.state = crate::shard::lane::LaneState::Failed;
+    world.intervene(0, Intervention::FailRecovery(partitions[0]));
     let found = records(&world.call(client, 1, &fetch_of(&[(partitions[0], 0)], 30_000, 1)));
     assert_eq!(found[0].0.error, Some(ErrorCode::StorageUnavailable));
     let query = OffsetsQuery { partition: partitions[0], timestamp: None };
@@ -171,14 +168,13 @@ fn first_connection_waiting_for_a_lane_keeps_its_position_after_a_failed_retry()
     for &client in &others {
         world.send(client, &produce(partitions[0], Durability::QuorumDurable, 7, &large));
     }
-    let lane = usize::from(world.nodes[0].shard.parts.partitions.get(partitions[0]).unwrap().lane);
-    let before = world.nodes[0].shard.parts.lanes[lane].waiting.conns.clone();
+    let before = world.nodes[0].shard.connections_waiting_for(partitions[0]);
     assert_eq!(before.len(), 6);
     // Simulates a log that reports space when there is not enough.
-    world.nodes[0].shard.parts.lanes[lane].is_busy = false;
+    world.intervene(0, Intervention::ReportRoom(partitions[0]));
     world.tell(0, crate::shard::event::Event::Turn);
-    assert!(world.nodes[0].shard.parts.lanes[lane].is_busy);
-    assert_eq!(world.nodes[0].shard.parts.lanes[lane].waiting.conns, before);
+    assert!(world.nodes[0].shard.is_lane_busy(partitions[0]));
+    assert_eq!(world.nodes[0].shard.connections_waiting_for(partitions[0]), before);
     world.release_disk();
     assert_eq!(world.take(first).len() as u64, sent);
     assert_eq!(world.take_one(others[4]).ack().base_offset, Offset(sent + 4));

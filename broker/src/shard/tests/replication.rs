@@ -348,7 +348,7 @@ fn pause_of_the_core_is_recorded_only_if_a_batch_may_have_waited_for_it() {
         let (mut cluster, partition) = begun();
         let (elapsed, stolen) = (Nanos::from_millis(100), Nanos::from_millis(20));
         let sample = CoreSample { elapsed, stolen, ..CoreSample::default() };
-        cluster.world(0).act(0, |parts, cx| parts.on_event(cx, Event::CoreSampled(sample)));
+        cluster.world(0).tell(0, Event::CoreSampled(sample));
         cluster.pass(Nanos::from_millis(idle_ms));
         send(&mut cluster, 0, partition, Durability::QuorumDurable);
         let stolen_us = slowest_request(&mut cluster, 0).coincided(Disturbance::StolenCore);

@@ -5,6 +5,7 @@ mod disk;
 mod frames;
 mod links;
 
+use crate::shard::test_access::Intervention;
 use std::collections::{BTreeMap, VecDeque};
 
 use corelog_protocol::ids::{ClusterId, Incarnation, LaneId, ShardId};
@@ -271,19 +272,14 @@ impl World {
         }
     }
 
-    /// Calls a shard without an event, and carries out its effects.
-    #[cfg(test)]
-    pub(crate) fn act<R>(
-        &mut self,
-        shard: usize,
-        act: impl FnOnce(&mut crate::shard::Parts, &mut crate::shard::Cx<'_>) -> R,
-    ) -> R {
+    /// Changes a shard without an event, and carries out its effects. Returns false if a message could not be sent.
+    pub fn intervene(&mut self, shard: usize, intervention: Intervention<'_>) -> bool {
         let node = &mut self.nodes[shard];
         let mut effects = std::mem::take(&mut node.effects);
-        let result = node.shard.act(self.now, &mut node.memory, &mut effects, act);
+        let is_sent = node.shard.intervene(self.now, intervention, &mut node.memory, &mut effects);
         self.carry_out_all(shard, effects);
         self.run();
-        result
+        is_sent
     }
 
     pub fn counter(&self, shard: usize, name: &str) -> u64 {

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::ids::Lsn;
 
-use super::raft::RecordNumber;
+use crate::controller::raft::RecordNumber;
 use crate::log::{AppendError, Body, Io, Log, NO_PARTITION, NewEntry};
 use crate::replica::IdleTicks;
 

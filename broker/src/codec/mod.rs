@@ -5,12 +5,16 @@
 //!
 //! Decoding never panics and never allocates by a length that it has read: a list grows as its elements are decoded.
 
+mod foreign;
+
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
 use bytes::Bytes;
 use corelog_protocol::ids::{
     BrokerId, Epoch, Incarnation, LaneId, Lsn, Offset, PartitionId, Position, TopicId,
 };
+
+pub use foreign::{OFFSET_MAX, read_offset};
 
 /// The bytes are too short, corrupt, or of an unknown format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

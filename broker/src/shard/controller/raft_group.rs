@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::raft::{
+use super::records::Records;
+use crate::controller::raft::{
     LogReplay, MemberChange, Members, Output, PeerMessage, ProposeError, RaftNode, Role, Status,
 };
-use super::records::Records;
 
 /// `P` is the origin of a proposal. It returns with the result.
 #[derive(Debug)]

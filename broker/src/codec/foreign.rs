@@ -1,0 +1,81 @@
+//! Encodings of types from the protocol and the standard library. Rust allows them only in the crate of [`Field`].
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::Offset;
+use corelog_protocol::message::{
+    Cleanup, CleanupChanges, CleanupPolicy, Operation, QueueSettings, TopicChanges,
+};
+
+use super::{DecodeError, Field, Reader, Writer, fields, values, variants};
+use crate::io::disk::DirectoryId;
+use crate::io::time::Wall;
+
+/// No log has higher offsets.
+pub const OFFSET_MAX: u64 = 1 << 62;
+
+fields!(Cleanup { policy, lag_ms_min, lag_ms_max, tombstone_ms });
+fields!(TopicChanges {
+    partitions(read_change, write_change),
+    retention_ms(read_change, write_change),
+    retention_bytes(read_change, write_change),
+    cleanup
+});
+fields!(CleanupChanges {
+    policy(read_change, write_change),
+    lag_ms_min(read_change, write_change),
+    lag_ms_max(read_change, write_change),
+    tombstone_ms(read_change, write_change)
+});
+fields!(QueueSettings {
+    lease_ms, deliveries_max, leases_max, backoff_ms, backoff_ms_max, delay_ms, order_by_key, dead_letter_topic, window_bytes
+} if |settings| settings.check().is_ok());
+variants!(Operation {
+    5 => Transfer { lane, to },
+    6 => Drain { broker },
+    7 => Undrain { broker },
+    8 => Replace { lane, replicas },
+    9 => Remove { broker },
+    10 => AddLanes { up_to, broker },
+});
+
+values! {
+    CleanupPolicy: |writer, policy| writer.u8(*policy as u8), |reader| Self::from_wire(reader.u8()?).ok_or(DecodeError);
+    DirectoryId: |writer, id| writer.u16(id.0), |reader| reader.u16().map(Self);
+    ErrorCode: |writer, code| writer.u16(code.to_wire()), |reader| Self::from_wire(reader.u16()?).ok_or(DecodeError);
+    String: |writer, text| writer.text(text), |reader| reader.text().map(Self::from);
+    Wall: |writer, time| writer.u64(time.0.cast_unsigned()), |reader| Ok(Self(reader.u64()?.cast_signed()));
+    Range<Offset>: |writer, range| writer.items(&[range.start, range.end]), |reader| {
+        Some(read_offset(reader)?..read_offset(reader)?).filter(|range| !range.is_empty()).ok_or(DecodeError)
+    };
+}
+
+/// A small set, such as the replicas of a lane: count as u8, then the elements. Callers validate the set, since an empty
+/// one stands for `None` in some fields.
+impl<T: Field> Field for Arc<[T]> {
+    fn write(&self, writer: &mut Writer) {
+        writer.u8(u8::try_from(self.len()).expect("a set is small"));
+        writer.items(self);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        (0..reader.u8()?).map(|_| reader.get()).collect()
+    }
+}
+
+/// Writes whether the setting changes, and if so its new value, which may be 0.
+fn write_change<T: Field>(writer: &mut Writer, change: &Option<T>) {
+    writer.put(&change.is_some());
+    writer.items(change.as_slice());
+}
+
+fn read_change<T: Field>(reader: &mut Reader<'_>) -> Result<Option<T>, DecodeError> {
+    reader.get::<bool>()?.then(|| reader.get()).transpose()
+}
+
+/// Reads an offset up to [`OFFSET_MAX`].
+pub fn read_offset(reader: &mut Reader<'_>) -> Result<Offset, DecodeError> {
+    reader.get_if(|offset: &Offset| offset.0 <= OFFSET_MAX)
+}

@@ -1,0 +1,62 @@
+//! What a replica knows of its log. The replica decides and the log stores, and neither imports the other.
+
+use corelog_protocol::ids::{Epoch, Lsn, Position};
+
+use crate::io::disk::OpId;
+
+/// The questions that a replica asks of its log. Implemented by the log, and by a simple model in tests.
+pub trait LaneLog {
+    /// End of the log up to which every entry is durable and readable.
+    fn readable_end(&self) -> Position;
+    /// End of the durable and readable entries from `committed` on. Unreadable entries below `committed` do not count:
+    /// a quorum has had them, and they are being repaired in place.
+    fn durable_from(&self, committed: Lsn) -> Lsn;
+    /// Upper bound of the entries that are unreadable or not replaced yet: the LSN after the last of them. `None` if
+    /// there are none, `u64::MAX` if the bound is unknown.
+    fn unreadable_end(&self) -> Option<Lsn>;
+    /// A durable entry was found to be unreadable since the start of this process.
+    fn is_damaged(&self) -> bool;
+    /// Unreadable entries are being fetched from other replicas, and may soon be intact again.
+    fn is_repairing(&self) -> bool;
+    /// Highest accepted epoch in the segment headers.
+    fn accepted(&self) -> Epoch;
+    /// LSN of the next entry. In a dormant log, the end of the readable entries.
+    fn next_lsn(&self) -> Lsn;
+    /// The log is recovered, and has not been written to since.
+    fn is_dormant(&self) -> bool;
+    /// Each epoch of the log, with the LSN of its first entry.
+    fn history(&self) -> &History;
+    /// The disk has no room for more batches.
+    fn is_disk_full(&self) -> bool;
+    /// The disk order in flight that prepares a segment, if appends wait for it.
+    fn awaited_segment(&self) -> Option<OpId>;
+    /// Some partition of the lane is or was compacted by key.
+    fn has_compaction(&self) -> bool {
+        false
+    }
+}
+
+/// Each epoch of a log, with the LSN of its first entry. Both are ascending.
+pub type History = [(Epoch, Lsn)];
+
+/// Where and in which epoch the log of a replica continues after a start. One durable record, the header of the next
+/// segment, holds all three values.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Resume {
+    /// Entries from this LSN on are void.
+    pub at: Lsn,
+    /// Highest epoch whose entries this log takes from now on.
+    pub accepted: Epoch,
+    /// Upper bound of the void entries that this replica may have acknowledged. The log reports it until those entries
+    /// are replaced.
+    pub unreplaced: Option<Position>,
+}
+
+impl Resume {
+    /// `unreplaced_end`: LSN after the last of the void entries that may have been acknowledged.
+    pub fn new(at: Lsn, accepted: Epoch, unreplaced_end: Option<Lsn>) -> Self {
+        // The epoch of a void entry may be unknown. It is at most the one that is accepted now.
+        let unreplaced = unreplaced_end.map(|end| Position { epoch: accepted, end });
+        Self { at, accepted, unreplaced }
+    }
+}
