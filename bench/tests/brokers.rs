@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use corelog::BrokerId;
 use corelog_broker::config::Config;
-use corelog_broker::driver::{Broker, LocalCluster};
+use corelog_broker::{Broker, LocalCluster};
 use serde_json::Value;
 
 use support::{BENCH, bench, fails, measuring, result, succeeds};

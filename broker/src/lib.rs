@@ -1,23 +1,14 @@
-//! The Corelog broker.
+//! The Corelog broker, ready to run: the driver with its shards, and the admin port beside it.
 //!
-//! Start reading at [`shard`]: the whole state machine of one core behind a single function, `step`. Everything outside
-//! `driver/` is pure: time, memory, random numbers and completed I/O come in as arguments.
+//! [`Broker`] is one broker in this process, and [`LocalCluster`] several. The program `corelogd` starts either. The
+//! crates in the folders beside this one do the work: `docs/internals/CONTRIBUTING.md` has their map.
 
-pub mod codec;
-pub mod config;
-pub mod controller;
-pub mod driver;
-pub mod fatal;
-pub mod group;
-pub mod health;
-pub mod io;
-pub mod journal;
-pub mod lane_log;
-pub mod limits;
-pub mod log;
-pub mod planted;
-pub mod queue;
-pub mod replica;
-pub mod session;
-pub mod shard;
-pub mod sim;
+mod admin;
+mod broker;
+mod cluster;
+
+pub use broker::Broker;
+pub use cluster::{LOCAL_BROKERS_MAX, LocalCluster};
+pub use corelog_driver::{
+    Counters, Delays, Inspection, ShardCounters, StartError, StopRequest, StopSignal, config, fatal,
+};

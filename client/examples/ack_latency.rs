@@ -2,8 +2,9 @@
 //!
 //! With `SPIN_CORE=1`, the client's IO thread spins on core 1 instead of sleeping. Choose a core that runs no shard.
 
-use corelog::{Builder, Record};
 use std::time::{Duration, Instant};
+
+use corelog::{Builder, Record};
 
 pub fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut builder = Builder::from_env();

@@ -1,9 +1,10 @@
 //! Three readers that each get every record of `orders`: two groups, which remember their positions, and a consumer
 //! without a group, which begins anew at each start.
 
+use std::fmt::Display;
+
 use corelog::group::GroupConfig;
 use corelog::{Builder, ConsumedRecord, Position};
-use std::fmt::Display;
 
 pub fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Builder::from_env().connect()?;

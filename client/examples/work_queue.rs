@@ -1,8 +1,9 @@
 //! A work queue with retries, a delay and dead letters. It sends four mails, and prints the fate of each.
 
+use std::time::Duration;
+
 use corelog::queue::{Due, QueueConfig, headers};
 use corelog::{Builder, Record};
-use std::time::Duration;
 
 pub fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Builder::from_env().connect()?;

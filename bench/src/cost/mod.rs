@@ -8,8 +8,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use corelog_broker::Broker;
 use corelog_broker::config::Config;
-use corelog_broker::driver::Broker;
 use corelog_protocol::Durability;
 
 use crate::conditions::{Conditions, Watch};

@@ -4,18 +4,18 @@
 use std::collections::VecDeque;
 
 use anyhow::{Context, Result, bail, ensure};
-use corelog_broker::io::connection::{Conn, RemoteAddr};
-use corelog_broker::io::disk::{DiskDone, DiskError, DiskOrder, OpId};
-use corelog_broker::io::memory::{Memory, Piece, Slot, slot_bytes};
-use corelog_broker::io::random::Random;
-use corelog_broker::io::time::{Monotonic, Now, Wall};
-use corelog_broker::shard::Shard;
-use corelog_broker::shard::config::ShardConfig;
-use corelog_broker::shard::effect::{Effect, Effects};
-use corelog_broker::shard::event::Event;
+use corelog_base::io::connection::{Conn, RemoteAddr};
+use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, OpId};
+use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
+use corelog_base::io::random::Random;
+use corelog_base::io::time::{Monotonic, Now, Wall};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{ClusterId, Incarnation, PartitionId, ShardId};
 use corelog_protocol::message::{TopicCreate, TopicCreateReply, TopicSettings};
+use corelog_shard::Shard;
+use corelog_shard::config::ShardConfig;
+use corelog_shard::effect::{Effect, Effects};
+use corelog_shard::event::Event;
 
 use super::counting::{self, Allocations};
 use crate::load::wire::{self, Reply};
@@ -139,7 +139,7 @@ impl Solo {
         let mut config = ShardConfig::new(ShardId(0), 1, ClusterId(1), Incarnation(1));
         config.lanes_per_shard = 1;
         let mut pool = Pool::default();
-        let shared = pool.allocate(corelog_broker::limits::RECEIVE_BYTES);
+        let shared = pool.allocate(corelog_base::limits::RECEIVE_BYTES);
         let mut solo = Self {
             shard: Shard::new(config, Random::new(1)),
             pool,

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use clap::Args;
-use corelog_broker::io::random::Random;
+use corelog_base::io::random::Random;
 use corelog_protocol::Durability;
 use corelog_protocol::ids::BrokerId;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
-use corelog_broker::io::random::Random;
+use corelog_base::io::random::Random;
 use corelog_protocol::Durability;
 
 use super::{examine, fill, load, report, wait_for_service};

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use clap::Args;
 use corelog::Client;
-use corelog_broker::group::GroupSettings;
+use corelog_broker::config::GroupSettings;
 
 use crate::brokers::{Brokers, Program, base_config};
 use crate::conditions;

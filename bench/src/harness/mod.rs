@@ -34,7 +34,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use corelog_broker::config::Config;
-use corelog_broker::driver::{Broker, StopSignal};
+use corelog_broker::{Broker, StopSignal};
 
 use crate::brokers;
 use outcome::Outcome;

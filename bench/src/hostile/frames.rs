@@ -1,7 +1,7 @@
 //! Malformed frames, drawn from a seed. After some defects the broker cannot find the next frame, and must close the
 //! connection. For all other defects it sends an error, and reads the next frame.
 
-use corelog_broker::io::random::Random;
+use corelog_base::io::random::Random;
 use corelog_protocol::Durability;
 use corelog_protocol::batch::BATCH_HEADER_BYTES;
 use corelog_protocol::checksum::{crc32c, seal_body};

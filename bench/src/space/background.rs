@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use corelog::{Producer, Record, TopicChanges, TopicSettings};
-use corelog_broker::limits::SCRUB_BYTES_DEFAULT;
+use corelog_base::limits::SCRUB_BYTES_DEFAULT;
 
 use super::{Arguments, client_of, config};
 use crate::brokers::{Brokers, Program};

@@ -1,10 +1,10 @@
 //! Fuzzes the metadata group: records read from disk, and messages from other members.
 
-use corelog_broker::controller::raft::{
+use corelog_base::io::random::Random;
+use corelog_controller::raft::{
     LogReplay, Members, Output, PeerBody, PeerMessage, RaftNode, RaftNodeConfig, Record, ReplicaId,
     VoteKind,
 };
-use corelog_broker::io::random::Random;
 
 use crate::tape::{Script, Tape, mend_body};
 

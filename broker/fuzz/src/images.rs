@@ -1,6 +1,6 @@
 //! Fuzzes the decoders of a segment's footer, checkpoint, log starts and headers. The first byte selects the decoder.
 
-use corelog_broker::sim::sweep::images;
+use corelog_sim::sweep::images;
 
 /// Runs one input.
 pub fn run(input: &[u8]) {

@@ -1,9 +1,8 @@
 //! Fuzzes commands and images of the metadata: they are decoded, applied, encoded and decoded again.
 
-use corelog_broker::controller::{BrokerRecord, Command, LaneReplica, State};
-use corelog_broker::io::disk::DirectoryId;
-use corelog_protocol::ids::Position;
-use corelog_protocol::ids::{BrokerId, Epoch, Incarnation, LaneId, Lsn, PartitionId};
+use corelog_base::io::disk::DirectoryId;
+use corelog_controller::{BrokerRecord, Command, LaneReplica, State};
+use corelog_protocol::ids::{BrokerId, Epoch, Incarnation, LaneId, Lsn, PartitionId, Position};
 
 use crate::tape::{Script, Tape, mend_body};
 
@@ -55,7 +54,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let mut commands = vec![Command::Boot { lanes: vec![alone(), alone()] }];
     state.apply(&commands[0]);
     for (name, partitions) in [("a", 1), ("bb", 3), ("c", 2)] {
-        let settings = corelog_broker::controller::TopicSettings {
+        let settings = corelog_controller::TopicSettings {
             partitions,
             retention_ms: Some(60_000),
             retention_bytes: None,

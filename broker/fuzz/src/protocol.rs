@@ -1,7 +1,6 @@
 //! Fuzzes the decoders of frames, messages, batches and entries. The input is the encoded data itself. Checksums are
 //! corrected where random bytes would rarely pass.
 
-use corelog_broker::sim::scene::produce_head;
 use corelog_protocol::batch::{BatchBuilder, BatchError, BatchView, NewRecord, RecordCheck};
 use corelog_protocol::checksum::Crc;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, Entries, EntryHeader, EntryKind};
@@ -25,6 +24,7 @@ use corelog_protocol::peer::{PeerHello, PeerHelloReply};
 use corelog_protocol::preamble::{PREAMBLE_BYTES, Preamble};
 use corelog_protocol::produce::{Produce, ProduceAck};
 use corelog_protocol::{Durability, ErrorCode};
+use corelog_sim::scene::produce_head;
 
 use crate::tape::{Script, Tape, mend_body, mend_frame};
 

@@ -6,14 +6,14 @@
 
 use std::sync::{Arc, OnceLock};
 
-use corelog_broker::log::Retention;
-use corelog_broker::sim::disk::Image;
-use corelog_broker::sim::sweep::cow::CowImage;
-use corelog_broker::sim::sweep::life::Life;
-use corelog_broker::sim::sweep::rig::small_config;
-use corelog_broker::sim::sweep::survey::Surveyor;
+use corelog_log::Retention;
 use corelog_protocol::checksum::{Crc, crc32c};
 use corelog_protocol::ids::PartitionId;
+use corelog_sim::disk::Image;
+use corelog_sim::sweep::cow::CowImage;
+use corelog_sim::sweep::life::Life;
+use corelog_sim::sweep::rig::small_config;
+use corelog_sim::sweep::survey::Surveyor;
 
 use crate::protocol::{declared_body_len, mend_entries};
 use crate::tape::{Script, Tape};

@@ -4,10 +4,8 @@
 //! The broker must always become idle again, stay within its memory budget, and answer with valid frames. When the
 //! clients are gone, it must serve a new one, stop, and leak no buffers.
 
-use corelog_broker::io::time::Nanos;
-use corelog_broker::limits::{SEGMENT_BYTES_MIN, SHARD_MEMORY_BYTES_MIN};
-use corelog_broker::shard::event::Event;
-use corelog_broker::sim::scene::{Client, World, frame, produce_head};
+use corelog_base::io::time::Nanos;
+use corelog_base::limits::{SEGMENT_BYTES_MIN, SHARD_MEMORY_BYTES_MIN};
 use corelog_protocol::Durability;
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::frame::FrameKind;
@@ -17,6 +15,8 @@ use corelog_protocol::message::{
     Operation, Status, TopicCreate, TopicDelete, TopicDescribe, TopicList, TopicSettings,
 };
 use corelog_protocol::produce::Produce;
+use corelog_shard::event::Event;
+use corelog_sim::scene::{Client, World, frame, produce_head};
 
 use crate::tape::{Script, Tape, mend_body, mend_frame};
 

@@ -9,9 +9,7 @@ use std::process::exit;
 use clap::{Parser, Subcommand};
 use corelog_broker::config::environment::PREFIX;
 use corelog_broker::config::{Config, ConfigError, LogFormat};
-use corelog_broker::driver::{
-    Broker, Inspection, LocalCluster, StartError, StopRequest, StopSignal,
-};
+use corelog_broker::{Broker, Inspection, LocalCluster, StartError, StopRequest, StopSignal};
 use sd_notify::NotifyState;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::prelude::*;

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use corelog::group::ResetTo;
 use corelog::queue::{QueueConfig, QueueStart};
 use corelog::{Position, Record};
-use corelog_broker::health::Condition;
+use corelog_health::Condition;
 use serde_json::{Value, json};
 
 use crate::cluster::{Broker, prepared, start};

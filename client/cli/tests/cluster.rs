@@ -5,7 +5,7 @@ mod support;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use corelog_broker::driver::LocalCluster;
+use corelog_broker::LocalCluster;
 use serde_json::Value;
 
 use support::{PATIENCE, Ran, command, feed, small_broker};

@@ -9,7 +9,7 @@ use std::net::TcpListener;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use corelog_broker::driver::Broker;
+use corelog_broker::Broker;
 use serde_json::{Value, json};
 
 use support::{PATIENCE, Ran, command, feed, small_broker};

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use corelog::{Client, Record};
 use corelog_broker::config::Config;
-use corelog_broker::driver::{Broker, LocalCluster};
+use corelog_broker::{Broker, LocalCluster};
 use serde_json::Value;
 
 use support::{PATIENCE, Ran, command, feed, small_broker};

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog::{Record, ShardId};
-use corelog_broker::driver::Delays;
+use corelog_broker::Delays;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::message::Hello;
 use corelog_protocol::preamble::Preamble;

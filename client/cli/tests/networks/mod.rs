@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 
+use corelog_broker::LocalCluster;
 use corelog_broker::config::Config;
-use corelog_broker::driver::LocalCluster;
 
 use super::*;
 

@@ -1,0 +1,113 @@
+//! Orders that a shard gives to its disks, and their results. This module holds the vocabulary only: the log gives the
+//! orders, and the driver or the simulator carries them out.
+
+use std::collections::VecDeque;
+
+use crate::io::memory::Slot;
+
+/// Identifies an order in flight. Unique on its shard for the life of the process.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct OpId(pub u64);
+
+/// A file that the shard has open. Chosen by the shard; unique for the life of the process.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct FileId(pub u64);
+
+/// A data directory (a disk) of the broker: its index in the configuration.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+pub struct DirectoryId(pub u16);
+
+/// Location of a file or folder: a data directory and a path relative to it, such as
+/// `lanes/7/00000000000000000017.seg`.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct DiskPath {
+    pub directory: DirectoryId,
+    pub path: Box<str>,
+}
+
+/// Collects the disk orders of one step of a shard.
+pub trait DiskQueue {
+    fn push_disk_order(&mut self, op: OpId, order: DiskOrder);
+}
+
+/// Keeps the orders in the sequence in which they were given.
+impl DiskQueue for VecDeque<(OpId, DiskOrder)> {
+    fn push_disk_order(&mut self, op: OpId, order: DiskOrder) {
+        self.push_back((op, order));
+    }
+}
+
+/// An order to a disk. Orders in flight may complete in any sequence: an order that depends on another is given only
+/// after the completion of that one.
+///
+/// Positions and lengths of `Read`, `Write` and `Zero` are multiples of `BLOCK_BYTES`. `Write` owns one reference of
+/// its slot, given back when it completes. `Read` fills a slot that the shard keeps.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum DiskOrder {
+    /// Creates a folder with its parents, and makes their directory entries durable.
+    MakeFolder { place: DiskPath },
+    /// Lists the files of a folder, sorted by name. A folder that does not exist is empty.
+    List { place: DiskPath },
+    /// Opens an existing file for direct reads and writes.
+    Open { file: FileId, place: DiskPath },
+    /// Creates a file of `bytes` with space reserved (reads as zeros, extents unwritten).
+    /// Fails with `Exists` if there is one. Not durable until `Flush` and `SyncFolder`.
+    Create { file: FileId, place: DiskPath, bytes: u64 },
+    /// Reads `len` bytes at `position` into the start of the slot.
+    Read { file: FileId, position: u64, slot: Slot, len: u32 },
+    /// Writes the first `len` bytes of the slot at `position`.
+    Write { file: FileId, position: u64, slot: Slot, len: u32 },
+    /// Writes zeros. Later writes to this range then only overwrite, and convert no unwritten extents.
+    Zero { file: FileId, position: u64, len: u32 },
+    /// `fdatasync`: covers the writes whose completion was reported before this order was given.
+    Flush { file: FileId },
+    /// Makes the creations, renames and removals in a folder durable.
+    SyncFolder { place: DiskPath },
+    /// Renames an open file within its data directory. Replaces an existing file of the new name.
+    Rename { file: FileId, to: DiskPath },
+    /// Closes a file. No order for it may be in flight.
+    Close { file: FileId },
+    /// Removes a file by name. A missing file is no error.
+    Remove { place: DiskPath },
+    /// Returns the free space of the data directory.
+    Space { directory: DirectoryId },
+}
+
+/// Result of a completed order.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum DiskDone {
+    Done,
+    /// `Open`: the file's size.
+    Opened {
+        bytes: u64,
+    },
+    Listed {
+        files: Vec<ListedFile>,
+    },
+    Space {
+        free_bytes: u64,
+    },
+    Failed(DiskError),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ListedFile {
+    /// The name without the folder.
+    pub name: Box<str>,
+    pub bytes: u64,
+}
+
+/// Why an order failed. A short read or write counts as `Io`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DiskError {
+    /// ENOSPC or EDQUOT.
+    Full,
+    /// ENOENT.
+    Missing,
+    /// EEXIST.
+    Exists,
+    /// EMFILE, ENFILE or ENOMEM: nothing is wrong with the disk itself.
+    Resources,
+    /// Any other error. After a failed write or flush the data directory counts as failed until the process ends.
+    Io,
+}

@@ -1,0 +1,11 @@
+//! The vocabulary of all crates of the broker: disk orders, memory, encodings, limits and planted bugs.
+//!
+//! This crate decides nothing and does no I/O. It knows only the protocol. An edit here rebuilds the whole broker.
+
+#![forbid(unsafe_code)]
+
+pub mod codec;
+pub mod io;
+pub mod lane_log;
+pub mod limits;
+pub mod planted;

@@ -1,0 +1,327 @@
+//! A change of the metadata as it travels from any broker to the controller leader, and the reply.
+//!
+//! ```text
+//! crc32c u32 (of all that follows) | format u8 = 1 | tag u8 | 0 u16 | token u64 | fields
+//! tag 1 TopicCreate:    name, settings
+//! tag 2 TopicDelete:    name
+//! tag 3 TopicAlter:     name, changes
+//! tag 4 BrokerRegister: broker
+//! tag 5 Transfer:       check_only u8, lane u32, broker u32
+//! tag 6 Drain:          check_only u8, broker u32
+//! tag 7 Undrain:        check_only u8, broker u32
+//! tag 8 Replace:        check_only u8, lane u32, count u32, count x broker u32
+//! tag 9 Remove:         check_only u8, broker u32
+//! tag 10 AddLanes:      check_only u8, lane u32, broker u32
+//! tag 11 TopicExtend:   name, lane u32
+//! tag 16 decided:       version u64, outcome u8, topic u32 (only for outcome 0, else 0), precondition (only for outcome 8)
+//! tag 17 refused:       code u16, retry_after_ms u32
+//! outcomes: 0 done, 1 applied, 2 topic exists, 3 unknown topic, 4 invalid, 5 fewer partitions, 6 limit reached,
+//!           7 dry run succeeded, 8 failed precondition
+//! precondition: number u8, lane u32, broker u32, entries u64, as in an OperateReply
+//! ```
+//! Names, settings and brokers are encoded as in commands, see `command.rs`.
+
+use corelog_base::codec::{self, DecodeError, Field, Reader, Variants, Writer, variants};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::{LaneId, TopicId};
+use corelog_protocol::message::{FailedPrecondition, Operation};
+
+use super::broker::BrokerRecord;
+use super::command::{Command, read_name};
+use super::operation::{self, LiveCluster};
+use super::state::{Outcome, State};
+use super::topic::{TopicChanges, TopicSettings};
+
+const FORMAT: u8 = 1;
+
+/// A change that a user, an operator or a broker requests. The leader turns it into a [`Command`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Change {
+    TopicCreate {
+        name: Box<str>,
+        settings: TopicSettings,
+    },
+    TopicDelete {
+        name: Box<str>,
+    },
+    TopicAlter {
+        name: Box<str>,
+        changes: TopicChanges,
+    },
+    /// Gives a dead-letter topic a partition in this lane, and creates the topic if necessary.
+    TopicExtend {
+        name: Box<str>,
+        lane: LaneId,
+    },
+    /// Registers a broker or updates its record.
+    BrokerRegister {
+        record: BrokerRecord,
+    },
+    /// An operator's command, or with `check_only` its dry run: see `operation.rs`.
+    Operate {
+        operation: Operation,
+        check_only: bool,
+    },
+}
+
+/// A change sent to the leader.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ChangeRequest {
+    /// Chosen by the sender to match the reply. 0: no reply wanted.
+    pub token: u64,
+    pub change: Change,
+}
+
+/// The leader's reply.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ChangeReply {
+    pub token: u64,
+    pub result: ChangeResult,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ChangeResult {
+    /// The result, and the version of the state in which it is in force.
+    Decided { outcome: Outcome, version: u64 },
+    /// Not proposed, or with an unknown outcome: `code` tells which.
+    Refused { code: ErrorCode, retry_after_ms: u32 },
+}
+
+impl Change {
+    /// Builds the command for this change. `live` has what the leader knows about live brokers and lanes; a broker
+    /// without a cluster has `None`.
+    ///
+    /// # Errors
+    /// The result, if it is certain without proposing a command.
+    pub fn command(
+        &self,
+        state: &State,
+        live: Option<LiveCluster<'_>>,
+    ) -> Result<Command, Outcome> {
+        match self {
+            Self::TopicCreate { name, settings } => state.topic_create(name, *settings),
+            Self::TopicDelete { name } => match state.topic(name) {
+                Some(_) => Ok(Command::TopicDelete { name: name.clone() }),
+                None => Err(Outcome::UnknownTopic),
+            },
+            Self::TopicAlter { name, changes } => state.topic_alter(name, *changes),
+            Self::TopicExtend { name, lane } => state.topic_extend(name, *lane),
+            Self::BrokerRegister { record } => state.broker_register(record),
+            Self::Operate { operation, check_only } => {
+                match operation::command(operation, state, live) {
+                    Err(precondition) => Err(Outcome::PreconditionFailed(precondition)),
+                    Ok(_) if *check_only => Err(Outcome::CheckPassed),
+                    Ok(command) => Ok(command),
+                }
+            }
+        }
+    }
+}
+
+impl ChangeRequest {
+    pub fn encode(&self) -> Vec<u8> {
+        codec::encode(FORMAT, &self.token, &self.change)
+    }
+
+    /// # Errors
+    /// If `encode` cannot have written this.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        codec::decode(FORMAT, bytes).map(|(token, change)| Self { token, change })
+    }
+}
+
+/// Written by hand, since an operation lends its tag to the change.
+impl Variants for Change {
+    fn tag(&self) -> u8 {
+        match self {
+            Self::TopicCreate { .. } => 1,
+            Self::TopicDelete { .. } => 2,
+            Self::TopicAlter { .. } => 3,
+            Self::BrokerRegister { .. } => 4,
+            Self::TopicExtend { .. } => 11,
+            Self::Operate { operation, .. } => operation.tag(),
+        }
+    }
+
+    fn write_fields(&self, writer: &mut Writer) {
+        match self {
+            Self::TopicCreate { name, settings } => {
+                writer.put(name);
+                writer.put(settings);
+            }
+            Self::TopicDelete { name } => writer.put(name),
+            Self::TopicAlter { name, changes } => {
+                writer.put(name);
+                writer.put(changes);
+            }
+            Self::BrokerRegister { record } => writer.put(record),
+            Self::TopicExtend { name, lane } => {
+                writer.put(name);
+                writer.put(lane);
+            }
+            Self::Operate { operation, check_only } => {
+                writer.put(check_only);
+                operation.write_fields(writer);
+            }
+        }
+    }
+
+    fn read_fields(tag: u8, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(match tag {
+            1 => Self::TopicCreate { name: read_name(reader)?, settings: reader.get()? },
+            2 => Self::TopicDelete { name: read_name(reader)? },
+            3 => Self::TopicAlter { name: read_name(reader)?, changes: reader.get()? },
+            4 => Self::BrokerRegister { record: reader.get()? },
+            11 => Self::TopicExtend { name: read_name(reader)?, lane: reader.get()? },
+            _ => Self::Operate {
+                check_only: reader.get()?,
+                operation: Operation::read_fields(tag, reader)?,
+            },
+        })
+    }
+}
+
+impl ChangeReply {
+    pub fn encode(&self) -> Vec<u8> {
+        codec::encode(FORMAT, &self.token, &self.result)
+    }
+
+    /// # Errors
+    /// If `encode` cannot have written this.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        codec::decode(FORMAT, bytes).map(|(token, result)| Self { token, result })
+    }
+}
+
+variants!(ChangeResult {
+    16 => Decided { version, outcome },
+    17 => Refused { code, retry_after_ms },
+});
+
+impl Field for Outcome {
+    fn write(&self, writer: &mut Writer) {
+        let (number, topic) = match *self {
+            Outcome::Done(topic) => (0, topic.0),
+            Outcome::Applied => (1, 0),
+            Outcome::TopicExists => (2, 0),
+            Outcome::UnknownTopic => (3, 0),
+            Outcome::Invalid => (4, 0),
+            Outcome::FewerPartitions => (5, 0),
+            Outcome::LimitReached => (6, 0),
+            Outcome::CheckPassed => (7, 0),
+            Outcome::PreconditionFailed(_) => (8, 0),
+        };
+        writer.u8(number);
+        writer.u32(topic);
+        if let Outcome::PreconditionFailed(precondition) = *self {
+            let (number, lane, broker, entries) = precondition.to_wire();
+            writer.u8(number);
+            writer.u32(lane);
+            writer.u32(broker);
+            writer.u64(entries);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(match (reader.u8()?, reader.u32()?) {
+            (0, topic) => Outcome::Done(TopicId(topic)),
+            (1, 0) => Outcome::Applied,
+            (2, 0) => Outcome::TopicExists,
+            (3, 0) => Outcome::UnknownTopic,
+            (4, 0) => Outcome::Invalid,
+            (5, 0) => Outcome::FewerPartitions,
+            (6, 0) => Outcome::LimitReached,
+            (7, 0) => Outcome::CheckPassed,
+            (8, 0) => {
+                let number = reader.u8()?;
+                let (lane, broker) = (reader.u32()?, reader.u32()?);
+                let precondition =
+                    FailedPrecondition::from_wire(number, lane, broker, reader.u64()?);
+                Outcome::PreconditionFailed(precondition.map_err(|_| DecodeError)?)
+            }
+            _ => return Err(DecodeError),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_protocol::ids::BrokerId;
+
+    use super::*;
+
+    fn asked() -> Vec<ChangeRequest> {
+        let settings = TopicSettings {
+            partitions: 3,
+            retention_ms: Some(5),
+            retention_bytes: None,
+            cleanup: Default::default(),
+        };
+        let changes =
+            TopicChanges { retention_ms: Some(0), retention_bytes: Some(9), ..Default::default() };
+        let record = BrokerRecord { rack: "r1".into(), ..BrokerRecord::for_test(BrokerId(4), 2) };
+        let operate = |operation| Change::Operate { operation, check_only: true };
+        let changes = vec![
+            Change::TopicCreate { name: "orders".into(), settings },
+            Change::TopicDelete { name: "orders".into() },
+            Change::TopicAlter { name: "orders".into(), changes },
+            Change::BrokerRegister { record },
+            operate(Operation::Transfer { lane: LaneId(3), to: BrokerId(2) }),
+            operate(Operation::Drain { broker: BrokerId(2) }),
+            operate(Operation::Undrain { broker: BrokerId(2) }),
+            operate(Operation::Replace {
+                lane: LaneId(3),
+                replicas: vec![BrokerId(2), BrokerId(4)],
+            }),
+            operate(Operation::Remove { broker: BrokerId(2) }),
+            operate(Operation::AddLanes { broker: BrokerId(2), up_to: LaneId(3) }),
+        ];
+        (7..).zip(changes).map(|(token, change)| ChangeRequest { token, change }).collect()
+    }
+
+    fn replies() -> Vec<ChangeReply> {
+        let decided = |outcome| ChangeResult::Decided { outcome, version: 1 << 40 };
+        let (lane, broker) = (LaneId(3), BrokerId(2));
+        let results = [
+            decided(Outcome::Done(TopicId(6))),
+            decided(Outcome::Applied),
+            decided(Outcome::TopicExists),
+            decided(Outcome::UnknownTopic),
+            decided(Outcome::Invalid),
+            decided(Outcome::FewerPartitions),
+            decided(Outcome::LimitReached),
+            decided(Outcome::CheckPassed),
+            decided(Outcome::PreconditionFailed(FailedPrecondition::Behind {
+                lane,
+                broker,
+                entries: 1 << 40,
+            })),
+            decided(Outcome::PreconditionFailed(FailedPrecondition::HasReplicas { lane, broker })),
+            ChangeResult::Refused { code: ErrorCode::NotLeader, retry_after_ms: 50 },
+        ];
+        results.into_iter().map(|result| ChangeReply { token: 3, result }).collect()
+    }
+
+    #[test]
+    fn requests_and_replies_round_trip_and_corrupt_ones_are_refused() {
+        for asked in asked() {
+            let bytes = asked.encode();
+            assert_eq!(ChangeRequest::decode(&bytes), Ok(asked));
+            assert_eq!(ChangeReply::decode(&bytes), Err(DecodeError));
+            corelog_testkit::assert_rejects_damage(&bytes, ChangeRequest::decode);
+        }
+        for reply in replies() {
+            let bytes = reply.encode();
+            assert_eq!(ChangeReply::decode(&bytes), Ok(reply));
+            assert_eq!(ChangeRequest::decode(&bytes), Err(DecodeError));
+            corelog_testkit::assert_rejects_damage(&bytes, ChangeReply::decode);
+        }
+    }
+
+    #[test]
+    fn request_with_invalid_topic_name_is_refused() {
+        let change = Change::TopicDelete { name: "a b".into() };
+        let bytes = ChangeRequest { token: 1, change }.encode();
+        assert_eq!(ChangeRequest::decode(&bytes), Err(DecodeError));
+    }
+}

@@ -1,0 +1,326 @@
+//! Commands of the replicated state machine, and their encoding in an entry of the Raft log.
+//!
+//! ```text
+//! crc32c u32 (of all that follows) | format u8 = 3 | tag u8 | 0 u16 | fields
+//! tag 1 Boot:               count u32, count x set              lanes 1, 2, 3, ...
+//! tag 2 TopicCreate:        name, settings, partitions x lane u32
+//! tag 3 TopicDelete:        name
+//! tag 4 TopicAlter:         topic u32, changes, lanes_from u32, count u32, count x lane u32
+//! tag 5 BrokerRegister:     broker
+//! tag 6 BrokerRemove:       broker u32
+//! tag 7 LaneFence:          lane u32, epoch u64
+//! tag 8 LaneLeader:         lane u32, epoch u64, broker u32, position
+//! tag 9 LaneReassigned:     lane u32, epoch u64
+//! tag 10 LaneForceReplicas: lane u32, epoch u64, set
+//! tag 11 LaneSetTransfer:   lane u32, epoch u64, broker u32 (0: cancel)
+//! tag 12 LaneFinishTransfer: lane u32, epoch u64, transfer u64
+//! tag 13 BrokerDrain:       broker u32, is it draining u8
+//! tag 14 LanePreferLeader:  lane u32, epoch u64, broker u32
+//! tag 15 LaneReassign:      lane u32, epoch u64, set
+//! tag 16 LanesAdd:          first u32, count u32, count x set   lanes first, first + 1, ...
+//! settings: partitions u32, retention_ms u64, retention_bytes u64, policy u8, lag_ms_min u64, lag_ms_max u64,
+//!           tombstone_ms u64
+//! changes:  for each of the settings: 0 u8, or 1 u8 and the new value
+//! set:      count u8, count x (broker u32, directory u16)
+//! position: epoch u64, end u64
+//! broker:   id u32, incarnation u64, life u64, address, rack, shards u16, directories u16 (bit 15: an age follows), age u32
+//! address:  4 u8, 4 bytes, port u16   or   6 u8, 16 bytes, port u16, flow u32, scope u32
+//! ```
+//! A name or rack is its length as u16, then its bytes. An absent setting is 0.
+
+use std::sync::Arc;
+
+use corelog_base::codec::{self, DecodeError, Reader, Writer, variants};
+use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Position, TopicId};
+
+use super::broker::BrokerRecord;
+use super::lane::{LaneReplica, is_valid_replica_set};
+use super::topic::{TopicChanges, TopicSettings, is_valid_name};
+
+pub const FORMAT: u8 = 3;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Command {
+    /// Creates the first lanes, each with its replicas, the preferred leader first. Possible only once.
+    Boot {
+        lanes: Vec<Arc<[LaneReplica]>>,
+    },
+    /// Adds lanes. `first` is one above the highest existing lane.
+    LanesAdd {
+        first: LaneId,
+        lanes: Vec<Arc<[LaneReplica]>>,
+    },
+    /// Creates a topic with partition `n` in `lanes[n]`. The proposer chooses the lanes, so that a later version with
+    /// another placement algorithm reads old entries the same way.
+    TopicCreate {
+        name: Box<str>,
+        settings: TopicSettings,
+        lanes: Vec<LaneId>,
+    },
+    TopicDelete {
+        name: Box<str>,
+    },
+    /// Changes settings or adds partitions. Identifies the topic by id, so that it never hits a newer topic of the
+    /// same name.
+    TopicAlter {
+        topic: TopicId,
+        changes: TopicChanges,
+        /// Partition `lanes_from + n` goes to `lanes[n]`. If another command has created some of these partitions
+        /// meanwhile, their lanes are skipped.
+        lanes_from: u32,
+        lanes: Vec<LaneId>,
+    },
+    /// Registers a broker: at its first start, and after each change of its record.
+    BrokerRegister {
+        record: BrokerRecord,
+    },
+    /// Removes a broker without replicas. Its id can never register again.
+    BrokerRemove {
+        id: BrokerId,
+    },
+    /// Begins an epoch without a leader. All replicas promise this epoch and answer with the end of their log.
+    LaneFence {
+        lane: LaneId,
+        epoch: Epoch,
+    },
+    /// Appoints the leader of this epoch. `position` is the end of its log in the election.
+    LaneLeader {
+        lane: LaneId,
+        epoch: Epoch,
+        broker: BrokerId,
+        position: Position,
+    },
+    /// The leader of this epoch has committed an entry with the new replica set: the previous set no longer counts.
+    LaneReassigned {
+        lane: LaneId,
+        epoch: Epoch,
+    },
+    /// Replaces the replica set at once. The epoch begins without a leader.
+    LaneForceReplicas {
+        lane: LaneId,
+        epoch: Epoch,
+        replicas: Arc<[LaneReplica]>,
+    },
+    /// Starts a leadership transfer from the leader of this epoch. `None` cancels the transfer or reassignment in
+    /// progress.
+    LaneSetTransfer {
+        lane: LaneId,
+        epoch: Epoch,
+        to: Option<BrokerId>,
+    },
+    /// Begins the next epoch, because the leader has paused appends and its successor has every entry. Refused if the
+    /// transfer was cancelled.
+    LaneFinishTransfer {
+        lane: LaneId,
+        epoch: Epoch,
+        number: u64,
+    },
+    /// Makes the broker the preferred leader. Starts a leadership transfer if another broker leads.
+    LanePreferLeader {
+        lane: LaneId,
+        epoch: Epoch,
+        to: BrokerId,
+    },
+    /// Starts a reassignment of replicas. New replicas first copy the log as learners; then the next epoch begins
+    /// with this replica set. `LaneForceReplicas` does not wait for that.
+    LaneReassign {
+        lane: LaneId,
+        epoch: Epoch,
+        replicas: Arc<[LaneReplica]>,
+    },
+    /// Drains a broker, or ends that: a draining broker hands its lanes over and should lead none.
+    BrokerDrain {
+        id: BrokerId,
+        is_draining: bool,
+    },
+}
+
+impl Command {
+    pub fn encode(&self) -> Vec<u8> {
+        if let Self::TopicCreate { settings, lanes, .. } = self {
+            assert!(lanes.len() == settings.partitions as usize);
+        }
+        codec::encode(FORMAT, &(), self)
+    }
+
+    /// Decodes a command. Returns an error for anything that `encode` cannot have written.
+    pub fn decode(body: &[u8]) -> Result<Self, DecodeError> {
+        codec::decode(FORMAT, body).map(|((), command)| command)
+    }
+}
+
+variants!(Command {
+    1 => Boot { lanes(read_sets) },
+    2 => TopicCreate {
+        name(read_name),
+        settings(|reader| Reader::get_if(reader, TopicSettings::is_valid)),
+        lanes(|reader| Reader::items(reader, settings.partitions), Writer::items)
+    },
+    3 => TopicDelete { name },
+    4 => TopicAlter { topic, changes, lanes_from, lanes },
+    5 => BrokerRegister { record },
+    6 => BrokerRemove { id },
+    7 => LaneFence { lane, epoch },
+    8 => LaneLeader { lane, epoch, broker, position },
+    9 => LaneReassigned { lane, epoch },
+    10 => LaneForceReplicas { lane, epoch, replicas(read_set) },
+    11 => LaneSetTransfer { lane, epoch, to },
+    12 => LaneFinishTransfer { lane, epoch, number },
+    13 => BrokerDrain { id, is_draining },
+    14 => LanePreferLeader { lane, epoch, to },
+    15 => LaneReassign { lane, epoch, replicas(read_set) },
+    16 => LanesAdd { first, lanes(read_sets) },
+});
+
+fn read_sets(reader: &mut Reader<'_>) -> Result<Vec<Arc<[LaneReplica]>>, DecodeError> {
+    reader.list(read_set)
+}
+
+fn read_set(reader: &mut Reader<'_>) -> Result<Arc<[LaneReplica]>, DecodeError> {
+    reader.get_if(|set: &Arc<[LaneReplica]>| is_valid_replica_set(set))
+}
+
+/// Refuses an invalid name early: no topic can have it.
+pub(super) fn read_name(reader: &mut Reader<'_>) -> Result<Box<str>, DecodeError> {
+    let name = reader.text()?;
+    if is_valid_name(name) { Ok(name.into()) } else { Err(DecodeError) }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_base::io::disk::DirectoryId;
+    use corelog_base::io::random::Random;
+    use corelog_protocol::ids::{Incarnation, Lsn};
+
+    use super::*;
+
+    fn set(replicas: &[(u32, u16)]) -> Arc<[LaneReplica]> {
+        let replica = |&(broker, directory): &(u32, u16)| LaneReplica {
+            broker: BrokerId(broker),
+            directory: DirectoryId(directory),
+        };
+        replicas.iter().map(replica).collect()
+    }
+
+    fn samples() -> Vec<Command> {
+        let settings = TopicSettings {
+            partitions: 2,
+            retention_ms: Some(60_000),
+            retention_bytes: None,
+            cleanup: Default::default(),
+        };
+        let (lane, epoch) = (LaneId(3), Epoch(9));
+        let position = Position { epoch: Epoch(8), end: Lsn(1_000) };
+        vec![
+            Command::Boot { lanes: vec![set(&[(1, 0)]), set(&[(3, 1), (1, 0), (2, 7)])] },
+            Command::TopicCreate {
+                name: "orders".into(),
+                settings,
+                lanes: vec![LaneId(2), LaneId(1)],
+            },
+            Command::TopicDelete { name: "orders".into() },
+            Command::TopicAlter {
+                topic: TopicId(7),
+                changes: TopicChanges {
+                    partitions: Some(3),
+                    retention_ms: Some(0),
+                    retention_bytes: None,
+                    cleanup: corelog_protocol::message::CleanupChanges {
+                        lag_ms_min: Some(0),
+                        tombstone_ms: Some(7),
+                        ..Default::default()
+                    },
+                },
+                lanes_from: 2,
+                lanes: vec![LaneId(1)],
+            },
+            Command::BrokerRegister { record: broker("10.0.0.7:7421") },
+            Command::BrokerRegister { record: broker("[fe80::1%3]:7421") },
+            Command::BrokerRemove { id: BrokerId(2) },
+            Command::LaneFence { lane, epoch },
+            Command::LaneLeader { lane, epoch, broker: BrokerId(2), position },
+            Command::LaneReassigned { lane, epoch },
+            Command::LaneForceReplicas { lane, epoch, replicas: set(&[(2, 0), (4, 1)]) },
+            Command::LaneSetTransfer { lane, epoch, to: Some(BrokerId(1)) },
+            Command::LaneSetTransfer { lane, epoch, to: None },
+            Command::LaneFinishTransfer { lane, epoch, number: 77 },
+            Command::BrokerDrain { id: BrokerId(2), is_draining: true },
+            Command::LanePreferLeader { lane, epoch, to: BrokerId(1) },
+            Command::LaneReassign { lane, epoch, replicas: set(&[(2, 0), (4, 1)]) },
+            Command::LanesAdd { first: LaneId(7), lanes: vec![set(&[(3, 1), (1, 0), (2, 7)])] },
+        ]
+    }
+
+    fn broker(address: &str) -> BrokerRecord {
+        BrokerRecord {
+            id: BrokerId(4),
+            incarnation: Incarnation(11),
+            life: 12,
+            address: address.parse().unwrap(),
+            rack: "r1".into(),
+            shards: 2,
+            directories: 3,
+            age: 70_000,
+        }
+    }
+
+    #[test]
+    fn invalid_replica_sets_and_brokers_are_refused() {
+        for replicas in [&[][..], &[(1, 0), (1, 1)], &[(0, 0)], &[(1, 0); 9]] {
+            let command = Command::Boot { lanes: vec![set(replicas)] };
+            assert_eq!(Command::decode(&command.encode()), Err(DecodeError), "{replicas:?}");
+        }
+        let good = broker("1.2.3.4:5");
+        for record in [
+            BrokerRecord { id: BrokerId(0), ..good.clone() },
+            BrokerRecord { shards: 0, ..good.clone() },
+            BrokerRecord { shards: u16::MAX, ..good.clone() },
+            BrokerRecord { directories: 0, ..good.clone() },
+            BrokerRecord { directories: 1 << 15, ..good.clone() },
+            BrokerRecord { rack: "x".repeat(300).into(), ..good.clone() },
+        ] {
+            let command = Command::BrokerRegister { record };
+            assert_eq!(Command::decode(&command.encode()), Err(DecodeError), "{command:?}");
+        }
+        // An explicit age of 0 is refused: each command has one encoding only.
+        let mut bytes = Command::BrokerRegister { record: good }.encode();
+        let end = bytes.len();
+        bytes[end - 4..].fill(0);
+        corelog_protocol::checksum::seal_body(&mut bytes);
+        assert_eq!(Command::decode(&bytes), Err(DecodeError));
+    }
+
+    #[test]
+    fn commands_round_trip() {
+        for command in samples() {
+            assert_eq!(Command::decode(&command.encode()), Ok(command));
+        }
+    }
+
+    #[test]
+    fn flipped_bits_and_truncated_commands_are_refused() {
+        for command in samples() {
+            let bytes = command.encode();
+            corelog_testkit::assert_rejects_damage(&bytes, Command::decode);
+        }
+    }
+
+    #[test]
+    fn random_fields_with_valid_checksum_never_panic() {
+        let mut random = Random::new(7);
+        let mut read = 0;
+        for _ in 0..20_000 {
+            let mut writer = Writer::new(FORMAT, 1 + random.below(15) as u8);
+            for _ in 0..random.below(8) {
+                // Some small values, so that lengths are sometimes valid.
+                match random.below(3) {
+                    0 => writer.u16(random.below(4) as u16),
+                    1 => writer.u32(random.below(4) as u32),
+                    _ => writer.u64(random.next_u64()),
+                }
+            }
+            read += u32::from(Command::decode(&writer.finish()).is_ok());
+        }
+        assert!(read > 0, "some must have been well formed, or nothing was tried");
+    }
+}

@@ -1,0 +1,191 @@
+//! Election of a lane leader from the answers of its fenced replicas. Rule 6 of `model/README.md`. Pure.
+//!
+//! ```text
+//! answers in epoch 3   readable end   acked bound
+//!   A                  (2, 40)        (2, 40)       may lead: no replica acknowledged anything above (2, 40)
+//!   B                  (2, 31)        (2, 35)       may not: A and B may have acknowledged more than (2, 31)
+//!   C                  (1, 90)        (1, 90)       may not: A and B may have acknowledged more than (1, 90)
+//! ```
+//! An answer stays valid for its epoch, however late it arrives: a replica that has promised this epoch acknowledges
+//! nothing of an earlier one.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ids::{BrokerId, Epoch, Position};
+use corelog_replica::FenceAnswer;
+
+use super::command::Command;
+use super::lane::{LaneRecord, LaneReplica};
+
+/// How long another candidate waits for the preferred leader.
+pub const PREFERRED_WAIT: Nanos = Nanos::from_millis(100);
+
+/// All answers of one replica in this epoch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct ReplicaAnswers {
+    newest: FenceAnswer,
+    /// Lowest readable end of all answers. Each answer bounds what the replica had acknowledged before, so the lowest
+    /// one counts. `None` if all answers came during a repair: the entries under repair may have been acknowledged.
+    readable_end_min: Option<Position>,
+    acked_bound_min: Position,
+}
+
+/// The answers of a lane's replicas in one epoch.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Fence {
+    epoch: Epoch,
+    answers: BTreeMap<BrokerId, ReplicaAnswers>,
+    /// When a candidate was first found that is not the desired leader.
+    candidate_found_at: Option<Monotonic>,
+    /// When an answer last brought new information, or the fence began.
+    changed_at: Monotonic,
+}
+
+impl Fence {
+    pub fn new(epoch: Epoch, now: Monotonic) -> Self {
+        Self { epoch, answers: BTreeMap::new(), candidate_found_at: None, changed_at: now }
+    }
+
+    pub fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// When an answer last brought new information, or the fence began.
+    pub fn changed_at(&self) -> Monotonic {
+        self.changed_at
+    }
+
+    /// End of the waiting time for a better candidate. `None` if no candidate was found yet.
+    pub fn preferred_wait_until(&self) -> Option<Monotonic> {
+        self.candidate_found_at.map(|found_at| found_at + PREFERRED_WAIT)
+    }
+
+    /// Stores the answer of a replica. Answers of other epochs are ignored.
+    pub fn on_answer(&mut self, from: BrokerId, answer: &FenceAnswer, now: Monotonic) {
+        if answer.epoch != self.epoch {
+            return;
+        }
+        let new = ReplicaAnswers {
+            newest: *answer,
+            readable_end_min: (!answer.is_repairing).then_some(answer.readable_end),
+            // The acknowledged bound is never below the readable end, whatever the sender says.
+            acked_bound_min: answer.acked_bound.max(answer.readable_end),
+        };
+        let known = self.answers.get(&from).copied();
+        let merged = known.map_or(new, |known| ReplicaAnswers {
+            readable_end_min: known.readable_end_min.into_iter().chain(new.readable_end_min).min(),
+            acked_bound_min: known.acked_bound_min.min(new.acked_bound_min),
+            ..new
+        });
+        if known != Some(merged) {
+            self.answers.insert(from, merged);
+            self.changed_at = now;
+        }
+    }
+
+    /// True if a quorum of each counting replica set has answered.
+    pub fn has_quorum(&self, lane: &LaneRecord) -> bool {
+        counting_sets(lane).all(|set| {
+            let answered = set.iter().filter(|one| self.answers.contains_key(&one.broker));
+            answered.count() >= quorum(set)
+        })
+    }
+
+    /// True if a log that is readable through `position` has every committed entry.
+    pub fn has_all_committed(&self, lane: &LaneRecord, position: Position) -> bool {
+        counting_sets(lane).all(|set| self.has_all_committed_of(set, position))
+    }
+
+    fn has_all_committed_of(&self, set: &[LaneReplica], position: Position) -> bool {
+        let answers = |one: &LaneReplica| self.answers.get(&one.broker);
+        let bound = |answers: &ReplicaAnswers| match is_planted(Bug::ElectedByReadableEnd) {
+            true => answers.readable_end_min.unwrap_or_default(),
+            false => answers.acked_bound_min,
+        };
+        let decided =
+            set.iter().filter(|one| answers(one).is_some_and(|answers| bound(answers) <= position));
+        // All replicas have answered, none has a readable entry above `position`, and none is still repairing its
+        // log. Had such an entry been committed, a quorum of its copies would be corrupt.
+        let has_no_more = |one: &LaneReplica| {
+            let is_whole = |it: &ReplicaAnswers| {
+                !it.newest.is_repairing && it.readable_end_min.is_some_and(|end| end <= position)
+            };
+            answers(one).is_some_and(is_whole)
+        };
+        decided.count() >= quorum(set) || set.iter().all(has_no_more)
+    }
+
+    /// Elects a leader among the replicas that are reachable and have every committed entry. Returns the command that
+    /// appoints it.
+    ///
+    /// The target of a transfer, or else the preferred leader, wins if it qualifies within [`PREFERRED_WAIT`].
+    /// Otherwise the order is:
+    ///
+    /// 1. replicas that are not in `failed_leaders`: those were appointed before and never served, the latest last;
+    /// 2. the highest readable end;
+    /// 3. replicas for which `should_not_lead` is false: their brokers are not draining.
+    pub fn decide(
+        &mut self,
+        lane: &LaneRecord,
+        now: Monotonic,
+        could_lead: impl Fn(BrokerId) -> bool,
+        should_not_lead: impl Fn(BrokerId) -> bool,
+        failed_leaders: &[BrokerId],
+    ) -> Option<Command> {
+        if lane.epoch != self.epoch || lane.leader.is_some() {
+            return None;
+        }
+        let candidate = |one: &LaneReplica| {
+            let position = self.answers.get(&one.broker)?.newest.readable_end;
+            let may_lead = could_lead(one.broker) && self.has_all_committed(lane, position);
+            may_lead.then_some((one.broker, position))
+        };
+        // A failed leader appends an epoch start each time, so its log is always the longest. Hence it comes last.
+        let failure =
+            |id: BrokerId| failed_leaders.iter().position(|it| *it == id).map_or(0, |at| at + 1);
+        // `max_by_key` returns the last maximum. Reversed, ties go to the first replica.
+        let candidates = lane.replicas.iter().rev().filter_map(candidate);
+        let best = candidates
+            .max_by_key(|(id, position)| (Reverse(failure(*id)), *position, !should_not_lead(*id)));
+        let is_first = |id: BrokerId| failure(id) == 0 && !should_not_lead(id);
+        let is_desired_first = lane.transfer.is_some() || is_first(lane.desired_leader());
+        let desired =
+            lane.replica(lane.desired_leader()).filter(|_| is_desired_first).and_then(candidate);
+        let chosen = match (desired, best) {
+            (Some(preferred), _) => Some(preferred),
+            (None, None) => {
+                self.candidate_found_at = None;
+                None
+            }
+            (None, Some(other)) => {
+                let found_at = *self.candidate_found_at.get_or_insert(now);
+                let is_over = now >= found_at + PREFERRED_WAIT;
+                let comes_first = |id: BrokerId| {
+                    is_desired_first && id == lane.desired_leader()
+                        || failure(id) < failure(other.0)
+                };
+                let mut able = lane.replicas.iter().filter(|one| could_lead(one.broker));
+                (is_over || !able.any(|one| comes_first(one.broker))).then_some(other)
+            }
+        };
+        let (broker, position) = chosen?;
+        Some(Command::LaneLeader { lane: lane.id, epoch: self.epoch, broker, position })
+    }
+}
+
+/// Replica sets that count in an election: the current one, and the previous one until the reassignment is complete.
+fn counting_sets(lane: &LaneRecord) -> impl Iterator<Item = &[LaneReplica]> {
+    let before =
+        lane.previous_replicas.as_deref().filter(|_| !is_planted(Bug::PreviousReplicasNotAsked));
+    std::iter::once(&lane.replicas[..]).chain(before)
+}
+
+fn quorum(set: &[LaneReplica]) -> usize {
+    set.len() / 2 + 1
+}
+
+#[cfg(test)]
+mod tests;

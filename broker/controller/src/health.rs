@@ -1,0 +1,99 @@
+//! Which brokers can lead lanes, as the controller leader sees them: reachable, up to date, and not draining.
+
+use std::collections::BTreeMap;
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_protocol::ids::BrokerId;
+
+use super::lag::MetadataLag;
+use super::state::State;
+
+/// How long a broker counts as draining after it has said so. Lane leaders repeat their offers about every 100 ms.
+const DRAINING_VALID_FOR: Nanos = Nanos::from_secs(1);
+
+/// Condition of all brokers. Contacts are recorded on every broker, so that a new controller leader knows them.
+#[derive(Clone, Debug)]
+pub struct BrokerHealth {
+    /// This broker. It is always reachable for itself.
+    me: BrokerId,
+    /// Time without contact after which a broker is unreachable.
+    detect: Nanos,
+    /// When this broker became the controller leader. Brokers without contact so far count as reachable for `detect`
+    /// from then on.
+    leader_since: Monotonic,
+    /// When each broker becomes unreachable without further contact.
+    unreachable_at: BTreeMap<BrokerId, Monotonic>,
+    lag: MetadataLag,
+    /// When a lane leader last offered a lane because its broker is draining or stopping.
+    draining_since: BTreeMap<BrokerId, Monotonic>,
+}
+
+impl BrokerHealth {
+    pub(super) fn new(me: BrokerId, detect: Nanos) -> Self {
+        Self {
+            me,
+            detect,
+            leader_since: Monotonic(0),
+            unreachable_at: BTreeMap::new(),
+            lag: MetadataLag::default(),
+            draining_since: BTreeMap::new(),
+        }
+    }
+
+    /// See [`super::failover::Failover::reset`].
+    pub(super) fn reset(&mut self, now: Monotonic, before: Option<BrokerId>) {
+        self.leader_since = now;
+        self.unreachable_at.retain(|broker, _| Some(*broker) == before);
+        self.lag.reset();
+        self.draining_since.clear();
+    }
+
+    /// A message from a broker has arrived.
+    pub fn on_contact(&mut self, broker: BrokerId, now: Monotonic) {
+        let unreachable_at = self.unreachable_at.entry(broker).or_insert(now);
+        *unreachable_at = (now + self.detect).max(*unreachable_at);
+    }
+
+    /// The process of a broker has exited.
+    pub(super) fn on_exited(&mut self, broker: BrokerId, now: Monotonic) {
+        self.unreachable_at.insert(broker, now);
+    }
+
+    pub(super) fn on_draining(&mut self, broker: BrokerId, now: Monotonic) {
+        self.draining_since.insert(broker, now);
+    }
+
+    /// See [`MetadataLag::update`].
+    pub(super) fn update_lag(
+        &mut self,
+        now: Monotonic,
+        committed: u64,
+        durable: impl Iterator<Item = (BrokerId, u64)>,
+    ) -> bool {
+        self.lag.update(now, committed, durable)
+    }
+
+    pub fn is_reachable(&self, broker: BrokerId, now: Monotonic) -> bool {
+        broker == self.me || now < self.contact_expires_at(broker)
+    }
+
+    /// True if the broker is reachable and does not lag behind the committed metadata.
+    pub fn could_lead(&self, broker: BrokerId, now: Monotonic) -> bool {
+        self.is_reachable(broker, now) && !self.lag.is_behind(broker)
+    }
+
+    /// True if the broker is draining or stopping, so that it should lead nothing.
+    pub fn should_not_lead(&self, broker: BrokerId, now: Monotonic, state: &State) -> bool {
+        let since = self.draining_since.get(&broker);
+        since.is_some_and(|at| now < *at + DRAINING_VALID_FOR) || state.is_draining(broker)
+    }
+
+    /// When a broker becomes unreachable without further contact. `None` for this broker itself.
+    pub(super) fn unreachable_at(&self, broker: BrokerId) -> Option<Monotonic> {
+        (broker != self.me).then(|| self.contact_expires_at(broker))
+    }
+
+    fn contact_expires_at(&self, broker: BrokerId) -> Monotonic {
+        self.unreachable_at.get(&broker).copied().unwrap_or(self.leader_since + self.detect)
+    }
+}

@@ -1,0 +1,189 @@
+//! The metadata of one lane: its replicas, its leader, and a transfer or reassignment in progress.
+
+use std::sync::Arc;
+
+use corelog_base::codec::{DecodeError, Reader, Writer, fields};
+use corelog_base::io::disk::DirectoryId;
+use corelog_base::limits;
+use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Position};
+
+/// Upper limit of replicas per lane.
+pub const REPLICAS_MAX: usize = limits::REPLICAS_MAX as usize;
+
+/// Broker and data directory of a replica. The directory of a replica never changes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LaneReplica {
+    pub broker: BrokerId,
+    pub directory: DirectoryId,
+}
+
+/// The appointed leader, and the end of its log when it was chosen. It begins to lead only if its log is still
+/// readable up to `position`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct LaneLeader {
+    pub broker: BrokerId,
+    pub position: Position,
+}
+
+/// A leadership transfer in progress. The leader pauses appends and waits until the target has every entry; then the
+/// next epoch begins. A reassignment of replicas is a transfer from the leader to itself, see
+/// `LaneRecord::target_replicas`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct LeaderTransfer {
+    pub to: BrokerId,
+    /// Unique per transfer, so that a late report about an earlier transfer is ignored.
+    pub number: u64,
+    /// Success makes the target the preferred leader.
+    pub makes_preferred: bool,
+}
+
+/// A lane. Lane 0, which stores the metadata itself, has no record.
+///
+/// A lane with one replica keeps `epoch` 0 and its leader forever; that broker numbers the epochs of its log itself.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LaneRecord {
+    pub id: LaneId,
+    /// 1 to `REPLICAS_MAX` replicas on different brokers. The first is the preferred leader.
+    pub replicas: Arc<[LaneReplica]>,
+    /// Never decreases.
+    pub epoch: Epoch,
+    /// `None` while the replicas are fenced at `epoch` and no leader is appointed.
+    pub leader: Option<LaneLeader>,
+    /// Replicas before the last reassignment. Elections need a quorum of them too, until a leader of the new set has
+    /// committed an entry.
+    pub previous_replicas: Option<Arc<[LaneReplica]>>,
+    /// Cleared when a leader of a later epoch is appointed.
+    pub transfer: Option<LeaderTransfer>,
+    /// Replica set after the reassignment in progress; `transfer` then has the leader as its target. Its new replicas
+    /// are learners until then: they receive all entries but do not count towards the quorum.
+    pub target_replicas: Option<Arc<[LaneReplica]>>,
+}
+
+impl LaneRecord {
+    /// A new lane. A single replica leads at once; several replicas start fenced in epoch 1, without a leader.
+    pub fn new(id: LaneId, replicas: Arc<[LaneReplica]>) -> Self {
+        let (epoch, leader) = match replicas[..] {
+            [only] => {
+                let leader = LaneLeader { broker: only.broker, position: Position::default() };
+                (Epoch(0), Some(leader))
+            }
+            _ => (Epoch(1), None),
+        };
+        Self {
+            id,
+            replicas,
+            epoch,
+            leader,
+            previous_replicas: None,
+            transfer: None,
+            target_replicas: None,
+        }
+    }
+
+    /// True if the lane has several replicas. Only then the metadata appoints its leaders.
+    pub fn is_replicated(&self) -> bool {
+        self.replicas.len() > 1
+    }
+
+    /// The replica on this broker, if it belongs to the current set.
+    pub fn replica(&self, broker: BrokerId) -> Option<&LaneReplica> {
+        self.replicas.iter().find(|replica| replica.broker == broker)
+    }
+
+    /// The current leader.
+    pub fn leader_id(&self) -> Option<BrokerId> {
+        self.leader.map(|leader| leader.broker)
+    }
+
+    /// The broker that leads whenever it can.
+    pub fn preferred_leader(&self) -> BrokerId {
+        self.replicas[0].broker
+    }
+
+    /// The broker that leads next if it can: the target of a transfer, or else the preferred leader.
+    pub fn desired_leader(&self) -> BrokerId {
+        self.transfer.map_or(self.preferred_leader(), |transfer| transfer.to)
+    }
+
+    /// Moves this replica to the front, which makes it the preferred leader.
+    pub(super) fn set_preferred_leader(&mut self, broker: BrokerId) {
+        let mut replicas = self.replicas.to_vec();
+        // The sort is stable: all other replicas keep their order.
+        replicas.sort_by_key(|replica| replica.broker != broker);
+        self.replicas = replicas.into();
+    }
+
+    /// The replica on this broker, in the current, the previous or the target set.
+    pub fn replica_in_any_set(&self, broker: BrokerId) -> Option<&LaneReplica> {
+        self.replicas_in_all_sets().find(|replica| replica.broker == broker)
+    }
+
+    /// Replicas of the current set, then of the previous and of the target set. A broker can occur more than once.
+    pub fn replicas_in_all_sets(&self) -> impl Iterator<Item = &LaneReplica> {
+        let others = [&self.previous_replicas, &self.target_replicas].into_iter().flatten();
+        self.replicas.iter().chain(others.flat_map(|set| set.iter()))
+    }
+
+    /// Replicas that the reassignment adds.
+    pub fn adding_replicas(&self) -> impl Iterator<Item = &LaneReplica> {
+        let next = self.target_replicas.iter().flat_map(|next| next.iter());
+        next.filter(|replica| self.replica(replica.broker).is_none())
+    }
+
+    /// False if [`super::State::apply`] can never produce this record, as far as the record alone shows.
+    pub(super) fn is_consistent(&self) -> bool {
+        let is_several = |set: &[LaneReplica]| set.len() > 1 && is_valid_replica_set(set);
+        let are_sets = is_valid_replica_set(&self.replicas)
+            && self.previous_replicas.as_deref().is_none_or(is_several);
+        let leads_one_of_them = self.leader_id().is_none_or(|id| self.replica(id).is_some());
+        let is_one = *self == Self::new(self.id, Arc::clone(&self.replicas));
+        let is_epoch = self.epoch > Epoch(0) && self.is_replicated();
+        // A transfer targets the current leader if, and only if, it is a reassignment.
+        let is_move = self.transfer.is_none_or(|transfer| {
+            let is_to_leader = self.leader_id() == Some(transfer.to);
+            self.replica(transfer.to).is_some() && is_to_leader == self.target_replicas.is_some()
+        });
+        let is_change = self.target_replicas.as_deref().is_none_or(|next| {
+            let stays = |transfer: LeaderTransfer| next.iter().any(|it| it.broker == transfer.to);
+            is_several(next) && self.previous_replicas.is_none() && self.transfer.is_some_and(stays)
+        });
+        are_sets && leads_one_of_them && is_move && is_change && (is_one || is_epoch)
+    }
+
+    /// The id is not encoded: it follows from the position in the image.
+    pub(super) fn write(&self, writer: &mut Writer) {
+        writer.put(&self.epoch);
+        writer.put(&self.leader);
+        writer.put(&self.replicas);
+        writer.put(&self.previous_replicas);
+        writer.put(&self.transfer);
+        writer.put(&self.target_replicas);
+    }
+
+    pub(super) fn read(id: LaneId, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let record = Self {
+            id,
+            epoch: reader.get()?,
+            leader: reader.get()?,
+            replicas: reader.get()?,
+            previous_replicas: reader.get()?,
+            transfer: reader.get()?,
+            target_replicas: reader.get()?,
+        };
+        if record.is_consistent() { Ok(record) } else { Err(DecodeError) }
+    }
+}
+
+/// 1 to `REPLICAS_MAX` replicas, each on a different broker with a valid id.
+pub(super) fn is_valid_replica_set(replicas: &[LaneReplica]) -> bool {
+    let is_first = |at: usize, replica: &LaneReplica| {
+        replica.broker.0 > 0
+            && replicas[..at].iter().all(|earlier| earlier.broker != replica.broker)
+    };
+    (1..=REPLICAS_MAX).contains(&replicas.len())
+        && replicas.iter().enumerate().all(|(at, replica)| is_first(at, replica))
+}
+
+fields!(LaneReplica { broker, directory });
+fields!(LaneLeader { broker, position });
+fields!(LeaderTransfer { to, number, makes_preferred });

@@ -1,0 +1,45 @@
+//! Topics, partitions, lanes and brokers of the cluster, as a replicated state machine.
+//!
+//! A Raft group over the brokers (`raft`) agrees on the order of commands. Each broker applies every committed
+//! [`Command`] with [`State::apply`], in the same order, and so reaches the same state. The leader of this group is
+//! the *controller leader*, the active controller in Kafka's terms. It also supervises the cluster: `failover.rs`,
+//! `balance.rs` and `membership.rs` decide which commands it proposes by itself.
+//!
+//! Invariants: `apply` depends only on the state and the command; nothing here knows a log, a shard or a session.
+//!
+//! Read on in `command.rs` (what can change), `state.rs` (the effect of each command) and `view.rs` (what shards
+//! see).
+
+#![forbid(unsafe_code)]
+
+mod add_lanes;
+pub mod balance;
+pub mod boot;
+mod broker;
+mod change;
+pub mod command;
+pub mod failover;
+pub mod fence;
+mod health;
+mod lag;
+mod lane;
+pub mod membership;
+pub mod metadata;
+mod operation;
+pub mod placement;
+pub mod raft;
+pub mod state;
+pub mod status;
+mod supervision;
+pub mod supervisor;
+pub mod topic;
+pub mod view;
+
+pub use broker::{BROKERS_MAX, BrokerRecord, RACK_BYTES_MAX};
+pub use change::{Change, ChangeReply, ChangeRequest, ChangeResult};
+pub use command::Command;
+pub use lane::{LaneLeader, LaneRecord, LaneReplica, REPLICAS_MAX};
+pub use operation::LiveCluster;
+pub use state::{Outcome, State};
+pub use topic::{LaneAssignment, PartitionRange, Topic, TopicChanges, TopicSettings};
+pub use view::View;

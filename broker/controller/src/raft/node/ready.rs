@@ -1,0 +1,227 @@
+//! Processes the `Ready` values of the crate `raft`: writes records first, then releases the messages that wait for
+//! them.
+
+use corelog_base::planted::{Bug, is_planted};
+use raft::StateRole;
+use raft::eraftpb::{Entry, Message, MessageType};
+
+use super::{InFlight, RaftNode};
+use crate::raft::convert;
+use crate::raft::entry::{LogEntry, Payload, Snapshot};
+use crate::raft::members::{MemberChange, ReplicaId};
+use crate::raft::message::{PeerBody, PeerMessage};
+use crate::raft::output::{Output, Role, Status};
+use crate::raft::record::Record;
+
+impl RaftNode {
+    /// Processes everything that the crate has ready, and everything that became durable.
+    pub(super) fn pump(&mut self) {
+        self.has_proposed = false;
+        loop {
+            self.hold_heartbeat_replies();
+            while self.raw.has_ready() {
+                self.take_ready();
+            }
+            let is_durable = |waiting: &mut InFlight| waiting.number <= self.disk.durable;
+            let Some(waiting) = self.disk.in_flight.pop_front_if(is_durable) else { break };
+            self.on_persisted(waiting);
+        }
+        if self.raw.store().take_wanted() {
+            self.outputs.push_back(Output::SnapshotWanted);
+        }
+        self.update_status();
+    }
+
+    /// Keeps only the latest heartbeat reply per leader while a record is in flight. A disk may hang for days, with
+    /// ten heartbeats per second. The crate remembers every `Ready` until it is durable, so it is not asked for one
+    /// per reply.
+    fn hold_heartbeat_replies(&mut self) {
+        let Some(last) = self.disk.in_flight.back_mut() else { return };
+        let is_reply = |it: &Message| it.get_msg_type() == MessageType::MsgHeartbeatResponse;
+        if !self.raw.raft.msgs.iter().all(is_reply) {
+            return;
+        }
+        let replies = std::mem::take(&mut self.raw.raft.msgs);
+        if self.raw.has_ready() {
+            // The replies may depend on this `Ready` too, for example on a new term.
+            self.raw.raft.msgs = replies;
+            return;
+        }
+        for reply in replies.iter().map(convert::message_from_crate) {
+            last.messages.retain(|it| {
+                it.to != reply.to || !matches!(it.body, PeerBody::HeartbeatReply { .. })
+            });
+            last.messages.push(reply);
+        }
+    }
+
+    fn take_ready(&mut self) {
+        let mut ready = self.raw.ready();
+        let hard = convert::hard_from_crate(&self.raw.raft.hard_state());
+        let vote = hard.vote.map_or(0, |id| id.0);
+        if self.disk.vote != (hard.term, vote) {
+            self.disk.vote = (hard.term, vote);
+            self.disk.vote_record = self.record(&Record::HardState(hard));
+        }
+        // Messages wait until the term is durable. The only voter leads before that, and after a crash it could lead
+        // in the same term again.
+        let mut held = ready.take_messages();
+        if self.disk.vote_record <= self.disk.durable {
+            self.send(&std::mem::take(&mut held));
+        }
+        held.extend(ready.take_persisted_messages());
+        let mut snapshot = None;
+        if !ready.snapshot().is_empty() {
+            let new = convert::snapshot_from_crate(ready.snapshot());
+            self.raw.mut_store().restore(new.index, new.term);
+            self.record(&Record::Snapshot(new.clone()));
+            snapshot = Some(new);
+        }
+        let entries = ready.take_entries();
+        self.raw.mut_store().append(&entries);
+        for entry in &entries {
+            let entry = convert::entry_from_crate(entry);
+            self.record(&Record::Entry { commit: hard.commit, entry });
+        }
+        let committed = ready.take_committed_entries();
+        let messages: Vec<PeerMessage> = held.iter().map(convert::message_from_crate).collect();
+        let number = ready.number();
+        self.raw.advance_append_async(ready);
+        // Messages without a record of their own wait for all earlier records too: the ack of a repeated entry is
+        // true only once that entry is durable.
+        let last = self.disk.next_record - 1;
+        let mut waiting = InFlight { number: last, ready: number, messages, snapshot };
+        self.apply_planted_bugs(&mut waiting);
+        self.disk.in_flight.push_back(waiting);
+        self.apply(&committed);
+    }
+
+    /// Sends messages too early if a planted bug asks for it.
+    fn apply_planted_bugs(&mut self, waiting: &mut InFlight) {
+        let is_early = |message: &PeerMessage| match message.body {
+            PeerBody::VoteReply { .. } | PeerBody::VoteRequest { .. } => {
+                is_planted(Bug::VoteBeforeDurable)
+            }
+            PeerBody::AppendReply { .. } => is_planted(Bug::EntriesAckedBeforeDurable),
+            _ => false,
+        };
+        for message in waiting.messages.extract_if(.., |message| is_early(message)) {
+            self.outputs.push_back(Output::Send(message));
+        }
+    }
+
+    fn on_persisted(&mut self, waiting: InFlight) {
+        self.raw.on_persist_ready(waiting.ready);
+        if let Some(snapshot) = waiting.snapshot {
+            self.install(snapshot);
+        }
+        self.outputs.extend(waiting.messages.into_iter().map(Output::Send));
+    }
+
+    fn install(&mut self, snapshot: Snapshot) {
+        self.raw.advance_apply_to(snapshot.index);
+        while self.proposals.front().is_some_and(|proposal| proposal.index <= snapshot.index) {
+            let Some(proposal) = self.proposals.pop_front() else { break };
+            let context = proposal.context;
+            // The image may or may not contain this command.
+            self.outputs.push_back(Output::Dropped { context, is_lost: false });
+        }
+        self.members = snapshot.members.clone();
+        self.outputs.push_back(Output::InstallSnapshot(snapshot));
+    }
+
+    fn send(&mut self, messages: &[Message]) {
+        let messages = messages.iter().map(convert::message_from_crate).map(Output::Send);
+        self.outputs.extend(messages);
+    }
+
+    /// Reports committed entries and applies changes of members.
+    fn apply(&mut self, entries: &[Entry]) {
+        let Some(last) = entries.last().map(|entry| entry.index) else { return };
+        for entry in entries {
+            let LogEntry { index, term, payload } = convert::entry_from_crate(entry);
+            if let Payload::Members(changes) = &payload {
+                self.apply_members(changes);
+            }
+            let context = self.take_context(index, term);
+            match payload {
+                Payload::Command(command) => {
+                    self.outputs.push_back(Output::Committed { index, term, context, command });
+                }
+                Payload::Members(_) => {
+                    let members = self.members.clone();
+                    self.outputs.push_back(Output::Members { index, context, members });
+                }
+                Payload::Noop => {
+                    // The crate replaces a refused change of members by an empty entry.
+                    self.outputs
+                        .extend(context.map(|context| Output::Dropped { context, is_lost: true }));
+                }
+            }
+        }
+        self.raw.advance_apply_to(last);
+    }
+
+    fn apply_members(&mut self, changes: &[MemberChange]) {
+        // All members decide the same, even that a change is invalid.
+        let Ok(state) = self.raw.apply_conf_change(&convert::changes_to_crate(changes)) else {
+            return;
+        };
+        self.members = convert::members_from_crate(&state);
+        // An offered snapshot has the old members. A member that was just added would refuse it.
+        self.raw.mut_store().offer(None);
+        if self.raw.raft.state == StateRole::Leader && !self.members.is_voter(self.config.id) {
+            // An earlier leader proposed this change. A member without a vote cannot lead.
+            let term = self.raw.raft.term;
+            self.raw.raft.become_follower(term, raft::INVALID_ID);
+        }
+    }
+
+    /// Context of the committed entry, if this process proposed it. Proposals of earlier terms at this index are
+    /// lost.
+    fn take_context(&mut self, index: u64, term: u64) -> Option<u64> {
+        while self.proposals.front().is_some_and(|proposal| proposal.index <= index) {
+            let Some(proposal) = self.proposals.pop_front() else { break };
+            if (proposal.index, proposal.term) == (index, term) {
+                return Some(proposal.context);
+            }
+            let context = proposal.context;
+            self.outputs.push_back(Output::Dropped { context, is_lost: true });
+        }
+        None
+    }
+
+    /// Reports proposals of earlier terms as lost if the log has other entries in their place. A new leader has all
+    /// committed entries.
+    fn drop_overwritten(&mut self) {
+        for proposal in std::mem::take(&mut self.proposals) {
+            if self.term_at(proposal.index) == Some(proposal.term) {
+                self.proposals.push_back(proposal);
+            } else {
+                let context = proposal.context;
+                self.outputs.push_back(Output::Dropped { context, is_lost: true });
+            }
+        }
+    }
+
+    /// Reports a change of role, leader or term, and draws a new election timeout for it.
+    fn update_status(&mut self) {
+        let raft = &self.raw.raft;
+        let (term, state) = (raft.term, raft.state);
+        let leader = Some(raft.leader_id).filter(|&id| id != raft::INVALID_ID).map(ReplicaId);
+        let role = match state {
+            StateRole::Leader => Role::Leader,
+            StateRole::Candidate | StateRole::PreCandidate => Role::Candidate,
+            StateRole::Follower => Role::Follower,
+        };
+        self.timeout.on_status(term, state, self.config.election_ticks);
+        let status = Status { role, leader, term };
+        if self.status != status {
+            self.status = status;
+            self.outputs.push_back(Output::Status(status));
+            if role == Role::Leader {
+                self.drop_overwritten();
+            }
+        }
+    }
+}

@@ -1,0 +1,368 @@
+//! The replicated state of the metadata. [`State::apply`] is the only way to change it.
+//!
+//! This file has topics and partitions; `brokers.rs` and `lanes.rs` have the rules for brokers and lanes. `image.rs`
+//! encodes the state for snapshots.
+
+mod brokers;
+mod image;
+mod lanes;
+
+use std::sync::Arc;
+
+use corelog_base::limits::{PARTITIONS_MAX, TOPICS_MAX};
+use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, TopicId};
+use corelog_protocol::message::FailedPrecondition;
+use rpds::RedBlackTreeMapSync;
+
+use super::broker::BrokerRecord;
+use super::command::Command;
+use super::lane::{LaneRecord, LaneReplica};
+use super::placement;
+use super::topic::{
+    LaneAssignment, PartitionRange, Topic, TopicChanges, TopicSettings, is_valid_name,
+};
+
+/// Result of a command. Known only when the command is applied, because another command may have been committed
+/// before it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    Done(TopicId),
+    /// The change of brokers or lanes is in force.
+    Applied,
+    TopicExists,
+    UnknownTopic,
+    /// The command does not fit the state: a lane that does not exist, a second boot, an epoch that is over.
+    Invalid,
+    /// The topic has more partitions than requested. The partition count never decreases.
+    FewerPartitions,
+    /// Limit of topics, partitions or brokers reached.
+    LimitReached,
+    /// A dry run found no failed precondition. Nothing was changed.
+    CheckPassed,
+    /// An operator's command is refused for this reason.
+    PreconditionFailed(FailedPrecondition),
+}
+
+/// The maps are persistent data structures: a clone shares every unchanged part. So a new view for all shards costs
+/// as much as the change, however many topics exist (up to 20,000).
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct State {
+    /// Number of applied commands, refused ones included.
+    version: u64,
+    /// Lanes 1, 2, 3, … in this order.
+    lanes: Arc<Vec<LaneRecord>>,
+    /// Sorted by id.
+    brokers: Arc<Vec<BrokerRecord>>,
+    /// Removed brokers, sorted. Their ids can never register again.
+    removed_brokers: Vec<BrokerId>,
+    /// Former replicas of lanes, at most one per lane and broker. A replica that returns must use the same directory,
+    /// because its vote is stored there.
+    former_replicas: Vec<(LaneId, LaneReplica)>,
+    /// Registered brokers that should not lead any lane, sorted.
+    draining: Vec<BrokerId>,
+    topics: RedBlackTreeMapSync<TopicId, Arc<Topic>>,
+    topic_by_name: RedBlackTreeMapSync<Box<str>, TopicId>,
+    /// Topic of each partition range, by the first id of the range.
+    topic_by_range: RedBlackTreeMapSync<PartitionId, TopicId>,
+    /// Number of partitions per lane without deleted ones, indexed like `lanes`.
+    partition_counts: Vec<u32>,
+    next_topic: u32,
+    next_partition: u32,
+    /// Partitions of deleted topics, sorted and merged. Data is deleted only because it is listed here, never because
+    /// it is missing elsewhere.
+    deleted: Vec<PartitionRange>,
+}
+
+impl State {
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+    pub fn lanes(&self) -> &[LaneRecord] {
+        &self.lanes
+    }
+    pub fn lane(&self, id: LaneId) -> Option<&LaneRecord> {
+        self.lanes.get((id.0 as usize).checked_sub(1)?)
+    }
+    /// Registered brokers, sorted by id.
+    pub fn brokers(&self) -> impl Iterator<Item = &BrokerRecord> {
+        self.brokers.iter()
+    }
+    pub fn broker(&self, id: BrokerId) -> Option<&BrokerRecord> {
+        self.brokers.get(self.broker_at(id).ok()?)
+    }
+    /// True if the broker was removed. Its id can never register again.
+    pub fn is_removed(&self, id: BrokerId) -> bool {
+        self.removed_brokers.binary_search(&id).is_ok()
+    }
+    /// True if an operator drains the broker: it should not lead any lane.
+    pub fn is_draining(&self, id: BrokerId) -> bool {
+        self.draining.binary_search(&id).is_ok()
+    }
+    /// True if both states have equal lanes. Cheap if no command changed a lane since one was cloned from the other.
+    pub fn has_same_lanes(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.lanes, &other.lanes) || self.lanes == other.lanes
+    }
+    pub fn deleted(&self) -> &[PartitionRange] {
+        &self.deleted
+    }
+    pub fn topics(&self) -> &RedBlackTreeMapSync<TopicId, Arc<Topic>> {
+        &self.topics
+    }
+    pub fn topic(&self, name: &str) -> Option<&Arc<Topic>> {
+        self.topics.get(self.topic_by_name.get(name)?)
+    }
+    pub fn topic_with_id(&self, id: TopicId) -> Option<&Arc<Topic>> {
+        self.topics.get(&id)
+    }
+
+    /// Topics sorted by name, starting behind `after`.
+    pub fn topics_after<'a>(
+        &'a self,
+        after: &'a str,
+    ) -> impl Iterator<Item = &'a Arc<Topic>> + use<'a> {
+        let bounds = (std::ops::Bound::Excluded(after), std::ops::Bound::Unbounded);
+        self.topic_by_name.range::<str, _>(bounds).filter_map(|(_, id)| self.topics.get(id))
+    }
+
+    /// The topic that has this partition. `None` if it was deleted or never existed.
+    pub fn topic_of(&self, partition: PartitionId) -> Option<&Arc<Topic>> {
+        let (_, id) = self.topic_by_range.range(..=partition).next_back()?;
+        self.topics.get(id).filter(|topic| topic.assignment(partition).is_some())
+    }
+
+    /// Builds the command that creates this topic, and chooses the lanes of its partitions.
+    pub fn topic_create(&self, name: &str, settings: TopicSettings) -> Result<Command, Outcome> {
+        if !is_valid_name(name) || !settings.is_valid() || self.lanes.is_empty() {
+            return Err(Outcome::Invalid);
+        }
+        if self.topic_by_name.contains_key(name) {
+            return Err(Outcome::TopicExists);
+        }
+        let lanes = self.place_partitions(&[], settings.partitions);
+        Ok(Command::TopicCreate { name: name.into(), settings, lanes })
+    }
+
+    /// Builds the command that alters this topic, and chooses lanes for additional partitions.
+    pub fn topic_alter(&self, name: &str, changes: TopicChanges) -> Result<Command, Outcome> {
+        let topic = self.topic(name).ok_or(Outcome::UnknownTopic)?;
+        let lanes_from = topic.settings.partitions;
+        let settings = topic.settings.with(changes);
+        let added = settings.partitions.checked_sub(lanes_from).ok_or(Outcome::FewerPartitions)?;
+        if !settings.is_valid() {
+            return Err(Outcome::Invalid);
+        }
+        Ok(Command::TopicAlter {
+            topic: topic.id,
+            changes,
+            lanes_from,
+            lanes: self.place_partitions(&topic.assignments, added),
+        })
+    }
+
+    /// Builds the command that gives a topic a partition in this lane. A new topic keeps its records for ever.
+    pub fn topic_extend(&self, name: &str, lane: LaneId) -> Result<Command, Outcome> {
+        let mut command = match self.topic(name) {
+            None => self.topic_create(name, TopicSettings::unlimited(1))?,
+            Some(topic) if topic.partition_in(lane).is_some() => return Err(Outcome::TopicExists),
+            Some(topic) => {
+                let partitions = Some(topic.settings.partitions + 1);
+                self.topic_alter(name, TopicChanges { partitions, ..TopicChanges::default() })?
+            }
+        };
+        if self.lane(lane).is_none() {
+            return Err(Outcome::Invalid);
+        }
+        // The sender repeats its request, so a command that must fail would fill the log.
+        if !self.has_room_for(1) || self.topic(name).is_none() && self.topics.size() >= TOPICS_MAX {
+            return Err(Outcome::LimitReached);
+        }
+        if let Command::TopicCreate { lanes, .. } | Command::TopicAlter { lanes, .. } = &mut command
+        {
+            *lanes = vec![lane];
+        }
+        Ok(command)
+    }
+
+    /// Chooses lanes for new partitions. `assignments` are those of the topic's existing partitions.
+    fn place_partitions(&self, links: &[LaneAssignment], partitions: u32) -> Vec<LaneId> {
+        let lanes = self.lanes.iter().map(|lane| (lane.preferred_leader(), lane.id));
+        let mut own = vec![0; self.lanes.len()];
+        for link in links {
+            own[link.lane.0 as usize - 1] += 1;
+        }
+        let held = |lane: LaneId| {
+            let at = lane.0 as usize - 1;
+            placement::LanePartitions { lane, of_topic: own[at], total: self.partition_counts[at] }
+        };
+        let lanes: Vec<_> = placement::round_robin(lanes).into_iter().map(held).collect();
+        placement::choose_lanes(&lanes, partitions)
+    }
+
+    /// Applies a committed command. A refused command changes only the version.
+    pub fn apply(&mut self, command: &Command) -> Outcome {
+        self.version += 1;
+        match command {
+            Command::Boot { lanes } => self.boot(lanes),
+            Command::LanesAdd { first, lanes } => self.add_lanes(*first, lanes),
+            Command::TopicCreate { name, settings, lanes } => self.create(name, *settings, lanes),
+            Command::TopicDelete { name } => self.delete(name),
+            Command::TopicAlter { topic, changes, lanes_from, lanes } => {
+                self.alter(*topic, *changes, *lanes_from, lanes)
+            }
+            Command::BrokerRegister { record } => self.register(record),
+            Command::BrokerRemove { id } => self.remove_broker(*id),
+            Command::LaneFence { lane, epoch } => self.fence_lane(*lane, *epoch),
+            Command::LaneLeader { lane, epoch, broker, position } => {
+                self.appoint_leader(*lane, *epoch, *broker, *position)
+            }
+            Command::LaneReassigned { lane, epoch } => self.finish_reassignment(*lane, *epoch),
+            Command::LaneForceReplicas { lane, epoch, replicas } => {
+                self.force_replicas(*lane, *epoch, replicas)
+            }
+            Command::LaneSetTransfer { lane, epoch, to } => self.set_transfer(*lane, *epoch, *to),
+            Command::LanePreferLeader { lane, epoch, to } => self.prefer_leader(*lane, *epoch, *to),
+            Command::LaneReassign { lane, epoch, replicas } => {
+                self.reassign_replicas(*lane, *epoch, replicas)
+            }
+            Command::LaneFinishTransfer { lane, epoch, number } => {
+                self.finish_transfer(*lane, *epoch, *number)
+            }
+            Command::BrokerDrain { id, is_draining } => self.set_draining(*id, *is_draining),
+        }
+    }
+
+    fn create(&mut self, name: &str, settings: TopicSettings, lanes: &[LaneId]) -> Outcome {
+        if self.topic_by_name.contains_key(name) {
+            return Outcome::TopicExists;
+        }
+        if lanes.len() != settings.partitions as usize || !self.are_known(lanes) {
+            return Outcome::Invalid;
+        }
+        if self.topics.size() >= TOPICS_MAX
+            || self.next_topic == u32::MAX
+            || !self.has_room_for(settings.partitions)
+        {
+            return Outcome::LimitReached;
+        }
+        // Id 0 is never assigned: zeroed bytes are no valid topic.
+        let id = TopicId(self.next_topic.max(1));
+        let (range, links) = self.allocate_partitions(id, lanes);
+        let name: Box<str> = name.into();
+        self.topic_by_name.insert_mut(name.clone(), id);
+        let topic = Topic { id, name, settings, ranges: vec![range], assignments: links };
+        self.topics.insert_mut(id, Arc::new(topic));
+        self.next_topic = id.0 + 1;
+        Outcome::Done(id)
+    }
+
+    fn alter(
+        &mut self,
+        id: TopicId,
+        changes: TopicChanges,
+        lanes_from: u32,
+        lanes: &[LaneId],
+    ) -> Outcome {
+        let Some(topic) = self.topics.get(&id) else { return Outcome::UnknownTopic };
+        let had = topic.settings.partitions;
+        let settings = topic.settings.with(changes);
+        let Some(added) = settings.partitions.checked_sub(had) else {
+            return Outcome::FewerPartitions;
+        };
+        // The topic may have got partitions since the command was proposed. They are the first ones of the list,
+        // because the partition count never decreases.
+        let passed = had.saturating_sub(lanes_from) as usize;
+        let lanes = lanes.get(passed..).unwrap_or(&[]);
+        if lanes_from > had || !settings.is_valid() || !self.are_known(lanes) {
+            return Outcome::Invalid;
+        }
+        let Some(lanes) = lanes.get(..added as usize) else { return Outcome::Invalid };
+        if !self.has_room_for(added) {
+            return Outcome::LimitReached;
+        }
+        let mut topic = Topic::clone(topic);
+        topic.settings = settings;
+        if !lanes.is_empty() {
+            let (range, links) = self.allocate_partitions(id, lanes);
+            topic.ranges.push(range);
+            topic.assignments.extend(links);
+        }
+        self.topics.insert_mut(id, Arc::new(topic));
+        Outcome::Done(id)
+    }
+
+    fn are_known(&self, lanes: &[LaneId]) -> bool {
+        lanes.iter().all(|lane| (1..=self.lanes.len()).contains(&(lane.0 as usize)))
+    }
+
+    fn has_room_for(&self, partitions: u32) -> bool {
+        let living: u64 = self.partition_counts.iter().map(|&count| u64::from(count)).sum();
+        living + u64::from(partitions) <= u64::from(PARTITIONS_MAX)
+            && self
+                .next_partition
+                .max(1)
+                .checked_add(partitions)
+                .is_some_and(|end| end <= PartitionId::END.0)
+    }
+
+    /// Assigns new partition ids in these lanes. Id 0 is never assigned: zeroed bytes are no valid partition.
+    fn allocate_partitions(
+        &mut self,
+        topic: TopicId,
+        lanes: &[LaneId],
+    ) -> (PartitionRange, Vec<LaneAssignment>) {
+        let first = PartitionId(self.next_partition.max(1));
+        let range = PartitionRange { first, count: lanes.len() as u32 };
+        self.next_partition = first.0 + range.count;
+        self.topic_by_range.insert_mut(first, topic);
+        for lane in lanes {
+            self.partition_counts[lane.0 as usize - 1] += 1;
+        }
+        let links =
+            lanes.iter().map(|&lane| LaneAssignment { lane, first_offset: Offset(0) }).collect();
+        (range, links)
+    }
+
+    fn delete(&mut self, name: &str) -> Outcome {
+        let Some(id) = self.topic_by_name.get(name).copied() else { return Outcome::UnknownTopic };
+        let topic =
+            Arc::clone(self.topics.get(&id).expect("names and topics are changed together"));
+        self.topic_by_name.remove_mut(name);
+        self.topics.remove_mut(&id);
+        for link in &topic.assignments {
+            self.partition_counts[link.lane.0 as usize - 1] -= 1;
+        }
+        for &range in &topic.ranges {
+            self.topic_by_range.remove_mut(&range.first);
+            insert_merged(&mut self.deleted, range);
+        }
+        Outcome::Done(id)
+    }
+
+    /// True if the partition belonged to a deleted topic, or stored the queues of such a partition.
+    pub fn is_deleted(&self, partition: PartitionId) -> bool {
+        let partition = partition.without_queue_state();
+        let after = self.deleted.partition_point(|range| range.first <= partition);
+        let Some(range) = after.checked_sub(1).and_then(|at| self.deleted.get(at)) else {
+            return false;
+        };
+        partition.0 - range.first.0 < range.count
+    }
+}
+
+/// Inserts a range into a sorted list and merges it with adjacent ranges.
+fn insert_merged(ranges: &mut Vec<PartitionRange>, new: PartitionRange) {
+    let at = ranges.partition_point(|range| range.first < new.first);
+    ranges.insert(at, new);
+    let end = |range: &PartitionRange| range.first.0 + range.count;
+    if ranges.get(at + 1).is_some_and(|next| next.first.0 == end(&ranges[at])) {
+        ranges[at].count += ranges[at + 1].count;
+        ranges.remove(at + 1);
+    }
+    if at > 0 && end(&ranges[at - 1]) == ranges[at].first.0 {
+        ranges[at - 1].count += ranges[at].count;
+        ranges.remove(at);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,270 @@
+//! Registration, draining and removal of brokers. A broker without a cluster never registers: no other broker needs
+//! its address.
+
+use std::sync::Arc;
+
+use corelog_protocol::ids::{BrokerId, LaneId};
+use corelog_protocol::message::FailedPrecondition;
+
+use super::{Outcome, State};
+use crate::Command;
+use crate::broker::{BROKERS_MAX, BrokerRecord};
+use crate::lane::{LaneRecord, LaneReplica};
+
+impl State {
+    pub(super) fn broker_at(&self, id: BrokerId) -> Result<usize, usize> {
+        self.brokers.binary_search_by_key(&id, |record| record.id)
+    }
+
+    /// Builds the command that registers this broker.
+    pub fn broker_register(&self, record: &BrokerRecord) -> Result<Command, Outcome> {
+        self.check_registration(record).map(|_| Command::BrokerRegister { record: record.clone() })
+    }
+
+    /// Validates a registration. Returns the index of the known record, or the index to insert a new one at.
+    fn check_registration(&self, record: &BrokerRecord) -> Result<Result<usize, usize>, Outcome> {
+        if !record.is_valid() || self.is_removed(record.id) {
+            return Err(Outcome::Invalid);
+        }
+        match self.broker_at(record.id) {
+            // The disk was wiped or restored from an old copy: promises that the broker made may be missing.
+            Ok(at) if self.brokers[at].incarnation != record.incarnation => Err(Outcome::Invalid),
+            Ok(at) if self.brokers[at].is_disk_rollback(record.life, record.age) => {
+                Err(Outcome::Invalid)
+            }
+            Err(_) if self.brokers.len() >= BROKERS_MAX => Err(Outcome::LimitReached),
+            place => Ok(place),
+        }
+    }
+
+    pub(super) fn register(&mut self, record: &BrokerRecord) -> Outcome {
+        match self.check_registration(record) {
+            Ok(Ok(at)) => {
+                let known = &mut Arc::make_mut(&mut self.brokers)[at];
+                let directories = known.directories;
+                // An older registration may be committed late.
+                let age = known.age.max(record.age);
+                *known = BrokerRecord { directories, age, ..record.clone() };
+                Outcome::Applied
+            }
+            Ok(Err(at)) => {
+                Arc::make_mut(&mut self.brokers).insert(at, record.clone());
+                Outcome::Applied
+            }
+            Err(outcome) => outcome,
+        }
+    }
+
+    /// Checks that this broker can be removed, as far as the metadata tells: it is known and not the last one, and no
+    /// lane has a replica there in its current, previous or target set.
+    ///
+    /// # Errors
+    /// The precondition that fails.
+    pub fn check_removal(&self, id: BrokerId) -> Result<(), FailedPrecondition> {
+        if self.broker_at(id).is_err() {
+            return Err(FailedPrecondition::UnknownBroker { broker: id });
+        }
+        if self.brokers.len() == 1 {
+            return Err(FailedPrecondition::NoOtherBroker { broker: id });
+        }
+        match self.lanes.iter().find(|lane| lane.replica_in_any_set(id).is_some()) {
+            Some(lane) => Err(FailedPrecondition::HasReplicas { lane: lane.id, broker: id }),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn remove_broker(&mut self, id: BrokerId) -> Outcome {
+        if let Err(failed) = self.check_removal(id) {
+            return Outcome::PreconditionFailed(failed);
+        }
+        match (self.broker_at(id), self.removed_brokers.binary_search(&id)) {
+            (Ok(at), Err(removed_at)) => {
+                Arc::make_mut(&mut self.brokers).remove(at);
+                self.removed_brokers.insert(removed_at, id);
+                self.draining.retain(|draining| *draining != id);
+                self.former_replicas.retain(|(_, replica)| replica.broker != id);
+                Outcome::Applied
+            }
+            _ => Outcome::Invalid,
+        }
+    }
+
+    /// The first lane whose replicas would all be on draining brokers if this broker drained as well.
+    fn lane_without_other_leader(&self, id: BrokerId) -> Option<LaneId> {
+        let drains = |it: &LaneReplica| it.broker == id || self.is_draining(it.broker);
+        let is_of_it = |lane: &&LaneRecord| lane.is_replicated() && lane.replica(id).is_some();
+        let mut lanes = self.lanes.iter().filter(is_of_it);
+        lanes.find(|lane| lane.replicas.iter().all(drains)).map(|lane| lane.id)
+    }
+
+    /// The precondition is checked here as well: another drain may have been committed since this one was proposed.
+    pub(super) fn set_draining(&mut self, id: BrokerId, is_draining: bool) -> Outcome {
+        if is_draining
+            && !self.is_draining(id)
+            && let Some(lane) = self.lane_without_other_leader(id)
+        {
+            return Outcome::PreconditionFailed(FailedPrecondition::NoOtherLeader {
+                lane,
+                broker: id,
+            });
+        }
+        if self.broker_at(id).is_err() {
+            return Outcome::PreconditionFailed(FailedPrecondition::UnknownBroker { broker: id });
+        }
+        match self.draining.binary_search(&id) {
+            Err(at) if is_draining => self.draining.insert(at, id),
+            Ok(at) if !is_draining => _ = self.draining.remove(at),
+            // Already in the requested state.
+            _ => {}
+        }
+        Outcome::Applied
+    }
+
+    /// True if the lists are sorted, no broker is both registered and removed, and every replicated lane is on known
+    /// brokers.
+    pub(super) fn are_brokers_consistent(&self) -> bool {
+        let are_sorted = self.brokers.is_sorted_by(|one, next| one.id < next.id)
+            && self.removed_brokers.is_sorted_by(|one, next| one < next);
+        let are_apart = self.removed_brokers.iter().all(|id| self.broker_at(*id).is_err());
+        let is_removed_sane = self.removed_brokers.first().is_none_or(|id| id.0 > 0);
+        let are_few = self.brokers.len() <= BROKERS_MAX;
+        let mut replicated = self.lanes.iter().filter(|lane| lane.is_replicated());
+        let are_placed = replicated.all(|lane| {
+            let others = [&lane.previous_replicas, &lane.target_replicas].into_iter().flatten();
+            others.chain([&lane.replicas]).all(|set| self.are_on_known_disks(set))
+        });
+        let are_draining = self.draining.is_sorted_by(|one, next| one < next)
+            && self.draining.iter().all(|id| self.broker_at(*id).is_ok());
+        are_draining && are_sorted && are_apart && is_removed_sane && are_few && are_placed
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use corelog_protocol::ids::Incarnation;
+
+    use super::*;
+    use crate::state::lanes::tests::cluster;
+
+    pub fn broker(id: u32) -> BrokerRecord {
+        BrokerRecord {
+            id: BrokerId(id),
+            incarnation: Incarnation(u64::from(id) + 100),
+            life: 1,
+            address: ([10, 0, 0, id as u8], 7421).into(),
+            rack: "r".into(),
+            shards: 1,
+            age: 0,
+            directories: 2,
+        }
+    }
+
+    fn register(state: &mut State, record: BrokerRecord) -> Outcome {
+        state.apply(&Command::BrokerRegister { record })
+    }
+
+    #[test]
+    fn broker_registering_again_updates_all_but_directory_count() {
+        let mut state = State::default();
+        for id in [3, 1, 2] {
+            assert_eq!(register(&mut state, broker(id)), Outcome::Applied);
+        }
+        let ids: Vec<u32> = state.brokers().map(|record| record.id.0).collect();
+        assert_eq!(ids, [1, 2, 3]);
+        let later =
+            BrokerRecord { life: 2, shards: 4, directories: 9, rack: "s".into(), ..broker(2) };
+        assert_eq!(register(&mut state, later.clone()), Outcome::Applied);
+        assert_eq!(state.broker(BrokerId(2)), Some(&BrokerRecord { directories: 2, ..later }));
+        assert_eq!(state.broker(BrokerId(4)), None);
+    }
+
+    #[test]
+    fn registration_with_wiped_disk_or_invalid_record_is_refused() {
+        let mut state = cluster(3);
+        let wiped = BrokerRecord { incarnation: Incarnation(7), life: 2, ..broker(2) };
+        let nobody = BrokerRecord { id: BrokerId(0), ..broker(9) };
+        let idle = BrokerRecord { shards: 0, ..broker(9) };
+        for record in [wiped, nobody, idle] {
+            assert_eq!(register(&mut state, record), Outcome::Invalid);
+        }
+        assert_eq!(state.broker(BrokerId(2)), Some(&broker(2)));
+        for id in 4..=BROKERS_MAX as u32 {
+            assert_eq!(register(&mut state, broker(id)), Outcome::Applied);
+        }
+        assert_eq!(register(&mut state, broker(1_000)), Outcome::LimitReached);
+        assert_eq!(register(&mut state, broker(1)), Outcome::Applied, "those that are known stay");
+    }
+
+    #[test]
+    fn removed_broker_cannot_register_again() {
+        let mut state = cluster(3);
+        register(&mut state, broker(4));
+        let remove = |id| Command::BrokerRemove { id: BrokerId(id) };
+        let has_replicas = FailedPrecondition::HasReplicas { lane: LaneId(1), broker: BrokerId(3) };
+        assert_eq!(state.apply(&remove(3)), Outcome::PreconditionFailed(has_replicas));
+        let unknown = |id| {
+            Outcome::PreconditionFailed(FailedPrecondition::UnknownBroker { broker: BrokerId(id) })
+        };
+        assert_eq!(state.apply(&remove(5)), unknown(5));
+        assert!(!state.is_removed(BrokerId(4)));
+        assert_eq!(state.apply(&remove(4)), Outcome::Applied);
+        assert_eq!(state.broker(BrokerId(4)), None);
+        assert!(state.is_removed(BrokerId(4)));
+        assert_eq!(register(&mut state, broker(4)), Outcome::Invalid);
+        assert_eq!(state.apply(&remove(4)), unknown(4));
+        assert_eq!(State::from_image(&state.image()), Ok(state));
+    }
+
+    /// Both drains passed the check of the proposer before either was applied.
+    #[test]
+    fn last_possible_leader_of_a_lane_cannot_be_drained() {
+        let mut state = cluster(3);
+        let drain = |id, is_draining| Command::BrokerDrain { id: BrokerId(id), is_draining };
+        for id in [1, 2] {
+            assert_eq!(state.apply(&drain(id, true)), Outcome::Applied);
+        }
+        let last = FailedPrecondition::NoOtherLeader { lane: LaneId(1), broker: BrokerId(3) };
+        assert_eq!(state.apply(&drain(3, true)), Outcome::PreconditionFailed(last));
+        assert!(!state.is_draining(BrokerId(3)));
+        assert_eq!(state.apply(&drain(2, true)), Outcome::Applied, "as it is already");
+        state.apply(&drain(1, false));
+        assert_eq!(state.apply(&drain(3, true)), Outcome::Applied);
+    }
+
+    #[test]
+    fn last_broker_cannot_be_removed() {
+        let mut state = State::default();
+        register(&mut state, broker(1));
+        let last =
+            Outcome::PreconditionFailed(FailedPrecondition::NoOtherBroker { broker: BrokerId(1) });
+        assert_eq!(state.apply(&Command::BrokerRemove { id: BrokerId(1) }), last);
+    }
+
+    /// Appoints the first replica as leader and completes the reassignment.
+    fn lead_and_settle(state: &mut State, lane: LaneId) {
+        let record = state.lane(lane).expect("it is there");
+        let (epoch, broker) = (record.epoch, record.replicas[0].broker);
+        let position = corelog_protocol::ids::Position::default();
+        state.apply(&Command::LaneLeader { lane, epoch, broker, position });
+        state.apply(&Command::LaneReassigned { lane, epoch });
+    }
+
+    #[test]
+    fn broker_in_previous_replica_set_cannot_be_removed() {
+        let mut state = cluster(4);
+        let remove = Command::BrokerRemove { id: BrokerId(1) };
+        let lane = LaneId(1);
+        for id in [LaneId(2), LaneId(3), LaneId(4), lane] {
+            lead_and_settle(&mut state, id);
+            let in_the_way = FailedPrecondition::HasReplicas { lane, broker: BrokerId(1) };
+            assert_eq!(state.apply(&remove), Outcome::PreconditionFailed(in_the_way));
+            let replicas = state.replicas_on(id, &[2, 3, 4].map(BrokerId)).expect("known");
+            let epoch = state.lane(id).expect("it is there").epoch.next();
+            let change = Command::LaneForceReplicas { lane: id, epoch, replicas };
+            assert_eq!(state.apply(&change), Outcome::Applied);
+            assert_eq!(state.apply(&remove), Outcome::PreconditionFailed(in_the_way));
+            lead_and_settle(&mut state, id);
+        }
+        assert_eq!(state.apply(&remove), Outcome::Applied);
+    }
+}

@@ -1,0 +1,163 @@
+//! Encodes the state as the image of a Raft snapshot, and decodes it.
+//!
+//! ```text
+//! crc32c u32 (of all that follows) | format u8 = 7 | tag u8 = 0x49 | 0 u16
+//! version u64 | next_topic u32 | next_partition u32
+//! count u32, count x broker | count u32, count x id u32          removed brokers
+//! count u32, count x id u32                                      draining brokers
+//! count u32, count x (lane u32, broker u32, directory u16)       former replicas
+//! count u32, count x lane                                        lanes 1, 2, 3, ...
+//! count u32, count x topic | count u32, count x (first u32, count u32)      deleted partitions
+//! lane:  epoch u64 | leader u32 (0: none) | its position | replica set | previous set (empty: none)
+//!        | transfer: target u32 (0: none), number u64, makes it preferred u8 | target set (empty: none)
+//! topic: id u32 | name | settings | count u32, count x (first u32, count u32)
+//!        | count u32, count x (lane u32, first_offset u64)
+//! ```
+//! Brokers, settings, replica sets and positions are encoded as in commands, see `command.rs`.
+
+use std::sync::Arc;
+
+use corelog_base::codec::{DecodeError, Reader, Writer, fields};
+use corelog_protocol::ids::{LaneId, TopicId};
+
+use super::State;
+use crate::lane::{LaneRecord, LaneReplica};
+use crate::topic::{LaneAssignment, PartitionRange, Topic, TopicSettings, is_valid_name};
+
+const IMAGE_FORMAT: u8 = 7;
+const IMAGE_TAG: u8 = 0x49;
+
+/// Upper limit of the version. Commands are counted one by one, so a higher value is corrupt.
+const VERSION_MAX: u64 = 1 << 62;
+
+impl State {
+    /// Encodes the whole state.
+    pub fn image(&self) -> Vec<u8> {
+        let mut writer = Writer::new(IMAGE_FORMAT, IMAGE_TAG);
+        writer.u64(self.version);
+        writer.u32(self.next_topic);
+        writer.u32(self.next_partition);
+        writer.put(&*self.brokers);
+        writer.put(&self.removed_brokers);
+        writer.put(&self.draining);
+        writer.put(&self.former_replicas);
+        writer.u32(self.lanes.len() as u32);
+        self.lanes.iter().for_each(|lane| lane.write(&mut writer));
+        writer.u32(self.topics.size() as u32);
+        for topic in self.topics.values() {
+            writer.u32(topic.id.0);
+            writer.text(&topic.name);
+            writer.put(&topic.settings);
+            writer.put(&topic.ranges);
+            writer.put(&topic.assignments);
+        }
+        writer.put(&self.deleted);
+        writer.finish()
+    }
+
+    /// Decodes an image. Returns an error for any state that [`State::apply`] cannot have produced.
+    pub fn from_image(body: &[u8]) -> Result<Self, DecodeError> {
+        let (tag, mut reader) = Reader::new(body, IMAGE_FORMAT)?;
+        if tag != IMAGE_TAG {
+            return Err(DecodeError);
+        }
+        let mut state = Self { version: reader.u64()?, ..Self::default() };
+        if state.version > VERSION_MAX {
+            return Err(DecodeError);
+        }
+        state.next_topic = reader.u32()?;
+        state.next_partition = reader.u32()?;
+        state.brokers = Arc::new(reader.get()?);
+        state.removed_brokers = reader.get()?;
+        state.draining = reader.get()?;
+        state.former_replicas = reader.get()?;
+        let mut ids = (1..).map(LaneId);
+        state.lanes = Arc::new(reader.list(|reader| {
+            let id = ids.next().ok_or(DecodeError)?;
+            LaneRecord::read(id, reader)
+        })?);
+        let is_possible = |(lane, replica): &(LaneId, LaneReplica)| {
+            state.lane(*lane).is_some() && state.are_on_known_disks(std::slice::from_ref(replica))
+        };
+        if !state.former_replicas.iter().all(is_possible) {
+            return Err(DecodeError);
+        }
+        let latest = |lane: &LaneRecord| lane.transfer.map_or(0, |transfer| transfer.number);
+        let are_moves_past = state.lanes.iter().all(|lane| latest(lane) <= state.version);
+        if !state.are_brokers_consistent() || !are_moves_past {
+            return Err(DecodeError);
+        }
+        state.partition_counts = vec![0; state.lanes.len()];
+        let topics = reader.list(read_topic)?;
+        let mut last = TopicId(0);
+        for topic in topics {
+            if topic.id <= last || topic.id.0 >= state.next_topic {
+                return Err(DecodeError);
+            }
+            last = topic.id;
+            for range in &topic.ranges {
+                let is_given_out = range.end().is_some_and(|end| end <= state.next_partition);
+                let is_new = !state.topic_by_range.contains_key(&range.first);
+                state.topic_by_range.insert_mut(range.first, topic.id);
+                if range.first.0 == 0 || range.count == 0 || !is_given_out || !is_new {
+                    return Err(DecodeError);
+                }
+            }
+            for link in &topic.assignments {
+                let at = link.lane.0.checked_sub(1).ok_or(DecodeError)?;
+                *state.partition_counts.get_mut(at as usize).ok_or(DecodeError)? += 1;
+            }
+            if state.topic_by_name.contains_key(&topic.name) {
+                return Err(DecodeError);
+            }
+            state.topic_by_name.insert_mut(topic.name.clone(), topic.id);
+            state.topics.insert_mut(topic.id, Arc::new(topic));
+        }
+        state.deleted = reader.get()?;
+        if !state.are_deleted_ranges_valid() || !state.are_ranges_disjoint() {
+            return Err(DecodeError);
+        }
+        reader.finish()?;
+        Ok(state)
+    }
+
+    /// True if the deleted ranges have assigned ids only, are sorted, and are not adjacent: adjacent ones would have
+    /// been merged.
+    fn are_deleted_ranges_valid(&self) -> bool {
+        let was_given_out = |range: &PartitionRange| {
+            let end = range.end().is_some_and(|end| end <= self.next_partition);
+            range.first.0 > 0 && range.count > 0 && end
+        };
+        self.deleted.iter().all(was_given_out)
+            && self
+                .deleted
+                .windows(2)
+                .all(|pair| pair[0].end().is_some_and(|end| end < pair[1].first.0))
+    }
+
+    /// True if no partition belongs to two topics, or to a topic and the deleted ones.
+    fn are_ranges_disjoint(&self) -> bool {
+        let living = self.topics.values().flat_map(|topic| &topic.ranges);
+        let mut ranges: Vec<_> = living.chain(&self.deleted).collect();
+        ranges.sort_by_key(|range| range.first);
+        ranges.windows(2).all(|pair| pair[0].end().is_some_and(|end| end <= pair[1].first.0))
+    }
+}
+
+fields!(PartitionRange { first, count });
+fields!(LaneAssignment { lane, first_offset });
+
+fn read_topic(reader: &mut Reader<'_>) -> Result<Topic, DecodeError> {
+    let id = TopicId(reader.u32()?);
+    let name: Box<str> = reader.text()?.into();
+    let settings = reader.get_if(TopicSettings::is_valid)?;
+    let ranges: Vec<PartitionRange> = reader.get()?;
+    let links: Vec<LaneAssignment> = reader.get()?;
+    let partitions = u32::try_from(links.len()).map_err(|_| DecodeError)?;
+    let count = ranges.iter().map(|range| u64::from(range.count)).sum::<u64>();
+    if settings.partitions != partitions || !is_valid_name(&name) || count != u64::from(partitions)
+    {
+        return Err(DecodeError);
+    }
+    Ok(Topic { id, name, settings, ranges, assignments: links })
+}

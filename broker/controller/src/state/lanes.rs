@@ -1,0 +1,352 @@
+//! Leaders and replica sets of lanes: rules 5 to 7 of `model/README.md`.
+//!
+//! A command was built from an earlier state. Each function here checks whether it still fits the state to which it
+//! is applied, and refuses it otherwise.
+
+use std::sync::Arc;
+
+use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Position, TopicId};
+use corelog_protocol::message::{FailedPrecondition, LANES_MAX};
+
+use super::{Outcome, State};
+use crate::Command;
+use crate::boot::directory_for;
+use crate::lane::{LaneLeader, LaneRecord, LaneReplica, LeaderTransfer, is_valid_replica_set};
+
+impl State {
+    pub(super) fn boot(&mut self, lanes: &[Arc<[LaneReplica]>]) -> Outcome {
+        if !self.lanes.is_empty() {
+            return Outcome::Invalid;
+        }
+        match self.add_lanes(LaneId(1), lanes) {
+            Outcome::Applied => Outcome::Done(TopicId(0)),
+            refused => refused,
+        }
+    }
+
+    pub(super) fn add_lanes(&mut self, first: LaneId, lanes: &[Arc<[LaneReplica]>]) -> Outcome {
+        let are_sets =
+            lanes.iter().all(|set| is_valid_replica_set(set) && self.are_on_known_disks(set));
+        let before = self.lanes.len();
+        if self.lane(first).is_some() {
+            return Outcome::PreconditionFailed(FailedPrecondition::LaneExists { lane: first });
+        }
+        if first.0 as usize != before + 1 || lanes.is_empty() || !are_sets {
+            return Outcome::Invalid;
+        }
+        if before + lanes.len() > LANES_MAX {
+            return Outcome::LimitReached;
+        }
+        let record =
+            |(set, id): (&Arc<[LaneReplica]>, u32)| LaneRecord::new(LaneId(id), Arc::clone(set));
+        Arc::make_mut(&mut self.lanes).extend(lanes.iter().zip(first.0..).map(record));
+        self.partition_counts.resize(self.lanes.len(), 0);
+        Outcome::Applied
+    }
+
+    /// True if all replicas are on registered brokers and on directories that these have. A broker without a cluster
+    /// is not registered; its lanes have one replica.
+    pub(super) fn are_on_known_disks(&self, replicas: &[LaneReplica]) -> bool {
+        if self.brokers.is_empty() {
+            return replicas.len() == 1;
+        }
+        replicas.iter().all(|replica| {
+            self.broker(replica.broker)
+                .is_some_and(|broker| replica.directory.0 < broker.directories)
+        })
+    }
+
+    /// The lane, if it has several replicas. A lane with one replica never changes its leader.
+    fn replicated(&self, id: LaneId) -> Option<&LaneRecord> {
+        self.lane(id).filter(|lane| lane.is_replicated())
+    }
+
+    fn change(&mut self, id: LaneId, change: impl FnOnce(&mut LaneRecord)) -> Outcome {
+        change(&mut Arc::make_mut(&mut self.lanes)[id.0 as usize - 1]);
+        Outcome::Applied
+    }
+
+    /// Begins a new epoch without a leader. Rule 5.
+    pub(super) fn fence_lane(&mut self, id: LaneId, epoch: Epoch) -> Outcome {
+        match self.replicated(id) {
+            Some(lane) if epoch > lane.epoch => self.change(id, |lane| {
+                lane.epoch = epoch;
+                lane.target_replicas = None;
+                // The target of a transfer stays the desired leader for one epoch. If no leader could be appointed in
+                // that epoch, the transfer is over.
+                if lane.leader.take().is_none() {
+                    lane.transfer = None;
+                }
+            }),
+            _ => Outcome::Invalid,
+        }
+    }
+
+    /// Starts a leadership transfer to `to`. `None` cancels the transfer or reassignment in progress.
+    pub(super) fn set_transfer(
+        &mut self,
+        id: LaneId,
+        epoch: Epoch,
+        to: Option<BrokerId>,
+    ) -> Outcome {
+        let number = self.version;
+        match self.replicated(id) {
+            Some(lane)
+                if lane.epoch == epoch
+                    && lane.leader.is_some()
+                    && lane.transfer.is_some() != to.is_some()
+                    && lane.leader_id() != to
+                    && to.is_none_or(|to| lane.replica(to).is_some()) =>
+            {
+                let transfer = to.map(|to| LeaderTransfer { to, number, makes_preferred: false });
+                self.change(id, |lane| {
+                    lane.transfer = transfer;
+                    lane.target_replicas = None;
+                })
+            }
+            _ => Outcome::Invalid,
+        }
+    }
+
+    /// Checks that this broker can become the leader of the lane by a transfer, as far as the metadata tells.
+    ///
+    /// # Errors
+    /// The precondition that fails.
+    pub fn check_transfer(&self, id: LaneId, to: BrokerId) -> Result<(), FailedPrecondition> {
+        let lane = self.lane(id).ok_or(FailedPrecondition::UnknownLane { lane: id })?;
+        if !lane.is_replicated() {
+            return Err(FailedPrecondition::NotReplicated { lane: id });
+        }
+        if self.broker(to).is_none() {
+            return Err(FailedPrecondition::UnknownBroker { broker: to });
+        }
+        if lane.replica(to).is_none() {
+            return Err(FailedPrecondition::NoReplica { lane: id, broker: to });
+        }
+        if lane.leader.is_none() {
+            return Err(FailedPrecondition::NoLeader { lane: id });
+        }
+        if lane.transfer.is_some() {
+            return Err(FailedPrecondition::MoveInProgress { lane: id });
+        }
+        Ok(())
+    }
+
+    /// Makes a broker the preferred leader: at once if it leads already, otherwise by a transfer that has to succeed
+    /// first.
+    pub(super) fn prefer_leader(&mut self, id: LaneId, epoch: Epoch, to: BrokerId) -> Outcome {
+        if let Err(failed) = self.check_transfer(id, to) {
+            return Outcome::PreconditionFailed(failed);
+        }
+        let number = self.version;
+        match self.lane(id) {
+            Some(lane) if lane.epoch == epoch && lane.leader_id() == Some(to) => {
+                self.change(id, |lane| lane.set_preferred_leader(to))
+            }
+            Some(lane) if lane.epoch == epoch => {
+                let transfer = LeaderTransfer { to, number, makes_preferred: true };
+                self.change(id, |lane| lane.transfer = Some(transfer))
+            }
+            // The leader has changed since the command was proposed.
+            _ => Outcome::PreconditionFailed(FailedPrecondition::NoLeader { lane: id }),
+        }
+    }
+
+    /// Begins the next epoch after the leader has paused appends and its successor has every entry. Rule 5. Refused
+    /// if the transfer was cancelled: then the leader takes appends again.
+    pub(super) fn finish_transfer(&mut self, id: LaneId, epoch: Epoch, number: u64) -> Outcome {
+        let is_it = |lane: &&LaneRecord| {
+            let is_moving = lane.transfer.is_some_and(|transfer| transfer.number == number);
+            lane.epoch == epoch && lane.leader.is_some() && is_moving
+        };
+        match self.replicated(id).filter(is_it) {
+            // The leader is in both replica sets, and leads the next epoch if it can.
+            Some(LaneRecord { target_replicas: Some(next), .. }) => {
+                let next = Arc::clone(next);
+                self.remember_removed_replicas(id, &next);
+                self.change(id, |lane| {
+                    lane.epoch = epoch.next();
+                    lane.leader = None;
+                    lane.target_replicas = None;
+                    lane.previous_replicas = Some(std::mem::replace(&mut lane.replicas, next));
+                })
+            }
+            Some(_) => self.fence_lane(id, epoch.next()),
+            None => Outcome::Invalid,
+        }
+    }
+
+    /// Checks that the replicas of the lane can be reassigned to these brokers, as far as the metadata tells.
+    ///
+    /// # Errors
+    /// The precondition that fails.
+    pub fn check_reassignment(
+        &self,
+        id: LaneId,
+        brokers: &[BrokerId],
+    ) -> Result<(), FailedPrecondition> {
+        let lane = self.lane(id).ok_or(FailedPrecondition::UnknownLane { lane: id })?;
+        if !lane.is_replicated() {
+            return Err(FailedPrecondition::NotReplicated { lane: id });
+        }
+        if let Some(broker) = brokers.iter().copied().find(|it| self.broker(*it).is_none()) {
+            return Err(FailedPrecondition::UnknownBroker { broker });
+        }
+        let is_twice = |at: usize| brokers[..at].contains(&brokers[at]);
+        let count = lane.replicas.len();
+        if brokers.len() != count || (0..count).any(is_twice) {
+            return Err(FailedPrecondition::BadReplicas { lane: id, count: count as u64 });
+        }
+        if brokers.iter().all(|it| lane.replica(*it).is_some()) {
+            return Err(FailedPrecondition::SameReplicas { lane: id });
+        }
+        let leader = lane.leader_id().ok_or(FailedPrecondition::NoLeader { lane: id })?;
+        if lane.previous_replicas.is_some() {
+            return Err(FailedPrecondition::ReassignmentInProgress { lane: id });
+        }
+        if lane.transfer.is_some() {
+            return Err(FailedPrecondition::MoveInProgress { lane: id });
+        }
+        if !brokers.contains(&leader) {
+            return Err(FailedPrecondition::LeaderNotInNewReplicas { lane: id, broker: leader });
+        }
+        Ok(())
+    }
+
+    fn remember_removed_replicas(&mut self, id: LaneId, next: &[LaneReplica]) {
+        let Some(lane) = self.lane(id) else { return };
+        let leaves = |it: &&LaneReplica| next.iter().all(|stays| stays.broker != it.broker);
+        let leaving: Vec<LaneReplica> = lane.replicas.iter().filter(leaves).copied().collect();
+        for replica in leaving {
+            self.former_replicas.retain(|(lane, it)| *lane != id || it.broker != replica.broker);
+            self.former_replicas.push((id, replica));
+        }
+    }
+
+    /// Replicas of the lane on these brokers. `None` if the lane or a broker is unknown.
+    ///
+    /// A broker that had a replica before gets the same directory again: the vote and the log of the replica are
+    /// there.
+    pub fn replicas_on(&self, id: LaneId, brokers: &[BrokerId]) -> Option<Arc<[LaneReplica]>> {
+        let lane = self.lane(id)?;
+        let place = |broker: &BrokerId| match lane.replica(*broker) {
+            Some(replica) => Some(*replica),
+            None => {
+                let mut left = self.former_replicas.iter().filter(|(lane, _)| *lane == id);
+                let directory = match left.find(|(_, it)| it.broker == *broker) {
+                    Some((_, was)) => was.directory,
+                    None => directory_for(self.broker(*broker)?, id.0 - 1),
+                };
+                Some(LaneReplica { broker: *broker, directory })
+            }
+        };
+        brokers.iter().map(place).collect()
+    }
+
+    /// Starts a reassignment: a transfer of the leader to itself, with another replica set.
+    pub(super) fn reassign_replicas(
+        &mut self,
+        id: LaneId,
+        epoch: Epoch,
+        replicas: &Arc<[LaneReplica]>,
+    ) -> Outcome {
+        let brokers: Vec<BrokerId> = replicas.iter().map(|replica| replica.broker).collect();
+        if let Err(failed) = self.check_reassignment(id, &brokers) {
+            return Outcome::PreconditionFailed(failed);
+        }
+        if !self.are_on_known_disks(replicas) {
+            return Outcome::Invalid;
+        }
+        let number = self.version;
+        match self.lane(id).and_then(|lane| Some((lane.epoch, lane.leader_id()?))) {
+            Some((present, to)) if present == epoch => self.change(id, |lane| {
+                lane.transfer = Some(LeaderTransfer { to, number, makes_preferred: false });
+                lane.target_replicas = Some(Arc::clone(replicas));
+            }),
+            _ => Outcome::PreconditionFailed(FailedPrecondition::NoLeader { lane: id }),
+        }
+    }
+
+    /// Appoints the leader of an epoch. Rule 6: an election is valid only for the epoch in which its replicas
+    /// answered, and only while that epoch has no leader.
+    pub(super) fn appoint_leader(
+        &mut self,
+        id: LaneId,
+        epoch: Epoch,
+        broker: BrokerId,
+        position: Position,
+    ) -> Outcome {
+        match self.replicated(id) {
+            Some(lane)
+                if lane.epoch == epoch
+                    && lane.leader.is_none()
+                    && lane.replica(broker).is_some() =>
+            {
+                self.change(id, |lane| {
+                    lane.leader = Some(LaneLeader { broker, position });
+                    let transfer = lane.transfer.take();
+                    if transfer
+                        .is_some_and(|transfer| transfer.makes_preferred && transfer.to == broker)
+                    {
+                        lane.set_preferred_leader(broker);
+                    }
+                })
+            }
+            _ => Outcome::Invalid,
+        }
+    }
+
+    /// Builds the command that completes a reassignment, after `leader` has committed an entry in this epoch. `None` if
+    /// there is nothing to complete, or the report is outdated.
+    pub fn lane_reassigned(&self, leader: BrokerId, id: LaneId, epoch: Epoch) -> Option<Command> {
+        let is_due = |lane: &&LaneRecord| {
+            let is_current = lane.epoch == epoch && lane.leader_id() == Some(leader);
+            is_current && lane.previous_replicas.is_some()
+        };
+        self.lane(id).filter(is_due).map(|_| Command::LaneReassigned { lane: id, epoch })
+    }
+
+    /// Ends the vote of the previous replica set. Rule 7.
+    pub(super) fn finish_reassignment(&mut self, id: LaneId, epoch: Epoch) -> Outcome {
+        match self.replicated(id) {
+            Some(lane)
+                if lane.epoch == epoch
+                    && lane.leader.is_some()
+                    && lane.previous_replicas.is_some() =>
+            {
+                self.change(id, |lane| lane.previous_replicas = None)
+            }
+            _ => Outcome::Invalid,
+        }
+    }
+
+    /// Replaces the replica set at once, without waiting for the leader, and begins a new epoch. Rule 5: refused
+    /// while the previous set still counts.
+    pub(super) fn force_replicas(
+        &mut self,
+        id: LaneId,
+        epoch: Epoch,
+        replicas: &Arc<[LaneReplica]>,
+    ) -> Outcome {
+        let is_set = is_valid_replica_set(replicas)
+            && replicas.len() > 1
+            && self.are_on_known_disks(replicas);
+        match self.replicated(id) {
+            Some(lane) if epoch > lane.epoch && lane.previous_replicas.is_none() && is_set => {
+                self.remember_removed_replicas(id, replicas);
+                self.change(id, |lane| {
+                    lane.epoch = epoch;
+                    lane.leader = None;
+                    lane.transfer = None;
+                    lane.target_replicas = None;
+                    let before = std::mem::replace(&mut lane.replicas, Arc::clone(replicas));
+                    lane.previous_replicas = Some(before);
+                })
+            }
+            _ => Outcome::Invalid,
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests;

@@ -1,0 +1,327 @@
+use corelog_base::codec::DecodeError;
+use corelog_base::io::disk::DirectoryId;
+use corelog_base::limits::{
+    METADATA_BODY_BYTES_MAX, PARTITIONS_PER_TOPIC_MAX, TOPIC_NAME_BYTES_MAX,
+};
+use corelog_protocol::message::LANES_MAX;
+use corelog_testkit::{assert_rejects_damage, sealed};
+
+use super::*;
+use crate::LaneReplica;
+use crate::state::lanes::tests::cluster;
+
+impl State {
+    /// Brokers 1 to `count` with one shard each, and no lanes.
+    pub fn with_brokers(count: u32) -> Self {
+        let mut state = Self::default();
+        for id in (1..=count).map(BrokerId) {
+            state.apply(&Command::BrokerRegister { record: BrokerRecord::for_test(id, 1) });
+        }
+        state
+    }
+}
+
+fn lanes(count: u32) -> Command {
+    let alone = || [LaneReplica { broker: BrokerId(1), directory: DirectoryId(0) }].into();
+    Command::Boot { lanes: (0..count).map(|_| alone()).collect() }
+}
+
+fn booted(count: u32) -> State {
+    let mut state = State::default();
+    state.apply(&lanes(count));
+    state
+}
+
+fn settings(partitions: u32) -> TopicSettings {
+    TopicSettings::unlimited(partitions)
+}
+
+fn create(state: &mut State, name: &str, partitions: u32) -> Outcome {
+    state
+        .topic_create(name, settings(partitions))
+        .map_or_else(|no| no, |command| state.apply(&command))
+}
+
+fn delete(state: &mut State, name: &str) -> Outcome {
+    state.apply(&Command::TopicDelete { name: name.into() })
+}
+
+#[test]
+fn new_topic_is_spread_over_lanes_and_found_by_name_and_partition() {
+    let mut state = State::default();
+    assert_eq!(state.apply(&lanes(2)), Outcome::Done(TopicId(0)));
+    assert_eq!(create(&mut state, "a", 3), Outcome::Done(TopicId(1)));
+    assert_eq!(create(&mut state, "b", 1), Outcome::Done(TopicId(2)));
+    let a = state.topic("a").unwrap();
+    let places: Vec<(u32, u32)> = a.partitions().map(|(id, link)| (id.0, link.lane.0)).collect();
+    assert_eq!(places, [(1, 1), (2, 2), (3, 1)]);
+    let b = state.topic("b").unwrap();
+    assert_eq!(b.assignments[0].lane, LaneId(2), "lane 2 had one partition less");
+    for (partition, name) in [(0, None), (1, Some("a")), (3, Some("a")), (4, Some("b")), (5, None)]
+    {
+        let found = state.topic_of(PartitionId(partition)).map(|topic| &*topic.name);
+        assert_eq!(found, name, "partition {partition}");
+    }
+}
+
+#[test]
+fn second_creation_of_the_same_topic_name_is_refused() {
+    let mut state = booted(1);
+    let first = state.topic_create("a", settings(1)).unwrap();
+    let second = state.topic_create("a", settings(2)).unwrap();
+    assert_eq!(state.apply(&first), Outcome::Done(TopicId(1)));
+    assert_eq!(state.apply(&second), Outcome::TopicExists);
+    assert_eq!(state.topic("a").unwrap().settings.partitions, 1);
+}
+
+#[test]
+fn ids_of_deleted_topics_are_never_reused() {
+    let mut state = booted(1);
+    create(&mut state, "a", 2);
+    assert_eq!(delete(&mut state, "a"), Outcome::Done(TopicId(1)));
+    assert_eq!(delete(&mut state, "a"), Outcome::UnknownTopic);
+    assert_eq!(create(&mut state, "a", 2), Outcome::Done(TopicId(2)));
+    assert_eq!(state.topic("a").unwrap().ranges[0].first, PartitionId(3));
+    let deleted: Vec<bool> = (0..6).map(|id| state.is_deleted(PartitionId(id))).collect();
+    assert_eq!(deleted, [false, true, true, false, false, false]);
+}
+
+#[test]
+fn deleted_ranges_merge_in_any_order() {
+    let mut state = booted(1);
+    for name in ["a", "b", "c", "d"] {
+        create(&mut state, name, 2);
+    }
+    for name in ["a", "c", "b"] {
+        delete(&mut state, name);
+    }
+    assert_eq!(state.deleted(), [PartitionRange { first: PartitionId(1), count: 6 }]);
+}
+
+#[test]
+fn topic_is_found_by_partition_despite_deleted_topics() {
+    let mut state = booted(3);
+    for n in 0..100 {
+        create(&mut state, &format!("t{n}"), 1 + n % 4);
+    }
+    for n in (0..100).filter(|n| n % 3 != 0) {
+        delete(&mut state, &format!("t{n}"));
+    }
+    let mut found = 0;
+    for id in 0..300 {
+        let slow =
+            state.topics().values().find(|topic| topic.assignment(PartitionId(id)).is_some());
+        assert_eq!(state.topic_of(PartitionId(id)), slow, "partition {id}");
+        found += u32::from(slow.is_some());
+    }
+    assert!(found > 50);
+}
+
+fn alter(state: &mut State, name: &str, changes: TopicChanges) -> Outcome {
+    state.topic_alter(name, changes).map_or_else(|no| no, |command| state.apply(&command))
+}
+
+fn grow(partitions: u32) -> TopicChanges {
+    TopicChanges { partitions: Some(partitions), ..TopicChanges::default() }
+}
+
+#[test]
+fn topic_alteration_changes_only_the_given_settings() {
+    let mut state = booted(1);
+    create(&mut state, "a", 2);
+    let keep = TopicChanges { retention_bytes: Some(7), ..TopicChanges::default() };
+    assert_eq!(alter(&mut state, "a", keep), Outcome::Done(TopicId(1)));
+    let age = TopicChanges { retention_ms: Some(9), ..TopicChanges::default() };
+    assert_eq!(alter(&mut state, "a", age), Outcome::Done(TopicId(1)));
+    let both = TopicSettings {
+        partitions: 2,
+        retention_ms: Some(9),
+        retention_bytes: Some(7),
+        cleanup: Default::default(),
+    };
+    assert_eq!(state.topic("a").unwrap().settings, both);
+    let for_ever = TopicChanges { retention_ms: Some(0), ..TopicChanges::default() };
+    alter(&mut state, "a", for_ever);
+    assert_eq!(
+        state.topic("a").unwrap().settings,
+        TopicSettings { retention_ms: None, ..both },
+        "0 takes the bound away"
+    );
+    assert_eq!(alter(&mut state, "b", age), Outcome::UnknownTopic);
+}
+
+#[test]
+fn added_partitions_leave_existing_ids_and_lanes_unchanged() {
+    let mut state = booted(2);
+    create(&mut state, "a", 2);
+    create(&mut state, "b", 1);
+    let before: Vec<_> = state.topic("a").unwrap().partitions().collect();
+    assert_eq!(alter(&mut state, "a", grow(4)), Outcome::Done(TopicId(1)));
+    let a = Arc::clone(state.topic("a").unwrap());
+    let after: Vec<_> = a.partitions().collect();
+    assert_eq!(after[..2], before[..]);
+    assert_eq!([after[2].0, after[3].0], [PartitionId(4), PartitionId(5)]);
+    assert_eq!(a.settings.partitions, 4);
+    for (partition, name) in [(1, "a"), (2, "a"), (3, "b"), (4, "a"), (5, "a")] {
+        assert_eq!(&*state.topic_of(PartitionId(partition)).unwrap().name, name);
+    }
+    assert_eq!(state.topic_of(PartitionId(6)), None);
+    assert_eq!(alter(&mut state, "a", grow(3)), Outcome::FewerPartitions);
+    assert_eq!(alter(&mut state, "a", grow(PARTITIONS_PER_TOPIC_MAX + 1)), Outcome::Invalid);
+    assert_eq!(State::from_image(&state.image()), Ok(state.clone()));
+    delete(&mut state, "a");
+    let gone: Vec<bool> = (1..6).map(|id| state.is_deleted(PartitionId(id))).collect();
+    assert_eq!(gone, [true, true, false, true, true]);
+    assert_eq!(state.topic_of(PartitionId(4)), None);
+}
+
+#[test]
+fn concurrent_alterations_do_not_add_partitions_twice() {
+    let mut state = booted(2);
+    create(&mut state, "a", 1);
+    let first = state.topic_alter("a", grow(3)).unwrap();
+    let second = state.topic_alter("a", grow(4)).unwrap();
+    let fewer = state.topic_alter("a", grow(2)).unwrap();
+    assert_eq!(state.apply(&first), Outcome::Done(TopicId(1)));
+    assert_eq!(state.apply(&second), Outcome::Done(TopicId(1)));
+    assert_eq!(state.apply(&fewer), Outcome::FewerPartitions);
+    let a = state.topic("a").unwrap();
+    assert_eq!((a.settings.partitions, a.assignments.len()), (4, 4));
+    let ids: Vec<u32> = a.partitions().map(|(id, _)| id.0).collect();
+    assert_eq!(ids, [1, 2, 3, 4]);
+}
+
+#[test]
+fn late_alteration_does_not_hit_a_recreated_topic() {
+    let mut state = booted(1);
+    create(&mut state, "a", 1);
+    let late = state.topic_alter("a", grow(2)).unwrap();
+    delete(&mut state, "a");
+    create(&mut state, "a", 1);
+    assert_eq!(state.apply(&late), Outcome::UnknownTopic);
+    assert_eq!(state.topic("a").unwrap().settings.partitions, 1);
+}
+
+#[test]
+fn second_boot_and_unknown_lanes_are_refused() {
+    let mut state = State::default();
+    assert_eq!(create(&mut state, "a", 1), Outcome::Invalid, "no lanes yet");
+    state.apply(&lanes(1));
+    assert_eq!(state.apply(&lanes(2)), Outcome::Invalid);
+    let command =
+        Command::TopicCreate { name: "a".into(), settings: settings(1), lanes: vec![LaneId(2)] };
+    assert_eq!(state.apply(&command), Outcome::Invalid);
+    assert_eq!(state.version(), 3, "a refused command counts too");
+}
+
+#[test]
+fn image_round_trips_and_flipped_bits_are_refused() {
+    let mut state = State::default();
+    assert_eq!(State::from_image(&state.image()), Ok(state.clone()));
+    state.apply(&lanes(2));
+    create(&mut state, "a", 3);
+    create(&mut state, "b", 1);
+    create(&mut state, "c", 1);
+    delete(&mut state, "b");
+    alter(&mut state, "a", grow(5));
+    refuse_flipped_bits(&state);
+}
+
+#[test]
+fn image_of_a_cluster_round_trips_and_flipped_bits_are_refused() {
+    let mut state = cluster(4);
+    create(&mut state, "a", 3);
+    refuse_flipped_bits(&state);
+}
+
+fn refuse_flipped_bits(state: &State) {
+    let image = state.image();
+    assert_eq!(State::from_image(&image), Ok(state.clone()));
+    assert_rejects_damage(&image, State::from_image);
+}
+
+#[test]
+fn contradictory_image_is_refused_without_a_panic() {
+    let mut state = booted(2);
+    create(&mut state, "a", 3);
+    delete(&mut state, "a");
+    create(&mut state, "b", 2);
+    alter(&mut state, "b", grow(3));
+    assert!(refused_forgeries(&state) > 50);
+    // Also for a cluster, whose state has more relations to check.
+    assert!(refused_forgeries(&cluster(4)) > 200);
+}
+
+fn refused_forgeries(state: &State) -> u32 {
+    let image = state.image();
+    let mut refused = 0;
+    // Changes each byte and corrects the checksum.
+    for at in 4..image.len() {
+        for value in [0, 1, 0x7f, 0xff] {
+            match State::from_image(&forged(state, |image| image[at] = value)) {
+                Err(DecodeError) => refused += 1,
+                // If it is accepted, it must be a complete other state.
+                Ok(other) => assert_eq!(State::from_image(&other.image()), Ok(other)),
+            }
+        }
+    }
+    refused
+}
+
+/// An image with a change and a correct checksum.
+fn forged(state: &State, change: impl Fn(&mut [u8])) -> Vec<u8> {
+    let mut image = state.image();
+    change(&mut image);
+    sealed(&image)
+}
+
+#[test]
+fn image_with_invalid_deleted_ranges_is_refused() {
+    let mut state = booted(1);
+    for name in ["a", "b", "c"] {
+        create(&mut state, name, 2);
+    }
+    delete(&mut state, "b");
+    let end = state.image().len();
+    // The last eight bytes hold the only range: partitions 3 and 4 of those below 7.
+    for (first, count) in [(3, u32::MAX), (u32::MAX, 2), (3, 5), (3, 0), (2, 1), (4, 2), (0, 1)] {
+        let image = forged(&state, |image| {
+            image[end - 8..end - 4].copy_from_slice(&u32::to_le_bytes(first));
+            image[end - 4..].copy_from_slice(&count.to_le_bytes());
+        });
+        assert_eq!(State::from_image(&image), Err(DecodeError), "{count} from {first}");
+    }
+    let counted_too_far =
+        forged(&state, |image| image[8..16].copy_from_slice(&u64::MAX.to_le_bytes()));
+    assert_eq!(State::from_image(&counted_too_far), Err(DecodeError));
+    assert_eq!(State::from_image(&state.image()), Ok(state));
+}
+
+/// Every partition was added separately, with a deleted one between each two.
+#[test]
+fn image_of_the_largest_state_fits_into_one_entry() {
+    let mut state = booted(LANES_MAX as u32);
+    let link = LaneAssignment { lane: LaneId(1), first_offset: Offset(u64::MAX) };
+    let range = |number: u32| PartitionRange { first: PartitionId(number), count: 1 };
+    let each = PARTITIONS_MAX / TOPICS_MAX as u32;
+    for at in 0..TOPICS_MAX as u32 {
+        let numbers = (at * each..(at + 1) * each).map(|number| 2 * number + 1);
+        let topic = Topic {
+            id: TopicId(at + 1),
+            name: format!("{at:0width$}", width = TOPIC_NAME_BYTES_MAX).into(),
+            settings: TopicSettings {
+                retention_ms: Some(1),
+                retention_bytes: Some(1),
+                ..settings(each)
+            },
+            ranges: numbers.map(range).collect(),
+            assignments: vec![link; each as usize],
+        };
+        state.topics.insert_mut(topic.id, Arc::new(topic));
+    }
+    state.deleted = (1..=PARTITIONS_MAX).map(|number| range(2 * number)).collect();
+    (state.next_topic, state.next_partition) = (TOPICS_MAX as u32 + 1, 2 * PARTITIONS_MAX + 1);
+    let image = state.image();
+    assert!(State::from_image(&image).is_ok(), "it could be");
+    assert!(image.len() < METADATA_BODY_BYTES_MAX * 49 / 50, "{} bytes", image.len());
+}

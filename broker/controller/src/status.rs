@@ -1,0 +1,142 @@
+//! The replication status of the cluster: reachable brokers, progress of each lane's replicas, and the load of its
+//! leader.
+//!
+//! Only the controller leader has these facts. It sends them to any broker that asks. They are a snapshot for display
+//! and planning; no decision of the cluster depends on them.
+//!
+//! ```text
+//! crc32c u32 (of all that follows) | format u8 = 1 | tag u8 | 0 u16 | token u64 | fields
+//! tag 1 request
+//! tag 2 reply of an older broker, without loads
+//! tag 3 reply: count u32, count x broker u32 | count u32, count x progress | count u32, count x load
+//! progress: lane u32, epoch u64, end u64, count u32, count x (broker u32, durable u64, is it caught up u8)
+//! load: lane u32, epoch u64; per second: bytes received u64, records received u64, bytes served u64, requests u64
+//! ```
+
+use corelog_base::codec::{DecodeError, Reader, Writer};
+use corelog_protocol::ids::{BrokerId, LaneId};
+use corelog_replica::{LaneLoad, LaneProgress, Rates};
+
+const FORMAT: u8 = 1;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ReplicationStatus {
+    /// Brokers with recent contact.
+    pub reachable: Vec<BrokerId>,
+    /// Progress of each lane whose leader has reported recently, sorted by lane.
+    pub lanes: Vec<LaneProgress>,
+    /// Loads of these lanes as far as measured, sorted by lane.
+    pub loads: Vec<LaneLoad>,
+}
+
+impl ReplicationStatus {
+    pub fn lane(&self, id: LaneId) -> Option<&LaneProgress> {
+        let at = self.lanes.binary_search_by_key(&id, |progress| progress.lane).ok()?;
+        self.lanes.get(at)
+    }
+
+    /// Load of a lane on its leader.
+    pub fn rates(&self, id: LaneId) -> Option<Rates> {
+        let at = self.loads.binary_search_by_key(&id, |load| load.lane).ok()?;
+        self.loads.get(at).map(|load| load.rates)
+    }
+
+    pub fn encode(&self, token: u64) -> Vec<u8> {
+        let mut writer = Writer::new(FORMAT, 3);
+        writer.u64(token);
+        writer.put(&self.reachable);
+        writer.put(&self.lanes);
+        writer.put(&self.loads);
+        writer.finish()
+    }
+
+    /// Returns the token of the request, and the status.
+    ///
+    /// # Errors
+    /// If `encode` cannot have written this.
+    pub fn decode(bytes: &[u8]) -> Result<(u64, Self), DecodeError> {
+        let (tag, mut reader) = Reader::new(bytes, FORMAT)?;
+        if tag != 2 && tag != 3 {
+            return Err(DecodeError);
+        }
+        let token = reader.u64()?;
+        let (reachable, lanes) = reader.get()?;
+        let loads = if tag == 3 { reader.get()? } else { Vec::new() };
+        reader.finish()?;
+        let survey = Self { reachable, lanes, loads };
+        let are_sorted = survey.lanes.is_sorted_by(|one, next| one.lane < next.lane)
+            && survey.loads.is_sorted_by(|one, next| one.lane < next.lane);
+        if are_sorted { Ok((token, survey)) } else { Err(DecodeError) }
+    }
+}
+
+pub fn encode_request(token: u64) -> Vec<u8> {
+    let mut writer = Writer::new(FORMAT, 1);
+    writer.u64(token);
+    writer.finish()
+}
+
+/// Returns the token of a request.
+///
+/// # Errors
+/// If `encode_request` cannot have written this.
+pub fn decode_request(bytes: &[u8]) -> Result<u64, DecodeError> {
+    let (tag, mut reader) = Reader::new(bytes, FORMAT)?;
+    let token = reader.u64()?;
+    reader.finish()?;
+    if tag == 1 { Ok(token) } else { Err(DecodeError) }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_protocol::ids::{Epoch, Lsn};
+    use corelog_replica::FollowerProgress;
+
+    use super::*;
+
+    #[test]
+    fn status_and_request_round_trip_and_corrupt_ones_are_refused() {
+        let follower = |broker, durable| FollowerProgress {
+            broker: BrokerId(broker),
+            durable: Lsn(durable),
+            is_caught_up: broker == 2,
+        };
+        let lane = |id| LaneProgress {
+            lane: LaneId(id),
+            epoch: Epoch(3),
+            end: Lsn(90),
+            followers: vec![follower(2, 90), follower(3, 40)],
+        };
+        let rates = Rates { bytes_in: 5, records_in: 6, bytes_out: 1 << 40, requests: 7 };
+        let load = |id| LaneLoad { lane: LaneId(id), epoch: Epoch(3), rates };
+        let mut survey = ReplicationStatus {
+            reachable: vec![BrokerId(1), BrokerId(3)],
+            lanes: vec![lane(1), lane(4)],
+            loads: vec![load(4), load(5)],
+        };
+        let bytes = survey.encode(7);
+        assert_eq!(ReplicationStatus::decode(&bytes), Ok((7, survey.clone())));
+        assert_eq!(decode_request(&encode_request(9)), Ok(9));
+        corelog_testkit::assert_rejects_damage(&bytes, ReplicationStatus::decode);
+        corelog_testkit::assert_rejects_damage(&bytes, decode_request);
+        assert_eq!((survey.lane(LaneId(4)), survey.lane(LaneId(2))), (Some(&lane(4)), None));
+        assert_eq!((survey.rates(LaneId(4)), survey.rates(LaneId(1))), (Some(rates), None));
+        survey.lanes.reverse();
+        assert_eq!(ReplicationStatus::decode(&survey.encode(7)), Err(DecodeError));
+        survey.lanes.reverse();
+        survey.loads.reverse();
+        assert_eq!(ReplicationStatus::decode(&survey.encode(7)), Err(DecodeError));
+    }
+
+    #[test]
+    fn reply_without_loads_from_an_older_broker_is_accepted() {
+        let mut writer = Writer::new(FORMAT, 2);
+        writer.u64(7);
+        writer.u32(1);
+        writer.u32(3);
+        writer.u32(0);
+        let survey =
+            ReplicationStatus { reachable: vec![BrokerId(3)], ..ReplicationStatus::default() };
+        assert_eq!(ReplicationStatus::decode(&writer.finish()), Ok((7, survey)));
+    }
+}

@@ -1,0 +1,412 @@
+//! Supervision of one lane by the controller leader. Pure: [`super::failover`] passes it the reports of its replicas,
+//! and asks at each deadline for the command that is due.
+
+use std::collections::BTreeSet;
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_protocol::ids::{BrokerId, Epoch};
+use corelog_replica::{FenceAnswer, LaneLoad, LaneProgress};
+
+use super::command::Command;
+use super::fence::Fence;
+use super::health::BrokerHealth;
+use super::lane::{LaneRecord, LeaderTransfer};
+use super::state::State;
+
+/// How long a fenced lane waits for new answers after a quorum has answered but no replica may lead. Then the next
+/// epoch begins.
+pub(super) const FENCE_RETRY_AFTER: Nanos = Nanos::from_secs(1);
+/// A reachable leader that does not report for so long that it serves is replaced: it cannot begin, or one of its
+/// shards hangs.
+pub(super) const SERVE_TIMEOUT: Nanos = Nanos::from_secs(3);
+/// Both delays double with each failure in a row, at most so many times.
+const BACKOFF_DOUBLINGS_MAX: u32 = 4;
+/// A transfer that takes longer is cancelled. The lane takes no appends meanwhile.
+const TRANSFER_TIMEOUT: Nanos = Nanos::from_secs(2);
+/// Delay after a cancelled transfer of a lane before the next one.
+const TRANSFER_RETRY_AFTER: Nanos = Nanos::from_secs(30);
+/// The same for a leader whose broker is draining.
+const DRAIN_RETRY_AFTER: Nanos = Nanos::from_millis(500);
+/// A reassignment is cancelled if an added replica is unreachable for so long. Restarts are shorter.
+const REASSIGN_SILENCE_MAX: Nanos = Nanos::from_secs(30);
+/// How long an offer of transfer candidates is valid. Leaders repeat their offers about every 100 ms.
+const OFFER_VALID_FOR: Nanos = Nanos::from_secs(1);
+/// How long a progress report is valid. Leaders send one each second.
+const PROGRESS_VALID_FOR: Nanos = Nanos::from_secs(3);
+
+const NEVER: Monotonic = Monotonic(u64::MAX);
+
+/// Facts for one round of checks over all lanes.
+pub(super) struct Round<'a> {
+    pub now: Monotonic,
+    pub state: &'a State,
+    pub brokers: &'a BrokerHealth,
+    /// Brokers that take part in a leadership transfer, as the leader or the target. Reassignments do not count.
+    pub in_transfer: BTreeSet<BrokerId>,
+}
+
+impl Round<'_> {
+    fn could_lead(&self, broker: BrokerId) -> bool {
+        self.brokers.could_lead(broker, self.now)
+    }
+
+    fn should_not_lead(&self, broker: BrokerId) -> bool {
+        self.brokers.should_not_lead(broker, self.now, self.state)
+    }
+
+    /// The earlier of `until` and the time at which the broker becomes unreachable without further contact.
+    fn until_unreachable(&self, broker: BrokerId, until: Monotonic) -> Monotonic {
+        self.brokers.unreachable_at(broker).map_or(until, |at| at.min(until))
+    }
+}
+
+/// Result of a check: a command to propose, and when to check again unless something happens before.
+pub(super) struct Check {
+    pub command: Option<Command>,
+    pub next: Monotonic,
+}
+
+impl Check {
+    fn propose(command: Command, next: Monotonic) -> Self {
+        Self { command: Some(command), next }
+    }
+
+    fn wait(next: Monotonic) -> Self {
+        Self { command: None, next }
+    }
+}
+
+/// A broker as the leader of one epoch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Leadership {
+    pub broker: BrokerId,
+    pub epoch: Epoch,
+}
+
+impl Leadership {
+    fn of(lane: &LaneRecord) -> Option<Self> {
+        lane.leader_id().map(|broker| Self { broker, epoch: lane.epoch })
+    }
+}
+
+/// Phase of a lane in its current epoch.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+enum Phase {
+    /// The lane is fenced and has no leader.
+    #[default]
+    Electing,
+    Led {
+        by: Leadership,
+        since: Monotonic,
+        /// Number of the leadership transfer in progress, or of the last one, and when this broker first saw it.
+        transfer: Option<(u64, Monotonic)>,
+    },
+}
+
+/// Candidates that a lane leader offers for a leadership transfer, the best one first.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct TransferOffer {
+    pub from: Leadership,
+    pub to: Vec<BrokerId>,
+    pub is_draining: bool,
+    pub at: Monotonic,
+}
+
+/// Latest reports of lane leaders. Each may come from a former leader, or before this broker has applied the command
+/// that appointed its sender. So its epoch is compared when the report is used.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(super) struct LeaderReports {
+    pub offer: Option<TransferOffer>,
+    /// The successor of this transfer has every entry.
+    pub transfer_ready: Option<(Leadership, u64)>,
+    /// This broker does not lead this epoch, or not any more.
+    pub stepped_down: Option<Leadership>,
+    progress: Option<(Leadership, LaneProgress, Monotonic)>,
+    /// Load of the previous leader until the current one has measured its own.
+    pub load: Option<LaneLoad>,
+}
+
+impl LeaderReports {
+    pub fn on_progress(&mut self, from: BrokerId, progress: LaneProgress, now: Monotonic) {
+        // A leader may not know yet that it was replaced.
+        if self.progress.as_ref().is_none_or(|(known, ..)| known.epoch <= progress.epoch) {
+            let from = Leadership { broker: from, epoch: progress.epoch };
+            self.progress = Some((from, progress, now));
+        }
+    }
+
+    pub fn on_load(&mut self, load: LaneLoad) {
+        if self.load.is_none_or(|known| known.epoch <= load.epoch) {
+            self.load = Some(load);
+        }
+    }
+
+    /// When this leader last reported that it serves.
+    fn served_at(&self, leader: Leadership) -> Option<Monotonic> {
+        self.progress.as_ref().filter(|(from, ..)| *from == leader).map(|(.., at)| *at)
+    }
+}
+
+/// Consecutive failures. They delay the next attempt.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+struct Failures {
+    /// Epochs without an elected leader.
+    elections: u32,
+    /// Epochs whose leader never reported that it serves.
+    leaderships: u32,
+    /// Leaders appointed since the lane was last served, the latest last.
+    leaders: Vec<BrokerId>,
+    /// When a transfer was last cancelled, by a timeout or because its target failed.
+    transfer_at: Option<Monotonic>,
+}
+
+/// A command in flight for the lane.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Proposal {
+    /// The lane as it was when the command was proposed: epoch, leader, and number of the transfer. No other command is
+    /// proposed until it has changed.
+    basis: (Epoch, Option<BrokerId>, Option<u64>),
+    /// Leader and target, if the command starts a transfer.
+    transfer: Option<[BrokerId; 2]>,
+}
+
+fn basis_of(lane: &LaneRecord) -> (Epoch, Option<BrokerId>, Option<u64>) {
+    (lane.epoch, lane.leader_id(), lane.transfer.map(|transfer| transfer.number))
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(super) struct LaneSupervision {
+    phase: Phase,
+    /// Answers of fenced replicas. They may arrive before this broker has applied the fence.
+    fence: Option<Fence>,
+    pub reports: LeaderReports,
+    failures: Failures,
+    proposal: Option<Proposal>,
+}
+
+impl LaneSupervision {
+    /// A replica has promised an epoch, and reports the end of its log.
+    pub fn on_fence_answer(&mut self, from: BrokerId, answer: &FenceAnswer, now: Monotonic) {
+        let fence = match &mut self.fence {
+            Some(fence) if fence.epoch() >= answer.epoch => fence,
+            other => other.insert(Fence::new(answer.epoch, now)),
+        };
+        fence.on_answer(from, answer, now);
+    }
+
+    /// The command in flight was not proposed, or will never be committed.
+    pub fn on_dropped(&mut self, command: &Command) {
+        self.proposal = None;
+        if let Command::LaneLeader { broker, .. } = command {
+            self.failures.leaders.retain(|id| id != broker);
+        }
+    }
+
+    /// The latest progress report of the current leader, unless it is too old.
+    pub fn progress(&self, lane: &LaneRecord, now: Monotonic) -> Option<&LaneProgress> {
+        let (from, progress, at) = self.reports.progress.as_ref()?;
+        let is_current = Leadership::of(lane) == Some(*from) && now < *at + PROGRESS_VALID_FOR;
+        is_current.then_some(progress)
+    }
+
+    /// Leader and target of the transfer that the command in flight starts.
+    pub fn proposed_transfer(&self) -> Option<[BrokerId; 2]> {
+        self.proposal?.transfer
+    }
+
+    /// True while a command is in flight that was proposed for the lane as it is now.
+    pub fn is_awaiting_command(&self, lane: &LaneRecord) -> bool {
+        self.proposal.is_some_and(|proposal| proposal.basis == basis_of(lane))
+    }
+
+    /// Finds the command that is due for the lane.
+    pub fn check(&mut self, lane: &LaneRecord, round: &mut Round<'_>) -> Check {
+        self.proposal = None;
+        let check = match Leadership::of(lane) {
+            None => self.check_election(lane, round),
+            Some(leader) => match self.check_leader(lane, leader, round) {
+                Check { command: None, next } => {
+                    let transfer = match lane.transfer {
+                        None => self.start_transfer(lane, leader, round),
+                        Some(transfer) => self.check_transfer(lane, leader, transfer, round),
+                    };
+                    Check { next: transfer.next.min(next), ..transfer }
+                }
+                replaced => replaced,
+            },
+        };
+        if let Some(command) = &check.command {
+            let transfer = match *command {
+                Command::LaneSetTransfer { to: Some(to), .. } => {
+                    lane.leader_id().map(|from| [from, to])
+                }
+                _ => None,
+            };
+            self.proposal = Some(Proposal { basis: basis_of(lane), transfer });
+        }
+        check
+    }
+
+    /// Replaces the leader if it fails, see `failover.rs` for the reasons.
+    fn check_leader(&mut self, lane: &LaneRecord, leader: Leadership, round: &Round<'_>) -> Check {
+        self.fence.take_if(|fence| fence.epoch() <= lane.epoch);
+        let mut served_at = self.led_since(leader, round.now);
+        if let Some(at) = self.reports.served_at(leader) {
+            self.failures.leaderships = 0;
+            self.failures.leaders.clear();
+            served_at = at;
+        }
+        let has_stepped_down = self.reports.stepped_down == Some(leader);
+        if has_stepped_down || !round.could_lead(leader.broker) {
+            return Check::propose(fence_next_epoch(lane), round.now);
+        }
+        self.failures.elections = 0;
+        let must_serve_by = served_at + backoff(SERVE_TIMEOUT, self.failures.leaderships);
+        if round.now >= must_serve_by {
+            self.failures.leaderships = self.failures.leaderships.saturating_add(1);
+            return Check::propose(fence_next_epoch(lane), round.now);
+        }
+        Check::wait(round.until_unreachable(leader.broker, must_serve_by))
+    }
+
+    /// When this broker first saw this leader.
+    fn led_since(&mut self, leader: Leadership, now: Monotonic) -> Monotonic {
+        match self.phase {
+            Phase::Led { by, since, .. } if by == leader => since,
+            _ => {
+                self.phase = Phase::Led { by: leader, since: now, transfer: None };
+                now
+            }
+        }
+    }
+
+    /// Starts a leadership transfer if the leader offers one.
+    fn start_transfer(
+        &mut self,
+        lane: &LaneRecord,
+        leader: Leadership,
+        round: &mut Round<'_>,
+    ) -> Check {
+        let to = self.choose_transfer_target(leader, round);
+        let (lane, epoch) = (lane.id, lane.epoch);
+        let command = to.map(|to| Command::LaneSetTransfer { lane, epoch, to: Some(to) });
+        Check { command, next: NEVER }
+    }
+
+    /// Finishes or cancels a transfer or a reassignment in progress.
+    fn check_transfer(
+        &mut self,
+        lane: &LaneRecord,
+        leader: Leadership,
+        transfer: LeaderTransfer,
+        round: &mut Round<'_>,
+    ) -> Check {
+        let (id, epoch, number) = (lane.id, lane.epoch, transfer.number);
+        if self.reports.transfer_ready == Some((leader, number)) {
+            let finish = Command::LaneFinishTransfer { lane: id, epoch, number };
+            return Check::propose(finish, round.now);
+        }
+        let cancel = Command::LaneSetTransfer { lane: id, epoch, to: None };
+        if lane.target_replicas.is_some() {
+            let added =
+                lane.adding_replicas().filter_map(|it| round.brokers.unreachable_at(it.broker));
+            let until = added.map(|at| at + REASSIGN_SILENCE_MAX).min().unwrap_or(NEVER);
+            // A leader makes an offer during a reassignment only if it is draining or its disk is full. The
+            // reassignment is cancelled for that, and the leader repeats the offer.
+            let is_over =
+                round.now >= until || self.choose_transfer_target(leader, round).is_some();
+            return Check { command: is_over.then_some(cancel), next: until };
+        }
+        let until = self.transferring_since(number, round.now) + TRANSFER_TIMEOUT;
+        if round.now >= until || !round.could_lead(transfer.to) {
+            self.failures.transfer_at = Some(round.now);
+            return Check::propose(cancel, round.now);
+        }
+        Check::wait(round.until_unreachable(transfer.to, until))
+    }
+
+    /// When this broker first saw this transfer of the current leader.
+    fn transferring_since(&mut self, number: u64, now: Monotonic) -> Monotonic {
+        match &mut self.phase {
+            Phase::Led { transfer: Some((known, since)), .. } if *known == number => *since,
+            Phase::Led { transfer, .. } => transfer.insert((number, now)).1,
+            Phase::Electing => now,
+        }
+    }
+
+    /// Chooses the target of a transfer from the leader's offer. A draining broker transfers all its lanes at once.
+    /// Every other broker takes part in one transfer at a time.
+    fn choose_transfer_target(
+        &mut self,
+        leader: Leadership,
+        round: &mut Round<'_>,
+    ) -> Option<BrokerId> {
+        let offer = self.reports.offer.take().filter(|offer| offer.from == leader)?;
+        let retry_after = if offer.is_draining { DRAIN_RETRY_AFTER } else { TRANSFER_RETRY_AFTER };
+        let is_too_early = self.failures.transfer_at.is_some_and(|at| round.now < at + retry_after);
+        if round.now >= offer.at + OFFER_VALID_FOR || is_too_early {
+            return None;
+        }
+        let may_lead = |to: &BrokerId| {
+            *to != leader.broker && round.could_lead(*to) && !round.should_not_lead(*to)
+        };
+        let to = offer.to.into_iter().find(may_lead)?;
+        if offer.is_draining {
+            return Some(to);
+        }
+        let ends = [leader.broker, to];
+        if ends.iter().any(|id| round.in_transfer.contains(id)) {
+            return None;
+        }
+        round.in_transfer.extend(ends);
+        Some(to)
+    }
+
+    /// Appoints a leader if the answers of the replicas allow one. Begins another epoch if they will not.
+    fn check_election(&mut self, lane: &LaneRecord, round: &Round<'_>) -> Check {
+        self.phase = Phase::Electing;
+        // A fence of a later epoch belongs to a command that is not applied here yet.
+        let Some(fence) = self.fence.as_mut().filter(|fence| fence.epoch() >= lane.epoch) else {
+            return Check::wait(NEVER);
+        };
+        let could_lead = |broker| round.could_lead(broker);
+        let should_not_lead = |broker| round.should_not_lead(broker);
+        let failed = &mut self.failures.leaders;
+        if let Some(command) = fence.decide(lane, round.now, could_lead, should_not_lead, failed) {
+            if let Command::LaneLeader { broker, .. } = command {
+                // A new leader counts as failed until it serves.
+                failed.retain(|id| *id != broker);
+                failed.push(broker);
+            }
+            return Check::propose(command, round.now);
+        }
+        // The desired leader may become unreachable while the election waits for it.
+        let desired = round.brokers.unreachable_at(lane.desired_leader());
+        let wait_until = fence.preferred_wait_until().map_or(NEVER, |until| {
+            desired.filter(|at| *at > round.now).map_or(until, |at| at.min(until))
+        });
+        if fence.epoch() != lane.epoch || !fence.has_quorum(lane) {
+            return Check::wait(wait_until);
+        }
+        let retry_at = fence.changed_at() + backoff(FENCE_RETRY_AFTER, self.failures.elections);
+        if round.now < retry_at {
+            return Check::wait(wait_until.min(retry_at));
+        }
+        self.failures.elections = self.failures.elections.saturating_add(1);
+        Check::propose(fence_next_epoch(lane), round.now)
+    }
+
+    /// Leaders appointed since the lane was last served, the latest last.
+    #[cfg(test)]
+    pub fn failed_leaders(&self) -> &[BrokerId] {
+        &self.failures.leaders
+    }
+}
+
+fn backoff(delay: Nanos, failures: u32) -> Nanos {
+    Nanos(delay.0 << failures.min(BACKOFF_DOUBLINGS_MAX))
+}
+
+fn fence_next_epoch(lane: &LaneRecord) -> Command {
+    Command::LaneFence { lane: lane.id, epoch: lane.epoch.next() }
+}

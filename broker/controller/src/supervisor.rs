@@ -1,0 +1,50 @@
+//! Work that the controller leader does by itself: it supervises lane leaders and balances them by load.
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_protocol::ids::BrokerId;
+
+use super::balance::{BalanceConfig, Balancer};
+use super::command::Command;
+use super::failover::Failover;
+use super::state::State;
+
+#[derive(Debug)]
+pub struct Supervisor {
+    pub failover: Failover,
+    /// `None` if balancing is disabled.
+    balancer: Option<Balancer>,
+    /// Version of the state that was checked last.
+    checked_version: u64,
+}
+
+impl Supervisor {
+    /// `detect`: see [`Failover::new`].
+    pub fn new(me: BrokerId, detect: Nanos, balance: Option<BalanceConfig>) -> Self {
+        let balancer = balance.map(Balancer::new);
+        Self { failover: Failover::new(me, detect), balancer, checked_version: 0 }
+    }
+
+    /// This broker has become the controller leader. `before` is the previous one.
+    pub fn on_elected(&mut self, now: Monotonic, before: Option<BrokerId>) {
+        self.failover.reset(now, before);
+        if let Some(balancer) = &mut self.balancer {
+            balancer.reset(now);
+        }
+    }
+
+    /// Returns the commands that are due for lanes. Cheap while there is nothing to check.
+    pub fn due_commands(&mut self, now: Monotonic, state: &State) -> Vec<Command> {
+        let is_due = self.failover.next_deadline().is_some_and(|deadline| deadline <= now);
+        if !is_due && self.checked_version == state.version() {
+            return Vec::new();
+        }
+        self.checked_version = state.version();
+        self.failover.tick(now, state)
+    }
+
+    /// Returns a transfer to a less loaded broker, if a check is due and finds one.
+    pub fn balance(&mut self, now: Monotonic, state: &State) -> Option<Command> {
+        let balancer = self.balancer.as_mut().filter(|balancer| now >= balancer.next_check())?;
+        balancer.check(now, state, &self.failover)
+    }
+}

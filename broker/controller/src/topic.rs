@@ -1,0 +1,196 @@
+//! The metadata of one topic: settings, partitions, and the lane of each partition.
+
+use corelog_base::codec::fields;
+use corelog_base::limits::{PARTITIONS_PER_TOPIC_MAX, TOPIC_NAME_BYTES_MAX};
+use corelog_protocol::ids::{LaneId, Offset, PartitionId, TopicId};
+pub use corelog_protocol::message::TopicChanges;
+use corelog_protocol::message::{Cleanup, CleanupPolicy};
+
+/// Settings chosen when a topic is created.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TopicSettings {
+    /// 1 to `PARTITIONS_PER_TOPIC_MAX`.
+    pub partitions: u32,
+    /// Older records may be deleted. `None`: no time limit.
+    pub retention_ms: Option<u64>,
+    /// Each partition keeps at least this many of its newest bytes. `None`: no size limit.
+    pub retention_bytes: Option<u64>,
+    pub cleanup: Cleanup,
+}
+
+impl TopicSettings {
+    /// Settings that keep all records for ever.
+    pub fn unlimited(partitions: u32) -> Self {
+        Self { partitions, retention_ms: None, retention_bytes: None, cleanup: Cleanup::default() }
+    }
+
+    pub fn is_valid(&self) -> bool {
+        self.broken_rule().is_none()
+    }
+
+    /// The first rule that these settings break, as a text for the user.
+    pub fn broken_rule(&self) -> Option<&'static str> {
+        let Cleanup { policy, lag_ms_min, lag_ms_max, tombstone_ms } = self.cleanup;
+        let times = [self.retention_ms, Some(lag_ms_min), lag_ms_max, Some(tombstone_ms)];
+        if !(1..=PARTITIONS_PER_TOPIC_MAX).contains(&self.partitions)
+            || [self.retention_ms, self.retention_bytes, lag_ms_max].contains(&Some(0))
+            || times.into_iter().flatten().any(|ms| i64::try_from(ms).is_err())
+        {
+            Some("a topic setting is out of range")
+        } else if lag_ms_max.is_some_and(|ms| ms < lag_ms_min) {
+            Some("the maximum compaction lag is below the minimum")
+        } else if policy == CleanupPolicy::Compact
+            && self.retention_ms.or(self.retention_bytes).is_some()
+        {
+            Some("the policy compact has no retention by age or size: use compact,delete")
+        } else {
+            None
+        }
+    }
+
+    /// Returns the settings after these changes.
+    pub fn with(self, changes: TopicChanges) -> Self {
+        let keeps_limits = changes.cleanup.policy != Some(CleanupPolicy::Compact);
+        let limit = |new: Option<u64>, old: Option<u64>| {
+            new.or(old.filter(|_| keeps_limits)).filter(|&limit| limit > 0)
+        };
+        Self {
+            partitions: changes.partitions.unwrap_or(self.partitions),
+            retention_ms: limit(changes.retention_ms, self.retention_ms),
+            retention_bytes: limit(changes.retention_bytes, self.retention_bytes),
+            cleanup: self.cleanup.with(changes.cleanup),
+        }
+    }
+}
+
+fields!(TopicSettings { partitions, retention_ms, retention_bytes, cleanup });
+
+/// Accepts 1 to 249 bytes of `[a-zA-Z0-9._-]`, except `.` and `..`.
+pub fn is_valid_name(name: &str) -> bool {
+    (1..=TOPIC_NAME_BYTES_MAX).contains(&name.len())
+        && name != "."
+        && name != ".."
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+}
+
+/// The lane that stores a partition from `first_offset` on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LaneAssignment {
+    pub lane: LaneId,
+    pub first_offset: Offset,
+}
+
+/// Consecutive partition ids: `first..first + count`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PartitionRange {
+    pub first: PartitionId,
+    pub count: u32,
+}
+
+impl PartitionRange {
+    /// Position of an id within the range.
+    pub fn index_of(&self, partition: PartitionId) -> Option<u32> {
+        partition.0.checked_sub(self.first.0).filter(|&index| index < self.count)
+    }
+
+    /// One past the last id. `None` on overflow.
+    pub fn end(&self) -> Option<u32> {
+        self.first.0.checked_add(self.count)
+    }
+}
+
+/// A topic. Each time partitions are added, they get a range of consecutive ids, behind the earlier ranges.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Topic {
+    pub id: TopicId,
+    pub name: Box<str>,
+    pub settings: TopicSettings,
+    /// Ranges of partition ids, at least one, none empty. Their counts add up to the length of `assignments`.
+    pub ranges: Vec<PartitionRange>,
+    /// Lane of each partition, in the order of `ranges`. A partition never changes its lane so far, so it has one
+    /// assignment.
+    pub assignments: Vec<LaneAssignment>,
+}
+
+impl Topic {
+    /// The lane that stores new records of the partition. `None` if the topic does not have this partition.
+    pub fn assignment(&self, partition: PartitionId) -> Option<LaneAssignment> {
+        self.assignments.get(self.index_of(partition)? as usize).copied()
+    }
+
+    /// Number of a partition in this topic.
+    pub fn index_of(&self, partition: PartitionId) -> Option<u32> {
+        let mut before = 0;
+        for range in &self.ranges {
+            if let Some(index) = range.index_of(partition) {
+                return Some(before + index);
+            }
+            before += range.count;
+        }
+        None
+    }
+
+    /// The first partition that a lane stores.
+    pub fn partition_in(&self, lane: LaneId) -> Option<PartitionId> {
+        self.partitions().find(|(_, it)| it.lane == lane).map(|(id, _)| id)
+    }
+
+    /// All partitions, each with the lane that stores its new records.
+    pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, LaneAssignment)> + '_ {
+        let ids = self.ranges.iter().flat_map(|range| {
+            (range.first.0..range.first.0.saturating_add(range.count)).map(PartitionId)
+        });
+        ids.zip(self.assignments.iter().copied())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_protocol::message::CleanupChanges;
+
+    use super::*;
+
+    #[test]
+    fn topic_names_outside_charset_or_length_are_invalid() {
+        let long = "x".repeat(249);
+        for good in ["a", "orders.v2", "A-b_c.9", "...", long.as_str()] {
+            assert!(is_valid_name(good), "{good}");
+        }
+        let longer = "x".repeat(250);
+        for bad in ["", ".", "..", "a b", "a/b", "ä", "a\0", "a\n", longer.as_str()] {
+            assert!(!is_valid_name(bad), "{bad}");
+        }
+    }
+
+    #[test]
+    fn policy_compact_drops_the_retention_and_refuses_a_new_one() {
+        let change = |policy, retention_ms| {
+            let cleanup = CleanupChanges { policy, ..CleanupChanges::default() };
+            TopicChanges { retention_ms, cleanup, ..TopicChanges::default() }
+        };
+        let limited = TopicSettings::unlimited(1).with(change(None, Some(5)));
+        let compact = limited.with(change(Some(CleanupPolicy::Compact), None));
+        assert_eq!((compact.retention_ms, compact.broken_rule()), (None, None));
+        assert!(!compact.with(change(None, Some(5))).is_valid());
+        let mut both = limited.with(change(Some(CleanupPolicy::CompactDelete), None));
+        assert_eq!((both.retention_ms, both.broken_rule()), (Some(5), None));
+        (both.cleanup.lag_ms_min, both.cleanup.lag_ms_max) = (2, Some(1));
+        assert!(!both.is_valid());
+    }
+
+    #[test]
+    fn settings_out_of_range_are_invalid() {
+        let good = TopicSettings {
+            partitions: 1,
+            retention_ms: None,
+            retention_bytes: Some(1),
+            cleanup: Default::default(),
+        };
+        assert!(good.is_valid());
+        assert!(!TopicSettings { partitions: 0, ..good }.is_valid());
+        assert!(!TopicSettings { partitions: PARTITIONS_PER_TOPIC_MAX + 1, ..good }.is_valid());
+        assert!(!TopicSettings { retention_ms: Some(0), ..good }.is_valid());
+        assert!(!TopicSettings { retention_ms: Some(u64::MAX), ..good }.is_valid());
+        assert!(!TopicSettings { retention_bytes: Some(0), ..good }.is_valid());
+    }
+}

@@ -1,0 +1,246 @@
+//! The read-only copy of the metadata that every shard holds. Shard 0 makes a new view after each change and sends it
+//! to all shards. Nothing else changes a view.
+
+use std::sync::Arc;
+
+use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId, TopicId};
+
+use super::broker::BrokerRecord;
+use super::lane::LaneRecord;
+use super::state::State;
+use super::topic::{LaneAssignment, Topic};
+
+/// The metadata as of one version, seen from one broker. A later view never has a lower version.
+#[derive(Debug, Default)]
+pub struct View {
+    me: BrokerId,
+    state: State,
+    /// Version of the previous view, and the topics created, deleted or changed since.
+    previous_version: u64,
+    changed_topics: Vec<TopicId>,
+    /// Part of the metadata could not be read, so topics may be missing here.
+    is_incomplete: bool,
+    /// Other brokers have reported that this broker was removed. Its own state may not have that command yet.
+    was_told_removed: bool,
+}
+
+/// Lane, broker and shard that serve a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PartitionLocation {
+    /// Leader of the lane. `None` while it has none.
+    pub broker: Option<BrokerId>,
+    /// Shard on the leader's broker. While the lane has no leader: shard on this broker.
+    pub shard: ShardId,
+    pub assignment: LaneAssignment,
+}
+
+impl View {
+    /// The view of broker `me`. `changed`: topics that differ from version `since`, in any order.
+    pub fn new(me: BrokerId, state: State, since: u64, changed: Vec<TopicId>) -> Self {
+        Self { me, state, previous_version: since, changed_topics: changed, ..Self::default() }
+    }
+
+    /// The view of a broker that cannot read its metadata, or only a part of it.
+    pub fn incomplete(me: BrokerId, state: State) -> Self {
+        Self { me, state, is_incomplete: true, ..Self::default() }
+    }
+
+    /// The last view of a broker whose removal was reported by another broker.
+    pub fn removed(me: BrokerId, state: State) -> Self {
+        Self { me, state, was_told_removed: true, ..Self::default() }
+    }
+
+    /// True if this broker was removed from the cluster. It must not serve clients any more.
+    pub fn is_self_removed(&self) -> bool {
+        self.was_told_removed || self.state.is_removed(self.me)
+    }
+
+    /// The broker that holds this view. 0 in the empty view before the first one.
+    pub fn me(&self) -> BrokerId {
+        self.me
+    }
+
+    /// Lanes that differ from an earlier view, sorted by id. Cheap if only topics have changed.
+    pub fn lanes_changed_since(&self, earlier: &Self) -> Vec<LaneId> {
+        if self.state.has_same_lanes(&earlier.state) {
+            return Vec::new();
+        }
+        let is_new = |lane: &&LaneRecord| earlier.state.lane(lane.id) != Some(*lane);
+        self.state.lanes().iter().filter(is_new).map(|lane| lane.id).collect()
+    }
+
+    /// Topics that may differ from an earlier view. Returns all topics of both if this view is not the direct
+    /// successor.
+    pub fn topics_changed_since(&self, earlier: &Self) -> Vec<TopicId> {
+        let is_next = self.previous_version == earlier.version()
+            && !self.is_incomplete
+            && !earlier.is_incomplete;
+        if is_next && earlier.version() > 0 {
+            return self.changed_topics.clone();
+        }
+        let (is, was) = (self.state.topics(), earlier.state.topics());
+        let gone = was.keys().filter(|id| !is.contains_key(*id));
+        gone.chain(is.keys()).copied().collect()
+    }
+
+    pub fn is_incomplete(&self) -> bool {
+        self.is_incomplete
+    }
+
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
+    pub fn version(&self) -> u64 {
+        self.state.version()
+    }
+
+    pub fn topic(&self, name: &str) -> Option<&Arc<Topic>> {
+        self.state.topic(name)
+    }
+
+    pub fn lane(&self, id: LaneId) -> Option<&LaneRecord> {
+        self.state.lane(id)
+    }
+
+    pub fn broker(&self, id: BrokerId) -> Option<&BrokerRecord> {
+        self.state.broker(id)
+    }
+
+    /// Where a partition is served. `None` if it does not exist. `shards`: shard count of this broker.
+    pub fn locate(&self, partition: PartitionId, shards: u16) -> Option<PartitionLocation> {
+        let link = self.state.topic_of(partition)?.assignment(partition)?;
+        let broker = self.lane(link.lane)?.leader_id();
+        let elsewhere = broker.filter(|&id| id != self.me).and_then(|id| self.broker(id));
+        let shards = elsewhere.map_or(shards, |leader| leader.shards);
+        Some(PartitionLocation { broker, shard: lane_shard(link.lane, shards), assignment: link })
+    }
+
+    /// Shard of this broker that has a replica of the partition, as leader or follower.
+    pub fn local_replica_shard(&self, partition: PartitionId, shards: u16) -> Option<ShardId> {
+        let link = self.state.topic_of(partition)?.assignment(partition)?;
+        self.lane(link.lane)?.replica_in_any_set(self.me)?;
+        Some(lane_shard(link.lane, shards))
+    }
+
+    /// Lanes with a replica on this shard, sorted by id. Includes replicas of the previous and the target set: those
+    /// still count, or are being added.
+    pub fn lanes_of(&self, shard: ShardId, shards: u16) -> impl Iterator<Item = &LaneRecord> + '_ {
+        let is_here = move |lane: &&LaneRecord| {
+            lane_shard(lane.id, shards) == shard && lane.replica_in_any_set(self.me).is_some()
+        };
+        self.state.lanes().iter().filter(is_here)
+    }
+}
+
+/// Shard of a lane on a broker with so many shards. Clients compute it the same way. The shard count may change with
+/// a restart.
+pub fn lane_shard(lane: LaneId, shards: u16) -> ShardId {
+    lane.shard(shards)
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_base::io::disk::DirectoryId;
+    use corelog_protocol::ids::Epoch;
+
+    use super::*;
+    use crate::boot::boot_command;
+    use crate::command::Command;
+    use crate::lane::LaneReplica;
+    use crate::topic::TopicSettings;
+
+    const ME: BrokerId = BrokerId(1);
+
+    fn state_with(topics: &[&str]) -> State {
+        let mut state = State::default();
+        let replica = LaneReplica { broker: ME, directory: DirectoryId(0) };
+        state.apply(&Command::Boot { lanes: vec![[replica].into()] });
+        for name in topics {
+            let settings = TopicSettings::unlimited(1);
+            let command = state.topic_create(name, settings).expect("a new name");
+            state.apply(&command);
+        }
+        state
+    }
+
+    #[test]
+    fn direct_successor_lists_changed_topics_and_any_other_view_all() {
+        let first = View::new(ME, state_with(&["a", "b"]), 0, vec![]);
+        let mut state = first.state().clone();
+        let b = state.topic("b").unwrap().id;
+        state.apply(&Command::TopicDelete { name: "b".into() });
+        let next = View::new(ME, state.clone(), first.version(), vec![b]);
+        assert_eq!(next.topics_changed_since(&first), [b]);
+        state.apply(&Command::TopicDelete { name: "a".into() });
+        let a = first.topic("a").unwrap().id;
+        let last = View::new(ME, state, next.version(), vec![a]);
+        assert_eq!(last.topics_changed_since(&next), [a]);
+        let mut all = last.topics_changed_since(&first);
+        all.sort();
+        assert_eq!(all, [a, b], "a view in between is missing");
+        assert_eq!(first.topics_changed_since(&View::default()).len(), 2);
+        let lost = View::incomplete(ME, next.state().clone());
+        assert_eq!(lost.topics_changed_since(&next).len(), 1);
+    }
+    /// Three brokers with 1, 2 and 3 shards. Each shard is the preferred leader of one lane.
+    fn state_of_three() -> State {
+        let mut state = State::default();
+        for id in 1..=3 {
+            let record = BrokerRecord::for_test(BrokerId(id), id as u16);
+            state.apply(&Command::BrokerRegister { record });
+        }
+        let boot = boot_command(&state.brokers().collect::<Vec<_>>(), 1, 3);
+        state.apply(&boot);
+        let settings = TopicSettings::unlimited(6);
+        let command = state.topic_create("a", settings).expect("a new name");
+        state.apply(&command);
+        state
+    }
+
+    #[test]
+    fn partition_is_located_at_the_leader_of_its_lane() {
+        let mut state = state_of_three();
+        let a = state.topic("a").unwrap();
+        let (partition, link) = a.partitions().find(|(_, link)| link.lane == LaneId(6)).unwrap();
+        let nobody = View::new(ME, state.clone(), 0, vec![]).locate(partition, 1).unwrap();
+        assert_eq!(nobody, PartitionLocation { broker: None, shard: ShardId(0), assignment: link });
+        let copy = |me, shards| {
+            View::new(BrokerId(me), state.clone(), 0, vec![]).local_replica_shard(partition, shards)
+        };
+        assert_eq!((copy(1, 1), copy(2, 2)), (Some(ShardId(0)), Some(ShardId(1))));
+        assert_eq!(copy(4, 1), None, "a stranger has none");
+        let lane = link.lane;
+        let position = corelog_protocol::ids::Position::default();
+        for (epoch, broker, shard) in [(1, 3, 2), (2, 2, 1), (3, 1, 0)] {
+            let (epoch, broker) = (Epoch(epoch), BrokerId(broker));
+            state.apply(&Command::LaneFence { lane, epoch });
+            state.apply(&Command::LaneLeader { lane, epoch, broker, position });
+            let home = View::new(ME, state.clone(), 0, vec![]).locate(partition, 1).unwrap();
+            assert_eq!(
+                home,
+                PartitionLocation { broker: Some(broker), shard: ShardId(shard), assignment: link }
+            );
+        }
+    }
+
+    #[test]
+    fn view_lists_local_and_changed_lanes() {
+        let mut state = state_of_three();
+        let first = View::new(BrokerId(2), state.clone(), 0, vec![]);
+        let ids = |view: &View, shard| -> Vec<u32> {
+            view.lanes_of(ShardId(shard), 2).map(|lane| lane.id.0).collect()
+        };
+        assert_eq!((ids(&first, 0), ids(&first, 1)), (vec![1, 3, 5], vec![2, 4, 6]));
+        let stranger = View::new(BrokerId(4), state.clone(), 0, vec![]);
+        assert!(ids(&stranger, 0).is_empty());
+
+        state.apply(&Command::TopicDelete { name: "a".into() });
+        let next = View::new(BrokerId(2), state.clone(), 0, vec![]);
+        assert_eq!(next.lanes_changed_since(&first), []);
+        state.apply(&Command::LaneFence { lane: LaneId(4), epoch: Epoch(2) });
+        let last = View::new(BrokerId(2), state, 0, vec![]);
+        assert_eq!(last.lanes_changed_since(&first), [LaneId(4)]);
+        assert_eq!(last.lanes_changed_since(&View::default()).len(), 6);
+    }
+}

@@ -1,0 +1,203 @@
+//! Computes the target assignment of a group. In the order of priority:
+//!
+//! 1. Balance: no member has two partitions more than another member that could take one of them.
+//! 2. Stickiness: a partition stays with its owner.
+//! 3. Racks: a partition that moves goes to a member in the rack of one of its replicas.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use corelog_protocol::ids::{PartitionId, TopicId};
+
+/// A member, as the assignment sees it.
+#[derive(Debug)]
+pub struct Candidate<'a> {
+    pub topics: &'a BTreeSet<TopicId>,
+    pub rack: &'a str,
+    pub assigned: Vec<PartitionId>,
+    /// False for a member that may be dead. It keeps its share, and gets nothing new.
+    pub may_gain: bool,
+}
+
+/// Partitions by topic. No list is empty.
+type Pool = BTreeMap<TopicId, Vec<PartitionId>>;
+
+/// Topics, and partitions of each, that are compared for one move.
+const SEARCHED_MAX: usize = 16;
+/// Bounds the searches of one balancing. A huge group of very different subscriptions may stay uneven.
+const BALANCE_SEARCHES_MAX: usize = 1 << 20;
+
+struct Plan<'a, F> {
+    members: &'a [Candidate<'a>],
+    is_in_rack: F,
+    /// The target of each member, and last the free partitions.
+    pools: Vec<Pool>,
+    loads: Vec<usize>,
+    /// Load and index of each member that may gain partitions.
+    takers: BTreeSet<(usize, usize)>,
+}
+
+/// Returns the partitions of each member, ascending. `is_in_rack`: whether a partition has a replica in a rack.
+pub fn assign(
+    members: &[Candidate<'_>],
+    partitions: &BTreeMap<PartitionId, TopicId>,
+    is_in_rack: impl Fn(PartitionId, &str) -> bool,
+) -> Vec<Vec<PartitionId>> {
+    let free = members.len();
+    let owners: BTreeMap<_, _> =
+        (0..free).flat_map(|at| members[at].assigned.iter().map(move |id| (id, at))).collect();
+    let (mut pools, mut loads) = (vec![Pool::new(); free + 1], vec![0; free + 1]);
+    for (id, topic) in partitions {
+        let owner = owners.get(id).copied().filter(|at| members[*at].topics.contains(topic));
+        pools[owner.unwrap_or(free)].entry(*topic).or_default().push(*id);
+        loads[owner.unwrap_or(free)] += 1;
+    }
+    let takers = (0..free).filter(|&at| members[at].may_gain).map(|at| (loads[at], at)).collect();
+    let mut plan = Plan { members, is_in_rack, pools, loads, takers };
+    plan.place(free);
+    plan.balance();
+    let sorted = |pool: Pool| Vec::from_iter(BTreeSet::from_iter(pool.into_values().flatten()));
+    plan.pools.into_iter().take(free).map(sorted).collect()
+}
+
+impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
+    /// Lets the member with the fewest partitions choose a free one, until none is left.
+    fn place(&mut self, free: usize) {
+        let mut choosing = self.takers.clone();
+        while let Some((load, taker)) = choosing.pop_first() {
+            if let Some(choice) = self.choose(free, taker) {
+                self.transfer(free, taker, choice);
+                choosing.insert((load + 1, taker));
+            }
+        }
+    }
+
+    /// Moves partitions from the fullest members to the emptiest.
+    fn balance(&mut self) {
+        let (mut has_moved, mut searches) = (true, 0..BALANCE_SEARCHES_MAX);
+        while std::mem::take(&mut has_moved) {
+            let mut donors: BTreeSet<_> =
+                (0..self.members.len()).map(|at| (self.loads[at], at)).collect();
+            while let Some((load, donor)) = donors.pop_last() {
+                let poorer = self.takers.iter().take_while(|(other, _)| other + 1 < load);
+                let found = poorer
+                    .zip(&mut searches)
+                    .find_map(|(it, _)| Some((*it, self.choose(donor, it.1)?)));
+                let Some(((other, taker), choice)) = found else { continue };
+                self.transfer(donor, taker, choice);
+                donors.remove(&(other, taker));
+                donors.extend([(load - 1, donor), (other + 1, taker)]);
+                has_moved = true;
+            }
+        }
+    }
+
+    /// The donor's partition that suits the taker best, as topic and index: in its rack, and of a topic that it lacks.
+    fn choose(&self, donor: usize, taker: usize) -> Option<(TopicId, usize)> {
+        let Candidate { topics, rack, .. } = self.members[taker];
+        let rated =
+            common(&self.pools[donor], topics).take(SEARCHED_MAX).map(|(topic, offered)| {
+                let mut searched =
+                    (0..offered.len()).rev().take(if rack.is_empty() { 0 } else { SEARCHED_MAX });
+                let near = searched.find(|&at| (self.is_in_rack)(offered[at], rack));
+                let own = self.pools[taker].get(&topic).map_or(0, Vec::len);
+                (
+                    (near.is_some(), offered.len() / (own + 1)),
+                    (topic, near.unwrap_or(offered.len() - 1)),
+                )
+            });
+        rated.max().map(|(_, choice)| choice)
+    }
+
+    fn transfer(&mut self, donor: usize, taker: usize, (topic, at): (TopicId, usize)) {
+        let offered = self.pools[donor].get_mut(&topic).expect("just chosen");
+        let partition = offered.swap_remove(at);
+        if offered.is_empty() {
+            self.pools[donor].remove(&topic);
+        }
+        self.pools[taker].entry(topic).or_default().push(partition);
+        for (member, load) in [(donor, self.loads[donor] - 1), (taker, self.loads[taker] + 1)] {
+            if self.takers.remove(&(std::mem::replace(&mut self.loads[member], load), member)) {
+                self.takers.insert((load, member));
+            }
+        }
+    }
+}
+
+/// The entries of a pool whose topics are wanted. Jumps over the runs that only one side has.
+fn common<'a>(
+    pool: &'a Pool,
+    wanted: &'a BTreeSet<TopicId>,
+) -> impl Iterator<Item = (TopicId, &'a Vec<PartitionId>)> {
+    let mut from = TopicId(0);
+    std::iter::from_fn(move || {
+        loop {
+            let (&topic, partitions) = pool.range(wanted.range(from..).next()?..).next()?;
+            from = TopicId(topic.0.checked_add(1)?);
+            if wanted.contains(&topic) {
+                return Some((topic, partitions));
+            }
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_base::io::random::Random;
+
+    use super::*;
+
+    fn member<'a>(topics: &'a BTreeSet<TopicId>, assigned: &[PartitionId]) -> Candidate<'a> {
+        Candidate { topics, rack: "", assigned: assigned.to_vec(), may_gain: true }
+    }
+
+    fn partitions(count: u32, topics: u32) -> BTreeMap<PartitionId, TopicId> {
+        (0..count).map(|id| (PartitionId(id), TopicId(id % topics))).collect()
+    }
+
+    #[test]
+    fn join_moves_one_share_and_leave_moves_only_the_orphans() {
+        let (topics, all) = (BTreeSet::from([TopicId(0)]), partitions(200, 1));
+        let mut owned = vec![all.keys().copied().collect::<Vec<_>>()];
+        let mut random = Random::new(1);
+        for _ in 0..300 {
+            let joins = owned.len() == 1 || random.chance(3, 5);
+            match joins {
+                true => owned.push(Vec::new()),
+                false => drop(owned.remove(random.below(owned.len() as u64) as usize)),
+            }
+            let members: Vec<_> = owned.iter().map(|it| member(&topics, it)).collect();
+            let targets = assign(&members, &all, |_, _| false);
+            let share = 200 / owned.len();
+            assert!(targets.iter().all(|it| (share..=share + 1).contains(&it.len())));
+            assert_eq!(targets.concat().len(), 200);
+            let pairs = owned.iter().zip(&targets);
+            let revoked = pairs.flat_map(|(old, new)| old.iter().filter(|id| !new.contains(id)));
+            assert_eq!(revoked.count(), if joins { share } else { 0 });
+            owned = targets;
+        }
+    }
+
+    #[test]
+    fn members_get_only_their_topics() {
+        let (both, second) = ([TopicId(0), TopicId(1)].into(), [TopicId(1)].into());
+        let members = [member(&both, &[]), member(&second, &[PartitionId(0)])];
+        let targets = assign(&members, &partitions(6, 2), |_, _| false);
+        assert_eq!(targets, [[0, 2, 4].map(PartitionId), [1, 3, 5].map(PartitionId)]);
+    }
+
+    #[test]
+    fn new_member_gets_a_share_of_each_topic() {
+        let (topics, all) = ([TopicId(0), TopicId(1)].into(), partitions(16, 2));
+        let members = [member(&topics, &Vec::from_iter(all.keys().copied())), member(&topics, &[])];
+        let targets = assign(&members, &all, |_, _| false);
+        assert_eq!(targets[1].iter().filter(|id| all[id] == TopicId(0)).count(), 4);
+    }
+
+    #[test]
+    fn free_partitions_go_to_the_rack_of_a_replica() {
+        let topics = [TopicId(0)].into();
+        let members = ["east", "west"].map(|rack| Candidate { rack, ..member(&topics, &[]) });
+        let targets = assign(&members, &partitions(6, 1), |id, it| (id.0 < 3) == (it == "east"));
+        assert_eq!(targets, [[0, 1, 2].map(PartitionId), [3, 4, 5].map(PartitionId)]);
+    }
+}

@@ -1,0 +1,209 @@
+//! Changes one group: deadlines, targets and offsets. Heartbeats are in `heartbeat`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use corelog_base::io::time::Monotonic;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::message::{CommittedOffset, GroupCommit};
+
+use super::assign::{Candidate, assign};
+use super::record::{Header, Ownership, Record};
+use super::state::{Group, Rebalance};
+use super::{Context, GroupError, Journal, Room, topics};
+
+pub const UNKNOWN_GROUP: GroupError = (ErrorCode::UnknownGroup, "no group of this name");
+pub const UNKNOWN_MEMBER: GroupError =
+    (ErrorCode::UnknownMember, "the member was removed from the group: join again");
+pub const NO_MEMORY: GroupError = (
+    ErrorCode::LimitReached,
+    "groups fill their share of the shard's memory: delete some, or raise memory.shard_bytes",
+);
+const NOT_EMPTY: GroupError = (ErrorCode::GroupNotEmpty, "the group has members: stop them first");
+
+/// Borrows what a request about one group may change.
+pub struct GroupHandler<'a> {
+    pub group: &'a mut Group,
+    pub journal: &'a mut Journal,
+    pub cx: &'a Context<'a>,
+}
+
+impl GroupHandler<'_> {
+    /// Applies a record, and queues it for the log. A crash may keep any prefix of the records, so each must leave a
+    /// safe state.
+    pub fn write(&mut self, record: Record) {
+        self.group.apply(&record);
+        self.journal.push(&self.group.name, record);
+    }
+
+    /// Catches up with the time and the metadata. Runs before each request, and for idle groups now and then.
+    pub fn refresh(&mut self) {
+        let metadata = self.cx.metadata;
+        // Exact within the next interval, since heartbeats are timed by it.
+        if self.group.deadline_min <= self.cx.now.monotonic + self.cx.interval {
+            self.expire_members();
+        }
+        if self.group.metadata_version != metadata.version() {
+            self.group.metadata_version = metadata.version();
+            let deleted = self.group.offsets.keys().filter(|id| metadata.is_deleted(**id));
+            for partition in deleted.copied().collect::<Vec<_>>() {
+                self.write(Record::OffsetRemoved(partition));
+            }
+            if !is_planted(Bug::NewPartitionsIgnored) {
+                self.group.rebalance = Rebalance::Due;
+            }
+        }
+        let idle_ms = self.cx.now.wall.0.saturating_sub(self.group.header.used_at.0);
+        let is_expired = self.cx.is_wall_trusted
+            && idle_ms > self.cx.settings.offsets_retention_ms.cast_signed();
+        if is_expired && self.group.members.is_empty() && !self.group.is_void() {
+            tracing::info!(group = &*self.group.name, idle_ms, "deleted an expired group");
+            self.write(Record::Deleted);
+        }
+        self.rebalance();
+    }
+
+    fn expire_members(&mut self) {
+        let members = self.group.members.iter().filter(|_| !is_planted(Bug::SessionNeverExpires));
+        let expired = members.filter(|(_, member)| member.deadline() <= self.cx.now.monotonic);
+        let expired = expired.map(|(id, it)| (Arc::clone(id), it.deadline() < it.session_deadline));
+        for (id, was_revoking) in expired.collect::<Vec<_>>() {
+            let reason = if was_revoking { "rebalance timeout" } else { "session timeout" };
+            tracing::info!(group = &*self.group.name, member = &*id, reason, "removed a member");
+            self.remove_member(id);
+        }
+        let deadlines = self.group.members.values().map(|member| member.deadline());
+        self.group.deadline_min = deadlines.min().unwrap_or(Monotonic(u64::MAX));
+    }
+
+    pub fn remove_member(&mut self, id: Arc<str>) {
+        self.mark_used();
+        self.write(Record::MemberRemoved(id));
+        if !is_planted(Bug::OrphansNotReassigned) {
+            self.group.rebalance = Rebalance::Due;
+        }
+    }
+
+    pub fn mark_used(&mut self) {
+        self.write(Record::Header(Header { used_at: self.cx.now.wall, ..self.group.header }));
+    }
+
+    /// Computes new targets if they are due, and notes when all members have reached them.
+    pub fn rebalance(&mut self) {
+        if self.group.rebalance == Rebalance::Done {
+            return;
+        }
+        let now = self.cx.now.monotonic;
+        for member in self.group.members.values_mut() {
+            if member.late_at.take_if(|at| *at < now).is_some() {
+                self.group.rebalance = Rebalance::Due;
+            }
+        }
+        if self.group.rebalance == Rebalance::Due {
+            self.compute_targets();
+            self.group.rebalance = Rebalance::Running;
+            self.group.progress_at.get_or_insert(now);
+        }
+        if self.group.members.values().all(|member| member.is_at_target()) {
+            self.group.rebalance = Rebalance::Done;
+            self.group.progress_at = None;
+        }
+    }
+
+    fn compute_targets(&mut self) {
+        let (metadata, members) = (self.cx.metadata, &mut self.group.members);
+        let subscriptions: BTreeSet<_> =
+            members.values().map(|member| &member.registration.subscription).collect();
+        let resolved: BTreeMap<_, _> =
+            subscriptions.into_iter().map(|it| (it, topics::resolve(metadata, it))).collect();
+        let all: BTreeSet<_> = resolved.values().flatten().collect();
+        let all = all.into_iter().filter_map(|id| metadata.topic_with_id(*id));
+        let partitions = all.flat_map(|it| it.partitions().map(|(id, _)| (id, it.id))).collect();
+        let candidates = members.values().map(|member| Candidate {
+            topics: &resolved[&member.registration.subscription],
+            rack: &member.registration.rack,
+            assigned: member.partitions(Ownership::Assigned).collect(),
+            may_gain: member.late_at.is_some() && !member.registration.is_away,
+        });
+        let candidates: Vec<_> = candidates.collect();
+        let targets =
+            assign(&candidates, &partitions, |id, rack| topics::is_in_rack(metadata, id, rack));
+        members.values_mut().zip(targets).for_each(|(member, target)| member.target = target);
+    }
+
+    /// I11: only the owner commits, in its current epoch, and only forwards.
+    pub fn commit(&mut self, mut commit: GroupCommit) -> Result<(), GroupError> {
+        let memory = self.check_memory(&commit.offsets);
+        if commit.member.is_empty() {
+            memory?;
+            self.admit_outsider(&commit.offsets)?;
+        } else if !is_planted(Bug::FencedMemberCommits) {
+            let member = self.group.members.get(&*commit.member);
+            let member = member.filter(|it| !it.registration.is_away).ok_or(UNKNOWN_MEMBER)?;
+            if commit.epoch != member.registration.epoch && !is_planted(Bug::StaleEpochCommits) {
+                return Err((ErrorCode::StaleMemberEpoch, "the member has a newer epoch"));
+            }
+            if !commit.offsets.iter().all(|it| member.owned.contains_key(&it.partition)) {
+                return Err((ErrorCode::PartitionNotOwned, "the member does not own a partition"));
+            }
+        }
+        commit.offsets.retain(|it| !self.cx.metadata.is_deleted(it.partition));
+        // An offset that needs memory must not hold back the member's other partitions.
+        commit.offsets.retain(|it| memory.is_ok() || self.fits(it));
+        for mut new in commit.offsets {
+            if is_planted(Bug::CommitOneTooHigh) {
+                new.offset = new.offset.next();
+            }
+            let old = self.group.offsets.get(&new.partition);
+            let is_newer = old.is_none_or(|old| old.offset <= new.offset && **old != new);
+            if is_newer || is_planted(Bug::CommitGoesBack) {
+                self.write(Record::Offset(Arc::new(new)));
+            }
+        }
+        memory
+    }
+
+    pub fn reset(&mut self, offsets: Vec<CommittedOffset>) -> Result<(), GroupError> {
+        self.check_memory(&offsets)?;
+        self.admit_outsider(&offsets)?;
+        offsets.into_iter().for_each(|offset| self.write(Record::Offset(Arc::new(offset))));
+        Ok(())
+    }
+
+    pub fn delete(&mut self) -> Result<(), GroupError> {
+        if !self.group.members.is_empty() {
+            return Err(NOT_EMPTY);
+        }
+        self.write(Record::Deleted);
+        Ok(())
+    }
+
+    /// Checks a change of offsets by a client that is no member.
+    fn admit_outsider(&mut self, offsets: &[CommittedOffset]) -> Result<(), GroupError> {
+        if !self.group.members.is_empty() {
+            return Err(NOT_EMPTY);
+        }
+        if offsets.iter().any(|it| self.cx.metadata.topic_of(it.partition).is_none()) {
+            return Err((ErrorCode::UnknownPartition, "no such partition"));
+        }
+        self.mark_used();
+        Ok(())
+    }
+
+    pub fn may_grow(&self) -> bool {
+        self.cx.room == Room::Plenty
+            || self.cx.room == Room::ForExistingGroups && !self.group.is_void()
+    }
+
+    fn fits(&self, new: &CommittedOffset) -> bool {
+        self.group.offsets.get(&new.partition).is_some_and(|it| new.text.len() <= it.text.len())
+    }
+
+    /// Without memory to grow, existing offsets may still advance.
+    fn check_memory(&self, offsets: &[CommittedOffset]) -> Result<(), GroupError> {
+        let is_allowed =
+            self.may_grow() || !self.group.is_void() && offsets.iter().all(|it| self.fits(it));
+        if is_allowed { Ok(()) } else { Err(NO_MEMORY) }
+    }
+}

@@ -1,0 +1,273 @@
+//! The life of a member. Each member moves to its target by itself, one heartbeat at a time:
+//!
+//! 1. Partitions outside its target become *revoking*, and the answer omits them.
+//! 2. A later heartbeat no longer reports them, which releases them.
+//! 3. The member gains the partitions of its target that have no owner, together with a new epoch.
+//!
+//! A report counts only in the member's current epoch. So a delayed heartbeat cannot release a partition that the member
+//! has gained since.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use corelog_base::io::time::Nanos;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::PartitionId;
+use corelog_protocol::message::{
+    CommittedOffset, GROUP_MEMBERS_MAX, GroupHeartbeat, GroupHeartbeatReply, GroupPartition,
+    MEMBER_PARTITIONS_MAX, Subscription,
+};
+
+use super::handler::{GroupHandler, NO_MEMORY, UNKNOWN_MEMBER};
+use super::record::{Header, Ownership, Record, Registration};
+use super::state::{Member, Rebalance};
+use super::{GroupError, topics};
+
+/// Heartbeats come this many times as often during a rebalance.
+const REBALANCE_SPEEDUP: u64 = 10;
+/// Time that a heartbeat may be overdue before free partitions go to other members.
+const LATE_AFTER: Nanos = Nanos::from_millis(500);
+/// Different subscriptions with a pattern in one group. A rebalance matches each against all topic names.
+const PATTERNS_MAX: usize = 8;
+
+impl GroupHandler<'_> {
+    pub fn heartbeat(
+        &mut self,
+        request: GroupHeartbeat,
+    ) -> Result<GroupHeartbeatReply, GroupError> {
+        let known = self.group.members.get_key_value(&*request.member);
+        let known = known.map(|(id, it)| (Arc::clone(id), Arc::clone(&it.registration)));
+        if request.epoch < GroupHeartbeat::JOIN {
+            if let Some((id, registration)) = known {
+                self.leave(id, &registration, request.epoch);
+            }
+            return Ok(GroupHeartbeatReply { epoch: request.epoch, ..Default::default() });
+        }
+        let pattern = request.subscription.as_ref().map_or("", |it| &it.pattern);
+        if !pattern.is_empty() && topics::compile(pattern).is_none() {
+            return Err((ErrorCode::InvalidConfig, "the topic pattern is invalid or too complex"));
+        }
+        let (id, registration) = match known {
+            None if request.epoch == GroupHeartbeat::JOIN => return self.join(request),
+            Some(known) if !known.1.is_away => known,
+            _ => return Err(UNKNOWN_MEMBER),
+        };
+        if request.epoch != registration.epoch {
+            if ![GroupHeartbeat::JOIN, registration.previous_epoch].contains(&request.epoch)
+                || !self.may_catch_up(&id)
+            {
+                return Err((ErrorCode::FencedMemberEpoch, "the epoch is outdated: join again"));
+            }
+            // The member has missed an answer.
+            self.renew_session(&id);
+            return Ok(self.reply(&id, None));
+        }
+        self.member(&id).outdated_since = None;
+        if let Some(subscription) = request.subscription
+            && subscription != registration.subscription
+        {
+            if !self.may_grow() {
+                return Err(NO_MEMORY);
+            }
+            self.check_patterns(&subscription)?;
+            self.amend(&id, |it| it.subscription = subscription);
+            self.group.rebalance = Rebalance::Due;
+        }
+        let reported =
+            request.owned.unwrap_or_else(|| self.member(&id).owned.keys().copied().collect());
+        self.reconcile(&id, &reported);
+        Ok(self.reply(&id, Some(&reported)))
+    }
+
+    /// A member with an outdated epoch releases nothing, so it may renew its session for one session timeout only.
+    fn may_catch_up(&mut self, id: &str) -> bool {
+        let now = self.cx.now.monotonic;
+        let since = *self.member(id).outdated_since.get_or_insert(now);
+        now - since <= self.cx.settings.session_timeout()
+    }
+
+    fn check_patterns(&self, new: &Subscription) -> Result<(), GroupError> {
+        if new.pattern.is_empty() {
+            return Ok(());
+        }
+        let all = self.group.members.values().map(|it| &it.registration.subscription);
+        let others: BTreeSet<_> = all.filter(|it| !it.pattern.is_empty() && *it != new).collect();
+        if others.len() >= PATTERNS_MAX {
+            return Err((
+                ErrorCode::LimitReached,
+                "a group has at most 8 different subscriptions with a pattern",
+            ));
+        }
+        Ok(())
+    }
+
+    fn join(&mut self, request: GroupHeartbeat) -> Result<GroupHeartbeatReply, GroupError> {
+        let GroupHeartbeat { instance, rack, rebalance_timeout_ms, .. } = request;
+        if request.assigner != self.group.header.assigner {
+            return Err((ErrorCode::UnsupportedAssigner, "only the broker assigns partitions"));
+        }
+        let subscription = request.subscription.unwrap_or_default();
+        self.check_patterns(&subscription)?;
+        let mut members = self.group.members.iter().filter(|_| !instance.is_empty());
+        let mut inherited = Vec::new();
+        match members.find(|(_, member)| member.registration.instance == instance) {
+            Some((id, old)) if old.registration.is_away || is_planted(Bug::InstanceStolen) => {
+                if !self.may_grow() && subscription != old.registration.subscription {
+                    return Err(NO_MEMORY);
+                }
+                inherited.extend(old.partitions(Ownership::Assigned));
+                self.remove_member(Arc::clone(id));
+            }
+            Some(_) => {
+                return Err((ErrorCode::UnreleasedInstance, "another member has this instance id"));
+            }
+            None if self.group.members.len() >= GROUP_MEMBERS_MAX => {
+                return Err((ErrorCode::LimitReached, "a group has at most 1,000 members"));
+            }
+            None if !self.may_grow() => return Err(NO_MEMORY),
+            None => {}
+        }
+        let id: Arc<str> = request.member.into();
+        let registration = Registration {
+            epoch: self.next_epoch(),
+            instance,
+            rack,
+            rebalance_timeout_ms,
+            subscription,
+            ..Registration::default()
+        };
+        self.write(Record::Member(Arc::clone(&id), Arc::new(registration)));
+        self.set_ownership(&id, inherited, Some(Ownership::Assigned));
+        self.reconcile(&id, &[]);
+        Ok(self.reply(&id, None))
+    }
+
+    fn leave(&mut self, id: Arc<str>, registration: &Registration, epoch: i32) {
+        if epoch == GroupHeartbeat::LEAVE || registration.instance.is_empty() {
+            self.remove_member(id);
+        } else if !registration.is_away {
+            self.amend(&id, |it| it.is_away = true);
+            self.release(&id, &[]);
+            self.renew_session(&id);
+        }
+    }
+
+    fn renew_session(&mut self, id: &str) {
+        let now = self.cx.now.monotonic;
+        let deadline = now + self.cx.settings.session_timeout();
+        self.group.deadline_min = self.group.deadline_min.min(deadline);
+        let member = self.member(id);
+        member.session_deadline = deadline;
+        if member.late_at.replace(now).is_none() {
+            // The member is new, or was left out of the targets.
+            self.group.rebalance = Rebalance::Due;
+        }
+    }
+
+    /// Moves a member towards its target. `reported`: the partitions that it has not released.
+    fn reconcile(&mut self, id: &Arc<str>, reported: &[PartitionId]) {
+        self.renew_session(id);
+        self.rebalance();
+        let member = self.member(id);
+        if member.is_at_target() {
+            return;
+        }
+        let assigned = member.partitions(Ownership::Assigned);
+        let surplus = assigned.filter(|it| member.target.binary_search(it).is_err()).collect();
+        self.set_ownership(id, surplus, Some(Ownership::Revoking));
+        self.release(id, if is_planted(Bug::ReleaseNotAwaited) { &[] } else { reported });
+        if self.member(id).revoke_deadline.is_none() && self.may_grow() {
+            self.grant(id);
+        }
+        self.rebalance();
+    }
+
+    /// Releases the revoked partitions that a member no longer reports, and sets the deadline for the rest.
+    fn release(&mut self, id: &Arc<str>, reported: &[PartitionId]) {
+        let (now, session) = (self.cx.now.monotonic, self.cx.settings.session_timeout());
+        let member = self.member(id);
+        let (kept, released): (Vec<_>, Vec<_>) = member
+            .partitions(Ownership::Revoking)
+            .partition(|it| reported.binary_search(it).is_ok());
+        // At least a session: a member that gets no answers goes on reading for so long.
+        let timeout = Nanos::from_millis(member.registration.rebalance_timeout_ms.into());
+        let deadline = member.revoke_deadline.unwrap_or(now + timeout.max(session));
+        member.revoke_deadline = (!kept.is_empty()).then_some(deadline);
+        self.set_ownership(id, released, None);
+    }
+
+    /// Gives a member the partitions of its target that have no owner.
+    fn grant(&mut self, id: &Arc<str>) {
+        let member = self.member(id);
+        let room = MEMBER_PARTITIONS_MAX.saturating_sub(member.owned.len());
+        let missing = member.target.iter().filter(|it| !member.owned.contains_key(it));
+        let mut free: BTreeSet<_> = missing.copied().collect();
+        if !is_planted(Bug::OwnedPartitionGranted) {
+            let owned = self.group.members.values().flat_map(|other| other.owned.keys());
+            owned.for_each(|partition| _ = free.remove(partition));
+        }
+        if free.is_empty() || room == 0 {
+            return;
+        }
+        if !is_planted(Bug::GrantKeepsEpoch) {
+            let epoch = self.next_epoch();
+            self.amend(id, |it| it.previous_epoch = std::mem::replace(&mut it.epoch, epoch));
+        }
+        self.set_ownership(id, free.into_iter().take(room).collect(), Some(Ownership::Assigned));
+    }
+
+    /// Builds the answer. It has the assignment unless the member has reported exactly that.
+    fn reply(&mut self, id: &str, reported: Option<&[PartitionId]>) -> GroupHeartbeatReply {
+        let now = self.cx.now.monotonic;
+        let short = Nanos(self.cx.interval.0 / REBALANCE_SPEEDUP);
+        // If another member is about to expire, this one returns just in time to take over.
+        let interval = match self.group.rebalance {
+            Rebalance::Done => (self.group.deadline_min - now).clamp(short, self.cx.interval),
+            Rebalance::Due | Rebalance::Running => short,
+        };
+        self.member(id).late_at = Some(now + interval + LATE_AFTER);
+        let member = &self.group.members[id];
+        let assigned = || member.partitions(Ownership::Assigned);
+        let is_known = reported.is_some_and(|reported| assigned().eq(reported.iter().copied()));
+        let describe = |partition| {
+            let committed = self.group.offsets.get(&partition);
+            let committed = committed.map(|it| CommittedOffset { text: String::new(), ..**it });
+            let named = topics::name_partition(self.cx.metadata, partition)?;
+            Some(GroupPartition { committed, ..named })
+        };
+        GroupHeartbeatReply {
+            epoch: member.registration.epoch,
+            interval_ms: interval.0.div_ceil(1_000_000) as u32,
+            session_timeout_ms: (member.deadline() - now).as_millis() as u32,
+            assignment: (!is_known).then(|| assigned().filter_map(describe).collect()),
+        }
+    }
+
+    /// Epochs are only compared for equality, so they may start again after 2^31.
+    fn next_epoch(&mut self) -> i32 {
+        let epoch = self.group.header.epoch.checked_add(1).unwrap_or(1);
+        let used_at = self.cx.now.wall;
+        self.write(Record::Header(Header { epoch, used_at, ..self.group.header }));
+        epoch
+    }
+
+    fn amend(&mut self, id: &Arc<str>, change: impl FnOnce(&mut Registration)) {
+        let mut registration = Registration::clone(&self.member(id).registration);
+        change(&mut registration);
+        self.write(Record::Member(Arc::clone(id), Arc::new(registration)));
+    }
+
+    fn set_ownership(&mut self, id: &Arc<str>, all: Vec<PartitionId>, to: Option<Ownership>) {
+        for partition in all {
+            self.write(Record::Ownership(Arc::clone(id), partition, to));
+            if let Some(progress_at) = &mut self.group.progress_at {
+                *progress_at = self.cx.now.monotonic;
+            }
+        }
+    }
+
+    fn member(&mut self, id: &str) -> &mut Member {
+        self.group.members.get_mut(id).expect("the heartbeat has found or added the member")
+    }
+}

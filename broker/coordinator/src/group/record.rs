@@ -1,0 +1,173 @@
+//! The records of a home partition. Each sets or removes one item of one group, so replaying one twice does no harm.
+//!
+//! ```text
+//! key:   name of the group
+//! value: crc32c u32 | format u8 = 1 | tag u8 | 0 u16 | fields
+//! tag 1 Header:        epoch u32, assigner u8, used_at u64
+//! tag 2 Deleted
+//! tag 3 Member:        id, epoch u32, previous epoch u32, is_away u8, instance, rack, rebalance timeout u32,
+//!                      pattern, count u32, count x topic
+//! tag 4 MemberRemoved: id
+//! tag 5 Ownership:     member, partition u32, u8 (0 released, 1 assigned, 2 revoking)
+//! tag 6 Offset:        partition u32, offset u64, leader epoch u64, text
+//! tag 7 OffsetRemoved: partition u32
+//! ```
+
+use std::sync::Arc;
+
+use corelog_base::codec::{DecodeError, Reader, Writer};
+use corelog_base::io::time::Wall;
+use corelog_protocol::ids::{Epoch, Offset, PartitionId};
+use corelog_protocol::message::{Assigner, CommittedOffset, Subscription};
+
+use crate::journal::JournalRecord;
+
+const FORMAT: u8 = 1;
+
+/// One change of a group.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Record {
+    Header(Header),
+    /// Removes the group with its members and offsets.
+    Deleted,
+    /// Adds a member, or changes it. Its partitions stay.
+    Member(Arc<str>, Arc<Registration>),
+    /// Removes a member, and releases its partitions.
+    MemberRemoved(Arc<str>),
+    Ownership(Arc<str>, PartitionId, Option<Ownership>),
+    Offset(Arc<CommittedOffset>),
+    OffsetRemoved(PartitionId),
+}
+
+/// The durable values of a group itself.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Header {
+    /// The latest epoch that a member was given.
+    pub epoch: i32,
+    pub assigner: Assigner,
+    /// Last leave, reset, or commit without a member. The offsets of an empty group expire from here.
+    pub used_at: Wall,
+}
+
+/// The durable values of a member, besides its partitions.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Registration {
+    pub epoch: i32,
+    /// A member that missed an answer still sends this epoch.
+    pub previous_epoch: i32,
+    /// The static member has left for a restart.
+    pub is_away: bool,
+    pub instance: String,
+    pub rack: String,
+    pub rebalance_timeout_ms: u32,
+    pub subscription: Subscription,
+}
+
+/// How a member owns a partition. It may commit in both states.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Ownership {
+    Assigned = 1,
+    /// The member has to release the partition, and has not reported that yet.
+    Revoking = 2,
+}
+
+impl JournalRecord for Record {
+    fn encode(&self) -> Vec<u8> {
+        let mut out = Writer::new(FORMAT, self.tag());
+        match self {
+            Self::Header(header) => {
+                out.u32(header.epoch.cast_unsigned());
+                out.u8(header.assigner as u8);
+                out.u64(header.used_at.0.cast_unsigned());
+            }
+            Self::Deleted => {}
+            Self::Member(id, member) => {
+                out.text(id);
+                out.u32(member.epoch.cast_unsigned());
+                out.u32(member.previous_epoch.cast_unsigned());
+                out.u8(member.is_away.into());
+                out.text(&member.instance);
+                out.text(&member.rack);
+                out.u32(member.rebalance_timeout_ms);
+                out.text(&member.subscription.pattern);
+                out.u32(member.subscription.topics.len() as u32);
+                member.subscription.topics.iter().for_each(|topic| out.text(topic));
+            }
+            Self::MemberRemoved(id) => out.text(id),
+            Self::Ownership(id, partition, ownership) => {
+                out.text(id);
+                out.u32(partition.0);
+                out.u8(ownership.map_or(0, |it| it as u8));
+            }
+            Self::Offset(committed) => {
+                out.u32(committed.partition.0);
+                out.u64(committed.offset.0);
+                out.u64(committed.leader_epoch.0);
+                out.text(&committed.text);
+            }
+            Self::OffsetRemoved(partition) => out.u32(partition.0),
+        }
+        out.finish()
+    }
+}
+
+impl Record {
+    fn tag(&self) -> u8 {
+        match self {
+            Self::Header(_) => 1,
+            Self::Deleted => 2,
+            Self::Member(..) => 3,
+            Self::MemberRemoved(_) => 4,
+            Self::Ownership(..) => 5,
+            Self::Offset(_) => 6,
+            Self::OffsetRemoved(_) => 7,
+        }
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let (tag, mut fields) = Reader::new(bytes, FORMAT)?;
+        let record = match tag {
+            1 => Self::Header(Header {
+                epoch: fields.u32()?.cast_signed(),
+                assigner: *Assigner::ALL.get(usize::from(fields.u8()?)).ok_or(DecodeError)?,
+                used_at: Wall(fields.u64()?.cast_signed()),
+            }),
+            2 => Self::Deleted,
+            3 => Self::Member(
+                fields.text()?.into(),
+                Arc::new(Registration {
+                    epoch: fields.u32()?.cast_signed(),
+                    previous_epoch: fields.u32()?.cast_signed(),
+                    is_away: fields.get()?,
+                    instance: fields.text()?.into(),
+                    rack: fields.text()?.into(),
+                    rebalance_timeout_ms: fields.u32()?,
+                    subscription: Subscription {
+                        pattern: fields.text()?.into(),
+                        topics: fields.list(|fields| fields.text().map(String::from))?,
+                    },
+                }),
+            ),
+            4 => Self::MemberRemoved(fields.text()?.into()),
+            5 => Self::Ownership(
+                fields.text()?.into(),
+                PartitionId(fields.u32()?),
+                match fields.u8()? {
+                    0 => None,
+                    1 => Some(Ownership::Assigned),
+                    2 => Some(Ownership::Revoking),
+                    _ => return Err(DecodeError),
+                },
+            ),
+            6 => Self::Offset(Arc::new(CommittedOffset {
+                partition: PartitionId(fields.u32()?),
+                offset: Offset(fields.u64()?),
+                leader_epoch: Epoch(fields.u64()?),
+                text: fields.text()?.into(),
+            })),
+            7 => Self::OffsetRemoved(PartitionId(fields.u32()?)),
+            _ => return Err(DecodeError),
+        };
+        fields.finish().map(|()| record)
+    }
+}

@@ -1,0 +1,153 @@
+//! One group. Only [`Group::apply`] changes its durable values, so a replay of the records gives the same group.
+//! Targets and deadlines are not durable: a new coordinator derives them again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use corelog_base::io::time::Monotonic;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ids::PartitionId;
+use corelog_protocol::message::CommittedOffset;
+
+use super::record::{Header, Ownership, Record, Registration};
+
+/// Estimates of heap bytes, with the nodes of maps and without strings.
+const GROUP_BYTES: usize = 768;
+const MEMBER_BYTES: usize = 512;
+const OWNERSHIP_BYTES: usize = 24;
+const OFFSET_BYTES: usize = 112;
+const TOPIC_NAME_BYTES: usize = 48;
+
+#[derive(Debug)]
+pub struct Group {
+    pub name: Arc<str>,
+    pub header: Header,
+    pub members: BTreeMap<Arc<str>, Box<Member>>,
+    pub offsets: BTreeMap<PartitionId, Arc<CommittedOffset>>,
+    pub rebalance: Rebalance,
+    /// When the rebalance began, or a partition last moved. `None`: no rebalance is running.
+    pub progress_at: Option<Monotonic>,
+    /// Version of the metadata from which the targets were computed.
+    pub metadata_version: u64,
+    /// Lower bound of the deadlines of all members.
+    pub deadline_min: Monotonic,
+    /// Estimate of the heap bytes of this group.
+    pub bytes: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Rebalance {
+    /// The targets must be computed again.
+    Due,
+    /// Members are moving to their targets.
+    Running,
+    Done,
+}
+
+#[derive(Debug, Default)]
+pub struct Member {
+    pub registration: Arc<Registration>,
+    pub owned: BTreeMap<PartitionId, Ownership>,
+    /// The partitions that the member will own after the rebalance, ascending.
+    pub target: Vec<PartitionId>,
+    /// When the next heartbeat is overdue. `None`: it is, so free partitions go to other members.
+    pub late_at: Option<Monotonic>,
+    pub session_deadline: Monotonic,
+    /// When the member is removed unless it has released its revoked partitions.
+    pub revoke_deadline: Option<Monotonic>,
+    /// Time of the first heartbeat in the member's current series with an outdated epoch.
+    pub outdated_since: Option<Monotonic>,
+}
+
+impl Member {
+    /// Partitions that the member owns in this state, ascending.
+    pub fn partitions(&self, state: Ownership) -> impl Iterator<Item = PartitionId> + '_ {
+        self.owned.iter().filter(move |(_, it)| **it == state).map(|(id, _)| *id)
+    }
+
+    pub fn is_at_target(&self) -> bool {
+        self.owned.len() == self.target.len()
+            && self.partitions(Ownership::Assigned).eq(self.target.iter().copied())
+    }
+
+    /// When the member is removed, unless it acts.
+    pub fn deadline(&self) -> Monotonic {
+        self.revoke_deadline.map_or(self.session_deadline, |it| it.min(self.session_deadline))
+    }
+
+    fn bytes(&self, id: &str) -> usize {
+        let Registration { instance, rack, subscription, .. } = &*self.registration;
+        let names = subscription.bytes() + subscription.topics.len() * TOPIC_NAME_BYTES;
+        let strings = id.len() + instance.len() + rack.len() + names;
+        MEMBER_BYTES + strings + self.owned.len() * OWNERSHIP_BYTES
+    }
+}
+
+impl Group {
+    pub fn new(name: Arc<str>) -> Self {
+        Self {
+            bytes: GROUP_BYTES + name.len(),
+            name,
+            header: Header::default(),
+            members: BTreeMap::new(),
+            offsets: BTreeMap::new(),
+            rebalance: Rebalance::Due,
+            progress_at: None,
+            metadata_version: 0,
+            deadline_min: Monotonic(0),
+        }
+    }
+
+    /// Whether the group was deleted, or never written.
+    pub fn is_void(&self) -> bool {
+        self.header == Header::default() && self.members.is_empty() && self.offsets.is_empty()
+    }
+
+    pub fn apply(&mut self, record: &Record) {
+        let offset_bytes = |it: Arc<CommittedOffset>| OFFSET_BYTES + it.text.len();
+        match record {
+            Record::Header(header) => self.header = *header,
+            Record::Deleted => *self = Self::new(Arc::clone(&self.name)),
+            Record::Member(id, registration) => {
+                self.bytes -= self.members.get(id).map_or(0, |member| member.bytes(id));
+                let member = self.members.entry(Arc::clone(id)).or_default();
+                member.registration = Arc::clone(registration);
+                self.bytes += member.bytes(id);
+            }
+            Record::MemberRemoved(id) => {
+                self.bytes -= self.members.remove(id).map_or(0, |member| member.bytes(id));
+            }
+            Record::Ownership(id, partition, ownership) => {
+                // The member's record may lie before the log start. A snapshot of the group follows then.
+                let Some(member) = self.members.get_mut(id) else { return };
+                self.bytes -= member.owned.len() * OWNERSHIP_BYTES;
+                match ownership {
+                    Some(ownership) => member.owned.insert(*partition, *ownership),
+                    None => member.owned.remove(partition),
+                };
+                self.bytes += member.owned.len() * OWNERSHIP_BYTES;
+            }
+            Record::Offset(committed) => {
+                self.bytes += offset_bytes(Arc::clone(committed));
+                let old = self.offsets.insert(committed.partition, Arc::clone(committed));
+                self.bytes -= old.map_or(0, offset_bytes);
+            }
+            Record::OffsetRemoved(partition) => {
+                self.bytes -= self.offsets.remove(partition).map_or(0, offset_bytes);
+            }
+        }
+    }
+
+    /// The records that build this group from nothing.
+    pub fn snapshot(&self) -> impl Iterator<Item = Record> + '_ {
+        let members = self.members.iter().flat_map(|(id, member)| {
+            let owned = member.owned.iter();
+            let owned = owned.map(|(at, it)| Record::Ownership(Arc::clone(id), *at, Some(*it)));
+            let registration = Record::Member(Arc::clone(id), Arc::clone(&member.registration));
+            std::iter::once(registration).chain(owned)
+        });
+        let offsets = self.offsets.values().filter(|_| !is_planted(Bug::SnapshotOmitsOffsets));
+        let offsets = offsets.cloned().map(Record::Offset);
+        std::iter::once(Record::Header(self.header)).chain(members).chain(offsets)
+    }
+}

@@ -1,0 +1,211 @@
+//! Rules of a coordinator that depend on exact times or limits. The simulator checks the rest.
+
+use corelog_base::io::disk::DirectoryId;
+use corelog_base::io::time::{Monotonic, Wall};
+use corelog_controller::command::Command;
+use corelog_controller::{LaneReplica, TopicSettings};
+use corelog_protocol::ids::{BrokerId, PartitionId};
+use corelog_protocol::message::{
+    CommittedOffset, GroupCommit, GroupDelete, GroupHeartbeat, GroupHeartbeatReply, Subscription,
+};
+
+use super::*;
+
+/// A coordinator with the default settings, and a topic with six partitions.
+struct Scene {
+    coordinator: Coordinator,
+    metadata: State,
+    ms: u64,
+    room: Room,
+}
+
+impl Scene {
+    fn new() -> Self {
+        let mut metadata = State::default();
+        let lane = [LaneReplica { broker: BrokerId(1), directory: DirectoryId(0) }].into();
+        metadata.apply(&Command::Boot { lanes: vec![lane] });
+        let settings = TopicSettings {
+            cleanup: Default::default(),
+            partitions: 6,
+            retention_ms: None,
+            retention_bytes: None,
+        };
+        metadata.apply(&metadata.topic_create("t", settings).unwrap());
+        Self { coordinator: Coordinator::default(), metadata, ms: 0, room: Room::Plenty }
+    }
+
+    fn ask(&mut self, request: GroupRequest) -> Result<GroupReply, ErrorCode> {
+        let now = Now { monotonic: Monotonic(self.ms * 1_000_000), wall: Wall(1) };
+        let (metadata, room, settings) = (&self.metadata, self.room, GroupSettings::default());
+        let cx = Context {
+            now,
+            metadata,
+            settings,
+            interval: settings.interval(0),
+            room,
+            is_wall_trusted: true,
+        };
+        self.coordinator.handle(&cx, request).map_err(|(code, _)| code)
+    }
+
+    /// Sends a heartbeat, and adopts the answer for the next one.
+    fn beat(&mut self, member: &mut GroupHeartbeat) -> Result<GroupHeartbeatReply, ErrorCode> {
+        let GroupReply::Heartbeat(reply) = self.ask(GroupRequest::Heartbeat(member.clone()))?
+        else {
+            panic!("another reply")
+        };
+        member.epoch = reply.epoch;
+        if let Some(assignment) = &reply.assignment {
+            member.owned = Some(assignment.iter().map(|it| it.id).collect());
+        }
+        Ok(reply)
+    }
+
+    fn stable<const N: usize>(&mut self, ids: [&str; N]) -> [GroupHeartbeat; N] {
+        let mut members = ids.map(member);
+        (0..5 * N).for_each(|turn| drop(self.beat(&mut members[turn % N]).unwrap()));
+        members
+    }
+}
+
+fn member(id: &str) -> GroupHeartbeat {
+    let subscription = Some(Subscription { topics: vec!["t".into()], pattern: String::new() });
+    GroupHeartbeat {
+        group: "g".into(),
+        member: id.into(),
+        subscription,
+        rebalance_timeout_ms: 60_000,
+        ..Default::default()
+    }
+}
+
+fn owned(member: &GroupHeartbeat) -> &[PartitionId] {
+    member.owned.as_deref().unwrap_or_default()
+}
+
+#[test]
+fn orphans_go_to_a_living_member_when_the_session_ends() {
+    let mut scene = Scene::new();
+    let [mut living, _dead, mut dead_later] = scene.stable(["a", "b", "c"]);
+    scene.ms = 23_000;
+    scene.beat(&mut dead_later).unwrap();
+    while let Ok(reply) = scene.beat(&mut living)
+        && owned(&living).len() < 4
+    {
+        scene.ms += u64::from(reply.interval_ms);
+    }
+    assert_eq!(scene.ms, 45_000);
+}
+
+#[test]
+fn member_that_never_releases_is_removed_at_its_rebalance_timeout() {
+    let mut scene = Scene::new();
+    let ([hoarder], mut other) = (scene.stable(["a"]), member("b"));
+    while scene.beat(&mut other).and_then(|_| scene.beat(&mut hoarder.clone())).is_ok() {
+        assert!(owned(&other).is_empty() && scene.ms < 60_000);
+        scene.ms += 500;
+    }
+    assert_eq!((scene.ms, owned(&other).len()), (60_000, 6));
+}
+
+#[test]
+fn changed_subscription_moves_partitions() {
+    let mut scene = Scene::new();
+    let [mut first, mut second] = scene.stable(["a", "b"]);
+    first.subscription = Some(Subscription::default());
+    (0..2).for_each(|_| drop(scene.beat(&mut first).and(scene.beat(&mut second))));
+    assert_eq!((owned(&first).len(), owned(&second).len()), (0, 6));
+}
+
+#[test]
+fn short_memory_refuses_new_groups_first_and_deletion_returns_all_of_it() {
+    let mut scene = Scene::new();
+    let [mut first] = scene.stable(["a"]);
+    scene.room = Room::ForExistingGroups;
+    assert_eq!(
+        scene.beat(&mut GroupHeartbeat { group: "new".into(), ..member("a") }),
+        Err(ErrorCode::LimitReached)
+    );
+    first.epoch = GroupHeartbeat::LEAVE;
+    scene.beat(&mut first).unwrap();
+    let [mut second] = scene.stable(["b"]);
+    assert_eq!(owned(&second).len(), 6);
+    scene.room = Room::None;
+    assert_eq!(scene.beat(&mut member("c")), Err(ErrorCode::LimitReached));
+    second.epoch = GroupHeartbeat::LEAVE;
+    scene.beat(&mut second).unwrap();
+    scene.ask(GroupRequest::Delete(GroupDelete { group: "g".into() })).unwrap();
+    assert_eq!(scene.coordinator.usage(), Usage::default());
+}
+
+#[test]
+fn interval_grows_with_the_members_up_to_a_third_of_the_session() {
+    let interval = |members| GroupSettings::default().interval(members).as_millis();
+    assert_eq!([1, 10_000, 20_000, 90_000].map(interval), [5_000, 5_000, 10_000, 15_000]);
+}
+
+#[test]
+fn jump_of_the_wall_clock_suspends_expiry_for_a_retention_period() {
+    const HOUR: u64 = 3_600_000;
+    let mut watch = WallWatch::default();
+    let trusted = [(0, 0), (2, 2), (3, 999), (170, 1_166), (171, 1_167)].map(|(hours, wall)| {
+        let now =
+            Now { monotonic: Monotonic(hours * HOUR * 1_000_000), wall: Wall(wall * HOUR as i64) };
+        watch.observe(now, &GroupSettings::default());
+        watch.is_trusted(now)
+    });
+    assert_eq!(trusted, [false, true, false, false, true]);
+}
+
+#[test]
+fn ninth_pattern_is_refused() {
+    let mut scene = Scene::new();
+    let mut join = |id: u32, pattern: u32| {
+        let subscription = Some(Subscription { topics: Vec::new(), pattern: pattern.to_string() });
+        scene.beat(&mut GroupHeartbeat { subscription, ..member(&id.to_string()) }).map(drop)
+    };
+    (0..8).for_each(|id| join(id, id).unwrap());
+    assert_eq!((join(8, 8), join(9, 0)), (Err(ErrorCode::LimitReached), Ok(())));
+}
+
+#[test]
+fn member_that_never_adopts_its_epoch_loses_its_partitions() {
+    let (mut scene, mut other) = (Scene::new(), member("b"));
+    while owned(&other).is_empty() {
+        assert!(scene.ms < 120_000);
+        _ = scene.beat(&mut member("a"));
+        scene.beat(&mut other).unwrap();
+        scene.ms += 500;
+    }
+}
+
+#[test]
+fn new_targets_are_no_progress() {
+    let mut scene = Scene::new();
+    scene.stable(["a"]);
+    for (ms, id) in [(1, "b"), (2, "c")] {
+        scene.ms = ms;
+        scene.beat(&mut member(id)).unwrap();
+    }
+    assert_eq!(scene.coordinator.groups["g"].progress_at, Some(Monotonic(1_000_000)));
+}
+
+#[test]
+fn existing_offset_advances_beside_one_that_lacks_memory() {
+    let mut scene = Scene::new();
+    let [owner] = scene.stable(["a"]);
+    let commit = |count, offset| {
+        let at = |&partition| CommittedOffset { partition, offset, ..Default::default() };
+        let offsets = owned(&owner).iter().take(count).map(at).collect();
+        GroupRequest::Commit(GroupCommit {
+            group: "g".into(),
+            member: "a".into(),
+            epoch: owner.epoch,
+            offsets,
+        })
+    };
+    scene.ask(commit(1, Offset(1))).unwrap();
+    scene.room = Room::None;
+    assert_eq!(scene.ask(commit(2, Offset(2))), Err(ErrorCode::LimitReached));
+    assert!(scene.coordinator.groups["g"].offsets.values().map(|it| it.offset).eq([Offset(2)]));
+}

@@ -1,0 +1,41 @@
+//! Looks up subscriptions and partitions in the cluster's metadata.
+
+use std::collections::BTreeSet;
+
+use corelog_controller::State;
+use corelog_protocol::ids::{PartitionId, TopicId};
+use corelog_protocol::message::{GROUPS_TOPIC, GroupPartition, Subscription};
+use regex_lite::{Regex, RegexBuilder};
+
+/// Maximum size of a compiled pattern. The time of a match grows with it.
+const COMPILED_BYTES_MAX: usize = 12 << 10;
+
+/// Compiles a pattern that must match whole names. `None` if it is invalid or too large.
+pub fn compile(pattern: &str) -> Option<Regex> {
+    RegexBuilder::new(&format!("^(?:{pattern})$")).size_limit(COMPILED_BYTES_MAX).build().ok()
+}
+
+/// The existing topics of a subscription.
+pub fn resolve(metadata: &State, subscription: &Subscription) -> BTreeSet<TopicId> {
+    let listed = subscription.topics.iter().filter_map(|name| metadata.topic(name));
+    let pattern = Some(&*subscription.pattern).filter(|it| !it.is_empty()).and_then(compile);
+    let matched = pattern
+        .iter()
+        .flat_map(|it| metadata.topics().values().filter(|topic| it.is_match(&topic.name)));
+    listed.chain(matched).filter(|it| &*it.name != GROUPS_TOPIC).map(|it| it.id).collect()
+}
+
+/// Whether a partition has a replica in a rack.
+pub fn is_in_rack(metadata: &State, partition: PartitionId, rack: &str) -> bool {
+    let lane = metadata.topic_of(partition).and_then(|topic| topic.assignment(partition));
+    let lane = lane.and_then(|it| metadata.lane(it.lane));
+    let replicas = lane.iter().flat_map(|lane| lane.replicas.iter());
+    replicas.filter_map(|it| metadata.broker(it.broker)).any(|broker| &*broker.rack == rack)
+}
+
+/// Topic and number of a partition. `None` if it does not exist.
+pub fn name_partition(metadata: &State, id: PartitionId) -> Option<GroupPartition> {
+    let topic = metadata.topic_of(id)?;
+    let index = topic.index_of(id)?;
+    Some(GroupPartition { id, topic: topic.name.to_string(), index, ..GroupPartition::default() })
+}

@@ -1,0 +1,46 @@
+//! Decides whether the wall clock may expire offsets. A clock that is ahead would delete those of every stopped group.
+
+use corelog_base::io::time::Now;
+
+use super::GroupSettings;
+
+/// A larger change against the monotonic clock is a jump.
+const DRIFT_MS_MAX: u64 = 60_000;
+/// Time after a start in which a wrong clock can be corrected, and members can return after a long downtime.
+const START_MS: u64 = 3_600_000;
+
+#[derive(Debug, Default)]
+pub struct WallWatch {
+    /// Wall time minus monotonic time at the last look.
+    difference_ms: Option<i64>,
+    /// On the monotonic clock.
+    trusted_from_ms: u64,
+}
+
+impl WallWatch {
+    pub fn observe(&mut self, now: Now, settings: &GroupSettings) {
+        let distrust_ms = match self.difference_ms {
+            None => START_MS.min(settings.offsets_retention_ms),
+            Some(_) if self.is_steady(now) => 0,
+            Some(_) => settings.offsets_retention_ms,
+        };
+        self.difference_ms = Some(difference_ms(now));
+        self.trusted_from_ms = self.trusted_from_ms.max(monotonic_ms(now) + distrust_ms);
+    }
+
+    pub fn is_trusted(&self, now: Now) -> bool {
+        self.is_steady(now) && monotonic_ms(now) >= self.trusted_from_ms
+    }
+
+    fn is_steady(&self, now: Now) -> bool {
+        self.difference_ms.is_some_and(|known| known.abs_diff(difference_ms(now)) <= DRIFT_MS_MAX)
+    }
+}
+
+fn monotonic_ms(now: Now) -> u64 {
+    now.monotonic.0 / 1_000_000
+}
+
+fn difference_ms(now: Now) -> i64 {
+    now.wall.0.saturating_sub_unsigned(monotonic_ms(now))
+}

@@ -1,0 +1,76 @@
+//! The records that a state machine has applied and not yet appended to the partition that stores its state.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use corelog_base::io::time::Wall;
+use corelog_protocol::batch::{BatchBuilder, NewRecord};
+use corelog_protocol::ids::Offset;
+
+const RECORDS_PER_BATCH: u32 = 1024;
+
+/// A change of state. Its key in the log is the name of the changed object.
+pub trait JournalRecord {
+    /// The value in the log, less than 14 KiB.
+    fn encode(&self) -> Vec<u8>;
+}
+
+/// A journal is the only writer of its partition. So it knows the offset of each record before it is appended.
+#[derive(Debug)]
+pub struct Journal<R> {
+    /// Offset of the first queued record.
+    start: Offset,
+    queue: VecDeque<(Arc<str>, R)>,
+    /// Bytes appended or replayed since the last snapshot.
+    pub log_bytes: usize,
+}
+
+impl<R> Default for Journal<R> {
+    fn default() -> Self {
+        Self { start: Offset(0), queue: VecDeque::new(), log_bytes: 0 }
+    }
+}
+
+impl<R: JournalRecord> Journal<R> {
+    pub fn start_at(&mut self, offset: Offset) {
+        self.start = offset;
+    }
+
+    pub fn push(&mut self, name: &Arc<str>, record: R) {
+        self.queue.push_back((Arc::clone(name), record));
+    }
+
+    /// Offset after the last record. The state is durable once the high watermark is there.
+    pub fn end(&self) -> Offset {
+        self.start.advance(self.queue.len() as u64)
+    }
+
+    /// Number of queued records.
+    pub fn backlog(&self) -> usize {
+        self.queue.len()
+    }
+
+    /// Builds a batch of the oldest records. There must be one.
+    pub fn next_batch(&self, now: Wall, bytes_max: usize) -> BatchBuilder {
+        let mut batch = BatchBuilder::new(bytes_max, RECORDS_PER_BATCH);
+        for (name, record) in &self.queue {
+            let (key, value) = (Some(name.as_bytes()), record.encode());
+            let record = NewRecord { timestamp: now.0, key, value: Some(&value), headers: &[] };
+            if batch.push(&record).is_err() {
+                break;
+            }
+        }
+        batch
+    }
+
+    /// The log has taken the batch at this offset.
+    pub fn on_appended(&mut self, batch: &BatchBuilder, base_offset: Offset) {
+        assert_eq!(base_offset, self.start, "only the journal writes to its partition");
+        self.start = base_offset.advance(batch.record_count().into());
+        self.queue.drain(..batch.record_count() as usize);
+        self.log_bytes += batch.len_bytes();
+        if self.queue.is_empty() {
+            self.queue.shrink_to(64);
+        }
+    }
+}

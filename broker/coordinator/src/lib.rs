@@ -1,0 +1,10 @@
+//! State machines whose state is a fold over the records of one partition: consumer groups and work queues.
+//!
+//! Each takes requests and time, and writes its changes to a [`journal`]. This crate knows no log and no connection: the
+//! shard replays the partition, appends the journal, and holds replies back until their records are committed.
+
+#![forbid(unsafe_code)]
+
+pub mod group;
+pub mod journal;
+pub mod queue;

@@ -1,0 +1,69 @@
+//! Builds the copy of a rejected record for the dead-letter topic.
+
+use corelog_protocol::batch::{BatchBuilder, Compression, Header, NewRecord};
+use corelog_protocol::compression::{UNPACKED_BYTES_MAX, pack_batch};
+use corelog_protocol::message::QueueRecord;
+use corelog_protocol::message::queue_headers::{DELIVERIES, ORIGIN, REASON, TRUNCATED};
+
+#[derive(Debug)]
+pub struct DeadLetter<'a> {
+    pub queue: &'a str,
+    pub record: &'a QueueRecord,
+    pub reason: &'a str,
+    pub deliveries: u32,
+}
+
+impl DeadLetter<'_> {
+    /// A batch of one record. A copy above `bytes_max` is compressed. If that is not enough, it only names its origin.
+    pub fn batch(&self, topic: &str, partition: u32, bytes_max: usize) -> Vec<u8> {
+        let Self { queue, record, reason, .. } = *self;
+        let origin = format!("{topic}/{queue}/{partition}/{}", record.offset);
+        let deliveries = self.deliveries.to_string();
+        let added =
+            [(ORIGIN, &*origin), (REASON, reason), (DELIVERIES, &*deliveries), (TRUNCATED, "true")]
+                .map(|(name, text)| Header { name, value: Some(text.as_bytes()) });
+        let build = |key: Option<&[u8]>, value: Option<&[u8]>, headers: &[Header<'_>]| {
+            let mut batch = BatchBuilder::new(UNPACKED_BYTES_MAX, 1);
+            batch.push(&NewRecord { timestamp: record.timestamp_ms, key, value, headers }).ok()?;
+            Some(batch.take(Vec::new()))
+        };
+        let headers: Vec<_> =
+            record.application_headers().chain(added.into_iter().take(3)).collect();
+        build(record.key.as_deref(), record.value.as_deref(), &headers)
+            // The record may have no room for more headers.
+            .or_else(|| build(record.key.as_deref(), record.value.as_deref(), &added))
+            .map(|it| if it.len() > bytes_max { pack_batch(Compression::Zstd, it) } else { it })
+            .filter(|it| it.len() <= bytes_max)
+            .or_else(|| build(None, None, &added))
+            .expect("four short headers fit a batch")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_base::io::random::Random;
+    use corelog_protocol::batch::BatchView;
+    use corelog_protocol::compression::unpack_batch;
+
+    use super::*;
+
+    #[test]
+    fn oversized_copy_is_compressed_or_else_marked_as_truncated() {
+        let mut random = Random::new(1);
+        let noise = (0..5_000).map(|_| random.next_u64() as u8).collect();
+        for (value, fits) in [(vec![7; 5_000], true), (noise, false)] {
+            let record = QueueRecord { value: Some(value), ..QueueRecord::default() };
+            let batch = DeadLetter { queue: "q", record: &record, reason: "bad", deliveries: 2 }
+                .batch("t", 3, 5_000);
+            assert!(batch.len() <= 5_000);
+            let plain = unpack_batch(&batch).unwrap();
+            let copy = BatchView::parse(&plain).unwrap().records().next().unwrap().unwrap();
+            assert_eq!(copy.value, record.value.as_deref().filter(|_| fits));
+            assert_eq!(copy.headers().any(|it| it.name == TRUNCATED), !fits);
+            assert_eq!(
+                copy.headers().next(),
+                Some(Header { name: ORIGIN, value: Some(b"t/q/3/0") })
+            );
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Due times, by the leader's wall clock.
+
+use corelog_base::io::time::Wall;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::batch::Record;
+use corelog_protocol::ids::Offset;
+use corelog_protocol::message::queue_headers::{DELAY_MS, NOT_BEFORE_MS};
+
+/// Tolerated clock error. A stored time further in the future is distrusted, and a larger step back counts as a jump.
+const DRIFT_MS_MAX: i64 = 2_000;
+
+/// The position of a record in the order of delivery.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Rank {
+    pub due: Wall,
+    pub offset: Offset,
+}
+
+/// Keeps a clock that was ahead from delaying records by its error.
+#[derive(Clone, Copy, Debug)]
+pub struct Clock {
+    /// When the queue was loaded, or the clock last jumped back. Stands in for stored times that lie in the future.
+    since: Wall,
+    latest: Wall,
+}
+
+impl Clock {
+    pub fn new(now: Wall) -> Self {
+        Self { since: now, latest: now }
+    }
+
+    /// Returns whether the clock has jumped back. Due times must then be computed again.
+    pub fn observe(&mut self, now: Wall) -> bool {
+        let has_jumped = later(now, DRIFT_MS_MAX) < self.latest;
+        *self = if has_jumped {
+            Self::new(now)
+        } else {
+            Self { latest: self.latest.max(now), ..*self }
+        };
+        has_jumped
+    }
+
+    /// The end of a delay that began at a stored time.
+    pub fn after(&self, start: Wall, delay_ms: i64) -> Wall {
+        let start = if start > later(self.latest, DRIFT_MS_MAX) { self.since } else { start };
+        match delay_ms {
+            ..=0 => start.min(self.latest),
+            // The start was rounded down to a whole ms.
+            _ => later(start, delay_ms.saturating_add(1)),
+        }
+    }
+
+    /// When a record is first due: never before its append. A header that is no number is ignored.
+    pub fn first_due(&self, record: &Record<'_>, appended: Wall, default_delay_ms: u32) -> Wall {
+        let (mut delay_ms, mut not_before) = (i64::from(default_delay_ms), i64::MIN);
+        for header in record.headers().filter(|_| !is_planted(Bug::DelayIgnored)) {
+            let number = || str::from_utf8(header.value?).ok()?.parse::<i64>().ok();
+            match header.name {
+                DELAY_MS => delay_ms = number().unwrap_or(delay_ms),
+                NOT_BEFORE_MS => not_before = number().unwrap_or(not_before),
+                _ => {}
+            }
+        }
+        self.after(appended, delay_ms).max(Wall(not_before))
+    }
+}
+
+pub fn later(time: Wall, ms: i64) -> Wall {
+    Wall(time.0.saturating_add(ms))
+}

@@ -1,0 +1,102 @@
+//! The records that a queue has read and left in the log, because they are due later than those in its window.
+//!
+//! Only the lowest rank of each *zone* of 1,024 offsets stays in memory. A *sweep* reads the zones again in the order of
+//! the log, and offers their records to the window. It skips zones whose records the window would refuse.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use corelog_base::io::time::Wall;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ids::Offset;
+
+use super::due::{Rank, later};
+use super::offset_set::OffsetSet;
+
+const ZONE: u64 = 1_024;
+/// Records that are due later stay in the log even if the window has room.
+const HOLD_MS_MAX: i64 = 60_000;
+/// A sweep may begin so long before its first record is due.
+const SWEEP_LEAD_MS: i64 = 5_000;
+
+#[derive(Debug, Default)]
+pub struct Spilled {
+    zones: BTreeMap<u64, Rank>,
+    /// The lowest rank in `zones`. All records in the window rank below it.
+    lowest: Option<Rank>,
+    sweep: Option<Sweep>,
+}
+
+#[derive(Debug)]
+struct Sweep {
+    /// The zones that are still to be read, and a lower bound of their ranks.
+    zones: BTreeMap<u64, Rank>,
+    lowest: Rank,
+    next: Offset,
+}
+
+impl Spilled {
+    /// Whether a record of this rank belongs here instead of in the window.
+    pub fn takes(&self, rank: Rank, now: Wall) -> bool {
+        self.lowest.is_some_and(|lowest| rank >= lowest) || rank.due > later(now, HOLD_MS_MAX)
+    }
+
+    pub fn insert(&mut self, rank: Rank) {
+        if is_planted(Bug::SpilledRecordsForgotten) {
+            return;
+        }
+        for lowest in [
+            self.zones.entry(rank.offset.0 / ZONE).or_insert(rank),
+            self.lowest.get_or_insert(rank),
+        ] {
+            *lowest = rank.min(*lowest);
+        }
+    }
+
+    /// No spilled record ranks lower.
+    pub fn lower_bound(&self) -> Option<Rank> {
+        self.sweep.iter().map(|it| it.lowest).chain(self.lowest).min()
+    }
+
+    pub fn begin_sweep_if_due(&mut self, now: Wall) {
+        if self.sweep.is_none()
+            && let Some(lowest) = self.lowest.take_if(|it| it.due <= later(now, SWEEP_LEAD_MS))
+        {
+            self.sweep =
+                Some(Sweep { zones: std::mem::take(&mut self.zones), lowest, next: Offset(0) });
+        }
+    }
+
+    /// Returns the offset that the sweep reads next, or ends the sweep. All spilled records lie below `head`.
+    pub fn continue_sweep(
+        &mut self,
+        now: Wall,
+        finished: &OffsetSet,
+        head: Offset,
+    ) -> Option<Offset> {
+        let mut sweep = self.sweep.take()?;
+        while let Some((&zone, &lowest)) = sweep.zones.first_key_value() {
+            sweep.next = finished.next_missing(sweep.next.max(Offset(zone * ZONE)));
+            if sweep.next < head.min(Offset((zone + 1) * ZONE)) {
+                if !self.takes(lowest, now) {
+                    return Some(self.sweep.insert(sweep).next);
+                }
+                self.insert(lowest);
+            }
+            sweep.zones.pop_first();
+        }
+        None
+    }
+
+    /// A read has passed these offsets.
+    pub fn pass(&mut self, offsets: &Range<Offset>) {
+        if let Some(sweep) = self.sweep.as_mut().filter(|it| offsets.contains(&it.next)) {
+            sweep.next = offsets.end;
+        }
+    }
+
+    /// Estimate of heap bytes. Includes the 16 words that a zone can later add to the set of finished offsets.
+    pub fn bytes(&self) -> usize {
+        (48 + 16 * 32) * (self.zones.len() + self.sweep.as_ref().map_or(0, |it| it.zones.len()))
+    }
+}

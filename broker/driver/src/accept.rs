@@ -1,0 +1,214 @@
+//! Accepts connections: reads exactly the preamble, and passes the socket to the shard that the preamble names. All
+//! later bytes are read by that shard.
+
+use std::future::poll_fn;
+use std::net::SocketAddr;
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::Poll;
+use std::time::Duration;
+
+use corelog_protocol::preamble::{PREAMBLE_BYTES, PREAMBLE_MAGIC, Preamble, PreambleError};
+use futures_io::AsyncRead;
+use glommio::net::{TcpListener, TcpStream};
+use glommio::timer::{Timer, sleep};
+use socket2::{SockRef, TcpKeepalive};
+
+use crate::core::{Core, Inner, Life};
+use crate::mail::Mail;
+use crate::open_files::SHORTAGE_PAUSE;
+use crate::task::yield_to_io;
+
+/// Connections accepted in a row. glommio's accept does not yield while more connections are pending, so other tasks
+/// get their turn after this many.
+const ACCEPTS_AT_ONCE: u32 = 16;
+
+/// TCP keepalive: the kernel probes a connection that has been idle for this long. A host that lost power sends no FIN,
+/// and its connections would otherwise count against its address forever.
+const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The kernel drops a connection whose data or probes are not acknowledged for this long (`TCP_USER_TIMEOUT`).
+const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// Configuration of the accept loop.
+#[derive(Clone, Copy, Debug)]
+pub struct AcceptConfig {
+    pub shard: usize,
+    pub shards: usize,
+    pub preambles_per_address_max: u32,
+    pub preambles_max: usize,
+    pub preamble_time_max: Duration,
+}
+
+/// Accepts connections until the shard ends.
+pub async fn accept_loop(core: Rc<Core>, listener: std::net::TcpListener, config: AcceptConfig) {
+    let has_clone = match listener.try_clone() {
+        Ok(clone) => core.with(|inner| inner.listener.replace(clone).is_none()),
+        Err(error) => {
+            tracing::error!(%error, "the listening socket cannot be duplicated: the port stays open until the process ends");
+            false
+        }
+    };
+    // SAFETY: a listening socket that was just given up by its owner.
+    let listener = unsafe { TcpListener::from_raw_fd(listener.into_raw_fd()) };
+    let mut accepted: u64 = 0;
+    let mut at_once = 0;
+    loop {
+        at_once += 1;
+        if at_once == ACCEPTS_AT_ONCE {
+            at_once = 0;
+            yield_to_io().await;
+        }
+        let result = listener.accept().await;
+        if core.with(|inner| has_clone && inner.listener.is_none() || inner.life() != Life::Ready) {
+            return;
+        }
+        match result {
+            Ok(stream) => {
+                // The peer has already disconnected.
+                let Ok(peer) = stream.peer_addr() else { continue };
+                let (per_address, total) = (config.preambles_per_address_max, config.preambles_max);
+                let register =
+                    |inner: &mut Inner| inner.preambles.register(peer.ip(), per_address, total);
+                if !core.with(register) {
+                    refuse(
+                        &core,
+                        peer,
+                        "too many connections without a preamble: see `network.preambles_per_address_max` and the limit of open files",
+                    );
+                    continue;
+                }
+                let core = Rc::clone(&core);
+                let number = accepted;
+                accepted += 1;
+                glommio::spawn_local(async move {
+                    let preamble =
+                        read_preamble(&core, number, stream, config.preamble_time_max).await;
+                    core.with(|inner| inner.preambles.unregister(number, peer.ip()));
+                    match preamble {
+                        Ok((preamble, socket)) => route(&core, preamble, socket, peer, config),
+                        Err(PreambleFailure::Silent) => {
+                            tracing::debug!(%peer, "connection closed without sending data")
+                        }
+                        Err(PreambleFailure::Refused(reason)) => refuse(&core, peer, &reason),
+                    }
+                })
+                .detach();
+            }
+            // Descriptors or memory may have run out: wait before the next attempt.
+            Err(error) => {
+                if let Some(left_out) = core.with(|inner| inner.rejection_log.pass()) {
+                    tracing::warn!(%error, left_out, "cannot accept a connection");
+                }
+                sleep(SHORTAGE_PAUSE).await;
+            }
+        }
+    }
+}
+
+fn route(
+    core: &Rc<Core>,
+    preamble: Preamble,
+    socket: OwnedFd,
+    peer: SocketAddr,
+    config: AcceptConfig,
+) {
+    let wanted = usize::from(preamble.shard.0);
+    // A client may name any shard, or a shard number from a time when the broker had more shards: both are served here.
+    if wanted == config.shard || wanted >= config.shards {
+        return core.open(socket, peer);
+    }
+    core.with(|inner| {
+        inner.counters.sockets_handed_over += 1;
+        inner.outboxes[wanted].push(Mail::Socket { descriptor: socket, peer });
+    });
+}
+
+/// Why a connection got no shard.
+enum PreambleFailure {
+    /// Closed without sending a byte, as port scanners and health checks do.
+    Silent,
+    Refused(String),
+}
+
+impl From<String> for PreambleFailure {
+    fn from(reason: String) -> Self {
+        Self::Refused(reason)
+    }
+}
+
+/// Reads the 16 bytes of the preamble and no more. The returned socket is a duplicate with close-on-exec set, which the
+/// accepted one lacks.
+async fn read_preamble(
+    core: &Core,
+    number: u64,
+    mut stream: TcpStream,
+    time_max: Duration,
+) -> Result<(Preamble, OwnedFd), PreambleFailure> {
+    let mut bytes = [0; PREAMBLE_BYTES];
+    let mut have = 0;
+    let mut deadline = Timer::new(time_max);
+    let refused = |reason: &str| Err(PreambleFailure::Refused(reason.into()));
+    poll_fn(|cx| {
+        let dead = core.with(|inner| {
+            inner.preambles.set_task(number, cx.waker());
+            inner.life() == Life::Dead
+        });
+        if dead {
+            return Poll::Ready(refused("the broker is stopping"));
+        }
+        while have < PREAMBLE_BYTES {
+            match Pin::new(&mut stream).poll_read(cx, &mut bytes[have..]) {
+                Poll::Ready(Ok(0)) if have == 0 => {
+                    return Poll::Ready(Err(PreambleFailure::Silent));
+                }
+                Poll::Ready(Ok(0)) => {
+                    return Poll::Ready(refused("closed before the end of the preamble"));
+                }
+                Poll::Ready(Ok(count)) => have += count,
+                Poll::Ready(Err(error)) => return Poll::Ready(Err(error.to_string().into())),
+                Poll::Pending => {
+                    return Pin::new(&mut deadline)
+                        .poll(cx)
+                        .map(|_| refused("no preamble in time"));
+                }
+            }
+            // A wrong first byte identifies another protocol, which may never send 16 bytes.
+            if !PREAMBLE_MAGIC.starts_with(&bytes[..have.min(PREAMBLE_MAGIC.len())]) {
+                break;
+            }
+        }
+        Poll::Ready(Ok(()))
+    })
+    .await?;
+    let preamble = match Preamble::decode(&bytes[..have]) {
+        Ok(preamble) => preamble,
+        Err(PreambleError::Incomplete { .. }) => {
+            return Err(PreambleError::Magic.to_string().into());
+        }
+        Err(error) => return Err(error.to_string().into()),
+    };
+    stream.set_nodelay(true).map_err(|error| error.to_string())?;
+    // SAFETY: the stream owns the descriptor and lives until the end of this function.
+    let borrowed = unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) };
+    let socket = borrowed.try_clone_to_owned().map_err(|error| error.to_string())?;
+    let keepalive = TcpKeepalive::new().with_time(IDLE_TIME_MAX).with_interval(PROBE_INTERVAL);
+    let options = SockRef::from(&socket);
+    options.set_tcp_keepalive(&keepalive).map_err(|error| error.to_string())?;
+    options
+        .set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIME_MAX))
+        .map_err(|error| error.to_string())?;
+    Ok((preamble, socket))
+}
+
+fn refuse(core: &Core, peer: SocketAddr, reason: &str) {
+    let pass = core.with(|inner| {
+        inner.counters.preambles_refused += 1;
+        inner.rejection_log.pass()
+    });
+    if let Some(left_out) = pass {
+        tracing::warn!(%peer, reason, left_out, "connection rejected");
+    }
+}

@@ -1,0 +1,423 @@
+//! [`Driver`]: starts, stops and observes the shards of a broker from a plain thread. They run on executor threads of
+//! their own.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicU64;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use corelog_base::io::random::Random;
+use corelog_base::io::time::Nanos;
+use corelog_controller::balance::BalanceConfig;
+use corelog_protocol::ids::{ClusterId, ShardId};
+use corelog_shard::{Shard, ShardConfig};
+
+use crate::accept::AcceptConfig;
+use crate::command::{Command, ShardHandle, ShardReport};
+use crate::config::{Config, ConfigError};
+use crate::counters::{Counters, ShardCounters};
+use crate::executor::Setup;
+use crate::housekeeping::HousekeepingPin;
+use crate::identity::{self, Identity};
+use crate::machine::Machine;
+use crate::mail::ShardChannels;
+use crate::monitor::Monitor;
+use crate::name_resolution::{self, BrokerAddresses};
+use crate::periodic_thread::PeriodicThread;
+use crate::reclaim::Reclaimer;
+use crate::shard_thread::{End, ShardThread};
+use crate::start::{Prepared, Resources};
+use crate::start_error::StartError;
+use crate::{port, watchdog};
+
+/// Interval at which the age of the data directories grows. A copy of a disk that is restored within this time may go
+/// unnoticed.
+const AGE_INTERVAL: Duration = Duration::from_secs(600);
+/// First interval for checking whether the cluster has registered the current age. It doubles after each check without
+/// success.
+const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Interval at which the free space of the data directories is measured.
+const SPACE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long [`Driver::counters`] waits for a shard.
+const COUNTERS_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// The shards of a broker in this process: one pinned executor thread each. Dropping it aborts them.
+#[derive(Debug)]
+pub struct Driver {
+    address: SocketAddr,
+    identity: Identity,
+    shards: Vec<ShardThread>,
+    reports: Mutex<Receiver<(usize, ShardReport)>>,
+    stop_time_max: Duration,
+    watchdog: Option<PeriodicThread>,
+    names: Option<PeriodicThread>,
+    age_thread: Option<PeriodicThread>,
+    space_thread: Option<PeriodicThread>,
+    monitor_thread: Option<PeriodicThread>,
+    /// The locks on the data directories, held until the last shard has ended.
+    locks: Vec<File>,
+}
+
+impl Driver {
+    /// Starts the shards and the `monitor`. Returns when all shards have recovered and accept connections.
+    ///
+    /// # Errors
+    /// When the host, the configuration or a data directory does not allow it. Nothing is left
+    /// running then.
+    pub fn start(
+        config: &Config,
+        prepared: Prepared,
+        monitor: Arc<Monitor>,
+    ) -> Result<Self, StartError> {
+        Self::start_with(config, prepared, monitor, |shard| {
+            let random = Random::new(random_u128() as u64);
+            Box::new(move || Box::new(Shard::new(shard, random)) as Box<dyn Machine>)
+        })
+    }
+
+    /// Starts a broker with state machines made by `machine`.
+    pub(crate) fn start_with(
+        config: &Config,
+        prepared: Prepared,
+        monitor: Arc<Monitor>,
+        machine: impl Fn(ShardConfig) -> Box<dyn FnOnce() -> Box<dyn Machine> + Send>,
+    ) -> Result<Self, StartError> {
+        let Prepared { resources, identity, addresses, connection_limits } = prepared;
+        let Resources { cores, directories, locks, listeners, address } = resources;
+        let shards = cores.len();
+        // Each shard's thread moves on to its own core.
+        let _pin = HousekeepingPin::enter(&config.runtime.housekeeping_cores)?;
+        let process = random_u128() as u64;
+        let shard_config = |shard: usize| ShardConfig {
+            directories: directories.len() as u16,
+            lanes_per_shard: config.log.lanes_per_shard as u16,
+            segment_bytes: config.log.segment_bytes,
+            commits_in_flight_max: config.log.commits_in_flight as usize,
+            scrub_bytes_per_second: config.log.scrub_bytes_per_second,
+            free_bytes_min: config.free_bytes_min,
+            memory_bytes: usize::try_from(config.memory.shard_bytes).unwrap_or(usize::MAX),
+            frame_bytes_max: config.network.frame_bytes_max as usize,
+            connections_max: connection_limits.connections,
+            connections_per_address_max: config.network.connections_per_address_max,
+            broker: config.cluster.broker_id(),
+            life: process,
+            age: identity.age,
+            cluster_brokers: addresses.brokers.clone(),
+            join: config.cluster.join,
+            advertise: addresses.advertise,
+            rack: config.cluster.rack.as_str().into(),
+            replicas_default: config.cluster.replicas as u8,
+            detect: Nanos::from_millis(config.cluster.detect_ms),
+            balance: config.cluster.balance_leaders.then(BalanceConfig::default),
+            groups: config.groups,
+            records_requests: config.runtime.record_requests,
+            ..ShardConfig::new(
+                ShardId(shard as u16),
+                shards as u16,
+                identity.cluster,
+                identity.incarnation,
+            )
+        };
+        for shard in 0..shards {
+            let checked = shard_config(shard).check();
+            checked.map_err(|sentence| StartError::Config(ConfigError(sentence)))?;
+        }
+
+        let (report_sender, reports) = mpsc::channel();
+        let heartbeats: Vec<_> = (0..shards).map(|_| Arc::new(AtomicU64::new(0))).collect();
+        let mut broker = Self {
+            address,
+            identity,
+            shards: Vec::new(),
+            reports: Mutex::new(reports),
+            stop_time_max: Duration::from_millis(config.runtime.stop_ms_max),
+            watchdog: None,
+            names: None,
+            age_thread: None,
+            space_thread: None,
+            monitor_thread: None,
+            locks,
+        };
+        for (shard, channels) in ShardChannels::connect_all(shards).into_iter().enumerate() {
+            let (handle, command_receiver) = ShardHandle::new().map_err(StartError::thread)?;
+            let setup = Setup {
+                shard,
+                machine: machine(shard_config(shard)),
+                directories: directories.clone(),
+                flush: config.log.flush,
+                disk_wait: Duration::from_micros(config.runtime.disk_wait_us_max),
+                reclaimer: Reclaimer::start(),
+                accept_config: AcceptConfig {
+                    shard,
+                    shards,
+                    preambles_per_address_max: config.network.preambles_per_address_max,
+                    preambles_max: connection_limits.preambles,
+                    preamble_time_max: Duration::from_millis(config.network.preamble_ms_max),
+                },
+                channels,
+                command_receiver,
+                heartbeats: Arc::clone(&heartbeats[shard]),
+                reports: report_sender.clone(),
+            };
+            broker.shards.push(ShardThread::start(handle, setup, cores[shard], config)?);
+        }
+        drop(report_sender);
+        let patience = Duration::from_millis(config.runtime.watchdog_ms);
+        let watchdog = watchdog::start(heartbeats, patience).map_err(StartError::thread)?;
+        broker.watchdog = Some(watchdog);
+        broker.wait_until_ready()?;
+        let space_thread = broker.start_space_thread(directories.clone());
+        broker.space_thread = Some(space_thread.map_err(StartError::thread)?);
+        port::check(address)?;
+        for (shard, listener) in broker.shards.iter().zip(listeners) {
+            shard.handle.send(Command::Serve(port::listen(listener, address)?));
+        }
+        broker.names = broker.start_name_thread(config, &addresses).map_err(StartError::thread)?;
+        if !addresses.brokers.is_empty() {
+            let age_thread = broker.start_age_thread(directories, config.cluster.broker);
+            broker.age_thread = Some(age_thread.map_err(StartError::thread)?);
+        }
+        tracing::info!(
+            shard_cores = ?cores,
+            housekeeping_cores = ?config.runtime.housekeeping_cores,
+            lanes_per_shard = config.log.lanes_per_shard,
+            commits_in_flight = config.log.commits_in_flight,
+            flush = ?config.log.flush,
+            shard_bytes = config.memory.shard_bytes,
+            "layout"
+        );
+        tracing::info!(%address, shards, cluster = %format_args!("{:032x}", identity.cluster.0),
+            "broker ready");
+        let handles = broker.shards.iter().map(|shard| shard.handle.clone()).collect();
+        let monitor_thread = monitor.start(handles, config.admin.series_max as usize);
+        broker.monitor_thread = Some(monitor_thread.map_err(StartError::thread)?);
+        Ok(broker)
+    }
+
+    /// Starts the thread that resolves the names of brokers, and reports new addresses to all shards.
+    fn start_name_thread(
+        &self,
+        config: &Config,
+        addresses: &BrokerAddresses,
+    ) -> io::Result<Option<PeriodicThread>> {
+        let shards: Vec<_> = self.shards.iter().map(|shard| shard.handle.clone()).collect();
+        name_resolution::watch(&config.cluster, addresses, self.address, move |changed: Vec<_>| {
+            shards.iter().for_each(|shard| shard.send(Command::Located(changed.clone())));
+        })
+    }
+
+    /// Reports the free space of the data directories to all shards: now, and then regularly from a thread.
+    fn start_space_thread(&self, directories: Vec<PathBuf>) -> io::Result<PeriodicThread> {
+        let shards: Vec<_> = self.shards.iter().map(|shard| shard.handle.clone()).collect();
+        let measure = move || {
+            let free = directories.iter().map(|path| corelog_tuning::free_bytes(path).unwrap_or(0));
+            let free: Vec<u64> = free.collect();
+            shards.iter().for_each(|shard| shard.send(Command::SpaceMeasured(free.clone())));
+            SPACE_INTERVAL
+        };
+        PeriodicThread::start("corelog-space", measure(), measure)
+    }
+
+    /// Starts the thread that regularly increases the age of the data directories. An outdated copy of a directory can
+    /// then be recognized by its lower age.
+    ///
+    /// The age only grows while the cluster has registered the current one. A broker that runs on an outdated copy
+    /// therefore never catches up with the registered age.
+    fn start_age_thread(
+        &self,
+        directories: Vec<PathBuf>,
+        number: u32,
+    ) -> io::Result<PeriodicThread> {
+        let (first, mut identity) = (self.shards[0].handle.clone(), self.identity);
+        let mut pause = AGE_CHECK_INTERVAL;
+        PeriodicThread::start("corelog-age", pause, move || {
+            let (sender, counters) = mpsc::channel();
+            first.send(Command::Counters(sender));
+            let counters = counters.recv_timeout(AGE_CHECK_INTERVAL).unwrap_or_default();
+            if counters.get("age_registered") != u64::from(identity.age) {
+                // The cluster may never register it, so checks become rarer.
+                pause = (pause * 2).min(AGE_INTERVAL);
+                return pause;
+            }
+            pause = AGE_CHECK_INTERVAL;
+            match identity::increase_age(&directories, &mut identity, number) {
+                Ok(()) => first.send(Command::Aged(identity.age)),
+                Err(error) => tracing::warn!("{error}"),
+            }
+            AGE_INTERVAL
+        })
+    }
+
+    /// Address for clients: the configured one, with the port that the kernel chose.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Number of shards.
+    pub fn shards(&self) -> usize {
+        self.shards.len()
+    }
+
+    /// Id of the cluster to which the data belongs.
+    pub fn cluster(&self) -> ClusterId {
+        self.identity.cluster
+    }
+
+    /// Stops gracefully: the shards reject new work, make all acknowledged data durable, and close. Shards that have
+    /// not stopped after `runtime.stop_ms_max` are aborted with a log line.
+    pub fn stop(mut self) {
+        // A stopping broker closes its links, and would find all other brokers unreachable.
+        self.monitor_thread = None;
+        for shard in &self.shards {
+            shard.handle.send(Command::Stop);
+        }
+        let deadline = Instant::now() + self.stop_time_max;
+        let mut running: Vec<usize> = (0..self.shards.len()).collect();
+        while !running.is_empty() {
+            match self.next_report(deadline) {
+                Ok((shard, ShardReport::Stopped | ShardReport::Ended)) => {
+                    running.retain(|other| *other != shard)
+                }
+                Ok(_) => {}
+                Err(_) => {
+                    tracing::error!(?running, "some shards did not stop in time: aborting them");
+                    break;
+                }
+            }
+        }
+        self.end();
+    }
+
+    /// Stops immediately, as a crash would: nothing is flushed or acknowledged, and queued work is dropped. Returns
+    /// when the kernel has completed all writes of this broker, so that the directories can be opened again.
+    pub fn abort(mut self) {
+        self.end();
+    }
+
+    /// For tests: slows down the disks of this broker from now on.
+    ///
+    /// # Panics
+    /// In a build without debug assertions.
+    pub fn set_delays(&self, delays: super::Delays) {
+        super::delays::assert_enabled();
+        self.shards.iter().for_each(|shard| shard.handle.send(Command::Delays(delays)));
+    }
+
+    /// For tests: lets the wall clock of this broker run ahead of the host's.
+    ///
+    /// # Panics
+    /// In a build without debug assertions.
+    pub fn set_clock_ahead(&self, time: Duration) {
+        super::delays::assert_enabled();
+        self.shards.iter().for_each(|shard| shard.handle.send(Command::ClockAhead(time)));
+        // A shard answers commands in order, and reads its wall clock once a millisecond.
+        self.counters();
+        std::thread::sleep(Duration::from_millis(2));
+    }
+
+    /// Returns the current counters of all shards that answer in time. May be called from any thread.
+    pub fn counters(&self) -> Counters {
+        let (sender, receiver) = mpsc::channel::<ShardCounters>();
+        for shard in &self.shards {
+            shard.handle.send(Command::Counters(sender.clone()));
+        }
+        drop(sender);
+        let deadline = Instant::now() + COUNTERS_TIME_MAX;
+        let mut shards = Vec::new();
+        while shards.len() < self.shards.len() {
+            let left = deadline.saturating_duration_since(Instant::now());
+            let Ok(counters) = receiver.recv_timeout(left) else { break };
+            shards.push(counters);
+        }
+        shards.sort_by_key(|counters| counters.shard);
+        Counters { shards }
+    }
+
+    fn next_report(&self, deadline: Instant) -> Result<(usize, ShardReport), RecvTimeoutError> {
+        let left = deadline.saturating_duration_since(Instant::now());
+        self.reports.lock().unwrap_or_else(PoisonError::into_inner).recv_timeout(left)
+    }
+
+    fn wait_until_ready(&self) -> Result<(), StartError> {
+        let reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ready = 0;
+        while ready < self.shards.len() {
+            let sentence = match reports.recv() {
+                Ok((_, ShardReport::Ready)) => {
+                    ready += 1;
+                    continue;
+                }
+                Ok((shard, ShardReport::Failed(text))) => {
+                    format!("Shard {shard} {text}: check the disk.")
+                }
+                Ok((_, ShardReport::Unreadable(path))) => {
+                    let error = io::Error::other("I/O error");
+                    return Err(StartError::Directory { path, action: "read", error });
+                }
+                Ok((shard, _)) => {
+                    format!("Shard {shard} stopped while starting: its reason is in the log above.")
+                }
+                Err(_) => "All shards stopped while starting: their reasons are in the log above."
+                    .to_owned(),
+            };
+            return Err(StartError::Runtime { sentence });
+        }
+        Ok(())
+    }
+
+    /// Ends all executors, and unlocks the directories when they have ended.
+    fn end(&mut self) {
+        // An executor that has ended sends no heartbeats. One that hangs is handled below.
+        self.watchdog = None;
+        self.space_thread = None;
+        self.monitor_thread = None;
+        // The age thread queries the first shard and writes to the directories, so it ends first.
+        let deadline = Instant::now() + self.stop_time_max;
+        let mut hung = self.age_thread.take().is_some_and(|ages| !ages.end(deadline));
+        for shard in &self.shards {
+            shard.handle.send(Command::Exit);
+        }
+        let deadline = Instant::now() + self.stop_time_max;
+        for (index, shard) in self.shards.iter_mut().enumerate() {
+            match shard.join(deadline) {
+                None | Some(End::Ended) => {}
+                Some(End::Panicked) => {
+                    tracing::error!(shard = index, "the executor panicked");
+                }
+                Some(End::Hangs) => {
+                    tracing::error!(
+                        shard = index,
+                        "the executor does not end: leaving its thread behind"
+                    );
+                    hung = true;
+                }
+            }
+        }
+        if hung {
+            // The remaining thread may still write: the directories stay locked until the process ends.
+            std::mem::forget(std::mem::take(&mut self.locks));
+        }
+        self.locks.clear();
+        self.names = None;
+    }
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        self.end();
+    }
+}
+
+/// 16 bytes from the operating system.
+pub fn random_u128() -> u128 {
+    let mut bytes = [0; 16];
+    let read = File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut bytes));
+    read.expect("every Linux has /dev/urandom");
+    u128::from_le_bytes(bytes)
+}

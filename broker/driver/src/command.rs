@@ -1,0 +1,96 @@
+//! Commands from the thread that owns the broker to the shards' executors, and their reports.
+
+use std::collections::VecDeque;
+use std::io::{self, Write};
+use std::net::{SocketAddr, TcpListener};
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
+
+use corelog_health::observation::{Depth, Observation};
+use corelog_protocol::ids::BrokerId;
+use corelog_protocol::message::HealthReply;
+
+use crate::counters::ShardCounters;
+
+/// Commands from the thread that owns the [`Broker`](super::Broker).
+#[derive(Debug)]
+pub enum Command {
+    /// All shards have recovered: accept connections.
+    Serve(TcpListener),
+    /// Stop gracefully.
+    Stop,
+    /// All shards have stopped, or their time is up.
+    Exit,
+    Counters(mpsc::Sender<ShardCounters>),
+    /// Asks for the counters of a status reply.
+    Status(mpsc::SyncSender<Vec<(String, u64)>>),
+    Observe(Depth, mpsc::SyncSender<Observation>),
+    /// This broker's encoded report, for the other brokers.
+    HealthReport(Vec<u8>),
+    HealthEvaluated(HealthReply),
+    /// Host names of the configuration have new addresses.
+    Located(Vec<(BrokerId, SocketAddr)>),
+    /// The age of the data directories has grown.
+    Aged(u32),
+    ClockAhead(std::time::Duration),
+    Delays(super::Delays),
+    /// Free bytes of each data directory.
+    SpaceMeasured(Vec<u64>),
+}
+
+/// Reports from a shard to that thread.
+#[derive(Debug)]
+pub enum ShardReport {
+    Ready,
+    Stopped,
+    /// The executor could not read a data directory.
+    Failed(String),
+    /// A log has failed during recovery, because this file could not be read.
+    Unreadable(PathBuf),
+    /// The executor has ended. No I/O of it is in flight.
+    Ended,
+}
+
+/// Queue of commands. A byte on a separate socket wakes the executor.
+#[derive(Debug, Clone, Default)]
+pub struct CommandQueue(Arc<Mutex<VecDeque<Command>>>);
+
+impl CommandQueue {
+    fn push(&self, command: Command) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push_back(command);
+    }
+
+    pub fn pop(&self) -> Option<Command> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
+    }
+}
+
+/// Sends commands to a shard's executor, from any thread.
+#[derive(Clone, Debug)]
+pub struct ShardHandle {
+    commands: CommandQueue,
+    wake_socket: Arc<UnixStream>,
+}
+
+/// The executor's side of a [`ShardHandle`].
+pub struct CommandReceiver {
+    pub commands: CommandQueue,
+    pub wake_socket: UnixStream,
+}
+
+impl ShardHandle {
+    pub fn new() -> io::Result<(Self, CommandReceiver)> {
+        let (ours, theirs) = UnixStream::pair()?;
+        theirs.set_nonblocking(true)?;
+        let commands = CommandQueue::default();
+        let receiver = CommandReceiver { commands: commands.clone(), wake_socket: theirs };
+        Ok((Self { commands, wake_socket: Arc::new(ours) }, receiver))
+    }
+
+    pub fn send(&self, command: Command) {
+        self.commands.push(command);
+        // Fails if the shard has already ended, which needs no action.
+        _ = (&*self.wake_socket).write_all(&[1]);
+    }
+}

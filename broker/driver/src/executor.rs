@@ -1,0 +1,296 @@
+//! The tasks on one shard's executor, from its first event to its last, and the loop that receives commands from the
+//! thread that started the broker.
+
+use std::future::poll_fn;
+use std::os::fd::{FromRawFd, IntoRawFd};
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, mpsc};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use corelog_protocol::ids::ShardId;
+use corelog_shard::event::Event;
+use corelog_shard::message::ShardMessage;
+use futures_io::AsyncRead;
+use glommio::channels::shared_channel::{SharedReceiver, SharedSender};
+use glommio::net::UnixStream;
+use glommio::timer::{Timer, sleep};
+
+use crate::accept::{self, AcceptConfig};
+use crate::command::{Command, CommandReceiver, ShardReport};
+use crate::commit_ring::CommitRing;
+use crate::config::FlushMethod;
+use crate::core::{Core, Inner, Life};
+use crate::core_sampler::sample_loop;
+use crate::counters::ShardCounters;
+use crate::dial::dial_loop;
+use crate::disk;
+use crate::disks::Disks;
+use crate::machine::Machine;
+use crate::mail::{Mail, ShardChannels};
+use crate::readiness::{self, Readiness};
+use crate::reclaim::Reclaimer;
+use crate::side_ring::SideRing;
+use crate::task::yield_to_io;
+
+/// Interval of a shard's heartbeats to the watchdog.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Turns in a row, after which the executor processes I/O completions.
+const TURNS_IN_A_ROW: u32 = 4;
+
+/// What an executor needs to start.
+pub struct Setup {
+    pub shard: usize,
+    /// Creates the state machine on the executor's thread.
+    pub machine: Box<dyn FnOnce() -> Box<dyn Machine> + Send>,
+    pub directories: Vec<PathBuf>,
+    pub flush: FlushMethod,
+    /// Longest wait on the commit ring. Zero: the shard has none.
+    pub disk_wait: Duration,
+    /// Started outside the executor, whose core its thread would inherit.
+    pub reclaimer: Reclaimer,
+    pub accept_config: AcceptConfig,
+    pub channels: ShardChannels,
+    pub command_receiver: CommandReceiver,
+    /// Counts heartbeats for the watchdog.
+    pub heartbeats: Arc<AtomicU64>,
+    pub reports: mpsc::Sender<(usize, ShardReport)>,
+}
+
+/// Runs one shard until it receives [`Command::Exit`].
+pub async fn run(setup: Setup) {
+    let Setup { shard, machine, directories, accept_config, channels, command_receiver, .. } =
+        setup;
+    for directory in &directories {
+        if let Err(error) = disk::probe(directory).await {
+            let text = format!("cannot read {} directly: {error}", directory.display());
+            _ = setup.reports.send((shard, ShardReport::Failed(text)));
+            return;
+        }
+    }
+    let (readiness, poll_ring) = match (Readiness::new(), SideRing::new()) {
+        (Ok(readiness), Ok(ring)) => (Rc::new(readiness), ring),
+        (Err(error), _) | (_, Err(error)) => {
+            let text = format!("cannot create an epoll instance and its io_uring: {error}");
+            _ = setup.reports.send((shard, ShardReport::Failed(text)));
+            return;
+        }
+    };
+    let commit_ring = (!setup.disk_wait.is_zero())
+        .then(|| CommitRing::new(Rc::clone(&readiness), setup.disk_wait));
+    let commit_ring = commit_ring.transpose().unwrap_or_else(|error| {
+        tracing::warn!(shard, %error, "cannot create the commit ring: single durable records take longer");
+        None
+    });
+    let disks = Disks::new(directories, setup.flush, setup.reclaimer, commit_ring);
+    let core = Core::new(machine(), readiness, disks, channels.senders.len());
+    disk::spawn_workers(&core);
+    let poll_task = glommio::spawn_local(readiness::poll_loop(Rc::clone(&core), poll_ring));
+    glommio::spawn_local(turn_loop(Rc::clone(&core))).detach();
+    glommio::spawn_local(timer_loop(Rc::clone(&core))).detach();
+    glommio::spawn_local(dial_loop(Rc::clone(&core))).detach();
+    glommio::spawn_local(heartbeat_loop(setup.heartbeats)).detach();
+    glommio::spawn_local(report_loop(Rc::clone(&core), shard, setup.reports)).detach();
+    for (to, sender) in channels.senders.into_iter().enumerate() {
+        if let Some(sender) = sender {
+            glommio::spawn_local(send_loop(Rc::clone(&core), to, sender)).detach();
+        }
+    }
+    for (from, receiver) in channels.receivers.into_iter().enumerate() {
+        if let Some(receiver) = receiver {
+            glommio::spawn_local(receive_loop(Rc::clone(&core), from, receiver)).detach();
+        }
+    }
+    core.deliver(Event::Start);
+    glommio::spawn_local(sample_loop(Rc::clone(&core))).detach();
+
+    // SAFETY: a socket that was just given up by its owner.
+    let mut wake_socket =
+        unsafe { UnixStream::from_raw_fd(command_receiver.wake_socket.into_raw_fd()) };
+    let mut open = true;
+    while open {
+        open = wait_for_wake(&mut wake_socket).await;
+        while let Some(command) = command_receiver.commands.pop() {
+            match command {
+                Command::Serve(listener) => {
+                    let task = accept::accept_loop(Rc::clone(&core), listener, accept_config);
+                    glommio::spawn_local(task).detach();
+                }
+                // The listener stays open: until the shard has released its lanes, other brokers must still be able to
+                // connect to it.
+                Command::Stop => core.deliver(Event::Stop),
+                Command::Exit => open = false,
+                Command::Located(brokers) => core.deliver(Event::AddressesResolved { brokers }),
+                Command::SpaceMeasured(free_bytes) => {
+                    core.deliver(Event::SpaceMeasured { free_bytes })
+                }
+                Command::ClockAhead(time) => super::delays::CLOCK_AHEAD.set(time),
+                Command::Delays(delays) => super::delays::DELAYS.set(delays),
+                Command::Aged(age) => core.deliver(Event::DirectoriesAged { age }),
+                Command::Status(reply) => core
+                    .with(|inner| inner.inspect(&reply, |it, now, memory| it.status(now, memory))),
+                Command::Observe(depth, reply) => core.with(|inner| {
+                    inner.inspect(&reply, |it, now, memory| it.observe(now, memory, depth));
+                }),
+                Command::HealthReport(report) => core.deliver(Event::HealthReported { report }),
+                Command::HealthEvaluated(reply) => core.deliver(Event::HealthEvaluated { reply }),
+                // The receiver may have timed out.
+                Command::Counters(reply) => _ = reply.send(counters(&core, shard)),
+            }
+        }
+    }
+    poll_task.cancel().await;
+    end(&core).await;
+}
+
+/// Ends the shard. Waits until the kernel no longer uses its memory and files, and releases everything. Queued disk
+/// orders are dropped; the results of started ones are not reported.
+async fn end(core: &Rc<Core>) {
+    core.with(|inner| inner.mark_dead());
+    while core.with(|inner| inner.disks.in_flight()) > 0 {
+        sleep(Duration::from_micros(200)).await;
+    }
+    let left = core.with(|inner| inner.take_resources());
+    drop(left);
+    disk::close_all(core).await;
+    // The tasks see `Life::Dead`, and end.
+    for _ in 0..4 {
+        yield_to_io().await;
+    }
+}
+
+async fn wait_for_wake(socket: &mut UnixStream) -> bool {
+    let mut bytes = [0; 64];
+    poll_fn(|cx| Pin::new(&mut *socket).poll_read(cx, &mut bytes))
+        .await
+        .is_ok_and(|count| count > 0)
+}
+
+fn counters(core: &Core, shard: usize) -> ShardCounters {
+    let mut values = Vec::new();
+    core.with(|inner| {
+        inner.each_counter(|name, value| values.push((name.to_owned(), value)));
+    });
+    ShardCounters { shard: shard as u16, values }
+}
+
+/// Delivers `Event::Turn` when the shard has requested it. The task is queued behind all ready tasks, so that one turn
+/// handles what all of them have brought.
+async fn turn_loop(core: Rc<Core>) {
+    let mut in_a_row = 0;
+    loop {
+        poll_fn(|cx| core.with(|inner| inner.schedule.poll_turn(cx))).await;
+        core.deliver(Event::Turn);
+        if core.life() == Life::Dead {
+            return;
+        }
+        if !core.with(|inner| inner.schedule.is_turn_requested()) {
+            in_a_row = 0;
+            continue;
+        }
+        in_a_row += 1;
+        if in_a_row % TURNS_IN_A_ROW == 0 {
+            yield_to_io().await;
+        } else {
+            glommio::executor().yield_now().await;
+        }
+    }
+}
+
+/// Delivers `Event::Woken` at the shard's deadline.
+async fn timer_loop(core: Rc<Core>) {
+    let poll_deadline = |cx: &mut Context<'_>| core.with(|inner| inner.schedule.poll_deadline(cx));
+    let until = |at| core.with(|inner| inner.schedule.until(at));
+    let mut at = poll_fn(poll_deadline).await;
+    loop {
+        let mut timer = Timer::new(until(at));
+        let earlier = poll_fn(|cx| match poll_deadline(cx) {
+            Poll::Ready(at) => Poll::Ready(Some(at)),
+            Poll::Pending => Pin::new(&mut timer).poll(cx).map(|_| None),
+        })
+        .await;
+        at = match earlier {
+            Some(at) => at,
+            None => {
+                core.with(Inner::on_timer);
+                let at = poll_fn(poll_deadline).await;
+                if until(at).is_zero() {
+                    // A shard whose deadline has always passed already must not starve the other tasks.
+                    yield_to_io().await;
+                }
+                at
+            }
+        };
+    }
+}
+
+async fn heartbeat_loop(heartbeats: Arc<AtomicU64>) {
+    loop {
+        heartbeats.fetch_add(1, Ordering::Relaxed);
+        sleep(HEARTBEAT_INTERVAL).await;
+    }
+}
+
+/// Reports each change of the shard's lifecycle once.
+async fn report_loop(core: Rc<Core>, shard: usize, reports: mpsc::Sender<(usize, ShardReport)>) {
+    let mut known = Life::Recovering;
+    loop {
+        known = poll_fn(|cx| core.with(|inner| inner.poll_life(known, cx))).await;
+        // Fails if the broker was dropped, which needs no action.
+        match known {
+            Life::Ready => {
+                // Recovery gets past single bad sectors, so a read error alone does not end the start.
+                let has_failed = counters(&core, shard).get("failures") > 0;
+                let path = core.with(|inner| inner.disks.unreadable.take()).filter(|_| has_failed);
+                _ = reports.send((shard, path.map_or(ShardReport::Ready, ShardReport::Unreadable)));
+            }
+            Life::Stopped => _ = reports.send((shard, ShardReport::Stopped)),
+            Life::Recovering | Life::Dead => return,
+        }
+    }
+}
+
+/// Sends this shard's messages to one other shard. No other task sends on this channel.
+async fn send_loop(core: Rc<Core>, to: usize, sender: SharedSender<Mail>) {
+    let sender = sender.connect().await;
+    loop {
+        let mail = poll_fn(|cx| {
+            core.with(|inner| {
+                if inner.life() == Life::Dead {
+                    return Poll::Ready(None);
+                }
+                inner.outboxes[to].poll_next(cx).map(Some)
+            })
+        })
+        .await;
+        let Some(mail) = mail else { return };
+        // The other side ends only together with the whole broker.
+        if sender.send(mail).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Delivers the messages of one other shard. Never waits for anything else.
+async fn receive_loop(core: Rc<Core>, from: usize, receiver: SharedReceiver<Mail>) {
+    let receiver = receiver.connect().await;
+    while let Some(mail) = receiver.recv().await {
+        match mail {
+            Mail::Socket { descriptor, peer } => core.open(descriptor, peer),
+            Mail::Message(message) => {
+                if let ShardMessage::Produce { .. }
+                | ShardMessage::Fetch { .. }
+                | ShardMessage::Answer { .. } = *message
+                    && let Some(ring) = core.with(|inner| inner.disks.commit_ring.clone())
+                {
+                    ring.on_forwarded();
+                }
+                core.deliver(Event::FromShard { from: ShardId(from as u16), message });
+            }
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! Reads the files of one lane with the walker of recovery. The newest segment comes first, since it says which older
+//! entries are superseded, durable or expired.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use corelog_controller::State;
+use corelog_log::format::name::{self, Name};
+use corelog_log::format::segment_header::SegmentHeader;
+use corelog_log::format::{COMMITS_START, checkpoint, log_start};
+use corelog_log::{Item, WalkedCommit, Walker};
+use corelog_protocol::batch::BatchHeader;
+use corelog_protocol::entry::{EntryHeader, EntryKind};
+use corelog_protocol::ids::{Lsn, Offset, PartitionId};
+
+/// Bytes per read.
+const PIECE_BYTES: u64 = 1 << 20;
+
+#[derive(Debug)]
+pub struct Segment {
+    pub path: PathBuf,
+    pub file_bytes: u64,
+    pub live_bytes: u64,
+    pub condition: Condition,
+}
+
+#[derive(Debug)]
+pub enum Condition {
+    Intact,
+    /// The file is no part of the log: a spare one, or one that the cleaner has replaced.
+    Unused,
+    /// A write from this position on is incomplete, and nothing attests that it was durable. A crash leaves this.
+    Torn(u64),
+    /// The first damage that was found.
+    Damaged(String),
+}
+
+/// Stored batches of a partition or topic.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Usage {
+    /// Records in the live batches.
+    pub records: u64,
+    pub live_bytes: u64,
+    pub dead_bytes: u64,
+}
+
+#[derive(Debug, Default)]
+pub struct Lane {
+    /// Oldest first.
+    pub segments: Vec<Segment>,
+    pub partitions: BTreeMap<PartitionId, Usage>,
+    /// Records of the metadata's Raft group. Only lane 0 has them.
+    pub consensus: BTreeMap<Lsn, Vec<u8>>,
+    log_starts: BTreeMap<PartitionId, Offset>,
+    /// Entries from this LSN on are void in the segments that remain to be read.
+    superseded_from: Lsn,
+    /// Every entry below this LSN was durable.
+    durable_end: Lsn,
+    /// First LSN of the segments read so far.
+    first_lsn: Option<Lsn>,
+}
+
+impl Lane {
+    /// `metadata`: tells which partitions are deleted.
+    pub fn read(folder: &Path, metadata: &State) -> io::Result<Self> {
+        let mut lane = Self { superseded_from: Lsn(u64::MAX), ..Self::default() };
+        for (mut segment, header) in list(folder)?.into_iter().rev() {
+            if let Some(header) = header {
+                let walked = lane.walk(&mut segment, &header, metadata);
+                segment.condition =
+                    walked.unwrap_or_else(|error| Condition::Damaged(error.to_string()));
+                lane.superseded_from =
+                    lane.superseded_from.min(header.supersedes.unwrap_or(Lsn(u64::MAX)));
+            }
+            lane.segments.push(segment);
+        }
+        lane.segments.reverse();
+        Ok(lane)
+    }
+
+    fn walk(
+        &mut self,
+        segment: &mut Segment,
+        header: &SegmentHeader,
+        metadata: &State,
+    ) -> io::Result<Condition> {
+        let file = File::open(&segment.path)?;
+        let mut walker = Walker::new(header.lane, header.nonce, segment.file_bytes, None, true);
+        let (mut piece, mut commits, mut batches) = (Vec::new(), Vec::new(), Vec::new());
+        while let Some(position) = walker.wants() {
+            piece.resize(PIECE_BYTES.min(segment.file_bytes - position) as usize, 0);
+            file.read_exact_at(&mut piece, position)?;
+            walker.feed(position, &piece, &mut |item| match item {
+                Item::Entry { header, body: Some(body), .. }
+                    if header.next_lsn() <= self.superseded_from =>
+                {
+                    match header.kind {
+                        EntryKind::Batch => batches.push((
+                            header,
+                            BatchHeader::decode(body).map_or(0, |it| it.record_count),
+                        )),
+                        _ => self.on_state_entry(&header, body),
+                    }
+                }
+                Item::End(commit) if commit.first_lsn < self.superseded_from => {
+                    commits.push(commit)
+                }
+                _ => {}
+            });
+        }
+        for (batch, records) in batches {
+            let start = self.log_starts.get(&batch.partition).copied().unwrap_or_default();
+            let (usage, bytes) =
+                (self.partitions.entry(batch.partition).or_default(), batch.entry_bytes() as u64);
+            if batch.next_offset() <= start || metadata.is_deleted(batch.partition) {
+                usage.dead_bytes += bytes;
+            } else {
+                usage.records += u64::from(records).min(batch.next_offset().0 - start.0);
+                usage.live_bytes += bytes;
+                segment.live_bytes += bytes;
+            }
+        }
+        Ok(self.check(header, &commits))
+    }
+
+    fn on_state_entry(&mut self, header: &EntryHeader, body: &[u8]) {
+        let mut raise = |(partition, start): (PartitionId, Offset)| {
+            let known = self.log_starts.entry(partition).or_default();
+            *known = start.max(*known);
+        };
+        match header.kind {
+            EntryKind::Consensus => _ = self.consensus.insert(header.lsn, body.to_vec()),
+            EntryKind::LogStart => log_start::decode(body).into_iter().flatten().for_each(raise),
+            EntryKind::Checkpoint | EntryKind::LaneCheckpoint => {
+                for it in checkpoint::decode(body).unwrap_or_default().partitions {
+                    raise((
+                        PartitionId(it.partition),
+                        Offset(if it.deleted == 1 { u64::MAX } else { it.log_start }),
+                    ));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Checks that a segment's commits are intact and contiguous, and that they reach the next segment.
+    fn check(&mut self, header: &SegmentHeader, commits: &[WalkedCommit]) -> Condition {
+        let attested =
+            commits.iter().map(|commit| commit.durable_end).fold(header.durable_end, Lsn::max);
+        self.durable_end = self.durable_end.max(attested).min(self.superseded_from);
+        let Some(first) = commits.first() else { return Condition::Intact };
+        let end = self.first_lsn.replace(first.first_lsn).unwrap_or(self.durable_end);
+        let (mut position, mut lsn, mut is_whole) = (COMMITS_START, first.first_lsn, true);
+        for commit in commits {
+            is_whole = commit.position == position
+                && (commit.is_whole() || commit.whole_end >= self.superseded_from);
+            if !is_whole {
+                break;
+            }
+            (position, lsn) = (commit.end_position, commit.end_lsn);
+        }
+        if is_whole && lsn >= end {
+            Condition::Intact
+        } else if lsn >= self.durable_end {
+            Condition::Torn(position)
+        } else {
+            Condition::Damaged(format!(
+                "the commit at byte {position}, LSN {lsn}, is corrupt or missing"
+            ))
+        }
+    }
+}
+
+/// Lists the files by sequence. Those that are part of the log come with their header.
+fn list(folder: &Path) -> io::Result<Vec<(Segment, Option<SegmentHeader>)>> {
+    let mut entries = fs::read_dir(folder)?.collect::<io::Result<Vec<_>>>()?;
+    entries.sort_by_key(fs::DirEntry::file_name);
+    let (mut files, mut replaced) = (Vec::<(Segment, Option<SegmentHeader>)>::new(), None);
+    for entry in entries {
+        let (path, file_bytes) = (entry.path(), entry.metadata()?.len());
+        let (header, condition) = match name::parse(&entry.file_name().to_string_lossy()) {
+            Name::Other => continue,
+            Name::Segment(sequence) if Some(sequence) > replaced => {
+                match read_header(&File::open(&path)?) {
+                    Some(header) => (Some(header), Condition::Unused),
+                    None => (
+                        None,
+                        Condition::Damaged(
+                            "the header is unreadable, or of another version".into(),
+                        ),
+                    ),
+                }
+            }
+            _ => (None, Condition::Unused),
+        };
+        if header.is_some_and(|header| header.is_from_snapshot) {
+            files.iter_mut().for_each(|(_, header)| *header = None);
+        }
+        replaced = replaced.max(header.and_then(|header| header.replaces_through));
+        files.push((Segment { path, file_bytes, live_bytes: 0, condition }, header));
+    }
+    Ok(files)
+}
+
+fn read_header(file: &File) -> Option<SegmentHeader> {
+    let mut blocks = [0; COMMITS_START as usize];
+    file.read_exact_at(&mut blocks, 0).ok()?;
+    SegmentHeader::decode_blocks(&blocks).ok()
+}

@@ -1,0 +1,66 @@
+//! Runs the shards on real hardware: glommio executors, sockets, disks and clocks. The driver applies the effects of
+//! `Shard::step` and reports completions. It takes no decisions: those belong to the shard.
+//!
+//! Start reading at [`Driver`].
+//!
+//! - `core` is the state of one shard and the loop around `step`.
+//! - `executor` holds the tasks around it; `command` and `mail` are their messages.
+//! - `accept`, `readiness`, `serve` and `dial` handle connections, `disk` and `commit_ring` execute disk orders.
+//! - `monitor` runs the health evaluation, whose results the admin port serves.
+//! - `start` prepares the host, the port and the data directories before any executor runs.
+//!
+//! This is the only crate of the broker that names glommio or io_uring. It knows nothing of the client.
+
+mod accept;
+mod broker;
+mod clock;
+mod command;
+mod commit_ring;
+pub mod config;
+mod conn;
+mod core;
+mod core_sampler;
+mod counters;
+mod delays;
+mod dial;
+mod dial_queue;
+mod disk;
+mod disks;
+mod executor;
+pub mod fatal;
+mod housekeeping;
+mod identity;
+mod inspect;
+mod log_limit;
+mod machine;
+mod mail;
+mod memory;
+pub mod monitor;
+mod name_resolution;
+mod open_files;
+mod periodic_thread;
+mod port;
+mod preambles;
+mod readiness;
+mod reclaim;
+mod schedule;
+mod serve;
+mod shard_thread;
+mod side_ring;
+mod signal;
+mod start;
+mod start_error;
+mod task;
+#[cfg(test)]
+mod tests;
+mod watchdog;
+
+pub use broker::{Driver, random_u128};
+pub use counters::{Counters, ShardCounters};
+pub use delays::Delays;
+pub use identity::FILE as IDENTITY_FILE;
+pub use inspect::Inspection;
+pub use open_files::SHORTAGE_PAUSE;
+pub use signal::{StopRequest, StopSignal};
+pub use start::{LOCAL_CLUSTER_FILE, Prepared, prepare};
+pub use start_error::StartError;

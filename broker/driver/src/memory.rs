@@ -1,0 +1,369 @@
+//! The pool of buffers that the state machines borrow: DMA memory in power-of-two size classes, each with a free list.
+//!
+//! Buffers come from the executor's registered memory while it lasts, and then from the heap. A freed buffer stays in
+//! its free list, until the idle buffers of a class exceed `IDLE_BYTES_MAX`.
+//!
+//! glommio reads only into buffers of its own. A slot *adopts* such a buffer in place of its block, so that the bytes reach the
+//! socket without a copy.
+
+use std::mem::{ManuallyDrop, forget};
+use std::ptr;
+use std::rc::Rc;
+
+use corelog_base::io::memory::{Memory, Slot, slot_bytes};
+use corelog_base::limits::SLOT_BYTES_MIN;
+use glommio::io::{DmaBuffer, ReadResult};
+
+/// Idle bytes that one size class keeps. Above that a freed buffer is returned to its allocator.
+const IDLE_BYTES_MAX: usize = 32 << 20;
+
+/// A DMA buffer of which a prefix can be written.
+///
+/// glommio always writes a whole buffer, and a buffer that was shortened cannot grow again. So each write gets a
+/// shortened bitwise copy of the buffer's handle. The copy is never dropped as a buffer and owns nothing.
+struct Block {
+    full: ManuallyDrop<DmaBuffer>,
+    /// One alias per write that was ever in flight at the same time. Reused.
+    aliases: Vec<Rc<ManuallyDrop<DmaBuffer>>>,
+}
+
+impl Block {
+    fn new(mut full: DmaBuffer) -> Self {
+        // Fresh memory is uninitialized. Filling it also maps its pages.
+        full.as_bytes_mut().fill(0);
+        Self { full: ManuallyDrop::new(full), aliases: Vec::new() }
+    }
+
+    /// Returns the first `len` bytes as a separate buffer.
+    fn prefix(&mut self, len: usize) -> Rc<DmaBuffer> {
+        // SAFETY: a bitwise copy of a live buffer. It is inside `ManuallyDrop`, so what it seems to
+        // own is freed once, by `full`, which outlives it (see `drop`).
+        let mut copy = ManuallyDrop::new(unsafe { ptr::read(&*self.full) });
+        copy.trim_to_size(len);
+        let alias = match self.aliases.iter_mut().position(|alias| Rc::strong_count(alias) == 1) {
+            Some(free) => {
+                let alias = &mut self.aliases[free];
+                *Rc::get_mut(alias).expect("counted above; there are no weak references") = copy;
+                alias
+            }
+            None => {
+                self.aliases.push(Rc::new(copy));
+                self.aliases.last().expect("just pushed")
+            }
+        };
+        let raw = Rc::into_raw(Rc::clone(alias)).cast::<DmaBuffer>();
+        // SAFETY: `ManuallyDrop` has its content's layout, and `from_raw` allows another type of
+        // the same size and alignment. This reference is never the last one: `aliases` keeps
+        // one until all others are gone, so no buffer is dropped through it.
+        unsafe { Rc::from_raw(raw) }
+    }
+
+    fn len(&self) -> usize {
+        self.full.len()
+    }
+}
+
+impl Drop for Block {
+    fn drop(&mut self) {
+        if self.aliases.iter().all(|alias| Rc::strong_count(alias) == 1) {
+            // SAFETY: dropped once, here, and no copy is left in use.
+            unsafe { ManuallyDrop::drop(&mut self.full) };
+        } else {
+            // The executor ends while a write is in flight: the kernel may still read the memory, so it is leaked.
+            forget(std::mem::take(&mut self.aliases));
+        }
+    }
+}
+
+/// The memory of a slot.
+enum Buffer {
+    /// The slot is free.
+    None,
+    Block(Block),
+    /// The result of a disk read, which may be shorter than the slot. A change or a write first copies it into a block.
+    Adopted(ReadResult),
+}
+
+impl Buffer {
+    #[inline]
+    fn bytes(&self) -> &[u8] {
+        match self {
+            Self::None => unreachable!("a used slot has a buffer"),
+            Self::Block(block) => block.full.as_bytes(),
+            Self::Adopted(read) => read,
+        }
+    }
+}
+
+struct SlotState {
+    buffer: Buffer,
+    capacity: usize,
+    generation: u32,
+    references: u32,
+    /// Writes and sends in flight.
+    lent: u32,
+}
+
+/// The pool of one shard.
+pub struct DmaMemory {
+    slots: Vec<SlotState>,
+    free_slots: Vec<u32>,
+    idle: IdleBlocks,
+    used_bytes: usize,
+}
+
+/// Blocks that no slot uses, by size class.
+#[derive(Default)]
+struct IdleBlocks(Vec<Vec<Block>>);
+
+impl IdleBlocks {
+    /// Returns an idle block of this size, or a new one.
+    fn take(&mut self, bytes: usize) -> Block {
+        let class = class_of(bytes);
+        if self.0.len() <= class {
+            self.0.resize_with(class + 1, Vec::new);
+        }
+        self.0[class].pop().unwrap_or_else(|| Block::new(glommio::allocate_dma_buffer(bytes)))
+    }
+
+    /// Keeps the buffer if it is a block, and its class has room.
+    fn put(&mut self, buffer: Buffer) {
+        if let Buffer::Block(block) = buffer {
+            let class = &mut self.0[class_of(block.len())];
+            if class.len() * block.len() < IDLE_BYTES_MAX {
+                class.push(block);
+            }
+        }
+    }
+}
+
+impl SlotState {
+    /// Returns the slot's block. Adopted bytes are first copied into one.
+    #[inline]
+    fn block(&mut self, idle: &mut IdleBlocks) -> &mut Block {
+        if let Buffer::Adopted(read) = &self.buffer {
+            let mut block = idle.take(self.capacity);
+            block.full.as_bytes_mut()[..read.len()].copy_from_slice(read);
+            self.buffer = Buffer::Block(block);
+        }
+        let Buffer::Block(block) = &mut self.buffer else {
+            unreachable!("a used slot has a buffer")
+        };
+        block
+    }
+}
+
+#[inline]
+fn class_of(bytes: usize) -> usize {
+    (bytes.trailing_zeros() - SLOT_BYTES_MIN.trailing_zeros()) as usize
+}
+
+impl DmaMemory {
+    /// Must be called on an executor, whose registered memory the pool uses.
+    pub fn new() -> Self {
+        Self {
+            slots: Vec::new(),
+            free_slots: Vec::new(),
+            idle: IdleBlocks::default(),
+            used_bytes: 0,
+        }
+    }
+
+    #[inline]
+    fn state(&self, slot: Slot) -> &SlotState {
+        let state = &self.slots[slot.index as usize];
+        assert_eq!(state.generation, slot.generation, "a stale slot");
+        assert!(state.references > 0, "a freed slot");
+        state
+    }
+
+    #[inline]
+    fn state_mut(&mut self, slot: Slot) -> &mut SlotState {
+        let state = &mut self.slots[slot.index as usize];
+        assert_eq!(state.generation, slot.generation, "a stale slot");
+        assert!(state.references > 0, "a freed slot");
+        state
+    }
+
+    /// Returns the first `len` bytes of a lent slot as a buffer for a write.
+    pub fn prefix(&mut self, slot: Slot, len: usize) -> Rc<DmaBuffer> {
+        assert!(self.state(slot).lent > 0, "only a lent slot can be written");
+        self.slots[slot.index as usize].block(&mut self.idle).prefix(len)
+    }
+
+    /// Makes the result of a disk read the slot's contents.
+    pub fn adopt(&mut self, slot: Slot, read: ReadResult) {
+        let state = self.state_mut(slot);
+        assert_eq!(state.lent, 0, "a slot is changed while a write or send of it is in flight");
+        assert!(read.len() <= state.capacity);
+        let replaced = std::mem::replace(&mut state.buffer, Buffer::Adopted(read));
+        self.idle.put(replaced);
+    }
+
+    /// Marks the slot as read by the kernel until [`Self::give_back`]. It must not change meanwhile.
+    pub fn lend(&mut self, slot: Slot) {
+        self.state_mut(slot).lent += 1;
+    }
+
+    /// Ends [`Self::lend`].
+    pub fn give_back(&mut self, slot: Slot) {
+        let state = self.state_mut(slot);
+        assert!(state.lent > 0, "given back more often than lent");
+        state.lent -= 1;
+    }
+}
+
+impl Memory for DmaMemory {
+    fn allocate(&mut self, bytes: usize) -> Slot {
+        let capacity = slot_bytes(bytes);
+        let index = self.free_slots.pop().unwrap_or_else(|| {
+            let buffer = Buffer::None;
+            self.slots.push(SlotState { buffer, capacity, generation: 0, references: 0, lent: 0 });
+            u32::try_from(self.slots.len() - 1).expect("fewer than 4 billion slots")
+        });
+        self.used_bytes += capacity;
+        let state = &mut self.slots[index as usize];
+        assert_eq!((state.references, state.lent), (0, 0));
+        state.buffer = Buffer::Block(self.idle.take(capacity));
+        (state.capacity, state.references) = (capacity, 1);
+        Slot { index, generation: state.generation }
+    }
+
+    #[inline]
+    fn capacity(&self, slot: Slot) -> usize {
+        self.state(slot).capacity
+    }
+
+    #[inline]
+    fn bytes(&self, slot: Slot) -> &[u8] {
+        self.state(slot).buffer.bytes()
+    }
+
+    #[inline]
+    fn bytes_mut(&mut self, slot: Slot) -> &mut [u8] {
+        let lent = self.state(slot).lent;
+        assert_eq!(lent, 0, "a slot is changed while a write or send of it is in flight");
+        self.slots[slot.index as usize].block(&mut self.idle).full.as_bytes_mut()
+    }
+
+    #[inline]
+    fn pair(&mut self, source: Slot, target: Slot) -> (&[u8], &mut [u8]) {
+        assert_ne!(source.index, target.index, "a slot cannot be copied onto itself");
+        _ = self.state(source);
+        assert_eq!(self.state(target).lent, 0, "a slot is changed while lent");
+        let (source, target) = (source.index as usize, target.index as usize);
+        let [source, target] =
+            self.slots.get_disjoint_mut([source, target]).expect("both exist and differ");
+        (source.buffer.bytes(), target.block(&mut self.idle).full.as_bytes_mut())
+    }
+
+    #[inline]
+    fn retain(&mut self, slot: Slot) {
+        self.state_mut(slot).references += 1;
+    }
+
+    fn release(&mut self, slot: Slot) {
+        let state = self.state_mut(slot);
+        state.references -= 1;
+        if state.references > 0 {
+            return;
+        }
+        assert_eq!(state.lent, 0, "the last reference is given back before the loan");
+        state.generation = state.generation.wrapping_add(1);
+        let (buffer, capacity) =
+            (std::mem::replace(&mut state.buffer, Buffer::None), state.capacity);
+        self.used_bytes -= capacity;
+        self.idle.put(buffer);
+        self.free_slots.push(slot.index);
+    }
+
+    #[inline]
+    fn used_bytes(&self) -> usize {
+        self.used_bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs `test` on its own executor, since buffers are allocated from one.
+    fn on_executor(test: impl FnOnce() + Send + 'static) {
+        let executor = glommio::LocalExecutorBuilder::new(glommio::Placement::Unbound)
+            .io_memory(256 << 10)
+            .spawn(move || async move { test() })
+            .expect("an executor");
+        executor.join().expect("the test passes");
+    }
+
+    #[test]
+    fn slot_keeps_its_capacity_after_a_write_of_a_prefix() {
+        on_executor(|| {
+            let mut memory = DmaMemory::new();
+            let slot = memory.allocate(10_000);
+            assert_eq!(memory.capacity(slot), 16 << 10);
+            memory.bytes_mut(slot)[0] = 7;
+            memory.lend(slot);
+            memory.lend(slot);
+            let first = memory.prefix(slot, 4096);
+            let second = memory.prefix(slot, 8192);
+            assert_eq!((first.len(), second.len(), first.as_bytes()[0]), (4096, 8192, 7));
+            assert_eq!(first.as_ptr() as usize % 4096, 0);
+            drop((first, second));
+            memory.give_back(slot);
+            memory.give_back(slot);
+            assert_eq!(memory.capacity(slot), 16 << 10);
+            memory.release(slot);
+            assert_eq!(memory.used_bytes(), 0);
+            let again = memory.allocate(16 << 10);
+            assert_eq!(again.index, slot.index);
+            assert_ne!(again.generation, slot.generation);
+            memory.release(again);
+        });
+    }
+
+    #[test]
+    fn adopted_read_is_served_in_place_and_copied_before_a_change() {
+        glommio::LocalExecutor::default().run(async {
+            let program = std::env::current_exe().unwrap();
+            let file = glommio::io::DmaFile::open(program).await.unwrap();
+            let read = file.read_at_aligned(0, 12 << 10).await.unwrap();
+            let mut memory = DmaMemory::new();
+            let [changed, target, written] = [(); 3].map(|()| {
+                let slot = memory.allocate(read.len());
+                memory.adopt(slot, read.clone());
+                assert_eq!(memory.bytes(slot).as_ptr(), read.as_ptr());
+                assert_eq!(memory.capacity(slot), 16 << 10);
+                slot
+            });
+            assert_eq!(memory.bytes_mut(changed)[..read.len()], *read);
+            assert_eq!(memory.bytes(changed).len(), 16 << 10);
+            assert_eq!(memory.pair(written, target).1[..read.len()], *read);
+            memory.lend(written);
+            assert_eq!(memory.prefix(written, read.len()).as_bytes(), &*read);
+            memory.give_back(written);
+            [changed, target, written].into_iter().for_each(|slot| memory.release(slot));
+            assert_eq!(memory.used_bytes(), 0);
+            file.close().await.unwrap();
+        });
+    }
+
+    #[test]
+    fn buffers_beyond_the_registered_memory_come_from_the_heap() {
+        on_executor(|| {
+            let mut memory = DmaMemory::new();
+            let slots: Vec<Slot> = (0..64).map(|_| memory.allocate(1 << 20)).collect();
+            assert_eq!(memory.used_bytes(), 64 << 20);
+            for (value, slot) in (0u8..).zip(&slots) {
+                memory.bytes_mut(*slot).fill(value);
+            }
+            for (value, slot) in (0u8..).zip(&slots) {
+                assert_eq!(memory.bytes(*slot)[(1 << 20) - 1], value);
+            }
+            for slot in slots {
+                memory.release(slot);
+            }
+            assert_eq!(memory.used_bytes(), 0);
+        });
+    }
+}

@@ -1,0 +1,171 @@
+//! The thread that runs the health evaluation: it observes the shards, logs changes, and keeps the result for the admin port.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::time::{Duration, Instant};
+
+use corelog_base::io::time::Nanos;
+use corelog_controller::view::View;
+use corelog_health::observation::Depth;
+use corelog_health::report::Membership;
+use corelog_health::{Change, Condition, Evaluator, Reporter};
+use corelog_protocol::ids::BrokerId;
+use corelog_protocol::message::{Finding, HealthReply, Severity};
+
+use crate::command::{Command, ShardHandle};
+use crate::config::Config;
+use crate::periodic_thread::PeriodicThread;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Replaces the interval until the broker has caught up, so that its readiness shows soon.
+const STARTING_INTERVAL: Duration = Duration::from_millis(200);
+const ROUNDS_PER_INVENTORY: u64 = 5;
+/// Time limit for a shard's answer, and age at which a result is outdated.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// Rounds in the history of the shards' load.
+const HISTORY_ROUNDS: usize = 120;
+const CHANGES_MAX: usize = 20;
+
+/// Shared by the monitor's thread and the admin port. Shards never take its lock.
+#[derive(Debug)]
+pub struct Monitor(Mutex<Results>);
+
+#[derive(Debug, Default)]
+pub struct Results {
+    pub reporter: Reporter,
+    pub evaluator: Evaluator,
+    pub health: HealthReply,
+    pub view: Arc<View>,
+    pub shards: Vec<ShardHandle>,
+    /// Busy percent of the shards of each reachable broker, by round, oldest first.
+    pub history: VecDeque<BTreeMap<BrokerId, Vec<u8>>>,
+    /// Changes with their Unix time in ms, newest first.
+    pub changes: VecDeque<(i64, Change)>,
+    evaluated_at: Option<Instant>,
+}
+
+/// Why there is no current result.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub enum NoResult {
+    #[error("the broker is starting, and recovers its logs")]
+    Recovering,
+    #[error("a shard of this broker does not answer")]
+    ShardSilent,
+}
+
+impl Monitor {
+    pub fn new(config: &Config) -> Arc<Self> {
+        let paths = config.data.iter().map(|path| path.display().to_string());
+        Arc::new(Self(Mutex::new(Results {
+            reporter: Reporter::new(paths, config.free_bytes_min),
+            evaluator: Evaluator::new(Nanos::from_millis(config.cluster.detect_ms)),
+            ..Results::default()
+        })))
+    }
+
+    /// Evaluates now, and then regularly from a thread.
+    pub fn start(
+        self: Arc<Self>,
+        shards: Vec<ShardHandle>,
+        groups_max: usize,
+    ) -> io::Result<PeriodicThread> {
+        self.lock().shards.clone_from(&shards);
+        let mut rounds = 0;
+        let mut work = move || {
+            let depth = match rounds % ROUNDS_PER_INVENTORY {
+                0 => Depth::Inventory { groups_max },
+                _ => Depth::Lanes,
+            };
+            let membership = self.run_round(&shards, depth);
+            rounds += u64::from(membership.is_some());
+            if membership == Some(Membership::Starting) { STARTING_INTERVAL } else { INTERVAL }
+        };
+        PeriodicThread::start("corelog-health", work(), work)
+    }
+
+    pub fn results(&self) -> Result<MutexGuard<'_, Results>, NoResult> {
+        let results = self.lock();
+        match results.evaluated_at {
+            None => Err(NoResult::Recovering),
+            Some(at) if at.elapsed() > PATIENCE => Err(NoResult::ShardSilent),
+            Some(_) => Ok(results),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Results> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// `None` if a shard does not answer. No report is sent then, so the other brokers find this one unreachable.
+    fn run_round(&self, shards: &[ShardHandle], depth: Depth) -> Option<Membership> {
+        let mut observations = ask_shards(shards, |reply| Command::Observe(depth, reply)).ok()?;
+        let facts = observations.first_mut()?.cluster.take()?;
+        let mut results = self.lock();
+        let report = results.reporter.report(&facts, observations);
+        if !facts.linked.is_empty() {
+            shards[0].send(Command::HealthReport(report.encode()));
+        }
+        let changes = results.evaluator.evaluate(&facts, report);
+        let health = results.evaluator.reply();
+        results.evaluated_at = Some(Instant::now());
+        // Sent even if unchanged: a shard refuses to answer with an old result.
+        shards.iter().for_each(|shard| shard.send(Command::HealthEvaluated(health.clone())));
+        (results.health, results.view) = (health, facts.view);
+        results.add_history(facts.now.wall.0, &changes);
+        drop(results);
+        changes.iter().for_each(log);
+        Some(facts.membership)
+    }
+}
+
+impl Results {
+    fn add_history(&mut self, wall_ms: i64, changes: &[Change]) {
+        let brokers = self.evaluator.brokers.iter();
+        let busy =
+            brokers.filter_map(|(id, it)| Some((*id, it.current_report()?.busy_percent.clone())));
+        if self.history.len() == HISTORY_ROUNDS {
+            self.history.pop_front();
+        }
+        self.history.push_back(busy.collect());
+        changes.iter().for_each(|change| self.changes.push_front((wall_ms, change.clone())));
+        self.changes.truncate(CHANGES_MAX);
+    }
+}
+
+/// Returns the counters of all shards, by name.
+pub fn shard_status(shards: &[ShardHandle]) -> Result<Vec<Vec<(String, u64)>>, NoResult> {
+    ask_shards(shards, Command::Status)
+}
+
+/// Sends a command to all shards at once, and returns their answers in order.
+fn ask_shards<T>(
+    shards: &[ShardHandle],
+    command: impl Fn(mpsc::SyncSender<T>) -> Command,
+) -> Result<Vec<T>, NoResult> {
+    let mut answers = Vec::new();
+    for shard in shards {
+        let (sender, receiver) = mpsc::sync_channel(1);
+        shard.send(command(sender));
+        answers.push(receiver);
+    }
+    answers.iter().map(|it| it.recv_timeout(PATIENCE).map_err(|_| NoResult::ShardSilent)).collect()
+}
+
+fn log(change: &Change) {
+    let (Change::Began(finding) | Change::Ended(finding)) = change;
+    let Finding { condition, severity, summary, advice, .. } = finding;
+    match (change, severity) {
+        (Change::Ended(_), _) => tracing::info!(target: "health", %condition, "ended: {summary}"),
+        // Every start passes through this state.
+        _ if condition == Condition::BrokerNotReady.name() => {
+            tracing::info!(target: "health", %condition, next = advice, "{summary}");
+        }
+        (_, Severity::Degraded) => {
+            tracing::warn!(target: "health", %condition, next = advice, "{summary}")
+        }
+        (_, Severity::Critical) => {
+            tracing::error!(target: "health", %condition, next = advice, "{summary}")
+        }
+    }
+}

@@ -1,0 +1,260 @@
+//! The task of one connection: what it does at each poll, and how the connection ends.
+
+use std::future::poll_fn;
+use std::net::{IpAddr, Shutdown, SocketAddr};
+use std::os::fd::{AsFd, FromRawFd, IntoRawFd, OwnedFd};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use corelog_base::io::connection::{Conn, DialId, RemoteAddr};
+use corelog_base::io::memory::{Memory, Piece};
+use corelog_base::limits::RECEIVE_BYTES;
+use corelog_shard::event::Event;
+use futures_io::AsyncRead;
+use glommio::net::TcpStream;
+
+use crate::conn::{Closing, Connection, Flushed, Reading};
+use crate::core::{Core, Inner, Life};
+use crate::task::yield_to_io;
+
+/// Full reads of one connection in a row. 4 x 64 KiB is about 0.1 ms of copying, the longest delay for other
+/// connections.
+const FULL_READS_MAX: u32 = 4;
+
+impl Core {
+    /// Registers an accepted connection whose preamble was read, and spawns its task.
+    pub fn open(self: &Rc<Self>, socket: OwnedFd, peer: SocketAddr) {
+        self.start_connection(socket, |conn| Event::Opened { conn, peer: remote_addr(peer) });
+    }
+
+    /// Registers a connection to another broker, whose preamble was sent, and spawns its task.
+    pub fn open_dialed(self: &Rc<Self>, socket: OwnedFd, dial: DialId) {
+        if !self.start_connection(socket, |conn| Event::Dialed { dial, conn: Some(conn) }) {
+            self.deliver(Event::Dialed { dial, conn: None });
+        }
+    }
+
+    /// Returns false if the shard cannot take the connection.
+    fn start_connection(
+        self: &Rc<Self>,
+        socket: OwnedFd,
+        event: impl FnOnce(Conn) -> Event,
+    ) -> bool {
+        let conn = self.with(|inner| {
+            if inner.life() != Life::Ready {
+                return None;
+            }
+            let conn = inner.connections.insert(Connection::new(socket));
+            if let Err(error) = inner.readiness.watch(inner.connections.get(conn)?.socket.as_fd(), conn) {
+                inner.connections.remove(conn);
+                if let Some(left_out) = inner.rejection_log.pass() {
+                    tracing::warn!(left_out, %error, "connection rejected: cannot watch its socket; check fs.epoll.max_user_watches");
+                }
+                return None;
+            }
+            inner.deliver(event(conn));
+            Some(conn)
+        });
+        if let Some(conn) = conn {
+            glommio::spawn_local(serve(Rc::clone(self), conn)).detach();
+        }
+        conn.is_some()
+    }
+}
+
+async fn serve(core: Rc<Core>, conn: Conn) {
+    loop {
+        match poll_fn(|cx| core.with(|inner| inner.poll_connection(conn, cx))).await {
+            // Lets other I/O completions in when the peer keeps this task busy.
+            ConnectionPoll::Yielded => {
+                core.with(|inner| Rc::clone(&inner.readiness)).hold_unread(yield_to_io()).await
+            }
+            ConnectionPoll::Closed => return,
+            ConnectionPoll::Linger(socket) => {
+                // Above the limit the last reply may be lost, but no descriptor is held for it.
+                if core.with(|inner| inner.connections.begin_lingering()) {
+                    linger(socket).await;
+                    core.with(|inner| inner.connections.end_lingering());
+                }
+                return;
+            }
+        }
+    }
+}
+
+fn remote_addr(address: SocketAddr) -> RemoteAddr {
+    let octets = match address.ip() {
+        IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
+        IpAddr::V6(ip) => ip.octets(),
+    };
+    RemoteAddr { address: octets, port: address.port() }
+}
+
+impl Inner {
+    /// Sends as much as the kernel accepts immediately. The connection's task sends the rest.
+    pub(super) fn send(&mut self, conn: Conn, pieces: &[Piece]) {
+        let Some(connection) = self.connections.get(conn) else {
+            for piece in pieces {
+                self.memory.release(piece.slot);
+            }
+            return;
+        };
+        let waits = connection.has_queue();
+        connection.enqueue(pieces, &mut self.memory);
+        if waits {
+            // The connection's task already waits until the socket is writable.
+            return;
+        }
+        match self.flush(conn) {
+            Flushed::Empty => {}
+            Flushed::Blocked => self.counters.sends_blocked += 1,
+            // The task closes the connection.
+            Flushed::Broken => {
+                if let Some(connection) = self.connections.get(conn) {
+                    connection.task.wake();
+                }
+            }
+        }
+    }
+
+    fn flush(&mut self, conn: Conn) -> Flushed {
+        let Some(connection) = self.connections.get(conn) else { return Flushed::Empty };
+        let mut sent = 0;
+        let flushed = connection.flush(&mut self.memory, &mut sent, &mut self.counters.send_calls);
+        for _ in 0..sent {
+            self.pending.push_back(Event::Sent { conn });
+        }
+        flushed
+    }
+
+    /// Delivers the completions of a flush that ran outside of a step.
+    fn deliver_pending(&mut self) {
+        if let Some(event) = self.pending.pop_front() {
+            let rest = std::mem::take(&mut self.pending);
+            self.deliver(event);
+            for event in rest {
+                self.deliver(event);
+            }
+        }
+    }
+
+    /// Polls a connection once: sends what is queued, closes if the shard has ordered it, and reads if the shard wants
+    /// data.
+    fn poll_connection(&mut self, conn: Conn, cx: &mut Context<'_>) -> Poll<ConnectionPoll> {
+        // Full reads in a row. After `FULL_READS_MAX` other connections have their turn.
+        let mut full_reads = 0;
+        loop {
+            if self.life() == Life::Dead {
+                return Poll::Ready(ConnectionPoll::Closed);
+            }
+            let Some(connection) = self.connections.get(conn) else {
+                return Poll::Ready(ConnectionPoll::Closed);
+            };
+            if connection.has_queue() && connection.closing != Closing::Now {
+                match self.flush(conn) {
+                    Flushed::Empty => {}
+                    Flushed::Blocked => self.counters.sends_blocked += 1,
+                    Flushed::Broken => return self.closed(conn),
+                }
+                self.deliver_pending();
+            }
+            let Some(connection) = self.connections.get(conn) else {
+                return Poll::Ready(ConnectionPoll::Closed);
+            };
+            match connection.closing {
+                Closing::Now => return self.closed(conn),
+                Closing::AfterSends if !connection.has_queue() => {
+                    return self.closed_after_sends(conn);
+                }
+                _ => {}
+            }
+            let (slot, range) = match connection.reading {
+                Reading::Paused => {
+                    return connection.task.wait(cx);
+                }
+                Reading::Shared => (self.receive, 0..RECEIVE_BYTES),
+                Reading::Target(piece) => (piece.slot, piece.range()),
+            };
+            let start = range.start;
+            let target = &mut self.memory.bytes_mut(slot)[range];
+            let room = target.len();
+            match connection.read(target) {
+                None => return connection.task.wait(cx),
+                Some(Ok(0) | Err(_)) => return self.closed(conn),
+                Some(Ok(count)) => {
+                    if matches!(connection.reading, Reading::Target(_)) {
+                        connection.reading = Reading::Paused;
+                    }
+                    self.counters.receives += 1;
+                    self.deliver(Event::Received { conn, piece: Piece::new(slot, start, count) });
+                    if count == room {
+                        full_reads += 1;
+                        if full_reads >= FULL_READS_MAX {
+                            return Poll::Ready(ConnectionPoll::Yielded);
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// Removes a connection that either side has closed.
+    fn closed(&mut self, conn: Conn) -> Poll<ConnectionPoll> {
+        if let Some(mut connection) = self.connections.remove(conn) {
+            connection.drop_queue(&mut self.memory);
+            self.deliver_pending();
+            self.deliver(Event::Closed { conn });
+        }
+        Poll::Ready(ConnectionPoll::Closed)
+    }
+
+    /// Removes a connection after its last reply was sent, and returns its socket for the lingering close.
+    fn closed_after_sends(&mut self, conn: Conn) -> Poll<ConnectionPoll> {
+        let connection = self.connections.remove(conn);
+        self.deliver_pending();
+        self.deliver(Event::Closed { conn });
+        Poll::Ready(
+            connection.map_or(ConnectionPoll::Closed, |gone| ConnectionPoll::Linger(gone.socket)),
+        )
+    }
+}
+
+/// Why [`Inner::poll_connection`] returned.
+enum ConnectionPoll {
+    /// More data is available, but other connections have their turn first.
+    Yielded,
+    /// The connection is closed.
+    Closed,
+    /// The shard has closed the connection, but its last reply may still be on its way.
+    Linger(OwnedFd),
+}
+
+/// Limits of the lingering close: time, and bytes read from the peer.
+const LINGER_TIME: Duration = Duration::from_secs(1);
+const LINGER_BYTES: usize = 1 << 20;
+
+/// Closes a connection so that the peer receives the last reply. Closing with unread bytes in the socket would send a
+/// reset, which can overtake that reply.
+async fn linger(socket: OwnedFd) {
+    // SAFETY: a connected socket that was just given up by its owner.
+    let mut stream = unsafe { TcpStream::from_raw_fd(socket.into_raw_fd()) };
+    if stream.shutdown(Shutdown::Write).await.is_err() {
+        return;
+    }
+    let mut scratch = [0; 4096];
+    let mut heard = 0;
+    let mut timer = glommio::timer::Timer::new(LINGER_TIME);
+    poll_fn(|cx| {
+        while heard < LINGER_BYTES {
+            match Pin::new(&mut stream).poll_read(cx, &mut scratch) {
+                Poll::Ready(Ok(0) | Err(_)) => return Poll::Ready(()),
+                Poll::Ready(Ok(count)) => heard += count,
+                Poll::Pending => return Pin::new(&mut timer).poll(cx).map(|_| ()),
+            }
+        }
+        Poll::Ready(())
+    })
+    .await;
+}

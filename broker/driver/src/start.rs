@@ -1,0 +1,176 @@
+//! Prepares a start before the first executor runs: checks the host, locks the data directories, binds the port, and
+//! determines the broker's identity and the addresses of its cluster.
+
+use std::ffi::CString;
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use corelog_protocol::ids::ClusterId;
+use corelog_tuning::{Topic, Wanted};
+use socket2::Socket;
+
+use crate::broker::random_u128;
+use crate::config::Config;
+use crate::fatal::FatalReason;
+use crate::identity::{self, Expected, Identity};
+use crate::name_resolution::{self, BrokerAddresses};
+use crate::open_files::ConnectionLimits;
+use crate::port;
+use crate::start_error::StartError;
+
+/// File with the id of a local cluster, beside the folders of its brokers.
+pub const LOCAL_CLUSTER_FILE: &str = "cluster.id";
+
+/// Everything that a start needs.
+#[derive(Debug)]
+pub struct Prepared {
+    pub(crate) resources: Resources,
+    pub(crate) identity: Identity,
+    pub(crate) addresses: BrokerAddresses,
+    pub(crate) connection_limits: ConnectionLimits,
+}
+
+/// The resources of the host that belong to this broker alone.
+#[derive(Debug)]
+pub struct Resources {
+    /// One per shard.
+    pub cores: Vec<usize>,
+    /// Absolute paths.
+    pub directories: Vec<PathBuf>,
+    pub locks: Vec<File>,
+    /// One per shard, bound and not yet listening.
+    pub listeners: Vec<Socket>,
+    pub address: SocketAddr,
+}
+
+impl Prepared {
+    /// Address for clients: the configured one, with the port that the kernel chose.
+    pub fn address(&self) -> SocketAddr {
+        self.resources.address
+    }
+}
+
+/// Checks the host, locks the data directories and binds the port.
+///
+/// # Errors
+/// When the host, the configuration or a data directory does not allow a start.
+pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
+    let resources = acquire(config)?;
+    let expected = Expected {
+        cluster: config.cluster.cluster_id()?.map(ClusterId),
+        number: config.cluster.broker,
+        accepts_outdated_copy: config.accepts_outdated_copy,
+    };
+    let addresses = name_resolution::resolve(&config.cluster, resources.address)?;
+    let identity = identity::establish(&resources.directories, expected, random_u128)?;
+    if config.accepts_outdated_copy {
+        tracing::warn!(
+            "accepting the data directories although they may be outdated copies: leave out --accept-copy at the next start"
+        );
+    }
+    if !resources.address.ip().to_canonical().is_loopback() {
+        tracing::warn!(
+        address = %resources.address,
+        "listening beyond loopback without authentication: anybody who reaches this address can read and write records, \
+         delete topics and remove brokers"
+        );
+    }
+    let connections = config.network.connections_max;
+    let connection_limits = ConnectionLimits::new(connections, resources.cores.len());
+    Ok(Prepared { resources, identity, addresses, connection_limits })
+}
+
+fn acquire(config: &Config) -> Result<Resources, StartError> {
+    config.check()?;
+    let directories = config.data.iter().map(make_directory).collect::<Result<Vec<_>, _>>()?;
+    let mut report = corelog_tuning::inspect(&Wanted {
+        directories: directories.clone(),
+        shards: config.shards,
+        cores: config.cores.clone(),
+        io_bytes: config.memory.io_bytes,
+        free_bytes_min: config.free_bytes_min,
+    });
+    if config.is_volatile && report.directories.iter().all(|it| it.file_system == "tmpfs") {
+        report.findings.retain(|finding| finding.topic != Topic::DirectIo);
+        tracing::warn!("volatile: the data is on tmpfs, so no acknowledgment is durable");
+    }
+    // A broker with existing data must start even if the disk is full: otherwise its records cannot be read, and
+    // expired ones are never deleted.
+    let has_started = directories.iter().any(|path| path.join(identity::FILE).exists());
+    let may_be = |topic| has_started && topic == Topic::FreeSpace;
+    let refusal = report.findings.iter().find(|finding| finding.refusal && !may_be(finding.topic));
+    if let Some(finding) = refusal {
+        return Err(StartError::Host {
+            reason: reason_of(finding.topic),
+            sentence: finding.sentence.clone(),
+        });
+    }
+    for finding in &report.findings {
+        tracing::warn!("{}", finding.sentence);
+    }
+    let mut cores = if config.cores.is_empty() { report.host.cores } else { config.cores.clone() };
+    if config.shards > 0 {
+        cores.truncate(config.shards);
+    }
+    let locks = directories.iter().map(lock).collect::<Result<Vec<_>, _>>()?;
+    for lanes in directories.iter().map(|path| path.join("lanes")).filter(|path| path.exists()) {
+        check_access(&lanes)?;
+    }
+    let (listeners, address) = port::bind_with_retry(config.listen, cores.len())
+        .map_err(|error| StartError::Listen { address: config.listen, error })?;
+    Ok(Resources { cores, directories, locks, listeners, address })
+}
+
+fn reason_of(topic: Topic) -> FatalReason {
+    match topic {
+        Topic::IoUring => FatalReason::IoUring,
+        Topic::Memlock => FatalReason::Memlock,
+        Topic::DirectIo => FatalReason::DirectIo,
+        Topic::FreeSpace => FatalReason::DiskFull,
+        Topic::Cores => FatalReason::Cores,
+        Topic::Directory => FatalReason::Directory,
+    }
+}
+
+/// Creates a data directory if it does not exist, and returns its absolute path.
+fn make_directory(path: &PathBuf) -> Result<PathBuf, StartError> {
+    fs::create_dir_all(path)
+        .and_then(|()| path.canonicalize())
+        .map_err(|error| StartError::directory(path, "make data directory", error))
+}
+
+/// Locks a data directory until the returned file is dropped. The kernel releases the lock when the process ends, also
+/// when it is killed. Refuses the folder of a local cluster, which would look like an empty broker.
+pub fn lock(path: &PathBuf) -> Result<File, StartError> {
+    if path.join(LOCAL_CLUSTER_FILE).exists() && !path.join(identity::FILE).exists() {
+        return Err(StartError::DirectoryOfLocalCluster { path: path.clone() });
+    }
+    let fail = |error| StartError::directory(path, "lock data directory", error);
+    let directory = File::open(path).map_err(fail)?;
+    match directory.try_lock() {
+        Ok(()) => Ok(directory),
+        Err(TryLockError::WouldBlock) => Err(StartError::DirectoryInUse { path: path.clone() }),
+        Err(TryLockError::Error(error)) => Err(fail(error)),
+    }
+}
+
+/// Checks that this process may read and write a file, or a folder with everything in it.
+fn check_access(path: &Path) -> Result<(), StartError> {
+    let fail =
+        |error| StartError::Directory { path: path.to_owned(), action: "read and write", error };
+    let name = CString::new(path.as_os_str().as_bytes()).map_err(|error| fail(error.into()))?;
+    let mode = libc::R_OK | libc::W_OK;
+    // SAFETY: a nul-terminated string that outlives the call.
+    if unsafe { libc::faccessat(libc::AT_FDCWD, name.as_ptr(), mode, libc::AT_EACCESS) } != 0 {
+        return Err(fail(io::Error::last_os_error()));
+    }
+    if path.is_dir() {
+        for entry in fs::read_dir(path).map_err(fail)? {
+            check_access(&entry.map_err(fail)?.path())?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,115 @@
+//! Reasons why a broker does not start. Each message is one sentence that includes the fix.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use crate::config::ConfigError;
+use crate::fatal::FatalReason;
+
+/// Why a broker did not start. No socket listens and no executor runs when it is returned.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The host is not suitable. The sentence includes the fix.
+    #[error("{sentence}")]
+    Host { reason: FatalReason, sentence: String },
+    /// The port is in use, or the process may not bind it.
+    #[error("{}", listen_sentence(address, error))]
+    Listen { address: SocketAddr, error: io::Error },
+    #[error(
+        "Data directory {path} is in use by another broker process: stop it, or set `data` to \
+         another directory."
+    )]
+    DirectoryInUse { path: PathBuf },
+    #[error(
+        "Data directory {path} belongs to {found}, not to {expected}: set `data` to the \
+         directories of one broker, in their order."
+    )]
+    ForeignDirectory { path: PathBuf, found: String, expected: String },
+    #[error(
+        "Data directory {path} belongs to a local cluster: start it with --local-cluster, or name the folder of one \
+         broker, such as {path}/1."
+    )]
+    DirectoryOfLocalCluster { path: PathBuf },
+    #[error(
+        "Data directory {path} belongs to a single broker: start it without --local-cluster, or set `data` to another \
+         directory."
+    )]
+    DirectoryOfSingleBroker { path: PathBuf },
+    /// The data belongs to another broker of the cluster.
+    #[error(
+        "Data directory {path} belongs to broker {found} of a cluster, and `cluster.broker` is {configured}: start it with \
+         the settings of broker {found}, or set `data` to another directory."
+    )]
+    BrokerNumberMismatch { path: PathBuf, found: u32, configured: u32 },
+    /// The directory is older than the broker's other directories.
+    #[error(
+        "Data directory {path} is an outdated copy: this broker's other directories are newer. Replace the broker by one with a new \
+         number, or start it with --accept-copy if no newer copy exists."
+    )]
+    OutdatedCopy { path: PathBuf },
+    #[error(
+        "Data directory {path} has format {found} and this corelogd knows format {known} \
+         only: start the version that wrote it, or set `data` to an empty directory."
+    )]
+    UnsupportedFormat { path: PathBuf, found: u32, known: u32 },
+    #[error(
+        "Both copies of the identity in {path}/corelog.meta are damaged: restore that file from \
+         a backup, or set `data` to an empty directory."
+    )]
+    IdentityDamaged { path: PathBuf },
+    #[error("Cannot {action} {path} ({error}): check the path, its owner and its permissions.")]
+    Directory { path: PathBuf, action: &'static str, error: io::Error },
+    #[error("{sentence}")]
+    Runtime { sentence: String },
+}
+
+impl StartError {
+    /// The host does not allow a thread or a socket.
+    pub fn thread(error: io::Error) -> Self {
+        let sentence = format!("Cannot create a thread or a socket ({error}).");
+        Self::Runtime { sentence }
+    }
+
+    pub(super) fn directory(path: &Path, action: &'static str, error: io::Error) -> Self {
+        Self::Directory { path: path.to_owned(), action, error }
+    }
+
+    pub fn reason(&self) -> FatalReason {
+        match self {
+            Self::Config(_) => FatalReason::Config,
+            Self::Host { reason, .. } => *reason,
+            Self::Listen { .. } => FatalReason::Listen,
+            Self::DirectoryInUse { .. } => FatalReason::DirectoryInUse,
+            Self::ForeignDirectory { .. }
+            | Self::DirectoryOfLocalCluster { .. }
+            | Self::DirectoryOfSingleBroker { .. }
+            | Self::BrokerNumberMismatch { .. }
+            | Self::OutdatedCopy { .. } => FatalReason::ForeignDirectory,
+            Self::UnsupportedFormat { .. } => FatalReason::UnsupportedFormat,
+            Self::IdentityDamaged { .. } => FatalReason::IdentityDamaged,
+            Self::Directory { .. } => FatalReason::Directory,
+            Self::Runtime { .. } => FatalReason::Runtime,
+        }
+    }
+
+    /// Exit code of the process for this error.
+    pub fn exit_code(&self) -> i32 {
+        self.reason().exit_code()
+    }
+}
+
+fn listen_sentence(address: &SocketAddr, error: &io::Error) -> String {
+    let (ip, port) = (address.ip(), address.port());
+    match error.kind() {
+        io::ErrorKind::AddrInUse => format!(
+            "Port {port} on {ip} is in use by another process: stop it, or set `listen` to a free port."
+        ),
+        _ => format!(
+            "Cannot listen on {address} ({error}): set `listen` to an address of this host and \
+             a port that this user may bind."
+        ),
+    }
+}

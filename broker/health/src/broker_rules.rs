@@ -1,0 +1,168 @@
+//! Rules about one broker's report: its disks, its data and its clients.
+
+use bytesize::ByteSize;
+use corelog_base::io::time::Nanos;
+use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId};
+
+use super::Condition;
+use super::holds::Symptom;
+use super::report::{BrokerReport, Disk, Fault};
+use super::round::Round;
+use super::wording::duration;
+
+/// A disk that fills within this time is nearly full, once its growth has lasted for `GROWTH`.
+const FULL_SOON_SECONDS: u64 = 3_600;
+const GROWTH: Nanos = Nanos::from_secs(120);
+
+const FREE_SPACE: &str = "add space, or find large topics with `corelog topic list` and trim them or shorten their retention";
+
+pub fn apply(round: &mut Round<'_>) {
+    // Problems of a disk do not end when its broker becomes unreachable, so old reports count here.
+    for (id, report) in round.brokers.iter().filter_map(|(id, it)| Some((*id, it.report.as_ref()?)))
+    {
+        for (directory, disk) in (0..=u16::MAX).zip(&report.disks) {
+            check_disk(round, id, report, directory, disk);
+        }
+        check_data(round, id, report);
+    }
+    for (id, report) in round.reports() {
+        report.faults.iter().for_each(|fault| check_activity(round, id, fault));
+    }
+}
+
+fn check_disk(
+    round: &mut Round<'_>,
+    id: BrokerId,
+    report: &BrokerReport,
+    directory: u16,
+    disk: &Disk,
+) {
+    let failed = report.faults.iter().filter_map(|fault| match *fault {
+        Fault::LogFailed { lane, directory: of } if of == directory => Some(lane),
+        _ => None,
+    });
+    let failed: Vec<_> = failed.collect();
+    // Free space is low below a tenth of used plus free space, or below the size of the reserve.
+    let low_bytes = (disk.used_bytes.saturating_add(disk.free_bytes) / 10).max(disk.reserve_bytes);
+    let seconds = disk.seconds_until_full.unwrap_or(u64::MAX);
+    let holds = &mut *round.holds;
+    let is_low = holds.has_been_below(
+        Symptom::LowSpace(id, directory),
+        disk.free_bytes,
+        low_bytes,
+        Nanos(0),
+    );
+    let is_filling = holds.has_been_below(
+        Symptom::FastGrowth(id, directory),
+        seconds,
+        FULL_SOON_SECONDS,
+        GROWTH,
+    );
+    let (condition, state, advice) = if !failed.is_empty() {
+        let state = format!("has failed, and takes no writes for {}", round.lanes(&failed));
+        (
+            Condition::DirectoryFailed,
+            state,
+            "check the disk and the broker's log, then restart or replace the broker",
+        )
+    } else if disk.free_bytes == 0 || report.faults.contains(&Fault::LogFull { directory }) {
+        let lanes = round.facts.view.state().lanes().iter();
+        let lanes = lanes.filter(|it| it.replica(id).is_some_and(|it| it.directory.0 == directory));
+        let lanes: Vec<_> = lanes.map(|it| it.id).collect();
+        (Condition::DiskFull, format!("is full, which affects {}", round.lanes(&lanes)), FREE_SPACE)
+    } else if is_low || is_filling {
+        let outlook = disk.seconds_until_full.map_or("the data does not grow".into(), |seconds| {
+            format!("full in about {}", duration(seconds))
+        });
+        let state = format!("is nearly full: {} left, {outlook}", ByteSize(disk.free_bytes));
+        (Condition::DiskNearlyFull, state, FREE_SPACE)
+    } else {
+        return;
+    };
+    let summary = format!("directory {} of {} {state}", disk.path.escape_debug(), round.broker(id));
+    round.add(condition, format!("{id}/{directory}"), summary, advice);
+}
+
+fn check_data(round: &mut Round<'_>, id: BrokerId, report: &BrokerReport) {
+    let mut corrupt = Vec::new();
+    for fault in &report.faults {
+        match *fault {
+            Fault::RecordsLost { partition, first, last } => {
+                add_lost_records(round, partition, first, last)
+            }
+            Fault::LogCorrupt { lane } => corrupt.push(lane),
+            _ => {}
+        }
+    }
+    let is_replicated =
+        |lane: &LaneId| round.facts.view.lane(*lane).is_some_and(|it| it.is_replicated());
+    let (repairable, lost): (Vec<_>, Vec<_>) = corrupt.into_iter().partition(is_replicated);
+    if !repairable.is_empty() {
+        let summary = format!(
+            "{} is repairing corrupt entries of {}",
+            round.broker(id),
+            round.lanes(&repairable)
+        );
+        round.add(
+            Condition::DataRepairing,
+            id,
+            summary,
+            "keep the other replicas running, and check the disk",
+        );
+    }
+    if !lost.is_empty() {
+        let summary =
+            format!("{} cannot repair corrupt entries of {}", round.broker(id), round.lanes(&lost));
+        let advice = "check the disk; the broker's log names the segment, which goes when all its records have expired or are trimmed";
+        round.add(Condition::DataLost, id, summary, advice);
+    }
+}
+
+fn add_lost_records(round: &mut Round<'_>, partition: PartitionId, first: Offset, last: Offset) {
+    let owner = partition.without_queue_state();
+    let Some(topic) = round.facts.view.state().topic_of(owner) else { return };
+    let (name, index) = (&topic.name, topic.index_of(owner).unwrap_or(0));
+    if partition != owner {
+        let summary = format!(
+            "topic {name}, partition {index}, has lost queue state: finished records may be delivered again"
+        );
+        let advice = "check the disks, and create the topic's queues again if they are missing";
+        return round.add(Condition::DataLost, format!("{name}/{index}/queues"), summary, advice);
+    }
+    let summary = format!(
+        "topic {name}, partition {index}, has lost records in offsets {first} to {last}: no replica can read them"
+    );
+    let advice = format!(
+        "check the disks, and move consumers on to offset {}; this ends when retention or `corelog topic trim` removes these offsets",
+        last.0.saturating_add(1)
+    );
+    round.add(Condition::DataLost, format!("{name}/{index}"), summary, &advice);
+}
+
+fn check_activity(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
+    match fault {
+        Fault::RecentlyRepaired => {
+            let summary = format!("{} has just repaired corrupt entries", round.broker(id));
+            round.add(
+                Condition::DataRepairing,
+                id,
+                summary,
+                "check the disk; the broker's log names the files",
+            );
+        }
+        Fault::RecentlyRefusedConnections => {
+            let summary = format!("{} refuses connections above its limit", round.broker(id));
+            let advice = "close idle clients, or raise `network.connections_max` or `network.connections_per_address_max`";
+            round.add(Condition::ConnectionsRefused, id, summary, advice);
+        }
+        Fault::GroupStuck { name } => {
+            let summary = format!(
+                "group {name:?} is stuck in a rebalance, coordinated by {}",
+                round.broker(id)
+            );
+            let advice = "find the member that is still revoking with `corelog group describe`, and restart its program";
+            round.add(Condition::GroupStuck, name, summary, advice);
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,138 @@
+//! Keeps the latest report of each broker, applies the rules, and notes when a finding begins and ends.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_protocol::ids::{BrokerId, LaneId};
+use corelog_protocol::message::{FINDINGS_MAX, Finding, HealthReply};
+
+use super::holds::Holds;
+use super::observation::ClusterFacts;
+use super::report::{BrokerReport, Fault};
+use super::round::{Findings, Round};
+use super::wording::AffectedTopics;
+use super::{Condition, broker_rules, cluster_rules};
+
+/// A linked broker is unreachable after this time without a report, plus `cluster.detect_ms`.
+const SILENCE: Nanos = Nanos::from_secs(3);
+/// A round counts as this long at most. A broker that was paused must not take its peers for silent.
+const ROUND_MAX: Nanos = Nanos::from_millis(1_500);
+
+#[derive(Debug, Default)]
+pub struct Evaluator {
+    pub brokers: BTreeMap<BrokerId, KnownBroker>,
+    me: BrokerId,
+    detect: Nanos,
+    /// Time of the previous round.
+    evaluated_at: Monotonic,
+    /// The clock of all timeouts here. It advances by at most `ROUND_MAX` per round, so it skips pauses of this process.
+    awake: Monotonic,
+    holds: Holds,
+    affected: AffectedTopics,
+    findings: Findings,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct KnownBroker {
+    pub address: Option<SocketAddr>,
+    /// The latest report, however old.
+    pub report: Option<BrokerReport>,
+    /// Distance by which the broker's clock is ahead of this one's, less the report's time in transit.
+    pub clock_ahead_ms: i64,
+    /// `None`: the broker is unreachable.
+    reported_at: Option<Monotonic>,
+}
+
+impl KnownBroker {
+    /// `None` if the broker is unreachable.
+    pub fn current_report(&self) -> Option<&BrokerReport> {
+        self.reported_at.and(self.report.as_ref())
+    }
+}
+
+/// An occasion for a log line.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Change {
+    Began(Finding),
+    Ended(Finding),
+}
+
+impl Evaluator {
+    pub fn new(detect: Nanos) -> Self {
+        Self { detect, ..Self::default() }
+    }
+
+    /// Runs one round. `own`: this broker's report.
+    pub fn evaluate(&mut self, facts: &ClusterFacts, own: BrokerReport) -> Vec<Change> {
+        self.awake = self.awake + (facts.now.monotonic - self.evaluated_at).min(ROUND_MAX);
+        (self.me, self.evaluated_at) = (facts.me, facts.now.monotonic);
+        self.update_brokers(facts, own);
+        self.holds.begin_round(self.awake);
+        let Self { brokers, holds, affected, .. } = self;
+        let mut round = Round { facts, brokers, holds, affected, findings: Findings::new() };
+        cluster_rules::apply(&mut round);
+        broker_rules::apply(&mut round);
+
+        let mut before = std::mem::replace(&mut self.findings, round.findings);
+        let mut changes = Vec::new();
+        for (key, finding) in &mut self.findings {
+            let known = before.remove(key);
+            finding.since_ms = known.as_ref().map_or(finding.since_ms, |it| it.since_ms);
+            // A starting broker logs each change in the list of brokers that it waits for.
+            if known.is_none_or(|it| key.0 == Condition::BrokerNotReady && it != *finding) {
+                changes.push(Change::Began(finding.clone()));
+            }
+        }
+        changes.extend(before.into_values().map(Change::Ended));
+        changes
+    }
+
+    fn update_brokers(&mut self, facts: &ClusterFacts, own: BrokerReport) {
+        self.brokers.retain(|id, _| facts.brokers.iter().any(|(known, _)| known == id));
+        for &(id, address) in &facts.brokers {
+            self.brokers.entry(id).or_default().address = address;
+        }
+        let received = facts.reports.iter().filter_map(|(id, (arrival, bytes))| {
+            Some((*id, *arrival, BrokerReport::decode(bytes).ok()?))
+        });
+        for (id, arrival, report) in received.chain([(facts.me, facts.now.wall, own)]) {
+            let Some(broker) = self.brokers.get_mut(&id) else { continue };
+            broker.clock_ahead_ms = (report.wall_ms as i64).saturating_sub(arrival.0);
+            // Ignores a report until the link to its sender is up. A starting peer would otherwise count as unreachable at once.
+            if id == facts.me || facts.linked.contains(&id) {
+                (broker.report, broker.reported_at) = (Some(report), Some(self.awake));
+            }
+        }
+        for (id, broker) in self.brokers.iter_mut().filter(|(id, _)| **id != facts.me) {
+            let is_linked = facts.linked.contains(id);
+            broker.reported_at.take_if(|at| !is_linked || self.awake > *at + SILENCE + self.detect);
+        }
+    }
+
+    pub fn reply(&self) -> HealthReply {
+        let findings = self.findings.values().take(FINDINGS_MAX).cloned().collect();
+        HealthReply { broker: self.me, findings }
+    }
+
+    /// Number of findings with this condition.
+    pub fn count(&self, condition: Condition) -> usize {
+        self.findings.keys().filter(|key| key.0 == condition).count()
+    }
+
+    /// The finding for which new clients should avoid this broker, if there is one.
+    pub fn unready(&self) -> Option<&Finding> {
+        let find = |condition, subject: String| self.findings.get(&(condition, subject));
+        let faults = self.brokers.get(&self.me)?.report.iter().flat_map(|it| &it.faults);
+        let mut failed = faults.filter_map(|fault| match fault {
+            Fault::LogFailed { directory, .. } => {
+                find(Condition::DirectoryFailed, format!("{}/{directory}", self.me))
+            }
+            _ => None,
+        });
+        failed
+            .next()
+            .or_else(|| find(Condition::BrokerNotReady, self.me.to_string()))
+            .or_else(|| find(Condition::QuorumLost, LaneId::METADATA.to_string()))
+    }
+}

@@ -1,0 +1,30 @@
+//! The one evaluation of the cluster's health. Log lines, probes, metrics, the command line and the console show its result.
+//!
+//! ```text
+//! shards ── Observation ──▶ Reporter ── BrokerReport ──▶ Evaluator ──▶ findings
+//!                                            ▼              ▲
+//!                                      to and from all other brokers
+//! ```
+//! Every broker evaluates by itself, once a second, so health needs neither a controller nor a quorum. No decision of the
+//! cluster depends on the result. This module is pure; `driver/monitor.rs` runs it off the shards' threads.
+//!
+//! The rules are in `cluster_rules` (brokers, quorums, replicas, clocks) and `broker_rules` (disks, data, clients).
+
+#![forbid(unsafe_code)]
+
+mod broker_rules;
+mod cluster_rules;
+mod condition;
+mod evaluator;
+mod holds;
+pub mod observation;
+pub mod report;
+mod reporter;
+mod round;
+#[cfg(test)]
+mod tests;
+mod wording;
+
+pub use condition::Condition;
+pub use evaluator::{Change, Evaluator, KnownBroker};
+pub use reporter::Reporter;

@@ -1,0 +1,83 @@
+//! The facts that a shard copies out of its state for the evaluation.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use corelog_base::io::time::{Now, Wall};
+use corelog_controller::view::View;
+use corelog_protocol::ids::{BrokerId, LaneId, Lsn, PartitionId};
+use corelog_protocol::message::{DirectorySpace, GroupSummary};
+use corelog_replica::Traffic;
+
+use super::report::{Fault, Membership};
+
+/// Extent of an observation.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Depth {
+    Lanes,
+    /// Adds the [`Inventory`], with at most so many groups.
+    Inventory {
+        groups_max: usize,
+    },
+}
+
+/// The state of one shard.
+#[derive(Debug, Default)]
+pub struct Observation {
+    /// Only from shard 0.
+    pub cluster: Option<ClusterFacts>,
+    /// Lanes that serve here, as leader or as follower of a live leader.
+    pub served: Vec<LaneId>,
+    pub followers: Vec<Follower>,
+    pub faults: Vec<Fault>,
+    /// Traffic since the previous observation, of the partitions that had any.
+    pub traffic: Vec<(PartitionId, Traffic)>,
+    pub totals: Totals,
+    pub inventory: Option<Inventory>,
+}
+
+/// Counts since the start of the shard.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Totals {
+    pub busy_us: u64,
+    pub sampled_us: u64,
+    pub connections_refused: u64,
+    pub repairs: u64,
+}
+
+/// This broker's knowledge of the cluster.
+#[derive(Debug)]
+pub struct ClusterFacts {
+    pub now: Now,
+    pub me: BrokerId,
+    pub view: Arc<View>,
+    pub membership: Membership,
+    /// All brokers, including this one. Before the cluster has formed: those of the configuration.
+    pub brokers: Vec<(BrokerId, Option<SocketAddr>)>,
+    pub voters: Vec<BrokerId>,
+    pub knows_controller: bool,
+    /// Other brokers with an established link.
+    pub linked: Vec<BrokerId>,
+    /// Encoded reports since the previous observation, with the local time of their arrival.
+    pub reports: Vec<(BrokerId, (Wall, Vec<u8>))>,
+}
+
+/// A voting follower of a lane that this shard leads, or the leader itself, whose disk can fall behind too.
+#[derive(Clone, Copy, Debug)]
+pub struct Follower {
+    pub lane: LaneId,
+    pub broker: BrokerId,
+    pub leader_end: Lsn,
+    /// `None`: the follower takes no part in the replication.
+    pub durable_end: Option<Lsn>,
+}
+
+/// Facts that take time in proportion to partitions and groups, and are therefore collected less often.
+#[derive(Debug, Default)]
+pub struct Inventory {
+    pub directories: Vec<DirectorySpace>,
+    /// Live bytes of the partitions that have any, including the state partitions of queues.
+    pub partitions: Vec<(PartitionId, u64)>,
+    /// Groups that this shard coordinates, the stuck ones first.
+    pub groups: Vec<GroupSummary>,
+}

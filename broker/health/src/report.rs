@@ -1,0 +1,161 @@
+//! The report that each broker sends to its peers once a second. Its size does not grow with topics or groups.
+
+use corelog_base::codec::{DecodeError, Reader, Writer, fields, values, variants};
+use corelog_base::limits::{LANES_PER_SHARD_MAX, SHARDS_MAX};
+use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, TopicId};
+use corelog_replica::Traffic;
+
+const FORMAT: u8 = 1;
+
+/// Longer reports are dropped.
+pub const REPORT_BYTES_MAX: usize = 512 << 10;
+/// Maximum length of each list of topics.
+pub const TOPICS_MAX: usize = 200;
+/// The rules take time in proportion to disks times faults.
+const DISKS_MAX: usize = 256;
+const FAULTS_MAX: usize = 4_096;
+const SERVED_MAX: usize = SHARDS_MAX as usize * LANES_PER_SHARD_MAX as usize;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BrokerReport {
+    /// The sender's clock, ms since the Unix epoch.
+    pub wall_ms: u64,
+    pub membership: Membership,
+    /// Lanes that serve on the sender, as leader or as follower of a live leader.
+    pub served: Vec<LaneId>,
+    pub disks: Vec<Disk>,
+    pub faults: Vec<Fault>,
+    /// Busy share of each shard since the previous report.
+    pub busy_percent: Vec<u8>,
+    /// Traffic per second: of all topics, and of the busiest ones.
+    pub rates: Traffic,
+    pub topic_rates: Vec<(TopicId, Traffic)>,
+    /// Topics with queues whose first partition the sender leads.
+    pub queue_topics: Vec<TopicId>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Membership {
+    /// The broker has not caught up with the metadata since its start.
+    #[default]
+    Starting,
+    Member,
+    Removed,
+}
+
+/// One data directory.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Disk {
+    pub path: Box<str>,
+    pub used_bytes: u64,
+    /// Free space above the reserve.
+    pub free_bytes: u64,
+    pub reserve_bytes: u64,
+    /// Estimate at the current growth, or `None` without growth. Never 0, which encodes `None`.
+    pub seconds_until_full: Option<u64>,
+}
+
+/// A problem that one broker can see by itself.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Fault {
+    LogFailed {
+        lane: LaneId,
+        directory: u16,
+    },
+    /// A log refuses appends for lack of space.
+    LogFull {
+        directory: u16,
+    },
+    /// A log has entries that it cannot read.
+    LogCorrupt {
+        lane: LaneId,
+    },
+    RecentlyRepaired,
+    /// The records at `first` and `last` are lost, and perhaps some between them.
+    RecordsLost {
+        partition: PartitionId,
+        first: Offset,
+        last: Offset,
+    },
+    FollowerSilent {
+        lane: LaneId,
+        broker: BrokerId,
+    },
+    /// If `broker` is the sender, the leader's own disk is behind.
+    FollowerBehind {
+        lane: LaneId,
+        broker: BrokerId,
+        entries: u64,
+    },
+    RecentlyRefusedConnections,
+    GroupStuck {
+        name: Box<str>,
+    },
+}
+
+impl BrokerReport {
+    /// Cuts the lists to the lengths that [`Self::decode`] accepts.
+    pub fn truncate(&mut self) {
+        if self.faults.len() > FAULTS_MAX {
+            // Keeps failed and full logs, which sort first.
+            self.faults.sort_unstable();
+            self.faults.truncate(FAULTS_MAX);
+        }
+        self.served.truncate(SERVED_MAX);
+        self.disks.truncate(DISKS_MAX);
+        self.busy_percent.truncate(usize::from(SHARDS_MAX));
+        self.topic_rates.truncate(TOPICS_MAX);
+        self.queue_topics.truncate(TOPICS_MAX);
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let mut writer = Writer::new(FORMAT, 0);
+        writer.put(self);
+        writer.finish()
+    }
+
+    /// Ignores bytes behind the known fields, so that later versions can add some.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let report: Self = Reader::new(bytes, FORMAT)?.1.get()?;
+        let is_bounded = report.faults.len() <= FAULTS_MAX
+            && report.served.len() <= SERVED_MAX
+            && report.disks.len() <= DISKS_MAX
+            && report.busy_percent.len() <= usize::from(SHARDS_MAX)
+            && report.topic_rates.len() <= TOPICS_MAX
+            && report.queue_topics.len() <= TOPICS_MAX;
+        is_bounded.then_some(report).ok_or(DecodeError)
+    }
+}
+
+fn write_optional(writer: &mut Writer, value: &Option<u64>) {
+    writer.optional(*value);
+}
+
+fields!(BrokerReport {
+    wall_ms,
+    membership,
+    served,
+    disks,
+    faults,
+    busy_percent,
+    rates,
+    topic_rates,
+    queue_topics
+});
+fields!(Disk { path, used_bytes, free_bytes, reserve_bytes, seconds_until_full(Reader::optional, write_optional) });
+values! {
+    Membership: |writer, it| writer.u8(*it as u8), |reader| {
+        [Self::Starting, Self::Member, Self::Removed].get(usize::from(reader.u8()?)).copied().ok_or(DecodeError)
+    };
+}
+variants!(Fault {
+    1 => LogFailed { lane, directory },
+    2 => LogFull { directory },
+    3 => LogCorrupt { lane },
+    4 => RecentlyRepaired,
+    5 => RecordsLost { partition, first, last },
+    6 => FollowerSilent { lane, broker },
+    7 => FollowerBehind { lane, broker, entries },
+    8 => RecentlyRefusedConnections,
+    9 => GroupStuck { name },
+});

@@ -1,0 +1,157 @@
+//! Combines the observations of a broker's shards into its report, and keeps the traffic by topic.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_protocol::ids::{BrokerId, LaneId, Lsn, TopicId};
+use corelog_protocol::message::{DirectorySpace, GroupState};
+use corelog_replica::Traffic;
+
+use super::observation::{ClusterFacts, Follower, Inventory, Observation, Totals};
+use super::report::{BrokerReport, Disk, Fault, TOPICS_MAX};
+
+/// A follower is far behind if it lacks entries of this age.
+const BEHIND: Nanos = Nanos::from_secs(10);
+/// A short event stays in the report this long, so that a scrape every 15 s sees it.
+const RECENT: Nanos = Nanos::from_secs(16);
+const STUCK_GROUPS_MAX: usize = 8;
+
+#[derive(Debug, Default)]
+pub struct Reporter {
+    /// Traffic since the start, of the existing topics that had any.
+    pub topics: BTreeMap<TopicId, Traffic>,
+    /// The latest inventory of each shard.
+    pub inventories: Arc<[Inventory]>,
+    disks: Vec<Disk>,
+    queue_topics: Vec<TopicId>,
+    /// Time and totals of the previous report.
+    previous: (Monotonic, Vec<Totals>),
+    view_version: u64,
+    /// When each short event leaves the report.
+    recent: BTreeMap<Fault, Monotonic>,
+    /// Earlier ends of the leader's log that a follower has not reached yet, oldest first.
+    unreached: BTreeMap<(LaneId, BrokerId), VecDeque<(Monotonic, Lsn)>>,
+}
+
+impl Reporter {
+    pub fn new(paths: impl Iterator<Item = String>, reserve_bytes: u64) -> Self {
+        let disk = |path: String| Disk { path: path.into(), reserve_bytes, ..Disk::default() };
+        Self { disks: paths.map(disk).collect(), ..Self::default() }
+    }
+
+    /// `shards`: in their order. The first call needs inventories.
+    pub fn report(&mut self, facts: &ClusterFacts, mut shards: Vec<Observation>) -> BrokerReport {
+        let now = facts.now.monotonic;
+        if let Some(all) = shards.iter_mut().map(|it| it.inventory.take()).collect() {
+            self.on_inventories(facts, all);
+        }
+        let totals = shards.iter().map(|it| it.totals).collect();
+        let (then, before) = std::mem::replace(&mut self.previous, (now, totals));
+        let mut report = BrokerReport {
+            wall_ms: facts.now.wall.0 as u64,
+            membership: facts.membership,
+            disks: self.disks.clone(),
+            queue_topics: self.queue_topics.clone(),
+            faults: self.follower_faults(now, shards.iter().flat_map(|it| &it.followers)),
+            ..BrokerReport::default()
+        };
+        self.count_traffic(facts, &shards, now - then, &mut report);
+        for (at, shard) in shards.into_iter().enumerate() {
+            let (is, was) = (shard.totals, before.get(at).copied().unwrap_or_default());
+            let busy = (is.busy_us - was.busy_us) * 100 / (is.sampled_us - was.sampled_us).max(1);
+            report.busy_percent.push(busy.min(100) as u8);
+            if is.connections_refused > was.connections_refused {
+                self.recent.insert(Fault::RecentlyRefusedConnections, now + RECENT);
+            }
+            if is.repairs > was.repairs {
+                self.recent.insert(Fault::RecentlyRepaired, now + RECENT);
+            }
+            report.served.extend(shard.served);
+            report.faults.extend(shard.faults);
+        }
+        self.recent.retain(|_, until| now < *until);
+        report.faults.extend(self.recent.keys().cloned());
+        let groups = self.inventories.iter().flat_map(|it| &it.groups);
+        let stuck = groups.filter(|it| it.state == GroupState::Stuck).take(STUCK_GROUPS_MAX);
+        report.faults.extend(stuck.map(|it| Fault::GroupStuck { name: it.name.as_str().into() }));
+        report.truncate();
+        report
+    }
+
+    fn on_inventories(&mut self, facts: &ClusterFacts, all: Arc<[Inventory]>) {
+        for (at, disk) in self.disks.iter_mut().enumerate() {
+            let parts = || all.iter().filter_map(|it| it.directories.get(at));
+            let free = parts().map(|it| it.free).min().unwrap_or(0);
+            let growth_per_hour = parts().map(|it| it.growth_per_hour).sum();
+            let sum = DirectorySpace { free, growth_per_hour, ..DirectorySpace::default() };
+            disk.used_bytes = parts().map(|it| it.live + it.dead + it.reserved).sum();
+            disk.free_bytes = free;
+            disk.seconds_until_full = sum.seconds_until_full().map(|it| it.max(1));
+        }
+        let state = facts.view.state();
+        let partitions = all.iter().flat_map(|it| &it.partitions).map(|(id, _)| *id);
+        let with_queues = partitions.filter(|id| *id == id.queue_state()).filter_map(|id| {
+            let topic = state.topic_of(id.without_queue_state())?;
+            let (first, assignment) = topic.partitions().next()?;
+            let is_led_here = state.lane(assignment.lane)?.leader_id() == Some(facts.me);
+            (first.queue_state() == id && is_led_here).then_some(topic.id)
+        });
+        self.queue_topics = with_queues.take(TOPICS_MAX).collect();
+        if std::mem::replace(&mut self.view_version, state.version()) != state.version() {
+            self.topics.retain(|id, _| state.topic_with_id(*id).is_some());
+        }
+        self.inventories = all;
+    }
+
+    fn follower_faults<'a>(
+        &mut self,
+        now: Monotonic,
+        followers: impl Iterator<Item = &'a Follower>,
+    ) -> Vec<Fault> {
+        let (mut before, mut faults) = (std::mem::take(&mut self.unreached), Vec::new());
+        for &Follower { lane, broker, leader_end, durable_end } in followers {
+            let mut ends = before.remove(&(lane, broker)).unwrap_or_default();
+            ends.push_back((now, leader_end));
+            // Keeps only the latest overdue end.
+            while ends.get(1).is_some_and(|(at, _)| now - *at >= BEHIND) {
+                ends.pop_front();
+            }
+            ends.retain(|(_, end)| Some(*end) > durable_end);
+            match durable_end {
+                None => faults.push(Fault::FollowerSilent { lane, broker }),
+                Some(durable) if ends.front().is_some_and(|(at, _)| now - *at >= BEHIND) => {
+                    let entries = leader_end.0.saturating_sub(durable.0);
+                    faults.push(Fault::FollowerBehind { lane, broker, entries });
+                }
+                Some(_) => {}
+            }
+            self.unreached.insert((lane, broker), ends);
+        }
+        faults
+    }
+
+    fn count_traffic(
+        &mut self,
+        facts: &ClusterFacts,
+        shards: &[Observation],
+        elapsed: Nanos,
+        report: &mut BrokerReport,
+    ) {
+        let mut new: BTreeMap<TopicId, Traffic> = BTreeMap::new();
+        for &(partition, traffic) in shards.iter().flat_map(|it| &it.traffic) {
+            if let Some(topic) = facts.view.state().topic_of(partition) {
+                *new.entry(topic.id).or_default() += traffic;
+            }
+        }
+        let mut sum = Traffic::default();
+        for (id, traffic) in new {
+            *self.topics.entry(id).or_default() += traffic;
+            sum += traffic;
+            report.topic_rates.push((id, traffic.per_second(elapsed)));
+        }
+        report.rates = sum.per_second(elapsed);
+        report.topic_rates.sort_by_key(|(_, it)| Reverse(it.bytes_in + it.bytes_out));
+    }
+}

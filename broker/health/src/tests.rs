@@ -1,0 +1,206 @@
+//! The timing of the rules, in virtual time. `tests/health` produces each condition on real brokers.
+
+use std::sync::Arc;
+
+use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
+use corelog_controller::boot::boot_command;
+use corelog_controller::view::View;
+use corelog_controller::{BrokerRecord, Command, State, TopicSettings};
+use corelog_protocol::ids::{BrokerId, LaneId, Lsn, Offset};
+
+use super::observation::{ClusterFacts, Follower, Observation};
+use super::report::{BrokerReport, Disk, Fault, Membership};
+use super::{Evaluator, Reporter};
+
+/// A cluster with one lane per broker and ten topics, as broker 1 sees it.
+struct Rig {
+    facts: ClusterFacts,
+    /// The report of each broker. Brokers beyond the end are silent.
+    reports: Vec<BrokerReport>,
+    evaluator: Evaluator,
+    changes: usize,
+}
+
+impl Rig {
+    fn new(brokers: u32, replicas: usize) -> Self {
+        let (mut state, ids) = (State::default(), (1..=brokers).map(BrokerId).collect::<Vec<_>>());
+        for &id in &ids {
+            state.apply(&Command::BrokerRegister { record: BrokerRecord::for_test(id, 1) });
+        }
+        state.apply(&boot_command(&state.brokers().collect::<Vec<_>>(), 1, replicas));
+        for number in 0..10 {
+            state.apply(
+                &state.topic_create(&format!("t{number}"), TopicSettings::unlimited(1)).unwrap(),
+            );
+        }
+        let (membership, served) = (Membership::Member, (1..=brokers).map(LaneId).collect());
+        let reports =
+            vec![BrokerReport { membership, served, ..BrokerReport::default() }; ids.len()];
+        let facts = ClusterFacts {
+            now: Now { monotonic: Monotonic(0), wall: Wall(0) },
+            me: ids[0],
+            view: Arc::new(View::new(ids[0], state, 0, Vec::new())),
+            membership,
+            brokers: ids.iter().map(|id| (*id, None)).collect(),
+            linked: ids[1..].to_vec(),
+            voters: ids,
+            knows_controller: true,
+            reports: Vec::new(),
+        };
+        let mut rig = Self { facts, reports, evaluator: Evaluator::new(Nanos(0)), changes: 0 };
+        assert_eq!(rig.after(1), "");
+        rig
+    }
+
+    fn pass(&mut self, seconds: u64) {
+        self.facts.now.monotonic = self.facts.now.monotonic + Nanos::from_secs(seconds);
+    }
+
+    /// Runs one round per second, and returns the conditions.
+    fn after(&mut self, seconds: u64) -> String {
+        let others = (2..).map(BrokerId).zip(&self.reports[1..]);
+        self.facts.reports = others.map(|(id, it)| (id, (Wall(0), it.encode()))).collect();
+        for _ in 0..seconds {
+            self.pass(1);
+            self.changes += self.evaluator.evaluate(&self.facts, self.reports[0].clone()).len();
+        }
+        self.evaluator
+            .reply()
+            .findings
+            .into_iter()
+            .map(|it| it.condition)
+            .collect::<Vec<_>>()
+            .join(" ")
+    }
+}
+
+#[test]
+fn lost_link_is_found_in_the_next_round_and_its_replicas_after_ten_seconds() {
+    let mut rig = Rig::new(3, 3);
+    rig.facts.linked.pop();
+    assert_eq!(rig.after(1), "broker_unreachable quorum_at_risk");
+    assert_eq!(rig.after(9), "broker_unreachable quorum_at_risk");
+    assert_eq!(rig.after(1), "broker_unreachable quorum_at_risk replica_missing");
+    assert!(rig.evaluator.reply().findings[2].summary.ends_with("(topics t0, t1, t2 and 7 more)"));
+    rig.facts.linked.push(BrokerId(3));
+    assert_eq!(rig.after(1), "");
+    assert_eq!(rig.changes, 6);
+}
+
+#[test]
+fn effect_of_one_failure_depends_on_the_number_of_replicas() {
+    for (replicas, conditions) in [(5, "broker_unreachable"), (1, "quorum_lost broker_unreachable")]
+    {
+        let mut rig = Rig::new(5, replicas);
+        rig.facts.linked.pop();
+        assert_eq!(rig.after(1), conditions);
+        assert_eq!(rig.evaluator.unready(), None);
+    }
+}
+
+#[test]
+fn only_a_long_election_is_a_finding() {
+    let mut rig = Rig::new(3, 3);
+    rig.facts.knows_controller = false;
+    assert_eq!(rig.after(5), "");
+    assert_eq!(rig.after(1), "quorum_lost");
+    assert!(rig.evaluator.unready().is_some());
+}
+
+#[test]
+fn own_pause_does_not_count_as_silence_of_other_brokers() {
+    let mut rig = Rig::new(3, 3);
+    rig.reports.pop();
+    rig.pass(60);
+    assert_eq!(rig.after(1), "");
+    assert_eq!(rig.after(2), "broker_unreachable quorum_at_risk");
+}
+
+#[test]
+fn disk_at_the_threshold_does_not_flap_and_a_short_burst_is_no_finding() {
+    let mut rig = Rig::new(3, 3);
+    for (free_bytes, seconds_until_full, seconds, is_found) in [
+        (110, None, 1, false),
+        (99, None, 1, true),
+        (110, None, 1, true),
+        (500, Some(600), 120, false),
+        (500, Some(600), 1, true),
+    ] {
+        rig.reports[1].disks = vec![Disk {
+            used_bytes: 1_000 - free_bytes,
+            free_bytes,
+            seconds_until_full,
+            ..Disk::default()
+        }];
+        assert_eq!(rig.after(seconds) == "disk_nearly_full", is_found, "{free_bytes}");
+    }
+}
+
+#[test]
+fn follower_is_behind_by_age_of_entries_not_by_their_number() {
+    for (lag_seconds, faults) in [(9, 0), (11, 1)] {
+        let (mut rig, mut reporter, mut report) =
+            (Rig::new(3, 3), Reporter::default(), BrokerReport::default());
+        for second in 20..60 {
+            let (leader_end, durable_end) =
+                (Lsn(second << 20), Some(Lsn((second - lag_seconds) << 20)));
+            let followers =
+                vec![Follower { lane: LaneId(1), broker: BrokerId(2), leader_end, durable_end }];
+            rig.pass(1);
+            report = reporter
+                .report(&rig.facts, vec![Observation { followers, ..Observation::default() }]);
+        }
+        assert_eq!(report.faults.len(), faults);
+    }
+}
+
+#[test]
+fn extreme_or_damaged_reports_cause_no_panic() {
+    let mut rig = Rig::new(3, 3);
+    let (report, max) = (&mut rig.reports[1], u64::MAX);
+    report.wall_ms = 1 << 63;
+    report.disks = vec![Disk {
+        path: "\n".into(),
+        used_bytes: max,
+        free_bytes: max,
+        reserve_bytes: max,
+        seconds_until_full: Some(max),
+    }];
+    report.faults =
+        vec![Fault::FollowerBehind { lane: LaneId(99), broker: BrokerId(99), entries: max }; 2];
+    assert_eq!(BrokerReport::decode(&report.encode()).as_ref(), Ok(&*report));
+    corelog_testkit::assert_rejects_damage(&report.encode(), BrokerReport::decode);
+    assert_eq!(rig.after(6), "replica_behind clock_off");
+}
+
+#[test]
+fn hung_disk_of_a_single_broker_is_a_finding() {
+    let mut rig = Rig::new(1, 1);
+    rig.reports[0].faults =
+        vec![Fault::FollowerBehind { lane: LaneId(1), broker: BrokerId(1), entries: 1 }];
+    assert_eq!(rig.after(1), "replica_behind");
+    assert!(rig.evaluator.reply().findings[0].summary.contains("for its disk to flush"));
+}
+
+#[test]
+fn lost_queue_state_is_a_finding_beside_lost_records() {
+    let mut rig = Rig::new(3, 3);
+    let (id, _) = rig.facts.view.state().topic("t0").unwrap().partitions().next().unwrap();
+    let lost = |partition| Fault::RecordsLost { partition, first: Offset(0), last: Offset(0) };
+    rig.reports[0].faults = vec![lost(id), lost(id.queue_state())];
+    assert_eq!(rig.after(1), "data_lost data_lost");
+    assert!(rig.evaluator.reply().findings[1].summary.contains("has lost queue state"));
+}
+
+#[test]
+fn overlong_lists_are_rejected_and_never_sent() {
+    let mut faults = vec![Fault::RecentlyRepaired; 5_000];
+    faults.push(Fault::LogFull { directory: 0 });
+    let overlong = BrokerReport { faults: faults.clone(), ..BrokerReport::default() };
+    assert!(BrokerReport::decode(&overlong.encode()).is_err());
+    let mut reporter = Reporter::new((0..300).map(|it| format!("/{it}")), 0);
+    let report = reporter
+        .report(&Rig::new(3, 3).facts, vec![Observation { faults, ..Observation::default() }]);
+    assert_eq!(report.faults[0], Fault::LogFull { directory: 0 });
+    assert_eq!(BrokerReport::decode(&report.encode()), Ok(report));
+}

@@ -1,0 +1,68 @@
+//! Where the index of a segment has live batches. A rewrite reads only there.
+//!
+//! A point of the index says where a *stretch* of a partition's offsets begins, but not where it ends in the file. The
+//! reader finds that out: the stretch is open until its last offset has been read.
+
+use std::collections::BTreeMap;
+
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::entry::{EntryHeader, EntryKind};
+use corelog_protocol::ids::{Lsn, PartitionId};
+
+use crate::format::footer::SegmentIndex;
+use crate::partitions::Partitions;
+
+#[derive(Debug)]
+pub struct LiveMap {
+    /// Stretches that the reader has not reached, the next one last.
+    ahead: Vec<Stretch>,
+    /// The end offset of each open stretch.
+    open: BTreeMap<PartitionId, u64>,
+}
+
+/// The offsets of a partition from one point up to the next.
+#[derive(Clone, Copy, Debug)]
+struct Stretch {
+    first_lsn: Lsn,
+    partition: PartitionId,
+    end_offset: u64,
+}
+
+impl LiveMap {
+    /// Collects the stretches with an offset that has not expired.
+    pub fn new(index: &SegmentIndex, partitions: &Partitions) -> Self {
+        let mut ahead = Vec::new();
+        for part in &index.partitions {
+            let (partition, points) = (PartitionId(part.partition), index.points_of(part));
+            let expired_end = partitions.get(partition).map_or(0, |it| it.expired_end());
+            let ends = points.iter().skip(1).map(|next| next.offset).chain([part.next_offset]);
+            let live = points.iter().zip(ends).filter(|(_, end)| *end > expired_end);
+            ahead.extend(live.map(|(point, end_offset)| Stretch {
+                first_lsn: Lsn(point.lsn),
+                partition,
+                end_offset,
+            }));
+        }
+        ahead.sort_unstable_by_key(|stretch| std::cmp::Reverse(stretch.first_lsn));
+        Self { ahead, open: BTreeMap::new() }
+    }
+
+    /// The reader has passed this entry.
+    pub fn on_entry(&mut self, header: &EntryHeader) {
+        while let Some(stretch) = self.ahead.pop_if(|it| it.first_lsn < header.next_lsn()) {
+            self.open.insert(stretch.partition, stretch.end_offset);
+        }
+        let is_last =
+            |end: &u64| header.next_offset().0 >= *end || is_planted(Bug::LiveStretchSkipped);
+        if header.kind == EntryKind::Batch && self.open.get(&header.partition).is_some_and(is_last)
+        {
+            self.open.remove(&header.partition);
+        }
+    }
+
+    /// No live batch lies between the reader and the returned LSN. `None` while a stretch is open.
+    pub fn next_live_lsn(&self) -> Option<Lsn> {
+        let next = self.ahead.last().map_or(Lsn(u64::MAX), |stretch| stretch.first_lsn);
+        self.open.is_empty().then_some(next)
+    }
+}

@@ -1,0 +1,151 @@
+//! Lays out a rewritten segment: the surviving entries in large commits, gap entries for the LSNs between them, and the
+//! index. Knows nothing of files.
+
+use std::collections::VecDeque;
+
+use corelog_base::io::memory::{Memory, Slot};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::checksum::crc32c;
+use corelog_protocol::entry::{EntryHeader, EntryKind, GAP_BODY, GAP_LSNS_MAX, LOCAL_PARTITION};
+use corelog_protocol::ids::{LaneId, Lsn, Offset};
+
+use crate::Body;
+use crate::commit::OpenCommit;
+use crate::epochs::Epochs;
+use crate::format::checkpoint::{self, CheckpointImage};
+use crate::format::footer::SegmentIndex;
+use crate::partitions::Partitions;
+use crate::segment::{ActiveSegment, Indexed};
+
+/// Size of a commit, in bytes. A producer's commit may have to wait behind one: 0.2 ms at 1.3 GB/s.
+const COMMIT_BYTES: usize = 256 << 10;
+
+/// Blocks that wait to be written. They own a reference to their slot.
+#[derive(Clone, Copy, Debug)]
+pub struct Blocks {
+    pub position: u64,
+    pub slot: Slot,
+    pub len: u32,
+}
+
+#[derive(Debug)]
+pub struct Output {
+    lane: LaneId,
+    segment: ActiveSegment,
+    /// The partitions with batches in this segment.
+    partitions: Partitions,
+    /// Epochs of the log up to the end of this segment.
+    epochs: Epochs,
+    /// LSN behind the last entry so far.
+    next: Lsn,
+    open: Option<OpenCommit>,
+    pub ready: VecDeque<Blocks>,
+}
+
+impl Output {
+    /// Begins the segment with a checkpoint that has only epochs. All other state is in a later lane checkpoint.
+    pub fn new(
+        memory: &mut dyn Memory,
+        lane: LaneId,
+        segment: ActiveSegment,
+        epochs: Epochs,
+    ) -> Self {
+        let next = segment.first_lsn;
+        let before = epochs.below(next);
+        let body =
+            checkpoint::encode(&CheckpointImage { epochs: before.images(), ..Default::default() });
+        let header = EntryHeader {
+            kind: EntryKind::Checkpoint,
+            partition: LOCAL_PARTITION,
+            body_len: body.len() as u32,
+            body_crc: crc32c(&body[4..]),
+            base_offset: Offset(0),
+            ..EntryHeader::gap(lane, before.last(), next..next)
+        };
+        let (partitions, ready) = Default::default();
+        let mut output = Self { lane, segment, partitions, epochs, next, open: None, ready };
+        output.put(memory, &header, Body::Bytes(&body));
+        output
+    }
+
+    pub fn lane(&self) -> LaneId {
+        self.lane
+    }
+
+    /// Adds a surviving entry, behind gaps for the entries that were left out.
+    pub fn push(&mut self, memory: &mut dyn Memory, header: &EntryHeader, body: Body<'_>) {
+        self.put_gaps(memory, header.lsn);
+        self.put(memory, header, body);
+    }
+
+    /// Each epoch gets a gap of its own, so that a follower learns the whole epoch history.
+    fn put_gaps(&mut self, memory: &mut dyn Memory, end: Lsn) {
+        assert!(self.next <= end);
+        while self.next < end {
+            let epoch = self.epochs.of(self.next).expect("a run begins in a known epoch");
+            let epoch_end =
+                self.epochs.next_start(self.next).filter(|_| !is_planted(Bug::GapSpansEpochs));
+            let end = end.min(epoch_end.unwrap_or(end)).min(self.next.advance(GAP_LSNS_MAX));
+            self.put(
+                memory,
+                &EntryHeader::gap(self.lane, epoch, self.next..end),
+                Body::Bytes(&GAP_BODY),
+            );
+        }
+    }
+
+    fn put(&mut self, memory: &mut dyn Memory, header: &EntryHeader, body: Body<'_>) {
+        let bytes = header.entry_bytes();
+        if self
+            .open
+            .as_ref()
+            .is_some_and(|it| it.len + bytes > COMMIT_BYTES || !it.has_room_for(bytes))
+        {
+            self.close_commit(memory);
+        }
+        let ActiveSegment { commits, position, .. } = self.segment;
+        let open = || OpenCommit::open(memory, commits, position, header.lsn, bytes, Vec::new());
+        let commit = self.open.get_or_insert_with(open);
+        commit.make_room(memory, bytes);
+        commit.copy_body(memory, body, true).expect("a body begins with its checksum");
+        let position = position + commit.push(memory, header) as u64;
+        self.next = header.next_lsn();
+        self.segment.note(header);
+        if header.kind == EntryKind::Batch {
+            let at = self.partitions.ensure_at(header.partition);
+            self.segment.index(
+                at,
+                &mut self.partitions.list[at as usize],
+                Indexed::of(header, position),
+            );
+        }
+    }
+
+    fn close_commit(&mut self, memory: &mut dyn Memory) {
+        let Some(commit) = self.open.take() else { return };
+        commit.finish(memory, self.segment.nonce, commit.number, commit.first_lsn);
+        let len = commit.disk_bytes() as u32;
+        self.ready.push_back(Blocks { position: commit.position, slot: commit.slot, len });
+        self.segment.position += u64::from(len);
+        self.segment.commits += 1;
+    }
+
+    /// Ends the segment at this LSN, and returns its index, without the states of partitions.
+    pub fn finish(&mut self, memory: &mut dyn Memory, end: Lsn) -> SegmentIndex {
+        self.put_gaps(memory, end);
+        self.close_commit(memory);
+        SegmentIndex {
+            states: Vec::new(),
+            ..self.segment.build_index(&self.partitions, &self.epochs, end)
+        }
+    }
+
+    pub fn drop_ready(&mut self, memory: &mut dyn Memory) {
+        self.ready.drain(..).for_each(|blocks| memory.release(blocks.slot));
+    }
+
+    pub fn release(&mut self, memory: &mut dyn Memory) {
+        self.close_commit(memory);
+        self.drop_ready(memory);
+    }
+}

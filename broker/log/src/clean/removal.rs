@@ -1,0 +1,114 @@
+//! Removes the files of segments that have left the log, or renames them for reuse. Each removal is durable before the
+//! next one begins, so that no crash leaves a hole in the series of segments.
+
+use std::collections::VecDeque;
+
+use corelog_base::io::disk::{DiskDone, DiskOrder, FileId};
+
+use crate::common::{Common, Purpose};
+use crate::format::name;
+use crate::prepare::Spare;
+use crate::segment::SealedSegment;
+use crate::{Io, LogFailure};
+
+#[derive(Debug, Default)]
+pub struct Removals {
+    queue: VecDeque<Removal>,
+    /// The disk order in flight for the first of the queue.
+    step: Option<Step>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Removal {
+    spare: Spare,
+    is_reused: bool,
+    /// Recovery found the segment void. The name of the file that voids it may not be durable yet.
+    is_void: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Step {
+    SyncingBefore,
+    Closing,
+    Renaming,
+    Removing,
+    Syncing,
+}
+
+impl Removals {
+    pub fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.queue.iter().map(|removal| removal.spare.file_bytes).sum()
+    }
+
+    /// `reusable_bytes`: a file of this size is worth keeping.
+    pub fn push(&mut self, sealed: &SealedSegment, reusable_bytes: u64) {
+        let SealedSegment { sequence, file, file_bytes, is_unused: is_void, .. } = *sealed;
+        let spare = Spare { sequence, file, file_bytes, written_bytes: sealed.commits_end };
+        self.queue.push_back(Removal { spare, is_reused: file_bytes >= reusable_bytes, is_void });
+    }
+
+    /// Begins the next removal, if none is in progress.
+    pub fn advance(&mut self, common: &mut Common, io: &mut Io<'_>) {
+        if let (None, Some(next)) = (self.step, self.queue.front()) {
+            let step = if next.is_void { Step::SyncingBefore } else { next.first_step() };
+            self.order(common, io, step);
+        }
+    }
+
+    fn order(&mut self, common: &mut Common, io: &mut Io<'_>, step: Step) {
+        let (directory, lane) = (common.config.directory, common.config.lane);
+        let Spare { sequence, file, .. } = self.queue[0].spare;
+        let order = match step {
+            Step::Closing => DiskOrder::Close { file },
+            Step::Renaming => {
+                DiskOrder::Rename { file, to: name::preparation(directory, lane, sequence) }
+            }
+            Step::Removing => DiskOrder::Remove { place: name::segment(directory, lane, sequence) },
+            Step::SyncingBefore | Step::Syncing => {
+                DiskOrder::SyncFolder { place: name::folder(directory, lane) }
+            }
+        };
+        self.step = Some(step);
+        common.order(io, Purpose::Removal, order);
+    }
+
+    /// The disk order is complete. Returns a file that may be reused.
+    pub fn on_done(
+        &mut self,
+        common: &mut Common,
+        io: &mut Io<'_>,
+        done: &DiskDone,
+    ) -> Option<Spare> {
+        let step = match self.step.take()? {
+            _ if matches!(done, DiskDone::Failed(_)) => {
+                // The old name may still exist, so nothing may be written to the file.
+                common.fail(LogFailure::Write);
+                self.queue.pop_front();
+                return None;
+            }
+            Step::SyncingBefore => self.queue[0].first_step(),
+            Step::Closing => Step::Removing,
+            Step::Renaming | Step::Removing => Step::Syncing,
+            Step::Syncing => {
+                return self.queue.pop_front().filter(|it| it.is_reused).map(|it| it.spare);
+            }
+        };
+        self.order(common, io, step);
+        None
+    }
+
+    /// Hands over the open files, to be closed. The next start removes them.
+    pub fn take_files(&mut self) -> impl Iterator<Item = FileId> {
+        self.queue.drain(..).map(|removal| removal.spare.file)
+    }
+}
+
+impl Removal {
+    fn first_step(&self) -> Step {
+        if self.is_reused { Step::Renaming } else { Step::Closing }
+    }
+}

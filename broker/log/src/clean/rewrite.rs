@@ -1,0 +1,371 @@
+//! Rewrites a run of sealed segments as one file, with one disk order in flight.
+//!
+//! ```text
+//! measure ─ create `.new` ─ copy ─ flush ─ rename over the first segment ─ sync the folder ─ done
+//! ```
+//! The first pass verifies the entries and finds the size of the new file. The second pass copies the survivors. The
+//! rename is the one atomic step: before it a start removes the new file, after it the other files of the run.
+
+use std::ops::{Range, RangeInclusive};
+use std::rc::Rc;
+
+use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId};
+use corelog_base::io::memory::{Memory, Piece};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
+use corelog_protocol::ids::Lsn;
+
+use super::CleanContext;
+use super::output::{Blocks, Output};
+use super::source::Source;
+use crate::common::Purpose;
+use crate::epochs::Epochs;
+use crate::footer::footer_blocks;
+use crate::format::footer::{self, SegmentIndex};
+use crate::format::segment_header::SegmentHeader;
+use crate::format::{COMMITS_START, is_possible, name};
+use crate::pace::{Pace, Priority};
+use crate::repair::Tally;
+use crate::segment::{ActiveSegment, IndexLocation, SealedSegment, committed_states};
+use crate::{LaneRead, LogEvent, LogFailure, ReadId};
+
+/// Bytes that are written between two flushes. A producer's flush brings them to the medium, too.
+const UNFLUSHED_BYTES_MAX: u32 = 4 << 20;
+
+#[derive(Debug)]
+pub struct Rewrite {
+    pub run: Run,
+    stage: Stage,
+    wait: Wait,
+    source: Source,
+    output: Output,
+    unflushed_bytes: u32,
+    /// The new segment, once its footer is laid out.
+    sealed: Option<SealedSegment>,
+    /// Set if the rewrite is a repair: it takes unreadable entries from other replicas.
+    pub repair: Option<Tally>,
+    pub pace: Pace,
+}
+
+/// The old segments, and the file that replaces them.
+#[derive(Debug)]
+pub struct Run {
+    pub sequences: RangeInclusive<u64>,
+    pub lsns: Range<Lsn>,
+    file: FileId,
+    file_bytes: u64,
+    nonce: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Stage {
+    Measure,
+    Create,
+    Copy,
+    Rename,
+    SyncName,
+    /// The new segment is durable under its name.
+    Done,
+    DiscardClose,
+    DiscardRemove,
+    /// The old segments stay as they are.
+    Discarded,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Wait {
+    Nothing,
+    Disk,
+    Read(ReadId),
+    /// Another replica's copy of this entry.
+    Entry(Lsn),
+}
+
+impl Run {
+    fn output(&self, cx: &mut CleanContext<'_, '_>) -> Output {
+        let Self { file, file_bytes, nonce, .. } = *self;
+        let segment =
+            ActiveSegment::new(*self.sequences.start(), file, file_bytes, nonce, self.lsns.start);
+        Output::new(
+            cx.io.memory,
+            cx.common.config.lane,
+            segment,
+            cx.tail.epochs.below(self.lsns.end),
+        )
+    }
+
+    fn header(&self, cx: &mut CleanContext<'_, '_>) -> Blocks {
+        let config = &cx.common.config;
+        let header = SegmentHeader {
+            lane: config.lane,
+            cluster: config.cluster,
+            incarnation: config.incarnation,
+            sequence: *self.sequences.start(),
+            nonce: self.nonce,
+            // One of the replaced headers may have recorded a truncation of older segments.
+            supersedes: (!is_planted(Bug::RewriteForgetsTruncation)).then_some(self.lsns.start),
+            is_from_snapshot: false,
+            durable_end: self.lsns.end,
+            epoch: cx.tail.epochs.position_at(self.lsns.end).epoch,
+            unreplaced: None,
+            file_bytes: self.file_bytes,
+            replaces_through: Some(*self.sequences.end()),
+        };
+        let slot = cx.io.memory.allocate(COMMITS_START as usize);
+        header.write_blocks(cx.io.memory.bytes_mut(slot));
+        Blocks { position: 0, slot, len: COMMITS_START as u32 }
+    }
+}
+
+impl Rewrite {
+    /// `indexes`: the run among the sealed segments. The latest lane checkpoint must be committed.
+    pub fn new(cx: &mut CleanContext<'_, '_>, indexes: Range<usize>) -> Self {
+        let (file, nonce) = (cx.io.ops.next_file(cx.common.config.owner), cx.segments.new_nonce());
+        let (first, last) =
+            (&cx.segments.sealed[indexes.start], &cx.segments.sealed[indexes.end - 1]);
+        let (sequences, lsns) =
+            (first.sequence..=last.last_sequence(), first.first_lsn..last.end_lsn);
+        let run = Run { sequences, lsns, file, file_bytes: 0, nonce };
+        let cleanable_end = cx.cleanable_end;
+        let with_survivors =
+            cx.segments.sealed.range(indexes).filter(|sealed| {
+                !sealed.is_expired(cx.partitions) || sealed.end_lsn > cleanable_end
+            });
+        let unread = with_survivors.map(|sealed| sealed.first_lsn..sealed.end_lsn).collect();
+        Self {
+            output: run.output(cx),
+            run,
+            stage: Stage::Measure,
+            wait: Wait::Nothing,
+            source: Source::new(unread, cleanable_end, cx.tail.upkeep.clone()),
+            unflushed_bytes: 0,
+            sealed: None,
+            repair: None,
+            pace: Pace::default(),
+        }
+    }
+
+    pub fn stage(&self) -> Stage {
+        self.stage
+    }
+
+    /// True if only the pace holds the next step back.
+    pub fn can_continue(&self) -> bool {
+        self.wait == Wait::Nothing && !matches!(self.stage, Stage::Done | Stage::Discarded)
+    }
+
+    /// Gives the next disk order, if the pace allows it.
+    pub fn advance(&mut self, cx: &mut CleanContext<'_, '_>, priority: Priority) {
+        while self.can_continue()
+            && self.pace.admit(cx.io.now.monotonic, cx.tail.next_lsn, priority)
+        {
+            if let Some(order) = self.next_order(cx) {
+                self.wait = Wait::Disk;
+                cx.common.order(cx.io, Purpose::Rewrite, order);
+            }
+        }
+    }
+
+    fn next_order(&mut self, cx: &mut CleanContext<'_, '_>) -> Option<DiskOrder> {
+        let (directory, lane) = (cx.common.config.directory, cx.common.config.lane);
+        let (file, sequence) = (self.run.file, *self.run.sequences.start());
+        let temporary = || name::preparation(directory, lane, sequence);
+        match self.stage {
+            Stage::Measure => {
+                self.measure(cx);
+                None
+            }
+            Stage::Create => {
+                Some(DiskOrder::Create { file, place: temporary(), bytes: self.run.file_bytes })
+            }
+            Stage::Copy => self.copy(cx),
+            Stage::Rename => {
+                Some(DiskOrder::Rename { file, to: name::segment(directory, lane, sequence) })
+            }
+            Stage::SyncName => Some(DiskOrder::SyncFolder { place: name::folder(directory, lane) }),
+            Stage::DiscardClose => Some(DiskOrder::Close { file }),
+            Stage::DiscardRemove => Some(DiskOrder::Remove { place: temporary() }),
+            Stage::Done | Stage::Discarded => None,
+        }
+    }
+
+    fn measure(&mut self, cx: &mut CleanContext<'_, '_>) {
+        self.output.drop_ready(cx.io.memory);
+        if let Some(from) = self.source.next() {
+            return self.read(cx, from);
+        }
+        let index = self.finish_output(cx);
+        self.run.file_bytes =
+            index.commits_end + footer::disk_bytes(footer::encode(&index).len() as u64);
+        self.output.release(cx.io.memory);
+        self.output = self.run.output(cx);
+        self.output.ready.push_front(self.run.header(cx));
+        self.source.begin_second_pass();
+        self.stage = Stage::Create;
+    }
+
+    fn copy(&mut self, cx: &mut CleanContext<'_, '_>) -> Option<DiskOrder> {
+        let Run { file, file_bytes, .. } = self.run;
+        let is_written = self.sealed.is_some() && self.output.ready.is_empty();
+        let is_flush_due = self.unflushed_bytes > if is_written { 0 } else { UNFLUSHED_BYTES_MAX };
+        if is_flush_due && !is_planted(Bug::RewriteNotFlushed) {
+            self.unflushed_bytes = 0;
+            return Some(DiskOrder::Flush { file });
+        }
+        let fits = |blocks: &mut Blocks| blocks.position + u64::from(blocks.len) <= file_bytes;
+        if let Some(Blocks { position, slot, len }) = self.output.ready.pop_front_if(fits) {
+            self.unflushed_bytes += len;
+            cx.common.counters.bytes_rewritten += u64::from(len);
+            return Some(DiskOrder::Write { file, position, slot, len });
+        }
+        match self.source.next() {
+            // Entries have expired since the first pass, and the rest happens to need more padding.
+            _ if !self.output.ready.is_empty() => self.discard(),
+            Some(from) => self.read(cx, from),
+            None if is_written => self.stage = Stage::Rename,
+            None => self.add_footer(cx),
+        }
+        None
+    }
+
+    fn finish_output(&mut self, cx: &mut CleanContext<'_, '_>) -> SegmentIndex {
+        let mut index = self.output.finish(cx.io.memory, self.run.lsns.end);
+        // A lane with one copy must not reuse offsets if later checkpoints rot. A replica's log may be truncated here,
+        // so it must not know later offsets.
+        if !cx.common.config.replicated {
+            index.states = committed_states(cx.partitions);
+        }
+        index
+    }
+
+    fn add_footer(&mut self, cx: &mut CleanContext<'_, '_>) {
+        let index = Rc::new(self.finish_output(cx));
+        let Run { file, file_bytes, nonce, ref sequences, .. } = self.run;
+        let mut sealed = SealedSegment::new(
+            *sequences.start(),
+            file,
+            file_bytes,
+            nonce,
+            index,
+            IndexLocation::Memory,
+        );
+        let Some((trailer, slot, len)) = footer_blocks(cx.io.memory, &sealed) else {
+            return self.discard();
+        };
+        self.output.ready.push_back(Blocks { position: trailer.image_position, slot, len });
+        (sealed.index, sealed.index_location) = (None, IndexLocation::Footer(trailer));
+        sealed.replaces_through = Some(*sequences.end());
+        self.sealed = Some(sealed);
+    }
+
+    fn read(&mut self, cx: &mut CleanContext<'_, '_>, from: Lsn) {
+        if let Some(copy) = self.source.copy_at(cx.io.memory, from) {
+            self.source.sift(cx, &[copy], &mut self.output);
+            return cx.io.memory.release(copy.slot);
+        }
+        match cx.read_from_disk(from, self.source.read_bytes(), self.repair.is_some()) {
+            LaneRead::Waiting(read) => self.wait = Wait::Read(read),
+            LaneRead::Busy => self.pace.back_off(cx.io.now.monotonic),
+            _ => self.discard(),
+        }
+    }
+
+    pub fn is_reading(&self, read: ReadId) -> bool {
+        self.wait == Wait::Read(read)
+    }
+
+    pub fn on_read(&mut self, cx: &mut CleanContext<'_, '_>, answer: LaneRead, pieces: &[Piece]) {
+        self.wait = Wait::Nothing;
+        let may_ask = self.repair.is_some() && self.source.has_room_for_copy();
+        match (answer, self.source.next()) {
+            (LaneRead::Ready { .. }, _) => self.source.sift(cx, pieces, &mut self.output),
+            (LaneRead::Unreadable { .. }, Some(lsn)) if may_ask => {
+                self.wait = Wait::Entry(lsn);
+                cx.common.events.push_back(LogEvent::EntryMissing { lsn });
+            }
+            (LaneRead::Unreadable { lsn }, _) => {
+                cx.damage.on_corrupt(cx.common, cx.segments, lsn);
+                self.discard();
+            }
+            _ => self.discard(),
+        }
+    }
+
+    /// The disk order in flight is complete.
+    ///
+    /// # Errors
+    /// The disk has failed.
+    pub fn on_done(&mut self, done: &DiskDone) -> Result<(), LogFailure> {
+        use DiskError::{Exists, Full, Resources};
+        self.wait = Wait::Nothing;
+        self.stage = match (self.stage, done) {
+            (Stage::DiscardClose, _) => Stage::DiscardRemove,
+            (Stage::DiscardRemove, _) => Stage::Discarded,
+            (Stage::Create, DiskDone::Failed(Full | Resources | Exists)) => Stage::DiscardRemove,
+            (_, DiskDone::Failed(_)) => return Err(LogFailure::Write),
+            (Stage::Create | Stage::Copy, _) => Stage::Copy,
+            (Stage::Rename, _) => Stage::SyncName,
+            (Stage::SyncName, _) => Stage::Done,
+            (stage, _) => unreachable!("no order is given in {stage:?}"),
+        };
+        Ok(())
+    }
+
+    /// The entry that a repair waits for.
+    pub fn missing_entry(&self) -> Option<Lsn> {
+        if let Wait::Entry(lsn) = self.wait { Some(lsn) } else { None }
+    }
+
+    /// Takes another replica's version of the missing entry: the original, a compacted one, a gap, or the mark of a lost
+    /// one. Epoch and LSN identify it (I7). False if it is another entry.
+    pub fn fill_missing(&mut self, epochs: &Epochs, entry: &[u8]) -> bool {
+        let (Wait::Entry(lsn), Some(tally), Ok(header)) =
+            (self.wait, &mut self.repair, EntryHeader::decode(entry))
+        else {
+            return false;
+        };
+        let Some(entry) = entry.get(..header.entry_bytes()) else { return false };
+        let body = &entry[ENTRY_HEADER_BYTES..][..header.body_len as usize];
+        let is_same = header.lane == self.output.lane()
+            && header.lsns().contains(&lsn)
+            && epochs.of(lsn) == Some(header.epoch)
+            && is_possible(&header);
+        match header.check_body(body) {
+            Ok(()) if is_same => tally.filled += 1,
+            Err(_) if is_same && header.is_lost(body) => tally.marked_lost += 1,
+            _ => return false,
+        }
+        self.source.add_copy(lsn, entry.to_vec());
+        self.wait = Wait::Nothing;
+        true
+    }
+
+    /// Gives the rewrite up, unless it is past its rename. No disk order may be in flight.
+    pub fn discard(&mut self) {
+        self.wait = Wait::Nothing;
+        self.stage = match self.stage {
+            Stage::Measure | Stage::Create => Stage::Discarded,
+            Stage::Copy | Stage::Rename => Stage::DiscardClose,
+            stage => stage,
+        };
+    }
+
+    pub fn records_compacted(&self) -> u64 {
+        self.source.records_compacted
+    }
+
+    /// The new file, while it is open.
+    pub fn open_file(&self) -> Option<FileId> {
+        let is_closed = matches!(
+            self.stage,
+            Stage::Measure | Stage::Create | Stage::DiscardRemove | Stage::Discarded
+        );
+        (!is_closed).then_some(self.run.file)
+    }
+
+    /// Releases the memory. Returns the new segment if the rewrite is done.
+    pub fn finish(&mut self, memory: &mut dyn Memory) -> Option<SealedSegment> {
+        self.output.release(memory);
+        self.sealed.take().filter(|_| self.stage == Stage::Done)
+    }
+}

@@ -1,0 +1,215 @@
+//! The input of a rewrite: which entries are read next, and which of them survive.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+
+use corelog_base::io::memory::{Memory, Piece};
+use corelog_base::limits::BODY_BYTES_HARD;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::batch::BatchHeader;
+use corelog_protocol::checksum::crc32c;
+use corelog_protocol::compression::Codec;
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
+use corelog_protocol::ids::Lsn;
+
+use super::CleanContext;
+use super::live_map::LiveMap;
+use super::output::Output;
+use crate::Body;
+use crate::format::upkeep::UpkeepImage;
+use crate::segment::{IndexLocation, POINT_EVERY_BYTES};
+
+/// Bytes per read. The first read of a range is shorter, since many ranges have a single batch.
+const READ_BYTES: u32 = 256 << 10;
+const FIRST_READ_BYTES: u32 = POINT_EVERY_BYTES as u32;
+/// Entries that one rewrite takes from other replicas, at most, and their bytes.
+const COPIES_MAX: usize = 8_192;
+const COPIES_BYTES_MAX: usize = 2 * BODY_BYTES_HARD;
+
+#[derive(Debug)]
+pub struct Source {
+    /// Entries that this pass still has to read.
+    unread: VecDeque<Range<Lsn>>,
+    pass: Pass,
+    /// LSN behind the last entry that was read.
+    read_end: Lsn,
+    /// LSN of the lane checkpoint that justifies the gaps. All entries from there on survive.
+    cleanable_end: Lsn,
+    /// The compaction points at the start of the rewrite.
+    committed: UpkeepImage,
+    /// Entries of other replicas in place of unreadable ones.
+    copies: BTreeMap<Lsn, Vec<u8>>,
+    codec: Codec,
+    /// Records that are removed by key. The first pass counts them: the second one skips ranges without survivors.
+    pub records_compacted: u64,
+}
+
+#[derive(Debug)]
+enum Pass {
+    /// Searches for survivors. Each unread range is the rest of one segment.
+    First {
+        /// Map of the segment that is being read. `None` until a read has loaded its index.
+        live_map: Option<LiveMap>,
+        /// The ranges with survivors so far.
+        surviving: VecDeque<Range<Lsn>>,
+    },
+    /// Reads the ranges in which the first pass has found survivors.
+    Second,
+}
+
+enum Fate {
+    Dropped,
+    Kept,
+    /// The batch survives with this body, which has fewer records.
+    Thinned(Vec<u8>),
+}
+
+impl Source {
+    pub fn new(unread: VecDeque<Range<Lsn>>, cleanable_end: Lsn, committed: UpkeepImage) -> Self {
+        Self {
+            unread,
+            pass: Pass::First { live_map: None, surviving: VecDeque::new() },
+            read_end: Lsn(0),
+            cleanable_end,
+            committed,
+            copies: BTreeMap::new(),
+            codec: Codec::default(),
+            records_compacted: 0,
+        }
+    }
+
+    pub fn begin_second_pass(&mut self) {
+        if let Pass::First { surviving, .. } = std::mem::replace(&mut self.pass, Pass::Second) {
+            self.unread = surviving;
+        }
+    }
+
+    /// LSN of the next entry to read. `None`: the pass is complete.
+    pub fn next(&mut self) -> Option<Lsn> {
+        while self.unread.pop_front_if(|range| range.is_empty()).is_some() {}
+        self.unread.front().map(|range| range.start)
+    }
+
+    /// Bytes to ask for in the next read.
+    pub fn read_bytes(&self) -> u32 {
+        let is_sequential = self.unread.front().is_some_and(|it| it.start == self.read_end);
+        if is_sequential { READ_BYTES } else { FIRST_READ_BYTES }
+    }
+
+    pub fn has_room_for_copy(&self) -> bool {
+        self.copies.len() < COPIES_MAX
+            && self.copies.values().map(Vec::len).sum::<usize>() < COPIES_BYTES_MAX
+    }
+
+    pub fn add_copy(&mut self, lsn: Lsn, entry: Vec<u8>) {
+        self.copies.insert(lsn, entry);
+    }
+
+    /// Another replica's entry for this LSN. The caller owns its slot.
+    pub fn copy_at(&self, memory: &mut dyn Memory, lsn: Lsn) -> Option<Piece> {
+        let entry = self.copies.get(&lsn)?;
+        let slot = memory.allocate(entry.len());
+        memory.bytes_mut(slot)[..entry.len()].copy_from_slice(entry);
+        Some(Piece::new(slot, 0, entry.len()))
+    }
+
+    /// Passes the survivors among these verified entries, which begin at [`Self::next`], to the output.
+    pub fn sift(&mut self, cx: &mut CleanContext<'_, '_>, pieces: &[Piece], output: &mut Output) {
+        let Some(mut range) = self.unread.pop_front() else { return };
+        if let Pass::First { live_map: live_map @ None, .. } = &mut self.pass {
+            // Only a footer is known to list every batch.
+            *live_map = (cx.segments.sealed_with(range.start))
+                .filter(|sealed| matches!(sealed.index_location, IndexLocation::Footer(_)))
+                .and_then(|sealed| Some(LiveMap::new(sealed.index.as_ref()?, cx.partitions)));
+        }
+        let mut survivors: Option<Range<Lsn>> = None;
+        for piece in pieces {
+            let Range { start: mut at, end } = piece.range();
+            while let Ok(header) = EntryHeader::decode(&cx.io.memory.bytes(piece.slot)[at..end])
+                && !range.is_empty()
+            {
+                let body =
+                    Piece::new(piece.slot, at + ENTRY_HEADER_BYTES, header.body_len as usize);
+                at += header.entry_bytes();
+                assert!(header.lsn <= range.start, "a read of the lane leaves no entry out");
+                range.start = header.next_lsn();
+                if let Pass::First { live_map: Some(live_map), .. } = &mut self.pass {
+                    live_map.on_entry(&header);
+                }
+                match self.fate(cx, &header, cx.io.memory.piece(body)) {
+                    Fate::Dropped => continue,
+                    Fate::Kept => output.push(cx.io.memory, &header, Body::Piece(body)),
+                    Fate::Thinned(body) => {
+                        let (body_len, body_crc) = (body.len() as u32, crc32c(&body[4..]));
+                        output.push(
+                            cx.io.memory,
+                            &EntryHeader { body_len, body_crc, ..header },
+                            Body::Bytes(&body),
+                        );
+                    }
+                }
+                survivors.get_or_insert(header.lsn..header.lsn).end = range.start;
+            }
+        }
+        self.read_end = range.start;
+        if let Pass::First { live_map, surviving } = &mut self.pass {
+            surviving.extend(survivors);
+            let next = live_map.as_ref().and_then(LiveMap::next_live_lsn);
+            if let Some(next) = next.map(|next| next.min(range.end))
+                && next <= self.cleanable_end
+            {
+                range.start = range.start.max(next);
+            }
+            live_map.take_if(|_| range.is_empty());
+        }
+        self.unread.push_front(range);
+    }
+
+    fn fate(&mut self, cx: &CleanContext<'_, '_>, header: &EntryHeader, body: &[u8]) -> Fate {
+        match header.kind {
+            _ if header.is_local() => return Fate::Dropped,
+            EntryKind::Gap => return Fate::Dropped,
+            _ if header.lsn >= self.cleanable_end => return Fate::Kept,
+            EntryKind::Batch => {}
+            _ => return Fate::Dropped,
+        }
+        let Some(partition) = cx.partitions.get(header.partition) else { return Fate::Kept };
+        let offsets = header.base_offset.0..header.next_offset().0;
+        let end = if is_planted(Bug::LiveBatchCleaned) { offsets.start } else { offsets.end };
+        if end <= partition.expired_end() {
+            return Fate::Dropped;
+        }
+        let mut kept = Cow::Borrowed(body);
+        if let Some(superseded) = cx.compactor.superseded(header.partition) {
+            let mut removed = 0;
+            let thinned = self.codec.retain(body, |record| {
+                let is_superseded =
+                    superseded.contains(offsets.start + u64::from(record.offset_delta));
+                removed += u64::from(is_superseded);
+                !is_superseded
+            });
+            // The scan has skipped a batch that cannot be decoded, so none of its records is superseded.
+            let Some(thinned) = thinned.ok().filter(|it| it.len() <= BODY_BYTES_HARD) else {
+                return Fate::Kept;
+            };
+            if let Pass::First { .. } = self.pass {
+                self.records_compacted += removed;
+            }
+            kept = thinned;
+        }
+        // The last batch stays, even without records. It leads consumers and followers to the end of the partition.
+        let is_last = offsets.end >= self.committed.compacted_end(header.partition)
+            && !is_planted(Bug::LastBatchCompacted);
+        if !is_last
+            && !header.is_lost(body)
+            && BatchHeader::decode(&kept).is_ok_and(|batch| batch.record_count == 0)
+        {
+            return Fate::Dropped;
+        }
+        match kept {
+            Cow::Borrowed(_) => Fate::Kept,
+            Cow::Owned(body) => Fate::Thinned(body),
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! The part of a log that all others use: its settings, its counters, its events for the shard, and its disk orders in flight.
+
+use std::collections::VecDeque;
+
+use corelog_base::io::disk::{DiskOrder, OpId};
+
+use super::event::{LogEvent, LogFailure, ReadId};
+use super::prepare::Spare;
+use super::{Io, LogConfig, LogCounters};
+
+/// Why a disk order was given. Decides which part of the log handles its completion.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Purpose {
+    /// Number of the commit.
+    CommitWrite(u64),
+    /// Number of the flush, from [`Pipeline::next_flush`](super::flush::Pipeline::next_flush).
+    CommitFlush(u64),
+    ZeroFill,
+    Prepare,
+    Footer,
+    Retention,
+    Rewrite,
+    Removal,
+    Space,
+    /// Sequence of the segment file, which is removed next.
+    CloseSpare(u64),
+    RemoveSpare,
+    Recover,
+    Read(ReadId),
+    Repair,
+    Close,
+}
+
+pub struct Common {
+    pub config: LogConfig,
+    pub counters: LogCounters,
+    pub events: VecDeque<LogEvent>,
+    /// After a failure the log writes nothing more.
+    pub failure: Option<LogFailure>,
+    /// Disk orders in flight. There are few, so a list is enough.
+    orders: Vec<(OpId, Purpose)>,
+}
+
+impl Common {
+    pub fn new(config: LogConfig) -> Self {
+        Self {
+            config,
+            counters: LogCounters::default(),
+            events: VecDeque::with_capacity(64),
+            failure: None,
+            orders: Vec::with_capacity(64),
+        }
+    }
+
+    /// Gives an order to the disk.
+    pub fn order(&mut self, io: &mut Io<'_>, purpose: Purpose, order: DiskOrder) {
+        let op = io.disk(self.config.owner, order);
+        self.orders.push((op, purpose));
+    }
+
+    /// An order is complete. Returns why it was given.
+    pub fn on_order_done(&mut self, op: OpId) -> Purpose {
+        let Some(at) = self.orders.iter().position(|(ordered, _)| *ordered == op) else {
+            unreachable!("{op:?} is not an order of this log");
+        };
+        self.orders.swap_remove(at).1
+    }
+
+    pub fn has_orders(&self) -> bool {
+        !self.orders.is_empty()
+    }
+
+    pub fn has_order(&self, purpose: Purpose) -> bool {
+        self.orders.iter().any(|(_, of)| *of == purpose)
+    }
+
+    /// Purposes of the orders in flight.
+    pub fn purposes(&self) -> impl Iterator<Item = Purpose> {
+        self.orders.iter().map(|(_, purpose)| *purpose)
+    }
+
+    /// Closes and removes a spare file. If that fails, the next start removes it, because of its `.new` name.
+    pub fn discard_spare(&mut self, io: &mut Io<'_>, spare: Spare) {
+        self.order(io, Purpose::CloseSpare(spare.sequence), DiskOrder::Close { file: spare.file });
+    }
+
+    /// An order in flight that a roll has to wait for.
+    pub fn preparation(&self) -> Option<OpId> {
+        let mut orders = self.orders.iter();
+        orders.find(|it| matches!(it.1, Purpose::Prepare | Purpose::ZeroFill)).map(|it| it.0)
+    }
+
+    /// Notes the first failure, and reports it.
+    pub fn fail(&mut self, failure: LogFailure) {
+        if self.failure.is_none() {
+            self.failure = Some(failure);
+            self.counters.failures += 1;
+            self.events.push_back(LogEvent::Failed(failure));
+        }
+    }
+}

@@ -1,0 +1,341 @@
+//! Key compaction: a partition keeps the latest record of each key, as in Kafka.
+//!
+//! 1. The leader begins a *round*: it moves the partition's [`CompactionPoint`] in a lane checkpoint.
+//! 2. When that is committed, each replica scans its own copy for superseded records (`scan`).
+//! 3. The cleaner counts these as dead, and leaves them out when it rewrites their segment. In a *strict* round it
+//!    rewrites every such segment at once. Rounds are strict with a greatest lag (Kafka's `max.compaction.lag.ms`), and
+//!    when they prepare the removal of tombstones.
+//!
+//! A tombstone goes only after all replicas have reported that the values before it have left their disks, and the grace
+//! period has passed since. Otherwise a replica that was away could miss the tombstone and bring a value back.
+
+mod scan;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ids::{Lsn, PartitionId};
+use roaring::RoaringTreemap;
+use scan::{Findings, Scan, ScanState};
+
+use super::format::upkeep::{CompactionPoint, Tombstones, UpkeepImage};
+use super::partitions::{Partition, Partitions};
+use super::read::{ReadContext, Reads};
+use super::segment::SealedSegment;
+use super::{Compaction, LogConfig, ReadId};
+
+/// Ticks between the end of a partition's scan and its next round, at least, unless the greatest lag is shorter.
+const COOLDOWN_TICKS: u64 = 10;
+
+#[derive(Debug, Default)]
+pub struct Compactor {
+    partitions: BTreeMap<PartitionId, Progress>,
+    scan: Option<Box<Scan>>,
+    /// Sums of all partitions at the last tick, by the first LSN of a segment.
+    by_segment: BTreeMap<Lsn, Superseded>,
+    /// Strict rewrites wait for the scans of all rounds up to this one, so that one rewrite serves many partitions.
+    gathered_round: u64,
+    /// Lowest [`Self::purged_round`] of the followers, while this replica leads.
+    pub purged_by_followers: u64,
+}
+
+/// A compacted partition on this replica. After a restart it is scanned again.
+#[derive(Debug)]
+struct Progress {
+    policy: Compaction,
+    scanned_round: u64,
+    /// Latest round whose superseded records have all left this disk.
+    purged_round: u64,
+    /// Result of the last scan, less the records that are gone since.
+    findings: Findings,
+    /// Earliest time for a round that no greatest lag demands.
+    cooldown_end: Monotonic,
+    /// Earliest time for the next scan, after one has failed.
+    retry_at: Monotonic,
+}
+
+/// The superseded records in a range of the log.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Superseded {
+    pub bytes: u64,
+    /// Some of them belong to a strict round.
+    pub is_strict: bool,
+}
+
+/// The moment at which the leader decides about rounds.
+#[derive(Clone, Copy)]
+pub struct RoundTime {
+    /// The `checkpoint_end` of the lane checkpoint that would begin them.
+    pub round: u64,
+    /// The lane's time, in ms since the Unix epoch.
+    pub time: i64,
+    pub now: Monotonic,
+}
+
+impl Superseded {
+    fn plus(self, other: &Self) -> Self {
+        Self { bytes: self.bytes + other.bytes, is_strict: self.is_strict || other.is_strict }
+    }
+}
+
+impl Compactor {
+    pub fn set_policy(&mut self, partition: PartitionId, policy: Option<Compaction>) {
+        match policy {
+            Some(policy) => {
+                self.partitions.entry(partition).or_insert_with(|| Progress::new(policy)).policy =
+                    policy
+            }
+            None => _ = self.partitions.remove(&partition),
+        }
+    }
+
+    pub fn has_partitions(&self) -> bool {
+        !self.partitions.is_empty()
+    }
+
+    pub fn is_scanning(&self) -> bool {
+        self.scan.is_some()
+    }
+
+    /// Forgets all findings.
+    pub fn start_over(&mut self, reads: &mut Reads) {
+        self.partitions
+            .values_mut()
+            .for_each(|progress| *progress = Progress::new(progress.policy));
+        self.cancel_scan(reads);
+    }
+
+    pub fn cancel_scan(&mut self, reads: &mut Reads) {
+        if let Some(ScanState::Reading(read)) = self.scan.take().map(|scan| scan.state) {
+            reads.cancel(read);
+        }
+    }
+
+    /// Offsets that the cleaner removes from a partition. `None`: there are none.
+    pub fn superseded(&self, partition: PartitionId) -> Option<&RoaringTreemap> {
+        Some(&self.partitions.get(&partition)?.findings.superseded).filter(|it| !it.is_empty())
+    }
+
+    pub fn superseded_bytes(&self, partition: PartitionId) -> u64 {
+        self.partitions.get(&partition).map_or(0, Progress::superseded_bytes)
+    }
+
+    pub fn superseded_in(&self, lsns: Range<Lsn>) -> Superseded {
+        self.by_segment.range(lsns).map(|(_, it)| it).fold(Superseded::default(), Superseded::plus)
+    }
+
+    /// The segment was dropped, or rewritten without its superseded records.
+    pub fn on_cleaned(&mut self, sealed: &SealedSegment) {
+        for (partition, Progress { findings, .. }) in &mut self.partitions {
+            findings
+                .superseded_bytes
+                .retain(|lsn, _| !(sealed.first_lsn..sealed.end_lsn).contains(lsn));
+            if let Some(part) = sealed.find(*partition) {
+                findings.superseded.remove_range(part.first..part.next);
+            }
+        }
+    }
+
+    /// This replica has completed all strict rounds up to the returned one.
+    pub fn purged_round(&self, image: &UpkeepImage) -> u64 {
+        let unfinished = image.compactions.iter().filter_map(|point| {
+            let purged =
+                self.partitions.get(&PartitionId(point.partition)).map_or(0, |it| it.purged_round);
+            (purged < point.strict_round).then_some(purged)
+        });
+        unfinished.min().unwrap_or(image.checkpoint_end)
+    }
+
+    /// Takes over the findings of a scan, and begins the next one. Not called during a rewrite, which relies on
+    /// findings that do not change. `log_first`: first LSN of the log. `may_scan`: the points are committed.
+    pub fn on_tick(
+        &mut self,
+        config: &LogConfig,
+        image: &UpkeepImage,
+        log_first: Lsn,
+        now: Monotonic,
+        may_scan: bool,
+    ) {
+        if let Some(scan) =
+            self.scan.take_if(|it| matches!(it.state, ScanState::Done | ScanState::Failed))
+            && let Some(progress) = self.partitions.get_mut(&scan.partition())
+        {
+            progress.on_scanned(*scan, log_first, now, config.ticks(COOLDOWN_TICKS));
+        }
+        self.by_segment.clear();
+        let mut next: Option<&CompactionPoint> = None;
+        let mut is_gathering = false;
+        for point in &image.compactions {
+            let Some(progress) = self.partitions.get_mut(&PartitionId(point.partition)) else {
+                continue;
+            };
+            if progress.findings.superseded_bytes.is_empty() {
+                progress.purged_round = progress.scanned_round;
+            }
+            let is_strict = progress.purged_round < point.strict_round;
+            for (lsn, bytes) in &progress.findings.superseded_bytes {
+                let sum = self.by_segment.entry(*lsn).or_default();
+                *sum = sum.plus(&Superseded { bytes: *bytes, is_strict });
+            }
+            let is_purging = is_strict && progress.purged_round < progress.scanned_round;
+            is_gathering |= is_purging && progress.scanned_round <= self.gathered_round;
+            if progress.scanned_round < point.round && !is_purging && now >= progress.retry_at {
+                next = next.filter(|older| older.round <= point.round).or(Some(point));
+            }
+        }
+        if !is_gathering {
+            self.gathered_round = image.checkpoint_end;
+        }
+        if next.is_some_and(|point| point.round <= self.gathered_round) {
+            self.by_segment.values_mut().for_each(|sum| sum.is_strict = false);
+        }
+        if self.scan.is_none() && may_scan {
+            self.scan = next.map(|point| Box::new(Scan::new(*point, now)));
+        }
+    }
+
+    /// When [`Self::advance`] has something to do, if only time passes.
+    pub fn deadline(&self) -> Option<Monotonic> {
+        self.scan
+            .as_ref()
+            .filter(|scan| scan.state == ScanState::Ready)
+            .map(|scan| scan.pace.resume_at)
+    }
+
+    /// Continues the scan. True if it has just ended.
+    pub fn advance(&mut self, reads: &mut Reads, cx: &mut ReadContext<'_, '_>) -> bool {
+        let Some(scan) = self.scan.as_mut().filter(|scan| scan.state == ScanState::Ready) else {
+            return false;
+        };
+        scan.advance(reads, cx);
+        scan.state == ScanState::Done
+    }
+
+    /// The scan that waits for this read.
+    pub fn reader(&mut self, read: ReadId) -> Option<&mut Scan> {
+        self.scan.as_deref_mut().filter(|scan| scan.state == ScanState::Reading(read))
+    }
+
+    /// The compaction points for the leader's next lane checkpoint.
+    pub fn next_points(
+        &self,
+        config: &LogConfig,
+        image: &UpkeepImage,
+        partitions: &Partitions,
+        at: RoundTime,
+    ) -> Vec<CompactionPoint> {
+        let waits_for_followers =
+            config.replicated && !is_planted(Bug::TombstoneDroppedBeforeFollowers);
+        let by_followers = if waits_for_followers { self.purged_by_followers } else { u64::MAX };
+        let existing = |id: PartitionId| partitions.get(id).filter(|partition| !partition.deleted);
+        let mut points: Vec<_> = self
+            .partitions
+            .iter()
+            .filter_map(|(id, progress)| {
+                let first =
+                    CompactionPoint { partition: id.0, time_max: i64::MIN, ..Default::default() };
+                let point = *image.compaction(*id).unwrap_or(&first);
+                Some(progress.next_point(point, existing(*id)?, by_followers, at))
+                    .filter(|it| it.round > 0)
+            })
+            .collect();
+        // A partition that is no longer compacted keeps its point. Without it, reads would take jumps in its offsets for corruption.
+        for point in &image.compactions {
+            let id = PartitionId(point.partition);
+            if !self.partitions.contains_key(&id) && existing(id).is_some() {
+                points.push(CompactionPoint {
+                    strict_round: 0,
+                    tombstones: Tombstones::None,
+                    ..*point
+                });
+            }
+        }
+        points.sort_by_key(|point| point.partition);
+        points
+    }
+}
+
+impl Progress {
+    fn new(policy: Compaction) -> Self {
+        let (findings, cooldown_end, retry_at) = Default::default();
+        Self { policy, scanned_round: 0, purged_round: 0, findings, cooldown_end, retry_at }
+    }
+
+    fn superseded_bytes(&self) -> u64 {
+        self.findings.superseded_bytes.values().sum()
+    }
+
+    fn on_scanned(&mut self, mut scan: Scan, log_first: Lsn, now: Monotonic, rest: Nanos) {
+        if scan.state == ScanState::Failed {
+            return self.retry_at = now + rest;
+        }
+        scan.findings.superseded_bytes.retain(|lsn, _| *lsn >= log_first);
+        self.cooldown_end = now + Nanos(rest.0.max(now.0.saturating_sub(scan.began_at.0)));
+        (self.scanned_round, self.findings) = (scan.point.round, scan.findings);
+    }
+
+    fn next_point(
+        &self,
+        mut point: CompactionPoint,
+        partition: &Partition,
+        by_followers: u64,
+        at: RoundTime,
+    ) -> CompactionPoint {
+        if self.scanned_round < point.round {
+            return point;
+        }
+        let time_max = at.time.saturating_sub_unsigned(self.policy.lag_ms_min);
+        let mut begins_round =
+            self.is_round_due(partition, time_max.saturating_sub(point.time_max), at.now);
+        let grace_ms =
+            if is_planted(Bug::TombstoneDroppedEarly) { 0 } else { self.policy.tombstone_ms };
+        // Partitions begin to purge at common times, and so share the rewrites.
+        let period_ms = (self.policy.tombstone_ms / 4).clamp(1, i64::MAX as u64) as i64;
+        let is_new_period = time_max.div_euclid(period_ms) > point.time_max.div_euclid(period_ms);
+        match point.tombstones {
+            Tombstones::None if self.findings.has_tombstones && is_new_period => {
+                point.tombstones = Tombstones::Purging { end: self.findings.end, round: at.round };
+                (point.strict_round, begins_round) = (at.round, true);
+            }
+            Tombstones::Purging { end, round } if self.purged_round.min(by_followers) >= round => {
+                point.tombstones = Tombstones::InGrace { end, since: at.time };
+                if point.strict_round == round {
+                    point.strict_round = 0;
+                }
+            }
+            Tombstones::InGrace { end, since }
+                if at.time >= since.saturating_add_unsigned(grace_ms) =>
+            {
+                point.tombstone_end = point.tombstone_end.max(end);
+                (point.tombstones, begins_round) = (Tombstones::None, true);
+            }
+            _ => {}
+        }
+        if begins_round {
+            (point.round, point.time_max) = (at.round, time_max);
+            point.end = point.end.max(partition.committed_end.0);
+            if self.policy.lag_ms_max.is_some() {
+                point.strict_round = at.round;
+            }
+        }
+        point
+    }
+
+    /// A round reads the whole partition. So it waits until half of that is new, as with Kafka's default dirty ratio,
+    /// or until half of the time is used that the greatest lag allows.
+    fn is_round_due(&self, partition: &Partition, since_last_ms: i64, now: Monotonic) -> bool {
+        let since_last_ms = u64::try_from(since_last_ms).unwrap_or(0);
+        let Compaction { lag_ms_min, lag_ms_max, .. } = self.policy;
+        let has_new = partition.committed_end.0 > self.findings.end;
+        let is_overdue =
+            lag_ms_max.is_some_and(|max| since_last_ms >= max.saturating_sub(lag_ms_min) / 2);
+        let scanned_bytes = self.findings.clean_bytes + self.superseded_bytes();
+        let is_dirty =
+            partition.bytes >= 2 * scanned_bytes || partition.log_start.0 >= self.findings.end;
+        let has_cooled_down = now >= self.cooldown_end && since_last_ms >= lag_ms_min / 4;
+        is_overdue && (has_new || self.superseded_bytes() > 0)
+            || has_new && is_dirty && has_cooled_down
+    }
+}

@@ -1,0 +1,247 @@
+//! Reads one partition up to its compaction point, and finds the records that a later one with the same key supersedes.
+//!
+//! Keys are compared whole, so no hash collision can delete a record. If they do not fit the memory, a pass keeps the
+//! smallest ones, and the next pass goes on with the rest.
+
+use std::collections::BTreeMap;
+
+use corelog_base::io::memory::Piece;
+use corelog_base::io::time::Monotonic;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::batch::{BatchView, Record};
+use corelog_protocol::compression::Codec;
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
+use corelog_protocol::ids::{Lsn, Offset, PartitionId};
+use roaring::RoaringTreemap;
+
+use crate::clock::corrected_time;
+use crate::format::upkeep::{CompactionPoint, Tombstones};
+use crate::pace::{Pace, Priority};
+use crate::read::{ReadContext, Reads};
+use crate::{Read, ReadId};
+
+/// Bytes per read. Each record costs a search in the table of keys, so a step takes few.
+const READ_BYTES: u32 = 64 << 10;
+/// Memory of a key in the table besides its own bytes.
+const KEY_OVERHEAD_BYTES: usize = 80;
+
+#[derive(Debug)]
+pub struct Scan {
+    pub point: CompactionPoint,
+    pub state: ScanState,
+    pub findings: Findings,
+    pub pace: Pace,
+    pub began_at: Monotonic,
+    next: Offset,
+    keys: KeyTable,
+    codec: Codec,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ScanState {
+    Ready,
+    Reading(ReadId),
+    Done,
+    Failed,
+}
+
+/// The result of a scan.
+#[derive(Debug, Default)]
+pub struct Findings {
+    /// Offset behind the last record that took part.
+    pub end: u64,
+    /// Offsets of the records to remove.
+    pub superseded: RoaringTreemap,
+    /// Their stored bytes, by the first LSN of their segment.
+    pub superseded_bytes: BTreeMap<Lsn, u64>,
+    /// Stored bytes of the records that stay.
+    pub clean_bytes: u64,
+    /// Some records that stay are tombstones.
+    pub has_tombstones: bool,
+}
+
+/// The latest record of each key from `first` up to `end`.
+#[derive(Debug, Default)]
+struct KeyTable {
+    latest: BTreeMap<Box<[u8]>, Version>,
+    bytes: usize,
+    first: Box<[u8]>,
+    end: Option<Box<[u8]>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Version {
+    offset: u64,
+    /// First LSN of the record's segment.
+    segment: Lsn,
+    /// The record's share of its stored batch.
+    bytes: u32,
+    is_tombstone: bool,
+    /// An older record of the key is still on this replica's disk.
+    has_older: bool,
+}
+
+impl Findings {
+    fn remove(&mut self, version: Version) {
+        if self.superseded.insert(version.offset) {
+            *self.superseded_bytes.entry(version.segment).or_default() += u64::from(version.bytes);
+            self.clean_bytes = self.clean_bytes.saturating_sub(version.bytes.into());
+        }
+    }
+}
+
+impl KeyTable {
+    /// Notes a record, and returns the one that it supersedes.
+    fn insert(&mut self, key: &[u8], version: Version, bytes_max: usize) -> Option<Version> {
+        if key < &*self.first || self.end.as_deref().is_some_and(|end| key >= end) {
+            return None;
+        }
+        if let Some(known) = self.latest.get_mut(key) {
+            if is_planted(Bug::LatestValueCompacted) {
+                return Some(version);
+            }
+            return Some(std::mem::replace(known, Version { has_older: true, ..version }));
+        }
+        self.latest.insert(key.into(), version);
+        self.bytes += key.len() + KEY_OVERHEAD_BYTES;
+        while self.bytes > bytes_max && self.latest.len() > 1 {
+            let (largest, _) = self.latest.pop_last()?;
+            self.bytes -= largest.len() + KEY_OVERHEAD_BYTES;
+            self.end = Some(largest);
+        }
+        None
+    }
+}
+
+impl Scan {
+    pub fn new(point: CompactionPoint, began_at: Monotonic) -> Self {
+        let findings = Findings { end: point.end, ..Findings::default() };
+        let (pace, keys, codec) = Default::default();
+        Self {
+            point,
+            state: ScanState::Ready,
+            findings,
+            pace,
+            began_at,
+            next: Offset(0),
+            keys,
+            codec,
+        }
+    }
+
+    pub fn partition(&self) -> PartitionId {
+        PartitionId(self.point.partition)
+    }
+
+    /// Reads the next batches, if it is time.
+    pub fn advance(&mut self, reads: &mut Reads, cx: &mut ReadContext<'_, '_>) {
+        let now = cx.io.now.monotonic;
+        let priority = Priority::by_age(self.began_at, now, &cx.common.config);
+        if self.state != ScanState::Ready || !self.pace.admit(now, cx.tail.next_lsn, priority) {
+            return;
+        }
+        let Some(at) = cx.partitions.find_existing(self.partition(), 0) else {
+            return self.state = ScanState::Failed;
+        };
+        self.next = self.next.max(cx.partitions.list[at as usize].log_start);
+        if self.next.0 >= self.findings.end {
+            self.end_pass();
+        } else {
+            let mut pieces = Vec::new();
+            let answer = reads.read_partition(cx, at, self.next, READ_BYTES, &mut pieces);
+            self.on_read(cx, answer, pieces);
+        }
+        if self.state == ScanState::Ready {
+            self.pace.back_off(now);
+        }
+    }
+
+    pub fn on_read(&mut self, cx: &mut ReadContext<'_, '_>, answer: Read, pieces: Vec<Piece>) {
+        self.state = ScanState::Ready;
+        match answer {
+            Read::Ready { .. } | Read::Busy => {}
+            Read::Waiting(read) => self.state = ScanState::Reading(read),
+            Read::MarkedLost { to, .. } => self.next = to,
+            // A replica will get these records back, and has to see them.
+            Read::Corrupt { to, .. } if !cx.common.config.replicated => self.next = to,
+            _ => self.state = ScanState::Failed,
+        }
+        for piece in pieces {
+            let mut rest = cx.io.memory.piece(piece);
+            while let Ok(header) = EntryHeader::decode(rest) {
+                self.on_batch(cx, &header, &rest[ENTRY_HEADER_BYTES..][..header.body_len as usize]);
+                rest = &rest[header.entry_bytes()..];
+            }
+            cx.io.memory.release(piece.slot);
+        }
+    }
+
+    fn on_batch(&mut self, cx: &ReadContext<'_, '_>, header: &EntryHeader, body: &[u8]) {
+        let base = header.base_offset.0;
+        self.next = header.next_offset();
+        let time = corrected_time(
+            &cx.tail.upkeep.clock_steps,
+            header.lsn,
+            header.append_time,
+            cx.tail.append_time,
+        );
+        let is_purged =
+            matches!(self.point.tombstones, Tombstones::Purging { end, .. } if base < end);
+        if time > self.point.time_max && !is_purged && !is_planted(Bug::CompactionLagIgnored) {
+            self.findings.end = self.findings.end.min(base);
+        }
+        if base >= self.findings.end {
+            return;
+        }
+        let sealed = cx.segments.sealed_with(header.lsn).map(|sealed| sealed.first_lsn);
+        let segment =
+            sealed.or(cx.segments.active_first_lsn()).map_or(header.lsn, |it| it.min(header.lsn));
+        if self.keys.first.is_empty() {
+            self.findings.clean_bytes += header.entry_bytes() as u64;
+        }
+        let Ok(plain) = self.codec.unpack(body) else { return };
+        let (keys, findings) = (&mut self.keys, &mut self.findings);
+        let weight = |record: &Record<'_>| {
+            8 + record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len)
+        };
+        let Ok(batch) = BatchView::check_header(&plain) else { return };
+        let total: usize =
+            batch.records().map_while(Result::ok).map(|record| weight(&record)).sum();
+        for record in batch.records().map_while(Result::ok) {
+            // A record without a key is from before the topic was compacted. It stays.
+            let Some(key) = record.key else { continue };
+            let version = Version {
+                offset: base + u64::from(record.offset_delta),
+                segment,
+                bytes: (header.entry_bytes() * weight(&record)).div_ceil(total) as u32,
+                is_tombstone: record.value.is_none(),
+                has_older: false,
+            };
+            if let Some(older) = keys.insert(key, version, cx.common.config.key_table_bytes) {
+                findings.remove(older);
+            }
+        }
+    }
+
+    /// Empties the table of keys, a part in each step. Then the next pass begins, or the scan is done.
+    fn end_pass(&mut self) {
+        for (_, version) in std::iter::from_fn(|| self.keys.latest.pop_first()).take(2_048) {
+            if version.is_tombstone
+                && version.offset < self.point.tombstone_end
+                && !version.has_older
+            {
+                self.findings.remove(version);
+            } else {
+                self.findings.has_tombstones |= version.is_tombstone;
+            }
+        }
+        if self.keys.latest.is_empty() {
+            match self.keys.end.take() {
+                Some(first) => {
+                    (self.keys, self.next) = (KeyTable { first, ..KeyTable::default() }, Offset(0))
+                }
+                None => self.state = ScanState::Done,
+            }
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! The settings of one log. [`LogConfig::check`] verifies them once, so that the rest of the log can rely on them.
+
+use corelog_base::io::disk::DirectoryId;
+use corelog_base::io::time::Nanos;
+use corelog_base::limits::{
+    BLOCK_BYTES, COMMIT_LINGER_BYTES, COMMIT_LINGER_NS, COMMITS_IN_FLIGHT_MAX, FRAME_BYTES_HARD,
+    GATHER_BYTES_DEFAULT, PRODUCER_IDLE_MS_MAX, PRODUCERS_MAX, SEGMENT_BYTES_DEFAULT,
+    SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, UNCOMMITTED_MAX,
+};
+use corelog_protocol::ids::{ClusterId, Incarnation, LaneId};
+
+/// How long, and how much of, a partition is kept. By size, up to a segment more may stay.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Retention {
+    /// Age since the append, in ms, at which an entry expires. `None`: never.
+    pub age_ms: Option<u64>,
+    /// Stored bytes of the partition that are kept. `None`: no limit.
+    pub bytes: Option<u64>,
+}
+
+/// How a partition is compacted by key. All times are in ms.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Compaction {
+    /// A record takes no part in compaction until it is this old.
+    pub lag_ms_min: u64,
+    /// A superseded record leaves the disk within about this time. `None`: when that frees enough space.
+    pub lag_ms_max: Option<u64>,
+    /// A tombstone stays this long after the values before it have left all replicas.
+    pub tombstone_ms: u64,
+}
+
+/// One flat list, since these are independent settings, and most places need only one or two of them.
+#[derive(Clone, Debug)]
+pub struct LogConfig {
+    pub lane: LaneId,
+    pub directory: DirectoryId,
+    pub cluster: ClusterId,
+    pub incarnation: Incarnation,
+    /// The lane has several replicas, and this is the log of one of them: see `replica.rs`. False for a lane with one
+    /// copy.
+    pub replicated: bool,
+    /// Owner in the numbers of this log's disk orders ([`super::OpIds`]). Unique among the logs of a shard.
+    pub owner: u16,
+    /// Size of a segment file once the sizes have grown, in bytes.
+    pub segment_bytes: u64,
+    /// Size of the first segment after a start, in bytes. Each next one is twice as large, up to `segment_bytes`.
+    pub segment_bytes_first: u64,
+    /// Largest body that `append` takes, in bytes.
+    pub body_bytes_max: u32,
+    /// Largest `record_count` that `append` takes.
+    pub records_per_entry_max: u32,
+    /// Commits that are being written or flushed: 1 to `COMMITS_IN_FLIGHT_MAX`.
+    pub commits_in_flight_max: usize,
+    /// While n commits are in flight, the open commit is written only when it has gathered n times this many bytes.
+    pub gather_bytes: usize,
+    /// A commit whose entries may linger is written when it has gathered this many bytes, or after `linger`.
+    pub linger_bytes: usize,
+    pub linger: Nanos,
+    /// Producers whose latest batches are remembered, counted once per partition.
+    pub producers_max: usize,
+    /// How long a producer is remembered after its last batch, in ms.
+    pub producer_idle_ms_max: i64,
+    /// Uncommitted entries at which a leader stops taking appends.
+    pub uncommitted_max: usize,
+    /// After this time without an append, a padding commit records that the last entry is durable.
+    pub idle_padding_after: Nanos,
+    /// Bytes of pool slots that the tail cache may hold.
+    pub tail_cache_bytes: usize,
+    /// Bytes of pool slots that all reads from the disk may fill at once. A single read is always allowed.
+    pub read_bytes_max: usize,
+    /// Free bytes that a segment for batches must leave on the disk. 0 for the metadata lane.
+    pub reserve_bytes: u64,
+    /// Free bytes that a segment must leave if it is needed to free disk space, for example for the entry that moves
+    /// log starts. At most `reserve_bytes`. Segments for a leader's entries leave a quarter of the difference as well.
+    pub reserve_least_bytes: u64,
+    /// Speed of the scrub, which reads the sealed segments again and again and verifies their checksums. 0: no scrub.
+    pub scrub_bytes_per_second: u64,
+    /// One *tick*: the interval at which retention, compaction and the cleaner look for work.
+    pub retention_every: Nanos,
+    /// Memory for the keys of a partition that is being compacted, in bytes.
+    pub key_table_bytes: usize,
+    /// The active segment is filled with zeros only while the average commit is smaller than this. Above
+    /// it, the zeros would double the bytes that each flush brings to the medium. Converting a reserved extent costs
+    /// less than that.
+    pub fill_commit_bytes_max: usize,
+}
+
+impl LogConfig {
+    pub fn new(
+        lane: LaneId,
+        directory: DirectoryId,
+        cluster: ClusterId,
+        incarnation: Incarnation,
+        owner: u16,
+    ) -> Self {
+        Self {
+            lane,
+            directory,
+            cluster,
+            incarnation,
+            replicated: false,
+            owner,
+            segment_bytes: SEGMENT_BYTES_DEFAULT as u64,
+            segment_bytes_first: 4 << 20,
+            body_bytes_max: 1 << 20,
+            records_per_entry_max: 1 << 20,
+            commits_in_flight_max: COMMITS_IN_FLIGHT_MAX,
+            gather_bytes: GATHER_BYTES_DEFAULT,
+            linger_bytes: COMMIT_LINGER_BYTES,
+            linger: Nanos(COMMIT_LINGER_NS),
+            producers_max: PRODUCERS_MAX,
+            producer_idle_ms_max: PRODUCER_IDLE_MS_MAX,
+            uncommitted_max: UNCOMMITTED_MAX,
+            idle_padding_after: Nanos::from_millis(50),
+            tail_cache_bytes: 16 << 20,
+            read_bytes_max: 16 << 20,
+            reserve_bytes: 0,
+            reserve_least_bytes: 0,
+            scrub_bytes_per_second: 0,
+            retention_every: Nanos::from_secs(1),
+            key_table_bytes: 16 << 20,
+            fill_commit_bytes_max: 16 << 10,
+        }
+    }
+
+    /// # Panics
+    /// If a limit contradicts another one. That is a bug of the caller.
+    pub(super) fn check(&self) {
+        assert!(self.segment_bytes >= SEGMENT_BYTES_MIN as u64);
+        assert!(self.segment_bytes <= SEGMENT_BYTES_MAX as u64);
+        assert!(self.segment_bytes.is_multiple_of(BLOCK_BYTES as u64));
+        assert!(self.segment_bytes_first.is_multiple_of(BLOCK_BYTES as u64));
+        assert!(self.body_bytes_max as usize <= FRAME_BYTES_HARD);
+        assert!((1..=COMMITS_IN_FLIGHT_MAX).contains(&self.commits_in_flight_max));
+        assert!(self.reserve_least_bytes <= self.reserve_bytes);
+        assert!(
+            u64::from(self.body_bytes_max) + SEGMENT_OVERHEAD_BYTES <= self.segment_bytes,
+            "a batch of the greatest size must fit a segment",
+        );
+    }
+
+    pub(super) fn ticks(&self, count: u64) -> Nanos {
+        Nanos(self.retention_every.0 * count)
+    }
+
+    /// False for the metadata lane, whose owner says when its entries may go.
+    pub(super) fn has_topics(&self) -> bool {
+        self.lane != LaneId::METADATA
+    }
+
+    /// Size of the next segment, in bytes, if the one before has `previous` bytes.
+    pub(super) fn next_segment_bytes(&self, previous: Option<u64>) -> u64 {
+        let least = self.segment_bytes_first.max(
+            (u64::from(self.body_bytes_max) + SEGMENT_OVERHEAD_BYTES)
+                .next_multiple_of(BLOCK_BYTES as u64),
+        );
+        let wanted = previous.map_or(least, |bytes| bytes.saturating_mul(2).max(least));
+        wanted.min(self.segment_bytes)
+    }
+}
+
+/// Bytes of a segment besides its largest body: two blocks for the segment header, one for commit and entry headers,
+/// one for a checkpoint, two for a footer.
+const SEGMENT_OVERHEAD_BYTES: u64 = 6 * BLOCK_BYTES as u64;

@@ -1,0 +1,107 @@
+//! Writes the footer of a sealed segment in the background, once all its commits are durable. Until the footer is
+//! durable, the index stays in memory. A recovery that finds no footer scans the segment.
+
+use corelog_base::io::disk::{DiskDone, DiskOrder, FileId};
+use corelog_base::io::memory::{Memory, Slot};
+use corelog_protocol::checksum::crc32c;
+use corelog_protocol::ids::Lsn;
+
+use super::Io;
+use super::common::{Common, Purpose};
+use super::event::LogFailure;
+use super::flush::Pipeline;
+use super::format::footer::{self, TRAILER_BYTES, Trailer};
+use super::segment::{IndexLocation, SealedSegment};
+use super::segments::Segments;
+
+/// A footer that is being written, then flushed.
+#[derive(Clone, Copy, Debug)]
+pub struct FooterJob {
+    sequence: u64,
+    file: FileId,
+    trailer: Trailer,
+    is_written: bool,
+}
+
+impl Segments {
+    /// True while the footer of this segment is being written.
+    pub fn is_writing_footer(&self, sequence: u64) -> bool {
+        self.footer.is_some_and(|job| job.sequence == sequence)
+    }
+
+    /// Begins the next footer if one is due. One at a time.
+    pub fn advance_footer(
+        &mut self,
+        common: &mut Common,
+        io: &mut Io<'_>,
+        durable_end: Lsn,
+        pipeline: &Pipeline,
+    ) {
+        if self.footer.is_some() {
+            return;
+        }
+        let due = self.sealed.iter_mut().find(|sealed| {
+            matches!(sealed.index_location, IndexLocation::Memory)
+                && sealed.end_lsn <= durable_end
+                && !pipeline.is_in_flight(sealed.file)
+                && !sealed.is_empty()
+        });
+        let Some(sealed) = due else { return };
+        let Some((trailer, slot, len)) = footer_blocks(io.memory, sealed) else {
+            sealed.index_location = IndexLocation::MemoryForGood;
+            return;
+        };
+        let file = sealed.file;
+        self.footer =
+            Some(FooterJob { sequence: sealed.sequence, file, trailer, is_written: false });
+        common.counters.bytes_footer += u64::from(len);
+        let order = DiskOrder::Write { file, position: trailer.image_position, slot, len };
+        common.order(io, Purpose::Footer, order);
+    }
+
+    /// An order for the footer is complete.
+    pub fn on_footer_done(&mut self, common: &mut Common, io: &mut Io<'_>, done: &DiskDone) {
+        let Some(job) = self.footer.take() else { return };
+        if matches!(done, DiskDone::Failed(_)) {
+            common.fail(if job.is_written { LogFailure::Flush } else { LogFailure::Write });
+            return;
+        }
+        if !job.is_written {
+            self.footer = Some(FooterJob { is_written: true, ..job });
+            common.order(io, Purpose::Footer, DiskOrder::Flush { file: job.file });
+            return;
+        }
+        common.counters.footers_written += 1;
+        if let Some(sealed) = self.sealed.iter_mut().find(|it| it.sequence == job.sequence) {
+            sealed.index_location = IndexLocation::Footer(job.trailer);
+            sealed.index = None;
+        }
+    }
+}
+
+/// Lays out the footer of a segment whose index is in memory. Returns its slot and bytes, or `None` if it has no room.
+pub fn footer_blocks(
+    memory: &mut dyn Memory,
+    sealed: &SealedSegment,
+) -> Option<(Trailer, Slot, u32)> {
+    let image = footer::encode(sealed.index.as_ref()?);
+    let disk_bytes = footer::disk_bytes(image.len() as u64);
+    let image_position = sealed.file_bytes.checked_sub(disk_bytes)?;
+    if image_position < sealed.commits_end || disk_bytes > 16 << 20 {
+        return None;
+    }
+    let trailer = Trailer {
+        nonce: sealed.nonce,
+        sequence: sealed.sequence,
+        image_position,
+        image_bytes: image.len() as u64,
+        image_crc: crc32c(&image),
+    };
+    let slot = memory.allocate(disk_bytes as usize);
+    let bytes = &mut memory.bytes_mut(slot)[..disk_bytes as usize];
+    let trailer_start = bytes.len() - TRAILER_BYTES;
+    bytes[..image.len()].copy_from_slice(&image);
+    bytes[image.len()..trailer_start].fill(0);
+    bytes[trailer_start..].copy_from_slice(&trailer.encode());
+    Some((trailer, slot, disk_bytes as u32))
+}

@@ -1,0 +1,48 @@
+//! Encodes and decodes the parts of a segment file, except for the entries (`corelog_protocol::entry`). Any bytes may
+//! be decoded: garbage gives `None` or an error, never a panic. `FORMAT.md` describes the layout.
+
+pub mod checkpoint;
+pub mod commit_header;
+pub mod footer;
+pub mod header_repair;
+pub mod log_start;
+pub mod name;
+pub mod segment_header;
+pub mod upkeep;
+
+use corelog_protocol::entry::EntryHeader;
+
+/// File position of a segment's first commit, behind the two copies of the segment header.
+pub const COMMITS_START: u64 = 2 * corelog_base::limits::BLOCK_BYTES as u64;
+
+/// Upper limit of every LSN, offset, epoch and sequence in a segment. Larger values are forged, and calculations with
+/// them could overflow.
+pub const POSITION_MAX: u64 = 1 << 62;
+
+/// False if an entry header has an intact checksum, but impossible values.
+pub const fn is_possible(header: &EntryHeader) -> bool {
+    header.lsn.0 < POSITION_MAX
+        && header.epoch.0 < POSITION_MAX
+        && header.next_offset().0 <= POSITION_MAX
+}
+
+/// Rounds up to whole blocks.
+pub const fn blocks(bytes: u64) -> u64 {
+    bytes.next_multiple_of(corelog_base::limits::BLOCK_BYTES as u64)
+}
+
+fn u32_at(bytes: &[u8], at: usize) -> u32 {
+    let mut field = [0; 4];
+    field.copy_from_slice(&bytes[at..at + 4]);
+    u32::from_le_bytes(field)
+}
+
+fn u64_at(bytes: &[u8], at: usize) -> u64 {
+    let mut field = [0; 8];
+    field.copy_from_slice(&bytes[at..at + 8]);
+    u64::from_le_bytes(field)
+}
+
+fn put(bytes: &mut [u8], at: usize, field: &[u8]) {
+    bytes[at..at + field.len()].copy_from_slice(field);
+}

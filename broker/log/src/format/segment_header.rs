@@ -1,0 +1,183 @@
+//! The segment header, stored twice in the first two blocks. It is written while the segment is being prepared, so that
+//! a roll need not wait for it. So it does not contain the first LSN, which the first commit has.
+
+use corelog_base::limits::BLOCK_BYTES;
+use corelog_protocol::checksum::crc32c;
+use corelog_protocol::ids::{ClusterId, Epoch, Incarnation, LaneId, Lsn, Position};
+
+use super::{POSITION_MAX, put, u32_at, u64_at};
+
+const MAGIC: u64 = u64::from_le_bytes(*b"CRLGSEGM");
+/// Format version. 2: local entries take no LSN. 3: upper bound of unreplaced entries.
+const VERSION: u32 = 3;
+/// Version of headers with which a log begins from a snapshot. Brokers that do not know it refuse the segment.
+const VERSION_FROM_SNAPSHOT: u32 = 4;
+/// Bytes that the checksum covers. The rest of the block is zero and has no meaning.
+const CRC_COVERED_BYTES: usize = 124;
+const NONE: u64 = u64::MAX;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SegmentHeader {
+    pub lane: LaneId,
+    pub cluster: ClusterId,
+    pub incarnation: Incarnation,
+    pub sequence: u64,
+    /// Random number that tells this use of the file from earlier ones. It never leaves the broker.
+    pub nonce: u64,
+    /// In older segments, entries from this LSN on are void.
+    pub supersedes: Option<Lsn>,
+    /// All older segments are void: the log begins with this one, at `supersedes`, from a snapshot.
+    pub is_from_snapshot: bool,
+    /// Every entry below this LSN was durable on this broker when the header was written.
+    pub durable_end: Lsn,
+    /// Epoch of the log at that time. In a replicated lane, the accepted epoch.
+    pub epoch: Epoch,
+    /// Upper bound of the entries that this replica may have acknowledged, but cannot read, and that are not replaced
+    /// yet.
+    pub unreplaced: Option<Position>,
+    pub file_bytes: u64,
+    /// Set if the cleaner wrote this segment: it replaces those from its own sequence up to and including this one.
+    pub replaces_through: Option<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SegmentHeaderError {
+    /// The header is damaged, or was never written.
+    Garbage,
+    /// The header is intact, but this broker does not know its version.
+    Version(u32),
+}
+
+impl SegmentHeader {
+    /// One copy of the header, without the zeros up to the end of its block.
+    pub fn encode(&self) -> [u8; CRC_COVERED_BYTES + 4] {
+        let mut bytes = [0; CRC_COVERED_BYTES + 4];
+        put(&mut bytes, 0, &MAGIC.to_le_bytes());
+        let version = if self.is_from_snapshot { VERSION_FROM_SNAPSHOT } else { VERSION };
+        put(&mut bytes, 8, &version.to_le_bytes());
+        put(&mut bytes, 12, &self.lane.0.to_le_bytes());
+        put(&mut bytes, 16, &self.cluster.0.to_le_bytes());
+        put(&mut bytes, 32, &self.incarnation.0.to_le_bytes());
+        put(&mut bytes, 40, &self.sequence.to_le_bytes());
+        put(&mut bytes, 48, &self.nonce.to_le_bytes());
+        put(&mut bytes, 56, &self.supersedes.map_or(NONE, |lsn| lsn.0).to_le_bytes());
+        put(&mut bytes, 64, &self.durable_end.0.to_le_bytes());
+        put(&mut bytes, 72, &self.epoch.0.to_le_bytes());
+        put(&mut bytes, 80, &self.file_bytes.to_le_bytes());
+        let mark = self.unreplaced.unwrap_or_default();
+        put(&mut bytes, 88, &mark.epoch.0.to_le_bytes());
+        put(&mut bytes, 96, &mark.end.0.to_le_bytes());
+        put(&mut bytes, 104, &self.replaces_through.map_or(0, |last| last + 1).to_le_bytes());
+        let crc = crc32c(&bytes[..CRC_COVERED_BYTES]);
+        put(&mut bytes, CRC_COVERED_BYTES, &crc.to_le_bytes());
+        bytes
+    }
+
+    /// Fills the two header blocks.
+    pub fn write_blocks(&self, blocks: &mut [u8]) {
+        blocks[..2 * BLOCK_BYTES].fill(0);
+        let copy = self.encode();
+        put(blocks, 0, &copy);
+        put(blocks, BLOCK_BYTES, &copy);
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, SegmentHeaderError> {
+        if bytes.len() < CRC_COVERED_BYTES + 4
+            || u64_at(bytes, 0) != MAGIC
+            || u32_at(bytes, CRC_COVERED_BYTES) != crc32c(&bytes[..CRC_COVERED_BYTES])
+        {
+            return Err(SegmentHeaderError::Garbage);
+        }
+        let version = u32_at(bytes, 8);
+        if !matches!(version, VERSION | VERSION_FROM_SNAPSHOT) {
+            return Err(SegmentHeaderError::Version(version));
+        }
+        let supersedes = u64_at(bytes, 56);
+        let mark = Position { epoch: Epoch(u64_at(bytes, 88)), end: Lsn(u64_at(bytes, 96)) };
+        let low = u128::from(u64_at(bytes, 16));
+        let high = u128::from(u64_at(bytes, 24));
+        let header = Self {
+            lane: LaneId(u32_at(bytes, 12)),
+            cluster: ClusterId(high << 64 | low),
+            incarnation: Incarnation(u64_at(bytes, 32)),
+            sequence: u64_at(bytes, 40),
+            nonce: u64_at(bytes, 48),
+            supersedes: (supersedes != NONE).then_some(Lsn(supersedes)),
+            is_from_snapshot: version == VERSION_FROM_SNAPSHOT,
+            durable_end: Lsn(u64_at(bytes, 64)),
+            epoch: Epoch(u64_at(bytes, 72)),
+            unreplaced: (mark != Position::default()).then_some(mark),
+            file_bytes: u64_at(bytes, 80),
+            replaces_through: u64_at(bytes, 104).checked_sub(1),
+        };
+        let is_possible = header.sequence < POSITION_MAX
+            && header.epoch.0 < POSITION_MAX
+            && header
+                .replaces_through
+                .is_none_or(|last| (header.sequence..POSITION_MAX).contains(&last))
+            && mark.epoch.0 < POSITION_MAX
+            && (mark.end.0 <= POSITION_MAX || mark.end == Lsn(u64::MAX))
+            && header.durable_end.0 <= POSITION_MAX
+            && header.supersedes.is_none_or(|lsn| lsn.0 <= POSITION_MAX)
+            && !(header.is_from_snapshot && header.supersedes.is_none());
+        if is_possible { Ok(header) } else { Err(SegmentHeaderError::Garbage) }
+    }
+
+    /// The first intact copy in the two header blocks.
+    pub fn decode_blocks(blocks: &[u8]) -> Result<Self, SegmentHeaderError> {
+        let first = Self::decode(blocks);
+        if first.is_ok() {
+            return first;
+        }
+        let second =
+            blocks.get(BLOCK_BYTES..).map_or(Err(SegmentHeaderError::Garbage), Self::decode);
+        match (first, second) {
+            (_, Ok(header)) => Ok(header),
+            (Err(SegmentHeaderError::Version(version)), _) => {
+                Err(SegmentHeaderError::Version(version))
+            }
+            (_, second) => second,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn header() -> SegmentHeader {
+        SegmentHeader {
+            lane: LaneId(7),
+            cluster: ClusterId(1 << 100 | 5),
+            incarnation: Incarnation(3),
+            sequence: 17,
+            nonce: 0x1234_5678_9abc_def0,
+            supersedes: Some(Lsn(99)),
+            is_from_snapshot: true,
+            durable_end: Lsn(98),
+            epoch: Epoch(4),
+            unreplaced: Some(Position { epoch: Epoch(3), end: Lsn(u64::MAX) }),
+            file_bytes: 4 << 20,
+            replaces_through: Some(1 << 40),
+        }
+    }
+
+    #[test]
+    fn segment_header_is_read_from_either_copy_and_rejects_any_flipped_bit() {
+        let mut blocks = vec![0xaa; 2 * BLOCK_BYTES];
+        header().write_blocks(&mut blocks);
+        assert_eq!(SegmentHeader::decode_blocks(&blocks), Ok(header()));
+        for bit in 0..(CRC_COVERED_BYTES + 4) * 8 {
+            let mut damaged = blocks.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(
+                SegmentHeader::decode_blocks(&damaged),
+                Ok(header()),
+                "copy 1 without bit {bit}"
+            );
+            damaged[BLOCK_BYTES + bit / 8] ^= 1 << (bit % 8);
+            assert!(SegmentHeader::decode_blocks(&damaged).is_err(), "both without bit {bit}");
+        }
+        assert_eq!(SegmentHeader::decode_blocks(&[]), Err(SegmentHeaderError::Garbage));
+    }
+}

@@ -1,0 +1,630 @@
+//! The log of one lane on one broker. A *lane* is a replicated log that many partitions share, so that one write and one
+//! flush make the records of all of them durable.
+//!
+//! ```text
+//! append ─► open commit ─► write ─► flush ─► durable ─► committed ─► served to consumers
+//!                                                  (replicated lane: by a quorum)
+//! ```
+//! An *open commit* gathers entries that are written together. An entry is *committed* when a quorum has flushed it.
+//!
+//! On disk the log is a series of segment files. Writes go to the last one, the active segment. All older segments are
+//! sealed. The cleaner drops or rewrites them when their entries are dead.
+//!
+//! The log never opens a file, sends a message or reads a clock. It returns disk orders, and [`Log::on_disk`] is told
+//! of their completion. The shard learns everything else from [`LogEvent`].
+//!
+//! Invariants:
+//! - A flush covers only those writes whose completion was reported before the flush was ordered.
+//! - Durable blocks of a segment are never overwritten, except by `repair`, which restores damaged entries.
+//! - A start never continues an old segment. It begins a new one.
+//!
+//! [`Log`] only connects its parts. Each part owns its state, and gets the other parts that it needs as arguments:
+//!
+//! | topic | modules |
+//! | --- | --- |
+//! | writes | `append` (the log's side), `writer` (the open commit, the commits in flight), `flush` (when an entry is durable), `zero_fill` |
+//! | segments | `segments`, `prepare` (creates the next one ahead of time), `footer` |
+//! | space | `upkeep` (the log's side), `retention` (moves log starts), `compact`, `clean` (frees the space), `clock` |
+//! | reads | `serve` (the log's side), `read`, `cache` (the newest commits in memory) |
+//! | restart | `recover`, `snapshot` (rebuilds a follower that is too far behind) |
+//! | replication | `replica` (leader and follower, committed entries), `epochs` |
+//! | idempotent producers | `producers` |
+//! | corruption | `damage` (what is corrupt), `scrub` (finds it), `repair` (fetches the entries from another replica) |
+//! | bytes on disk | `format`, and `FORMAT.md` of this crate |
+
+#![forbid(unsafe_code)]
+
+mod append;
+mod background;
+mod cache;
+mod clean;
+mod clock;
+mod commit;
+mod common;
+mod compact;
+mod config;
+mod counters;
+mod damage;
+mod epochs;
+mod event;
+mod flush;
+mod footer;
+pub mod format;
+mod io;
+mod lane_log;
+mod pace;
+mod part_reader;
+mod partitions;
+mod prepare;
+mod producers;
+mod read;
+mod recover;
+mod refused;
+mod repair;
+mod replica;
+mod retention;
+mod scrub;
+mod segment;
+mod segments;
+mod serve;
+mod snapshot;
+mod tail;
+#[cfg(test)]
+mod tests;
+mod upkeep;
+mod writer;
+mod zero_fill;
+
+use common::{Common, Purpose};
+pub use config::{Compaction, LogConfig, Retention};
+use corelog_base::io::disk::{DiskDone, DiskOrder, OpId};
+use corelog_base::io::random::Random;
+use corelog_base::io::time::Monotonic;
+use corelog_base::lane_log::Resume;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::entry::{EntryHeader, EntryKind, LOCAL_PARTITION};
+use corelog_protocol::ids::{Epoch, Lsn, PartitionId};
+use corelog_protocol::produce::PreviousSequence;
+pub use counters::LogCounters;
+use damage::{Damage, GapState};
+pub use event::{
+    AppendError, Appended, Body, CopyError, LaneRead, LogEvent, LogFailure, LogSpace, Lookup,
+    NO_PARTITION, NewEntry, PartitionBounds, PartitionBytes, Read, ReadId, RecoveryReport,
+    Replayed,
+};
+pub use io::{Io, OpIds};
+use partitions::Partitions;
+use producers::Producers;
+pub use producers::{DedupResult, KnownBatch, ProducerInfo};
+use read::Reads;
+pub use recover::walk::{Item, WalkedCommit, Walker};
+use recover::{Recovered, Recovery, RecoveryContext};
+use refused::RefusedAppends;
+use replica::ReplicaState;
+use segments::Segments;
+pub use snapshot::LaneSnapshot;
+use tail::Tail;
+use upkeep::Upkeep;
+use writer::Writer;
+
+/// Lifecycle of the log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum State {
+    New,
+    /// Recovers, then prepares the first segment of this start.
+    Starting,
+    /// Replicated lanes only: recovered and readable. Nothing is written until [`Log::resume`].
+    Dormant,
+    /// Replicated lanes only: prepares the first segment of this start.
+    Resuming,
+    Running,
+    /// Takes no more entries, and makes the appended ones durable.
+    Stopping,
+    /// Waits until its files are closed.
+    Closing,
+    Stopped,
+}
+
+/// The log of one lane on one broker. The module's documentation is the overview.
+pub struct Log {
+    common: Common,
+    state: State,
+    tail: Tail,
+    writer: Writer,
+    segments: Segments,
+    refused: RefusedAppends,
+    partitions: Partitions,
+    producers: Producers,
+    replica: ReplicaState,
+    reads: Reads,
+    damage: Damage,
+    upkeep: Upkeep,
+    /// The recovery in progress, or the one that has failed.
+    recovery: Option<Box<Recovery>>,
+    is_recovered: bool,
+    /// Result of the recovery, until [`LogEvent::Recovered`] is sent.
+    report: Option<RecoveryReport>,
+}
+
+impl Log {
+    pub fn new(config: LogConfig, random: Random) -> Self {
+        config.check();
+        let producers = Producers::new(config.producers_max, config.producer_idle_ms_max);
+        Self {
+            common: Common::new(config),
+            state: State::New,
+            tail: Tail::new(),
+            writer: Writer::new(),
+            segments: Segments::new(random),
+            refused: RefusedAppends::default(),
+            partitions: Partitions::default(),
+            producers,
+            replica: ReplicaState::default(),
+            reads: Reads::default(),
+            damage: Damage::default(),
+            upkeep: Upkeep::default(),
+            recovery: None,
+            is_recovered: false,
+            report: None,
+        }
+    }
+
+    /// Begins recovery. [`LogEvent::Recovered`] or [`LogEvent::Failed`] ends it.
+    pub fn start(&mut self, io: &mut Io<'_>) {
+        self.begin_recovery(io, None, None);
+    }
+
+    /// `resume`: where the log has to continue. `snapshot`: replaces everything on disk.
+    fn begin_recovery(
+        &mut self,
+        io: &mut Io<'_>,
+        resume: Option<Resume>,
+        snapshot: Option<Box<LaneSnapshot>>,
+    ) {
+        assert_eq!(self.state, State::New);
+        self.state = State::Starting;
+        let mut recovery = Box::new(Recovery::new(&self.common.config, resume, snapshot));
+        let (common, partitions) = (&mut self.common, &mut self.partitions);
+        recovery.start(&mut RecoveryContext { io, common, partitions });
+        self.recovery = Some(recovery);
+    }
+
+    fn on_recovery_order_done(&mut self, io: &mut Io<'_>, done: DiskDone) {
+        if self.is_closing() || self.common.failure.is_some() {
+            return;
+        }
+        let Some(recovery) = &mut self.recovery else { return };
+        let (common, partitions) = (&mut self.common, &mut self.partitions);
+        let cx = &mut RecoveryContext { io, common, partitions };
+        if let Err(failure) = recovery.on_done(cx, done) {
+            return self.common.fail(failure);
+        }
+        if let Some(recovery) = self.recovery.take_if(|recovery| recovery.is_done()) {
+            let recovered = recovery.finish(cx);
+            self.on_recovered(io.now.monotonic, recovered);
+        }
+    }
+
+    /// Takes over the result of recovery. A replicated log may now wait for its role; any other prepares its first
+    /// segment.
+    fn on_recovered(&mut self, now: Monotonic, recovered: Recovered) {
+        self.is_recovered = true;
+        self.partitions.count_gone();
+        self.producers = recovered.producers;
+        self.tail = Tail {
+            next_lsn: recovered.next_lsn,
+            durable_end: recovered.next_lsn,
+            epoch: recovered.epoch,
+            epochs: recovered.epochs,
+            append_time: recovered.append_time,
+            upkeep: recovered.upkeep,
+            ..Tail::new()
+        };
+        self.segments.sealed = recovered.sealed.into();
+        self.segments.next_sequence = recovered.next_sequence;
+        self.segments.is_from_snapshot = recovered.is_from_snapshot;
+        self.replica.accepted = recovered.accepted;
+        self.replica.unreplaced = recovered.unreplaced;
+        self.damage.gap = recovered.gap.map_or(GapState::None, GapState::Missing);
+        self.report = Some(recovered.report);
+        self.upkeep.on_recovered(&self.common.config, now);
+        if self.common.config.replicated {
+            self.on_replica_recovered(recovered.resume);
+        } else {
+            self.begin_preparation();
+        }
+    }
+
+    /// Sends [`LogEvent::Recovered`], once. `writable` is false if the disk is too full to begin a segment soon.
+    fn announce_recovered(&mut self, writable: bool) {
+        if let Some(mut report) = self.report.take() {
+            report.writable = writable;
+            self.state = State::Running;
+            self.common.events.push_back(LogEvent::Recovered(report));
+        }
+    }
+
+    /// A disk order of this log (see [`OpIds::owner`]) is complete.
+    pub fn on_disk(&mut self, io: &mut Io<'_>, op: OpId, done: DiskDone) {
+        let common = &mut self.common;
+        let purpose = common.on_order_done(op);
+        let has_failed = matches!(done, DiskDone::Failed(_)) && !is_planted(Bug::WriteErrorIgnored);
+        match purpose {
+            Purpose::CommitWrite(_) if has_failed => common.fail(LogFailure::Write),
+            Purpose::CommitFlush(_) if has_failed => common.fail(LogFailure::Flush),
+            // After a failure nothing is acknowledged, not even commits that were in flight.
+            Purpose::CommitWrite(_) | Purpose::CommitFlush(_) if common.failure.is_some() => {}
+            Purpose::CommitWrite(number) => {
+                self.writer.pipeline.on_write_done(number, io.now.monotonic);
+                self.advance_durable(io);
+            }
+            Purpose::CommitFlush(flush) => {
+                self.writer.pipeline.on_flush_done(flush);
+                self.advance_durable(io);
+            }
+            Purpose::ZeroFill => self.writer.zero_fill.on_step_done(common, &done),
+            Purpose::Prepare => self.on_preparation_done(io.now.monotonic, &done),
+            Purpose::Footer => self.segments.on_footer_done(common, io, &done),
+            Purpose::Retention => {
+                self.upkeep.retention.on_footer_read(io.memory, &self.segments, &done);
+                self.upkeep.tick_before(io.now.monotonic);
+            }
+            Purpose::Space => self.upkeep.cleaner.on_space(common, &done),
+            Purpose::Rewrite => {
+                if let Some(Err(failure)) =
+                    self.upkeep.cleaner.rewrite.as_mut().map(|it| it.on_done(&done))
+                {
+                    common.fail(failure);
+                }
+            }
+            Purpose::Removal => {
+                let reusable = self.upkeep.cleaner.removals.on_done(common, io, &done);
+                if let Some(surplus) =
+                    reusable.and_then(|file| self.segments.preparer.offer_spare(file))
+                {
+                    common.discard_spare(io, surplus);
+                }
+                if self.upkeep.cleaner.is_idle() {
+                    self.upkeep.tick_before(io.now.monotonic);
+                }
+            }
+            Purpose::CloseSpare(sequence) => {
+                let (directory, lane) = (common.config.directory, common.config.lane);
+                let place = format::name::preparation(directory, lane, sequence);
+                common.order(io, Purpose::RemoveSpare, DiskOrder::Remove { place });
+            }
+            Purpose::RemoveSpare | Purpose::Close => {}
+            Purpose::Recover => self.on_recovery_order_done(io, done),
+            Purpose::Read(read) => self.on_read_done(io, read, &done),
+            Purpose::Repair => self.on_repair_done(io, &done),
+        }
+        self.advance(io);
+    }
+
+    fn on_preparation_done(&mut self, now: Monotonic, done: &DiskDone) {
+        let Common { config, counters, .. } = &mut self.common;
+        let Segments { preparer, active, .. } = &mut self.segments;
+        if let Err(failure) = preparer.on_done(config, counters, now, active.is_none(), done) {
+            self.common.fail(failure);
+        }
+        // A replicated log waits for space instead: its replica acknowledges and votes only when the log is open.
+        if self.segments.preparer.is_full() && !self.common.config.replicated {
+            self.announce_recovered(false);
+        }
+    }
+
+    /// Advances the durable end after a write or flush.
+    fn advance_durable(&mut self, io: &mut Io<'_>) {
+        let (tail, segments, partitions) =
+            (&mut self.tail, &mut self.segments, &mut self.partitions);
+        self.writer.advance_durable(&mut self.common, io, tail, segments, partitions);
+        if self.common.config.replicated {
+            return self.advance_replica();
+        }
+        self.advance_committed();
+        if self.replica.epoch_started && self.tail.durable_end == self.tail.next_lsn {
+            self.announce_recovered(true);
+        }
+    }
+
+    /// The shard has handled all input that was ready. Writes the open commit if one is due, or offers it to followers.
+    pub fn on_turn(&mut self, io: &mut Io<'_>) {
+        if self.common.failure.is_none() && self.writer.is_write_due(&self.common.config) {
+            self.write_commit(io);
+        } else if let Some(open) = &mut self.writer.open {
+            open.extend_offer();
+        }
+        self.advance(io);
+    }
+
+    /// True if `on_turn` has something to do: the shard then asks for `Effect::Turn`.
+    pub fn wants_turn(&self) -> bool {
+        let is_offer_due = self.writer.open.as_ref().is_some_and(|open| open.is_offer_due());
+        self.common.failure.is_none()
+            && (is_offer_due || self.writer.is_write_due(&self.common.config))
+    }
+
+    /// A client now waits for an entry in the open commit, so the commit no longer lingers.
+    pub fn flush_now(&mut self) {
+        self.writer.flush_now();
+    }
+
+    /// The deadline of `next_deadline` may have passed. Cheap if it has not.
+    pub fn on_wake(&mut self, io: &mut Io<'_>) {
+        self.advance(io);
+    }
+
+    /// When `on_wake` is due. Any call of another method may change it.
+    pub fn next_deadline(&self) -> Option<Monotonic> {
+        let is_active = matches!(self.state, State::Starting | State::Resuming | State::Running);
+        if self.common.failure.is_some() || !is_active {
+            return None;
+        }
+        let scrub = self.damage.scrub.deadline(&self.common, &self.segments);
+        let has_data = !self.segments.sealed.is_empty()
+            || self.segments.active.as_ref().is_some_and(|active| active.has_batches());
+        let is_kept_up = self.state == State::Running || !self.common.config.replicated;
+        let deadlines = [
+            self.writer.padding_due,
+            self.writer.open.as_ref().and_then(|commit| commit.linger_until),
+            self.segments.preparer.backoff_until(),
+            (has_data && is_kept_up).then(|| self.upkeep.deadline()),
+            scrub.filter(|_| self.state == State::Running),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Starts all work that has become possible. Called after every event.
+    fn advance(&mut self, io: &mut Io<'_>) {
+        if self.common.failure.is_none() && self.is_recovered {
+            self.writer.advance_linger(io.now.monotonic);
+            self.writer.order_flushes(&mut self.common, io);
+            self.advance_start(io);
+            if !self.is_closing() {
+                self.advance_segments(io);
+            }
+        }
+        self.reads.ahead.expire(io.memory, io.now.monotonic);
+        if self.refused.take_retry(&self.common, &self.segments, self.is_writer_ready()) {
+            self.common.events.push_back(LogEvent::Room);
+            if self.upkeep.retention.has_wanted() {
+                self.upkeep.tick_before(io.now.monotonic);
+            }
+        }
+        self.advance_stop(io);
+    }
+
+    /// The work of a log that is not closing.
+    fn advance_segments(&mut self, io: &mut Io<'_>) {
+        self.advance_preparer(io);
+        // Recovery trusts a footer and does not scan the segment, so it would miss unreadable entries. A replicated log
+        // writes no footer before the first segment of this start lists those entries in its header.
+        if self.common.config.replicated {
+            self.advance_repair(io);
+            if self.state != State::Running {
+                return;
+            }
+        }
+        let (durable_end, pipeline) = (self.tail.durable_end, &self.writer.pipeline);
+        self.segments.advance_footer(&mut self.common, io, durable_end, pipeline);
+        self.advance_upkeep(io);
+        if self.writer.is_padding_due(&self.common, io.now.monotonic) {
+            self.write_padding(io);
+        }
+        if self.state == State::Running {
+            self.writer.advance_zero_fill(&mut self.common, io, &self.segments);
+            self.advance_scrub(io);
+        }
+    }
+
+    /// Adds a partition, or changes its retention. May be called at any time, even during recovery.
+    pub fn open_partition(&mut self, partition: PartitionId, retention: Retention) {
+        assert_ne!(partition, LOCAL_PARTITION);
+        let is_new = self.partitions.find(partition).is_none();
+        let floor = self.partitions.offset_floor;
+        let partition = self.partitions.ensure(partition);
+        partition.retention = Some(retention);
+        if is_new {
+            partition.next_offset = floor;
+            partition.committed_end = floor;
+        }
+    }
+
+    /// Deletes a partition for good. The cleaner frees its space.
+    pub fn delete_partition(&mut self, partition: PartitionId) {
+        self.partitions.delete(partition);
+        self.set_compaction(partition, None);
+    }
+
+    /// False during recovery, and forever if it failed. The bounds of partitions are not reliable then, and reads fail.
+    pub fn is_recovered(&self) -> bool {
+        self.is_recovered
+    }
+
+    /// Bounds of a partition. `None` if it is unknown, deleted, or the log failed before it was recovered.
+    pub fn partition(&self, partition: PartitionId) -> Option<PartitionBounds> {
+        self.partition_at(partition, 0).map(|(_, bounds)| bounds)
+    }
+
+    /// As [`Self::partition`], with the partition's index in the list. `at` is the index of an earlier call, and spares
+    /// the search if it still fits.
+    pub fn partition_at(&self, partition: PartitionId, at: u32) -> Option<(u32, PartitionBounds)> {
+        if !self.is_recovered && self.common.failure.is_some() {
+            return None;
+        }
+        let at = self.partitions.find_at(partition, at)?;
+        let partition = &self.partitions.list[at as usize];
+        (!partition.deleted).then(|| (at, partition.bounds()))
+    }
+
+    /// All partitions that are not deleted, in no particular order.
+    pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, PartitionBounds)> {
+        let known = self.partitions.list.iter().filter(|partition| !partition.deleted);
+        known.map(|partition| (partition.id, partition.bounds()))
+    }
+
+    /// Compares a batch with the earlier batches of its producer. To be called before each append. `sent_before`: the
+    /// producer has sent this batch before, and does not know whether it was appended.
+    pub fn deduplicate(&self, producer: &ProducerInfo, sent_before: bool) -> DedupResult {
+        self.producers.deduplicate(producer, sent_before)
+    }
+
+    /// As [`Self::deduplicate`], for a batch that was sent before under another producer epoch and sequence (`former`).
+    pub fn deduplicate_resequenced(
+        &self,
+        producer: &ProducerInfo,
+        former: PreviousSequence,
+    ) -> DedupResult {
+        self.producers.deduplicate_resequenced(producer, former)
+    }
+
+    /// Producers with state in this log, counted once per partition.
+    #[cfg(test)]
+    pub fn producer_count(&self) -> usize {
+        self.producers.len()
+    }
+
+    /// The shard no longer needs to replay entries below this LSN: a durable checkpoint replaces them. Until the first
+    /// call, retention keeps all entries that the shard replays.
+    pub fn set_needed_from(&mut self, lsn: Lsn) {
+        self.upkeep.cleaner.needed_from = self.upkeep.cleaner.needed_from.max(lsn);
+    }
+
+    /// Another log in the same data directory has failed, so this one takes no more writes either.
+    pub fn fail(&mut self) {
+        self.common.fail(LogFailure::Directory);
+    }
+
+    pub fn failure(&self) -> Option<LogFailure> {
+        self.common.failure
+    }
+
+    pub fn poll_event(&mut self) -> Option<LogEvent> {
+        self.common.events.pop_front()
+    }
+
+    pub fn config(&self) -> &LogConfig {
+        &self.common.config
+    }
+
+    pub fn counters(&self) -> &LogCounters {
+        &self.common.counters
+    }
+
+    /// Bytes of pool slots that the log holds now: open commit, tail cache, reads and repair.
+    pub fn memory_bytes(&self) -> usize {
+        let repair = self.damage.repair.as_ref().map_or(0, |repair| repair.held_bytes());
+        self.writer.memory_bytes() + self.reads.memory_bytes() + repair
+    }
+
+    /// Segments on disk, including the active one.
+    pub fn segment_count(&self) -> usize {
+        self.segments.len()
+    }
+
+    /// Epoch of the next entry that is appended here. 0 until recovery is done.
+    pub fn epoch(&self) -> Epoch {
+        self.tail.epoch
+    }
+
+    /// An append was refused because the disk is full, and there is still no room. A small entry may yet fit the rest
+    /// of the active segment.
+    pub fn is_disk_full(&self) -> bool {
+        self.refused.is_disk_full()
+    }
+
+    /// The disk order in flight that delays the next segment, if a refused append waits for that segment.
+    pub fn awaited_segment(&self) -> Option<OpId> {
+        self.common.preparation().filter(|_| self.refused.needs_segment())
+    }
+
+    /// LSN of the next entry.
+    pub fn next_lsn(&self) -> Lsn {
+        self.tail.next_lsn
+    }
+
+    /// LSN of the first entry in the open commit. `None` if it has no entries.
+    pub fn open_commit_first_lsn(&self) -> Option<Lsn> {
+        self.writer.begun().map(|commit| commit.first_lsn)
+    }
+
+    /// Every entry below this LSN is durable on this broker's disk.
+    pub fn durable_end(&self) -> Lsn {
+        self.tail.durable_end
+    }
+
+    /// Takes no more entries, makes the appended ones durable and closes the files. [`LogEvent::Stopped`] follows.
+    pub fn stop(&mut self, io: &mut Io<'_>) {
+        if !self.is_closing() {
+            self.state = State::Stopping;
+        }
+        self.advance(io);
+    }
+
+    fn is_closing(&self) -> bool {
+        matches!(self.state, State::Stopping | State::Closing | State::Stopped)
+    }
+
+    fn advance_stop(&mut self, io: &mut Io<'_>) {
+        if self.state == State::Stopping {
+            let can_write = self.common.failure.is_none() && self.is_recovered;
+            if can_write && self.segments.active.is_some() && !self.write_rest(io) {
+                return;
+            }
+            if self.common.has_orders() {
+                return;
+            }
+            self.state = State::Closing;
+            self.close_files(io);
+        }
+        if self.state == State::Closing && !self.common.has_orders() {
+            self.state = State::Stopped;
+            self.common.events.push_back(LogEvent::Stopped);
+        }
+    }
+
+    /// Writes the last entries. Returns true once all of them are durable.
+    fn write_rest(&mut self, io: &mut Io<'_>) -> bool {
+        if self.writer.begun().is_some() && self.writer.has_room(&self.common.config) {
+            self.write_commit(io);
+        }
+        let is_idle = self.writer.open.is_none() && self.writer.pipeline.is_empty();
+        // A last, empty commit records that the entries before it were flushed. So recovery takes damage in them for
+        // corruption, not for a torn write.
+        if is_idle && self.writer.unattested {
+            self.write_padding(io);
+        }
+        self.writer.begun().is_none() && self.writer.pipeline.is_empty()
+    }
+
+    fn close_files(&mut self, io: &mut Io<'_>) {
+        self.damage.abandon_repair(io.memory);
+        self.writer.clear(io.memory);
+        self.reads.ahead.expire(io.memory, Monotonic(u64::MAX));
+        for partition in &mut self.partitions.list {
+            partition.cached.clear();
+        }
+        let mut files = match self.recovery.take() {
+            Some(recovery) => recovery.abandon(io.memory),
+            None => self.segments.sealed.drain(..).map(|sealed| sealed.file).collect(),
+        };
+        files.extend(self.segments.take_open_files());
+        files.extend(self.upkeep.cleaner.abandon(io.memory));
+        for file in files {
+            self.common.order(io, Purpose::Close, DiskOrder::Close { file });
+        }
+    }
+}
+
+/// True for entries whose meaning only the shard knows. Recovery replays them to the shard.
+fn is_replayed_to_shard(header: &EntryHeader) -> bool {
+    !header.is_local()
+        && !matches!(
+            header.kind,
+            EntryKind::Batch
+                | EntryKind::EpochStart
+                | EntryKind::LogStart
+                | EntryKind::Gap
+                | EntryKind::LaneCheckpoint
+        )
+}

@@ -1,0 +1,468 @@
+//! Deduplicates batches, as Kafka does for idempotent producers (KIP-98). For each producer and partition the log
+//! remembers the last [`REMEMBERED`] batches, and so recognizes one that is sent again.
+//!
+//! This state is a fold over the lane's batches in the order of LSNs. It is the same after a restart, after a
+//! truncation, and after the segments with those batches have expired, since the first entry of each segment carries it
+//! (`format/checkpoint.rs`).
+//!
+//! Two limits bound it. A producer is forgotten a day after its last batch to the partition. If there are more
+//! producers than configured, the one that has been idle longest is forgotten early. Both rules depend on the log
+//! alone, so that every replica forgets the same producers.
+//!
+//! The day is measured in append times, which come from the clocks of leaders, and one of these may be days ahead. So
+//! the time between two batches counts as half a day at most. No wrong clock makes a lane forget a producer that has
+//! just written.
+//!
+//! A retry from a forgotten producer must not pass as a new batch. So a batch with sequence 0 that was sent before is
+//! `Unknown`, not `New`, until a day after the last batch that was forgotten early.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::batch::{BatchHeader, SEQUENCE_MAX, advance_sequence};
+use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId, ProducerId};
+use corelog_protocol::produce::PreviousSequence;
+
+use super::format::checkpoint::{BatchImage, ProducerImage, REMEMBERED};
+
+/// End of the linked list.
+const NONE: u32 = u32::MAX;
+
+/// Producer information from a batch header, and the fields that identify the batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ProducerInfo {
+    pub partition: PartitionId,
+    pub producer: ProducerId,
+    pub epoch: u16,
+    /// Sequence of the first record.
+    pub sequence: u32,
+    /// Number of records that the producer sent. Compaction does not change it.
+    pub record_count: u32,
+    /// Checksum of the whole batch. Tells a retry from a different batch with the same sequence.
+    pub crc: u32,
+}
+
+impl ProducerInfo {
+    /// Reads a batch header and its checksum. `None` if the batch names no producer.
+    pub fn of(partition: PartitionId, header: &BatchHeader, crc: u32) -> Option<Self> {
+        (header.producer_id != ProducerId::NONE).then_some(Self {
+            partition,
+            producer: header.producer_id,
+            epoch: header.producer_epoch,
+            sequence: header.base_sequence,
+            record_count: header.offsets,
+            crc,
+        })
+    }
+
+    /// Reads the beginning of a stored batch. `None` if it names no producer.
+    pub fn read(partition: PartitionId, batch: &[u8]) -> Option<Self> {
+        let crc = u32::from_be_bytes(*batch.first_chunk()?);
+        Self::of(partition, &BatchHeader::decode(batch).ok()?, crc)
+    }
+}
+
+/// An appended batch, as remembered for its producer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct KnownBatch {
+    pub sequence: u32,
+    pub record_count: u32,
+    pub crc: u32,
+    pub lsn: Lsn,
+    pub base_offset: Offset,
+    /// Epoch of the lane, not of the producer.
+    pub epoch: Epoch,
+    pub append_time: i64,
+}
+
+impl KnownBatch {
+    /// The batch that `batch` describes, with the place where it was appended.
+    pub fn new(
+        batch: &ProducerInfo,
+        lsn: Lsn,
+        base_offset: Offset,
+        epoch: Epoch,
+        append_time: i64,
+    ) -> Self {
+        let ProducerInfo { sequence, record_count, crc, .. } = *batch;
+        Self { sequence, record_count, crc, lsn, base_offset, epoch, append_time }
+    }
+
+    /// The sequence that the producer's next batch has.
+    fn next(&self) -> u32 {
+        advance_sequence(self.sequence, self.record_count)
+    }
+}
+
+/// How a batch relates to the earlier ones of its producer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DedupResult {
+    /// The next batch in sequence: to be appended.
+    New,
+    /// The batch was appended before, here.
+    Duplicate(KnownBatch),
+    /// The batch was appended before, but too many have followed to say where.
+    DuplicateForgotten,
+    /// The sequence belongs to a different batch.
+    Mismatch,
+    /// An earlier batch of this producer is missing.
+    Gap,
+    /// The producer has already written with a later epoch.
+    Fenced,
+    /// The producer is unknown, and this is not its first batch, or it may be a retry of a forgotten one.
+    Unknown,
+}
+
+/// One producer in one partition. Also an element of the list that is ordered by the time of the last batch.
+#[derive(Debug)]
+struct Producer {
+    key: (PartitionId, ProducerId),
+    epoch: u16,
+    /// Oldest first.
+    batches: [KnownBatch; REMEMBERED],
+    count: usize,
+    /// Time of the last batch by the clock [`Producers::now`], in ms.
+    time: i64,
+    older: u32,
+    newer: u32,
+}
+
+impl Producer {
+    fn batches(&self) -> &[KnownBatch] {
+        &self.batches[..self.count]
+    }
+}
+
+/// The producers of a lane.
+#[derive(Debug)]
+pub struct Producers {
+    by_key: BTreeMap<(PartitionId, ProducerId), u32>,
+    slots: Vec<Producer>,
+    free: Vec<u32>,
+    /// Ends of the list, which is ordered by the time of the last batch.
+    oldest: u32,
+    newest: u32,
+    count_max: usize,
+    idle_ms_max: i64,
+    /// Latest append time, in ms since the Unix epoch.
+    last_append: Option<i64>,
+    /// A clock that follows the append times, but skips the excess of long pauses. In ms.
+    now: i64,
+    /// Upper bound for the time of batches that were forgotten early, by the clock `now`. `None`: there are none.
+    forgotten_time: Option<i64>,
+}
+
+impl Producers {
+    pub fn new(count_max: usize, idle_ms_max: i64) -> Self {
+        Self {
+            by_key: BTreeMap::new(),
+            slots: Vec::new(),
+            free: Vec::new(),
+            oldest: NONE,
+            newest: NONE,
+            count_max: count_max.max(1),
+            idle_ms_max,
+            last_append: None,
+            now: 0,
+            forgotten_time: None,
+        }
+    }
+
+    /// The upper bound for batches that were forgotten early, as an append time. Checkpoints store it for
+    /// [`Self::load`].
+    pub fn forgotten_time(&self) -> Option<i64> {
+        self.forgotten_time.map(|time| time.saturating_add(self.skipped_ms()))
+    }
+
+    /// Batches were lost. `append_time` is an upper bound for theirs, in ms since the Unix epoch.
+    pub fn on_lost(&mut self, append_time: i64) {
+        self.on_forgotten(append_time.saturating_sub(self.skipped_ms()));
+    }
+
+    fn on_forgotten(&mut self, time: i64) {
+        self.forgotten_time = self.forgotten_time.max(Some(time));
+    }
+
+    /// How far the clock `now` is behind the append times, in ms.
+    fn skipped_ms(&self) -> i64 {
+        self.last_append.map_or(0, |last| last.saturating_sub(self.now))
+    }
+
+    /// Advances the clock to the append time of a batch.
+    fn advance_clock(&mut self, append_time: i64) {
+        let Some(last) = self.last_append else {
+            (self.last_append, self.now) = (Some(append_time), append_time);
+            return;
+        };
+        let passed = append_time.saturating_sub(last).max(0);
+        self.now = self.now.saturating_add(passed.min(self.idle_ms_max / 2));
+        self.last_append = Some(last.max(append_time));
+    }
+
+    pub fn len(&self) -> usize {
+        self.by_key.len()
+    }
+
+    fn find(&self, batch: &ProducerInfo) -> Option<u32> {
+        self.by_key.get(&(batch.partition, batch.producer)).copied()
+    }
+
+    /// Compares a batch with the remembered ones. `sent_before`: the producer has sent it before, so the log may
+    /// already have it.
+    pub fn deduplicate(&self, batch: &ProducerInfo, sent_before: bool) -> DedupResult {
+        let is_first = batch.sequence == 0;
+        let Some(at) = self.find(batch) else {
+            let may_be_forgotten = sent_before
+                && self.forgotten_time.is_some()
+                && !is_planted(Bug::ResentFirstBatchAccepted);
+            return if is_first && !may_be_forgotten {
+                DedupResult::New
+            } else {
+                DedupResult::Unknown
+            };
+        };
+        let producer = &self.slots[at as usize];
+        if batch.epoch != producer.epoch {
+            return match (batch.epoch > producer.epoch, is_first) {
+                (true, true) => DedupResult::New,
+                (true, false) => DedupResult::Gap,
+                (false, _) if is_planted(Bug::OldEpochAccepted) => DedupResult::New,
+                (false, _) => DedupResult::Fenced,
+            };
+        }
+        let Some(last) = producer.batches().last() else { return DedupResult::Unknown };
+        if batch.sequence == last.next() {
+            return DedupResult::New;
+        }
+        let same = producer.batches().iter().find(|known| known.sequence == batch.sequence);
+        if let Some(known) = same {
+            let is_same = known.record_count == batch.record_count && known.crc == batch.crc;
+            if is_planted(Bug::DuplicateAppended) {
+                return DedupResult::New;
+            }
+            return if is_same { DedupResult::Duplicate(*known) } else { DedupResult::Mismatch };
+        }
+        if !is_behind(batch.sequence, last.next()) {
+            return if is_planted(Bug::GapAccepted) { DedupResult::New } else { DedupResult::Gap };
+        }
+        let first = producer.batches()[0].sequence;
+        match is_behind(batch.sequence, first) {
+            true => DedupResult::DuplicateForgotten,
+            false => DedupResult::Mismatch,
+        }
+    }
+
+    /// Compares a batch that the producer has sent before under another epoch and sequence (`former`), and now sends
+    /// under a later epoch. Both are checked in one step, so that no copy under the former sequence can get in between.
+    pub fn deduplicate_resequenced(
+        &self,
+        batch: &ProducerInfo,
+        former: PreviousSequence,
+    ) -> DedupResult {
+        let known = self.find(batch).map(|at| &self.slots[at as usize]);
+        let Some(producer) = known.filter(|producer| producer.epoch < batch.epoch) else {
+            // The producer is unknown, or has already written in the later epoch. That epoch's first batch was checked
+            // as below.
+            return self.deduplicate(batch, true);
+        };
+        match deduplicate_previous(producer, batch, former) {
+            // The batch would be the first one of its epoch, but does not have the first sequence.
+            DedupResult::New | DedupResult::Unknown if batch.sequence != 0 => DedupResult::Gap,
+            result => result,
+        }
+    }
+
+    /// Remembers a batch that was appended, or found by recovery.
+    pub fn record(&mut self, batch: &ProducerInfo, known: KnownBatch) {
+        self.advance_clock(known.append_time);
+        self.forget_idle();
+        let at = match self.find(batch) {
+            Some(at) => {
+                self.unlink(at);
+                at
+            }
+            None => {
+                while self.by_key.len() >= self.count_max {
+                    let evicted = self.forget(self.oldest);
+                    self.on_forgotten(evicted);
+                }
+                self.insert(batch, known)
+            }
+        };
+        let producer = &mut self.slots[at as usize];
+        if producer.epoch != batch.epoch {
+            (producer.epoch, producer.count) = (batch.epoch, 0);
+        }
+        if producer.count == REMEMBERED {
+            producer.batches.copy_within(1.., 0);
+            producer.count -= 1;
+        }
+        producer.batches[producer.count] = known;
+        producer.count += 1;
+        producer.time = self.now;
+        self.link_newest(at);
+    }
+
+    fn insert(&mut self, batch: &ProducerInfo, known: KnownBatch) -> u32 {
+        let key = (batch.partition, batch.producer);
+        let producer = Producer {
+            key,
+            epoch: batch.epoch,
+            batches: [known; REMEMBERED],
+            count: 0,
+            time: self.now,
+            older: NONE,
+            newer: NONE,
+        };
+        let at = match self.free.pop() {
+            Some(at) => {
+                self.slots[at as usize] = producer;
+                at
+            }
+            None => {
+                self.slots.push(producer);
+                self.slots.len() as u32 - 1
+            }
+        };
+        self.by_key.insert(key, at);
+        at
+    }
+
+    fn forget_idle(&mut self) {
+        let (now, idle_ms_max) = (self.now, self.idle_ms_max);
+        while let Some(oldest) = self.slots.get(self.oldest as usize)
+            && oldest.time.saturating_add(idle_ms_max) < now
+        {
+            self.forget(self.oldest);
+        }
+        // After that time, those batches would have been forgotten anyway.
+        self.forgotten_time =
+            self.forgotten_time.filter(|time| time.saturating_add(idle_ms_max) >= now);
+    }
+
+    /// Returns the time of the producer's last batch, by the clock `now`.
+    fn forget(&mut self, at: u32) -> i64 {
+        self.unlink(at);
+        let Producer { key, time, .. } = self.slots[at as usize];
+        self.by_key.remove(&key);
+        self.free.push(at);
+        time
+    }
+
+    fn link_newest(&mut self, at: u32) {
+        let newest = std::mem::replace(&mut self.newest, at);
+        let producer = &mut self.slots[at as usize];
+        (producer.older, producer.newer) = (newest, NONE);
+        match self.slots.get_mut(newest as usize) {
+            Some(before) => before.newer = at,
+            None => self.oldest = at,
+        }
+    }
+
+    fn unlink(&mut self, at: u32) {
+        let Producer { older, newer, .. } = self.slots[at as usize];
+        match self.slots.get_mut(older as usize) {
+            Some(before) => before.newer = newer,
+            None => self.oldest = newer,
+        }
+        match self.slots.get_mut(newer as usize) {
+            Some(after) => after.older = older,
+            None => self.newest = older,
+        }
+    }
+
+    /// The state for a checkpoint, ordered by the time of the last batch, oldest first.
+    pub fn images(&self) -> Vec<ProducerImage> {
+        let mut images = Vec::with_capacity(self.len());
+        let mut at = self.oldest;
+        while let Some(producer) = self.slots.get(at as usize) {
+            let mut batches = [BatchImage::default(); REMEMBERED];
+            for (image, known) in batches.iter_mut().zip(producer.batches()) {
+                *image = BatchImage {
+                    base_offset: known.base_offset.0,
+                    lsn: known.lsn.0,
+                    epoch: known.epoch.0,
+                    append_time: known.append_time,
+                    sequence: known.sequence,
+                    record_count: known.record_count,
+                    crc: known.crc,
+                };
+            }
+            images.push(ProducerImage {
+                producer: producer.key.1.0,
+                partition: producer.key.0.0,
+                epoch: producer.epoch,
+                count: producer.count as u16,
+                batches,
+            });
+            at = producer.newer;
+        }
+        images
+    }
+
+    /// Replaces the state with that of a checkpoint.
+    pub fn load(&mut self, images: &[ProducerImage], forgotten_time: Option<i64>) {
+        *self = Self::new(self.count_max, self.idle_ms_max);
+        for image in images {
+            for known in image.batches.iter().take(usize::from(image.count)) {
+                let batch = ProducerInfo {
+                    partition: PartitionId(image.partition),
+                    producer: ProducerId(image.producer),
+                    epoch: image.epoch,
+                    sequence: known.sequence,
+                    record_count: known.record_count,
+                    crc: known.crc,
+                };
+                let (lsn, base_offset) = (Lsn(known.lsn), Offset(known.base_offset));
+                let epoch = Epoch(known.epoch);
+                let time = known.append_time;
+                self.record(&batch, KnownBatch::new(&batch, lsn, base_offset, epoch, time));
+            }
+        }
+        if let Some(time) = forgotten_time {
+            self.on_lost(time);
+        }
+    }
+}
+
+/// Compares a batch by the epoch and sequence under which it was sent before.
+fn deduplicate_previous(
+    producer: &Producer,
+    batch: &ProducerInfo,
+    former: PreviousSequence,
+) -> DedupResult {
+    match producer.epoch.cmp(&former.epoch) {
+        // The producer must name the sequence of that older epoch.
+        Ordering::Less if former.has_older => return DedupResult::Unknown,
+        Ordering::Less => return DedupResult::New,
+        // Batches before the producer's current epoch are not remembered.
+        Ordering::Greater => return DedupResult::Unknown,
+        Ordering::Equal if is_planted(Bug::PreviousSequenceIgnored) => return DedupResult::New,
+        Ordering::Equal => {}
+    }
+    let same = producer.batches().iter().find(|known| known.sequence == former.sequence);
+    if let Some(known) = same {
+        // Epoch and sequence are part of the checksum, so the checksums differ.
+        let is_same = known.record_count == batch.record_count;
+        return if is_same { DedupResult::Duplicate(*known) } else { DedupResult::Mismatch };
+    }
+    let [Some(first), Some(last)] = [producer.batches().first(), producer.batches().last()] else {
+        return DedupResult::Unknown;
+    };
+    if former.sequence == last.next() || !is_behind(former.sequence, last.next()) {
+        return DedupResult::New;
+    }
+    match is_behind(former.sequence, first.sequence) {
+        true => DedupResult::DuplicateForgotten,
+        false => DedupResult::Mismatch,
+    }
+}
+
+/// Compares sequences that wrap around: the nearer half of the range counts as behind, the rest as ahead.
+fn is_behind(sequence: u32, mark: u32) -> bool {
+    mark.wrapping_sub(sequence) & SEQUENCE_MAX <= SEQUENCE_MAX / 2
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,248 @@
+//! Tests of the deduplication without a log.
+
+use corelog_protocol::checksum::crc32c;
+
+use super::*;
+
+const P: PartitionId = PartitionId(7);
+
+fn batch(producer: u64, epoch: u16, sequence: u32, record_count: u32) -> ProducerInfo {
+    let crc = crc32c(&[sequence.to_le_bytes(), record_count.to_le_bytes()].concat());
+    let producer = ProducerId(producer);
+    ProducerInfo { partition: P, producer, epoch, sequence, record_count, crc }
+}
+
+fn deduplicate(producers: &Producers, info: &ProducerInfo) -> DedupResult {
+    producers.deduplicate(info, false)
+}
+
+fn record(producers: &mut Producers, info: &ProducerInfo, lsn: u64, time: i64) {
+    assert_eq!(deduplicate(producers, info), DedupResult::New, "{info:?}");
+    let known = KnownBatch::new(info, Lsn(lsn), Offset(10 * lsn), Epoch(1), time);
+    producers.record(info, known);
+}
+
+#[test]
+fn batch_is_compared_with_earlier_batches_of_its_producer() {
+    let mut producers = Producers::new(10, 1_000);
+    assert_eq!(deduplicate(&producers, &batch(1, 0, 5, 1)), DedupResult::Unknown);
+    for (lsn, sequence) in (0..).zip([0, 3, 6, 9, 12, 15, 18]) {
+        record(&mut producers, &batch(1, 0, sequence, 3), lsn, 0);
+    }
+    for (lsn, sequence) in (2..).zip([6, 9, 12, 15, 18]) {
+        let DedupResult::Duplicate(known) = deduplicate(&producers, &batch(1, 0, sequence, 3))
+        else {
+            panic!("{sequence} is remembered");
+        };
+        assert_eq!((known.lsn, known.base_offset), (Lsn(lsn), Offset(10 * lsn)));
+    }
+    assert_eq!(deduplicate(&producers, &batch(1, 0, 3, 3)), DedupResult::DuplicateForgotten);
+    assert_eq!(deduplicate(&producers, &batch(1, 0, 18, 2)), DedupResult::Mismatch);
+    let other = ProducerInfo { crc: 1, ..batch(1, 0, 18, 3) };
+    assert_eq!(deduplicate(&producers, &other), DedupResult::Mismatch);
+    assert_eq!(
+        deduplicate(&producers, &batch(1, 0, 19, 1)),
+        DedupResult::Mismatch,
+        "within a batch"
+    );
+    assert_eq!(deduplicate(&producers, &batch(1, 0, 22, 1)), DedupResult::Gap);
+    assert_eq!(
+        deduplicate(&producers, &batch(1, 1, 21, 1)),
+        DedupResult::Gap,
+        "an epoch begins with 0"
+    );
+    assert_eq!(deduplicate(&producers, &batch(2, 0, 0, 1)), DedupResult::New, "another producer");
+    record(&mut producers, &batch(1, 1, 0, 1), 9, 0);
+    assert_eq!(deduplicate(&producers, &batch(1, 0, 21, 1)), DedupResult::Fenced);
+    assert_eq!(deduplicate(&producers, &batch(1, 1, 1, 1)), DedupResult::New);
+}
+
+#[test]
+fn sequence_after_the_maximum_continues_at_zero() {
+    let mut producers = Producers::new(10, 1_000);
+    // The producer is about to wrap around: its last batch ends at 2^31 - 3.
+    let images = [ProducerImage {
+        producer: 1,
+        partition: P.0,
+        epoch: 0,
+        count: 1,
+        batches: [BatchImage { sequence: SEQUENCE_MAX - 4, record_count: 2, ..Default::default() };
+            REMEMBERED],
+    }];
+    producers.load(&images, None);
+    record(&mut producers, &batch(1, 0, SEQUENCE_MAX - 2, 5), 1, 0);
+    record(&mut producers, &batch(1, 0, 2, 1), 2, 0);
+    assert_eq!(deduplicate(&producers, &batch(1, 0, 0, 1)), DedupResult::Mismatch);
+    assert_eq!(deduplicate(&producers, &batch(1, 0, 4, 1)), DedupResult::Gap);
+    assert_eq!(
+        deduplicate(&producers, &batch(1, 0, SEQUENCE_MAX - 9, 2)),
+        DedupResult::DuplicateForgotten
+    );
+}
+
+#[test]
+fn longest_idle_producer_is_evicted_first_and_checkpoint_restores_the_state() {
+    let mut producers = Producers::new(3, 1_000);
+    for producer in 1..=3 {
+        record(&mut producers, &batch(producer, 0, 0, 1), producer, 0);
+    }
+    record(&mut producers, &batch(1, 0, 1, 1), 4, 10);
+    record(&mut producers, &batch(4, 0, 0, 1), 5, 20);
+    assert_eq!(
+        deduplicate(&producers, &batch(2, 0, 1, 1)),
+        DedupResult::Unknown,
+        "the longest silent"
+    );
+    let mut again = Producers::new(3, 1_000);
+    again.load(&producers.images(), producers.forgotten_time());
+    assert_eq!(again.images(), producers.images());
+    record(&mut producers, &batch(4, 0, 1, 1), 6, 515);
+    record(&mut producers, &batch(5, 0, 0, 1), 7, 1_015);
+    let left: Vec<u64> = producers.images().iter().map(|image| image.producer).collect();
+    assert_eq!(left, [4, 5], "1 was silent for more than a second");
+    assert_eq!(producers.len(), 2);
+}
+
+#[test]
+fn clock_that_jumps_days_ahead_does_not_expire_recent_producers() {
+    let mut producers = Producers::new(3, 1_000);
+    for (lsn, producer) in (0..).zip([1, 2, 3, 4]) {
+        record(&mut producers, &batch(producer, 0, 0, 1), lsn, 0);
+    }
+    record(&mut producers, &batch(3, 0, 1, 1), 4, 5_000);
+    let is_remembered = |producers: &Producers| {
+        matches!(deduplicate(producers, &batch(2, 0, 0, 1)), DedupResult::Duplicate(_))
+            && producers.deduplicate(&batch(1, 0, 0, 1), true) == DedupResult::Unknown
+    };
+    assert!(is_remembered(&producers));
+    let mut loaded = Producers::new(3, 1_000);
+    loaded.load(&producers.images(), producers.forgotten_time());
+    assert!(is_remembered(&loaded), "also after a restart");
+    for producers in [&mut producers, &mut loaded] {
+        record(producers, &batch(3, 0, 2, 1), 5, 5_400);
+        assert!(is_remembered(producers));
+        record(producers, &batch(3, 0, 3, 1), 6, 5_501);
+        assert_eq!(producers.len(), 1, "time goes on from there");
+        assert_eq!(producers.deduplicate(&batch(1, 0, 0, 1), true), DedupResult::New);
+    }
+}
+
+#[test]
+fn batch_resent_in_a_later_epoch_is_found_by_its_previous_sequence() {
+    let mut producers = Producers::new(2, 1_000);
+    let deduplicate_resent = |producers: &Producers, info: &ProducerInfo, epoch, sequence| {
+        producers
+            .deduplicate_resequenced(info, PreviousSequence { epoch, sequence, has_older: false })
+    };
+    let new = batch(1, 1, 0, 3);
+    assert_eq!(
+        deduplicate_resent(&producers, &new, 0, 5),
+        DedupResult::New,
+        "nothing came, nothing is forgotten"
+    );
+    for (lsn, sequence) in (0..).zip([0, 3, 6, 9, 12, 15]) {
+        record(&mut producers, &batch(1, 0, sequence, 3), lsn, 0);
+    }
+    let DedupResult::Duplicate(known) = deduplicate_resent(&producers, &new, 0, 12) else {
+        panic!("it is there under its former stamp");
+    };
+    assert_eq!(known.lsn, Lsn(4));
+    assert_eq!(deduplicate_resent(&producers, &new, 0, 0), DedupResult::DuplicateForgotten);
+    assert_eq!(deduplicate_resent(&producers, &new, 0, 13), DedupResult::Mismatch);
+    assert_eq!(deduplicate_resent(&producers, &batch(1, 1, 0, 2), 0, 12), DedupResult::Mismatch);
+    assert_eq!(deduplicate_resent(&producers, &new, 0, 18), DedupResult::New, "it is the next");
+    assert_eq!(
+        deduplicate_resent(&producers, &new, 0, 21),
+        DedupResult::New,
+        "one before it has not come"
+    );
+    assert_eq!(
+        deduplicate_resent(&producers, &batch(1, 1, 3, 3), 0, 21),
+        DedupResult::Gap,
+        "not the first"
+    );
+    let second = deduplicate_resent(&producers, &batch(1, 1, 3, 3), 0, 15);
+    assert!(matches!(second, DedupResult::Duplicate(known) if known.lsn == Lsn(5)), "{second:?}");
+    assert_eq!(
+        deduplicate_resent(&producers, &batch(1, 3, 0, 3), 2, 0),
+        DedupResult::New,
+        "epoch 2 never came"
+    );
+    // The batch is appended, which ends the former epoch.
+    let known = KnownBatch::new(&new, Lsn(9), Offset(90), Epoch(1), 0);
+    producers.record(&new, known);
+    assert_eq!(deduplicate(&producers, &batch(1, 0, 18, 3)), DedupResult::Fenced);
+    assert_eq!(deduplicate_resent(&producers, &new, 0, 21), DedupResult::Duplicate(known));
+    assert_eq!(deduplicate_resent(&producers, &batch(1, 1, 3, 3), 0, 24), DedupResult::New);
+    assert_eq!(deduplicate_resent(&producers, &batch(1, 2, 0, 3), 0, 24), DedupResult::Unknown);
+    // After producers were evicted, the batch may be a retry.
+    for other in 2..5 {
+        record(&mut producers, &batch(other, 0, 0, 1), 10 + other, 0);
+    }
+    assert_eq!(deduplicate_resent(&producers, &batch(1, 2, 0, 3), 1, 3), DedupResult::Unknown);
+}
+
+#[test]
+fn resent_first_batch_is_unknown_once_a_producer_was_evicted() {
+    let mut producers = Producers::new(2, 1_000);
+    let (first, second) = (batch(1, 0, 0, 1), batch(1, 0, 1, 1));
+    let again = |producers: &Producers, info: &ProducerInfo| producers.deduplicate(info, true);
+    assert_eq!(again(&producers, &first), DedupResult::New, "nothing was forgotten");
+    record(&mut producers, &first, 1, 10);
+    assert_eq!(again(&producers, &second), DedupResult::New);
+    record(&mut producers, &batch(2, 0, 0, 1), 2, 20);
+    record(&mut producers, &batch(3, 0, 0, 1), 3, 30);
+    // Producer 1 was evicted, so its retry looks like the first batch of a new producer.
+    assert_eq!(again(&producers, &first), DedupResult::Unknown);
+    assert_eq!(
+        deduplicate(&producers, &first),
+        DedupResult::New,
+        "but one that leaves for the first time is"
+    );
+    assert_eq!(again(&producers, &batch(3, 0, 1, 1)), DedupResult::New, "who is known goes on");
+    assert_eq!(again(&producers, &batch(3, 1, 0, 1)), DedupResult::New, "also in a new epoch");
+    // The answer is the same after a restart.
+    let mut loaded = Producers::new(2, 1_000);
+    loaded.load(&producers.images(), producers.forgotten_time());
+    assert_eq!(again(&loaded, &first), DedupResult::Unknown);
+    // The doubt ends when all batches of that time would have expired.
+    record(&mut producers, &batch(3, 0, 1, 1), 4, 520);
+    record(&mut producers, &batch(3, 0, 2, 1), 5, 1_010);
+    assert_eq!(again(&producers, &first), DedupResult::Unknown);
+    record(&mut producers, &batch(3, 0, 3, 1), 6, 1_011);
+    assert_eq!(again(&producers, &first), DedupResult::New);
+    // Lost batches count as evicted ones.
+    producers.on_lost(1_020);
+    assert_eq!(again(&producers, &first), DedupResult::Unknown);
+}
+
+#[test]
+fn producer_info_is_read_from_the_batch_header_alone() {
+    let mut builder = corelog_protocol::batch::BatchBuilder::new(1 << 16, 10);
+    let record =
+        corelog_protocol::batch::NewRecord { value: Some(&[1; 500]), ..Default::default() };
+    builder.push(&record).unwrap();
+    assert_eq!(ProducerInfo::read(P, builder.finish()), None);
+    builder.set_producer(ProducerId(9), 3, 77);
+    let batch = builder.finish().to_vec();
+    let crc = u32::from_be_bytes(*batch.first_chunk().unwrap());
+    let expected = ProducerInfo {
+        partition: P,
+        producer: ProducerId(9),
+        epoch: 3,
+        sequence: 77,
+        record_count: 1,
+        crc,
+    };
+    assert_eq!(ProducerInfo::read(P, &batch), Some(expected));
+    assert_eq!(ProducerInfo::read(P, &batch[..44]), Some(expected));
+    assert_eq!(ProducerInfo::read(P, &batch[..43]), None);
+}
+
+#[test]
+fn batch_that_may_be_in_an_older_epoch_is_not_judged_by_a_later_one() {
+    let mut producers = Producers::new(2, 1_000);
+    record(&mut producers, &batch(1, 0, 0, 3), 0, 0);
+    let later = PreviousSequence { epoch: 1, sequence: 0, has_older: true };
+    assert_eq!(producers.deduplicate_resequenced(&batch(1, 2, 0, 3), later), DedupResult::Unknown);
+}

@@ -1,0 +1,135 @@
+//! Reads from the tail cache: no disk, and no copy of a written commit.
+
+use std::ops::Range;
+
+use corelog_base::io::memory::{Memory, Piece};
+use corelog_protocol::entry::EntryHeader;
+use corelog_protocol::ids::{Lsn, Offset};
+
+use super::hand_out;
+use crate::cache::{CachedCommit, TailCache};
+use crate::event::LaneRead;
+use crate::format::commit_header::COMMIT_HEADER_BYTES;
+use crate::partitions::Partition;
+
+/// Hands out the cached batches of a partition in the range `offsets`: about `bytes_max` bytes, and at least one
+/// batch. Returns the number of bytes.
+pub fn read_partition(
+    memory: &mut dyn Memory,
+    cache: &TailCache,
+    partition: &Partition,
+    offsets: Range<Offset>,
+    bytes_max: u32,
+    pieces: &mut Vec<Piece>,
+) -> u32 {
+    let first = partition.cached.partition_point(|entry| entry.next <= offsets.start);
+    let mut bytes = 0;
+    let mut run: Option<Piece> = None;
+    for entry in partition.cached.range(first..) {
+        let is_enough = bytes > 0 && bytes + entry.len > bytes_max;
+        let Some(commit) = cache.get(entry.commit) else { break };
+        if entry.next > offsets.end || is_enough || entry.is_lost {
+            break;
+        }
+        bytes += entry.len;
+        match &mut run {
+            // Adjacent entries of one commit are handed out as one piece.
+            Some(piece) if piece.slot == commit.slot && piece.start + piece.len == entry.start => {
+                piece.len += entry.len;
+            }
+            _ => {
+                let piece = Piece { slot: commit.slot, start: entry.start, len: entry.len };
+                if let Some(piece) = run.replace(piece) {
+                    hand_out(memory, piece, pieces);
+                }
+            }
+        }
+    }
+    if let Some(piece) = run {
+        hand_out(memory, piece, pieces);
+    }
+    bytes
+}
+
+/// Hands out cached commits from LSN `from` on, the last one in part if they exceed `bytes_max`.
+pub fn read_lane<'a>(
+    memory: &mut dyn Memory,
+    commits: impl Iterator<Item = &'a CachedCommit>,
+    from: Lsn,
+    bytes_max: u32,
+    pieces: &mut Vec<Piece>,
+) -> LaneRead {
+    let (mut end, mut bytes) = (from, 0);
+    for commit in commits {
+        if commit.end_lsn == commit.first_lsn {
+            continue;
+        }
+        let room = bytes_max.saturating_sub(bytes);
+        let start = COMMIT_HEADER_BYTES as u32;
+        let whole = Piece { slot: commit.slot, start, len: commit.len - start };
+        if commit.first_lsn == end && whole.len <= room {
+            hand_out(memory, whole, pieces);
+            (end, bytes) = (commit.end_lsn, bytes + whole.len);
+            continue;
+        }
+        let least = u32::from(bytes == 0);
+        let Some((part, part_end)) = part_of(memory, whole, end, room, least) else { break };
+        hand_out(memory, part, pieces);
+        bytes += part.len;
+        end = part_end;
+        if end < commit.end_lsn {
+            break;
+        }
+    }
+    LaneRead::Ready { end, bytes }
+}
+
+/// Hands out a copy of the open commit's entries from LSN `from` on. Its own slot still changes, so it cannot be sent.
+pub fn read_open(
+    memory: &mut dyn Memory,
+    entries: Piece,
+    from: Lsn,
+    bytes_max: u32,
+    pieces: &mut Vec<Piece>,
+) -> LaneRead {
+    let Some((part, end)) = part_of(memory, entries, from, bytes_max, 1) else {
+        return LaneRead::AtEnd;
+    };
+    let copy = Piece { slot: memory.allocate(part.len as usize), start: 0, len: part.len };
+    let (source, target) = memory.pair(part.slot, copy.slot);
+    target[copy.range()].copy_from_slice(&source[part.range()]);
+    pieces.push(copy);
+    LaneRead::Ready { end, bytes: copy.len }
+}
+
+/// The entries of a commit from LSN `from` on that fit `room`, but at least `least` entries. Also returns the LSN behind
+/// them.
+fn part_of(
+    memory: &dyn Memory,
+    commit: Piece,
+    from: Lsn,
+    room: u32,
+    least: u32,
+) -> Option<(Piece, Lsn)> {
+    let bytes = memory.piece(commit);
+    let (mut at, mut end, mut count) = (0, from, 0);
+    let mut start = None;
+    while let Ok(header) = EntryHeader::decode(bytes.get(at as usize..)?) {
+        let len = header.entry_bytes() as u32;
+        let is_skipped = header.is_before(from) || header.is_local() && start.is_none();
+        if !is_skipped {
+            let begin = *start.get_or_insert(at);
+            if at + len - begin > room && count >= least {
+                break;
+            }
+            count += 1;
+            end = header.next_lsn();
+        }
+        at += len;
+        if at >= commit.len {
+            break;
+        }
+    }
+    let start = start.filter(|_| count > 0)?;
+    Some((Piece { slot: commit.slot, start: commit.start + start, len: at - start }, end))
+}

@@ -1,0 +1,421 @@
+//! Walks through one segment for a read, from entry to entry and from piece to piece. The cursor verifies every entry
+//! and collects those that a [`Selection`] wants: `partition` selects the batches of one partition, `lane` all entries.
+//!
+//! Behind a damaged header the cursor continues with the next readable commit.
+
+use corelog_base::io::memory::{Memory, Piece, Slot};
+use corelog_base::limits::BLOCK_BYTES;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
+use corelog_protocol::ids::{LaneId, Lsn};
+
+use super::hand_out;
+use super::large::Large;
+use super::seek::{BlockStart, Expected, block_start, entry_header, find_entry};
+use crate::format::commit_header::COMMIT_HEADER_BYTES;
+use crate::format::{COMMITS_START, blocks};
+
+const BLOCK: u64 = BLOCK_BYTES as u64;
+
+/// Largest single read, in bytes. Larger entries are assembled from several reads.
+pub const READ_BYTES_MAX: u64 = 1 << 20;
+
+/// Part of a segment file in memory.
+#[derive(Clone, Copy, Debug)]
+pub struct FilePart {
+    pub slot: Slot,
+    /// Position in the file.
+    pub position: u64,
+    pub bytes: u64,
+}
+
+/// Result of walking through a part of the file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Progress<End> {
+    /// The next part is needed.
+    More,
+    /// The read is complete, and has found entries.
+    Ready,
+    /// The read is complete without any entry.
+    Ended(End),
+}
+
+/// Decision on one entry.
+pub enum Choice<End> {
+    Take,
+    Skip,
+    /// The read has enough entries.
+    Enough,
+    /// The read ends here. The reason matters only if it has found no entry.
+    End(End),
+}
+
+/// Decides which entries a read wants, and says why it ends without any.
+pub trait Selection {
+    type End;
+
+    /// `found_bytes`: bytes of the entries taken so far.
+    fn choose(&mut self, header: &EntryHeader, found_bytes: u32) -> Choice<Self::End>;
+
+    /// The entry was taken.
+    fn on_taken(&mut self, header: &EntryHeader);
+
+    /// The wanted entry is corrupt.
+    fn on_corrupt(&self, header: &EntryHeader) -> Self::End;
+
+    /// The wanted entry is marked as lost on all replicas. `None`: it is taken like any other.
+    fn on_marked_lost(&self, header: &EntryHeader) -> Option<Self::End>;
+
+    /// The entries from `next` up to `found` are missing. `None`: the read continues behind them.
+    fn on_missing(&mut self, next: Lsn, found: Lsn) -> Option<Self::End>;
+
+    /// The readable part of the segment ends in front of the entry `next`.
+    fn on_end(&self, next: Lsn) -> Self::End;
+
+    /// True if no entry from `next` on may be served.
+    fn is_past_end(&self, next: Lsn) -> bool;
+
+    /// An entry that is also searched for behind unreadable ones.
+    fn searched(&self) -> Option<Lsn>;
+}
+
+#[derive(Debug)]
+pub struct SegmentCursor {
+    lane: LaneId,
+    nonce: u64,
+    position: u64,
+    /// End of the part that may be read.
+    end_position: u64,
+    /// LSN of the entry at `position`, or of the next commit.
+    next_lsn: Lsn,
+    /// The cursor is at a block boundary and looks for the next commit.
+    is_seeking: bool,
+    /// The index names this position for the next entry. A repair may have moved the entry: then the cursor searches the
+    /// segment from its first commit, which begins with this LSN.
+    is_at_point: Option<Lsn>,
+    /// Smallest number of bytes that the next read must have.
+    read_bytes_min: u64,
+    /// Bytes of the entries taken so far.
+    found_bytes: u32,
+    large: Option<Large>,
+}
+
+impl SegmentCursor {
+    pub fn new(lane: LaneId, nonce: u64, end_position: u64) -> Self {
+        Self {
+            lane,
+            nonce,
+            position: end_position,
+            end_position,
+            next_lsn: Lsn(0),
+            is_seeking: true,
+            is_at_point: None,
+            read_bytes_min: 0,
+            found_bytes: 0,
+            large: None,
+        }
+    }
+
+    /// Starts at this position, where the entry with this LSN is, or a local one in front of it, or the end of the commit
+    /// before.
+    pub fn start_at(&mut self, position: u64, lsn: Lsn) {
+        self.position = position;
+        self.next_lsn = lsn;
+        self.is_seeking = false;
+    }
+
+    /// Starts at a point of the index. `first_lsn`: first LSN of the segment.
+    pub fn start_at_point(&mut self, position: u64, lsn: Lsn, first_lsn: Lsn) {
+        self.start_at(position, lsn);
+        self.is_at_point = Some(first_lsn);
+    }
+
+    /// Starts with the segment's first commit, which begins with `first_lsn`.
+    pub fn start_at_first_commit(&mut self, first_lsn: Lsn) {
+        self.position = COMMITS_START;
+        self.next_lsn = first_lsn;
+        self.is_seeking = true;
+    }
+
+    pub fn position(&self) -> u64 {
+        self.position
+    }
+
+    pub fn end_position(&self) -> u64 {
+        self.end_position
+    }
+
+    pub fn next_lsn(&self) -> Lsn {
+        self.next_lsn
+    }
+
+    pub fn held_bytes(&self) -> usize {
+        self.large.as_ref().map_or(0, Large::held_bytes)
+    }
+
+    /// Position of the next read, block-aligned, and the smallest number of bytes to read.
+    pub fn next_read(&self) -> (u64, u64) {
+        (self.position - self.position % BLOCK, self.read_bytes_min)
+    }
+
+    /// Walks through a part of the file, and adds the wanted entries to `pieces`.
+    pub fn feed<S: Selection>(
+        &mut self,
+        selection: &mut S,
+        memory: &mut dyn Memory,
+        part: FilePart,
+        pieces: &mut Vec<Piece>,
+    ) -> Progress<S::End> {
+        self.read_bytes_min = 0;
+        if let Some(large) = self.large.take() {
+            return self.feed_large(selection, memory, part, large, pieces);
+        }
+        let mut run: Option<Piece> = None;
+        let progress = loop {
+            match self.step(selection, memory, part) {
+                Step::Moved => {}
+                Step::Take(entry) => match &mut run {
+                    // Adjacent entries are handed out as one piece.
+                    Some(piece) if piece.range().end == entry.range().start => {
+                        piece.len += entry.len
+                    }
+                    _ => {
+                        if let Some(piece) = run.replace(entry) {
+                            hand_out(memory, piece, pieces);
+                        }
+                    }
+                },
+                Step::Done(progress) => break progress,
+            }
+        };
+        if let Some(piece) = run {
+            hand_out(memory, piece, pieces);
+        }
+        if matches!(progress, Progress::Ready) {
+            compact(memory, part.slot, self.found_bytes as usize, pieces);
+        }
+        progress
+    }
+
+    /// Handles the next commit header or entry.
+    fn step<S: Selection>(
+        &mut self,
+        selection: &mut S,
+        memory: &mut dyn Memory,
+        part: FilePart,
+    ) -> Step<S::End> {
+        if selection.is_past_end(self.next_lsn) || self.position >= self.end_position {
+            return self.end(selection.on_end(self.next_lsn));
+        }
+        let part_end = part.position + part.bytes;
+        if self.position >= part_end {
+            return self.need_more();
+        }
+        let at = (self.position - part.position) as usize;
+        let bytes = &memory.bytes(part.slot)[at..part.bytes as usize];
+        let is_last = part_end >= self.end_position;
+        // A search needs a whole block and one header more, since a header may cross the end of the block.
+        let is_search_short = bytes.len() < BLOCK_BYTES + ENTRY_HEADER_BYTES && at >= BLOCK_BYTES;
+        if selection.searched().is_some() && is_search_short && !is_last {
+            return self.need_more();
+        }
+        if self.is_seeking {
+            return self.seek(selection, bytes);
+        }
+        if bytes.len() < ENTRY_HEADER_BYTES && !is_last {
+            return self.need_more();
+        }
+        let found = entry_header(bytes, self.lane, self.next_lsn);
+        if let Some(first_lsn) = self.is_at_point.take()
+            && found.is_none()
+        {
+            self.start_at_first_commit(first_lsn);
+            return Step::Done(Progress::More);
+        }
+        let Some((header, is_corrected)) = found else {
+            // The commit ends here, or a header is damaged. The next commit follows.
+            self.is_seeking = true;
+            if !self.position.is_multiple_of(BLOCK) {
+                self.leave_block(selection, bytes);
+            }
+            return Step::Moved;
+        };
+        match selection.choose(&header, self.found_bytes) {
+            Choice::Take => {}
+            Choice::Skip => {
+                self.step_over(&header);
+                return Step::Moved;
+            }
+            Choice::Enough => return Step::Done(Progress::Ready),
+            Choice::End(end) => return self.end(end),
+        }
+        let entry_bytes = header.entry_bytes();
+        if entry_bytes > bytes.len() {
+            return self.want_whole(selection, memory, &header);
+        }
+        let body = &bytes[ENTRY_HEADER_BYTES..ENTRY_HEADER_BYTES + header.body_len as usize];
+        if header.check_body(body).is_err() && !is_planted(Bug::BodyChecksumNotChecked) {
+            let end = match header.is_lost(body) {
+                true => selection.on_marked_lost(&header),
+                false => Some(selection.on_corrupt(&header)),
+            };
+            if let Some(end) = end {
+                return self.end(end);
+            }
+        }
+        // No checksum covers the padding, and readers expect zeros there.
+        let padding = at + ENTRY_HEADER_BYTES + header.body_len as usize..at + entry_bytes;
+        memory.bytes_mut(part.slot)[padding].fill(0);
+        if is_corrected {
+            // The corrected header is served, not the damaged one.
+            let target = &mut memory.bytes_mut(part.slot)[at..at + ENTRY_HEADER_BYTES];
+            target.copy_from_slice(&header.encode());
+        }
+        self.found_bytes += entry_bytes as u32;
+        self.step_over(&header);
+        selection.on_taken(&header);
+        Step::Take(Piece::new(part.slot, at, entry_bytes))
+    }
+
+    /// Ends the read. It is complete if it has found any entry.
+    fn end<End>(&self, end: End) -> Step<End> {
+        Step::Done(if self.found_bytes > 0 { Progress::Ready } else { Progress::Ended(end) })
+    }
+
+    /// Ends the read if it has found any entry, else asks for the next part of the file.
+    fn need_more<End>(&self) -> Step<End> {
+        Step::Done(if self.found_bytes > 0 { Progress::Ready } else { Progress::More })
+    }
+
+    fn step_over(&mut self, header: &EntryHeader) {
+        self.position += header.entry_bytes() as u64;
+        self.next_lsn = header.next_lsn();
+    }
+
+    /// Looks for a commit at this block.
+    fn seek<S: Selection>(&mut self, selection: &mut S, bytes: &[u8]) -> Step<S::End> {
+        let Self { lane, nonce, position, next_lsn, .. } = *self;
+        match block_start(bytes, Expected { lane, nonce, position, next_lsn }) {
+            BlockStart::Commit(header) => {
+                if header.first_lsn < self.next_lsn && header.end_lsn() <= self.next_lsn {
+                    // All its entries were found before.
+                    self.position += blocks(u64::from(header.length));
+                    return Step::Moved;
+                }
+                if header.first_lsn > self.next_lsn
+                    && let Some(end) = selection.on_missing(self.next_lsn, header.first_lsn)
+                {
+                    return self.end(end);
+                }
+                self.next_lsn = header.first_lsn;
+            }
+            BlockStart::Entries => {}
+            BlockStart::Nothing => {
+                self.leave_block(selection, bytes);
+                return Step::Moved;
+            }
+        }
+        self.position += COMMIT_HEADER_BYTES as u64;
+        self.is_seeking = false;
+        Step::Moved
+    }
+
+    /// Leaves the block, which has no readable entry here. If an entry is searched, the rest of the block is searched
+    /// first.
+    fn leave_block<S: Selection>(&mut self, selection: &S, bytes: &[u8]) {
+        let rest = BLOCK - self.position % BLOCK;
+        let searched = selection.searched().filter(|searched| self.next_lsn < *searched);
+        let found = searched.and_then(|lsn| {
+            let at = find_entry(bytes, rest as usize, self.lane, lsn)?;
+            Some((at, lsn))
+        });
+        match found {
+            Some((at, lsn)) => self.start_at(self.position + at as u64, lsn),
+            None => self.position += rest,
+        }
+    }
+
+    /// The entry extends beyond the part in memory. It is read again from its first block, or in several parts.
+    fn want_whole<S: Selection>(
+        &mut self,
+        selection: &S,
+        memory: &mut dyn Memory,
+        header: &EntryHeader,
+    ) -> Step<S::End> {
+        let entry_bytes = header.entry_bytes() as u64;
+        if self.found_bytes > 0 || self.position + entry_bytes > self.end_position {
+            return self.end(selection.on_corrupt(header));
+        }
+        let need = blocks(self.position % BLOCK + entry_bytes);
+        self.read_bytes_min = need.min(READ_BYTES_MAX);
+        if need > READ_BYTES_MAX {
+            self.large = Some(Large::new(memory, header));
+        }
+        Step::Done(Progress::More)
+    }
+
+    fn feed_large<S: Selection>(
+        &mut self,
+        selection: &mut S,
+        memory: &mut dyn Memory,
+        part: FilePart,
+        mut large: Large,
+        pieces: &mut Vec<Piece>,
+    ) -> Progress<S::End> {
+        let at = (self.position - part.position) as usize;
+        self.position += large.feed(memory, Piece::new(part.slot, at, part.bytes as usize - at));
+        if !large.is_whole() {
+            self.large = Some(large);
+            self.read_bytes_min = READ_BYTES_MAX;
+            return Progress::More;
+        }
+        let header = large.header;
+        if !large.is_intact(memory) {
+            let end = match large.is_lost(memory) {
+                true => selection.on_marked_lost(&header),
+                false => Some(selection.on_corrupt(&header)),
+            };
+            if let Some(end) = end {
+                memory.release(large.slot);
+                return Progress::Ended(end);
+            }
+        }
+        self.found_bytes = header.entry_bytes() as u32;
+        self.next_lsn = header.next_lsn();
+        selection.on_taken(&header);
+        pieces.push(Piece::new(large.slot, 0, header.entry_bytes()));
+        Progress::Ready
+    }
+
+    /// Releases the memory of an entry that is being assembled.
+    pub fn release(&mut self, memory: &mut dyn Memory) {
+        if let Some(large) = self.large.take() {
+            memory.release(large.slot);
+        }
+    }
+}
+
+/// Result of one step of the cursor.
+enum Step<End> {
+    Moved,
+    Take(Piece),
+    Done(Progress<End>),
+}
+
+/// Copies the entries to a smaller slot if they fill at most half of theirs. So a slow reader does not pin a large slot
+/// for a few entries.
+fn compact(memory: &mut dyn Memory, slot: Slot, bytes: usize, pieces: &mut Vec<Piece>) {
+    if bytes * 2 > memory.capacity(slot) {
+        return;
+    }
+    let target = memory.allocate(bytes);
+    let mut at = 0;
+    for piece in pieces.drain(..) {
+        let (source, copy) = memory.pair(piece.slot, target);
+        let part = &source[piece.range()];
+        copy[at..at + part.len()].copy_from_slice(part);
+        at += part.len();
+        memory.release(piece.slot);
+    }
+    pieces.push(Piece::new(target, 0, at));
+}

@@ -1,0 +1,390 @@
+//! One read from the disk: finds its start in the index, orders the pieces of the file, and ends with its answer.
+
+use std::rc::Rc;
+
+use corelog_base::io::disk::{DiskDone, DiskOrder};
+use corelog_base::limits::BLOCK_BYTES;
+use corelog_protocol::ids::Lsn;
+
+use super::cursor::{FilePart, Progress, READ_BYTES_MAX, SegmentCursor, Selection};
+use super::entries::Scope;
+use super::partition::{NoRecords, Question};
+use super::place::{ReadableSegment, locate_time, point_in_active, point_in_index};
+use super::{
+    INDEXES_MAX, Job, PIECE_BYTES, READ_ENDS_MAX, ReadContext, ReadEnd, ReadOutcome, Reads, Target,
+    reads_max, release_all,
+};
+use crate::common::Purpose;
+use crate::event::{LaneRead, LogEvent, Lookup, Read, ReadId};
+use crate::format::blocks;
+use crate::format::footer::{self, IndexPoint};
+use crate::segment::IndexLocation;
+use crate::segments::Segments;
+
+impl Reads {
+    /// Starts a read from the disk, with a first piece of `piece_bytes`. `None` if too many reads wait already.
+    pub(super) fn start(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        segment: ReadableSegment,
+        target: Target,
+        piece_bytes: u64,
+    ) -> Option<ReadId> {
+        let reads_max = reads_max(&cx.common.config);
+        let is_held_back = self.held_back.as_ref().is_some_and(|it| it.contains(&segment.sequence));
+        if self.jobs.len() >= reads_max || is_held_back && cx.common.failure.is_none() {
+            self.has_refused = true;
+            return None;
+        }
+        self.issued += 1;
+        let id = ReadId(self.issued);
+        cx.common.counters.reads_cold += 1;
+        let slot = cx.io.memory.allocate(BLOCK_BYTES);
+        self.jobs.push(Job {
+            id,
+            segment,
+            target,
+            cursor: SegmentCursor::new(cx.common.config.lane, segment.nonce, segment.end_position),
+            needs_index: true,
+            part: FilePart { slot, position: 0, bytes: 0 },
+            slot_bytes: cx.io.memory.capacity(slot) as u64,
+            piece_bytes,
+            pieces: Vec::new(),
+            is_retried: false,
+            is_canceled: false,
+        });
+        self.begin(cx, self.jobs.len() - 1);
+        Some(id)
+    }
+
+    /// Finds the position at which the cursor starts. Reads the footer first if the index is not in memory.
+    fn begin(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) {
+        let job = &self.jobs[at];
+        let sequence = job.segment.sequence;
+        if let Target::Lane(selection) = &job.target {
+            if selection.scope() == Scope::Snapshot {
+                return self.start_at(cx, at, None);
+            }
+            let mut ends = self.lane_read_ends.iter().rev();
+            let from = selection.from();
+            if let Some(end) = ends.find(|end| end.sequence == sequence && end.lsn == from) {
+                let ReadEnd { position, lsn, .. } = *end;
+                let job = &mut self.jobs[at];
+                job.needs_index = false;
+                job.cursor.start_at(position, lsn);
+                return self.order_next_part(cx, at);
+            }
+        }
+        let active = cx.segments.active.as_ref().filter(|active| active.sequence == sequence);
+        let point = match active {
+            Some(active) => point_in_active(active, &job.target, cx.partitions),
+            None => {
+                let Some(sealed) = cx.segments.find_sealed(sequence) else {
+                    unreachable!("a segment that is read stays");
+                };
+                match (&sealed.index, &sealed.index_location) {
+                    (Some(index), _) => point_in_index(index, &job.target),
+                    (None, IndexLocation::Footer(trailer)) => {
+                        let (position, bytes) = (trailer.image_position, trailer.image_bytes);
+                        return self.order_part(cx, at, position, blocks(bytes));
+                    }
+                    (None, _) => unreachable!("an index without a footer stays in memory"),
+                }
+            }
+        };
+        self.start_at(cx, at, point);
+    }
+
+    /// Starts at a point of the index, or else with the segment's first commit.
+    fn start_at(&mut self, cx: &mut ReadContext<'_, '_>, at: usize, point: Option<IndexPoint>) {
+        let job = &mut self.jobs[at];
+        job.needs_index = false;
+        let first_lsn = job.segment.first_lsn;
+        match point {
+            Some(point) => job.cursor.start_at_point(point.position, Lsn(point.lsn), first_lsn),
+            None => job.cursor.start_at_first_commit(first_lsn),
+        }
+        self.order_next_part(cx, at);
+    }
+
+    fn order_next_part(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) {
+        let Job { cursor, piece_bytes, .. } = &mut self.jobs[at];
+        let wanted = std::mem::replace(piece_bytes, PIECE_BYTES);
+        let (position, least) = cursor.next_read();
+        let end = blocks(cursor.end_position());
+        let bytes = least.clamp(wanted, READ_BYTES_MAX).min(end - position);
+        self.order_part(cx, at, position, bytes);
+    }
+
+    fn order_part(&mut self, cx: &mut ReadContext<'_, '_>, at: usize, position: u64, bytes: u64) {
+        let job = &mut self.jobs[at];
+        if job.slot_bytes < bytes {
+            cx.io.memory.release(job.part.slot);
+            job.part.slot = cx.io.memory.allocate(bytes as usize);
+            job.slot_bytes = cx.io.memory.capacity(job.part.slot) as u64;
+        }
+        let (file, slot) = (job.segment.file, job.part.slot);
+        job.part = FilePart { slot, position, bytes };
+        cx.common.counters.reads_cold_bytes += bytes;
+        let order = DiskOrder::Read { file, position, slot, len: bytes as u32 };
+        cx.common.order(cx.io, Purpose::Read(job.id), order);
+    }
+
+    /// A disk order of a read is complete.
+    pub fn on_done(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        read: ReadId,
+        done: &DiskDone,
+    ) -> Option<ReadOutcome> {
+        let at = self.jobs.iter().position(|job| job.id == read)?;
+        let job = &mut self.jobs[at];
+        if job.is_canceled || cx.is_closing {
+            return self.finish_failed(cx, at);
+        }
+        if matches!(done, DiskDone::Failed(_)) {
+            if !std::mem::replace(&mut job.is_retried, true) {
+                let FilePart { position, bytes, .. } = job.part;
+                self.order_part(cx, at, position, bytes);
+                return None;
+            }
+            return self.on_unreadable_part(cx, at);
+        }
+        job.is_retried = false;
+        if job.needs_index {
+            self.on_index_read(cx, at);
+            return None;
+        }
+        match &mut job.target {
+            Target::Partition(selection) => {
+                let pieces = &mut job.pieces;
+                match job.cursor.feed(selection, cx.io.memory, job.part, pieces) {
+                    // A span has memory for one piece only.
+                    Progress::More if self.ahead.is_reading(read) => {
+                        return self.finish_failed(cx, at);
+                    }
+                    Progress::More => self.order_next_part(cx, at),
+                    Progress::Ready => {
+                        let bytes = pieces.iter().map(|piece| piece.len).sum();
+                        self.finish_partition(cx, at, Read::Ready { bytes });
+                    }
+                    Progress::Ended(end) => return self.on_no_records(cx, at, end),
+                }
+                None
+            }
+            Target::Lane(selection) => {
+                match job.cursor.feed(selection, cx.io.memory, job.part, &mut job.pieces) {
+                    Progress::More => {
+                        self.order_next_part(cx, at);
+                        None
+                    }
+                    Progress::Ready => {
+                        let from = selection.from();
+                        let end = job.cursor.next_lsn();
+                        let bytes = job.pieces.iter().map(|piece| piece.len).sum();
+                        self.remember_end(at, from);
+                        self.finish_lane(cx, at, LaneRead::Ready { end, bytes })
+                    }
+                    Progress::Ended(lsn) => self.finish_lane(cx, at, LaneRead::Unreadable { lsn }),
+                }
+            }
+        }
+    }
+
+    /// The device has failed twice to read a part of the file.
+    fn on_unreadable_part(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        at: usize,
+    ) -> Option<ReadOutcome> {
+        let job = &mut self.jobs[at];
+        match &job.target {
+            Target::Partition(_) => {
+                // Another replica may still have the data that the device cannot read.
+                let sequence = job.segment.sequence;
+                self.finish_failed(cx, at);
+                Some(ReadOutcome::Damage { sequence })
+            }
+            Target::Lane(_) if job.needs_index => {
+                job.is_retried = false;
+                self.start_at(cx, at, None);
+                None
+            }
+            Target::Lane(selection) => {
+                let lsn = selection.on_end(job.cursor.next_lsn());
+                self.finish_lane(cx, at, LaneRead::Unreadable { lsn })
+            }
+        }
+    }
+
+    /// A footer was read: its index tells where to start.
+    fn on_index_read(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) {
+        let job = &self.jobs[at];
+        let sequence = job.segment.sequence;
+        let mut segments = cx.segments.sealed.iter_mut();
+        let Some(sealed) = segments.find(|sealed| sealed.sequence == sequence) else {
+            unreachable!("a segment that is read stays");
+        };
+        if let IndexLocation::Footer(trailer) = &sealed.index_location {
+            let image = &cx.io.memory.bytes(job.part.slot)[..trailer.image_bytes as usize];
+            sealed.index = footer::decode(trailer, image, sealed.file_bytes).map(Rc::new);
+        }
+        if sealed.index.is_none() {
+            // The footer was damaged after it was written. Without an index, the cursor starts at the first commit.
+            cx.common.counters.footers_unreadable += 1;
+            return self.start_at(cx, at, None);
+        }
+        self.keep_index(cx.segments, sequence);
+        self.begin(cx, at);
+    }
+
+    /// Keeps the indexes that were loaded last, and drops older ones.
+    fn keep_index(&mut self, segments: &mut Segments, sequence: u64) {
+        self.loaded.retain(|loaded| *loaded != sequence);
+        self.loaded.push(sequence);
+        if self.loaded.len() > INDEXES_MAX {
+            let oldest = self.loaded.remove(0);
+            let oldest = segments.sealed.iter_mut().find(|sealed| sealed.sequence == oldest);
+            if let Some(sealed) =
+                oldest.filter(|sealed| matches!(sealed.index_location, IndexLocation::Footer(_)))
+            {
+                sealed.index = None;
+            }
+        }
+    }
+
+    /// Remembers where a read of the lane has ended.
+    fn remember_end(&mut self, at: usize, from: Lsn) {
+        let Job { segment: ReadableSegment { sequence, .. }, ref cursor, .. } = self.jobs[at];
+        let ends = &mut self.lane_read_ends;
+        ends.retain(|end| end.sequence != sequence || end.lsn != from);
+        // Behind the last commit there is nothing to read. If there should be, its header is damaged.
+        if cursor.position() < cursor.end_position() {
+            if ends.len() == READ_ENDS_MAX {
+                ends.remove(0);
+            }
+            ends.push(ReadEnd { sequence, position: cursor.position(), lsn: cursor.next_lsn() });
+        }
+    }
+
+    /// A read of one partition ends without records.
+    fn on_no_records(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        at: usize,
+        end: NoRecords,
+    ) -> Option<ReadOutcome> {
+        let Job { segment, target: Target::Partition(selection), .. } = &self.jobs[at] else {
+            unreachable!("only a read of a partition looks for records");
+        };
+        let (from, end_offset, sequence) = (selection.wanted(), selection.end(), segment.sequence);
+        match end {
+            NoRecords::Corrupt { to } => {
+                let to = to.map_or(end_offset, |to| to.min(end_offset));
+                self.finish_partition(cx, at, Read::Corrupt { from, to });
+                return Some(ReadOutcome::Damage { sequence });
+            }
+            NoRecords::MarkedLost { to } => {
+                let to = to.min(end_offset);
+                self.finish_partition(cx, at, Read::MarkedLost { from, to });
+            }
+            NoRecords::NotHere => {
+                let Question::Time { time, from: lsn } = selection.question() else {
+                    unreachable!("only a search goes on")
+                };
+                let partition = cx.partitions.get(selection.partition());
+                match partition
+                    .and_then(|it| locate_time(cx.segments, it, from.max(it.log_start), time, lsn))
+                {
+                    Some((segment, selection)) => {
+                        let job = &mut self.jobs[at];
+                        job.cursor = SegmentCursor::new(
+                            cx.common.config.lane,
+                            segment.nonce,
+                            segment.end_position,
+                        );
+                        (job.segment, job.target, job.needs_index) =
+                            (segment, Target::Partition(selection), true);
+                        self.begin(cx, at);
+                    }
+                    None => self.finish_lookup(cx, at, Lookup::Found(None)),
+                }
+            }
+            NoRecords::Time(offset) => {
+                self.finish_lookup(cx, at, Lookup::Found(Some(offset)));
+            }
+        }
+        None
+    }
+
+    fn finish_failed(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) -> Option<ReadOutcome> {
+        if matches!(self.jobs[at].target, Target::Lane(_)) {
+            return self.finish_lane(cx, at, LaneRead::Failed);
+        }
+        self.finish_partition(cx, at, Read::Failed);
+        None
+    }
+
+    fn finish_partition(&mut self, cx: &mut ReadContext<'_, '_>, at: usize, answer: Read) {
+        if let Target::Partition(selection) = &self.jobs[at].target
+            && matches!(selection.question(), Question::Time { .. })
+        {
+            let answer = match answer {
+                // The damaged entry may be the requested one. The consumer learns of the damage when it reads there.
+                Read::Corrupt { from, .. } => Lookup::Found(Some(from)),
+                _ => Lookup::Failed,
+            };
+            return self.finish_lookup(cx, at, answer);
+        }
+        let Some(job) = self.remove(cx, at) else { return };
+        if let Read::Corrupt { .. } | Read::MarkedLost { .. } = answer {
+            cx.common.counters.reads_corrupt += 1;
+        }
+        let Job { id: read, target: Target::Partition(selection), pieces, .. } = job else {
+            unreachable!("only a read of a partition ends here")
+        };
+        if let Some(pieces) = self.ahead.on_read(cx.io.now.monotonic, read, &selection, pieces) {
+            cx.common.events.push_back(LogEvent::ReadDone { read, answer, pieces });
+        }
+    }
+
+    fn finish_lookup(&mut self, cx: &mut ReadContext<'_, '_>, at: usize, answer: Lookup) {
+        if let Some(job) = self.remove(cx, at) {
+            cx.common.events.push_back(LogEvent::LookupDone { read: job.id, answer });
+        }
+    }
+
+    fn finish_lane(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        at: usize,
+        answer: LaneRead,
+    ) -> Option<ReadOutcome> {
+        let mut job = self.remove(cx, at)?;
+        let Target::Lane(selection) = &job.target else { return None };
+        if !matches!(answer, LaneRead::Ready { .. }) {
+            release_all(cx.io.memory, &mut job.pieces);
+        }
+        if let LaneRead::Unreadable { .. } = answer {
+            cx.common.counters.reads_corrupt += 1;
+        }
+        let (read, from, pieces) = (job.id, selection.from(), job.pieces);
+        Some(ReadOutcome::Lane { read, from, answer, pieces })
+    }
+
+    /// Removes a read that is done. `None` if it was canceled.
+    fn remove(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) -> Option<Job> {
+        let mut job = self.jobs.swap_remove(at);
+        // Sent even if this read was canceled: there may be no other event for the refused reads.
+        if std::mem::take(&mut self.has_refused) {
+            cx.common.events.push_back(LogEvent::ReadRoom);
+        }
+        cx.io.memory.release(job.part.slot);
+        job.cursor.release(cx.io.memory);
+        if job.is_canceled {
+            release_all(cx.io.memory, &mut job.pieces);
+            return None;
+        }
+        Some(job)
+    }
+}

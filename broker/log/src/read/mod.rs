@@ -1,0 +1,316 @@
+//! Reads. Recent entries come from the tail cache at once ([`cached`]), older ones from the disk in bounded pieces. An
+//! entry from the disk is served only if its header is intact and of this lane, its LSN follows the previous one, and
+//! its body is intact.
+//!
+//! There are two kinds of reads: of one partition, for consumers, and of the whole lane in the order of LSNs, for
+//! followers, repairs and the scrub. Both use the same [`cursor`] and differ in their selection of entries. One read
+//! stays in one segment, and starts at a point of the segment's index. [`job`] takes it from there to its answer.
+
+mod ahead;
+mod cached;
+mod cursor;
+mod entries;
+mod job;
+mod large;
+mod partition;
+mod place;
+mod seek;
+mod span;
+
+use std::ops::RangeInclusive;
+
+use ahead::ReadAhead;
+use corelog_base::io::memory::{Memory, Piece};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ids::{Lsn, Offset};
+use cursor::{FilePart, SegmentCursor};
+use entries::{EntrySelection, Scope};
+use partition::{PartitionSelection, Question};
+use place::{ReadableSegment, locate, locate_time, segment_with, skip_compacted};
+
+use super::common::Common;
+use super::event::{LaneRead, LogEvent, Lookup, Read, ReadId};
+use super::format::{COMMITS_START, blocks};
+use super::partitions::{Partition, Partitions};
+use super::segment::POINT_EVERY_BYTES;
+use super::segments::Segments;
+use super::tail::Tail;
+use super::writer::Writer;
+use super::{Io, LogConfig, clock};
+
+/// Reads of one log that may wait for the disk at the same time.
+const READS_MAX: usize = 64;
+/// Bytes that are read and checked in one step, unless a single entry is larger: 25 µs of CRC.
+const PIECE_BYTES: u64 = 256 << 10;
+/// Segment indexes that stay in memory after a read has loaded them from footers.
+const INDEXES_MAX: usize = 8;
+/// Ends of reads that are remembered: one for each follower that is far behind.
+const READ_ENDS_MAX: usize = 4;
+
+#[derive(Debug)]
+enum Target {
+    Partition(PartitionSelection),
+    Lane(EntrySelection),
+}
+
+/// A read that waits for the disk.
+#[derive(Debug)]
+struct Job {
+    id: ReadId,
+    segment: ReadableSegment,
+    target: Target,
+    cursor: SegmentCursor,
+    /// The segment's index is being read from its footer.
+    needs_index: bool,
+    /// The part of the file that is being read.
+    part: FilePart,
+    slot_bytes: u64,
+    /// Bytes of the next piece, unless an entry needs more.
+    piece_bytes: u64,
+    pieces: Vec<Piece>,
+    is_retried: bool,
+    is_canceled: bool,
+}
+
+/// The end of a read of the lane. The next read of the same follower continues there.
+#[derive(Clone, Copy, Debug)]
+struct ReadEnd {
+    sequence: u64,
+    position: u64,
+    lsn: Lsn,
+}
+
+/// Follow-up of a read that is done.
+#[derive(Debug)]
+pub enum ReadOutcome {
+    /// A reader of one partition has met damage in this segment. The corrupt entry is not known yet.
+    Damage { sequence: u64 },
+    /// A read of the lane has an answer.
+    Lane { read: ReadId, from: Lsn, answer: LaneRead, pieces: Vec<Piece> },
+}
+
+/// The parts of the log that a read uses.
+pub struct ReadContext<'a, 'i> {
+    pub io: &'a mut Io<'i>,
+    pub common: &'a mut Common,
+    pub tail: &'a Tail,
+    pub writer: &'a Writer,
+    pub segments: &'a mut Segments,
+    pub partitions: &'a Partitions,
+    /// The log closes its files.
+    pub is_closing: bool,
+}
+
+/// The reads that wait for the disk.
+#[derive(Debug, Default)]
+pub struct Reads {
+    jobs: Vec<Job>,
+    issued: u64,
+    /// A read was refused because too many waited. [`LogEvent::ReadRoom`] is sent when one of them is done.
+    has_refused: bool,
+    /// Sequences of sealed segments whose index was loaded, oldest first.
+    loaded: Vec<u64>,
+    /// Latest last.
+    lane_read_ends: Vec<ReadEnd>,
+    /// Sequences of segments that are replaced as soon as their last read is done.
+    held_back: Option<RangeInclusive<u64>>,
+    pub ahead: ReadAhead,
+}
+
+impl Reads {
+    pub fn is_reading(&self, sequence: u64) -> bool {
+        self.jobs.iter().any(|job| job.segment.sequence == sequence)
+    }
+
+    /// Refuses new reads of these segments as busy, or of none any more.
+    pub fn hold_back(&mut self, common: &mut Common, sequences: Option<RangeInclusive<u64>>) {
+        self.held_back = sequences;
+        if self.held_back.is_none() && std::mem::take(&mut self.has_refused) {
+            common.events.push_back(LogEvent::ReadRoom);
+        }
+    }
+
+    /// Forgets positions in this segment: a repair may have moved its entries.
+    pub fn forget_places(&mut self, sequence: u64) {
+        self.lane_read_ends.retain(|end| end.sequence != sequence);
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        let job_bytes = |job: &Job| job.slot_bytes as usize + job.cursor.held_bytes();
+        self.jobs.iter().map(job_bytes).sum::<usize>() + self.ahead.memory_bytes()
+    }
+
+    /// Cancels a waiting read. No event is sent for it.
+    pub fn cancel(&mut self, read: ReadId) {
+        if let Some(job) = self.jobs.iter_mut().find(|job| job.id == read) {
+            job.is_canceled = true;
+        }
+    }
+
+    /// Reads whole batches of a partition, from the one that contains `offset`. `at`: index of the partition.
+    pub fn read_partition(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        at: u32,
+        offset: Offset,
+        bytes_max: u32,
+        pieces: &mut Vec<Piece>,
+    ) -> Read {
+        let partition = &cx.partitions.list[at as usize];
+        let Partition { log_start, next_offset, committed_end, ref cached, .. } = *partition;
+        let served_end = match is_planted(Bug::UncommittedServed) {
+            true => next_offset,
+            false => committed_end,
+        };
+        if offset < log_start || offset > next_offset {
+            return Read::OutOfRange { log_start, committed_end };
+        }
+        // The offset may even be above the high watermark: a follower may have served records that are committed, but
+        // not yet flushed here.
+        if offset >= served_end {
+            return Read::AtEnd;
+        }
+        if cached.front().is_some_and(|oldest| oldest.base <= offset) {
+            let first = cached.partition_point(|entry| entry.next <= offset);
+            if let Some(lost) = cached.get(first).filter(|entry| entry.is_lost) {
+                return Read::MarkedLost { from: offset, to: lost.next.min(served_end) };
+            }
+            let (cache, offsets) = (&cx.writer.cache, offset..served_end);
+            let bytes =
+                cached::read_partition(cx.io.memory, cache, partition, offsets, bytes_max, pieces);
+            if bytes == 0 {
+                return Read::AtEnd;
+            }
+            cx.common.counters.reads_cached += 1;
+            return Read::Ready { bytes };
+        }
+        if cx.is_closing {
+            // The files are closed, so older records cannot be read.
+            return Read::Failed;
+        }
+        let compacted_end = match is_planted(Bug::GapTakenForCorruption) {
+            true => Offset(0),
+            false => Offset(cx.tail.upkeep.compacted_end(partition.id)),
+        };
+        let offset = skip_compacted(cx.segments, partition, offset, compacted_end.min(served_end));
+        match locate(cx.segments, partition, offset) {
+            Ok((segment, end)) => {
+                let question = Question::Records { bytes_max, compacted_end };
+                let selection = PartitionSelection::new(partition.id, offset, end, question);
+                let target = Target::Partition(selection);
+                self.start(cx, segment, target, first_piece(bytes_max))
+                    .map_or(Read::Busy, Read::Waiting)
+            }
+            Err(to) => {
+                cx.common.counters.reads_corrupt += 1;
+                Read::Corrupt { from: offset, to }
+            }
+        }
+    }
+
+    /// Finds the first offset of a partition whose append time is not earlier than `time`. `at`: index of the partition.
+    pub fn find_time(&mut self, cx: &mut ReadContext<'_, '_>, at: u32, time: i64) -> Lookup {
+        let partition = &cx.partitions.list[at as usize];
+        let steps = &cx.tail.upkeep.clock_steps;
+        let from = clock::first_lsn_at(steps, time);
+        let Some((segment, selection)) =
+            locate_time(cx.segments, partition, partition.log_start, time, from)
+        else {
+            return Lookup::Found(None);
+        };
+        let first = selection.wanted();
+        // The times in the cache are sorted unless the clock has jumped.
+        if let Some(oldest) = partition.cached.front().filter(|_| steps.is_empty())
+            && (oldest.time < time || oldest.base <= first)
+        {
+            let found = partition.cached.partition_point(|entry| entry.time < time);
+            let found =
+                partition.cached.get(found).filter(|entry| entry.base < partition.committed_end);
+            return Lookup::Found(found.map(|entry| entry.base.max(first)));
+        }
+        self.start(cx, segment, Target::Partition(selection), PIECE_BYTES)
+            .map_or(Lookup::Busy, Lookup::Waiting)
+    }
+
+    /// Reads all entries from LSN `from` on, for a follower: from the tail cache, or from the disk. Includes commits that
+    /// are not durable yet. `is_thorough`: finds the first entry even behind unreadable ones.
+    pub fn read_lane(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        from: Lsn,
+        bytes_max: u32,
+        is_thorough: bool,
+        pieces: &mut Vec<Piece>,
+    ) -> LaneRead {
+        if from >= cx.writer.sendable_end(cx.tail) {
+            return LaneRead::AtEnd;
+        }
+        if let Some(open) = cx.writer.begun().filter(|open| from >= open.first_lsn) {
+            cx.common.counters.reads_open_commit += 1;
+            return cached::read_open(
+                cx.io.memory,
+                open.offered_from(from),
+                from,
+                bytes_max,
+                pieces,
+            );
+        }
+        if let Some(commits) = cx.writer.cache.commits_from(from) {
+            cx.common.counters.reads_cached += 1;
+            return cached::read_lane(cx.io.memory, commits, from, bytes_max, pieces);
+        }
+        self.read_lane_from_disk(cx, from, bytes_max, is_thorough)
+    }
+
+    /// As [`Self::read_lane`], but from the disk even if the entries are cached.
+    pub fn read_lane_from_disk(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        from: Lsn,
+        bytes_max: u32,
+        is_thorough: bool,
+    ) -> LaneRead {
+        let scope = if is_thorough { Scope::Thorough } else { Scope::Readable };
+        let (segment, end) = match segment_with(cx.segments, cx.tail, from) {
+            Ok(found) => found,
+            Err(answer) => return answer,
+        };
+        let selection = EntrySelection::new(from, end, bytes_max, scope);
+        self.start(cx, segment, Target::Lane(selection), first_piece(bytes_max))
+            .map_or(LaneRead::Busy, LaneRead::Waiting)
+    }
+
+    /// Reads the checkpoint at the beginning of the log, which is a snapshot for followers that are further behind.
+    pub fn read_snapshot(&mut self, cx: &mut ReadContext<'_, '_>) -> LaneRead {
+        let sealed = cx.segments.sealed_with_entries().next().map(ReadableSegment::from);
+        let active = cx.segments.active.as_ref().map(ReadableSegment::from);
+        let Some(segment) = sealed.or(active) else { return LaneRead::AtEnd };
+        if segment.end_position == COMMITS_START {
+            return LaneRead::Busy;
+        }
+        let selection = EntrySelection::new(segment.first_lsn, Lsn(u64::MAX), 1, Scope::Snapshot);
+        self.start(cx, segment, Target::Lane(selection), PIECE_BYTES)
+            .map_or(LaneRead::Busy, LaneRead::Waiting)
+    }
+}
+
+/// Bytes of the first piece of a read for `bytes_max`. It covers at least the distance between two points of the index.
+fn first_piece(bytes_max: u32) -> u64 {
+    blocks(bytes_max.into()).clamp(POINT_EVERY_BYTES, PIECE_BYTES)
+}
+
+fn reads_max(config: &LogConfig) -> usize {
+    (config.read_bytes_max / PIECE_BYTES as usize).clamp(1, READS_MAX)
+}
+
+/// Adds a piece to `pieces`. The caller owns the new reference to its slot.
+fn hand_out(memory: &mut dyn Memory, piece: Piece, pieces: &mut Vec<Piece>) {
+    memory.retain(piece.slot);
+    pieces.push(piece);
+}
+
+fn release_all(memory: &mut dyn Memory, pieces: &mut Vec<Piece>) {
+    for piece in pieces.drain(..) {
+        memory.release(piece.slot);
+    }
+}

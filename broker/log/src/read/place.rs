@@ -1,0 +1,182 @@
+//! Finds the place on disk at which a read starts: the segment, and a point in its index.
+
+use corelog_base::io::disk::FileId;
+use corelog_protocol::ids::{Lsn, Offset};
+
+use super::Target;
+use super::partition::{PartitionSelection, Question};
+use crate::event::LaneRead;
+use crate::format::footer::{IndexPoint, SegmentIndex};
+use crate::partitions::{Partition, Partitions};
+use crate::segment::{ActiveSegment, IndexLocation, SealedSegment};
+use crate::segments::Segments;
+use crate::tail::Tail;
+
+/// A segment on disk, and the end of its readable part.
+#[derive(Clone, Copy, Debug)]
+pub struct ReadableSegment {
+    pub sequence: u64,
+    pub file: FileId,
+    pub nonce: u64,
+    pub first_lsn: Lsn,
+    pub end_position: u64,
+}
+
+impl From<&ActiveSegment> for ReadableSegment {
+    fn from(active: &ActiveSegment) -> Self {
+        let ActiveSegment { sequence, file, nonce, first_lsn, durable_position, .. } = *active;
+        Self { sequence, file, nonce, first_lsn, end_position: durable_position }
+    }
+}
+
+impl From<&SealedSegment> for ReadableSegment {
+    fn from(sealed: &SealedSegment) -> Self {
+        let SealedSegment { sequence, file, nonce, first_lsn, commits_end, .. } = *sealed;
+        Self { sequence, file, nonce, first_lsn, end_position: commits_end }
+    }
+}
+
+/// Finds the segment that has an offset which is not cached, and the end of the offsets that may be served from it.
+///
+/// # Errors
+/// No segment has the offset. Offsets up to the returned one are lost.
+pub fn locate(
+    segments: &Segments,
+    partition: &Partition,
+    offset: Offset,
+) -> Result<(ReadableSegment, Offset), Offset> {
+    let mut lost_to = partition.committed_end;
+    // Newest segment first, since most consumers are near the end.
+    if let Some(active) = &segments.active
+        && let Some(part) = active.active_part(partition)
+    {
+        if part.first_offset <= offset.0 {
+            return Ok((active.into(), partition.committed_end));
+        }
+        lost_to = lost_to.min(Offset(part.first_offset));
+    }
+    for sealed in segments.sealed.iter().rev() {
+        let Some(part) = sealed.find(partition.id) else { continue };
+        if part.first <= offset.0 && offset.0 < part.next {
+            return Ok((sealed.into(), Offset(part.next).min(partition.committed_end)));
+        }
+        if part.next <= offset.0 {
+            break;
+        }
+        lost_to = lost_to.min(Offset(part.first));
+    }
+    Err(lost_to)
+}
+
+/// The first offset from `offset` on that compaction has not removed together with all others of its segment. Never
+/// skips a segment that has lost entries.
+pub fn skip_compacted(
+    segments: &Segments,
+    partition: &Partition,
+    offset: Offset,
+    compacted_end: Offset,
+) -> Offset {
+    if offset >= compacted_end {
+        return offset;
+    }
+    let Err(next) = locate(segments, partition, offset) else { return offset };
+    let (mut is_intact, mut lsn) = (true, segments.first_lsn());
+    for sealed in segments.sealed_with_entries() {
+        let is_whole = !matches!(sealed.index_location, IndexLocation::Incomplete);
+        is_intact &= is_whole && lsn == sealed.first_lsn;
+        lsn = sealed.end_lsn;
+        match sealed.find(partition.id) {
+            Some(part) if part.first >= next.0 => break,
+            Some(_) => is_intact = is_whole,
+            None => {}
+        }
+    }
+    if is_intact && next < compacted_end { next } else { offset }
+}
+
+/// Finds the oldest segment that may answer a search by time, from the offset `start` on.
+pub fn locate_time(
+    segments: &Segments,
+    partition: &Partition,
+    start: Offset,
+    time: i64,
+    from: Lsn,
+) -> Option<(ReadableSegment, PartitionSelection)> {
+    let sealed = segments.parts_from(partition).filter(|(sealed, _)| sealed.end_lsn > from);
+    let sealed = sealed.map(|(sealed, part)| (sealed.into(), part.first..part.next, part.time_max));
+    let active = segments.active.as_ref().and_then(|active| {
+        let part = active.active_part(partition)?;
+        Some((active.into(), part.first_offset..part.next_offset, part.time_max))
+    });
+    let (segment, offsets, _) = sealed
+        .chain(active)
+        .find(|(_, offsets, time_max)| *time_max >= time && offsets.end > start.0)?;
+    let (first, end) =
+        (start.max(Offset(offsets.start)), partition.committed_end.min(Offset(offsets.end)));
+    (first < end).then(|| {
+        (segment, PartitionSelection::new(partition.id, first, end, Question::Time { time, from }))
+    })
+}
+
+/// Finds the segment on disk that has an entry, and the end of the entries that may be served from it.
+///
+/// # Errors
+/// The answer to the read if there is no such segment.
+pub fn segment_with(
+    segments: &Segments,
+    tail: &Tail,
+    lsn: Lsn,
+) -> Result<(ReadableSegment, Lsn), LaneRead> {
+    let mut sealed = segments.sealed_with_entries();
+    let oldest = sealed.clone().next().map(|oldest| oldest.first_lsn);
+    let first = oldest.or(segments.active_first_lsn()).unwrap_or(tail.next_lsn);
+    if lsn < first {
+        return Err(LaneRead::Gone { first });
+    }
+    if let Some(sealed) = sealed.find(|sealed| sealed.end_lsn > lsn) {
+        // Entries missing at the beginning of a segment are lost.
+        return match sealed.first_lsn <= lsn {
+            true => Ok((sealed.into(), sealed.end_lsn.min(tail.durable_end))),
+            false => Err(LaneRead::Unreadable { lsn }),
+        };
+    }
+    let active = segments.active.as_ref();
+    match active.filter(|active| active.first_lsn <= lsn && lsn < tail.durable_end) {
+        Some(active) => Ok((active.into(), tail.durable_end)),
+        None => Err(LaneRead::Unreadable { lsn }),
+    }
+}
+
+/// The point of the active segment's index at which a read starts.
+pub fn point_in_active(
+    active: &ActiveSegment,
+    target: &Target,
+    partitions: &Partitions,
+) -> Option<IndexPoint> {
+    match target {
+        Target::Partition(selection) => {
+            let part = active.active_part(partitions.get(selection.partition())?)?;
+            // Most consumers are near the end.
+            let is_read = matches!(selection.question(), Question::Records { .. });
+            let near = active
+                .points_back(&part)
+                .find(|point| is_read && point.offset <= selection.wanted().0);
+            near.or_else(|| selection.start_point(&active.points_of(&part)))
+        }
+        Target::Lane(selection) => active.point_before(selection.from()),
+    }
+}
+
+/// The point of a sealed segment's index at which a read starts.
+pub fn point_in_index(index: &SegmentIndex, target: &Target) -> Option<IndexPoint> {
+    match target {
+        Target::Partition(selection) => {
+            selection.start_point(index.points_of(index.find(selection.partition().0)?))
+        }
+        // Points are sorted by partition first.
+        Target::Lane(selection) => {
+            let points = index.points.iter().filter(|point| point.lsn <= selection.from().0);
+            points.max_by_key(|point| point.lsn).copied()
+        }
+    }
+}

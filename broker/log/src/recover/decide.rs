@@ -1,0 +1,384 @@
+//! Decides which entries survive in a lane with one copy. Pure arithmetic over the commits that the walk has found.
+//!
+//! `D` is the highest durable end in any intact header or footer. Entries below D were durable, so damage there is
+//! corruption: it stays as a gap, and is never truncated. Damage from D on is the torn tail of a crash: the log ends in
+//! front of it, and the next segment declares the rest void ("supersedes").
+
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ids::Lsn;
+
+use super::walk::WalkedCommit;
+
+/// The limits that a segment's header declares.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct HeaderBounds {
+    pub supersedes: Option<Lsn>,
+    pub durable_end: Lsn,
+}
+
+/// A commit that the walk has found, or a whole segment with a footer. `segment`: its index.
+#[derive(Clone, Copy, Debug)]
+pub struct Found {
+    pub segment: usize,
+    pub commit: WalkedCommit,
+}
+
+/// A surviving commit, with the entries up to `end_lsn` (exclusive).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Accepted {
+    pub segment: usize,
+    pub position: u64,
+    pub end_position: u64,
+    pub first_lsn: Lsn,
+    pub end_lsn: Lsn,
+}
+
+/// A segment that should hold the entries from `first` up to `end`, but lacks some.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MissingEntries {
+    pub segment: usize,
+    pub first: Lsn,
+    pub end: Lsn,
+}
+
+/// The decision which entries survive.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RecoveryDecision {
+    /// In LSN order.
+    pub accepted: Vec<Accepted>,
+    /// The last segment with a readable checkpoint.
+    pub checkpoint: Option<usize>,
+    /// LSN of the next entry.
+    pub next_lsn: Lsn,
+    /// D: every entry below this LSN was durable.
+    pub durable_end: Lsn,
+    /// Unreadable entries below D.
+    pub entries_corrupt: u64,
+    /// Commits from D on that were dropped.
+    pub commits_truncated: u64,
+    /// Segments with damaged or missing entries below D.
+    pub damaged_segments: Vec<usize>,
+    /// Replicated lanes only: LSN behind the last entry that may be unreadable. `None`: all are readable.
+    pub unreadable_end: Option<Lsn>,
+    /// Replicated lanes only: entries that a repair may restore. `None` if there are none, or their place is unknown.
+    pub missing: Option<MissingEntries>,
+}
+
+/// Per segment, the LSN from which on its entries are void, because of a later segment, or because the log is to
+/// continue at `at`.
+pub fn void_from(headers: &[HeaderBounds], at: Option<Lsn>) -> Vec<Lsn> {
+    let mut limits = vec![Lsn(u64::MAX); headers.len()];
+    if is_planted(Bug::SupersededResurrected) {
+        return limits;
+    }
+    let mut limit = at.unwrap_or(Lsn(u64::MAX));
+    for (at, header) in headers.iter().enumerate().rev() {
+        limits[at] = limit;
+        limit = limit.min(header.supersedes.unwrap_or(limit));
+    }
+    limits
+}
+
+/// Decides for a lane with one copy. `found` is in the order of segments and positions.
+pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
+    let limits = void_from(headers, None);
+    let durable_end = durable_end(headers, &limits, found);
+    let flushed_ends = flushed_ends(headers, &limits, found);
+    let mut decision = RecoveryDecision { durable_end, ..RecoveryDecision::default() };
+    let first = headers.first().and_then(|header| header.supersedes);
+    let mut next = first.or(found.first().map(|found| found.commit.first_lsn));
+    let mut epoch = 0;
+    let mut has_ended = false;
+    // Segment and number of the next commit, if none is lost.
+    let (mut expected_segment, mut expected_number) = (0, 0);
+    for Found { segment, commit } in found {
+        let limit = limits[*segment];
+        let next_lsn = next.unwrap_or(commit.first_lsn);
+        // A checkpoint at the limit describes only entries below it, so it is still valid.
+        let is_at_limit = commit.first_lsn == limit;
+        let is_checkpoint_valid = commit.has_checkpoint && commit.is_whole();
+        let number = if expected_segment == *segment { expected_number } else { 0 };
+        (expected_segment, expected_number) = (*segment, number.max(commit.number) + 1);
+        if commit.first_lsn > limit || is_at_limit && !is_checkpoint_valid {
+            continue;
+        }
+        let is_stale = commit.first_lsn < next_lsn && !is_planted(Bug::StaleBytesAccepted);
+        let epoch_decreases = commit.epoch_first != 0
+            && commit.epoch_first < epoch
+            && !is_planted(Bug::StaleBytesAccepted);
+        if has_ended || is_stale || epoch_decreases {
+            if commit.first_lsn >= durable_end {
+                decision.commits_truncated += 1;
+            }
+            // A falling epoch ends the log, as a gap would.
+            has_ended |= epoch_decreases && !is_stale && commit.first_lsn >= durable_end;
+            continue;
+        }
+        let mut end_lsn = commit.end_lsn.min(limit);
+        if end_lsn == commit.first_lsn && !commit.is_whole() {
+            // The commit had only local entries, which take no LSN. If its checkpoint is needed, an older one replaces
+            // it.
+            if end_lsn < flushed_ends[*segment] {
+                decision.entries_corrupt += commit.lost + commit.damaged;
+                decision.damaged_segments.push(*segment);
+            }
+            continue;
+        }
+        if commit.first_lsn > next_lsn && commit.first_lsn > durable_end {
+            has_ended = true;
+            decision.commits_truncated += 1;
+            continue;
+        }
+        if commit.first_lsn > next_lsn {
+            decision.entries_corrupt += commit.first_lsn.0 - next_lsn.0;
+            decision.damaged_segments.push(*segment);
+        }
+        let keeps_torn = is_planted(Bug::TornTailKept);
+        if !commit.is_whole() && end_lsn > durable_end && !keeps_torn {
+            // The log ends where the durable entries do.
+            has_ended = true;
+            decision.commits_truncated += 1;
+            end_lsn = end_lsn.min(durable_end);
+            if end_lsn <= commit.first_lsn {
+                next = Some(commit.first_lsn);
+                continue;
+            }
+        }
+        if !commit.is_whole() {
+            decision.entries_corrupt += commit.lost + commit.damaged;
+            decision.damaged_segments.push(*segment);
+        }
+        // A lost commit of local entries leaves no gap in the LSNs, only in the commit numbers. And without a
+        // checkpoint, the beginning of the log is unknown.
+        let is_local_lost = commit.number > number && commit.first_lsn < flushed_ends[*segment];
+        let lacks_checkpoint =
+            decision.accepted.is_empty() && commit.is_whole() && !is_checkpoint_valid;
+        if commit.first_lsn <= next_lsn && (is_local_lost || lacks_checkpoint) {
+            decision.entries_corrupt += 1;
+            decision.damaged_segments.push(*segment);
+        }
+        if commit.has_checkpoint {
+            decision.checkpoint = Some(*segment);
+        }
+        decision.accepted.push(Accepted {
+            segment: *segment,
+            position: commit.position,
+            end_position: commit.end_position,
+            first_lsn: commit.first_lsn,
+            end_lsn,
+        });
+        epoch = commit.epoch_last.max(epoch);
+        next = Some(end_lsn);
+    }
+    let next_lsn = next.unwrap_or(durable_end);
+    if next_lsn < durable_end {
+        decision.entries_corrupt += durable_end.0 - next_lsn.0;
+        decision.damaged_segments.push(headers.len().saturating_sub(1));
+    }
+    decision.next_lsn = next_lsn.max(durable_end);
+    decision
+}
+
+/// Computes D. A durable end counts only up to the limit from which on its segment is void.
+pub fn durable_end(headers: &[HeaderBounds], limits: &[Lsn], found: &[Found]) -> Lsn {
+    if is_planted(Bug::CorruptionTruncated) {
+        return Lsn(0);
+    }
+    let in_headers =
+        headers.iter().zip(limits).map(|(header, limit)| header.durable_end.min(*limit));
+    let in_commits = found.iter().map(|found| found.commit.durable_end.min(limits[found.segment]));
+    in_headers.chain(in_commits).max().unwrap_or_default()
+}
+
+/// Computes D for each segment from the headers before the next start. Only these prove that a commit of local entries was
+/// flushed: a recovery keeps the entries behind such a commit even if a crash has torn it.
+pub fn flushed_ends(headers: &[HeaderBounds], limits: &[Lsn], found: &[Found]) -> Vec<Lsn> {
+    let mut ends: Vec<_> = headers.iter().map(|header| header.durable_end).collect();
+    for Found { segment, commit } in found {
+        ends[*segment] = ends[*segment].max(commit.durable_end);
+    }
+    let mut later = Lsn(0);
+    for (at, header) in headers.iter().enumerate().rev() {
+        ends[at] = ends[at].max(later).min(limits[at]);
+        later = if header.supersedes.is_some() { Lsn(0) } else { ends[at] };
+    }
+    ends
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn commit(segment: usize, lsns: std::ops::Range<u64>, durable_end: u64) -> Found {
+        Found {
+            segment,
+            commit: WalkedCommit {
+                position: 8192 + lsns.start * 4096,
+                number: 0,
+                end_position: 8192 + lsns.end * 4096,
+                first_lsn: Lsn(lsns.start),
+                end_lsn: Lsn(lsns.end),
+                whole_end: Lsn(lsns.end),
+                durable_end: Lsn(durable_end),
+                epoch_first: 1,
+                epoch_last: 1,
+                lost: 0,
+                damaged: 0,
+                has_checkpoint: lsns.start == 0,
+                bound: true,
+                header: None,
+            },
+        }
+    }
+
+    fn damaged(mut found: Found) -> Found {
+        found.commit.damaged = 1;
+        found
+    }
+
+    fn accepted(decision: &RecoveryDecision) -> Vec<(u64, u64)> {
+        decision.accepted.iter().map(|commit| (commit.first_lsn.0, commit.end_lsn.0)).collect()
+    }
+
+    const PLAIN: HeaderBounds = HeaderBounds { supersedes: None, durable_end: Lsn(0) };
+
+    #[test]
+    fn torn_commit_before_valid_ones_is_truncated_with_all_after_it() {
+        let found = [
+            commit(0, 0..2, 0),
+            commit(0, 2..3, 2),
+            damaged(commit(0, 3..5, 2)),
+            commit(0, 5..6, 3),
+        ];
+        let decision = decide(&[PLAIN], &found);
+        assert_eq!(accepted(&decision), [(0, 2), (2, 3)]);
+        assert_eq!((decision.next_lsn, decision.durable_end), (Lsn(3), Lsn(3)));
+        assert_eq!((decision.commits_truncated, decision.entries_corrupt), (2, 0));
+    }
+
+    #[test]
+    fn damage_below_a_later_durable_lsn_is_corruption_and_stays() {
+        let found = [commit(0, 0..2, 0), damaged(commit(0, 2..4, 2)), commit(0, 4..5, 4)];
+        let decision = decide(&[PLAIN], &found);
+        assert_eq!(accepted(&decision), [(0, 2), (2, 4), (4, 5)]);
+        assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(5), 1));
+        assert_eq!(decision.damaged_segments, [0]);
+    }
+
+    #[test]
+    fn missing_commit_is_a_gap_below_the_durable_end_and_ends_the_log_above_it() {
+        let hole = [commit(0, 0..2, 0), commit(0, 4..5, 4)];
+        let decision = decide(&[PLAIN], &hole);
+        assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(5), 2));
+        let torn = [commit(0, 0..2, 0), commit(0, 4..5, 2)];
+        let decision = decide(&[PLAIN], &torn);
+        assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(2), 0));
+        let both = [commit(0, 0..2, 0), commit(0, 5..6, 3)];
+        let decision = decide(&[PLAIN], &both);
+        assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(3), 1));
+        assert_eq!(accepted(&decision), [(0, 2)]);
+    }
+
+    #[test]
+    fn lost_durable_tail_is_a_gap_and_its_lsns_are_not_reused() {
+        let later = HeaderBounds { supersedes: Some(Lsn(9)), durable_end: Lsn(9) };
+        let decision = decide(&[PLAIN, later], &[commit(0, 0..4, 0)]);
+        assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(9), 5));
+    }
+
+    #[test]
+    fn superseded_entries_stay_void() {
+        let later = HeaderBounds { supersedes: Some(Lsn(3)), durable_end: Lsn(3) };
+        let found = [commit(0, 0..3, 0), commit(0, 3..6, 3), commit(1, 3..4, 3)];
+        let decision = decide(&[PLAIN, later], &found);
+        assert_eq!(accepted(&decision), [(0, 3), (3, 4)]);
+        assert_eq!(decision.accepted[1].segment, 1);
+        assert_eq!(decision.next_lsn, Lsn(4));
+    }
+
+    /// A commit with only local entries.
+    fn local(segment: usize, lsn: u64, durable_end: u64, number: u64) -> Found {
+        let mut found = commit(segment, lsn..lsn, durable_end);
+        found.commit.number = number;
+        found
+    }
+
+    fn with_checkpoint(mut found: Found) -> Found {
+        found.commit.has_checkpoint = true;
+        found
+    }
+
+    #[test]
+    fn damaged_commit_of_local_entries_does_not_end_the_log() {
+        let padding = damaged(local(0, 2, 2, 1));
+        // The damaged commit may be torn. Its successor may have been acknowledged, and has the next LSN.
+        let found = [commit(0, 0..2, 0), padding, commit(0, 2..3, 2)];
+        let decision = decide(&[PLAIN], &found);
+        assert_eq!(accepted(&decision), [(0, 2), (2, 3)]);
+        assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(3), 0));
+        let found = [&found[..], &[commit(0, 3..4, 3)]].concat();
+        let decision = decide(&[PLAIN], &found);
+        assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(4), 1));
+    }
+
+    #[test]
+    fn missing_commit_of_local_entries_is_detected_by_commit_numbers() {
+        let numbered = |lsns: std::ops::Range<u64>, durable_end, number| {
+            let mut found = commit(0, lsns, durable_end);
+            found.commit.number = number;
+            found
+        };
+        let whole = [commit(0, 0..2, 0), local(0, 2, 2, 1), numbered(2..3, 2, 2)];
+        let later = numbered(3..4, 3, 3);
+        let decision = decide(&[PLAIN], &[&whole[..], &[later]].concat());
+        assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(4), 0));
+        let decision = decide(&[PLAIN], &[whole[0], whole[2], later]);
+        assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(4), 1));
+        // No header attests that the missing commit was durable.
+        let decision = decide(&[PLAIN], &[whole[0], whole[2]]);
+        assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(3), 0));
+    }
+
+    #[test]
+    fn checkpoint_lost_in_a_crash_is_no_corruption_at_the_second_restart() {
+        let mut survivor = commit(1, 2..3, 2);
+        survivor.commit.number = 1;
+        let (first, torn) = (commit(0, 0..2, 0), damaged(local(1, 2, 2, 0)));
+        let roll = HeaderBounds { supersedes: None, durable_end: Lsn(3) };
+        let restart = HeaderBounds { supersedes: Some(Lsn(3)), ..roll };
+        for found in [&[first, survivor][..], &[first, torn, survivor]] {
+            for (next, corrupt) in [(restart, 0), (roll, 1)] {
+                let decision = decide(&[PLAIN, PLAIN, next], found);
+                assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(3), corrupt));
+            }
+        }
+    }
+
+    #[test]
+    fn checkpoint_at_the_void_limit_is_kept_and_entries_behind_it_are_void() {
+        let later = HeaderBounds { supersedes: Some(Lsn(3)), durable_end: Lsn(3) };
+        let shared = with_checkpoint(commit(1, 3..5, 3));
+        let decision = decide(&[PLAIN, PLAIN, later], &[commit(0, 0..3, 0), shared]);
+        assert_eq!(accepted(&decision), [(0, 3), (3, 3)]);
+        assert_eq!((decision.next_lsn, decision.checkpoint), (Lsn(3), Some(1)));
+        // A damaged checkpoint is ignored. It was superseded, so this is no corruption.
+        let found = [commit(0, 0..3, 0), damaged(shared), commit(2, 3..9, 3), commit(2, 9..10, 9)];
+        let decision = decide(&[PLAIN, PLAIN, later], &found);
+        assert_eq!(accepted(&decision), [(0, 3), (3, 9), (9, 10)]);
+        assert_eq!((decision.checkpoint, decision.entries_corrupt), (Some(0), 0));
+    }
+
+    #[test]
+    fn log_without_its_first_checkpoint_is_reported_as_corrupt() {
+        let first = HeaderBounds { supersedes: Some(Lsn(7)), durable_end: Lsn(7) };
+        let decision = decide(&[first], &[with_checkpoint(commit(0, 7..9, 7))]);
+        assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(9), 0));
+        let decision = decide(&[first], &[commit(0, 7..9, 7)]);
+        assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(9), 1));
+    }
+
+    #[test]
+    fn no_segments_give_an_empty_log() {
+        assert_eq!(decide(&[], &[]), RecoveryDecision::default());
+    }
+}

@@ -1,0 +1,387 @@
+//! Folds the surviving entries into the state of the log: bounds of partitions, producers, epochs, the index of each
+//! walked segment, and the entries that are replayed to the shard.
+//!
+//! Offsets only grow, and several sources carry them: entries, checkpoints, footers and log starts. So each bound is
+//! the maximum of all intact sources. An entry that is lost together with its header may have taken offsets that no
+//! source knows. Then every partition without a later source skips more offsets than the lost entries can have taken.
+//! So no offset is ever used twice.
+
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::entry::{EntryHeader, EntryKind};
+use corelog_protocol::ids::{Lsn, Offset, PartitionId};
+
+use super::decide::{Accepted, RecoveryDecision};
+use super::walk::Item;
+use crate::epochs::Epochs;
+use crate::format::checkpoint::{self, PartitionImage};
+use crate::format::footer::SegmentIndex;
+use crate::format::upkeep::UpkeepImage;
+use crate::format::{POSITION_MAX, log_start};
+use crate::partitions::Partitions;
+use crate::producers::{KnownBatch, ProducerInfo, Producers};
+use crate::segment::{ActiveSegment, Indexed, SealedSegment};
+use crate::{LogConfig, is_replayed_to_shard};
+
+/// Limit of the skipped offsets. No partition reaches it, unless the bytes are forged.
+const SKIP_MAX: u64 = POSITION_MAX / 4;
+
+#[derive(Debug)]
+pub struct LogReplay {
+    producers: Producers,
+    epochs: Epochs,
+    lost: LostEntries,
+    segment: SegmentReplay,
+    /// A walk has met unreadable entries, which may be batches of a producer.
+    has_missed: bool,
+    replays: Vec<(EntryHeader, Vec<u8>)>,
+    /// Append time of the last entry.
+    time_last: i64,
+    pub upkeep: UpkeepImage,
+    corrupt_ranges: u64,
+    offset_floor: u64,
+}
+
+/// Counts the lost entries whose partitions are unknown.
+#[derive(Debug, Default)]
+struct LostEntries {
+    /// First folded LSN.
+    first: Option<Lsn>,
+    /// LSN behind the last folded entry.
+    next: Option<Lsn>,
+    /// A checkpoint or footer was folded: these know all partitions.
+    is_witnessed: bool,
+    /// Lost entries since the last checkpoint or footer.
+    count: u64,
+    /// LSN behind the last of them.
+    end: Lsn,
+}
+
+impl LostEntries {
+    /// Counts the entries that are missing in front of this LSN.
+    fn reach(&mut self, lsn: Lsn) {
+        self.first.get_or_insert(lsn);
+        if let Some(next) = self.next
+            && next < lsn
+        {
+            self.count += lsn.0 - next.0;
+            self.end = lsn;
+        }
+    }
+
+    /// A checkpoint or footer gives the bounds of all partitions.
+    fn on_states(&mut self) {
+        self.count = 0;
+        self.is_witnessed = true;
+    }
+
+    /// Ends the log at this LSN.
+    fn finish(&mut self, next_lsn: Lsn) {
+        self.reach(next_lsn);
+        if let (false, Some(first)) = (self.is_witnessed, self.first) {
+            // The lost checkpoint described the data of dropped segments. It may have been all that a partition had.
+            self.count = self.count.saturating_add(first.0);
+            self.end = self.end.max(first);
+        }
+    }
+}
+
+/// The segment that is being folded.
+#[derive(Debug, Default)]
+struct SegmentReplay {
+    /// Surviving commits of the segment.
+    accepted: Vec<Accepted>,
+    /// The commit that is being walked, if it survives.
+    current: Option<Accepted>,
+    /// Collects the index of the segment.
+    index: Option<ActiveSegment>,
+    /// The segment has a footer, so its entries are only replayed.
+    has_footer: bool,
+    /// Next LSN that the walk should find.
+    next: Lsn,
+    /// The walk has found an intact checkpoint of the log.
+    has_checkpoint: bool,
+}
+
+impl SegmentReplay {
+    fn first_lsn(&self) -> Lsn {
+        self.accepted.first().map_or(Lsn(0), |accepted| accepted.first_lsn)
+    }
+
+    fn end_lsn(&self) -> Lsn {
+        self.accepted.last().map_or(Lsn(0), |accepted| accepted.end_lsn)
+    }
+}
+
+impl LogReplay {
+    pub fn new(config: &LogConfig) -> Self {
+        Self {
+            producers: Producers::new(config.producers_max, config.producer_idle_ms_max),
+            epochs: Epochs::default(),
+            lost: LostEntries::default(),
+            segment: SegmentReplay::default(),
+            has_missed: false,
+            replays: Vec::new(),
+            time_last: 0,
+            upkeep: UpkeepImage::default(),
+            corrupt_ranges: 0,
+            offset_floor: 0,
+        }
+    }
+
+    /// Returns the state of the producers.
+    pub fn take_producers(&mut self) -> Producers {
+        std::mem::replace(&mut self.producers, Producers::new(1, 0))
+    }
+
+    /// Returns the epochs of the entries.
+    pub fn take_epochs(&mut self) -> Epochs {
+        std::mem::take(&mut self.epochs)
+    }
+
+    /// Forgets all producers. `lost_at`: batches may be lost, the latest of them appended at this time.
+    pub fn forget_producers(&mut self, config: &LogConfig, lost_at: Option<i64>) {
+        self.producers = Producers::new(config.producers_max, config.producer_idle_ms_max);
+        if let Some(time) = lost_at {
+            self.producers.on_lost(time);
+        }
+    }
+
+    /// Begins with the next segment. `index`: its index in the list, `empty`: the segment without entries.
+    pub fn begin(&mut self, decision: &RecoveryDecision, index: usize, empty: ActiveSegment) {
+        let mut accepted = std::mem::take(&mut self.segment.accepted);
+        accepted.clear();
+        accepted.extend(decision.accepted.iter().filter(|accepted| accepted.segment == index));
+        let mut segment = empty;
+        if let (Some(first), Some(last)) = (accepted.first(), accepted.last()) {
+            (segment.first_lsn, segment.position) = (first.first_lsn, last.end_position);
+        }
+        self.segment = SegmentReplay { accepted, index: Some(segment), ..SegmentReplay::default() };
+    }
+
+    /// True if any commit of the segment survives.
+    pub fn has_commits(&self) -> bool {
+        !self.segment.accepted.is_empty()
+    }
+
+    /// Begins the walk of the segment, which delivers all intact entries.
+    pub fn begin_walk(&mut self) {
+        self.segment.next = self.segment.first_lsn();
+        self.segment.has_checkpoint = false;
+    }
+
+    /// Ends the walk of the segment. `is_base`: the log relies on this segment's checkpoint. A checkpoint takes no LSN,
+    /// so its loss leaves no gap.
+    pub fn end_walk(&mut self, is_base: bool) {
+        self.has_missed |= is_base && !self.segment.has_checkpoint;
+        self.has_missed |= self.segment.next != self.segment.end_lsn();
+    }
+
+    /// True if batches may be missing, so that the state of the producers is incomplete.
+    pub fn has_missed(&self) -> bool {
+        self.has_missed
+    }
+
+    /// Folds a footer. It replaces all entries of its segment, except for those that are replayed to the shard.
+    pub fn on_index(&mut self, partitions: &mut Partitions, index: &SegmentIndex) {
+        self.segment.has_footer = true;
+        self.lost.reach(Lsn(index.first_lsn));
+        for part in &index.partitions {
+            let partition = partitions.ensure(PartitionId(part.partition));
+            partition.next_offset = partition.next_offset.max(Offset(part.next_offset));
+            partition.bytes += part.bytes;
+            partition.seen_lsn = Lsn(index.end_lsn);
+        }
+        apply_states(partitions, &index.states);
+        self.lost.on_states();
+        self.epochs.load(&index.epochs);
+        self.time_last = index.time_last;
+        self.lost.next = Some(Lsn(index.end_lsn));
+    }
+
+    pub fn on_item(&mut self, partitions: &mut Partitions, item: &Item<'_>) {
+        match item {
+            Item::Commit { position } if !self.segment.has_footer => {
+                self.segment.current = self
+                    .segment
+                    .accepted
+                    .iter()
+                    .find(|accepted| accepted.position == *position)
+                    .copied();
+            }
+            Item::Commit { .. } => self.segment.current = self.segment.accepted.first().copied(),
+            Item::Entry { header, position, body } => {
+                // The log may have been truncated inside a gap.
+                let cut = self
+                    .segment
+                    .current
+                    .map(|commit| commit.end_lsn)
+                    .filter(|end| header.lsn < *end && *end < header.next_lsn());
+                let header = &cut.map_or(*header, |end| {
+                    EntryHeader::gap(header.lane, header.epoch, header.lsn..end)
+                });
+                // A local entry has the LSN of the entry behind it.
+                let counts = |commit: Accepted| {
+                    let is_within = header.next_lsn() <= commit.end_lsn;
+                    header.lsn >= commit.first_lsn && is_within
+                };
+                if self.segment.current.is_some_and(counts) {
+                    self.on_entry(partitions, header, *position, *body);
+                }
+            }
+            Item::End(_) => self.segment.current = None,
+        }
+    }
+
+    fn on_entry(
+        &mut self,
+        partitions: &mut Partitions,
+        header: &EntryHeader,
+        position: u64,
+        body: Option<&[u8]>,
+    ) {
+        if header.kind == EntryKind::Batch {
+            self.note_producer(header, body);
+        }
+        let is_own_checkpoint = header.is_local() && header.kind == EntryKind::Checkpoint;
+        let has_image = is_own_checkpoint || header.kind == EntryKind::LaneCheckpoint;
+        let image = body.filter(|_| has_image).and_then(checkpoint::decode);
+        if let Some(image) = &image {
+            self.producers.load(&image.producers, image.forgotten_time);
+            self.segment.has_checkpoint = true;
+            self.upkeep.clone_from(&image.upkeep);
+            apply_states(partitions, &image.partitions);
+        }
+        if header.kind == EntryKind::LogStart && !is_planted(Bug::LogStartForgotten) {
+            for (partition, start) in body.and_then(log_start::decode).into_iter().flatten() {
+                let partition = partitions.ensure(partition);
+                partition.log_start = partition.log_start.max(start);
+                partition.next_offset = partition.next_offset.max(start);
+            }
+        }
+        let is_lost = match header.kind {
+            EntryKind::Batch => body.is_none(),
+            _ => is_own_checkpoint && image.is_none(),
+        };
+        self.has_missed |= is_lost || header.lsn != self.segment.next;
+        self.segment.next = header.next_lsn();
+        if self.segment.has_footer {
+            self.replay(header, body);
+            return;
+        }
+        self.lost.reach(header.lsn);
+        self.lost.next = Some(header.next_lsn());
+        if !header.is_local() {
+            self.epochs.note(header.epoch, header.lsn);
+        }
+        if header.kind != EntryKind::Gap {
+            self.time_last = header.append_time;
+        }
+        if let Some(segment) = &mut self.segment.index {
+            segment.note(header);
+        }
+        match &image {
+            Some(image) if is_own_checkpoint => {
+                self.lost.on_states();
+                self.epochs.load(&image.epochs);
+            }
+            _ if header.kind == EntryKind::Batch => self.on_batch(partitions, header, position),
+            _ => self.replay(header, body),
+        }
+    }
+
+    fn on_batch(&mut self, partitions: &mut Partitions, header: &EntryHeader, position: u64) {
+        let at = partitions.ensure_at(header.partition);
+        let partition = &mut partitions.list[at as usize];
+        if header.base_offset > partition.next_offset.max(partition.log_start)
+            && partition.seen_lsn > Lsn(0)
+            && partition.seen_lsn < self.lost.end
+        {
+            self.corrupt_ranges += 1;
+        }
+        let bytes = header.entry_bytes() as u64;
+        let next = header.next_offset();
+        partition.next_offset = partition.next_offset.max(next);
+        if is_planted(Bug::StaleBytesAccepted) {
+            partition.next_offset = next;
+        }
+        partition.bytes += bytes;
+        partition.seen_lsn = header.lsn;
+        let entry = Indexed::of(header, position);
+        if let Some(segment) = &mut self.segment.index {
+            segment.index(at, partition, entry);
+        }
+    }
+
+    fn note_producer(&mut self, header: &EntryHeader, body: Option<&[u8]>) {
+        let producer = body.and_then(|head| ProducerInfo::read(header.partition, head));
+        if let Some(producer) = producer {
+            let EntryHeader { lsn, base_offset, epoch, append_time, .. } = *header;
+            let known = KnownBatch::new(&producer, lsn, base_offset, epoch, append_time);
+            self.producers.record(&producer, known);
+        }
+    }
+
+    fn replay(&mut self, header: &EntryHeader, body: Option<&[u8]>) {
+        if !is_replayed_to_shard(header) {
+            return;
+        }
+        if let Some(segment) = &mut self.segment.index {
+            segment.replay_end = header.lsn.0 + 1;
+        }
+        if let Some(body) = body {
+            self.replays.push((*header, body.to_vec()));
+        }
+    }
+
+    pub fn take_replays(&mut self) -> Vec<(EntryHeader, Vec<u8>)> {
+        std::mem::take(&mut self.replays)
+    }
+
+    /// The segment, ready to be read.
+    pub fn seal(&mut self, partitions: &Partitions) -> SealedSegment {
+        let segment = self.segment.index.take().expect("begun before it is sealed");
+        segment.seal(partitions, &self.epochs, self.segment.end_lsn()).0
+    }
+
+    /// Ends the fold after the last segment. Returns the number of corrupt ranges.
+    pub fn end(&mut self, partitions: &mut Partitions, next_lsn: Lsn, records_max: u64) -> u64 {
+        self.lost.finish(next_lsn);
+        if self.lost.count > 0 {
+            let skip = self.lost.count.saturating_mul(records_max).min(SKIP_MAX);
+            self.offset_floor = skip;
+            for partition in &mut partitions.list {
+                if partition.seen_lsn < self.lost.end {
+                    let next = partition.next_offset.0.saturating_add(skip);
+                    partition.next_offset = Offset(next.min(POSITION_MAX));
+                    self.corrupt_ranges += 1;
+                }
+            }
+        }
+        for partition in &mut partitions.list {
+            if is_planted(Bug::OffsetReusedAfterCrash) {
+                partition.next_offset = Offset(partition.next_offset.0.saturating_sub(1));
+            }
+            partition.next_offset = partition.next_offset.max(partition.log_start);
+            partition.committed_end = partition.next_offset;
+        }
+        self.corrupt_ranges
+    }
+
+    pub fn time_last(&self) -> i64 {
+        self.time_last
+    }
+
+    /// First offset of partitions that no source knows: the lost entries may have been theirs.
+    pub fn offset_floor(&self) -> Offset {
+        Offset(self.offset_floor)
+    }
+}
+
+fn apply_states(partitions: &mut Partitions, states: &[PartitionImage]) {
+    for state in states {
+        let partition = partitions.ensure(PartitionId(state.partition));
+        partition.log_start = partition.log_start.max(Offset(state.log_start));
+        partition.next_offset = partition.next_offset.max(Offset(state.next_offset));
+        partition.deleted |= state.deleted == 1;
+    }
+}

@@ -1,0 +1,101 @@
+//! First part of recovery: finds the segments, and reads their headers and footers.
+
+use corelog_base::io::disk::ListedFile;
+
+use super::{FoundSegment, Recovery, RecoveryContext, Step};
+use crate::event::LogFailure;
+use crate::format::footer::{self, Trailer};
+use crate::format::name::{self, Name};
+use crate::format::segment_header::{SegmentHeader, SegmentHeaderError};
+
+/// Largest image of a footer that recovery reads, in bytes.
+const IMAGE_BYTES_MAX: u64 = 16 << 20;
+
+impl Recovery {
+    pub(super) fn on_listed(&mut self, cx: &mut RecoveryContext<'_, '_>, files: Vec<ListedFile>) {
+        for ListedFile { name: file_name, bytes } in files {
+            match name::parse(&file_name) {
+                Name::Segment(sequence) => self.segments.push(FoundSegment {
+                    sequence,
+                    file: cx.io.ops.next_file(cx.common.config.owner),
+                    file_bytes: bytes,
+                    is_open: false,
+                    header: None,
+                    trailer: None,
+                    index: None,
+                    expected: None,
+                }),
+                Name::Preparation => self.leftovers.push(file_name),
+                Name::Other => {}
+            }
+        }
+        self.segments.sort_by_key(|segment| segment.sequence);
+        self.report.segments = self.segments.len() as u64;
+        self.order_step(cx, Step::RemoveLeftover(0));
+    }
+
+    pub(super) fn on_header(
+        &mut self,
+        cx: &mut RecoveryContext<'_, '_>,
+        at: usize,
+    ) -> Result<(), LogFailure> {
+        let (config, segment) = (&cx.common.config, &mut self.segments[at]);
+        match SegmentHeader::decode_blocks(self.reader.part(cx.io.memory)) {
+            Ok(header) => {
+                let is_ours = header.lane == config.lane
+                    && header.cluster == config.cluster
+                    && header.sequence == segment.sequence;
+                if !is_ours {
+                    return Err(LogFailure::Foreign);
+                }
+                self.epoch_seen = self.epoch_seen.max(header.epoch.0);
+                self.report.accepted = self.report.accepted.max(header.epoch);
+                segment.header = Some(header);
+            }
+            Err(SegmentHeaderError::Version(_)) => return Err(LogFailure::Foreign),
+            // A file gets its name only after its header is durable. So both copies of the header are damaged.
+            Err(SegmentHeaderError::Garbage) => return Err(LogFailure::Recovery),
+        }
+        self.order_step(cx, Step::Trailer(at));
+        Ok(())
+    }
+
+    /// Reads a footer again after an error. After a second error the segment is walked, which gives the same result.
+    pub(super) fn retry_footer(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
+        if self.reader.may_retry() {
+            return self.order_step(cx, self.step);
+        }
+        self.reader.on_success();
+        cx.common.counters.footers_unreadable += 1;
+        self.segments[at].trailer = None;
+        self.order_step(cx, Step::Open(at + 1));
+    }
+
+    pub(super) fn on_trailer(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
+        self.reader.on_success();
+        let segment = &mut self.segments[at];
+        let trailer = Trailer::decode(self.reader.part(cx.io.memory), segment.file_bytes);
+        segment.trailer = trailer.filter(|trailer| {
+            trailer.sequence == segment.sequence
+                && trailer.nonce == segment.nonce()
+                && trailer.image_bytes <= IMAGE_BYTES_MAX
+        });
+        self.order_step(cx, Step::Image(at));
+    }
+
+    pub(super) fn on_image(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
+        self.reader.on_success();
+        let segment = &mut self.segments[at];
+        if let Some(trailer) = segment.trailer {
+            let image = &self.reader.part(cx.io.memory)[..trailer.image_bytes as usize];
+            segment.index = footer::decode(&trailer, image, segment.file_bytes);
+            match &mut segment.index {
+                // Recovery holds all footers at once, and for a terabyte of data their points would take half a
+                // gigabyte. A reader loads the points of its segment again.
+                Some(index) => index.points = Vec::new(),
+                None => cx.common.counters.footers_unreadable += 1,
+            }
+        }
+        self.order_step(cx, Step::Open(at + 1));
+    }
+}

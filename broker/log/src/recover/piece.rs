@@ -1,0 +1,133 @@
+//! Reads segments during recovery: piece by piece, and block by block if the device cannot read a piece.
+//!
+//! An unreadable block counts as missing, like a corrupt one. After a power cut it is often the block that was just
+//! being written, and it will never be written again. So it must not keep the log from starting.
+//!
+//! Could it have contained acknowledged entries? Commits are contiguous, and are acknowledged in order. If the block
+//! where the next commit would begin is readable and has no commit, no later entry was acknowledged. Else there may be
+//! some. A replica then reports that the end of its log is unknown, and the other replicas decide. A lane with one copy
+//! refuses to start.
+
+use corelog_protocol::ids::Lsn;
+
+use super::{PIECE_BYTES, Recovery, RecoveryContext, Step};
+use crate::LogConfig;
+use crate::common::Purpose;
+use crate::event::LogFailure;
+use crate::format::{COMMITS_START, name};
+use crate::part_reader::PartStep;
+
+impl Recovery {
+    pub(super) fn order_read(
+        &mut self,
+        cx: &mut RecoveryContext<'_, '_>,
+        at: usize,
+        position: u64,
+        bytes: u64,
+    ) {
+        cx.common.counters.recovery_read_bytes += bytes;
+        self.report.bytes_read += bytes;
+        let file = self.segments[at].file;
+        let room = PIECE_BYTES.min(cx.common.config.segment_bytes);
+        let order = self.reader.read(cx.io.memory, file, position, bytes, room);
+        cx.common.order(cx.io, Purpose::Recover, order);
+    }
+
+    /// Handles a completed read. Returns true when the whole part is in memory.
+    pub(super) fn has_part(
+        &mut self,
+        cx: &mut RecoveryContext<'_, '_>,
+        at: usize,
+        has_failed: bool,
+    ) -> Result<bool, LogFailure> {
+        let file = self.segments[at].file;
+        let (step, bad_block) = self.reader.on_done(cx.io.memory, file, has_failed);
+        if let Some(position) = bad_block {
+            self.on_bad_block(&cx.common.config, at, position)?;
+        }
+        match step {
+            PartStep::Complete => return Ok(true),
+            PartStep::Retry => self.order_step(cx, self.step),
+            PartStep::Block(order) => cx.common.order(cx.io, Purpose::Recover, order),
+        }
+        Ok(false)
+    }
+
+    fn on_bad_block(
+        &mut self,
+        config: &LogConfig,
+        at: usize,
+        position: u64,
+    ) -> Result<(), LogFailure> {
+        if self.bad_blocks.contains(&(at, position)) {
+            return Ok(());
+        }
+        let segment = &self.segments[at];
+        if self.bad_blocks.is_empty() {
+            let file = &*name::segment(config.directory, config.lane, segment.sequence).path;
+            tracing::warn!(
+                lane = config.lane.0,
+                file,
+                position,
+                "unreadable block: treated as missing"
+            );
+        }
+        // A segment with a footer is only read for entries that the shard needs. For any other, the decision has
+        // assumed that this block is readable.
+        let is_needed = segment.index.as_ref().is_none_or(|index| index.replay_end > 0);
+        match self.step {
+            Step::Replay(_) if is_needed => return Err(LogFailure::Recovery),
+            // The segment has a second copy of its header.
+            Step::Header(_) => {}
+            _ => self.bad_blocks.push((at, position)),
+        }
+        Ok(())
+    }
+
+    /// True if a lane with one copy may have lost acknowledged entries. A later segment that attests the end of the log
+    /// would rule that out.
+    pub(super) fn may_have_lost_acked(&self, config: &LogConfig) -> bool {
+        let Some((at, position)) = self.doubtful_block() else { return false };
+        let sequence = self.segments[at].sequence;
+        tracing::error!(
+            lane = config.lane.0,
+            file = &*name::segment(config.directory, config.lane, sequence).path,
+            position,
+            "lane not started: an unreadable block may have contained acknowledged entries"
+        );
+        true
+    }
+
+    /// True if the block where the next commit of this segment would begin is unreadable. It may have contained one,
+    /// and more behind it.
+    pub(super) fn is_end_unreadable(&self, at: usize) -> bool {
+        let last = self.survey.commits.last().filter(|found| found.segment == at);
+        let next = last.map_or(COMMITS_START, |found| found.commit.end_position);
+        self.bad_blocks.contains(&(at, next))
+    }
+
+    /// An unreadable block among the latest commits, or where the next one would begin.
+    fn doubtful_block(&self) -> Option<(usize, u64)> {
+        let is_doubtful = |(at, position): &(usize, u64)| {
+            let (before, behind) = self
+                .survey
+                .commits
+                .split_at(self.survey.commits.partition_point(|found| found.segment <= *at));
+            let last = before.last().map(|found| found.commit);
+            let here = before.last().filter(|found| found.segment == *at);
+            let next = here.map_or(COMMITS_START, |found| found.commit.end_position);
+            // The next segment continues where this one ends.
+            let is_followed = behind
+                .first()
+                .zip(last)
+                .is_some_and(|(behind, last)| behind.commit.first_lsn <= last.end_lsn);
+            let is_among_commits = (COMMITS_START..next).contains(position);
+            is_among_commits || *position == next && !is_followed
+        };
+        let latest = self
+            .bad_blocks
+            .iter()
+            .filter(|(at, _)| self.survey.superseded_from[*at] == Lsn(u64::MAX));
+        latest.copied().find(is_doubtful)
+    }
+}

@@ -1,0 +1,392 @@
+//! Walks a segment from the first block to the last, in pieces of any size, and reports all commits and entries. The
+//! bytes may be arbitrary: each step advances by at least a block or an entry.
+//!
+//! At a block boundary the walker looks for a commit header with this segment's nonce and its own position. Without
+//! one, it checks whether the expected entry follows a damaged header. Else it tries the next block, since intact
+//! commits may follow a torn one after a power cut.
+
+use corelog_base::limits::BLOCK_BYTES;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::batch::BATCH_HEADER_BYTES;
+use corelog_protocol::checksum::Crc;
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
+use corelog_protocol::ids::{LaneId, Lsn};
+use corelog_protocol::lost::LOST_MARK;
+
+use crate::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
+use crate::format::{COMMITS_START, blocks, header_repair, is_possible};
+
+const BLOCK: u64 = BLOCK_BYTES as u64;
+
+/// An item that the walker reports.
+#[derive(Debug)]
+pub enum Item<'a> {
+    /// A commit begins.
+    Commit { position: u64 },
+    /// An entry with an intact header in its place. `body` is `None` if it is damaged or lost. For a batch it is only
+    /// the beginning, with the producer's information.
+    Entry { header: EntryHeader, position: u64, body: Option<&'a [u8]> },
+    /// The commit has ended.
+    End(WalkedCommit),
+}
+
+/// A commit after the walk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct WalkedCommit {
+    pub position: u64,
+    /// Number within the segment. 0 without a header.
+    pub number: u64,
+    /// End in the file, rounded up to a block.
+    pub end_position: u64,
+    pub first_lsn: Lsn,
+    pub end_lsn: Lsn,
+    /// LSN behind the intact entries at its beginning.
+    pub whole_end: Lsn,
+    /// Durable end in its header. 0 without a header.
+    pub durable_end: Lsn,
+    pub epoch_first: u64,
+    pub epoch_last: u64,
+    /// Entries without a readable header: all from the first damaged header to the end of the commit.
+    pub lost: u64,
+    /// Entries with a damaged body.
+    pub damaged: u64,
+    /// The commit contains an intact checkpoint of the log.
+    pub has_checkpoint: bool,
+    /// The header is intact, and its digest matches the entries.
+    pub bound: bool,
+    pub header: Option<CommitHeader>,
+}
+
+impl WalkedCommit {
+    pub fn is_whole(&self) -> bool {
+        self.bound && self.lost == 0 && self.damaged == 0
+    }
+}
+
+/// The commit that is being walked.
+#[derive(Debug)]
+struct Current {
+    found: WalkedCommit,
+    header: Option<CommitHeader>,
+    /// File position at which the entries must end.
+    limit: u64,
+    digest: Crc,
+    entries: u64,
+    next_lsn: Lsn,
+}
+
+/// The entry whose body is being walked.
+#[derive(Debug)]
+struct InBody {
+    header: EntryHeader,
+    position: u64,
+    /// Bytes of the body still to come.
+    left: u64,
+    /// No byte of the body has been read.
+    is_start: bool,
+    /// The stored CRC of the body.
+    stored: [u8; 4],
+    crc: Crc,
+    /// The body begins like that of an entry that is marked as lost.
+    is_marked: bool,
+    /// Bytes of the body that are still to be delivered.
+    wanted: usize,
+}
+
+#[derive(Debug)]
+pub struct Walker {
+    lane: LaneId,
+    nonce: u64,
+    file_end: u64,
+    position: u64,
+    expected: Option<Lsn>,
+    collect: bool,
+    current: Option<Current>,
+    body: Option<InBody>,
+    collected: Vec<u8>,
+    /// The last commit so far has no readable header, or is entirely unreadable.
+    has_unreadable_tail: bool,
+}
+
+impl Walker {
+    /// `expected`: LSN behind the last entry of the previous segments, if known. `collect`: the bodies of entries are
+    /// delivered, for the fold.
+    pub fn new(
+        lane: LaneId,
+        nonce: u64,
+        file_bytes: u64,
+        expected: Option<Lsn>,
+        collect: bool,
+    ) -> Self {
+        Self {
+            lane,
+            nonce,
+            file_end: file_bytes - file_bytes % BLOCK,
+            position: COMMITS_START,
+            expected,
+            collect,
+            current: None,
+            body: None,
+            collected: Vec::new(),
+            has_unreadable_tail: false,
+        }
+    }
+
+    /// True if an unreadable commit follows the last one with a header. Its end is unknown.
+    pub fn has_unreadable_tail(&self) -> bool {
+        self.has_unreadable_tail
+    }
+
+    /// Continues at this block, where the entry with this LSN comes next.
+    pub fn go_on_at(&mut self, position: u64, expected: Lsn) {
+        assert!(position.is_multiple_of(BLOCK));
+        self.position = position;
+        self.expected = Some(expected);
+        self.current = None;
+        self.body = None;
+    }
+
+    /// Position of the next read. `None` at the end of the segment.
+    pub fn wants(&self) -> Option<u64> {
+        (self.position < self.file_end).then_some(self.position - self.position % BLOCK)
+    }
+
+    /// Walks through a piece of the file, which starts at or before the position from [`Self::wants`].
+    pub fn feed(&mut self, piece_position: u64, piece: &[u8], sink: &mut dyn FnMut(Item<'_>)) {
+        let piece_end = piece_position + piece.len() as u64;
+        assert!(piece_position <= self.position);
+        while self.position < piece_end && self.position < self.file_end {
+            let at = (self.position - piece_position) as usize;
+            let bytes = &piece[at..];
+            let is_last = piece_end >= self.file_end;
+            let moved = if self.body.is_some() {
+                self.in_body(bytes, sink)
+            } else if self.current.is_some() {
+                self.in_commit(bytes, is_last, sink)
+            } else {
+                self.seek(bytes, is_last, sink)
+            };
+            if !moved {
+                break;
+            }
+        }
+        if self.position >= self.file_end {
+            self.end_of_file(sink);
+        }
+    }
+
+    fn end_of_file(&mut self, sink: &mut dyn FnMut(Item<'_>)) {
+        if let Some(body) = self.body.take() {
+            // The file is shorter than its header says.
+            self.finish_body(&body, false, false, sink);
+        }
+        if self.current.is_some() {
+            self.finish_commit(sink);
+        }
+        self.position = self.file_end;
+    }
+
+    fn seek(&mut self, bytes: &[u8], is_last: bool, sink: &mut dyn FnMut(Item<'_>)) -> bool {
+        assert!(self.position.is_multiple_of(BLOCK));
+        if bytes.len() < 2 * COMMIT_HEADER_BYTES && !is_last {
+            return false;
+        }
+        let header = CommitHeader::decode(bytes)
+            .or_else(|| header_repair::commit_header(bytes, self.nonce, self.position))
+            .filter(|header| {
+                (header.nonce == self.nonce || is_planted(Bug::StaleBytesAccepted))
+                    && header.position == self.position
+                    && header.position + u64::from(header.length) <= self.file_end
+            });
+        if let Some(header) = header {
+            self.begin_commit(Some(header), header.first_lsn, sink);
+            return true;
+        }
+        // A misdirected commit may reach into the place of the next one. Following its entries would skip that commit.
+        let is_misdirected =
+            CommitHeader::decode(bytes).is_some_and(|it| it.position != self.position);
+        let behind = bytes.get(COMMIT_HEADER_BYTES..).filter(|_| !is_misdirected);
+        match self.expected {
+            Some(expected)
+                if behind.is_some_and(|behind| self.entry(behind, expected).is_some()) =>
+            {
+                self.begin_commit(None, expected, sink);
+            }
+            _ => {
+                self.has_unreadable_tail |=
+                    header_repair::is_damaged_commit_header(bytes, self.nonce, self.position);
+                self.position += BLOCK;
+            }
+        }
+        true
+    }
+
+    fn begin_commit(
+        &mut self,
+        header: Option<CommitHeader>,
+        first_lsn: Lsn,
+        sink: &mut dyn FnMut(Item<'_>),
+    ) {
+        let position = self.position;
+        sink(Item::Commit { position });
+        self.has_unreadable_tail = header.is_none();
+        self.current = Some(Current {
+            found: WalkedCommit {
+                position,
+                number: header.map_or(0, |header| header.number),
+                end_position: position,
+                first_lsn,
+                end_lsn: header.map_or(first_lsn, |header| header.end_lsn()),
+                whole_end: first_lsn,
+                durable_end: header.map_or(Lsn(0), |header| header.durable_end),
+                epoch_first: 0,
+                epoch_last: 0,
+                lost: 0,
+                damaged: 0,
+                has_checkpoint: false,
+                bound: false,
+                header,
+            },
+            header,
+            limit: header.map_or(self.file_end, |header| position + u64::from(header.length)),
+            digest: Crc::new(),
+            entries: 0,
+            next_lsn: first_lsn,
+        });
+        self.position += COMMIT_HEADER_BYTES as u64;
+    }
+
+    /// Reads the header of the entry with this LSN. A single wrong bit is corrected.
+    fn entry(&self, bytes: &[u8], lsn: Lsn) -> Option<EntryHeader> {
+        let intact = EntryHeader::decode(bytes).ok();
+        let header = intact.or_else(|| header_repair::entry_header(bytes, self.lane, lsn));
+        header.filter(|header| header.lane == self.lane && header.lsn == lsn && is_possible(header))
+    }
+
+    fn in_commit(&mut self, bytes: &[u8], is_last: bool, sink: &mut dyn FnMut(Item<'_>)) -> bool {
+        let Some(current) = &self.current else { return false };
+        let entry = self.entry(bytes, current.next_lsn);
+        let Some(current) = &mut self.current else { return false };
+        let count = current.header.map(|header| u64::from(header.entry_count));
+        if count == Some(current.entries) {
+            self.finish_commit(sink);
+            return true;
+        }
+        if bytes.len() < ENTRY_HEADER_BYTES && !is_last {
+            return false;
+        }
+        let fits = |header: &EntryHeader| {
+            self.position + header.entry_bytes() as u64 <= current.limit
+                && header.epoch.0 >= current.found.epoch_last
+        };
+        let Some(header) = entry.filter(fits) else {
+            self.finish_commit(sink);
+            return true;
+        };
+        if current.entries == 0 {
+            current.found.epoch_first = header.epoch.0;
+        }
+        current.found.epoch_last = header.epoch.0;
+        current.entries += 1;
+        current.next_lsn = header.next_lsn();
+        let is_repaired = EntryHeader::decode(bytes).is_err();
+        let stored: &[u8] = if is_repaired { &header.encode() } else { bytes };
+        current.digest.update(&stored[4..8]);
+        let wanted = match header.kind {
+            _ if !self.collect => 0,
+            EntryKind::Padding => 0,
+            EntryKind::Batch => BATCH_HEADER_BYTES,
+            _ => usize::MAX,
+        };
+        self.collected.clear();
+        self.body = Some(InBody {
+            header,
+            position: self.position,
+            left: u64::from(header.body_len),
+            is_start: true,
+            stored: [0; 4],
+            crc: Crc::new(),
+            is_marked: false,
+            wanted,
+        });
+        self.position += ENTRY_HEADER_BYTES as u64;
+        true
+    }
+
+    fn in_body(&mut self, bytes: &[u8], sink: &mut dyn FnMut(Item<'_>)) -> bool {
+        let Some(body) = &mut self.body else { return false };
+        let len = bytes.len().min(usize::try_from(body.left).unwrap_or(usize::MAX));
+        let mut part = &bytes[..len];
+        if body.wanted > 0 {
+            let (wanted, _) = part.split_at(part.len().min(body.wanted));
+            self.collected.extend_from_slice(wanted);
+            body.wanted -= wanted.len();
+        }
+        if body.is_start {
+            // A body is 8-byte aligned and has at least 4 bytes. So the end of a piece never splits the CRC, nor the
+            // mark of a lost body.
+            let Some((stored, rest)) = part.split_first_chunk::<4>() else { return false };
+            body.stored = *stored;
+            body.is_marked = rest.starts_with(&LOST_MARK);
+            body.is_start = false;
+            part = rest;
+        }
+        body.crc.update(part);
+        body.left -= len as u64;
+        self.position += len as u64;
+        if body.left == 0
+            && let Some(body) = self.body.take()
+        {
+            let stored = u32::from_be_bytes(body.stored);
+            let is_sound = stored == body.crc.value();
+            let intact = is_sound && stored == body.header.body_crc;
+            let is_lost = is_sound && !intact && body.is_marked;
+            let intact = intact || is_planted(Bug::BodyChecksumNotChecked);
+            self.finish_body(&body, intact, is_lost, sink);
+        }
+        true
+    }
+
+    /// `is_lost`: the entry is marked as lost on all replicas, which is not damage.
+    fn finish_body(
+        &mut self,
+        body: &InBody,
+        intact: bool,
+        is_lost: bool,
+        sink: &mut dyn FnMut(Item<'_>),
+    ) {
+        self.position = body.position + body.header.entry_bytes() as u64;
+        if let Some(current) = &mut self.current {
+            let is_checkpoint = body.header.is_local() && body.header.kind == EntryKind::Checkpoint;
+            current.found.damaged += u64::from(!intact && !is_lost);
+            current.found.has_checkpoint |= intact && is_checkpoint;
+            if (intact || is_lost) && current.found.whole_end == body.header.lsn {
+                current.found.whole_end = body.header.next_lsn();
+            }
+        }
+        let bytes = intact.then_some(self.collected.as_slice());
+        sink(Item::Entry { header: body.header, position: body.position, body: bytes });
+    }
+
+    fn finish_commit(&mut self, sink: &mut dyn FnMut(Item<'_>)) {
+        let Some(current) = self.current.take() else { return };
+        let mut found = current.found;
+        match current.header {
+            Some(header) => {
+                let end = header.position + u64::from(header.length);
+                found.lost = u64::from(header.entry_count) - current.entries;
+                found.bound = found.lost == 0
+                    && self.position == end
+                    && current.digest.value() == header.entries_digest;
+                found.end_position = blocks(end);
+            }
+            None => {
+                found.end_lsn = current.next_lsn;
+                found.end_position = blocks(self.position).max(found.position + BLOCK);
+            }
+        }
+        self.position = found.end_position;
+        self.expected = Some(found.end_lsn);
+        sink(Item::End(found));
+    }
+}

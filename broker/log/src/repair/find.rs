@@ -1,0 +1,144 @@
+//! Finds the first damaged range of a segment from a walk over its commits. Missing entries lie between two intact
+//! commits, or behind the last one.
+
+use corelog_protocol::ids::{Epoch, LaneId, Lsn};
+
+use super::rebuild::{DamagedRange, Rebuild};
+use crate::format::COMMITS_START;
+use crate::recover::WalkedCommit;
+
+/// Follows the walk up to the first damaged range.
+#[derive(Debug)]
+pub struct GapFinder {
+    lane: LaneId,
+    nonce: u64,
+    /// Next entry that the walk should find.
+    next: Lsn,
+    /// LSN behind the last entry that the segment should hold. Those entries end at `end_position` in the file.
+    end: Lsn,
+    end_position: u64,
+    /// File position behind the last intact commit, and the number of the next one.
+    position: u64,
+    number: u64,
+    /// Epochs of the entries in front of the missing ones and behind them.
+    epoch_before: u64,
+    epoch_after: Option<u64>,
+    found: Option<DamagedRange>,
+}
+
+impl GapFinder {
+    pub fn new(lane: LaneId, nonce: u64, first: Lsn, end: Lsn, end_position: u64) -> Self {
+        Self {
+            lane,
+            nonce,
+            next: first,
+            end,
+            end_position,
+            position: COMMITS_START,
+            number: 0,
+            epoch_before: 0,
+            epoch_after: None,
+            found: None,
+        }
+    }
+
+    /// True if a damaged range was found, or all entries are intact.
+    pub fn is_done(&self) -> bool {
+        self.found.is_some() || self.next >= self.end
+    }
+
+    /// Handles the next commit of the walk.
+    pub fn on_commit(&mut self, commit: &WalkedCommit) {
+        if self.is_done() {
+            return;
+        }
+        let is_next = commit.first_lsn == self.next;
+        if commit.first_lsn > self.next && (commit.is_whole() || commit.header.is_some()) {
+            // Even a local entry tells the epoch here: it has that of the entry in front of it.
+            self.epoch_after = (commit.epoch_first > 0).then_some(commit.epoch_first);
+            return self.miss(commit.first_lsn, commit.position, true);
+        }
+        if is_next && commit.end_lsn > self.end && commit.whole_end >= self.end {
+            // Entries that were truncated need not be intact.
+            self.next = self.end;
+            return;
+        }
+        if !is_next {
+            return;
+        }
+        let is_local = commit.end_lsn == commit.first_lsn;
+        if commit.is_whole() || is_local && commit.header.is_some() {
+            self.next = commit.end_lsn;
+            self.position = commit.end_position;
+            self.number = commit.number + 1;
+            self.epoch_before = commit.epoch_last.max(self.epoch_before);
+        } else if let Some(header) = commit.header {
+            // A commit with an intact header is repaired by itself.
+            self.found = Some(DamagedRange {
+                lane: self.lane,
+                nonce: self.nonce,
+                position: commit.position,
+                room: commit.end_position - commit.position,
+                first: commit.first_lsn,
+                end: commit.end_lsn,
+                void_from: self.end,
+                is_closed: true,
+                header: Some(header),
+                number: commit.number,
+            });
+        }
+    }
+
+    /// The walk has reached the end of the segment. Entries that were not found are missing.
+    pub fn on_end(&mut self) {
+        if !self.is_done() {
+            let (end, position) = (self.end, self.end_position);
+            self.miss(end, position, false);
+        }
+    }
+
+    /// Notes a range without intact commits. `appends_paused`: another commit begins where the range ends.
+    fn miss(&mut self, end: Lsn, end_position: u64, is_closed: bool) {
+        self.found = Some(DamagedRange {
+            lane: self.lane,
+            nonce: self.nonce,
+            position: self.position,
+            room: end_position.saturating_sub(self.position),
+            first: self.next,
+            end: end.min(self.end),
+            void_from: self.end,
+            is_closed: is_closed && end <= self.end,
+            header: None,
+            number: self.number,
+        });
+    }
+
+    /// The first damaged range, if there is one.
+    pub fn take_found(&mut self) -> Option<DamagedRange> {
+        self.found.take()
+    }
+
+    /// File position behind the last intact commit.
+    pub fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Epoch of the entry in front of the missing ones.
+    pub fn epoch_before(&self) -> Epoch {
+        Epoch(self.epoch_before)
+    }
+
+    /// Continues behind a rebuilt commit of this size.
+    pub fn go_on_behind(&mut self, rebuild: &Rebuild, bytes: u64) {
+        self.next = rebuild.end();
+        self.position = rebuild.position() + bytes;
+        self.number += 1;
+        self.epoch_before = rebuild.epoch().0;
+        self.epoch_after = None;
+    }
+
+    /// Epoch of the missing entries, if the entries in front and behind belong to the same one.
+    pub fn epoch(&self) -> Option<u64> {
+        self.epoch_after.filter(|after| *after == self.epoch_before)
+    }
+}

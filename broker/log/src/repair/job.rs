@@ -1,0 +1,220 @@
+//! Drives a repair, from one disk completion or answer of another replica to the next.
+
+use corelog_base::io::disk::{DiskDone, DiskOrder};
+use corelog_base::io::memory::{Memory, Piece};
+use corelog_base::limits::{BLOCK_BYTES, FRAME_BYTES_HARD};
+use corelog_protocol::entry::EntryHeader;
+use corelog_protocol::ids::{Epoch, Lsn};
+
+use super::rebuild::{Next, Rebuild};
+use super::{LogFailure, Outcome, Repair, RepairContext, Stage};
+use crate::common::Purpose;
+use crate::epochs::Epochs;
+use crate::event::LogEvent;
+use crate::format::{COMMITS_START, blocks};
+use crate::part_reader::PartStep;
+use crate::recover::Item;
+
+/// Bytes of a segment that one step walks through.
+const PIECE_BYTES: u64 = 256 << 10;
+/// Largest range that is rebuilt at once, in bytes.
+const RANGE_BYTES_MAX: u64 = FRAME_BYTES_HARD as u64 + (1 << 20);
+/// Bytes that are searched for readable entries if the end of a segment is missing.
+const TAIL_BYTES: u64 = 1 << 20;
+
+impl Repair {
+    /// Continues the walk to the next damaged range.
+    pub fn walk_on(&mut self, cx: &mut RepairContext<'_, '_>) {
+        self.stage = Stage::Walking;
+        let end = blocks(self.target.end_position);
+        match self.walker.wants().filter(|_| !self.finder.is_done()) {
+            Some(position) => self.read(cx, position, PIECE_BYTES.min(end - position)),
+            None => self.on_walked(cx),
+        }
+    }
+
+    fn read(&mut self, cx: &mut RepairContext<'_, '_>, position: u64, bytes: u64) {
+        let file = self.target.file;
+        let order = self.reader.read(cx.io.memory, file, position, bytes, bytes);
+        cx.common.order(cx.io, Purpose::Repair, order);
+    }
+
+    /// The disk order in flight is complete.
+    pub fn on_done(&mut self, cx: &mut RepairContext<'_, '_>, done: &DiskDone) {
+        let has_failed = matches!(done, DiskDone::Failed(_));
+        match self.stage {
+            _ if self.is_abandoned => self.stage = Stage::Over(Outcome::Abandoned),
+            Stage::Walking | Stage::Reading => self.on_read(cx, has_failed),
+            Stage::Writing | Stage::Flushing if has_failed => {
+                let is_write = self.stage == Stage::Writing;
+                cx.common.fail(if is_write { LogFailure::Write } else { LogFailure::Flush });
+                self.stage = Stage::Over(Outcome::Abandoned);
+            }
+            Stage::Writing => {
+                self.stage = Stage::Flushing;
+                let file = self.target.file;
+                cx.common.order(cx.io, Purpose::Repair, DiskOrder::Flush { file });
+            }
+            Stage::Flushing => {
+                self.tally.rewritten += 1;
+                self.walk_on(cx);
+            }
+            Stage::Waiting | Stage::Over(_) => unreachable!("no order is in flight then"),
+        }
+    }
+
+    fn on_read(&mut self, cx: &mut RepairContext<'_, '_>, has_failed: bool) {
+        // Unreadable blocks count as missing. The device may remap them when they are rewritten.
+        let (step, bad_block) = self.reader.on_done(cx.io.memory, self.target.file, has_failed);
+        self.bad_blocks.extend(bad_block);
+        match step {
+            PartStep::Retry => return self.read(cx, self.reader.position(), self.reader.bytes()),
+            PartStep::Block(order) => return cx.common.order(cx.io, Purpose::Repair, order),
+            PartStep::Complete => {}
+        }
+        if self.stage == Stage::Reading {
+            return self.rebuild_commit(cx);
+        }
+        let finder = &mut self.finder;
+        let part = self.reader.part(cx.io.memory);
+        self.walker.feed(self.reader.position(), part, &mut |item| {
+            if let Item::End(commit) = item {
+                finder.on_commit(&commit);
+            }
+        });
+        self.walk_on(cx);
+    }
+
+    /// Handles the end of the walk: it has found a damaged range, or none.
+    fn on_walked(&mut self, cx: &mut RepairContext<'_, '_>) {
+        self.finder.on_end();
+        let Some(range) = self.finder.take_found() else {
+            let end = self.finder.position();
+            match self.bad_blocks.iter().position(|block| *block < end) {
+                Some(at) => self.write_zeros(cx, at),
+                None => self.stage = Stage::Over(Outcome::Intact),
+            }
+            return;
+        };
+        let bytes = if range.is_closed { range.room } else { range.room.min(TAIL_BYTES) };
+        let known = self.finder.epoch().map(|epoch| Epochs::of_one(Epoch(epoch)));
+        let epochs = self.target.epochs.clone().or(known);
+        let (position, has_header) = (range.position, range.header.is_some());
+        // The first commit of a segment contains a checkpoint of this replica, which no other one can supply. And an
+        // entry can only be verified by the commit's digest or its epoch.
+        let is_provable =
+            has_header || epochs.is_some() && position > COMMITS_START && !self.target.is_rewritten;
+        self.rebuild = Some(Rebuild::new(range, epochs, self.finder.epoch_before()));
+        self.first_missing = None;
+        if !is_provable || bytes == 0 || bytes > RANGE_BYTES_MAX {
+            return self.give_up();
+        }
+        self.stage = Stage::Reading;
+        self.read(cx, position, bytes);
+    }
+
+    /// Rewrites an unreadable block that contained no entries. Then it is readable, and no longer hides its neighbors.
+    fn write_zeros(&mut self, cx: &mut RepairContext<'_, '_>, at: usize) {
+        let position = self.bad_blocks.swap_remove(at);
+        self.bad_blocks.retain(|block| *block != position);
+        self.stage = Stage::Writing;
+        let slot = cx.io.memory.allocate(BLOCK_BYTES);
+        cx.io.memory.bytes_mut(slot)[..BLOCK_BYTES].fill(0);
+        let (file, len) = (self.target.file, BLOCK_BYTES as u32);
+        cx.common.order(cx.io, Purpose::Repair, DiskOrder::Write { file, position, slot, len });
+    }
+
+    /// Rebuilds the range as far as possible. Then requests the next missing entry, or writes the commit.
+    fn rebuild_commit(&mut self, cx: &mut RepairContext<'_, '_>) {
+        self.missing_entry = None;
+        let new = self.room_to_write(cx.io.memory, self.reader.bytes());
+        let (Some(old), Some(rebuild)) = (self.reader.slot(), &mut self.rebuild) else { return };
+        let (source, target) = cx.io.memory.pair(old, new);
+        let source = &source[..self.reader.bytes() as usize];
+        match rebuild.advance(source, &mut target[..self.new_bytes as usize]) {
+            // Some entries are already repaired, and another replica may need them. So a dormant log is opened again
+            // before the repair continues.
+            Next::EntryMissing { .. } if self.target.is_gap && self.tally.rewritten > 0 => {
+                self.stage = Stage::Over(Outcome::Partial);
+            }
+            Next::EntryMissing { lsn, header } => {
+                self.stage = Stage::Waiting;
+                self.first_missing.get_or_insert(lsn);
+                self.missing_entry = Some((lsn, header));
+                cx.common.events.push_back(LogEvent::EntryMissing { lsn });
+            }
+            Next::Wrong => self.give_up(),
+            Next::Whole { bytes } => {
+                self.stage = Stage::Writing;
+                let (file, position) = (self.target.file, rebuild.position());
+                self.finder.go_on_behind(rebuild, bytes);
+                self.walker.go_on_at(position + bytes, rebuild.end());
+                // The disk order now owns the slot.
+                (self.new, self.new_bytes) = (None, 0);
+                cx.common.counters.bytes_repaired += bytes;
+                cx.reads.forget_places(self.target.sequence);
+                let written = position..position + bytes;
+                self.bad_blocks.retain(|block| !written.contains(block));
+                let order = DiskOrder::Write { file, position, slot: new, len: bytes as u32 };
+                cx.common.order(cx.io, Purpose::Repair, order);
+            }
+        }
+    }
+
+    /// Takes the missing entry from another replica. Returns false if it is not the entry that was here.
+    pub fn fill_missing(&mut self, cx: &mut RepairContext<'_, '_>, entry: Piece) -> bool {
+        let Some((_, known)) = self.missing_entry else { return false };
+        let Some(bytes) = self.bytes_with(entry.len as usize) else { return false };
+        if bytes > RANGE_BYTES_MAX {
+            self.give_up();
+            return false;
+        }
+        let new = self.room_to_write(cx.io.memory, bytes);
+        let (source, target) = cx.io.memory.pair(entry.slot, new);
+        let target = &mut target[..self.new_bytes as usize];
+        let Some(rebuild) = &mut self.rebuild else { return false };
+        let is_filled = rebuild.fill_missing(known.as_ref(), &source[entry.range()], target);
+        if is_filled {
+            self.tally.filled += 1;
+            self.rebuild_commit(cx);
+        }
+        is_filled
+    }
+
+    /// Marks the missing entry as lost, since no replica has it. `header`: its header, if another replica still has
+    /// that. Returns false if the mark has no room or no header is known: then the range stays as it is.
+    pub fn mark_lost(
+        &mut self,
+        cx: &mut RepairContext<'_, '_>,
+        header: Option<EntryHeader>,
+    ) -> bool {
+        let header = self.missing_entry.and_then(|(_, known)| known).or(header);
+        let is_marked = header.is_some_and(|header| self.write_mark(cx.io.memory, &header));
+        if is_marked {
+            self.tally.marked_lost += 1;
+            self.rebuild_commit(cx);
+        } else {
+            self.give_up();
+        }
+        is_marked
+    }
+
+    fn write_mark(&mut self, memory: &mut dyn Memory, header: &EntryHeader) -> bool {
+        let Some(bytes) = self.bytes_with(header.entry_bytes()) else { return false };
+        let new = self.room_to_write(memory, bytes);
+        let target = &mut memory.bytes_mut(new)[..self.new_bytes as usize];
+        self.rebuild.as_mut().is_some_and(|rebuild| rebuild.mark_lost(header, target))
+    }
+
+    /// Bytes of the commit with one more entry of this size.
+    fn bytes_with(&self, entry_bytes: usize) -> Option<u64> {
+        self.rebuild.as_ref().map(|rebuild| rebuild.bytes_with(entry_bytes))
+    }
+
+    /// Gives up the damaged range. It and all entries above it stay as they are.
+    pub fn give_up(&mut self) {
+        let range = self.rebuild.as_ref().map(Rebuild::first);
+        let from: Lsn = self.first_missing.or(range).unwrap_or(self.target.first);
+        self.stage = Stage::Over(Outcome::GivenUp(from));
+    }
+}

@@ -1,0 +1,251 @@
+//! Repairs corrupt entries in place, with the same bytes from another replica. Afterwards the log is as if nothing had
+//! happened: no change of leader, no truncation, and all intact entries above are kept.
+//!
+//! ```text
+//! walk the segment ─ read the damaged range ─ request missing entries ─ write the commit again ─ flush ─ walk on
+//! ```
+//! A running log repairs the entries that a read or the scrub has found corrupt. A dormant log repairs the gap that
+//! recovery has found below the durable end. A torn tail is not repaired, since it may never have been complete.
+//!
+//! The log requests an entry with [`LogEvent::EntryMissing`]. The shard answers with [`Log::fill_missing`], or with
+//! [`Log::mark_lost`] if no replica has the entry: then its offsets stay taken, and reads of them fail with
+//! `RangeCorrupt`. A range that cannot be repaired stays as it is ([`LogEvent::Unrepairable`]).
+//!
+//! Once a cleaner has run, the other replicas may no longer have the same bytes. Then the cleaner rewrites the segment
+//! with whichever version of the entry they have (`clean/rewrite.rs`).
+//!
+//! This is the only place that overwrites blocks with durable bytes. It writes the same bytes again, so it does not
+//! matter which version of a block survives a power cut.
+//!
+//! [`LogEvent::EntryMissing`]: super::LogEvent::EntryMissing
+//! [`LogEvent::Unrepairable`]: super::LogEvent::Unrepairable
+//! [`Log::fill_missing`]: super::Log::fill_missing
+//! [`Log::mark_lost`]: super::Log::mark_lost
+
+mod find;
+mod job;
+mod rebuild;
+
+use corelog_base::io::disk::FileId;
+use corelog_base::io::memory::{Memory, Slot};
+use corelog_protocol::entry::EntryHeader;
+use corelog_protocol::ids::{LaneId, Lsn};
+use find::GapFinder;
+use rebuild::{Rebuild, Salvaged};
+
+use super::common::Common;
+use super::epochs::Epochs;
+use super::part_reader::PartReader;
+use super::read::Reads;
+use super::recover::Walker;
+use super::{Io, LogEvent, LogFailure};
+
+/// A range of durable entries that recovery found to be incomplete.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Gap {
+    /// The segment, which should hold all entries from `first` up to `end`.
+    pub sequence: u64,
+    pub first: Lsn,
+    pub end: Lsn,
+}
+
+/// A segment with corrupt or missing entries.
+#[derive(Debug)]
+pub struct Target {
+    pub sequence: u64,
+    pub file: FileId,
+    pub nonce: u64,
+    /// Entries that the segment should hold: from `first` up to `end`. They end at `end_position` in the file.
+    pub first: Lsn,
+    pub end: Lsn,
+    pub end_position: u64,
+    /// Epochs of these entries, if the log knows them.
+    pub epochs: Option<Epochs>,
+    /// Entries that are known to be corrupt.
+    pub corrupt: Vec<Lsn>,
+    /// Recovery has found the damage, and has not read the entries behind it.
+    pub is_gap: bool,
+    /// The cleaner wrote the segment, so other replicas may have other bytes under the same LSNs.
+    pub is_rewritten: bool,
+}
+
+/// The parts of the log that a repair uses.
+pub struct RepairContext<'a, 'i> {
+    pub io: &'a mut Io<'i>,
+    pub common: &'a mut Common,
+    pub reads: &'a mut Reads,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    /// Reads the segment, in search of the first damaged range.
+    Walking,
+    /// Reads the damaged range.
+    Reading,
+    /// Waits for a missing entry from another replica.
+    Waiting,
+    Writing,
+    Flushing,
+    Over(Outcome),
+}
+
+/// How a repair has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    /// The segment is intact now.
+    Intact,
+    /// Some entries are repaired. Others are missing, and wait until the log is opened again.
+    Partial,
+    /// The entries that are unreadable from this LSN on cannot be repaired.
+    GivenUp(Lsn),
+    /// The log needs no repair any more: it continues without the entries, closes, or has failed.
+    Abandoned,
+}
+
+/// Numbers for the report to the shard.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Tally {
+    /// Entries that came from other replicas.
+    pub filled: u64,
+    /// Entries that are lost on all replicas.
+    pub marked_lost: u64,
+    /// Damaged ranges that were rewritten.
+    pub rewritten: u64,
+}
+
+impl Tally {
+    /// Counts the entries, and tells the shard that the segment is repaired.
+    pub fn report(self, common: &mut Common, sequence: u64, needs_reopen: bool) {
+        let Self { filled, marked_lost, .. } = self;
+        common.counters.entries_repaired += filled;
+        common.counters.entries_lost += marked_lost;
+        common.events.push_back(LogEvent::Repaired { sequence, filled, marked_lost, needs_reopen });
+    }
+}
+
+/// The repair of one segment.
+#[derive(Debug)]
+pub struct Repair {
+    target: Target,
+    stage: Stage,
+    finder: GapFinder,
+    walker: Walker,
+    rebuild: Option<Rebuild>,
+    /// The entry that is requested now, and its header if that is readable.
+    missing_entry: Option<(Lsn, Option<EntryHeader>)>,
+    /// The first entry that was missing in this range.
+    first_missing: Option<Lsn>,
+    reader: PartReader,
+    /// Positions of blocks that the device cannot read, and that are not rewritten yet.
+    bad_blocks: Vec<u64>,
+    /// The log has continued without this repair. It ends with the disk order in flight.
+    is_abandoned: bool,
+    /// Memory for the rebuilt commit.
+    new: Option<Slot>,
+    new_bytes: u64,
+    tally: Tally,
+}
+
+impl Repair {
+    pub fn new(lane: LaneId, target: Target) -> Self {
+        let Target { nonce, first, end, end_position, .. } = target;
+        Self {
+            finder: GapFinder::new(lane, nonce, first, end, end_position),
+            walker: Walker::new(lane, nonce, end_position, Some(first), false),
+            target,
+            stage: Stage::Walking,
+            rebuild: None,
+            missing_entry: None,
+            first_missing: None,
+            reader: PartReader::default(),
+            bad_blocks: Vec::new(),
+            is_abandoned: false,
+            new: None,
+            new_bytes: 0,
+            tally: Tally::default(),
+        }
+    }
+
+    pub fn target(&self) -> &Target {
+        &self.target
+    }
+
+    pub fn tally(&self) -> Tally {
+        self.tally
+    }
+
+    /// How the repair has ended, if it has.
+    pub fn outcome(&self) -> Option<Outcome> {
+        match self.stage {
+            Stage::Over(outcome) => Some(outcome),
+            _ => None,
+        }
+    }
+
+    /// True if all entries that the segment should hold are readable.
+    pub fn is_gap_filled(&self) -> bool {
+        self.target.is_gap && self.finder.is_done()
+    }
+
+    pub fn is_waiting(&self) -> bool {
+        self.stage == Stage::Waiting
+    }
+
+    /// The missing entry that the repair waits for, and its header if that is readable.
+    pub fn missing_entry(&self) -> Option<(Lsn, Option<EntryHeader>)> {
+        self.missing_entry
+    }
+
+    /// An entry of the commit that is being rebuilt, which readers cannot reach yet: the whole entry, or only its header
+    /// if the body is lost.
+    pub fn salvaged_entry(
+        &self,
+        memory: &dyn Memory,
+        lsn: Lsn,
+    ) -> Option<Result<Vec<u8>, EntryHeader>> {
+        let rebuild = self.rebuild.as_ref().filter(|_| self.is_waiting())?;
+        let new = &memory.bytes(self.new?)[..self.new_bytes as usize];
+        Some(match rebuild.salvaged_entry(self.reader.part(memory), new, lsn)? {
+            Salvaged::Whole(entry) => Ok(entry.to_vec()),
+            Salvaged::Header(header) => Err(header),
+        })
+    }
+
+    /// The log continues without this repair. It ends now, or with the disk order in flight, which uses its memory.
+    pub fn abandon(&mut self) {
+        self.is_abandoned = true;
+        if self.is_waiting() {
+            self.stage = Stage::Over(Outcome::Abandoned);
+        }
+    }
+
+    pub fn held_bytes(&self) -> usize {
+        (self.reader.held_bytes() + self.new_bytes) as usize
+    }
+
+    pub fn release(&mut self, memory: &mut dyn Memory) {
+        self.reader.release(memory);
+        if let Some(new) = self.new.take() {
+            memory.release(new);
+        }
+        self.new_bytes = 0;
+    }
+
+    /// Returns memory for a commit of this size. Its content so far is kept.
+    fn room_to_write(&mut self, memory: &mut dyn Memory, bytes: u64) -> Slot {
+        if let Some(new) = self.new.filter(|_| self.new_bytes >= bytes) {
+            return new;
+        }
+        // Doubles the size at least, so that the content is copied only a few times.
+        let bytes = bytes.max(2 * self.new_bytes);
+        let larger = memory.allocate(bytes as usize);
+        if let Some(new) = self.new.take() {
+            let (source, target) = memory.pair(new, larger);
+            let len = self.new_bytes as usize;
+            target[..len].copy_from_slice(&source[..len]);
+            memory.release(new);
+        }
+        (self.new, self.new_bytes) = (Some(larger), bytes);
+        larger
+    }
+}

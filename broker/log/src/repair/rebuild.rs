@@ -1,0 +1,306 @@
+//! Rebuilds a damaged range of a segment from its readable entries and from entries of other replicas. Works on two
+//! pieces of memory, without a disk.
+//!
+//! ```text
+//! old   │ header │ 41 │ 42 │ ~~ │ 44 │ ~~ │ zeros │        ~~ unreadable
+//! new   │ header │ 41 │ 42 │ 43 │ 44 │ 45 │ zeros │        43 and 45 came from another replica
+//! ```
+//! If the commit's header is readable, the result equals the original, byte for byte, which its digest proves. If not,
+//! the range becomes a single commit, even if there were several.
+
+use corelog_protocol::checksum::Crc;
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind, GAP_BODY};
+use corelog_protocol::ids::{Epoch, LaneId, Lsn};
+
+use crate::epochs::Epochs;
+use crate::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
+use crate::format::{blocks, header_repair, is_possible};
+
+/// A damaged range, and the entries that belong there.
+#[derive(Clone, Debug)]
+pub struct DamagedRange {
+    pub lane: LaneId,
+    pub nonce: u64,
+    /// File position of its first block.
+    pub position: u64,
+    /// Bytes up to the next intact commit.
+    pub room: u64,
+    /// Entries that belong here: from `first` up to `end`.
+    pub first: Lsn,
+    pub end: Lsn,
+    /// Entries from this LSN on are void: the log was truncated here. No other replica has them, and no reader wants
+    /// them.
+    pub void_from: Lsn,
+    /// The range contains nothing else, so its unused rest becomes zeros.
+    pub is_closed: bool,
+    /// Header of the only commit in the range, if it is readable.
+    pub header: Option<CommitHeader>,
+    /// Number of the commit in the segment, for a new header.
+    pub number: u64,
+}
+
+/// Next step of the rebuild.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Next {
+    /// The commit is complete. `bytes` have to be written, in whole blocks.
+    Whole { bytes: u64 },
+    /// This entry is missing. `header`: its header, if that is readable.
+    EntryMissing { lsn: Lsn, header: Option<EntryHeader> },
+    /// The range cannot be rebuilt: an entry differs from the original, or has no room.
+    Wrong,
+}
+
+/// The readable part of an entry that another replica requests.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Salvaged<'a> {
+    Whole(&'a [u8]),
+    Header(EntryHeader),
+}
+
+/// A damaged range that is being rebuilt.
+#[derive(Debug)]
+pub struct Rebuild {
+    pub range: DamagedRange,
+    /// Expected epoch of each entry, if known.
+    epochs: Option<Epochs>,
+    /// Where the next entry is expected in the old bytes, and where it goes in the new ones.
+    source: usize,
+    target: usize,
+    next: Lsn,
+    epoch: Epoch,
+    count: u32,
+
+    digest: Crc,
+}
+
+impl Rebuild {
+    /// `epoch`: epoch of the entry in front of the range.
+    pub fn new(range: DamagedRange, epochs: Option<Epochs>, epoch: Epoch) -> Self {
+        let next = range.first;
+        Self {
+            range,
+            epochs,
+            source: COMMIT_HEADER_BYTES,
+            target: COMMIT_HEADER_BYTES,
+            next,
+            epoch,
+            count: 0,
+
+            digest: Crc::new(),
+        }
+    }
+
+    /// File position of the range.
+    pub fn position(&self) -> u64 {
+        self.range.position
+    }
+
+    /// LSN behind the last entry of the range.
+    pub fn end(&self) -> Lsn {
+        self.range.end
+    }
+
+    /// LSN of the first entry of the range.
+    pub fn first(&self) -> Lsn {
+        self.range.first
+    }
+
+    /// Epoch of the last entry so far.
+    pub fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// Memory that is needed with one more entry of this size, in whole blocks.
+    pub fn bytes_with(&self, entry_bytes: usize) -> u64 {
+        blocks((self.target + entry_bytes) as u64)
+    }
+
+    fn is_over(&self) -> bool {
+        match &self.range.header {
+            Some(header) => self.count == header.entry_count,
+            None => self.next == self.range.end,
+        }
+    }
+
+    /// Copies readable entries from the old bytes, up to the first one that is missing. `new` must have room for all of
+    /// `old`.
+    pub fn advance(&mut self, old: &[u8], new: &mut [u8]) -> Next {
+        while !self.is_over() {
+            let Some((header, at)) = self.find(old) else {
+                if self.next >= self.range.end.min(self.range.void_from) {
+                    // A local or void entry. No other replica has it.
+                    return Next::Wrong;
+                }
+                return Next::EntryMissing { lsn: self.next, header: None };
+            };
+            if at != self.source && self.count > 0 {
+                // Another commit begins there, and stays in its place. If its entries moved, a power cut might keep
+                // none of them.
+                self.range.end = self.next;
+                self.range.is_closed = false;
+                break;
+            }
+            let body_start = at + ENTRY_HEADER_BYTES;
+            let body = old.get(body_start..body_start + header.body_len as usize);
+            let body = if header.kind == EntryKind::Gap { Some(&GAP_BODY[..]) } else { body };
+            let is_sound = |body: &&[u8]| header.check_body(body).is_ok() || header.is_lost(body);
+            self.source = at;
+            let Some(body) = body.filter(is_sound) else {
+                if header.is_local() || header.lsn >= self.range.void_from {
+                    // No other replica has this entry, and its content is repeated elsewhere or void.
+                    match self.mark_lost(&header, new) {
+                        true => continue,
+                        false => return Next::Wrong,
+                    }
+                }
+                return Next::EntryMissing { lsn: header.lsn, header: Some(header) };
+            };
+            if !self.put(&header, body, new) {
+                return Next::Wrong;
+            }
+        }
+        self.finish(new)
+    }
+
+    /// Finds the header of the next entry in the old bytes: behind the last entry, or at the beginning of another
+    /// commit.
+    fn find(&self, old: &[u8]) -> Option<(EntryHeader, usize)> {
+        let here = self.source;
+        let block = blocks(here as u64) as usize + COMMIT_HEADER_BYTES;
+        let places = [Some(here), self.range.header.is_none().then_some(block)];
+        places.into_iter().flatten().find_map(|at| {
+            let bytes = old.get(at..)?;
+            let intact = EntryHeader::decode(bytes).ok();
+            let header = intact
+                .or_else(|| header_repair::entry_header(bytes, self.range.lane, self.next))?;
+            self.may_be_next(&header).then_some((header, at))
+        })
+    }
+
+    fn may_be_next(&self, header: &EntryHeader) -> bool {
+        let epochs = self.epochs.as_ref();
+        let is_of_epoch = header.is_local()
+            || header.lsn >= self.range.void_from
+            || epochs.is_none_or(|epochs| epochs.of(header.lsn) == Some(header.epoch));
+        header.lane == self.range.lane
+            && header.lsn == self.next
+            && header.epoch >= self.epoch
+            && is_possible(header)
+            && is_of_epoch
+    }
+
+    /// The readable part of an entry, from the rebuilt bytes or the old ones. `None` if a header in front of it is
+    /// unreadable.
+    pub fn salvaged_entry<'a>(
+        &self,
+        old: &'a [u8],
+        new: &'a [u8],
+        lsn: Lsn,
+    ) -> Option<Salvaged<'a>> {
+        let is_put = lsn < self.next && self.range.first <= lsn;
+        let mut rest = match is_put {
+            true => new.get(COMMIT_HEADER_BYTES..self.target)?,
+            false => old.get(COMMIT_HEADER_BYTES..)?,
+        };
+        loop {
+            let header = EntryHeader::decode(rest).ok()?;
+            let entry = rest.get(..header.entry_bytes())?;
+            if header.lsn == lsn && header.lane == self.range.lane && !header.is_local() {
+                let body = &entry[ENTRY_HEADER_BYTES..][..header.body_len as usize];
+                return Some(match header.check_body(body) {
+                    Ok(()) => Salvaged::Whole(entry),
+                    Err(_) => Salvaged::Header(header),
+                });
+            }
+            rest = &rest[header.entry_bytes()..];
+        }
+    }
+
+    /// Adds a missing entry from another replica. False if it is not the entry that was here.
+    pub fn fill_missing(
+        &mut self,
+        known: Option<&EntryHeader>,
+        entry: &[u8],
+        new: &mut [u8],
+    ) -> bool {
+        let Ok(header) = EntryHeader::decode(entry) else { return false };
+        let body = entry.get(ENTRY_HEADER_BYTES..ENTRY_HEADER_BYTES + header.body_len as usize);
+        let Some(body) = body.filter(|body| header.check_body(body).is_ok()) else { return false };
+        let is_it = known.is_none_or(|known| *known == header) && self.may_be_next(&header);
+        // Only a digest or an epoch can prove that it is the same entry.
+        let is_provable = known.is_some() || self.epochs.is_some() || self.range.header.is_some();
+        // Each replica has its own gaps. Only the digest can show that one was here.
+        let is_shared = header.kind != EntryKind::Gap || self.range.header.is_some();
+        is_it && is_provable && is_shared && !header.is_local() && self.put(&header, body, new)
+    }
+
+    /// Adds an entry that is lost on all replicas: its header, and a body that says so. False if the body is too short
+    /// for that.
+    pub fn mark_lost(&mut self, header: &EntryHeader, new: &mut [u8]) -> bool {
+        let mut body = vec![0; header.body_len as usize];
+        self.may_be_next(header)
+            && header.write_lost_body(&mut body)
+            && self.put(header, &body, new)
+    }
+
+    fn put(&mut self, header: &EntryHeader, body: &[u8], new: &mut [u8]) -> bool {
+        let bytes = header.entry_bytes();
+        let end = self.target + bytes;
+        let room = match &self.range.header {
+            Some(header) => header.length as usize,
+            None => self.range.room as usize,
+        };
+        let Some(target) = new.get_mut(self.target..end).filter(|_| end <= room) else {
+            return false;
+        };
+        let encoded = header.encode();
+        let (head, rest) = target.split_at_mut(ENTRY_HEADER_BYTES);
+        head.copy_from_slice(&encoded);
+        rest.fill(0);
+        rest[..body.len()].copy_from_slice(body);
+        self.digest.update(&encoded[4..8]);
+        self.source += bytes;
+        self.target = end;
+        self.next = header.next_lsn();
+        self.epoch = header.epoch;
+        self.count += 1;
+
+        true
+    }
+
+    /// Completes the commit: writes the header in front of the entries, and zeros behind them.
+    fn finish(&mut self, new: &mut [u8]) -> Next {
+        let header = match self.range.header {
+            Some(header) => {
+                let is_as_it_was = header.length as usize == self.target
+                    && header.entries_digest == self.digest.value()
+                    && header.end_lsn() == self.next;
+                if !is_as_it_was {
+                    return Next::Wrong;
+                }
+                header
+            }
+            None => CommitHeader {
+                nonce: self.range.nonce,
+                number: self.range.number,
+                position: self.range.position,
+                length: self.target as u32,
+                entry_count: self.count,
+                lsn_count: match u32::try_from(self.next.0 - self.range.first.0) {
+                    Ok(count) => count,
+                    Err(_) => return Next::Wrong,
+                },
+                first_lsn: self.range.first,
+                durable_end: self.range.first,
+                entries_digest: self.digest.value(),
+            },
+        };
+        let bytes = blocks(self.target as u64);
+        // Rewrites the whole range, including blocks that the device could not read.
+        let bytes = if self.range.is_closed { bytes.max(self.range.room) } else { bytes };
+        let Some(new) = new.get_mut(..bytes as usize) else { return Next::Wrong };
+        new[..COMMIT_HEADER_BYTES].copy_from_slice(&header.encode());
+        new[self.target..].fill(0);
+        Next::Whole { bytes }
+    }
+}

@@ -1,0 +1,431 @@
+//! Segments in memory. The active segment takes commits and collects its index. Of a sealed one little more is held
+//! than the place of its footer, which has the index on disk.
+
+use std::rc::Rc;
+
+use corelog_base::io::disk::FileId;
+use corelog_base::io::time::Monotonic;
+use corelog_protocol::entry::{EntryHeader, EntryKind};
+use corelog_protocol::ids::{Lsn, PartitionId};
+
+use super::epochs::Epochs;
+use super::format::COMMITS_START;
+use super::format::checkpoint::PartitionImage;
+use super::format::footer::{self, IndexPartition, IndexPoint, SegmentIndex, Trailer};
+use super::partitions::{ActivePart, Part, Partition, Partitions};
+
+/// Bytes between two points of a partition in the index.
+pub const POINT_EVERY_BYTES: u64 = 64 << 10;
+/// Up to this number of points in a segment, all bytes of the file count as distance. So a reader of a small partition
+/// need not scan the large ones in between. Afterwards only the partition's own bytes count. 1 MiB of the footer.
+const DENSE_POINTS_MAX: usize = 32_768;
+
+/// Time between two points of a partition, in ms, which is the precision of retention by age. It grows with the number
+/// of points in the segment, so that a footer stays below 16 MiB.
+const fn point_every_ms(points: usize) -> u64 {
+    match points {
+        0..100_000 => 2_000,
+        100_000..250_000 => 30_000,
+        _ => u64::MAX,
+    }
+}
+
+/// An index point that names the previous one of the same partition.
+#[derive(Clone, Copy, Debug)]
+struct ChainedPoint {
+    point: IndexPoint,
+    previous: u32,
+}
+
+/// The segment that takes commits.
+#[derive(Debug)]
+pub struct ActiveSegment {
+    pub sequence: u64,
+    pub file: FileId,
+    pub file_bytes: u64,
+    pub nonce: u64,
+    /// File position of the next commit.
+    pub position: u64,
+    /// File position behind the last durable commit.
+    pub durable_position: u64,
+    pub commits: u64,
+    pub first_lsn: Lsn,
+    /// Append time of the last entry.
+    time_last: i64,
+    /// Epoch of the last entry.
+    pub epoch_last: u64,
+    /// LSN after the last entry that is replayed to the shard. 0: there is none.
+    pub replay_end: u64,
+    /// See [`super::prepare::Prepared`].
+    pub is_reserved: bool,
+    points: Vec<ChainedPoint>,
+    /// Indexes of the partitions that have batches in this segment.
+    touched: Vec<u32>,
+}
+
+/// A batch, as the index records it.
+#[derive(Clone, Copy, Debug)]
+pub struct Indexed {
+    pub base: u64,
+    pub next: u64,
+    pub lsn: u64,
+    pub position: u64,
+    pub bytes: u64,
+    pub time: i64,
+}
+
+impl Indexed {
+    pub fn of(header: &EntryHeader, position: u64) -> Self {
+        Self {
+            base: header.base_offset.0,
+            next: header.next_offset().0,
+            lsn: header.lsn.0,
+            position,
+            bytes: header.entry_bytes() as u64,
+            time: header.append_time,
+        }
+    }
+}
+
+impl ActiveSegment {
+    pub fn new(sequence: u64, file: FileId, file_bytes: u64, nonce: u64, first_lsn: Lsn) -> Self {
+        Self {
+            sequence,
+            file,
+            file_bytes,
+            nonce,
+            position: COMMITS_START,
+            durable_position: COMMITS_START,
+            commits: 0,
+            first_lsn,
+            time_last: 0,
+            epoch_last: 0,
+            replay_end: 0,
+            is_reserved: false,
+            points: Vec::new(),
+            touched: Vec::new(),
+        }
+    }
+
+    /// Reuses the lists of an earlier segment, to save allocations.
+    pub fn reuse_lists(mut self, room: SparePoints) -> Self {
+        self.points = room.points;
+        self.touched = room.touched;
+        self
+    }
+
+    pub fn has_batches(&self) -> bool {
+        !self.touched.is_empty()
+    }
+
+    fn stamp(&self) -> u64 {
+        self.sequence + 1
+    }
+
+    /// The partition's data in this segment, if it has any.
+    pub fn active_part(&self, partition: &Partition) -> Option<ActivePart> {
+        (partition.active.stamp == self.stamp()).then_some(partition.active)
+    }
+
+    /// Upper bound of the footer's bytes after one more entry.
+    pub fn footer_bound(&self, states: usize, epochs: usize) -> u64 {
+        footer::bytes_bound(
+            self.touched.len() as u64 + 1,
+            self.points.len() as u64 + 1,
+            states as u64 + 1,
+            epochs as u64 + 1,
+        )
+    }
+
+    /// Notes time and epoch of the segment's next entry.
+    pub fn note(&mut self, header: &EntryHeader) {
+        self.epoch_last = self.epoch_last.max(header.epoch.0);
+        if header.kind != EntryKind::Gap {
+            self.time_last = header.append_time;
+        }
+    }
+
+    /// Adds a batch to the index.
+    pub fn index(&mut self, at: u32, partition: &mut Partition, entry: Indexed) {
+        let stamp = self.stamp();
+        let state = &mut partition.active;
+        let is_first = state.stamp != stamp;
+        if is_first {
+            *state = ActivePart {
+                stamp,
+                first_offset: entry.base,
+                time_max: entry.time,
+                ..ActivePart::default()
+            };
+            self.touched.push(at);
+        }
+        let is_later = entry.time.abs_diff(state.point_time) >= point_every_ms(self.points.len());
+        let distance = match self.points.len() < DENSE_POINTS_MAX {
+            true => entry.position - state.point_position,
+            false => state.bytes_since_point,
+        };
+        if is_first || is_later || distance >= POINT_EVERY_BYTES {
+            let point = IndexPoint {
+                offset: entry.base,
+                lsn: entry.lsn,
+                position: entry.position,
+                time: entry.time,
+            };
+            let previous = state.last_point;
+            state.last_point = self.points.len() as u32;
+            state.points += 1;
+            state.bytes_since_point = 0;
+            state.point_time = entry.time;
+            state.point_position = entry.position;
+            self.points.push(ChainedPoint { point, previous });
+        }
+        state.bytes += entry.bytes;
+        state.bytes_since_point += entry.bytes;
+        state.next_offset = entry.next;
+        state.time_max = state.time_max.max(entry.time);
+        let point = &mut self.points[state.last_point as usize].point;
+        point.time = point.time.max(entry.time);
+    }
+
+    /// The points of a partition, latest first.
+    pub fn points_back(&self, state: &ActivePart) -> impl Iterator<Item = IndexPoint> {
+        let chain = std::iter::successors(self.points.get(state.last_point as usize), |it| {
+            self.points.get(it.previous as usize)
+        });
+        chain.take(state.points as usize).map(|chained| chained.point)
+    }
+
+    /// The points of a partition, in the order of offsets.
+    pub fn points_of(&self, state: &ActivePart) -> Vec<IndexPoint> {
+        let mut points: Vec<_> = self.points_back(state).collect();
+        points.reverse();
+        points
+    }
+
+    /// Latest point at or before an entry. A reader starts there to look for the entry.
+    pub fn point_before(&self, lsn: Lsn) -> Option<IndexPoint> {
+        let after = self.points.partition_point(|chained| chained.point.lsn <= lsn.0);
+        Some(self.points.get(after.checked_sub(1)?)?.point)
+    }
+
+    /// The index of the segment, if it ends at this LSN.
+    pub fn build_index(
+        &mut self,
+        partitions: &Partitions,
+        epochs: &Epochs,
+        end_lsn: Lsn,
+    ) -> SegmentIndex {
+        self.touched.sort_unstable_by_key(|at| partitions.list[*at as usize].id);
+        let mut index = SegmentIndex {
+            first_lsn: self.first_lsn.0,
+            end_lsn: end_lsn.0,
+            epoch_last: self.epoch_last,
+            time_last: self.time_last,
+            commits_end: self.position,
+            replay_end: self.replay_end,
+            partitions: Vec::with_capacity(self.touched.len()),
+            points: Vec::with_capacity(self.points.len()),
+            states: states(partitions),
+            epochs: epochs.images(),
+        };
+        for at in &self.touched {
+            let partition = &partitions.list[*at as usize];
+            let state = partition.active;
+            let point_first = index.points.len();
+            index.points.extend(self.points_back(&state));
+            index.points[point_first..].reverse();
+            index.partitions.push(IndexPartition {
+                partition: partition.id.0,
+                point_first: point_first as u32,
+                point_count: state.points,
+                first_offset: state.first_offset,
+                next_offset: state.next_offset,
+                bytes: state.bytes,
+                time_max: state.time_max,
+            });
+        }
+        index
+    }
+
+    /// Seals the segment, with its index so far. Also returns the emptied lists, for the next segment.
+    pub fn seal(
+        mut self,
+        partitions: &Partitions,
+        epochs: &Epochs,
+        end_lsn: Lsn,
+    ) -> (SealedSegment, SparePoints) {
+        let index = self.build_index(partitions, epochs, end_lsn);
+        let sealed = SealedSegment::new(
+            self.sequence,
+            self.file,
+            self.file_bytes,
+            self.nonce,
+            Rc::new(index),
+            IndexLocation::Memory,
+        );
+        self.points.clear();
+        self.touched.clear();
+        (sealed, SparePoints { points: self.points, touched: self.touched })
+    }
+}
+
+/// Emptied lists of a sealed segment, which the next one reuses.
+#[derive(Debug, Default)]
+pub struct SparePoints {
+    points: Vec<ChainedPoint>,
+    touched: Vec<u32>,
+}
+
+/// Bounds of all partitions at this moment, for checkpoints and footers.
+pub fn states(partitions: &Partitions) -> Vec<PartitionImage> {
+    let image = |partition: &Partition| PartitionImage {
+        partition: partition.id.0,
+        deleted: u32::from(partition.deleted),
+        // A log start entry before this image may say it already. The next recovery does not read that entry.
+        log_start: partition.log_start.max(partition.log_start_announced).0,
+        next_offset: partition.next_offset.0,
+    };
+    // A deleted partition is forgotten once its last byte is gone. Its id is never used again.
+    let is_kept = |partition: &&Partition| !partition.is_gone();
+    partitions.list.iter().filter(is_kept).map(image).collect()
+}
+
+/// Returns the [`states`] without the effects of uncommitted entries.
+pub fn committed_states(partitions: &Partitions) -> Vec<PartitionImage> {
+    let written = partitions.list.iter().filter(|it| !it.deleted && it.committed_end.0 > 0);
+    written
+        .map(|it| PartitionImage {
+            partition: it.id.0,
+            deleted: 0,
+            log_start: it.log_start.0,
+            next_offset: it.committed_end.0,
+        })
+        .collect()
+}
+
+/// Location of a sealed segment's index.
+#[derive(Clone, Debug)]
+pub enum IndexLocation {
+    /// In memory. The footer will be written.
+    Memory,
+    /// In memory, and never on disk: the footer has no room, or must not be written. The next recovery scans the
+    /// segment.
+    MemoryForGood,
+    /// As `MemoryForGood`, and the index may lack batches, since entries of the segment are lost.
+    Incomplete,
+    /// In the footer on disk.
+    Footer(Trailer),
+}
+
+/// Whether the cleaner wants to rewrite a segment.
+#[derive(Clone, Copy, Debug)]
+pub enum CleaningState {
+    NotWorthwhile,
+    WorthwhileSince(Monotonic),
+    /// A rewrite was given up.
+    RetryAt(Monotonic),
+}
+
+/// A segment that takes no more commits. A flat summary of its header and footer, hence the many fields.
+#[derive(Debug)]
+pub struct SealedSegment {
+    pub sequence: u64,
+    pub file: FileId,
+    pub file_bytes: u64,
+    pub nonce: u64,
+    pub first_lsn: Lsn,
+    pub end_lsn: Lsn,
+    pub commits_end: u64,
+    pub replay_end: u64,
+    /// Partitions with data in this segment, sorted by id.
+    pub parts: Vec<Part>,
+    pub index_location: IndexLocation,
+    /// The index, if it is not on disk, or if a recent read has loaded it.
+    pub index: Option<Rc<SegmentIndex>>,
+    /// The segment was prepared and never used. It can be removed at any time.
+    pub is_unused: bool,
+    /// Set if the cleaner wrote the segment: sequence of the last one that it replaces.
+    pub replaces_through: Option<u64>,
+    /// Sums of `bytes` and `expired_bytes` of all parts.
+    pub batch_bytes: u64,
+    pub expired_bytes: u64,
+    /// Share of `expired_bytes` that the last rewrite could not remove: a log start lies inside a batch.
+    pub stuck_bytes: u64,
+    pub cleaning: CleaningState,
+}
+
+impl SealedSegment {
+    pub fn new(
+        sequence: u64,
+        file: FileId,
+        file_bytes: u64,
+        nonce: u64,
+        index: Rc<SegmentIndex>,
+        index_location: IndexLocation,
+    ) -> Self {
+        let part = |entry: &IndexPartition| Part {
+            partition: PartitionId(entry.partition),
+            first: entry.first_offset,
+            next: entry.next_offset,
+            bytes: entry.bytes,
+            expired_bytes: 0,
+            time_max: entry.time_max,
+        };
+        let is_empty = index.commits_end == COMMITS_START;
+        Self {
+            sequence,
+            file,
+            file_bytes,
+            nonce,
+            first_lsn: Lsn(index.first_lsn),
+            end_lsn: Lsn(index.end_lsn),
+            commits_end: index.commits_end,
+            replay_end: index.replay_end,
+            parts: index.partitions.iter().map(part).collect(),
+            index_location,
+            replaces_through: None,
+            batch_bytes: index.partitions.iter().map(|part| part.bytes).sum(),
+            expired_bytes: 0,
+            stuck_bytes: 0,
+            cleaning: CleaningState::NotWorthwhile,
+            index: Some(index),
+            is_unused: is_empty,
+        }
+    }
+
+    /// True if the segment has no commits.
+    pub fn is_empty(&self) -> bool {
+        self.commits_end == COMMITS_START
+    }
+
+    pub fn last_sequence(&self) -> u64 {
+        self.replaces_through.unwrap_or(self.sequence)
+    }
+
+    /// True if no batch in the segment may be read any more.
+    pub fn is_expired(&self, partitions: &Partitions) -> bool {
+        self.parts.iter().all(|part| {
+            partitions.get(part.partition).is_some_and(|it| part.next <= it.expired_end())
+        })
+    }
+
+    /// Counts the expired bytes of a partition again. True if it has no live batches here.
+    pub fn count_expired(&mut self, partition: &mut Partition) -> bool {
+        let Ok(at) = self.parts.binary_search_by_key(&partition.id, |part| part.partition) else {
+            return true;
+        };
+        let part = &mut self.parts[at];
+        let more = partition
+            .expired_share(part.first..part.next, part.bytes)
+            .saturating_sub(part.expired_bytes);
+        part.expired_bytes += more;
+        self.expired_bytes += more;
+        partition.expiry.bytes += more;
+        part.next <= partition.expired_end()
+    }
+
+    pub fn find(&self, partition: PartitionId) -> Option<&Part> {
+        let at = self.parts.binary_search_by_key(&partition, |part| part.partition).ok()?;
+        self.parts.get(at)
+    }
+}

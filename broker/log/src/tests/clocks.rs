@@ -1,0 +1,89 @@
+//! Wall clocks that are wrong for a while: append times, retention and searches by time recover.
+
+use corelog_protocol::ids::Offset;
+
+use super::cleaning::settle;
+use super::rig::{Disk, P, Q, Rig, body, config};
+use crate::{LogEvent, Lookup, Retention};
+
+const TODAY: i64 = 1_800_000_000_000;
+const DAY: i64 = 24 * 3_600_000;
+const CENTURY: i64 = 36_500 * DAY;
+
+/// A log that keeps `P` for 30 s.
+fn started(disk: Disk, wall: i64) -> Rig {
+    let mut rig = Rig::new(config(), disk);
+    rig.now.wall.0 = wall;
+    rig.log.open_partition(P, Retention { age_ms: Some(30_000), bytes: None });
+    rig.run();
+    rig
+}
+
+/// Appends a batch, which must get the time of the clock, and lets 10 s pass. Returns the log start.
+fn write(rig: &mut Rig) -> u64 {
+    assert_eq!(rig.append(P, &body(1, 100)).unwrap().append_time, rig.now.wall.0);
+    settle(rig, 10);
+    rig.log.partition(P).unwrap().log_start.0
+}
+
+fn offset_at(rig: &mut Rig, time: i64) -> Lookup {
+    let answer = rig.call(|log, io| log.offset_at_time(io, P, time));
+    rig.run();
+    match (answer, rig.events.pop()) {
+        (Lookup::Waiting(_), Some(LogEvent::LookupDone { answer, .. })) | (answer, _) => answer,
+    }
+}
+
+#[test]
+pub fn clock_that_jumps_by_a_century_changes_no_age() {
+    for jump in [CENTURY, -CENTURY] {
+        let mut rig = started(Disk::new(), TODAY);
+        write(&mut rig);
+        rig.now.wall.0 += jump;
+        assert_eq!(write(&mut rig), 0);
+        let wall = rig.now.wall.0 - jump;
+        let mut rig = started(rig.shut_down(), wall);
+        assert!(write(&mut rig) <= 1);
+        settle(&mut rig, 24);
+        assert_eq!(write(&mut rig), 3);
+    }
+}
+
+#[test]
+pub fn record_that_shares_an_index_point_with_one_before_two_jumps_keeps_its_age() {
+    let mut rig = started(Disk::new(), TODAY);
+    rig.commit(P, &body(0, 100));
+    for jump in [CENTURY + 900, -CENTURY] {
+        rig.now.wall.0 += jump;
+        rig.commit(Q, &body(1, 100));
+    }
+    rig.pass(900);
+    rig.commit(P, &body(2, 100));
+    rig.log.open_partition(P, Retention { age_ms: Some(800), bytes: None });
+    // Deletes nothing, but has retention run at once.
+    rig.log.delete_before(P, Offset(0));
+    rig.pass_times(7, 100);
+    assert!(rig.log.partition(P).unwrap().log_start <= Offset(1));
+    settle(&mut rig, 3);
+    assert_eq!(rig.log.partition(P).unwrap().log_start, Offset(2));
+}
+
+#[test]
+fn search_by_time_skips_records_of_a_clock_that_was_ahead_since_the_start() {
+    // The right time comes in every position of a segment.
+    for wrong in 1..16 {
+        let mut rig = started(Disk::new(), TODAY + DAY);
+        rig.commit_each(P, 0..wrong, 100);
+        rig.now.wall.0 -= DAY;
+        settle(&mut rig, 5);
+        assert_eq!(offset_at(&mut rig, TODAY + 4_000), Lookup::Found(None));
+        write(&mut rig);
+        write(&mut rig);
+        for (time, offset) in [(-1, 0), (4_000, wrong), (9_000, wrong + 1)] {
+            assert_eq!(
+                offset_at(&mut rig, TODAY + time),
+                Lookup::Found(Some(Offset(offset.into())))
+            );
+        }
+    }
+}

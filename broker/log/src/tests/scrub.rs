@@ -1,0 +1,138 @@
+//! The scrub finds corrupt entries that no client reads.
+
+use corelog_base::io::time::Monotonic;
+use corelog_protocol::ids::Lsn;
+
+use super::replica::{dormant, follow, follower_of, leader, position, replica, resume, started_at};
+use super::rig::{P, Rig, body};
+use crate::event::LaneRead;
+use crate::scrub::Scrub;
+use crate::{LogConfig, LogEvent, Read, ReadId};
+
+fn damaged(rig: &Rig) -> Vec<Lsn> {
+    let lsn = |event: &LogEvent| match event {
+        LogEvent::Damaged { lsn, .. } => Some(*lsn),
+        _ => None,
+    };
+    rig.events.iter().filter_map(lsn).collect()
+}
+
+/// A leader with 60 batches of this size, and a running follower with the same entries.
+pub fn followed_with(size: usize, scrub_bytes_per_second: u64) -> (Rig, Rig) {
+    let mut leader = leader(1);
+    leader.commit_each(P, 0..60, size);
+    let config = LogConfig { scrub_bytes_per_second, tail_cache_bytes: 1, ..replica() };
+    let mut rig = follower_of(config);
+    follow(&mut rig, &mut leader, 20_000);
+    (leader, rig)
+}
+
+/// Corrupts the batch with this tag.
+fn rot(rig: &mut Rig, tag: u32) {
+    let (name, at) = rig.disk.locate(&body(tag, 3_000));
+    rig.disk.flip(&name, at + 500);
+}
+
+#[test]
+fn scrub_keeps_its_speed_limit_and_reports_no_intact_entry() {
+    let (mut leader, mut rig) = followed_with(3_000, 50_000);
+    rig.pass(60_000);
+    let before = rig.log.counters().scrub_bytes;
+    let mut passed = 0;
+    for _ in 0..40 {
+        rig.pass(100);
+        passed += 100;
+        let bytes = rig.log.counters().scrub_bytes - before;
+        assert!(bytes <= 50_000 * passed / 1_000 + (256 << 10), "{bytes} after {passed} ms");
+    }
+    rig.pass_times(10, 60_000);
+    assert!(rig.log.counters().scrub_bytes > 2 * 3_000 * 20, "it begins anew");
+    assert_eq!((damaged(&rig), rig.log.counters().scrub_corrupt_entries), (vec![], 0));
+    for rig in [&mut rig, &mut leader] {
+        rig.stop();
+    }
+}
+
+#[test]
+fn corrupt_entries_found_by_the_scrub_are_reported_and_replaced() {
+    let (mut leader, mut rig) = followed_with(3_000, 1 << 20);
+    rot(&mut rig, 5);
+    rot(&mut rig, 25);
+    rig.pass_times(20, 60_000);
+    assert!(rig.log.counters().scrub_corrupt_entries >= 2);
+    assert_eq!(damaged(&rig).last(), Some(&Lsn(6)), "the lowest");
+    let (whole, has) = (leader.log.readable_end(), position(1, 6));
+    assert_eq!(rig.ends(), (has, whole));
+    let mut rig = started_at(rig.shut_down(), resume(6, 1, Some(whole)));
+    assert_eq!(rig.ends(), (has, whole));
+    follow(&mut rig, &mut leader, 20_000);
+    assert_eq!(rig.ends(), (whole, whole));
+    let mut rig = dormant(rig.shut_down());
+    assert_eq!(rig.all_copies(Lsn(0)).0, leader.all_copies(Lsn(0)).0, "byte for byte");
+    rig.stop();
+    leader.stop();
+}
+
+/// The scrub reaches the end of the readable entries, and must notice that one is missing.
+#[test]
+fn scrub_finds_a_corrupt_header_of_the_last_entry_in_a_segment() {
+    let (mut leader, mut rig) = followed_with(3_000, 1 << 20);
+    let last = rig.log.segments.active_first_lsn().expect("it is running").0 - 1;
+    let (name, at) = rig.disk.locate(&body(last as u32 - 1, 3_000));
+    // Two wrong bytes. A single wrong bit would be corrected.
+    rig.disk.flip(&name, at - 20);
+    rig.disk.flip(&name, at - 30);
+    rig.pass_times(5, 60_000);
+    assert_eq!(damaged(&rig), [Lsn(last)]);
+    rig.stop();
+    leader.stop();
+}
+
+#[test]
+fn damage_met_by_a_reader_is_located_while_the_scrub_is_off() {
+    let (mut leader, mut rig) = followed_with(3_000, 0);
+    rig.log.set_committed(Lsn(1 << 40));
+    rot(&mut rig, 7);
+    rig.pass(120_000);
+    assert_eq!(damaged(&rig), []);
+    let read = rig.read(P, 7, 1_000);
+    assert!(matches!(read, Err(Read::Corrupt { .. })), "{read:?}");
+    rig.pass(1);
+    assert_eq!((damaged(&rig), rig.log.readable_end()), (vec![Lsn(8)], position(1, 8)));
+    let scrubbed = rig.log.counters().scrub_bytes;
+    rig.pass(120_000);
+    assert_eq!(rig.log.counters().scrub_bytes, scrubbed, "it is off");
+    rig.stop();
+    leader.stop();
+}
+
+#[test]
+fn damage_met_by_a_reader_is_located_in_the_active_segment() {
+    let (mut leader, mut rig) = followed_with(3_000, 0);
+    rig.log.set_committed(Lsn(1 << 40));
+    let lsn = rig.log.segments.active_first_lsn().expect("it is running");
+    assert!(lsn < rig.log.next_lsn(), "it has something");
+    // The first entry of the log is an epoch start, not a batch.
+    let tag = lsn.0 - 1;
+    rot(&mut rig, tag as u32);
+    let read = rig.read(P, tag, 1_000);
+    assert!(matches!(read, Err(Read::Corrupt { .. })), "{read:?}");
+    rig.pass(1);
+    assert_eq!((damaged(&rig), rig.log.readable_end()), (vec![lsn], position(1, lsn.0)));
+    rig.stop();
+    leader.stop();
+}
+
+#[test]
+fn search_of_an_older_segment_survives_the_read_that_was_in_flight() {
+    let (mut leader, mut rig) = followed_with(3_000, 0);
+    let (mut scrub, now) = (Scrub::default(), Monotonic(0));
+    scrub.on_ordered(Some(ReadId(1)), now);
+    scrub.search(0, Lsn(3), Lsn(10));
+    let later_segment = LaneRead::Ready { end: Lsn(50), bytes: 4_096 };
+    scrub.on_read(&mut rig.log.common, &rig.log.segments, later_segment, now);
+    assert!(scrub.is_searching());
+    assert_eq!(scrub.next_read(&rig.log.segments, &rig.log.tail, now), Some(Lsn(3)));
+    rig.stop();
+    leader.stop();
+}

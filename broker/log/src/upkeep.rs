@@ -1,0 +1,384 @@
+//! Connects the background work that gives space back: `retention`, `compact` and `clean`. It runs in ticks.
+//!
+//! The leader decides, and appends its decisions as log starts and *lane checkpoints*. A lane checkpoint is a replicated
+//! entry with the whole state of the lane. A follower that gets gaps in place of old entries takes its state from there.
+
+use corelog_base::io::time::{Monotonic, Now, Wall};
+use corelog_base::limits::BODY_BYTES_HARD;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::entry::{EntryKind, entry_bytes};
+use corelog_protocol::ids::{Lsn, Offset, PartitionId};
+
+use super::append::{EntrySpec, ReserveAccess};
+use super::clean::{CleanContext, Cleaner};
+use super::clock::{self, IDLE_MS_MAX, LaneClock};
+use super::compact::{Compactor, RoundTime};
+use super::event::{LogSpace, NO_PARTITION, PartitionBytes};
+use super::format::checkpoint::{self, CheckpointImage};
+use super::format::log_start;
+use super::format::upkeep::{ClockStep, Tombstones};
+use super::partitions::Partition;
+use super::retention::{LaneTime, Retainer};
+use super::{Compaction, Io, Log, State};
+
+/// Ticks between two lane checkpoints, at least, unless the clock jumps.
+const CHECKPOINT_TICKS: u64 = 3;
+
+#[derive(Debug, Default)]
+pub struct Upkeep {
+    pub retention: Retainer,
+    pub compactor: Compactor,
+    pub cleaner: Cleaner,
+    tick_at: Monotonic,
+    /// LSN of a committed lane checkpoint that this follower had no room to copy.
+    adopted_end: Lsn,
+    /// Earliest time of the next lane checkpoint.
+    checkpoint_at: Monotonic,
+    /// The leader's log must not grow now, for example during a leadership transfer.
+    are_appends_held: bool,
+}
+
+impl Upkeep {
+    pub fn on_recovered(&mut self, config: &super::LogConfig, now: Monotonic) {
+        (self.tick_at, self.checkpoint_at) =
+            (now + config.ticks(1), now + config.ticks(CHECKPOINT_TICKS));
+    }
+
+    /// Has the next tick at this time, unless it is planned earlier.
+    pub fn tick_before(&mut self, at: Monotonic) {
+        self.tick_at = self.tick_at.min(at);
+    }
+
+    pub fn deadline(&self) -> Monotonic {
+        let jobs = self.cleaner.deadline().into_iter().chain(self.compactor.deadline());
+        jobs.fold(self.tick_at, Monotonic::min)
+    }
+}
+
+impl Log {
+    /// Compacts a partition by key from now on, or no longer.
+    pub fn set_compaction(&mut self, partition: PartitionId, policy: Option<Compaction>) {
+        self.upkeep.compactor.set_policy(partition, policy);
+    }
+
+    /// Moves a partition's log start to `offset`, at most to the high watermark. [`super::LogEvent::LogStartMoved`]
+    /// follows when that is committed. The request is forgotten if this replica stops leading.
+    pub fn delete_before(&mut self, partition: PartitionId, offset: Offset) {
+        if let Some(partition) =
+            self.partitions.get(partition).filter(|_| self.replica.epoch_started)
+        {
+            self.upkeep.retention.request(partition, offset);
+            self.upkeep.tick_before(Monotonic(0));
+        }
+    }
+
+    /// The log starts of a leader that serves, for [`Self::adopt_log_starts`].
+    pub fn committed_log_starts(&self) -> Vec<u8> {
+        log_start::encode(
+            self.partitions()
+                .map(|(id, bounds)| (id, bounds.log_start))
+                .filter(|(_, start)| start.0 > 0),
+        )
+    }
+
+    /// Applies a leader's committed log starts and [`Self::cleanable_end`] ahead of their entries. A restart may forget
+    /// them. That is safe: this replica neither leads nor serves until it has those entries.
+    pub fn adopt_log_starts(&mut self, body: &[u8], cleanable_end: Lsn) {
+        self.upkeep.adopted_end = self.upkeep.adopted_end.max(cleanable_end);
+        for (id, start) in log_start::decode(body).into_iter().flatten() {
+            if let Some(at) = self.partitions.find(id) {
+                let partition = &mut self.partitions.list[at as usize];
+                partition.log_start = partition.log_start.max(start.min(partition.committed_end));
+            }
+        }
+    }
+
+    /// A follower keeps its leader's time, so that it notices a different clock of its own when it takes over.
+    /// `appended_at`: when the leader appended the last entry, if that is known.
+    pub fn follow_leader_clock(&mut self, appended_at: Option<Now>) {
+        let wall = Wall(self.tail.append_time);
+        self.tail.clock =
+            appended_at.map(|now| LaneClock::at(Now { wall, ..now })).unwrap_or_default();
+    }
+
+    /// Pauses or resumes rewrites and compaction on this replica. Log starts still move.
+    pub fn pause_cleaning(&mut self, is_paused: bool) {
+        self.upkeep.cleaner.is_paused = is_paused;
+        if is_paused {
+            self.upkeep.compactor.cancel_scan(&mut self.reads);
+        }
+    }
+
+    /// Keeps a leader from appending log starts and lane checkpoints, or allows it again.
+    pub fn hold_own_appends(&mut self, are_held: bool) {
+        self.upkeep.are_appends_held = are_held;
+    }
+
+    /// Entries below this LSN may become gaps. 0 while the latest lane checkpoint is not committed.
+    pub fn cleanable_end(&self) -> Lsn {
+        let is_committed = self.settled_end() >= Some(Lsn(self.tail.upkeep.checkpoint_end));
+        if is_committed {
+            self.tail.upkeep.cleanable_end().max(self.upkeep.adopted_end)
+        } else {
+            Lsn(0)
+        }
+    }
+
+    pub fn has_compaction(&self) -> bool {
+        self.upkeep.compactor.has_partitions() || !self.tail.upkeep.compactions.is_empty()
+    }
+
+    /// The round of compaction up to which deleted values have left this disk. A round is named by the end LSN of its
+    /// lane checkpoint. `None`: no tombstone waits for the answer.
+    pub fn purged_round(&self) -> Option<Lsn> {
+        let mut points = self.tail.upkeep.compactions.iter();
+        let is_awaited = points.any(|point| matches!(point.tombstones, Tombstones::Purging { .. }));
+        is_awaited.then(|| Lsn(self.upkeep.compactor.purged_round(&self.tail.upkeep)))
+    }
+
+    /// Tells a leader the lowest [`Self::purged_round`] of its followers, learners included.
+    pub fn set_purged_by_followers(&mut self, round: Lsn) {
+        self.upkeep.compactor.purged_by_followers = round.0;
+    }
+
+    /// Stored bytes of a partition on this replica. `None` if it is unknown or deleted.
+    pub fn partition_bytes(&self, partition: PartitionId) -> Option<PartitionBytes> {
+        let partition = self.partitions.get(partition).filter(|partition| !partition.deleted)?;
+        let live = self.live_bytes(partition);
+        Some(PartitionBytes { live, dead: partition.bytes - live })
+    }
+
+    /// Live bytes of each partition that has any.
+    pub fn live_partitions(&self) -> impl Iterator<Item = (PartitionId, u64)> {
+        self.partitions
+            .list
+            .iter()
+            .map(|it| (it.id, self.live_bytes(it)))
+            .filter(|(_, bytes)| *bytes > 0)
+    }
+
+    fn live_bytes(&self, partition: &Partition) -> u64 {
+        if partition.expired_end() >= partition.next_offset.0 {
+            return 0;
+        }
+        let active = self.segments.active.as_ref().and_then(|active| active.active_part(partition));
+        let in_active = active
+            .map_or(0, |it| partition.expired_share(it.first_offset..it.next_offset, it.bytes));
+        let superseded = self.upkeep.compactor.superseded_bytes(partition.id);
+        partition.bytes.saturating_sub(partition.expiry.bytes + in_active + superseded)
+    }
+
+    /// Disk space of this log, by cause. Takes time in proportion to partitions and segments.
+    pub fn space(&self) -> LogSpace {
+        let live = self.partitions.list.iter().map(|partition| self.live_bytes(partition)).sum();
+        let sealed: u64 = self.segments.sealed.iter().map(|sealed| sealed.file_bytes).sum();
+        let (written, size) =
+            self.segments.active.as_ref().map_or((0, 0), |it| (it.position, it.file_bytes));
+        let cleaner = &self.upkeep.cleaner;
+        LogSpace {
+            live,
+            dead: (sealed + written + cleaner.removals.bytes()).saturating_sub(live),
+            reserved: size - written + self.segments.preparer.file_bytes(),
+            cleanable: cleaner.cleanable_bytes + cleaner.removals.bytes(),
+        }
+    }
+
+    /// End of the committed entries. `None` while a recovered entry is uncommitted: recovery has applied its log starts.
+    fn settled_end(&self) -> Option<Lsn> {
+        match is_planted(Bug::CleanedBeforeCommit) {
+            true => Some(self.tail.durable_end),
+            false => Some(self.committed_end()).filter(|end| *end >= self.replica.recovered_end),
+        }
+    }
+
+    /// The cleaner, and the parts of the log that it uses.
+    pub(super) fn cleaning<'a, 'i>(
+        &'a mut self,
+        io: &'a mut Io<'i>,
+    ) -> (&'a mut Cleaner, CleanContext<'a, 'i>) {
+        let cx = CleanContext {
+            committed_end: self.settled_end(),
+            cleanable_end: self.cleanable_end(),
+            reusable_bytes: self.segment_sizes().min(),
+            io,
+            common: &mut self.common,
+            tail: &mut self.tail,
+            writer: &mut self.writer,
+            segments: &mut self.segments,
+            partitions: &mut self.partitions,
+            reads: &mut self.reads,
+            damage: &mut self.damage,
+            compactor: &mut self.upkeep.compactor,
+            retention: &self.upkeep.retention,
+        };
+        (&mut self.upkeep.cleaner, cx)
+    }
+
+    pub(super) fn advance_upkeep(&mut self, io: &mut Io<'_>) {
+        let now = io.now.monotonic;
+        if now >= self.upkeep.tick_at {
+            self.upkeep.tick_at = now + self.common.config.ticks(1);
+            self.tick(io);
+        }
+        let (reads, compactor, mut cx) = self.reading(io);
+        let mut has_ended = compactor.advance(reads, &mut cx);
+        if !self.upkeep.cleaner.is_idle() {
+            let (cleaner, mut cx) = self.cleaning(io);
+            has_ended |= cleaner.advance(&mut cx);
+        }
+        if has_ended {
+            self.upkeep.tick_before(now);
+        }
+    }
+
+    fn tick(&mut self, io: &mut Io<'_>) {
+        let (cleaner, mut cx) = self.cleaning(io);
+        cleaner.drop_unused(&mut cx);
+        self.segments.count_expired(&mut self.partitions);
+        let is_settled = self.settled_end() >= Some(Lsn(self.tail.upkeep.checkpoint_end));
+        let Upkeep { cleaner, compactor, .. } = &mut self.upkeep;
+        if cleaner.rewrite.is_none() {
+            let (first, may_scan) = (self.segments.first_lsn(), is_settled && !cleaner.is_paused);
+            compactor.on_tick(
+                &self.common.config,
+                &self.tail.upkeep,
+                first,
+                io.now.monotonic,
+                may_scan,
+            );
+            self.seal_for_cleaner(io);
+        }
+        let leads = self.replica.epoch_started && !self.upkeep.are_appends_held
+            || is_planted(Bug::FollowerAppendsLogStarts);
+        if leads && is_settled && self.state == State::Running && self.common.config.has_topics() {
+            self.decide(io);
+        }
+        let (cleaner, mut cx) = self.cleaning(io);
+        cleaner.on_tick(&mut cx);
+    }
+
+    /// Changes to the next segment early, if the active one has to be rewritten.
+    fn seal_for_cleaner(&mut self, io: &mut Io<'_>) {
+        let Some(first) = self.segments.active_first_lsn() else { return };
+        let is_strict = self.upkeep.compactor.superseded_in(first..Lsn(u64::MAX)).is_strict;
+        let is_needed = is_strict && !self.upkeep.cleaner.is_paused
+            || self.damage.needs_rewrite.is_some_and(|(lsn, _)| lsn >= first);
+        let may_roll = self.segments.preparer.has_next() && !self.writer.zero_fill.is_in_flight();
+        if is_needed && may_roll && self.writer.has_room(&self.common.config) {
+            if self.writer.begun().is_some() {
+                self.write_commit(io);
+            }
+            self.roll(io, 0, 0, ReserveAccess::None);
+        }
+    }
+
+    /// The leader's part of a tick.
+    fn decide(&mut self, io: &mut Io<'_>) {
+        let (time, now) = (self.follow_clock(io), io.now.monotonic);
+        let lane_time = LaneTime { now: time, steps: &self.tail.upkeep.clock_steps };
+        self.upkeep.retention.find_expired(
+            &mut self.common,
+            io,
+            &self.segments,
+            &mut self.partitions,
+            lane_time,
+        );
+        if let Some(starts) = self.upkeep.retention.due() {
+            let body = log_start::encode(starts.iter().copied());
+            let entry = EntrySpec::own(EntryKind::LogStart, NO_PARTITION, &body);
+            let Ok(appended) = self.append_entry(io, entry) else { return };
+            self.upkeep.retention.clear_wanted();
+            self.upkeep.retention.on_appended(&mut self.partitions, appended.lsn, starts);
+        }
+        if now < self.upkeep.checkpoint_at {
+            return;
+        }
+        let (image, at) =
+            (&self.tail.upkeep, RoundTime { round: self.tail.next_lsn.0 + 1, time, now });
+        let points =
+            self.upkeep.compactor.next_points(&self.common.config, image, &self.partitions, at);
+        // On a full disk the entry takes reserved space, so it has to free some.
+        let is_full = self.segments.preparer.is_full();
+        let mut uncovered =
+            self.segments.sealed.iter().filter(|it| it.end_lsn > image.cleanable_end());
+        let is_due = uncovered.any(|it| !is_full || it.expired_bytes > 0 || it.parts.is_empty())
+            || points != image.compactions
+            || !is_full && time.saturating_sub(self.tail.append_time) >= IDLE_MS_MAX;
+        if is_due {
+            let mut image = self.checkpoint_image();
+            image.upkeep.compactions = points;
+            self.append_lane_checkpoint(io, image, None);
+        }
+    }
+
+    /// Records a jump of the wall clock, if there was one. Returns the lane's time.
+    pub(super) fn follow_clock(&mut self, io: &mut Io<'_>) -> i64 {
+        let (time, wall) = (self.tail.clock.read(io.now, self.tail.append_time), io.now.wall.0);
+        if time == wall || !self.common.config.has_topics() {
+            return time;
+        }
+        let step =
+            ClockStep { lsn: self.tail.next_lsn.0, time: wall, jump_ms: wall.saturating_sub(time) };
+        let mut image = self.checkpoint_image();
+        image.shift_times(step.jump_ms);
+        image.upkeep.clock_steps.retain(|step| Lsn(step.lsn) > self.segments.first_lsn());
+        clock::push_step(&mut image.upkeep.clock_steps, step);
+        self.append_lane_checkpoint(io, image, Some(step));
+        self.tail.clock.read(io.now, self.tail.append_time)
+    }
+
+    /// Appends a lane checkpoint, if there is room. `step`: the lane's clock jumps with it.
+    fn append_lane_checkpoint(
+        &mut self,
+        io: &mut Io<'_>,
+        mut image: CheckpointImage,
+        step: Option<ClockStep>,
+    ) {
+        image.upkeep.checkpoint_end = self.tail.next_lsn.0 + 1;
+        let body = checkpoint::encode(&image);
+        // A change of segments writes a local checkpoint, which must still have the old time.
+        let bytes = entry_bytes(body.len());
+        if body.len() > BODY_BYTES_HARD
+            || self.make_room(io, bytes, bytes, ReserveAccess::All).is_err()
+        {
+            return;
+        }
+        if let Some(ClockStep { time, jump_ms, .. }) = step {
+            let lane = self.common.config.lane.0;
+            tracing::warn!(
+                lane,
+                jump_ms,
+                "the clock has jumped: new records get the new time, old ones keep their age"
+            );
+            self.common.counters.clock_steps += 1;
+            (self.tail.clock, self.tail.append_time) = (LaneClock::at(io.now), time);
+            self.producers.load(&image.producers, image.forgotten_time);
+            self.partitions.forget_ages();
+        }
+        let entry = EntrySpec::own(EntryKind::LaneCheckpoint, NO_PARTITION, &body);
+        self.append_entry(io, entry).expect("room was made for the entry");
+        self.tail.upkeep = image.upkeep;
+        // Large checkpoints are rarer: 64 KiB per tick, but at least one in 60 ticks.
+        let ticks = (bytes as u64 >> 16).clamp(CHECKPOINT_TICKS, 60);
+        self.upkeep.checkpoint_at = io.now.monotonic + self.common.config.ticks(ticks);
+    }
+
+    /// Takes over the state in a leader's lane checkpoint. A follower that got no gaps has that state already.
+    pub(super) fn install_lane_checkpoint(&mut self, lsn: Lsn, image: CheckpointImage) {
+        self.tail.upkeep = image.upkeep;
+        if is_planted(Bug::LaneCheckpointIgnored) {
+            return;
+        }
+        self.producers.load(&image.producers, image.forgotten_time);
+        let mut starts = Vec::new();
+        for state in image.partitions.iter().filter(|state| state.next_offset > 0) {
+            let id = PartitionId(state.partition);
+            if state.deleted == 1 {
+                self.delete_partition(id);
+            } else if self.partitions.ensure(id).log_start.0 < state.log_start {
+                starts.push((id, Offset(state.log_start)));
+            }
+        }
+        self.upkeep.retention.on_appended(&mut self.partitions, lsn, starts);
+    }
+}

@@ -1,0 +1,60 @@
+//! The pause of appends at the end of a replica reassignment, in which the new replicas get the last entries.
+//!
+//! A pause ends after `APPENDS_PAUSED_NS_MAX`, whether or not that was enough. The next one begins no earlier than
+//! `APPENDS_PAUSE_RETRY_NS` after its start, so producers are held up for a small part of the time only.
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::limits::{APPENDS_PAUSE_RETRY_NS, APPENDS_PAUSED_NS_MAX};
+
+#[derive(Clone, Copy, Default, Debug)]
+pub enum AppendPause {
+    #[default]
+    None,
+    Active {
+        since: Monotonic,
+    },
+    /// The last pause, which began at `since`, was too short for the new replicas.
+    Over {
+        since: Monotonic,
+    },
+}
+
+impl AppendPause {
+    pub fn is_active(&self) -> bool {
+        matches!(self, Self::Active { .. })
+    }
+
+    /// On a tick during a reassignment. `are_caught_up`: the new replicas lack only the latest entries.
+    pub fn on_tick(&mut self, are_caught_up: bool, now: Monotonic) {
+        *self = match *self {
+            Self::Active { since } if now >= since + Nanos(APPENDS_PAUSED_NS_MAX) => {
+                Self::Over { since }
+            }
+            Self::None if are_caught_up => Self::Active { since: now },
+            Self::Over { since }
+                if are_caught_up && now >= since + Nanos(APPENDS_PAUSE_RETRY_NS) =>
+            {
+                Self::Active { since: now }
+            }
+            unchanged => unchanged,
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn appends_pause_briefly_once_learners_caught_up_and_again_after_thirty_seconds() {
+        let mut pause = AppendPause::default();
+        let mut paused = Vec::new();
+        for second in 0..40 {
+            pause.on_tick(second > 3, Monotonic(second * 1_000_000_000));
+            if pause.is_active() {
+                paused.push(second);
+            }
+        }
+        assert_eq!(paused, [4, 5, 34, 35]);
+    }
+}

@@ -1,0 +1,122 @@
+//! Detects that a leader's disk makes no progress while a follower's disk does.
+//!
+//! Such a leader still hears every acknowledgment, but serves none of the new entries: it must have flushed them
+//! itself. Time is counted in ticks, so that a process that was paused does not blame its disk.
+
+use corelog_base::io::disk::OpId;
+use corelog_base::limits::DISK_STALL_TICKS;
+use corelog_protocol::ids::Lsn;
+
+use super::follower_progress::Progress;
+
+/// Number of ticks in a row at which a disk had work and finished none of it.
+#[derive(Default, Debug)]
+pub struct IdleTicks(u32);
+
+impl IdleTicks {
+    pub fn on_tick(&mut self, is_idle: bool) {
+        self.0 = if is_idle { self.0.saturating_add(1) } else { 0 };
+    }
+
+    pub fn is_stalled(&self) -> bool {
+        self.0 >= DISK_STALL_TICKS
+    }
+}
+
+/// The detector of one leader.
+#[derive(Default, Debug)]
+pub struct DiskStall {
+    /// Durable LSN of the leader's log at the last tick.
+    durable: Lsn,
+    /// Disk order that was preparing an awaited segment at the last tick.
+    awaited_segment: Option<OpId>,
+    idle_ticks: IdleTicks,
+    /// The disk is stalled, and that of a follower is not: another replica should lead.
+    pub is_detected: bool,
+}
+
+impl DiskStall {
+    /// `durable` and `end`: of the leader's log. `awaited_segment`: the disk order for a new segment that appends wait
+    /// for. While they wait, nothing is written, and a stall does not show in the durable LSN.
+    pub fn on_tick<'a>(
+        &mut self,
+        durable: Lsn,
+        end: Lsn,
+        awaited_segment: Option<OpId>,
+        mut voting_followers: impl Iterator<Item = &'a Progress>,
+    ) {
+        let is_segment_late = awaited_segment.is_some() && awaited_segment == self.awaited_segment;
+        let is_idle = durable == self.durable && (durable < end || is_segment_late);
+        self.idle_ticks.on_tick(is_idle);
+        self.durable = durable;
+        self.awaited_segment = awaited_segment;
+        // Entries are sent when their commit is handed to the disk. So a stalled disk also holds back the followers:
+        // one that has flushed everything sent to it counts as ahead.
+        let waits_for_entries = |it: &Progress| {
+            let has_more_to_send = it.sent < end || is_segment_late && !it.is_disk_full;
+            it.durable >= durable && it.durable == it.sent && has_more_to_send
+        };
+        let is_ahead =
+            |it: &Progress| !it.is_probing() && (it.durable > durable || waits_for_entries(it));
+        self.is_detected = self.idle_ticks.is_stalled() && voting_followers.any(is_ahead);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_base::io::time::Monotonic;
+    use corelog_protocol::ids::BrokerId;
+
+    use super::*;
+
+    /// A follower that replicates, with these positions.
+    fn follower(sent: u64, durable: u64) -> Progress {
+        let mut follower = Progress::new(BrokerId(2), false, Monotonic(0));
+        follower.become_replicating(Lsn(sent), Lsn(durable), false, Monotonic(0));
+        follower
+    }
+
+    fn is_detected_after(ticks: u32, follower: &Progress, durable: u64, end: u64) -> bool {
+        let silent = Progress::new(BrokerId(3), false, Monotonic(0));
+        let mut stall = DiskStall::default();
+        for _ in 0..ticks {
+            stall.on_tick(Lsn(durable), Lsn(end), None, [follower, &silent].into_iter());
+        }
+        stall.is_detected
+    }
+
+    #[test]
+    fn disk_is_stalled_only_if_a_follower_has_flushed_more_or_waits_for_entries() {
+        let ticks = DISK_STALL_TICKS + 1;
+        assert!(is_detected_after(ticks, &follower(6, 6), 5, 6), "the follower has more");
+        assert!(is_detected_after(ticks, &follower(5, 5), 5, 6), "the disk accepts no commit");
+        assert!(!is_detected_after(ticks - 1, &follower(5, 5), 5, 6), "too early");
+        assert!(!is_detected_after(ticks, &follower(6, 5), 5, 6), "both disks are stalled");
+        assert!(!is_detected_after(ticks, &follower(5, 5), 5, 5), "nothing is written");
+        assert!(!is_detected_after(ticks, &follower(5, 4), 5, 6), "the follower is behind");
+        let mut unreachable = follower(6, 6);
+        unreachable.become_probing();
+        assert!(!is_detected_after(ticks, &unreachable, 5, 6), "the follower is unreachable");
+    }
+
+    #[test]
+    fn unanswered_segment_order_counts_as_stalled_disk_if_a_follower_has_room() {
+        let is_detected = |follower: &Progress, order: fn(u32) -> u64| {
+            let mut stall = DiskStall::default();
+            for tick in 0..=DISK_STALL_TICKS {
+                let segment = Some(OpId(order(tick)));
+                stall.on_tick(Lsn(5), Lsn(5), segment, std::iter::once(follower));
+            }
+            stall.is_detected
+        };
+        assert!(is_detected(&follower(5, 5), |_| 7), "one order is never answered");
+        assert!(
+            !is_detected(&follower(5, 5), u64::from),
+            "each order is answered: the disk is full"
+        );
+        assert!(!is_detected(&follower(5, 4), |_| 7), "the follower is behind");
+        let mut full = follower(5, 5);
+        full.is_disk_full = true;
+        assert!(!is_detected(&full, |_| 7), "the follower's disk is full");
+    }
+}

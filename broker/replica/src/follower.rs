@@ -1,0 +1,81 @@
+//! State that only a follower keeps: its leader, its last acknowledgment, and how fresh its reads are.
+//!
+//! The follower's steps are in `member/following.rs`, and the entries that it receives pass through
+//! `shard/replication/incoming.rs`.
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::limits::FOLLOWER_READ_AGE_NS_MAX;
+use corelog_protocol::ids::{BrokerId, Epoch, Lsn};
+
+use super::log_match::LeaderAnnounce;
+
+/// State of the follower role, for one leader and epoch.
+#[derive(Debug)]
+pub struct Follower {
+    pub leader: BrokerId,
+    pub epoch: Epoch,
+    /// Durable LSN that was last acknowledged to the leader.
+    pub acked: Lsn,
+    /// LSN from which the leader was last asked to send, until entries arrive that fit. Prevents repeated requests.
+    pub requested_from: Option<Lsn>,
+    /// Highest committed LSN that the leader has sent. May lie above the end of this log.
+    pub committed: Lsn,
+    /// End of the entries in memory that was last acknowledged to the leader.
+    pub acked_received: Lsn,
+    /// The leader wants acknowledgments of entries that are in memory and not flushed yet, for the level
+    /// `quorum_memory`.
+    pub wants_memory_acks: bool,
+    /// The last message to the leader said that this disk has no room for batches.
+    pub reported_disk_full: bool,
+    /// A committed LSN of the leader, and the time at which it arrived. Not all entries below it are readable here yet.
+    awaited_commit: Option<(Lsn, Monotonic)>,
+    /// Arrival time of the last committed LSN whose entries are all readable here. Reads are at least as fresh as that.
+    fresh_as_of: Option<Monotonic>,
+}
+
+impl Follower {
+    pub fn new(leader: &LeaderAnnounce) -> Self {
+        Self {
+            leader: leader.from,
+            epoch: leader.epoch,
+            acked: Lsn(0),
+            requested_from: None,
+            committed: Lsn(0),
+            acked_received: Lsn(0),
+            wants_memory_acks: false,
+            reported_disk_full: false,
+            awaited_commit: None,
+            fresh_as_of: None,
+        }
+    }
+
+    /// The leader has sent its committed LSN. It is 0 until the leader's epoch start is committed.
+    pub fn on_committed(&mut self, committed: Lsn, now: Monotonic) {
+        self.committed = self.committed.max(committed);
+        if committed > Lsn(0) && self.awaited_commit.is_none() {
+            self.awaited_commit = Some((self.committed, now));
+        }
+    }
+
+    /// A gap has arrived. The entries that justify it lie below the leader's committed LSN, so reads wait for those.
+    pub fn on_gap(&mut self, now: Monotonic) {
+        (self.fresh_as_of, self.awaited_commit) = (None, None);
+        self.on_committed(self.committed, now);
+    }
+
+    /// Committed entries below `end` are readable on this replica.
+    pub fn on_readable(&mut self, end: Lsn) {
+        if let Some((_, arrived_at)) =
+            self.awaited_commit.take_if(|(committed, _)| *committed <= end)
+        {
+            self.fresh_as_of = Some(arrived_at);
+        }
+    }
+
+    /// Whether every entry that was committed `FOLLOWER_READ_AGE_NS_MAX` ago is readable here. False if the leader is
+    /// silent or this disk lags behind.
+    pub fn is_fresh(&self, now: Monotonic) -> bool {
+        self.fresh_as_of
+            .is_some_and(|arrived_at| now <= arrived_at + Nanos(FOLLOWER_READ_AGE_NS_MAX))
+    }
+}

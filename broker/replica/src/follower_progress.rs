@@ -1,0 +1,258 @@
+//! The leader's view of one follower: how much of the log the follower has, and whether it gets more entries.
+
+use std::collections::VecDeque;
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::limits::{
+    FULL_FOLLOWER_RETRY_NS, LEADER_ANNOUNCE_RETRY_NS, REPLICATION_WINDOW_BYTES,
+};
+use corelog_protocol::ids::{BrokerId, Lsn};
+
+/// Progress of one follower.
+///
+/// ```text
+/// entries  …  durable  …  received  …  sent  …  end of the log
+///          flushed   in its memory   in flight   not sent yet
+/// ```
+#[derive(Debug)]
+pub struct Progress {
+    pub broker: BrokerId,
+    /// The follower is a learner: it gets all entries, but counts towards no quorum.
+    pub is_learner: bool,
+    state: ProgressState,
+    /// LSN of the next entry to send.
+    pub sent: Lsn,
+    /// The follower has every entry below this LSN in memory. May be behind `durable`.
+    pub received: Lsn,
+    /// The follower has flushed every entry below this LSN.
+    pub durable: Lsn,
+    /// Round of compaction in the last `Purged` message since the follower confirmed its position.
+    pub purged_round: Lsn,
+    in_flight: InFlight,
+    /// The follower's disk has no room for batches, by its last message.
+    pub is_disk_full: bool,
+    /// Fields of the last `Append` message to the follower.
+    pub last_append: LastAppend,
+    /// Time of the follower's last message. Not updated while it probes: it may have promised a later epoch.
+    pub last_contact: Monotonic,
+    /// Start of the wait before the leader announces itself to this follower again. `None`: it does so at once.
+    announced_at: Option<Monotonic>,
+    /// Start of the time in which the follower has kept up: at each tick it had all entries of the tick before.
+    pub caught_up_since: Option<Monotonic>,
+    /// The follower had flushed, at the last tick, all entries of the tick before.
+    pub is_durably_caught_up: bool,
+}
+
+/// Whether a follower gets entries. The states are those of other implementations of Raft.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum ProgressState {
+    /// The follower has not confirmed yet up to where its log equals the leader's.
+    Probing,
+    /// The follower's log equals the leader's below `sent`. Only in this state it gets entries.
+    Replicating,
+    /// The follower needs entries that the leader's log no longer has, or cannot read. In the first case the leader
+    /// reads a snapshot for it.
+    NeedsSnapshot,
+}
+
+/// Fields of an `Append` message that are sent again when they change, even without entries.
+#[derive(Clone, Copy, Debug)]
+pub struct LastAppend {
+    pub committed: Lsn,
+    /// The follower may use its reserved disk space for the next entries, since they lead to space being freed.
+    pub may_use_reserve: bool,
+    pub sent_at: Monotonic,
+}
+
+/// Purpose of a disk read for a follower.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ExpectedRead {
+    Entries,
+    Snapshot,
+}
+
+impl Progress {
+    pub fn new(broker: BrokerId, is_learner: bool, now: Monotonic) -> Self {
+        Self {
+            broker,
+            is_learner,
+            state: ProgressState::Probing,
+            sent: Lsn(0),
+            received: Lsn(0),
+            durable: Lsn(0),
+            purged_round: Lsn(0),
+            in_flight: InFlight::new(now),
+            is_disk_full: false,
+            last_append: LastAppend { committed: Lsn(0), may_use_reserve: false, sent_at: now },
+            last_contact: now,
+            announced_at: None,
+            caught_up_since: None,
+            is_durably_caught_up: false,
+        }
+    }
+
+    /// The follower has asked for entries from `next` on: whatever was in flight is void. `next` may be lower than
+    /// before, since a follower truncates its log at an entry that it cannot read or repair.
+    pub fn become_replicating(
+        &mut self,
+        next: Lsn,
+        durable: Lsn,
+        is_disk_full: bool,
+        now: Monotonic,
+    ) {
+        self.state = ProgressState::Replicating;
+        self.sent = next;
+        self.received = next;
+        self.durable = durable.min(next);
+        self.purged_round = Lsn(0);
+        self.in_flight.clear();
+        self.is_disk_full = is_disk_full;
+        self.last_contact = now;
+        // A follower with a full disk is asked again later: the message that tells of new room may be lost.
+        self.announced_at = is_disk_full.then_some(now);
+    }
+
+    /// The link to the follower broke, or it does not answer. It gets no entries until it has confirmed its position
+    /// again.
+    pub fn become_probing(&mut self) {
+        self.state = ProgressState::Probing;
+        self.in_flight.clear();
+        self.last_append.may_use_reserve = false;
+        self.announced_at = None;
+        self.caught_up_since = None;
+    }
+
+    /// The follower needs entries that this leader cannot send. It gets none until it has confirmed its position again.
+    pub fn require_snapshot(&mut self) {
+        self.state = ProgressState::NeedsSnapshot;
+    }
+
+    /// The follower has not confirmed yet up to where its log equals the leader's.
+    pub fn is_probing(&self) -> bool {
+        self.state == ProgressState::Probing
+    }
+
+    /// Bytes of entries that may be sent to the follower now.
+    pub fn sendable_bytes(&self) -> usize {
+        let is_blocked_by_disk = self.is_disk_full && !self.last_append.may_use_reserve;
+        match self.state {
+            ProgressState::Replicating if !is_blocked_by_disk => self.in_flight.room(),
+            _ => 0,
+        }
+    }
+
+    /// A message with the entries below `end` was sent.
+    pub fn on_sent(&mut self, end: Lsn, bytes: u32, now: Monotonic) {
+        self.sent = end;
+        self.in_flight.push(end, bytes, now);
+    }
+
+    /// The follower has acknowledged entries.
+    pub fn on_ack(&mut self, received: Lsn, durable: Lsn, is_disk_full: bool, now: Monotonic) {
+        if received > self.received {
+            self.received = received;
+            self.in_flight.advanced_at = now;
+        }
+        self.in_flight.remove_below(received);
+        self.durable = self.durable.max(durable);
+        self.is_disk_full = is_disk_full;
+    }
+
+    /// A message of any kind has come from the follower's shard.
+    pub fn on_contact(&mut self, now: Monotonic) {
+        if !self.is_probing() {
+            self.last_contact = now;
+        }
+    }
+
+    /// Whether entries are in flight and none was acknowledged for as long as `patience`.
+    pub fn is_stalled(&self, patience: Nanos, now: Monotonic) -> bool {
+        !self.in_flight.is_empty() && self.in_flight.advanced_at + patience <= now
+    }
+
+    /// Whether the leader has to announce itself to this follower now, and if so, notes that it does. That is due while
+    /// the follower probes. It is also due if the follower's disk was full at last contact, and no message is in flight
+    /// whose answer would tell of new room.
+    pub fn take_announcement(&mut self, now: Monotonic) -> bool {
+        let retry = match self.state {
+            ProgressState::Probing => Nanos(LEADER_ANNOUNCE_RETRY_NS),
+            _ if self.is_disk_full && self.in_flight.is_empty() => Nanos(FULL_FOLLOWER_RETRY_NS),
+            _ => return false,
+        };
+        let is_due = self.announced_at.is_none_or(|at| at + retry <= now);
+        if is_due {
+            self.announced_at = Some(now);
+        }
+        is_due
+    }
+
+    /// Purpose of a completed disk read for this follower that starts at `first`. `None`: the follower no longer needs
+    /// it.
+    pub fn expected_read(&self, first: Lsn) -> Option<ExpectedRead> {
+        match self.state {
+            ProgressState::Probing => None,
+            _ if self.sent == first => Some(ExpectedRead::Entries),
+            ProgressState::NeedsSnapshot if self.sent < first => Some(ExpectedRead::Snapshot),
+            _ => None,
+        }
+    }
+
+    /// On a tick: notes whether the follower keeps up. `target`: end of the leader's log at the tick before.
+    /// `contact_since`: a follower without contact since then does not keep up.
+    pub fn update_caught_up(&mut self, target: Lsn, contact_since: Monotonic, now: Monotonic) {
+        let is_in_contact = !self.is_probing() && self.last_contact >= contact_since;
+        let has_entries = target > Lsn(0) && self.received.max(self.durable) >= target;
+        self.caught_up_since = match is_in_contact && has_entries {
+            true => self.caught_up_since.or(Some(now)),
+            false => None,
+        };
+        self.is_durably_caught_up = self.caught_up_since.is_some() && self.durable >= target;
+    }
+}
+
+/// Messages with entries that were sent to a follower and are not acknowledged.
+#[derive(Debug)]
+struct InFlight {
+    /// Oldest first: LSN after the last entry, bytes of entries.
+    messages: VecDeque<(Lsn, u32)>,
+    bytes: usize,
+    /// Time of the last progress: an acknowledgment of something new, or the first message after a pause.
+    advanced_at: Monotonic,
+}
+
+impl InFlight {
+    fn new(now: Monotonic) -> Self {
+        Self { messages: VecDeque::new(), bytes: 0, advanced_at: now }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.messages.is_empty()
+    }
+
+    /// Bytes that fit the window besides those in flight.
+    fn room(&self) -> usize {
+        REPLICATION_WINDOW_BYTES.saturating_sub(self.bytes)
+    }
+
+    fn push(&mut self, end: Lsn, bytes: u32, now: Monotonic) {
+        if self.is_empty() {
+            self.advanced_at = now;
+        }
+        self.messages.push_back((end, bytes));
+        self.bytes += bytes as usize;
+    }
+
+    fn remove_below(&mut self, received: Lsn) {
+        while let Some(&(end, bytes)) = self.messages.front()
+            && end <= received
+        {
+            self.messages.pop_front();
+            self.bytes -= bytes as usize;
+        }
+    }
+
+    fn clear(&mut self) {
+        self.messages.clear();
+        self.bytes = 0;
+    }
+}

@@ -1,0 +1,281 @@
+//! Progress of a lane and of its followers, as its leader sees it: how much of the log each follower has, and which
+//! entries are committed. A *lane* is a replicated log that many partitions share.
+//!
+//! The commit rule is that of Raft (Ongaro and Ousterhout, 2014, section 5.4.2). With three replicas, entries are committed
+//! up to the second largest durable LSN:
+//!
+//! ```text
+//! leader      has flushed entries 0 to 8
+//! follower B  has flushed entries 0 to 6   → 0 to 6 are committed, if entry 6 is of the leader's own epoch
+//! follower C  has flushed entries 0 to 3
+//! ```
+//! `is_planted` marks deliberate bugs for the simulator to catch. It is always false in a real broker.
+//!
+//! A [`Leader`] sends nothing and reads no log. [`super::Replica`] (`member.rs`) feeds it acknowledgments and ticks,
+//! and turns its answers into orders. What the leader knows of each follower is in `follower_progress.rs`.
+//! `shard/replication/sending.rs` sends the entries.
+
+use corelog_base::io::disk::OpId;
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::limits::{COMMITTED_REPEAT_NS, TRANSFER_CAUGHT_UP_NS};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ids::{BrokerId, Epoch, Lsn};
+
+use super::append_pause::AppendPause;
+use super::disk_stall::DiskStall;
+use super::follower_progress::Progress;
+
+/// State of the leader role, for one epoch.
+#[derive(Debug)]
+pub struct Leader {
+    pub epoch: Epoch,
+    /// LSN of the epoch-start entry, the first of this leader's epoch. `None` until it is appended.
+    pub epoch_start: Option<Lsn>,
+    service: Service,
+    /// Number of replicas that count towards a quorum, including this leader.
+    voter_count: usize,
+    /// All replicas but this leader: voting followers and learners. Quorums are counted over [`Self::voting_followers`].
+    pub followers: Vec<Progress>,
+    /// Every entry below this LSN is committed. 0 until the epoch start is committed.
+    pub committed: Lsn,
+    /// Every entry below this LSN is in the memory of a quorum, for producers that ask for the durability level
+    /// `quorum_memory`. Without such producers, followers acknowledge only after their flush, and this LSN is lower than it
+    /// could be.
+    pub quorum_memory_end: Lsn,
+    /// Producers wait for `quorum_memory` acknowledgments of entries below this LSN.
+    pub awaited_memory_end: Lsn,
+    /// Time of the last progress report to the controller, and the followers that it named as caught up.
+    pub last_report: Option<(Monotonic, Vec<BrokerId>)>,
+    last_tick: Monotonic,
+    /// End of the log at the last tick.
+    end_at_tick: Lsn,
+    disk_stall: DiskStall,
+    /// This leader's disk has no room for more batches, as of the last tick.
+    pub is_disk_full: bool,
+    /// Whether batches are refused for a moment, so that new replicas can catch up at the end of a reassignment.
+    pub append_pause: AppendPause,
+}
+
+/// Whether a leader serves producers and consumers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Service {
+    /// The epoch start is not committed yet, or no quorum is in contact.
+    Waiting,
+    Serving,
+    /// The leader has asked the controller for a successor, since its log is damaged or its disk is stalled. It goes on
+    /// replicating, but does not serve again in this epoch.
+    SteppedDown,
+}
+
+impl Leader {
+    pub fn new(epoch: Epoch, me: BrokerId, members: &[BrokerId], now: Monotonic) -> Self {
+        let others = members.iter().filter(|member| **member != me);
+        Self {
+            epoch,
+            epoch_start: None,
+            service: Service::Waiting,
+            voter_count: members.len(),
+            followers: others.map(|member| Progress::new(*member, false, now)).collect(),
+            committed: Lsn(0),
+            quorum_memory_end: Lsn(0),
+            awaited_memory_end: Lsn(0),
+            last_report: None,
+            last_tick: now,
+            end_at_tick: Lsn(0),
+            disk_stall: DiskStall::default(),
+            is_disk_full: false,
+            append_pause: AppendPause::None,
+        }
+    }
+
+    pub fn is_serving(&self) -> bool {
+        self.service == Service::Serving
+    }
+
+    pub fn has_stepped_down(&self) -> bool {
+        self.service == Service::SteppedDown
+    }
+
+    /// Serves producers and consumers from now on, if the epoch start is committed. True if this call started it.
+    pub fn start_serving(&mut self) -> bool {
+        let may_start = self.service == Service::Waiting && self.committed > Lsn(0);
+        if may_start {
+            self.service = Service::Serving;
+        }
+        may_start
+    }
+
+    /// Stops serving until [`Self::start_serving`]. True if this leader was serving.
+    pub fn stop_serving(&mut self) -> bool {
+        let was_serving = self.is_serving();
+        if was_serving {
+            self.service = Service::Waiting;
+        }
+        was_serving
+    }
+
+    /// Stops serving for the rest of the epoch. True if this leader was serving.
+    pub fn step_down(&mut self) -> bool {
+        std::mem::replace(&mut self.service, Service::SteppedDown) == Service::Serving
+    }
+
+    /// Replaces the learners: replicas that get all entries but do not count towards a quorum. None are left when a
+    /// reassignment has ended.
+    pub fn set_learners(&mut self, learners: &[BrokerId], now: Monotonic) {
+        if learners.is_empty() {
+            self.append_pause = AppendPause::None;
+        }
+        self.followers.retain(|it| !it.is_learner || learners.contains(&it.broker));
+        for &broker in learners {
+            if self.follower(broker).is_none() {
+                self.followers.push(Progress::new(broker, true, now));
+            }
+        }
+    }
+
+    /// The followers that count towards a quorum.
+    pub fn voting_followers(&self) -> impl Iterator<Item = &Progress> {
+        self.followers.iter().filter(|it| !it.is_learner)
+    }
+
+    pub fn follower(&mut self, broker: BrokerId) -> Option<&mut Progress> {
+        self.followers.iter_mut().find(|follower| follower.broker == broker)
+    }
+
+    /// The LSN that a quorum has reached: with n voters, the (n/2 + 1)-th largest of the leader's value `own` and the
+    /// followers' values, which `lsn_of` reads.
+    fn quorum_lsn(&self, own: Lsn, lsn_of: impl Fn(&Progress) -> Lsn) -> Lsn {
+        let mut ends: Vec<Lsn> = self.voting_followers().map(lsn_of).collect();
+        ends.push(own);
+        ends.sort_unstable_by(|left, right| right.cmp(left));
+        let place = match is_planted(Bug::MinorityCommits) {
+            true => 0,
+            false => self.voter_count / 2,
+        };
+        ends.get(place).copied().unwrap_or(Lsn(0))
+    }
+
+    /// Advances `quorum_memory_end` and `committed` as far as a quorum allows. True if `committed` has advanced. `durable`
+    /// and `end`: the leader's own durable LSN and the end of its log.
+    pub fn advance_commit(&mut self, durable: Lsn, end: Lsn) -> bool {
+        let Some(epoch_start) = self.epoch_start else { return false };
+        let in_memory = self.quorum_lsn(end, |follower| follower.received.max(follower.durable));
+        self.quorum_memory_end = self.quorum_memory_end.max(in_memory);
+        let flushed = self.quorum_lsn(durable, |follower| follower.durable);
+        let has_own_entry = flushed > epoch_start || is_planted(Bug::OlderEpochCommitted);
+        if !has_own_entry || flushed <= self.committed {
+            return false;
+        }
+        self.committed = flushed;
+        true
+    }
+
+    /// Every entry below this LSN was sent to enough followers for a quorum. Only for the breakdown of latency that
+    /// a producer can ask for.
+    /// `end`: the end of the leader's log.
+    pub fn quorum_sent_end(&self, end: Lsn) -> Lsn {
+        self.quorum_lsn(end, |follower| follower.sent)
+    }
+
+    /// Whether this leader and the followers with contact at `time` or later are a quorum.
+    pub fn has_quorum_since(&self, time: Monotonic) -> bool {
+        let in_contact = self.voting_followers().filter(|it| it.last_contact >= time).count();
+        in_contact + 1 > self.voter_count / 2
+    }
+
+    /// Whether full disks leave too few followers to commit a batch, although this leader's own disk has room.
+    pub fn quorum_lacks_disk_space(&self) -> bool {
+        let reachable = || self.voting_followers().filter(|it| !it.is_probing());
+        let with_room = reachable().filter(|it| !it.is_disk_full).count();
+        with_room < self.voter_count / 2 && reachable().any(|it| it.is_disk_full)
+    }
+
+    /// Whether this follower may store the next entries in its disk reserve. The reserve lets a full cluster commit
+    /// the entry that frees space, and the batches in front of that entry. New batches never use it. `is_disk_full`: the
+    /// leader's own disk has no room for batches now; the field of that name is from the last tick.
+    pub fn may_use_reserve(&self, broker: BrokerId, is_disk_full: bool) -> bool {
+        (is_disk_full || self.quorum_lacks_disk_space()) && self.is_in_most_advanced_quorum(broker)
+    }
+
+    /// Whether this follower and the leader belong to the quorum with the most entries. These followers need the least
+    /// space to reach the entry that frees some.
+    fn is_in_most_advanced_quorum(&self, broker: BrokerId) -> bool {
+        let rank = |it: &Progress| (it.received.max(it.durable), std::cmp::Reverse(it.broker));
+        let reachable = || self.voting_followers().filter(|it| !it.is_probing());
+        let Some(own) = reachable().find(|it| it.broker == broker).map(rank) else { return false };
+        reachable().filter(|it| rank(it) > own).count() < self.voter_count / 2
+    }
+
+    /// Followers that are due a message with the committed LSN, each with the LSN of the next entry to send. A follower
+    /// is due if
+    ///
+    /// - the committed LSN has advanced since its last message,
+    /// - that message is older than `COMMITTED_REPEAT_NS`, and this leader serves: a follower that serves readers must know
+    ///   that it is up to date,
+    /// - or its permission to use reserved disk space changes. `is_disk_full`: see [`Self::may_use_reserve`].
+    pub fn due_commit_updates(&self, is_disk_full: bool, now: Monotonic) -> Vec<(BrokerId, Lsn)> {
+        let is_old = |at: Monotonic| self.is_serving() && at + Nanos(COMMITTED_REPEAT_NS) <= now;
+        let is_due = |it: &&Progress| {
+            it.last_append.committed < self.committed
+                || is_old(it.last_append.sent_at)
+                || it.last_append.may_use_reserve != self.may_use_reserve(it.broker, is_disk_full)
+        };
+        let reachable = self.followers.iter().filter(|it| !it.is_probing());
+        reachable.filter(is_due).map(|it| (it.broker, it.sent)).collect()
+    }
+
+    /// On a tick: looks for a stalled disk. `durable` and `end` are those of this leader's log. `awaited_segment`: see
+    /// `DiskStall::on_tick`.
+    pub fn detect_disk_stall(&mut self, durable: Lsn, end: Lsn, awaited_segment: Option<OpId>) {
+        let voting_followers = self.followers.iter().filter(|it| !it.is_learner);
+        self.disk_stall.on_tick(durable, end, awaited_segment, voting_followers);
+    }
+
+    /// This leader's disk is stalled while that of a follower is not: another replica should lead.
+    pub fn is_disk_stalled(&self) -> bool {
+        self.disk_stall.is_detected
+    }
+
+    /// On a tick: notes which followers keep up, that is, have the entries which the log had at the previous tick. A
+    /// follower without contact since `contact_since` does not keep up. `end`: the current end of this leader's log.
+    pub fn update_caught_up(&mut self, end: Lsn, contact_since: Monotonic, now: Monotonic) {
+        for follower in &mut self.followers {
+            follower.update_caught_up(self.end_at_tick, contact_since, now);
+        }
+        self.end_at_tick = end;
+        self.last_tick = now;
+    }
+
+    /// Whether this follower has kept up for long enough (`TRANSFER_CAUGHT_UP_NS`) to take over leadership.
+    pub fn is_ready_to_lead(&self, broker: BrokerId) -> bool {
+        let follower = self.followers.iter().find(|follower| follower.broker == broker);
+        let since = follower.and_then(|follower| follower.caught_up_since);
+        since.is_some_and(|since| self.last_tick >= since + Nanos(TRANSFER_CAUGHT_UP_NS))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn learner_acks_do_not_count_towards_quorum() {
+        let members = [1, 2, 3].map(BrokerId);
+        let mut leader = Leader::new(Epoch(4), members[0], &members, Monotonic(0));
+        leader.epoch_start = Some(Lsn(2));
+        let voter = leader.follower(members[1]).expect("a member");
+        voter.become_replicating(Lsn(5), Lsn(5), false, Monotonic(0));
+        leader.set_learners(&[BrokerId(4), BrokerId(5)], Monotonic(7));
+        for id in [4, 5].map(BrokerId) {
+            let learner = leader.follower(id).expect("a learner");
+            learner.become_replicating(Lsn(9), Lsn(9), true, Monotonic(7));
+            learner.on_ack(Lsn(9), Lsn(9), true, Monotonic(7));
+        }
+        assert!(leader.advance_commit(Lsn(9), Lsn(9)));
+        assert_eq!((leader.committed, leader.quorum_memory_end), (Lsn(5), Lsn(5)));
+        assert!(!leader.quorum_lacks_disk_space() && !leader.may_use_reserve(BrokerId(4), true));
+        assert!(!leader.has_quorum_since(Monotonic(7)), "both voters had contact before that");
+        leader.set_learners(&[], Monotonic(8));
+        assert_eq!(leader.followers.len(), 2);
+    }
+}

@@ -1,0 +1,43 @@
+//! Replication of a lane: the decisions of one replica, as a pure state machine. A replica promises epochs, answers
+//! fences, leads or follows, and knows which entries are committed.
+//!
+//! Invariants: nothing here knows a disk, a socket or a shard. A message is ordered only after the state that it
+//! promises is durable.
+//!
+//! Read `message.rs` first, then [`Replica`] in `member.rs`, then `leader.rs`. The protocol and its rules are in
+//! `model/README.md`. `shard/replication/` executes the orders.
+
+#![forbid(unsafe_code)]
+
+mod append_pause;
+mod disk_stall;
+mod follower;
+mod follower_progress;
+mod history;
+mod leader;
+mod load;
+mod log_match;
+mod member;
+mod message;
+mod order;
+mod position;
+mod progress;
+mod report;
+mod vote;
+
+#[cfg(test)]
+mod tests;
+
+pub use disk_stall::IdleTicks;
+pub use follower::Follower;
+pub use follower_progress::{ExpectedRead, Progress};
+pub use history::{common_end, epoch_at};
+pub use leader::Leader;
+pub use load::{LaneLoad, Meter, Rates, Traffic};
+pub use member::{LaneView, Replica, Transfer};
+pub use message::{Append, LaneMessage};
+pub use order::Order;
+pub use position::FenceAnswer;
+pub use progress::{FollowerProgress, LaneProgress};
+pub use report::LaneReport;
+pub use vote::{VOTE_BYTES, Vote, VoteRecord};

@@ -1,0 +1,91 @@
+//! Comparison of a replica's log with that of a new leader. It decides which entries are truncated before the replica
+//! follows.
+
+use corelog_base::lane_log::{LaneLog, Resume};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ids::{BrokerId, Epoch, Lsn, Position};
+
+use super::history::{common_end, epoch_at};
+
+/// A leader's announcement of itself, as received.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LeaderAnnounce {
+    pub from: BrokerId,
+    pub epoch: Epoch,
+    /// Each epoch of the leader's log, with the LSN of its first entry.
+    pub history: Vec<(Epoch, Lsn)>,
+    /// End of the leader's log. No replica has an entry of the leader's epoch from here on.
+    pub end: Lsn,
+}
+
+impl LeaderAnnounce {
+    /// LSN of the leader's epoch-start entry.
+    fn epoch_start(&self) -> Lsn {
+        self.history.last().map_or(Lsn(0), |(_, first)| *first)
+    }
+}
+
+/// The change that a replica has to make to its log before it follows a leader.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LogMatch {
+    /// None: the log equals the leader's as far as it goes.
+    Equal,
+    /// Continue the recovered log at its end, without truncation.
+    ResumeLog(Resume),
+    /// Truncate the log.
+    TruncateLog(Resume),
+}
+
+/// Compares this log with the leader's. `accepted`: the last epoch in which this replica took entries, or led.
+///
+/// Implements rules 15 to 18 of the model:
+///
+/// - Truncate from the first entry that differs from the leader's.
+/// - At the first match in the leader's epoch, also truncate everything from its epoch start on.
+/// - Keep the upper bound of unreadable entries until they are replaced.
+///
+/// A log that shares no entry with the leader's shortened history is truncated to nothing. No election needs such a log:
+/// the first entry of that history is committed, so a quorum has a later log.
+pub fn match_log(leader: &LeaderAnnounce, log: &impl LaneLog, accepted: Epoch) -> LogMatch {
+    let unreadable_end = log.unreadable_end();
+    // Entries above an unreadable one are fetched again.
+    let is_intact = !log.is_dormant() && !log.is_damaged();
+    let end = if is_intact { log.next_lsn() } else { log.readable_end().end };
+    let is_first_match = accepted < leader.epoch;
+    let mut keep = common_end(log.history(), end, &leader.history);
+    if is_first_match || is_planted(Bug::AckedEntriesTruncated) {
+        keep = keep.min(leader.epoch_start());
+    }
+    // All entries committed before this epoch lie below its start. All entries acknowledged in this epoch lie below the
+    // leader's end.
+    let needed_end = if is_first_match { leader.epoch_start() } else { leader.end };
+    let unreplaced_end = unreadable_end.map(|unreadable| unreadable.min(needed_end));
+    let unreplaced_end =
+        unreplaced_end.filter(|end| *end > keep && !is_planted(Bug::UpperBoundForgotten));
+    let resume = Resume::new(keep, leader.epoch, unreplaced_end);
+    match log.is_dormant() {
+        true if keep == end && unreadable_end.is_none() => LogMatch::ResumeLog(resume),
+        false if keep == end && is_intact => LogMatch::Equal,
+        _ => LogMatch::TruncateLog(resume),
+    }
+}
+
+/// Whether the log is being repaired, and the leader has or had the missing entries, too. Truncating now would discard
+/// intact entries above the gap. `accepted`: as for [`match_log`].
+pub fn waits_for_repair(leader: &LeaderAnnounce, log: &impl LaneLog, accepted: Epoch) -> bool {
+    // Entries accepted in this epoch are the leader's. Of older entries, only those below its epoch start are.
+    let end = if accepted == leader.epoch { leader.end } else { leader.epoch_start() };
+    let readable = log.readable_end();
+    let last = readable.end.0.checked_sub(1).map(Lsn);
+    let is_shared = last.is_none_or(|last| epoch_at(&leader.history, last) == Some(readable.epoch));
+    log.is_repairing() && readable.end < end && is_shared
+}
+
+/// Whether this log is readable up to `position`, with the same last entry.
+pub fn is_readable_through(log: &impl LaneLog, position: Position) -> bool {
+    if position.end > log.readable_end().end {
+        return false;
+    }
+    let Some(last) = position.end.0.checked_sub(1) else { return true };
+    epoch_at(log.history(), Lsn(last)) == Some(position.epoch)
+}

@@ -1,0 +1,538 @@
+//! One replica of a lane: its role, and the steps from one role to the next.
+//!
+//! ```text
+//! Fenced ──────► Transitioning ──────► Leading or Following
+//!   ▲  promised    the log is made to      │
+//!   │  the epoch   fit the leader's        │
+//!   └──────────── a higher epoch ──────────┘
+//! ```
+//! A fenced replica tells the controller how much of the log it has. The controller appoints a leader by these answers,
+//! and the leader announces itself to the other replicas.
+//!
+//! An input (a view, a message, a flush, the end of a recovery) is recorded first. Then [`Replica::advance`] takes the
+//! next step that the state allows. So inputs may come in any order.
+//!
+//! Invariant: from the moment at which a replica decides to promise an epoch, it sends nothing of a lower one.
+//!
+//! Read next: `leader.rs` and `follower.rs` for the state of the roles, `order.rs` for the replica's orders to its
+//! shard. The protocol and its rules are in `model/README.md`.
+
+mod damage;
+mod following;
+mod leading;
+mod progress_report;
+mod transfer;
+
+use std::collections::VecDeque;
+
+use corelog_base::io::time::Monotonic;
+use corelog_base::lane_log::{LaneLog, Resume};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn, Position};
+
+use super::follower::Follower;
+use super::leader::Leader;
+use super::log_match::{
+    LeaderAnnounce, LogMatch, is_readable_through, match_log, waits_for_repair,
+};
+use super::message::LaneMessage;
+use super::order::Order;
+use super::position::FenceAnswer;
+use super::report::LaneReport;
+use super::vote::Vote;
+
+/// A lane's entry in the cluster metadata, reduced to the part that its replica needs.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct LaneView {
+    pub epoch: Epoch,
+    /// Leader of this epoch, and the log position for which it was appointed. It may lead only if it has its log up to
+    /// there.
+    pub leader: Option<(BrokerId, Position)>,
+    /// Replicas that count towards a quorum.
+    pub members: Vec<BrokerId>,
+    /// The replica set before the last reassignment still counts in a fence. Ends when this epoch's start is committed.
+    pub previous_set_counts: bool,
+    /// Leadership transfer in progress.
+    pub transfer: Option<Transfer>,
+    /// The lane's replicas after a reassignment in progress, which is a transfer from the leader to itself. Otherwise
+    /// empty.
+    pub target_replicas: Vec<BrokerId>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Transfer {
+    pub to: BrokerId,
+    /// Identifies the transfer, so that a late report does not complete another one.
+    pub number: u64,
+}
+
+/// Role of a replica in the epoch that it has promised.
+#[derive(Debug)]
+enum ReplicaRole {
+    /// Has promised an epoch, and waits until a leader of it is known.
+    Fenced,
+    /// Is about to lead or to follow: the durable record of that is being written.
+    Transitioning(NextRole),
+    Leading(Leader),
+    Following(Follower),
+    /// The data directory failed, or the replica was removed from this broker. It sends nothing any more.
+    Failed,
+}
+
+#[derive(Debug)]
+enum NextRole {
+    Lead(Epoch),
+    Follow(LeaderAnnounce),
+}
+
+/// A replica of one lane, on this broker. It decides; the shard executes its [`Order`]s.
+#[derive(Debug)]
+pub struct Replica {
+    lane: LaneId,
+    me: BrokerId,
+    view: LaneView,
+    /// The vote as the disk has it.
+    vote: Vote,
+    /// The vote that is being written, one at a time.
+    pending_vote: Option<Vote>,
+    role: ReplicaRole,
+    /// The log is recovered and not being reopened.
+    is_log_open: bool,
+    orders: VecDeque<Order>,
+    /// The last leader that announced itself and is not followed yet.
+    announced: Option<LeaderAnnounce>,
+    /// Last answer to the fence of the promised epoch, so that it is sent again only on a tick or with a change.
+    last_answer: Option<FenceAnswer>,
+    /// Epoch whose leadership this replica has declined, so that it says so once a tick.
+    declined_epoch: Epoch,
+    /// The broker is draining: this replica offers to transfer its leadership.
+    is_draining: bool,
+    /// Number of the leadership transfer that was last reported as ready.
+    transfer_reported: Option<u64>,
+}
+
+impl Replica {
+    /// `vote`: as read from the vote file.
+    pub fn new(lane: LaneId, me: BrokerId, vote: Vote) -> Self {
+        Self {
+            lane,
+            me,
+            view: LaneView::default(),
+            vote,
+            pending_vote: None,
+            role: ReplicaRole::Fenced,
+            is_log_open: false,
+            orders: VecDeque::new(),
+            announced: None,
+            last_answer: None,
+            declined_epoch: Epoch(0),
+            is_draining: false,
+            transfer_reported: None,
+        }
+    }
+
+    /// Returns the next order to execute.
+    pub fn poll(&mut self) -> Option<Order> {
+        self.orders.pop_front()
+    }
+
+    pub fn lane(&self) -> LaneId {
+        self.lane
+    }
+
+    pub fn view(&self) -> &LaneView {
+        &self.view
+    }
+
+    pub fn vote(&self) -> Vote {
+        self.vote
+    }
+
+    pub fn is_failed(&self) -> bool {
+        matches!(self.role, ReplicaRole::Failed)
+    }
+
+    /// The epoch in which this replica serves producers and consumers as leader.
+    pub fn serving_epoch(&self) -> Option<Epoch> {
+        self.leader().filter(|leader| leader.is_serving()).map(|leader| leader.epoch)
+    }
+
+    pub fn leader(&self) -> Option<&Leader> {
+        match &self.role {
+            ReplicaRole::Leading(leader) => Some(leader),
+            _ => None,
+        }
+    }
+
+    pub fn leader_mut(&mut self) -> Option<&mut Leader> {
+        match &mut self.role {
+            ReplicaRole::Leading(leader) => Some(leader),
+            _ => None,
+        }
+    }
+
+    /// The leader role, if this replica has it in this epoch.
+    fn leader_in(&mut self, epoch: Epoch) -> Option<&mut Leader> {
+        self.leader_mut().filter(|leader| leader.epoch == epoch)
+    }
+
+    pub fn follower(&self) -> Option<&Follower> {
+        match &self.role {
+            ReplicaRole::Following(follower) => Some(follower),
+            _ => None,
+        }
+    }
+
+    /// Highest epoch that this replica obeys, even if the promise is not durable yet.
+    fn obeyed_epoch(&self) -> Epoch {
+        self.pending_vote.map_or(self.vote.promised, |vote| vote.promised)
+    }
+
+    /// Last epoch in which this replica took entries, or led. Recorded in the vote or in a segment header.
+    fn accepted(&self, log: &impl LaneLog) -> Epoch {
+        self.vote.accepted.max(log.accepted())
+    }
+
+    /// Ends the replica's part in the lane: its data directory failed, or the lane was moved to other brokers.
+    pub fn fail(&mut self) {
+        self.drop_role();
+        self.role = ReplicaRole::Failed;
+        self.orders.clear();
+        let reason = "the data directory failed, or the lane moved to other brokers";
+        self.orders.push_back(Order::StopServing { epoch: self.obeyed_epoch(), reason });
+    }
+
+    // Inputs.
+
+    pub fn on_view(&mut self, view: LaneView, log: &impl LaneLog, now: Monotonic) {
+        if view.epoch < self.view.epoch {
+            return;
+        }
+        self.view = view;
+        self.advance(log, now);
+        self.report_transfer_ready(log);
+    }
+
+    /// The vote of [`Order::StoreVote`] is durable.
+    pub fn on_stored(&mut self, log: &impl LaneLog, now: Monotonic) {
+        let Some(vote) = self.pending_vote.take() else { return };
+        self.vote = vote;
+        // A log that is being reopened completes the transition in `on_log_open`.
+        if self.is_log_open {
+            self.complete_transition(log, now);
+        }
+        self.advance(log, now);
+    }
+
+    /// The log is being recovered again. `on_log_open` follows.
+    pub fn on_log_closed(&mut self) {
+        self.is_log_open = false;
+    }
+
+    /// The log is recovered, or was reopened as ordered.
+    pub fn on_log_open(&mut self, log: &impl LaneLog, now: Monotonic) {
+        self.is_log_open = true;
+        if log.is_dormant() && matches!(self.role, ReplicaRole::Transitioning(_)) {
+            // The log could not be reopened as ordered, because more of it is unreadable than was known. Starts over
+            // with the rest.
+            self.role = ReplicaRole::Fenced;
+        }
+        if self.pending_vote.is_none() {
+            self.complete_transition(log, now);
+        }
+        self.advance(log, now);
+    }
+
+    /// A flush has completed.
+    pub fn on_durable(&mut self, log: &impl LaneLog, now: Monotonic) {
+        self.advance_commit(log);
+        self.advance(log, now);
+    }
+
+    /// The link to this peer came up. Messages that were in flight on the former link are lost.
+    pub fn on_peer_up(&mut self, peer: BrokerId, log: &impl LaneLog, now: Monotonic) {
+        self.on_peer_down(peer);
+        self.announce_leadership(log, now);
+        match &mut self.role {
+            ReplicaRole::Following(follower) if follower.leader == peer => {
+                self.request_entries(log)
+            }
+            _ => {}
+        }
+    }
+
+    /// The link to this peer broke.
+    pub fn on_peer_down(&mut self, peer: BrokerId) {
+        if let Some(follower) = self.leader_mut().and_then(|leader| leader.follower(peer)) {
+            follower.become_probing();
+        }
+    }
+
+    /// A message came from the peer's shard.
+    pub fn on_contact(&mut self, peer: BrokerId, now: Monotonic) {
+        if let Some(follower) = self.leader_mut().and_then(|leader| leader.follower(peer)) {
+            follower.on_contact(now);
+        }
+    }
+
+    /// Handles a message of another replica. `Append` goes to [`Self::accepts_entries`], `InstallSnapshot` to
+    /// [`Self::on_snapshot`], and repair messages to `shard/replication/`.
+    pub fn on_message(
+        &mut self,
+        from: BrokerId,
+        epoch: Epoch,
+        message: LaneMessage,
+        log: &impl LaneLog,
+        now: Monotonic,
+    ) {
+        match message {
+            LaneMessage::LeaderAnnounce { history, end } => {
+                let is_latest = self.announced.as_ref().is_none_or(|it| it.epoch <= epoch);
+                let view_has_other_leader = self.view.epoch == epoch
+                    && self.view.leader.is_some_and(|(leader, _)| leader != from);
+                let has_begun = history.last().is_some_and(|(last, _)| *last == epoch);
+                if let ReplicaRole::Following(follower) = &self.role
+                    && follower.epoch == epoch
+                    && follower.leader == from
+                {
+                    self.request_entries(log);
+                } else if is_latest && has_begun && from != self.me && !view_has_other_leader {
+                    self.announced = Some(LeaderAnnounce { from, epoch, history, end });
+                    self.advance(log, now);
+                }
+            }
+            LaneMessage::ReplicateFrom { next, durable, is_disk_full } => {
+                let Some(leader) = self.leader_in(epoch).filter(|_| next <= log.next_lsn()) else {
+                    return;
+                };
+                if let Some(follower) = leader.follower(from) {
+                    follower.become_replicating(next, durable, is_disk_full, now);
+                }
+                self.advance_commit(log);
+            }
+            LaneMessage::Ack { received, durable, is_disk_full } => {
+                let Some(leader) = self.leader_in(epoch) else { return };
+                if let Some(follower) = leader.follower(from) {
+                    // No follower can have more of this epoch than its leader.
+                    let end = log.next_lsn();
+                    follower.on_ack(received.min(end), durable.min(end), is_disk_full, now);
+                }
+                self.advance_commit(log);
+            }
+            LaneMessage::Purged { round } => {
+                if let Some(follower) = self.leader_in(epoch).and_then(|it| it.follower(from)) {
+                    follower.purged_round = round;
+                }
+            }
+            // Handled elsewhere, see above.
+            LaneMessage::Append(_)
+            | LaneMessage::InstallSnapshot { .. }
+            | LaneMessage::Heartbeat
+            | LaneMessage::LogStarts { .. }
+            | LaneMessage::RepairRequest { .. }
+            | LaneMessage::RepairData { .. }
+            | LaneMessage::RepairMiss { .. } => {}
+        }
+    }
+
+    /// Every entry of this log below the returned LSN is committed. A follower's log may end below the leader's
+    /// committed LSN.
+    pub fn committed(&self, log: &impl LaneLog) -> Lsn {
+        match &self.role {
+            ReplicaRole::Leading(leader) => leader.committed,
+            ReplicaRole::Following(_) if is_planted(Bug::FollowerServesUncommitted) => {
+                log.next_lsn()
+            }
+            ReplicaRole::Following(follower) => follower.committed.min(log.next_lsn()),
+            _ => Lsn(0),
+        }
+    }
+
+    /// Called every `REPLICA_TICK_MS`, to repeat messages that may have been lost.
+    pub fn on_tick(&mut self, log: &impl LaneLog, now: Monotonic) {
+        match &self.role {
+            ReplicaRole::Leading(_) => self.on_leader_tick(log, now),
+            ReplicaRole::Fenced => {
+                self.last_answer = None;
+                self.declined_epoch = Epoch(0);
+                self.advance(log, now);
+            }
+            ReplicaRole::Following(_) | ReplicaRole::Transitioning(_) | ReplicaRole::Failed => {}
+        }
+    }
+
+    // Steps.
+
+    /// Drops the leader or follower role. Pending appends fail with `OutcomeUnknown`.
+    fn drop_role(&mut self) {
+        if let ReplicaRole::Leading(leader) = &self.role {
+            let reason = "a higher epoch has begun";
+            self.orders.push_back(Order::StopServing { epoch: leader.epoch, reason });
+        }
+        self.role = ReplicaRole::Fenced;
+        self.last_answer = None;
+    }
+
+    /// Takes the next step that is possible: promise a higher epoch, follow, lead, or answer the fence.
+    fn advance(&mut self, log: &impl LaneLog, now: Monotonic) {
+        if self.is_failed() || self.pending_vote.is_some() {
+            return;
+        }
+        let announced = self.announced.as_ref().map_or(Epoch(0), |leader| leader.epoch);
+        let highest = self.view.epoch.max(announced);
+        if highest > self.vote.promised {
+            self.promise(highest);
+            return;
+        }
+        if !self.is_log_open || !matches!(self.role, ReplicaRole::Fenced) {
+            return;
+        }
+        let promised = self.vote.promised;
+        let accepted = self.accepted(log);
+        // Only the view of the epoch says whether this replica is a learner that has to discard its files.
+        let needs_view = log.has_compaction()
+            && self.view.epoch < promised
+            && !self.view.members.contains(&self.me);
+        let waits = |it: &LeaderAnnounce| {
+            it.epoch == promised && (needs_view || waits_for_repair(it, log, accepted))
+        };
+        if self.announced.as_ref().is_some_and(waits) {
+            return;
+        }
+        match self.announced.take_if(|it| it.epoch <= promised) {
+            Some(leader) if leader.epoch == promised => self.become_follower(leader, log, now),
+            _ if self.view.epoch != promised => {}
+            _ => match self.view.leader {
+                Some((broker, position)) if broker == self.me => {
+                    self.become_leader(position, log, now)
+                }
+                // The leader will announce itself.
+                Some(_) => {}
+                // The answer counts only durable entries, and those in memory may be acknowledged `quorum_memory`.
+                None if log.durable_from(log.next_lsn()) < log.next_lsn() => {}
+                None => self.answer_fence(log),
+            },
+        }
+    }
+
+    /// Gives up the present role and has the promise of this epoch stored.
+    fn promise(&mut self, epoch: Epoch) {
+        let keeps_role = (is_planted(Bug::FencedLeaderCounts) && self.leader().is_some())
+            || (is_planted(Bug::AckAfterPromise) && self.follower().is_some());
+        if !keeps_role {
+            self.drop_role();
+        }
+        self.last_answer = None;
+        let vote = Vote { promised: epoch, accepted: self.vote.accepted };
+        if is_planted(Bug::PromiseNotDurable) {
+            self.vote = vote;
+        }
+        self.store(vote);
+    }
+
+    fn store(&mut self, vote: Vote) {
+        self.pending_vote = Some(vote);
+        self.orders.push_back(Order::StoreVote(vote));
+    }
+
+    /// Tells the controller how much of the log this replica has. The controller appoints a leader by these answers.
+    fn answer_fence(&mut self, log: &impl LaneLog) {
+        let readable_end = log.readable_end();
+        // The epoch of an unreadable entry is unknown. It is at most the last epoch in which this replica took entries.
+        let unreadable =
+            log.unreadable_end().map(|end| Position { epoch: self.accepted(log), end });
+        let answer = FenceAnswer {
+            lane: self.lane,
+            epoch: self.vote.promised,
+            readable_end,
+            acked_bound: unreadable.map_or(readable_end, |end| end.max(readable_end)),
+            is_repairing: log.is_repairing(),
+        };
+        if self.last_answer != Some(answer) {
+            self.last_answer = Some(answer);
+            self.orders.push_back(Order::Report(LaneReport::FenceAnswered(answer)));
+        }
+    }
+
+    /// Starts to lead the promised epoch, for which this replica was appointed, or declines: rules 10 to 12 of the
+    /// model.
+    fn become_leader(&mut self, position: Position, log: &impl LaneLog, now: Monotonic) {
+        let epoch = self.vote.promised;
+        let is_new_epoch = self.accepted(log) < epoch || is_planted(Bug::LeaderResumes);
+        let has_entries =
+            is_readable_through(log, position) || is_planted(Bug::LeaderWithMissingEntries);
+        if !is_new_epoch || !has_entries || !self.view.members.contains(&self.me) {
+            if self.declined_epoch < epoch {
+                self.declined_epoch = epoch;
+                let report = LaneReport::SteppedDown { lane: self.lane, epoch };
+                self.orders.push_back(Order::Report(report));
+            }
+            return;
+        }
+        self.role = ReplicaRole::Transitioning(NextRole::Lead(epoch));
+        let resume = Resume::new(log.readable_end().end, epoch, None);
+        if log.unreadable_end().is_some() {
+            self.reopen(Order::TruncateLog(resume));
+        } else if log.is_dormant() {
+            self.reopen(Order::ResumeLog(resume));
+        } else {
+            self.store(Vote { promised: epoch, accepted: epoch });
+            if is_planted(Bug::EntriesSentBeforeEpochDurable) {
+                self.complete_transition(log, now);
+            }
+        }
+    }
+
+    /// Starts to follow the announced leader: truncates the log where it differs, and records the epoch as accepted.
+    fn become_follower(&mut self, leader: LeaderAnnounce, log: &impl LaneLog, now: Monotonic) {
+        let accepted = self.accepted(log);
+        if is_planted(Bug::AckBeforeLogComparison) && !log.is_dormant() {
+            self.role = ReplicaRole::Following(Follower::new(&leader));
+            return self.request_entries(log);
+        }
+        let epoch = leader.epoch;
+        let is_learner =
+            self.view.target_replicas.contains(&self.me) && !self.view.members.contains(&self.me);
+        let matching = match is_learner && log.has_compaction() && log.next_lsn() > Lsn(0) {
+            // The files are from a time in which no leader waited for this replica. They may have values whose
+            // tombstones are gone.
+            true => LogMatch::TruncateLog(Resume::new(
+                Lsn(0),
+                epoch,
+                Some(log.next_lsn().min(leader.end)),
+            )),
+            false => match_log(&leader, log, accepted),
+        };
+        self.role = ReplicaRole::Transitioning(NextRole::Follow(leader));
+        match matching {
+            LogMatch::ResumeLog(resume) => self.reopen(Order::ResumeLog(resume)),
+            LogMatch::TruncateLog(resume) => self.reopen(Order::TruncateLog(resume)),
+            LogMatch::Equal if accepted < epoch => {
+                self.store(Vote { promised: epoch, accepted: epoch });
+            }
+            LogMatch::Equal => self.complete_transition(log, now),
+        }
+    }
+
+    /// Orders that the log be reopened. Nothing else happens until `on_log_open`.
+    fn reopen(&mut self, order: Order) {
+        self.is_log_open = false;
+        self.orders.push_back(order);
+    }
+
+    /// Completes the role transition: its record is durable.
+    fn complete_transition(&mut self, log: &impl LaneLog, now: Monotonic) {
+        match std::mem::replace(&mut self.role, ReplicaRole::Fenced) {
+            ReplicaRole::Transitioning(NextRole::Lead(epoch)) => {
+                let leader = Leader::new(epoch, self.me, &self.view.members, now);
+                self.role = ReplicaRole::Leading(leader);
+                self.orders.push_back(Order::AppendEpochStart(epoch));
+            }
+            ReplicaRole::Transitioning(NextRole::Follow(leader)) => {
+                self.role = ReplicaRole::Following(Follower::new(&leader));
+                self.request_entries(log);
+            }
+            other => self.role = other,
+        }
+    }
+}

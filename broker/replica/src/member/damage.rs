@@ -1,0 +1,96 @@
+//! Damage and stalls of a replica's own disk. A leader steps down in favor of a follower that has every committed
+//! entry. A follower truncates its log and fetches the entries again.
+//!
+//! The other case in which a replica drops entries is here as well: its leader's log starts above its end, so it
+//! installs the leader's snapshot. Entries that can be repaired in place never get here: see
+//! `shard/replication/repair.rs`.
+
+use corelog_base::io::time::Monotonic;
+use corelog_base::lane_log::{LaneLog, Resume};
+use corelog_protocol::ids::{BrokerId, Epoch, Lsn};
+
+use super::{NextRole, Replica, ReplicaRole};
+use crate::log_match::LeaderAnnounce;
+use crate::order::Order;
+
+impl Replica {
+    /// Whether this replica leads and a follower has flushed every committed entry.
+    pub fn has_complete_follower(&self) -> bool {
+        self.leader().is_some_and(|leader| {
+            leader.voting_followers().any(|other| other.durable >= leader.committed)
+        })
+    }
+
+    /// Reacts to an entry that was durable and is unreadable now. A leader steps down if a follower has every committed
+    /// entry. A follower truncates its log there and fetches the entries again. Until they are durable, it still
+    /// reports them as perhaps acknowledged.
+    ///
+    /// True if one of these happens.
+    pub fn on_damaged(&mut self, log: &impl LaneLog, now: Monotonic) -> bool {
+        let Some(unreadable_end) = log.unreadable_end() else { return false };
+        match &self.role {
+            ReplicaRole::Leading(leader) => {
+                let can_step_down = !leader.has_stepped_down() && self.has_complete_follower();
+                if can_step_down {
+                    self.step_down("unreadable entry");
+                }
+                can_step_down
+            }
+            ReplicaRole::Following(follower) if self.pending_vote.is_none() => {
+                let (from, epoch) = (follower.leader, follower.epoch);
+                let resume = Resume::new(log.readable_end().end, epoch, Some(unreadable_end));
+                self.reopen_and_follow(from, epoch, unreadable_end, Order::TruncateLog(resume));
+                true
+            }
+            // The comparison with the next leader's log will find the damage.
+            _ => {
+                self.advance(log, now);
+                false
+            }
+        }
+    }
+
+    /// The leader has sent a snapshot, since its log starts above this one's end. True if this log lacks entries below
+    /// the start: it is dropped then, and starts again from the snapshot. `first` and `end` are the
+    /// bounds of the leader's log.
+    ///
+    /// That loses nothing. Entries that the leader's log no longer has were committed, as was every entry that this
+    /// replica acknowledged below the start. The snapshot stands for them all.
+    pub fn on_snapshot(
+        &mut self,
+        from: BrokerId,
+        epoch: Epoch,
+        first: Lsn,
+        end: Lsn,
+        log: &impl LaneLog,
+    ) -> bool {
+        let ReplicaRole::Following(follower) = &self.role else { return false };
+        let is_leader = follower.epoch == epoch && follower.leader == from;
+        if !is_leader || self.pending_vote.is_some() || first <= log.next_lsn() {
+            return false;
+        }
+        let unreplaced_end = log.unreadable_end().map(|unreadable| unreadable.min(end));
+        let resume = Resume::new(first, epoch, unreplaced_end.filter(|end| *end > first));
+        self.reopen_and_follow(from, epoch, end, Order::InstallSnapshot(resume));
+        true
+    }
+
+    /// Reopens the log, and follows the same leader again after that.
+    fn reopen_and_follow(&mut self, from: BrokerId, epoch: Epoch, end: Lsn, reopen: Order) {
+        let leader = LeaderAnnounce { from, epoch, history: Vec::new(), end };
+        self.role = ReplicaRole::Transitioning(NextRole::Follow(leader));
+        self.reopen(reopen);
+    }
+
+    /// The disk of this log is stalled and a follower's is not: steps down if a follower has every committed entry.
+    pub fn on_disk_stalled(&mut self) {
+        let is_leading = self.leader().is_some_and(|leader| !leader.has_stepped_down());
+        if is_leading && self.has_complete_follower() {
+            tracing::error!(
+                lane = self.lane.0,
+                "the disk is stalled, and that of a follower is not: another replica should lead"
+            );
+            self.step_down("stalled disk");
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Steps of a replica that follows: it accepts entries from its leader, acknowledges them, and may serve consumers.
+
+use corelog_base::io::time::Monotonic;
+use corelog_base::lane_log::LaneLog;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ids::{BrokerId, Epoch, Lsn};
+
+use super::{Replica, ReplicaRole};
+use crate::message::{Append, LaneMessage};
+use crate::order::Order;
+
+impl Replica {
+    /// Asks the leader to send entries from the end of this log on.
+    pub(super) fn request_entries(&mut self, log: &impl LaneLog) {
+        let ReplicaRole::Following(follower) = &mut self.role else { return };
+        let (next, durable) = (log.next_lsn(), log.durable_from(follower.committed));
+        let is_disk_full = log.is_disk_full();
+        follower.requested_from = Some(next);
+        follower.acked = durable;
+        follower.reported_disk_full = is_disk_full;
+        let message = LaneMessage::ReplicateFrom { next, durable, is_disk_full };
+        let (to, epoch) = (follower.leader, follower.epoch);
+        self.orders.push_back(Order::Send { to, epoch, message });
+    }
+
+    /// Whether the entries of this message may be appended now. If entries before them are missing, asks the leader to
+    /// send those.
+    pub fn accepts_entries(
+        &mut self,
+        from: BrokerId,
+        epoch: Epoch,
+        append: &Append,
+        log: &impl LaneLog,
+        now: Monotonic,
+    ) -> bool {
+        let ReplicaRole::Following(follower) = &mut self.role else { return false };
+        if follower.epoch != epoch || follower.leader != from {
+            return false;
+        }
+        follower.wants_memory_acks = append.wants_memory_acks;
+        follower.on_committed(append.committed, now);
+        let next = log.next_lsn();
+        if append.first == next {
+            return true;
+        }
+        if follower.requested_from != Some(next) {
+            self.request_entries(log);
+        }
+        false
+    }
+
+    /// Takes only the committed LSN from a message whose entries have to wait. A follower with a full disk needs it to
+    /// free space.
+    pub fn on_entries_held(&mut self, from: BrokerId, epoch: Epoch, committed: Lsn) {
+        if let ReplicaRole::Following(follower) = &mut self.role
+            && (follower.leader, follower.epoch) == (from, epoch)
+        {
+            follower.committed = follower.committed.max(committed);
+        }
+    }
+
+    /// Entries of the leader were appended to the log.
+    pub fn on_entries_appended(&mut self) {
+        if let ReplicaRole::Following(follower) = &mut self.role {
+            follower.requested_from = None;
+        }
+    }
+
+    /// The leader has sent a gap in place of entries that its cleaner has removed.
+    pub fn on_gap_appended(&mut self, now: Monotonic) {
+        if let ReplicaRole::Following(follower) = &mut self.role
+            && !is_planted(Bug::ReadInsideGap)
+        {
+            follower.on_gap(now);
+        }
+    }
+
+    /// Entries of the leader were dropped for lack of space, and there is space now: asks for them again.
+    pub fn on_disk_room(&mut self, log: &impl LaneLog) {
+        self.request_entries(log);
+    }
+
+    /// The acknowledgment that this follower owes its leader. `None` if nothing has changed since the last one.
+    pub fn poll_ack(&mut self, log: &impl LaneLog) -> Option<(BrokerId, Epoch, LaneMessage)> {
+        let ReplicaRole::Following(follower) = &mut self.role else { return None };
+        let (received, durable) = (log.next_lsn(), log.durable_from(follower.committed));
+        let is_disk_full = log.is_disk_full();
+        let is_memory_ack_due = follower.wants_memory_acks && received > follower.acked_received;
+        let is_changed = is_disk_full != follower.reported_disk_full;
+        if durable <= follower.acked && !is_memory_ack_due && !is_changed {
+            return None;
+        }
+        follower.acked = durable.max(follower.acked);
+        follower.acked_received = received;
+        follower.reported_disk_full = is_disk_full;
+        let message = LaneMessage::Ack { received, durable, is_disk_full };
+        Some((follower.leader, follower.epoch, message))
+    }
+
+    /// Committed entries below `end` are readable on this replica.
+    pub fn on_readable(&mut self, end: Lsn) {
+        if let ReplicaRole::Following(follower) = &mut self.role {
+            follower.on_readable(end);
+        }
+    }
+
+    /// Whether consumers that accept any replica are served here by a follower. It must follow in the latest epoch, so
+    /// that its log equals the leader's, and its committed LSN must be recent.
+    pub fn serves_as_follower(&self, now: Monotonic) -> bool {
+        match &self.role {
+            ReplicaRole::Following(follower) => {
+                let is_current = follower.epoch == self.obeyed_epoch() && follower.is_fresh(now);
+                is_current || is_planted(Bug::FollowerServesStaleEpoch)
+            }
+            ReplicaRole::Fenced => is_planted(Bug::FollowerServesStaleEpoch),
+            ReplicaRole::Transitioning(_) | ReplicaRole::Leading(_) | ReplicaRole::Failed => false,
+        }
+    }
+}

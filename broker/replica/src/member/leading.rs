@@ -1,0 +1,141 @@
+//! Steps of a replica that leads: it announces itself, commits, and stops serving without a quorum. The entries are
+//! sent by `shard/replication/sending.rs`.
+
+use std::collections::VecDeque;
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::lane_log::LaneLog;
+use corelog_base::limits::{QUORUM_LOST_AFTER_NS, REPLICATION_STALL_NS};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn};
+
+use super::{Replica, ReplicaRole};
+use crate::follower_progress::{LastAppend, Progress};
+use crate::message::{Append, LaneMessage};
+use crate::order::Order;
+use crate::report::LaneReport;
+
+const NO_QUORUM: &str = "no quorum of replicas in contact";
+
+impl Replica {
+    /// The epoch-start entry was appended at this LSN.
+    pub fn on_epoch_started(&mut self, start: Lsn, log: &impl LaneLog, now: Monotonic) {
+        if let Some(leader) = self.leader_mut() {
+            leader.epoch_start = Some(start);
+            self.announce_leadership(log, now);
+        }
+    }
+
+    /// Announces this leader to followers that have not confirmed their position, and to those whose disk was full.
+    pub(super) fn announce_leadership(&mut self, log: &impl LaneLog, now: Monotonic) {
+        let ReplicaRole::Leading(leader) = &mut self.role else { return };
+        if leader.epoch_start.is_none() {
+            return;
+        }
+        let epoch = leader.epoch;
+        for follower in &mut leader.followers {
+            if follower.take_announcement(now) {
+                let history = log.history().to_vec();
+                let message = LaneMessage::LeaderAnnounce { history, end: log.next_lsn() };
+                self.orders.push_back(Order::Send { to: follower.broker, epoch, message });
+            }
+        }
+    }
+
+    /// The `Append` message for a follower, with entries from `first` on or with none. Assumes that it is sent.
+    pub fn append_message(
+        &mut self,
+        to: BrokerId,
+        first: Lsn,
+        log: &impl LaneLog,
+        now: Monotonic,
+    ) -> Option<(Epoch, Append)> {
+        let leader = self.leader_mut()?;
+        let may_use_reserve = leader.may_use_reserve(to, log.is_disk_full());
+        let (epoch, committed) = (leader.epoch, leader.committed);
+        let wants_memory_acks = leader.awaited_memory_end > leader.quorum_memory_end;
+        let follower = leader.follower(to).filter(|follower| !follower.is_probing())?;
+        follower.last_append = LastAppend { committed, may_use_reserve, sent_at: now };
+        Some((
+            epoch,
+            Append { first, committed, wants_memory_acks, may_use_reserve, may_linger: false },
+        ))
+    }
+
+    /// Commits the entries that a quorum has flushed. Starts to serve with the first commit of the epoch.
+    pub(super) fn advance_commit(&mut self, log: &impl LaneLog) {
+        let obeyed_epoch = self.obeyed_epoch();
+        let ReplicaRole::Leading(leader) = &mut self.role else { return };
+        if leader.epoch != obeyed_epoch && !is_planted(Bug::FencedLeaderCounts) {
+            return;
+        }
+        let memory_end = leader.quorum_memory_end;
+        if leader.advance_commit(log.durable_from(leader.committed), log.next_lsn()) {
+            self.orders.push_back(Order::Commit(leader.committed));
+            if leader.start_serving() {
+                self.orders.push_back(Order::StartServing(leader.epoch));
+                self.report_reassigned();
+            }
+        } else if leader.quorum_memory_end > memory_end && leader.awaited_memory_end > memory_end {
+            self.orders.push_back(Order::QuorumMemoryAdvanced);
+        }
+        self.report_transfer_ready(log);
+    }
+
+    /// During a reassignment, reports that the epoch start is committed, so that the previous replica set no longer
+    /// counts.
+    fn report_reassigned(&mut self) {
+        if let ReplicaRole::Leading(leader) = &self.role
+            && self.view.previous_set_counts
+            && self.view.epoch == leader.epoch
+            && leader.committed > Lsn(0)
+        {
+            let report = LaneReport::Reassigned { lane: self.lane, epoch: leader.epoch };
+            self.orders.push_back(Order::Report(report));
+        }
+    }
+
+    /// The tick of a leader: checks its disk and its quorum, and repeats messages and reports that may have been lost.
+    pub(super) fn on_leader_tick(&mut self, log: &impl LaneLog, now: Monotonic) {
+        let ReplicaRole::Leading(leader) = &mut self.role else { return };
+        let durable = log.durable_from(leader.committed);
+        leader.detect_disk_stall(durable, log.next_lsn(), log.awaited_segment());
+        leader.is_disk_full = log.is_disk_full();
+        let contact_since = Monotonic(now.0.saturating_sub(QUORUM_LOST_AFTER_NS));
+        if leader.has_stepped_down() || !leader.has_quorum_since(contact_since) {
+            let was_serving = leader.stop_serving();
+            report_step_down(self.lane, leader.epoch, was_serving, NO_QUORUM, &mut self.orders);
+        } else if leader.start_serving() {
+            self.orders.push_back(Order::StartServing(leader.epoch));
+        }
+        let is_stalled = |it: &&mut Progress| it.is_stalled(Nanos(REPLICATION_STALL_NS), now);
+        leader.followers.iter_mut().filter(is_stalled).for_each(Progress::become_probing);
+        leader.update_caught_up(log.next_lsn(), contact_since, now);
+        self.report_reassigned();
+        self.advance_transfer(log, now);
+        self.announce_leadership(log, now);
+        self.offer_transfer();
+        self.report_progress(log, now);
+    }
+
+    /// Steps down as leader, and asks the controller for another one. `reason`: for the log.
+    pub fn step_down(&mut self, reason: &'static str) {
+        if let ReplicaRole::Leading(leader) = &mut self.role {
+            let was_serving = leader.step_down();
+            report_step_down(self.lane, leader.epoch, was_serving, reason, &mut self.orders);
+        }
+    }
+}
+
+fn report_step_down(
+    lane: LaneId,
+    epoch: Epoch,
+    was_serving: bool,
+    reason: &'static str,
+    orders: &mut VecDeque<Order>,
+) {
+    if was_serving {
+        orders.push_back(Order::StopServing { epoch, reason });
+    }
+    orders.push_back(Order::Report(LaneReport::SteppedDown { lane, epoch }));
+}

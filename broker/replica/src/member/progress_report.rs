@@ -1,0 +1,40 @@
+//! Progress reports of a leader to the controller: once a second, and at once when a follower catches up or falls
+//! behind.
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::lane_log::LaneLog;
+use corelog_base::limits::PROGRESS_REPORT_NS;
+use corelog_protocol::ids::BrokerId;
+
+use super::{Replica, ReplicaRole};
+use crate::order::Order;
+use crate::progress::{FollowerProgress, LaneProgress};
+use crate::report::LaneReport;
+
+impl Replica {
+    pub(super) fn report_progress(&mut self, log: &impl LaneLog, now: Monotonic) {
+        let lane = self.lane;
+        let ReplicaRole::Leading(leader) = &mut self.role else { return };
+        if !leader.is_serving() {
+            leader.last_report = None;
+            return;
+        }
+        let keep_up = leader.followers.iter().filter(|it| it.caught_up_since.is_some());
+        let keep_up: Vec<BrokerId> = keep_up.map(|it| it.broker).collect();
+        let is_old = |at: Monotonic| at + Nanos(PROGRESS_REPORT_NS) <= now;
+        if leader.last_report.as_ref().is_some_and(|(at, known)| !is_old(*at) && *known == keep_up)
+        {
+            return;
+        }
+        leader.last_report = Some((now, keep_up));
+        let follower = |it: &crate::Progress| FollowerProgress {
+            broker: it.broker,
+            durable: it.durable,
+            is_caught_up: it.caught_up_since.is_some(),
+        };
+        let followers = leader.followers.iter().map(follower).collect();
+        let (epoch, end) = (leader.epoch, log.next_lsn());
+        let progress = LaneProgress { lane, epoch, end, followers };
+        self.orders.push_back(Order::Report(LaneReport::Progress(progress)));
+    }
+}

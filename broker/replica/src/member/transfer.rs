@@ -1,0 +1,145 @@
+//! Leadership transfer and replica reassignment, from the leader's side.
+//!
+//! For a transfer the leader stops taking batches, waits until the target has flushed its whole log, and reports that
+//! to the controller, which enters the next epoch. A leader also proposes transfers itself: if its broker is draining,
+//! if its disk is full, or if the preferred leader has caught up.
+//!
+//! A reassignment is a transfer from the leader to itself, with other replicas from the next epoch on. The new ones are
+//! learners before that: they get all entries and count towards no quorum, while the lane stays in service.
+//!
+//! ```text
+//! A, B, C → A, C, D     D learns │ D has caught up: appends pause │ D has all, and so has a quorum of A, C, D: next epoch
+//! ```
+//! So the lane tolerates as many lost replicas after the change as before it, and also at the moment of the change:
+//! every entry is on a quorum of the new set, and on each new replica.
+
+use corelog_base::io::time::Monotonic;
+use corelog_base::lane_log::LaneLog;
+use corelog_protocol::ids::{BrokerId, Epoch};
+
+use super::{LaneView, Replica, ReplicaRole, Transfer};
+use crate::follower_progress::Progress;
+use crate::order::Order;
+use crate::report::LaneReport;
+
+impl Replica {
+    /// Whether appends are accepted: this replica serves as leader, and no transfer has paused them.
+    pub fn accepts_batches(&self) -> bool {
+        self.serving_epoch()
+            .is_some_and(|epoch| self.transfer_in(epoch).is_none() || self.is_awaiting_learners())
+    }
+
+    /// A reassignment is in progress, and its new replicas are still catching up.
+    fn is_awaiting_learners(&self) -> bool {
+        !self.view.target_replicas.is_empty()
+            && self.leader().is_some_and(|leader| !leader.append_pause.is_active())
+    }
+
+    /// The transfer that the leader of this epoch has to complete.
+    fn transfer_in(&self, epoch: Epoch) -> Option<Transfer> {
+        self.view.transfer.filter(|_| self.view.epoch == epoch)
+    }
+
+    /// Sets whether the broker is draining. While it is, this replica offers its leadership to followers.
+    pub fn set_draining(&mut self, is_draining: bool) {
+        let is_new = is_draining && !self.is_draining;
+        self.is_draining = is_draining;
+        if is_new {
+            self.offer_transfer();
+        }
+    }
+
+    /// On a tick: sets the learners of a reassignment, pauses appends for it, and repeats the report that a transfer is
+    /// ready.
+    pub(super) fn advance_transfer(&mut self, log: &impl LaneLog, now: Monotonic) {
+        let ReplicaRole::Leading(leader) = &mut self.role else { return };
+        let is_joining = |id: &BrokerId| !self.view.members.contains(id);
+        let targets = self.view.target_replicas.iter().copied();
+        let learners: Vec<BrokerId> = targets.filter(is_joining).collect();
+        leader.set_learners(&learners, now);
+        let epoch = leader.epoch;
+        let are_caught_up = self.target_replicas_meet(|it| it.is_durably_caught_up);
+        let transfer = self.transfer_in(epoch);
+        match transfer.filter(|it| self.transfer_reported == Some(it.number)) {
+            // The first report may have been lost. Appends stay paused until the outcome is known.
+            Some(Transfer { number, .. }) => {
+                self.report_ready(epoch, number);
+            }
+            None => {
+                if let ReplicaRole::Leading(leader) = &mut self.role {
+                    leader.append_pause.on_tick(are_caught_up, now);
+                }
+                self.report_transfer_ready(log);
+            }
+        }
+    }
+
+    /// Whether `condition` is true for every new replica of a reassignment, and for a quorum of the new set. This
+    /// leader counts as one.
+    fn target_replicas_meet(&self, condition: impl Fn(&Progress) -> bool) -> bool {
+        let ReplicaRole::Leading(leader) = &self.role else { return false };
+        let LaneView { target_replicas, members, .. } = &self.view;
+        let meets =
+            |id: &BrokerId| leader.followers.iter().any(|it| it.broker == *id && condition(it));
+        let mut joining = target_replicas.iter().filter(|id| !members.contains(id));
+        let count = 1 + target_replicas.iter().filter(|id| meets(id)).count();
+        !target_replicas.is_empty() && joining.all(meets) && count > target_replicas.len() / 2
+    }
+
+    /// Reports a transfer as ready, once the target has flushed the whole log and every entry is committed.
+    pub(super) fn report_transfer_ready(&mut self, log: &impl LaneLog) {
+        let ReplicaRole::Leading(leader) = &self.role else { return };
+        let Some(Transfer { to, number }) = self.transfer_in(leader.epoch) else { return };
+        let end = log.next_lsn();
+        let has_all = match self.view.target_replicas.is_empty() {
+            true => leader.followers.iter().any(|it| it.broker == to && it.durable == end),
+            false => {
+                leader.append_pause.is_active() && self.target_replicas_meet(|it| it.durable == end)
+            }
+        };
+        let is_reported = self.transfer_reported == Some(number);
+        if !is_reported && has_all && leader.committed == end && log.readable_end().end == end {
+            self.transfer_reported = Some(number);
+            let epoch = leader.epoch;
+            self.report_ready(epoch, number);
+        }
+    }
+
+    fn report_ready(&mut self, epoch: Epoch, number: u64) {
+        let report = LaneReport::TransferReady { lane: self.lane, epoch, number };
+        self.orders.push_back(Order::Report(report));
+    }
+
+    /// Proposes caught-up followers as leaders, if this replica should not lead.
+    pub(super) fn offer_transfer(&mut self) {
+        let ReplicaRole::Leading(leader) = &self.role else { return };
+        let (epoch, is_draining) = (leader.epoch, self.is_draining);
+        let must_not_lead = is_draining || leader.is_disk_full;
+        // Giving up the leadership is more urgent than a reassignment that is waiting for its learners.
+        let is_urgent = must_not_lead && self.is_awaiting_learners();
+        if !leader.is_serving() || self.transfer_in(epoch).is_some() && !is_urgent {
+            return;
+        }
+        let is_follower = |id: &BrokerId, condition: fn(&Progress) -> bool| {
+            leader.followers.iter().any(|it| it.broker == *id && condition(it))
+        };
+        let has_room = |id: &BrokerId| is_follower(id, |it| !it.is_disk_full);
+        let mut candidates = self.view.members.clone();
+        if must_not_lead {
+            // Followers with free disk space come first. Followers with a full disk qualify only if the broker is
+            // draining.
+            candidates.retain(|id| is_follower(id, |it| it.caught_up_since.is_some()));
+            candidates.retain(|id| is_draining || has_room(id));
+            candidates.sort_by_key(|id| !has_room(id));
+        } else {
+            // The first member is the preferred leader.
+            candidates.truncate(1);
+            candidates.retain(|id| leader.is_ready_to_lead(*id) && has_room(id));
+        }
+        if !candidates.is_empty() {
+            let lane = self.lane;
+            let report = LaneReport::TransferOffered { lane, epoch, candidates, is_draining };
+            self.orders.push_back(Order::Report(report));
+        }
+    }
+}

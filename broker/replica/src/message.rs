@@ -1,0 +1,158 @@
+//! Messages between the replicas of a lane, as the control part of a `PeerLane` frame. The entries of an
+//! [`LaneMessage::Append`] are the frame's payload.
+//!
+//! ```text
+//! leader                                        follower
+//!   │ LeaderAnnounce: epochs of my log             │
+//!   ├─────────────────────────────────────────────►│ truncates its log where it differs
+//!   │                  ReplicateFrom: LSN 70       │
+//!   │◄─────────────────────────────────────────────┤
+//!   │ Append: entries from 70 on, committed LSN    │
+//!   ├─────────────────────────────────────────────►│ appends, flushes
+//!   │                  Ack: durable below 73       │
+//!   │◄─────────────────────────────────────────────┤
+//! ```
+//! Encoding:
+//!
+//! ```text
+//! crc32c u32 (of all that follows) | format u8 = 2 | tag u8 | 0 u16 | lane u32 | epoch u64 | fields
+//! tag 1 LeaderAnnounce:  end u64, count u32, count x (epoch u64, first LSN u64)
+//! tag 2 ReplicateFrom:   next u64, durable u64, is_disk_full u8
+//! tag 3 Append:          first u64, committed u64, wants_memory_acks u8, may_use_reserve u8, may_linger u8
+//! tag 4 Ack:             received u64, durable u64, is_disk_full u8
+//! tag 5 Heartbeat:       no fields; lane and epoch are unused
+//! tag 6 InstallSnapshot: first u64, end u64
+//! tag 7 RepairRequest:   LSN u64; epoch unused, as in the next two
+//! tag 8 RepairData:      LSN u64
+//! tag 9 RepairMiss:      LSN u64, had_it u8
+//! ```
+
+use corelog_base::codec::{self, DecodeError, Reader, fields, variants};
+use corelog_protocol::ids::{Epoch, LaneId, Lsn};
+
+const FORMAT: u8 = 2;
+
+/// A message between two replicas of a lane. Lane and epoch travel beside it, see [`Self::encode`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum LaneMessage {
+    /// The sender leads this epoch. `history`: the epochs of its log, each with the LSN of its first entry. `end`: the
+    /// end of its log, above which no follower has an entry of this epoch. The follower answers with `ReplicateFrom`.
+    LeaderAnnounce { history: Vec<(Epoch, Lsn)>, end: Lsn },
+    /// The follower's log equals the leader's below `next`: the leader sends entries from there on. Entries below
+    /// `durable` are flushed and readable on the follower. `is_disk_full`: as in `Ack`.
+    ReplicateFrom { next: Lsn, durable: Lsn, is_disk_full: bool },
+    /// Entries for a follower, or only news about the leader's log.
+    Append(Append),
+    /// Entries below `durable` are flushed, readable and equal to the leader's. Entries below `received` are in memory.
+    /// `is_disk_full`: the follower's disk has no room for more batches.
+    Ack { received: Lsn, durable: Lsn, is_disk_full: bool },
+    /// The leader's log starts at `first`, above the follower's end. The payload is the checkpoint at that start, an
+    /// entry as stored. The follower replaces its log by it. `end`: as in `LeaderAnnounce`.
+    InstallSnapshot { first: Lsn, end: Lsn },
+    /// The sending shard is alive. One heartbeat counts for all lanes that two shards share.
+    Heartbeat,
+    /// The sender cannot read this entry of its own log, and asks for a copy.
+    RepairRequest { lsn: Lsn },
+    /// A copy of the requested entry. The payload is the entry as stored.
+    RepairData { lsn: Lsn },
+    /// The sender does not have the requested entry either. The payload is the entry's header, if that is still
+    /// readable. `had_it`: the entry was durable on the sender, or may have been.
+    RepairMiss { lsn: Lsn, had_it: bool },
+    /// The follower's disk has no value left that a tombstone of this round of compaction, or an earlier one, deletes.
+    Purged { round: Lsn },
+    /// For a follower whose disk is full, so that it cannot reach the entries with these log starts. They are committed.
+    /// The payload is the body of a log start entry. `cleanable_end`: LSN of a committed lane checkpoint, or 0.
+    LogStarts { cleanable_end: Lsn },
+}
+
+/// Fields of an `Append` message. The entries are the payload.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Append {
+    /// LSN of the first entry.
+    pub first: Lsn,
+    /// Every entry below this LSN is committed.
+    pub committed: Lsn,
+    /// The follower should acknowledge entries when they are in memory, not only after the flush.
+    pub wants_memory_acks: bool,
+    /// The follower may use its reserved disk space for these entries: appends are paused until disks have room, and
+    /// this follower is needed for that.
+    pub may_use_reserve: bool,
+    /// No client waits for the flush of these entries, so the follower may gather more before it writes them.
+    pub may_linger: bool,
+}
+
+impl LaneMessage {
+    pub fn encode(&self, lane: LaneId, epoch: Epoch) -> Vec<u8> {
+        codec::encode(FORMAT, &(lane, epoch), self)
+    }
+
+    /// # Errors
+    /// If `encode` did not write this, or a history is not ascending.
+    pub fn decode(bytes: &[u8]) -> Result<(LaneId, Epoch, Self), DecodeError> {
+        codec::decode(FORMAT, bytes).map(|((lane, epoch), message)| (lane, epoch, message))
+    }
+}
+
+variants!(LaneMessage {
+    1 => LeaderAnnounce { end, history(read_history) },
+    2 => ReplicateFrom { next, durable, is_disk_full },
+    3 => Append(append),
+    4 => Ack { received, durable, is_disk_full },
+    5 => Heartbeat,
+    6 => InstallSnapshot { first, end },
+    7 => RepairRequest { lsn },
+    8 => RepairData { lsn },
+    9 => RepairMiss { lsn, had_it },
+    10 => Purged { round },
+    11 => LogStarts { cleanable_end },
+});
+
+fields!(Append { first, committed, wants_memory_acks, may_use_reserve, may_linger });
+
+fn read_history(reader: &mut Reader<'_>) -> Result<Vec<(Epoch, Lsn)>, DecodeError> {
+    reader.get_if(|history: &Vec<(Epoch, Lsn)>| history.is_sorted_by(|a, b| a.0 < b.0 && a.1 < b.1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_round_trip_and_any_flipped_bit_is_rejected() {
+        let history = vec![(Epoch(1), Lsn(0)), (Epoch(4), Lsn(70))];
+        let messages = [
+            LaneMessage::LeaderAnnounce { history, end: Lsn(99) },
+            LaneMessage::ReplicateFrom { next: Lsn(9), durable: Lsn(8), is_disk_full: false },
+            LaneMessage::Append(Append {
+                first: Lsn(5),
+                committed: Lsn(4),
+                wants_memory_acks: true,
+                may_use_reserve: false,
+                may_linger: true,
+            }),
+            LaneMessage::Ack { received: Lsn(7), durable: Lsn(6), is_disk_full: true },
+            LaneMessage::Heartbeat,
+            LaneMessage::LogStarts { cleanable_end: Lsn(7) },
+            LaneMessage::Purged { round: Lsn(7) },
+            LaneMessage::InstallSnapshot { first: Lsn(7), end: Lsn(90) },
+            LaneMessage::RepairRequest { lsn: Lsn(7) },
+            LaneMessage::RepairData { lsn: Lsn(7) },
+            LaneMessage::RepairMiss { lsn: Lsn(7), had_it: true },
+        ];
+        for message in messages {
+            let bytes = message.encode(LaneId(3), Epoch(9));
+            assert_eq!(LaneMessage::decode(&bytes), Ok((LaneId(3), Epoch(9), message)));
+            corelog_testkit::assert_rejects_damage(&bytes, LaneMessage::decode);
+        }
+    }
+
+    #[test]
+    fn epoch_history_that_is_not_ascending_is_rejected() {
+        for history in [[(2, 0), (1, 5)], [(1, 5), (2, 5)], [(1, 5), (1, 6)]] {
+            let history = history.map(|(epoch, first)| (Epoch(epoch), Lsn(first))).to_vec();
+            let bytes =
+                LaneMessage::LeaderAnnounce { history, end: Lsn(9) }.encode(LaneId(3), Epoch(9));
+            assert_eq!(LaneMessage::decode(&bytes), Err(DecodeError));
+        }
+    }
+}

@@ -1,0 +1,23 @@
+//! A replica's answer to a fence.
+
+use corelog_base::codec::fields;
+use corelog_protocol::ids::{Epoch, LaneId, Position};
+
+/// A replica's answer to a fence of its lane, given after its promise of `epoch` is durable. The controller appoints a
+/// leader by these answers: `controller/fence.rs`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FenceAnswer {
+    pub lane: LaneId,
+    /// The promised epoch.
+    pub epoch: Epoch,
+    /// End of the log up to which every entry is durable and readable.
+    pub readable_end: Position,
+    /// Upper bound of the entries that this replica has ever acknowledged. Equal to the readable end, unless entries
+    /// are unreadable. Its `end` is `u64::MAX` if the bound is unknown.
+    pub acked_bound: Position,
+    /// The replica is fetching unreadable entries from other replicas, and will answer again.
+    pub is_repairing: bool,
+}
+
+// `is_repairing` has no bytes here: the tag of the report carries it.
+fields!(FenceAnswer { lane, epoch, readable_end, acked_bound, is_repairing(|_| Ok(false), |_, _| ()) });

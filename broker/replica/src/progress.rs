@@ -1,0 +1,37 @@
+//! The replication progress of a lane's followers, as their leader reports it to the controller.
+
+use corelog_base::codec::fields;
+use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn};
+
+/// Progress of all followers of a lane. Sent only by a leader that serves.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LaneProgress {
+    pub lane: LaneId,
+    pub epoch: Epoch,
+    /// End of the leader's log.
+    pub end: Lsn,
+    pub followers: Vec<FollowerProgress>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FollowerProgress {
+    pub broker: BrokerId,
+    /// The follower has flushed every entry below this LSN, by its last acknowledgment.
+    pub durable: Lsn,
+    /// The follower had, at the last tick, all entries of the tick before.
+    pub is_caught_up: bool,
+}
+
+impl LaneProgress {
+    pub fn follower(&self, broker: BrokerId) -> Option<&FollowerProgress> {
+        self.followers.iter().find(|follower| follower.broker == broker)
+    }
+
+    /// Number of entries that a follower has not flushed yet.
+    pub fn lag(&self, follower: &FollowerProgress) -> u64 {
+        self.end.0.saturating_sub(follower.durable.0)
+    }
+}
+
+fields!(LaneProgress { lane, epoch, end, followers });
+fields!(FollowerProgress { broker, durable, is_caught_up });

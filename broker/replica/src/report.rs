@@ -1,0 +1,121 @@
+//! Reports of a replica to the controller, the leader of the metadata group.
+
+use corelog_base::codec::{DecodeError, Reader, Variants, Writer, variants};
+use corelog_protocol::ids::{BrokerId, Epoch, LaneId};
+
+use super::load::LaneLoad;
+use super::position::FenceAnswer;
+use super::progress::LaneProgress;
+
+const FORMAT: u8 = 1;
+/// Tag of a fence answer from a replica that is still repairing its log.
+const TAG_REPAIRING: u8 = 8;
+
+/// A report may be lost. It is repeated while it is true.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum LaneReport {
+    /// Answer to a fence: how much of the log this replica has.
+    FenceAnswered(FenceAnswer),
+    /// The replica was appointed leader of this epoch, and does not lead it or leads it no longer. Another epoch is
+    /// needed.
+    SteppedDown { lane: LaneId, epoch: Epoch },
+    /// The epoch start is committed by the new replica set: the previous set no longer counts.
+    Reassigned { lane: LaneId, epoch: Epoch },
+    /// The leader of this epoch proposes one of these caught-up followers as leader, the first if possible.
+    /// `is_draining`: the leader's broker is draining or stopping. Otherwise its disk is full, or the only candidate is
+    /// the preferred leader.
+    TransferOffered { lane: LaneId, epoch: Epoch, candidates: Vec<BrokerId>, is_draining: bool },
+    /// Replication progress of the followers, sent once a second by a leader that serves.
+    Progress(LaneProgress),
+    /// Load of the lane on its leader, sent with the progress as soon as it is measured.
+    Load(LaneLoad),
+    /// A leadership transfer is ready: appends are paused, every entry is committed, and the target has flushed them
+    /// all.
+    TransferReady { lane: LaneId, epoch: Epoch, number: u64 },
+}
+
+impl LaneReport {
+    pub fn lane(&self) -> LaneId {
+        match self {
+            Self::FenceAnswered(answer) => answer.lane,
+            Self::Progress(progress) => progress.lane,
+            Self::Load(load) => load.lane,
+            Self::SteppedDown { lane, .. }
+            | Self::Reassigned { lane, .. }
+            | Self::TransferOffered { lane, .. }
+            | Self::TransferReady { lane, .. } => *lane,
+        }
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let is_repairing = matches!(self, Self::FenceAnswered(answer) if answer.is_repairing);
+        let mut writer = Writer::new(FORMAT, if is_repairing { TAG_REPAIRING } else { self.tag() });
+        self.write_fields(&mut writer);
+        writer.finish()
+    }
+
+    /// # Errors
+    /// If `encode` did not write this.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let (tag, mut reader) = Reader::new(bytes, FORMAT)?;
+        let report = match tag {
+            TAG_REPAIRING => {
+                Self::FenceAnswered(FenceAnswer { is_repairing: true, ..reader.get()? })
+            }
+            _ => Self::read_fields(tag, &mut reader)?,
+        };
+        reader.finish().map(|()| report)
+    }
+}
+
+variants!(LaneReport {
+    1 => FenceAnswered(answer),
+    2 => SteppedDown { lane, epoch },
+    3 => Reassigned { lane, epoch },
+    4 => TransferOffered { lane, epoch, is_draining, candidates },
+    5 => TransferReady { lane, epoch, number },
+    6 => Progress(progress),
+    7 => Load(load),
+});
+
+#[cfg(test)]
+mod tests {
+    use corelog_protocol::ids::{Lsn, Position};
+
+    use super::*;
+    use crate::{FollowerProgress, Rates};
+
+    #[test]
+    fn reports_round_trip_and_any_flipped_bit_is_rejected() {
+        let acked_bound = Position { epoch: Epoch(4), end: Lsn(u64::MAX) };
+        let readable_end = Position { epoch: Epoch(3), end: Lsn(70) };
+        let (lane, epoch) = (LaneId(5), Epoch(6));
+        let answer = FenceAnswer { lane, epoch, readable_end, acked_bound, is_repairing: false };
+        let rates = Rates { bytes_in: 1 << 30, records_in: 9, bytes_out: 1 << 40, requests: 3 };
+        let candidates = vec![BrokerId(3), BrokerId(1)];
+        let reports = [
+            LaneReport::FenceAnswered(answer),
+            LaneReport::FenceAnswered(FenceAnswer { is_repairing: true, ..answer }),
+            LaneReport::SteppedDown { lane, epoch },
+            LaneReport::Reassigned { lane, epoch },
+            LaneReport::TransferOffered { lane, epoch, candidates, is_draining: true },
+            LaneReport::TransferReady { lane, epoch, number: 90 },
+            LaneReport::Progress(LaneProgress {
+                lane,
+                epoch,
+                end: Lsn(1_000),
+                followers: vec![FollowerProgress {
+                    broker: BrokerId(3),
+                    durable: Lsn(900),
+                    is_caught_up: true,
+                }],
+            }),
+            LaneReport::Load(LaneLoad { lane, epoch, rates }),
+        ];
+        for report in reports {
+            let bytes = report.encode();
+            assert_eq!(LaneReport::decode(&bytes), Ok(report.clone()));
+            corelog_testkit::assert_rejects_damage(&bytes, LaneReport::decode);
+        }
+    }
+}

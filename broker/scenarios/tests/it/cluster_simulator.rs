@@ -1,0 +1,77 @@
+//! Runs the simulator of several brokers: without planted bugs it finds no violation, and planted bugs are caught.
+//!
+//! The binary `simulate --brokers 3` runs many more seeds.
+
+use corelog_base::planted::Bug;
+use corelog_sim::tally::Tally;
+use corelog_sim::world::plan::{Plan, length_default};
+use corelog_sim::world::run::{CLUSTER_BUGS, run_plan, run_seed, seeds_until_caught};
+
+/// Far from the seeds with which the binary starts.
+const FIRST: u64 = 7_000_000;
+
+#[test]
+fn clusters_without_faults_elect_leaders_and_serve() {
+    let mut tally = Tally::default();
+    for brokers in [3, 5] {
+        let outcome =
+            run_plan(Plan::calm(FIRST, brokers, length_default(brokers)), Bug::None, false);
+        assert_eq!(outcome.violation, None);
+        assert_eq!(outcome.tally.get("checked I5 failures never seen"), 0, "nothing fails");
+        tally.merge(&outcome.tally);
+    }
+    for name in [
+        "acked records",
+        "checked I1 records read back",
+        "checked I1 committed entries",
+        "checked I3 entries served",
+        "fetches served by followers",
+        "checked I7 acknowledged entries",
+        "checked I7 entries on disks at the end",
+    ] {
+        assert!(tally.get(name) > 100, "{name}: {}", tally.get(name));
+    }
+}
+
+#[test]
+fn same_seed_gives_the_same_trace() {
+    let run = |keeps| run_seed(FIRST + 10, 3, Bug::None, keeps);
+    let (once, twice) = (run(false), run(true));
+    assert!(once.events > 5_000);
+    assert_eq!((once.hash, once.events), (twice.hash, twice.events));
+}
+
+#[test]
+fn twelve_seeds_violate_no_invariant() {
+    for seed in FIRST + 100..FIRST + 112 {
+        println!("seed {seed}");
+        let brokers = if seed.is_multiple_of(4) { 5 } else { 3 };
+        let outcome = run_seed(seed, brokers, Bug::None, false);
+        assert_eq!(outcome.violation, None, "seed {seed}, {brokers} brokers");
+        assert_eq!(outcome.tally.get("checked I14 progress"), 1);
+        assert!(outcome.tally.get("checked I2 acks against the disks") > 0, "seed {seed}");
+    }
+}
+
+#[test]
+fn corruption_loses_only_records_without_an_intact_replica() {
+    let (mut damaged, mut lost) = (0, 0);
+    for seed in FIRST + 200..FIRST + 208 {
+        println!("seed {seed}");
+        let outcome = run_plan(Plan::decay(seed, 3, length_default(3)), Bug::None, false);
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        damaged += outcome.tally.get("bytes spoilt on a disk");
+        lost += outcome.tally.get("records damaged, with a typed error");
+    }
+    assert!(damaged > 8 && lost > 0, "{damaged} bytes damaged, {lost} records lost");
+}
+
+/// `simulate --brokers 3 --planted` prints how many seeds they take, and `--plant` accepts all bugs.
+#[test]
+fn planted_bugs_are_caught() {
+    for &bug in CLUSTER_BUGS {
+        let caught = seeds_until_caught(bug, 3, 1, 12);
+        let (count, violation) = caught.unwrap_or_else(|| panic!("{bug:?} is not noticed"));
+        println!("{bug:?} is caught by seed {count}: {violation}");
+    }
+}

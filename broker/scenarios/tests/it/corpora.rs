@@ -1,0 +1,70 @@
+//! Replays the inputs that fuzzing has collected, so that a regression is found without the fuzzer.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use corelog_fuzz::{TARGETS, Target, target};
+
+fn corpora() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus")
+}
+
+/// Runs all inputs of a target and returns their number. Prints each one first, so that a panic can be traced to its
+/// input.
+fn replay(target: &Target) -> usize {
+    for (number, seed) in (target.seeds)().iter().enumerate() {
+        println!("{}: seed {number}", target.name);
+        (target.run)(seed);
+    }
+    let folder = corpora().join(target.name);
+    // A target that was never fuzzed has no folder, only its seeds.
+    let entries = fs::read_dir(&folder).into_iter().flatten();
+    let mut files: Vec<PathBuf> = entries.map(|entry| entry.expect("an entry").path()).collect();
+    files.sort();
+    for file in &files {
+        println!("{}", file.display());
+        (target.run)(&fs::read(file).expect("an input"));
+    }
+    (target.seeds)().len() + files.len()
+}
+
+macro_rules! replays {
+    ($($test:ident: $name:literal,)*) => {
+        $(#[test]
+        fn $test() {
+            let count = replay(&target($name).expect("a target"));
+            assert!(count >= 2, "{count} inputs: not worth the name of a corpus");
+        })*
+
+        #[test]
+        fn each_corpus_has_its_target_and_its_test() {
+            let tested = BTreeSet::from([$($name),*]);
+            let targets: BTreeSet<&str> = TARGETS.iter().map(|target| target.name).collect();
+            assert_eq!(tested, targets);
+            let mut bytes = 0;
+            for folder in fs::read_dir(corpora()).into_iter().flatten().map(|entry| entry.expect("an entry").path()) {
+                let name = folder.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+                assert!(targets.contains(name), "{} has no target", folder.display());
+                for file in fs::read_dir(&folder).expect("a corpus") {
+                    bytes += file.and_then(|file| file.metadata()).expect("a file").len();
+                }
+            }
+            assert!(bytes < 1 << 20, "the corpora have {bytes} bytes: minimise them");
+        }
+    };
+}
+
+replays! {
+    frame_corpus_replays: "frame",
+    message_corpus_replays: "message",
+    batch_corpus_replays: "batch",
+    entries_corpus_replays: "entries",
+    images_corpus_replays: "images",
+    metadata_corpus_replays: "metadata",
+    consensus_corpus_replays: "consensus",
+    segment_corpus_replays: "segment",
+    shard_corpus_replays: "shard",
+    client_corpus_replays: "client",
+    unpack_corpus_replays: "unpack",
+}

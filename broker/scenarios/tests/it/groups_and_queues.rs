@@ -1,0 +1,55 @@
+//! Groups and queues in the simulator. `simulate --groups --queues` runs more seeds, and with `--planted` the bugs from
+//! more starts.
+
+use corelog_base::planted::Bug;
+use corelog_sim::tally::Tally;
+use corelog_sim::world::coverage;
+use corelog_sim::world::plan::{Plan, length_default};
+use corelog_sim::world::run::{run_plan, seeds_until_caught};
+
+#[test]
+fn groups_keep_their_promises_under_faults() {
+    run_seeds(Plan::with_groups, coverage::GROUPS);
+}
+
+#[test]
+fn queues_keep_their_promises_under_faults() {
+    run_seeds(Plan::with_queues, coverage::QUEUES);
+}
+
+#[test]
+fn metadata_request_damaged_in_transit_fails_no_record() {
+    let plan = Plan::draw(10_054, 1, length_default(1)).with_groups();
+    assert_eq!(run_plan(plan, Bug::None, false).violation, None);
+}
+
+fn run_seeds(extend: fn(Plan) -> Plan, covered: &[&str]) {
+    let mut tally = Tally::default();
+    for (seed, brokers) in (7_000_000..7_000_012).zip([1, 3].into_iter().cycle()) {
+        let plan = extend(Plan::draw(seed, brokers, length_default(brokers)));
+        let outcome = run_plan(plan, Bug::None, false);
+        assert_eq!(outcome.violation, None, "seed {seed}, {brokers} brokers");
+        tally.merge(&outcome.tally);
+    }
+    covered.iter().for_each(|name| assert!(tally.get(name) > 0, "{name}"));
+}
+
+#[test]
+fn planted_bugs_of_groups_are_caught() {
+    catch_all(Bug::GROUPS);
+}
+
+#[test]
+fn planted_bugs_of_queues_are_caught() {
+    catch_all(Bug::QUEUES);
+}
+
+fn catch_all(bugs: &[Bug]) {
+    let is_missed = |bug: &&Bug| {
+        let caught = seeds_until_caught(**bug, 1, 1, 150);
+        caught
+            .inspect(|(count, sign)| println!("{bug:?}, seed {count}: {:.150}", sign.to_string()))
+            .is_none()
+    };
+    assert_eq!(bugs.iter().filter(is_missed).collect::<Vec<_>>(), [&Bug::None; 0]);
+}

@@ -1,0 +1,78 @@
+//! A single broker becomes a cluster when others join it. It rejects founders of a new cluster.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use corelog_base::io::time::Nanos;
+use corelog_shard::ShardConfig;
+use corelog_sim::cluster::{Cluster, address, number};
+
+use super::leadership_transfer::Story;
+use super::members::ids;
+
+/// Configuration changes for the brokers that start from now on. By default the first broker lists itself, and later
+/// ones join.
+type Settings = Rc<Cell<fn(&mut ShardConfig)>>;
+
+/// Starts a single broker with a topic.
+fn alone() -> (Story, Settings) {
+    let settings: Settings = Rc::new(Cell::new(|config| config.cluster_brokers.clear()));
+    let of_start = Rc::clone(&settings);
+    let cluster = Cluster::with(&[1], move |config| (of_start.get())(config));
+    let mut story = Story::with(cluster, 3);
+    story.run_under_load(20);
+    (story, settings)
+}
+
+fn lists_three(config: &mut ShardConfig) {
+    config.cluster_brokers = (0..3).map(|at| (number(at), Some(address(at)))).collect();
+    config.join = false;
+}
+
+#[test]
+fn brokers_can_join_a_former_single_broker_that_lists_itself() {
+    let (mut story, settings) = alone();
+    story.cluster.kill(0);
+    settings.set(|_| {});
+    story.cluster.restart(0);
+    story.run_under_load(60);
+    for joins in [1, 2] {
+        assert_eq!(story.cluster.join(&[0]), joins);
+        story.run_under_load(60);
+    }
+    assert_eq!(story.members(0), (ids(&[1, 2, 3]), vec![]));
+    story.cluster.kill(1);
+    story.run_under_load(40);
+    story.check();
+}
+
+#[test]
+fn former_single_broker_rejects_brokers_that_found_another_cluster() {
+    let (mut story, settings) = alone();
+    story.cluster.kill(0);
+    settings.set(lists_three);
+    // The two new brokers are a majority of three, and found a cluster without the first one.
+    story.cluster.join(&[0]);
+    story.cluster.join(&[0]);
+    story.cluster.pass(Nanos::from_secs(5));
+    story.cluster.restart(0);
+    story.cluster.pass(Nanos::from_secs(5));
+    story.run_under_load(100);
+    for broker in 0..3 {
+        assert_eq!(story.cluster.links_up(broker, 0), usize::from(broker > 0) as u64);
+    }
+    assert_eq!(story.members(0), (ids(&[1]), vec![]));
+    story.check();
+
+    // The error message recommends this to both brokers. The first one keeps running.
+    settings.set(|_| {});
+    for joins in [1, 2] {
+        story.cluster.kill(joins);
+        story.cluster.restart_wiped(joins);
+    }
+    story.run_under_load(100);
+    assert_eq!(story.members(0), (ids(&[1, 2, 3]), vec![]));
+    story.cluster.kill(2);
+    story.run_under_load(40);
+    story.check();
+}

@@ -1,0 +1,30 @@
+//! Tests of shards in the simulator: set up a state, deliver events, check replies and counters.
+
+mod altering;
+mod bad_input;
+mod balancing;
+mod controller;
+mod conversation;
+mod data;
+mod delete_records;
+mod follower_fetch;
+mod forwarding;
+mod founding;
+mod full_disks;
+mod idempotence;
+mod leadership_transfer;
+mod lifecycle;
+mod lost_votes;
+mod members;
+mod peers;
+mod polling;
+mod pressure;
+mod queues;
+mod reassignment;
+mod rebuilding;
+mod repair;
+mod replication;
+mod silence;
+mod status;
+
+use corelog_sim::scene as world;

@@ -1,0 +1,189 @@
+//! Bit rot on several replicas. An entry that one replica can read is repaired everywhere. An entry that none can read
+//! loses only its own offsets.
+
+use corelog_base::io::time::Nanos;
+use corelog_protocol::frame::FrameKind;
+use corelog_protocol::ids::PartitionId;
+use corelog_protocol::{Durability, ErrorCode};
+use corelog_sim::cluster::Cluster;
+
+use super::data::{fetch_of, records};
+use super::rebuilding::{begun_with, fill, leader, name, text};
+use super::world::{batch, produce};
+
+/// Result of a read at an offset: the value, or the range of offsets reported as corrupt.
+type Found = Result<String, (u64, u64)>;
+
+/// Reads a partition from its leader, and follows leader changes.
+fn read(cluster: &mut Cluster, partition: PartitionId, end: u64) -> Vec<(u64, Found)> {
+    let mut found = Vec::new();
+    let mut next = 0;
+    for _ in 0..2_000 {
+        if next >= end {
+            return found;
+        }
+        let at = leader(cluster, partition);
+        let frame = cluster.call(at, &fetch_of(&[(partition, next)], 0, 0), Nanos::from_millis(50));
+        assert_eq!(frame.kind, FrameKind::FetchReply);
+        let (fetched, records) = records(&frame).remove(0);
+        match (fetched.error, fetched.corrupt) {
+            (None, _) => {
+                next = records.last().map_or(next, |(last, _)| last + 1);
+                found.extend(records.into_iter().map(|(offset, text)| (offset, Ok(text))));
+            }
+            (Some(ErrorCode::RangeCorrupt), Some(range)) => {
+                assert_eq!(range.start.0, next);
+                found.push((next, Err((range.start.0, range.end.0))));
+                next = range.end.0;
+            }
+            (Some(ErrorCode::NotLeader), _) => {}
+            (error, _) => panic!("{error:?} at {next}"),
+        }
+    }
+    panic!("offset {next} is not told of");
+}
+
+/// Checks that every value is there, except the lost ones, whose offsets are reported as corrupt.
+fn check(cluster: &mut Cluster, partition: PartitionId, end: u64, lost: &[u64]) {
+    let expected: Vec<(u64, Found)> = (0..end)
+        .map(|value| match lost.contains(&value) {
+            true => (value, Err((value, value + 1))),
+            false => (value, Ok(text(value))),
+        })
+        .collect();
+    let found = read(cluster, partition, end);
+    let short = |found: &[(u64, Found)]| -> Vec<(u64, bool)> {
+        found.iter().map(|(offset, found)| (*offset, found.is_ok())).collect()
+    };
+    assert_eq!(short(&found), short(&expected));
+    assert!(found == expected);
+}
+
+fn rot(cluster: &mut Cluster, at: usize, value: u64) {
+    assert!(cluster.world(at).rot(name(value).as_bytes()) > 0, "broker {at} has {value}");
+}
+
+/// Kills all brokers and restarts them from their disks.
+fn restart_all(cluster: &mut Cluster) {
+    (0..3).for_each(|at| cluster.kill(at));
+    (0..3).for_each(|at| cluster.restart(at));
+    cluster.pass(Nanos::from_secs(8));
+}
+
+/// A partition with so many values on all replicas. `scrub`: bytes per second.
+fn filled(values: u64, scrub: u64) -> (Cluster, PartitionId) {
+    let (mut cluster, partitions) = begun_with(None, scrub);
+    fill(&mut cluster, partitions[0], 0..values);
+    cluster.pass(Nanos::from_secs(1));
+    (cluster, partitions[0])
+}
+
+#[test]
+fn entry_corrupt_on_all_replicas_loses_only_its_own_offsets() {
+    let (mut cluster, partition) = filled(60, 1 << 20);
+    for at in 0..3 {
+        rot(&mut cluster, at, 5);
+    }
+    cluster.pass(Nanos::from_secs(130));
+    check(&mut cluster, partition, 60, &[5]);
+    fill(&mut cluster, partition, 60..65);
+    restart_all(&mut cluster);
+    check(&mut cluster, partition, 65, &[5]);
+}
+
+#[test]
+fn entry_corrupt_on_all_replicas_loses_only_its_own_offsets_after_a_full_restart() {
+    let (mut cluster, partition) = filled(62, 0);
+    for at in 0..3 {
+        cluster.kill(at);
+        // In segments that recovery reads.
+        for value in [58, 60] {
+            rot(&mut cluster, at, value);
+        }
+    }
+    (0..3).for_each(|at| cluster.restart(at));
+    cluster.pass(Nanos::from_secs(8));
+    check(&mut cluster, partition, 62, &[58, 60]);
+    fill(&mut cluster, partition, 62..65);
+    restart_all(&mut cluster);
+    check(&mut cluster, partition, 65, &[58, 60]);
+}
+
+#[test]
+fn different_corrupt_entries_on_each_replica_are_all_repaired() {
+    for restarts in [false, true] {
+        let (mut cluster, partition) = filled(62, 1 << 20);
+        for at in 0..3 {
+            if restarts {
+                cluster.kill(at);
+            }
+            for step in 0..3 {
+                rot(&mut cluster, at, 50 + 3 * step + at as u64);
+            }
+        }
+        if restarts {
+            (0..3).for_each(|at| cluster.restart(at));
+        }
+        cluster.pass(Nanos::from_secs(130));
+        check(&mut cluster, partition, 62, &[]);
+        // Each broker has a complete copy: the partition stays readable whichever broker is down.
+        for at in 0..3 {
+            let others: Vec<usize> = (0..3).filter(|other| *other != at).collect();
+            cluster.kill(others[0]);
+            cluster.pass(Nanos::from_secs(4));
+            check(&mut cluster, partition, 62, &[]);
+            cluster.restart(others[0]);
+            cluster.pass(Nanos::from_secs(8));
+        }
+    }
+}
+
+#[test]
+fn entry_corrupt_on_two_replicas_is_repaired_when_the_third_returns() {
+    let (mut cluster, partition) = filled(60, 1 << 20);
+    let at = leader(&mut cluster, partition);
+    let others: Vec<usize> = (0..3).filter(|other| *other != at).collect();
+    cluster.kill(others[0]);
+    cluster.pass(Nanos::from_secs(3));
+    for at in [at, others[1]] {
+        rot(&mut cluster, at, 5);
+    }
+    cluster.pass(Nanos::from_secs(130));
+    check(&mut cluster, partition, 60, &[5]);
+    cluster.restart(others[0]);
+    cluster.pass(Nanos::from_secs(8));
+    check(&mut cluster, partition, 60, &[]);
+}
+
+/// Only the leader had the entry, and it was never acknowledged at a quorum level.
+#[test]
+fn uncommitted_corrupt_entry_is_dropped_and_not_marked_as_lost() {
+    let (mut cluster, partition) = filled(62, 0);
+    let at = leader(&mut cluster, partition);
+    (0..3).filter(|other| *other != at).for_each(|other| cluster.kill(other));
+    let client = cluster.world(at).client(0);
+    let frame = produce(partition, Durability::LeaderDurable, 62, &batch(&text(62), 1));
+    cluster.world(at).send(client, &frame);
+    cluster.pass(Nanos::from_millis(200));
+    cluster.kill(at);
+    rot(&mut cluster, at, 62);
+    (0..3).for_each(|at| cluster.restart(at));
+    cluster.pass(Nanos::from_secs(8));
+    fill(&mut cluster, partition, 62..64);
+    check(&mut cluster, partition, 64, &[]);
+}
+
+/// The entry is from the current epoch, so the follower repairs it in place. It copies none of the later entries again.
+#[test]
+fn restarted_follower_repairs_a_corrupt_entry_without_truncating_its_log() {
+    let (mut cluster, partition) = filled(62, 0);
+    let at = leader(&mut cluster, partition);
+    let follower = (at + 1) % 3;
+    cluster.kill(follower);
+    rot(&mut cluster, follower, 60);
+    cluster.restart(follower);
+    cluster.pass(Nanos::from_secs(4));
+    let counters = ["repairs", "lane_truncations"].map(|it| cluster.counter(follower, 0, it));
+    assert_eq!(counters, [1, 0]);
+    check(&mut cluster, partition, 62, &[]);
+}

@@ -1,0 +1,124 @@
+//! Runs the simulator of one broker: without planted bugs it finds no violation, and planted bugs are caught.
+//!
+//! The binary `simulate` runs many more seeds: `simulate --seeds 5000`, `simulate --planted`.
+
+use corelog_base::planted::Bug;
+use corelog_sim::stories;
+use corelog_sim::world::plan::{Plan, Theme, length_default};
+use corelog_sim::world::run::{run_seed, seeds_until_caught};
+
+/// Far from the seeds with which the binary starts.
+const FIRST: u64 = 7_000_000;
+
+#[test]
+fn same_seed_gives_the_same_trace() {
+    let mut hashes = Vec::new();
+    for seed in FIRST..FIRST + 4 {
+        println!("seed {seed}");
+        let once = run_seed(seed, 1, Bug::None, false);
+        let twice = run_seed(seed, 1, Bug::None, true);
+        assert!(once.events > 500, "seed {seed} did nothing");
+        assert_eq!((once.hash, once.events), (twice.hash, twice.events), "seed {seed}");
+        hashes.push(once.hash);
+    }
+    hashes.dedup();
+    assert_eq!(hashes.len(), 4, "different seeds, different traces");
+}
+
+#[test]
+fn thirty_seeds_violate_no_invariant() {
+    for seed in FIRST + 100..FIRST + 130 {
+        println!("seed {seed}");
+        let outcome = run_seed(seed, 1, Bug::None, false);
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        assert!(outcome.tally.get("checked I2 acks against the disks") > 0, "seed {seed}");
+        assert!(outcome.tally.get("checked I1 records read back") > 0, "seed {seed}");
+    }
+}
+
+#[test]
+fn producers_pause_less_than_three_seconds_after_silent_deaths_and_new_addresses() {
+    for brokers in [1, 3] {
+        let (mut paused, mut moves) = (0, 0);
+        // In seed 41 a broker of three moves twice, so its peers know two dead addresses.
+        for seed in (FIRST..FIRST + 7).chain([41]) {
+            let plan = Plan::silence(seed, brokers, length_default(3));
+            let outcome = corelog_sim::world::World::new(plan, false).run();
+            assert_eq!(outcome.violation, None, "seed {seed}, {brokers} brokers");
+            paused += outcome.tally.get("checked pauses after a silent death");
+            moves += outcome.tally.get("fault new address");
+        }
+        assert!(paused > 0 && moves > 0, "{paused} records paused, {moves} moves");
+    }
+}
+
+/// Maximum number of seeds until a bug must be caught. `simulate --planted` prints how many it takes.
+const SEEDS_MAX: usize = 150;
+
+/// Searches all seeds, or those of the theme that has the occasion for the bug.
+fn expect_caught(bug: Bug, theme: Option<Theme>) {
+    let fits = |seed: &u64| {
+        let plan = Plan::draw(*seed, 1, length_default(1));
+        theme.is_none_or(|theme| plan.theme == theme)
+    };
+    let mut seeds = (1..).filter(fits).take(SEEDS_MAX);
+    let caught = seeds.find_map(|seed| Some((seed, seeds_until_caught(bug, 1, seed, 1)?.1)));
+    let (seed, violation) = caught.expect("no seed noticed");
+    println!("caught by seed {seed}: {violation}");
+}
+
+macro_rules! caught {
+    ($($test:ident: $bug:ident $(in $theme:ident)?,)*) => {
+        $(
+            #[test]
+            fn $test() {
+                expect_caught(Bug::$bug, None$(.or(Some(Theme::$theme)))?);
+            }
+        )*
+    };
+}
+
+#[test]
+fn deduplication_bugs_are_caught_by_a_scenario() {
+    stories::told_with(Bug::None).expect("nothing is wrong without a bug");
+    for bug in [
+        Bug::DuplicateAppended,
+        Bug::ProducersForgotten,
+        Bug::GapAccepted,
+        Bug::OldEpochAccepted,
+        Bug::DuplicateAckedEarly,
+        Bug::ResentFirstBatchAccepted,
+        Bug::PreviousSequenceIgnored,
+    ] {
+        let sign = stories::told_with(bug).expect_err("the story notices");
+        println!("{bug:?}: {sign}");
+    }
+}
+
+caught! {
+    duplicate_append_is_caught: DuplicateAppended,
+    producers_lost_in_recovery_are_caught: ProducersForgotten,
+    an_ack_before_the_flush_is_caught: AckBeforeFlush,
+    a_flush_that_covers_a_later_write_is_caught: FlushCoversLaterWrite,
+    a_body_checksum_that_is_not_checked_is_caught: BodyChecksumNotChecked,
+    stale_bytes_of_a_recycled_segment_are_caught: StaleBytesAccepted,
+    padding_that_is_not_zeroed_is_caught: PaddingNotZeroed,
+    a_directory_that_is_not_synced_is_caught: DirectoryNotSynced,
+    an_offset_given_again_after_a_crash_is_caught: OffsetReusedAfterCrash,
+    corruption_that_is_truncated_is_caught: CorruptionTruncated in Medium,
+    uncommitted_records_that_are_served_are_caught: UncommittedServed,
+    a_write_error_that_is_ignored_is_caught: WriteErrorIgnored,
+    acks_out_of_order_are_caught: AckOutOfOrder,
+    retention_that_is_too_eager_is_caught: RetentionTooEager,
+    a_level_that_was_not_reached_is_caught: LevelOverstated,
+    commit_header_with_too_high_durable_end_is_caught: DurableEndTooHigh,
+    zeros_that_overwrite_a_commit_are_caught: ZerosOverwriteCommit,
+    a_torn_tail_that_is_kept_is_caught: TornTailKept,
+    a_long_poll_without_an_end_is_caught: LongPollForgotten,
+    unreported_corrupt_range_is_caught: CorruptRangeNotReported,
+    a_memory_budget_that_is_ignored_is_caught: BudgetIgnored in Flood,
+    a_buffer_that_leaks_is_caught: SlotLeaked,
+    a_refusal_that_is_dropped_is_caught: RefusalDropped in Flood,
+    a_disk_that_stays_full_for_ever_is_caught: FullDiskNeverRetried,
+    duplicate_after_lost_producer_state_is_caught: ResentFirstBatchAccepted in Medium,
+}

@@ -1,0 +1,480 @@
+//! Handles requests to the controller, and connects it to the log of lane 0. What changes the view of the shards is
+//! left to the caller: after a method that lets the group work, it calls `Parts::process_group_work`.
+
+use corelog_controller::raft::{ProposeError, Record};
+use corelog_controller::status::{ReplicationStatus, decode_request, encode_request};
+use corelog_controller::{ChangeReply, ChangeRequest, ChangeResult, Command};
+use corelog_log::AppendError;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::frame::FrameKind;
+use corelog_protocol::ids::{BrokerId, Lsn, ShardId};
+
+use super::requests::{Decision, ForwardedRequest, RequestKind, Requester};
+use super::state::{Controller, GroupWork, Proposer};
+use super::{LANE, LINK_LOST, NO_LEADER};
+use crate::Cx;
+use crate::admin::cluster::cluster_status;
+use crate::admin::topics::AdminHandler;
+use crate::lanes::Lanes;
+use crate::lanes::lane::{LaneState, ReplyTarget};
+use crate::parts::lifecycle::Lifecycle;
+use crate::route::forward::{Forwards, METADATA_LOST};
+use crate::step::message::{Answer, Change, Refusal};
+use crate::wire::connections::Connections;
+use crate::wire::replies::{OVERLOADED, RECOVERING, STOPPING};
+
+/// Upper limit of an encoded change of members. Each step takes 9 bytes, and there are few.
+const MEMBER_CHANGE_BYTES_MAX: usize = 256;
+
+pub(crate) struct ControllerHandler<'a> {
+    pub lifecycle: &'a Lifecycle,
+    pub connections: &'a mut Connections,
+    pub lanes: &'a mut Lanes,
+    pub forwards: &'a mut Forwards,
+    pub controller: &'a mut Controller,
+}
+
+/// Why a command was not proposed.
+pub(super) enum NotProposed {
+    /// Possible later. The log or the group reports when.
+    Later,
+    Refused(Refusal),
+}
+
+/// Result of an attempt to run the next request.
+pub(super) enum Progress {
+    /// Nothing more is possible now.
+    Wait,
+    /// The request was answered without a command.
+    Answered,
+    /// The group has to work.
+    Proposed,
+}
+
+/// Requests from clients and from other brokers.
+impl ControllerHandler<'_> {
+    /// Handles a request to change the metadata.
+    pub fn on_change(&mut self, cx: &mut Cx<'_>, origin: ReplyTarget, change: Change) {
+        // While this broker stops, some shards may have stopped already. They would never confirm the new version.
+        let refusal = match self.lifecycle.is_transferring() {
+            true => Some(STOPPING),
+            false => self.change_refusal(cx, &change),
+        };
+        match refusal {
+            None if cx.config.is_clustered() && !self.controller.is_leading() => {
+                self.forward_to_leader(cx, origin, change);
+            }
+            None => self.controller.requests.queue.push_back((Requester::Local(origin), change)),
+            Some(refusal) => self.answer_client(cx, origin, Answer::Refused(refusal)),
+        }
+    }
+
+    /// Why a change cannot be queued now. `None` if it can.
+    fn change_refusal(&self, cx: &Cx<'_>, change: &Change) -> Option<Refusal> {
+        let Controller { metadata, group, requests, .. } = &*self.controller;
+        // Brokers register before the first lanes exist.
+        let is_early = metadata.state().lanes().is_empty() || cx.view.version() == 0;
+        let is_registration = matches!(change, Change::BrokerRegister { .. });
+        match () {
+            () if self.lifecycle.is_stopping() => Some(STOPPING),
+            () if metadata.is_failed() => Some(METADATA_LOST),
+            () if is_early && !is_registration => Some(RECOVERING),
+            () if group.records.is_disk_full() => Some(refusal_of(AppendError::Full)),
+            () if requests.is_queue_full() => Some(OVERLOADED),
+            () => None,
+        }
+    }
+
+    /// Forwards a change to the controller leader, if it is known and reachable.
+    fn forward_to_leader(&mut self, cx: &mut Cx<'_>, origin: ReplyTarget, change: Change) {
+        let leader = self.controller.leader_elsewhere();
+        let forwarded = &mut self.controller.requests.forwarded;
+        let refusal = match leader {
+            Some(_) if forwarded.is_full() => OVERLOADED,
+            Some(leader) => {
+                let token = forwarded.add(leader, origin, RequestKind::Change);
+                let body = ChangeRequest { token, change }.encode();
+                if self.send(cx, leader, FrameKind::PeerChange, &body) {
+                    return;
+                }
+                self.controller.requests.forwarded.close(token, leader, RequestKind::Change);
+                NO_LEADER
+            }
+            None => NO_LEADER,
+        };
+        self.answer_client(cx, origin, Answer::Refused(refusal));
+    }
+
+    /// Handles a change that another broker has forwarded.
+    pub fn on_peer_change(&mut self, cx: &mut Cx<'_>, from: BrokerId, control: &[u8]) {
+        let Ok(ChangeRequest { token, change }) = ChangeRequest::decode(control) else {
+            cx.counters.frames_malformed += 1;
+            return;
+        };
+        if let (0, Change::BrokerRegister { record }) = (token, &change)
+            && self.on_registration(cx, from, record)
+        {
+            return;
+        }
+        let requester = Requester::Peer { broker: from, token };
+        let refusal = match self.controller.is_leading() {
+            true => self.change_refusal(cx, &change),
+            false => Some(NO_LEADER),
+        };
+        match refusal {
+            None => self.controller.requests.queue.push_back((requester, change)),
+            Some(refusal) => self.answer(cx, requester, Decision::Refused(refusal)),
+        }
+    }
+
+    /// Handles the leader's reply to a forwarded change.
+    pub fn on_peer_change_reply(&mut self, cx: &mut Cx<'_>, from: BrokerId, control: &[u8]) {
+        let Ok(ChangeReply { token, result }) = ChangeReply::decode(control) else {
+            cx.counters.frames_malformed += 1;
+            return;
+        };
+        let requests = &mut self.controller.requests;
+        let Some(origin) = requests.forwarded.close(token, from, RequestKind::Change) else {
+            return;
+        };
+        match result {
+            ChangeResult::Decided { outcome, version } => {
+                requests.on_decided(Requester::Local(origin), outcome, version);
+                self.answer_applied_changes(cx);
+            }
+            ChangeResult::Refused { code, retry_after_ms } => {
+                let message = "refused by the controller leader";
+                let refusal = Refusal { code, retry_after_ms, message };
+                self.answer_client(cx, origin, Answer::Refused(refusal));
+            }
+        }
+    }
+
+    /// Handles a request for the cluster status: asks the leader, or answers directly.
+    pub fn on_status_request(&mut self, cx: &mut Cx<'_>, origin: ReplyTarget) {
+        let own = self.controller.replication_status();
+        let leader = self.controller.leader_elsewhere();
+        let forwarded = &mut self.controller.requests.forwarded;
+        if let (None, Some(leader)) = (&own, leader)
+            && !forwarded.is_full()
+        {
+            let token = forwarded.add(leader, origin, RequestKind::Status);
+            if self.send(cx, leader, FrameKind::PeerSurvey, &encode_request(token)) {
+                return;
+            }
+            self.controller.requests.forwarded.close(token, leader, RequestKind::Status);
+        }
+        self.answer_status(cx, origin, own.as_ref());
+    }
+
+    /// Answers a request with the view of this broker, and with the leader's status if available.
+    fn answer_status(
+        &mut self,
+        cx: &mut Cx<'_>,
+        origin: ReplyTarget,
+        status: Option<&ReplicationStatus>,
+    ) {
+        let leader = match self.controller.is_leading() {
+            true => Some(cx.config.broker),
+            false => self.controller.leader_elsewhere(),
+        };
+        let reply = cluster_status(cx, self.controller.members(), leader, status);
+        self.answer_client(cx, origin, Answer::ClusterStatus(Box::new(reply)));
+    }
+
+    /// Handles a status request of another broker.
+    pub fn on_peer_status_request(&mut self, cx: &mut Cx<'_>, from: BrokerId, control: &[u8]) {
+        let Ok(token) = decode_request(control) else {
+            cx.counters.frames_malformed += 1;
+            return;
+        };
+        // A former leader does not answer. The sender gives up after a second.
+        if let Some(status) = self.controller.replication_status() {
+            self.send(cx, from, FrameKind::PeerSurveyReply, &status.encode(token));
+        }
+    }
+
+    pub fn on_peer_status_reply(&mut self, cx: &mut Cx<'_>, from: BrokerId, control: &[u8]) {
+        let Ok((token, status)) = ReplicationStatus::decode(control) else {
+            cx.counters.frames_malformed += 1;
+            return;
+        };
+        let forwarded = &mut self.controller.requests.forwarded;
+        if let Some(origin) = forwarded.close(token, from, RequestKind::Status) {
+            self.answer_status(cx, origin, Some(&status));
+        }
+    }
+
+    /// Fails forwarded requests that will not be answered any more.
+    pub(super) fn fail_forwarded(
+        &mut self,
+        cx: &mut Cx<'_>,
+        is_over: impl Fn(&ForwardedRequest) -> bool,
+    ) {
+        for request in self.controller.requests.forwarded.take(is_over) {
+            match request.kind {
+                RequestKind::Change => {
+                    self.answer_client(cx, request.origin, Answer::Refused(LINK_LOST));
+                }
+                // A status request is still answered with this broker's own view.
+                RequestKind::Status => self.answer_status(cx, request.origin, None),
+            }
+        }
+    }
+
+    /// Answers all clients whose change has reached every shard.
+    pub fn answer_applied_changes(&mut self, cx: &mut Cx<'_>) {
+        let everywhere = match self.lifecycle.is_stopping() {
+            // Every shard was sent this version. A shard that has stopped serves nothing that contradicts it.
+            true => cx.view.version(),
+            false => self.controller.requests.applied_version(),
+        };
+        while let Some((origin, answer)) = self.controller.requests.take_applied(everywhere) {
+            self.answer_client(cx, origin, answer);
+        }
+    }
+
+    fn answer_client(&mut self, cx: &mut Cx<'_>, origin: ReplyTarget, answer: Answer) {
+        if let ReplyTarget::FanOut(id) = origin {
+            let Self { connections, lanes, forwards, .. } = self;
+            return AdminHandler { connections, lanes, forwards }.on_own_answer(cx, id, answer);
+        }
+        self.connections.answer(cx, origin, answer);
+    }
+
+    /// Sends the result of a change to its requester. If the reply to another broker is lost, that one runs into its
+    /// timeout.
+    pub(super) fn answer(&mut self, cx: &mut Cx<'_>, requester: Requester, decision: Decision) {
+        match requester {
+            Requester::Local(origin) => self.answer_client(cx, origin, decision.into_answer()),
+            Requester::Peer { token: 0, .. } => {}
+            Requester::Peer { broker, token } => {
+                let reply = ChangeReply { token, result: decision.into_result() };
+                self.send(cx, broker, FrameKind::PeerChangeReply, &reply.encode());
+            }
+        }
+    }
+
+    /// Sends a message to the controller of another broker. False if there is no connection.
+    pub fn send(&mut self, cx: &mut Cx<'_>, to: BrokerId, kind: FrameKind, message: &[u8]) -> bool {
+        self.connections.send_peer(cx, to, ShardId(0), kind, message, &[])
+    }
+}
+
+/// Proposals, and the log of lane 0.
+impl ControllerHandler<'_> {
+    /// Writes the next checkpoint, or proposes the next queued change.
+    pub(super) fn run_next_request(&mut self, cx: &mut Cx<'_>) -> Progress {
+        let Controller { metadata, group, requests, .. } = &*self.controller;
+        if group.records.is_checkpoint_due() {
+            // The image is complete only without proposals in flight.
+            let is_possible = !group.has_proposals() && !self.lifecycle.is_stopping();
+            return match is_possible && self.write_checkpoint(cx) {
+                true => Progress::Proposed,
+                false => Progress::Wait,
+            };
+        }
+        let next = requests.queue.front().filter(|_| !group.records.are_waiting());
+        let Some((requester, change)) = next else { return Progress::Wait };
+        let requester = *requester;
+        let decision = match self.controller.command_of(change) {
+            Err(outcome) => Decision::Decided { outcome, version: metadata.state().version() },
+            Ok(command) => match self.propose(cx, Proposer::Requester(requester), &command) {
+                Ok(()) => {
+                    cx.counters.metadata_commands += 1;
+                    self.controller.requests.queue.pop_front();
+                    return Progress::Proposed;
+                }
+                Err(NotProposed::Later) => return Progress::Wait,
+                Err(NotProposed::Refused(refusal)) => Decision::Refused(refusal),
+            },
+        };
+        self.controller.requests.queue.pop_front();
+        self.answer(cx, requester, decision);
+        Progress::Answered
+    }
+
+    /// Proposes a command if the log has space for its record. A proposal cannot be withdrawn.
+    pub(super) fn propose(
+        &mut self,
+        cx: &mut Cx<'_>,
+        proposer: Proposer,
+        command: &Command,
+    ) -> Result<(), NotProposed> {
+        if self.controller.group.node().is_none() {
+            return Err(NotProposed::Later);
+        }
+        let command = command.encode();
+        self.make_room(cx, command.len())?;
+        self.controller.group.propose(command, proposer).map_err(|error| match error {
+            ProposeError::NotLeader { .. } => NotProposed::Refused(NO_LEADER),
+            _ => NotProposed::Later,
+        })
+    }
+
+    /// Proposes the next change of members, if one is due. True if the group has to work.
+    pub fn propose_members(&mut self, cx: &mut Cx<'_>) -> bool {
+        let changes = self.controller.next_members().filter(|_| !self.lifecycle.is_stopping());
+        let Some(changes) = changes else { return false };
+        // Refused until the previous change is applied. A later tick tries again.
+        let is_proposed = self.make_room(cx, MEMBER_CHANGE_BYTES_MAX).is_ok()
+            && self.controller.group.change_members(&changes, Proposer::Nobody).is_ok();
+        if is_proposed {
+            tracing::info!(?changes, "changing the members of the controller group");
+        }
+        is_proposed
+    }
+
+    /// Reserves space in the log of lane 0 for a proposal of so many bytes.
+    fn make_room(&mut self, cx: &mut Cx<'_>, bytes: usize) -> Result<(), NotProposed> {
+        let lane = &mut self.lanes[LANE];
+        match lane.log.make_room_for(&mut cx.io(), Record::command_bytes(bytes)) {
+            Ok(()) => Ok(()),
+            Err(AppendError::Busy) => {
+                lane.is_busy = true;
+                Err(NotProposed::Later)
+            }
+            Err(error) => Err(NotProposed::Refused(refusal_of(error))),
+        }
+    }
+
+    /// True if the controller may propose commands and write records.
+    pub fn is_open(&self) -> bool {
+        let lane = &self.lanes[LANE];
+        let is_log_open = lane.state == LaneState::Serving && !lane.is_busy;
+        let Controller { metadata, group, .. } = &*self.controller;
+        is_log_open && !metadata.is_failed() && group.node().is_some()
+    }
+
+    /// Applies committed commands, sends messages, and writes records. Returns proposals that will not be committed,
+    /// see [`GroupWork::dropped`].
+    pub(super) fn run_group(&mut self, cx: &mut Cx<'_>) -> Vec<(Proposer, bool)> {
+        let mut work = GroupWork::default();
+        loop {
+            self.controller.run_group(&mut work);
+            // A failed send can produce further messages, but only a few.
+            let messages = std::mem::take(&mut work.messages);
+            if messages.is_empty() {
+                break;
+            }
+            for message in &messages {
+                self.send_group_message(cx, message);
+            }
+        }
+        if work.wants_snapshot {
+            self.controller.offer_snapshot();
+        }
+        work.dropped
+    }
+
+    /// Appends waiting records of the group to the log. False if some still wait for space.
+    pub fn append_records(&mut self, cx: &mut Cx<'_>) -> bool {
+        let lane = &mut self.lanes[LANE];
+        let result = self.controller.group.records.append_to(&mut lane.log, &mut cx.io());
+        lane.is_busy |= matches!(result, Err(AppendError::Busy | AppendError::Full));
+        result.is_ok()
+    }
+
+    /// Refuses queued changes if the records of the group cannot be written soon.
+    pub fn refuse_queued_changes(&mut self, cx: &mut Cx<'_>) {
+        let refusal = match self.lifecycle.is_stopping() {
+            true => STOPPING,
+            false if self.controller.group.records.is_disk_full() => refusal_of(AppendError::Full),
+            false => return,
+        };
+        for (requester, _) in std::mem::take(&mut self.controller.requests.queue) {
+            self.answer(cx, requester, Decision::Refused(refusal));
+        }
+    }
+
+    /// Writes a checkpoint, so that the log can delete older segments, or postpones it. False if the log is busy.
+    fn write_checkpoint(&mut self, cx: &mut Cx<'_>) -> bool {
+        let Controller { metadata, group, .. } = &mut *self.controller;
+        let Some(node) = group.node() else { return false };
+        let image = metadata.state().image();
+        let lane = &mut self.lanes[LANE];
+        match lane.log.make_room_for(&mut cx.io(), node.snapshot_record_bytes(image.len())) {
+            Ok(()) => group.checkpoint(image),
+            Err(AppendError::Busy) => {
+                lane.is_busy = true;
+                return false;
+            }
+            Err(_) => group.records.postpone_checkpoint(),
+        }
+        true
+    }
+
+    /// All entries of lane 0 through this LSN are durable. True if the group has to work.
+    pub fn on_durable(&mut self, through: Lsn) -> bool {
+        let group = &mut self.controller.group;
+        let Some(durable) = group.records.on_durable(through) else { return false };
+        if let Some(lsn) = durable.needed_from {
+            self.lanes[LANE].log.set_needed_from(lsn);
+        }
+        if let Some(node) = group.node_mut() {
+            node.on_durable(durable.through);
+        }
+        true
+    }
+
+    /// Answers what the group has decided or dropped.
+    pub(super) fn answer_decided(&mut self, cx: &mut Cx<'_>, dropped: Vec<(Proposer, bool)>) {
+        for (requester, decision) in std::mem::take(&mut self.controller.requests.replies) {
+            self.answer(cx, requester, decision);
+        }
+        for (proposer, is_lost) in dropped {
+            let refusal = match is_lost {
+                true => Refusal::new(
+                    ErrorCode::NotLeader,
+                    "the controller leader changed; the change was not made",
+                ),
+                false => Refusal::new(
+                    ErrorCode::OutcomeUnknown,
+                    "the controller leader changed; the outcome is unknown",
+                ),
+            };
+            match proposer {
+                Proposer::Nobody => {}
+                Proposer::Requester(requester) => {
+                    self.answer(cx, requester, Decision::Refused(refusal));
+                }
+                Proposer::Supervisor(command) => self.controller.on_lane_command_dropped(&command),
+            }
+        }
+    }
+
+    /// Leaves the Raft group. Queued changes fail with `refusal`, proposed ones with `unknown`, because they may
+    /// still be committed.
+    pub fn leave_group(&mut self, cx: &mut Cx<'_>, refusal: Refusal, unknown: Refusal) {
+        let Controller { metadata, group, requests, .. } = &mut *self.controller;
+        let proposers = group.leave();
+        let queue = std::mem::take(&mut requests.queue);
+        // Committed by another leader, but never applied here.
+        for origin in requests.take_later_than(metadata.state().version()) {
+            self.answer_client(cx, origin, Answer::Refused(unknown));
+        }
+        for (requester, _) in queue {
+            self.answer(cx, requester, Decision::Refused(refusal));
+        }
+        for proposer in proposers {
+            if let Proposer::Requester(requester) = proposer {
+                self.answer(cx, requester, Decision::Refused(unknown));
+            }
+        }
+        self.fail_forwarded(cx, |_| true);
+    }
+}
+
+fn refusal_of(error: AppendError) -> Refusal {
+    match error {
+        AppendError::Full => {
+            Refusal::new(ErrorCode::StorageFull, "disk full: no space for metadata")
+        }
+        AppendError::Stopping => STOPPING,
+        AppendError::Recovering => RECOVERING,
+        AppendError::TooLarge { .. } => {
+            Refusal::new(ErrorCode::InvalidConfig, "too many partitions for one change")
+        }
+        _ => METADATA_LOST,
+    }
+}

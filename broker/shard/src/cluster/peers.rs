@@ -1,0 +1,153 @@
+//! The controller and the other brokers: messages of the Raft group, and registrations.
+
+use corelog_controller::membership::{broker_of, member_id};
+use corelog_controller::raft::{PeerBody, PeerMessage, Refused};
+use corelog_controller::{BrokerRecord, Change, ChangeRequest, Command};
+use corelog_protocol::frame::FrameKind;
+use corelog_protocol::ids::BrokerId;
+
+use super::handler::ControllerHandler;
+use super::registration::{RegistrationStep, own_record};
+use crate::Cx;
+
+/// Result of a message from another member.
+pub(super) enum Received {
+    /// The group has to work.
+    Handled,
+    Ignored,
+    /// The disk of this member was lost or is an old copy, so it must not vote any more.
+    LostLog,
+}
+
+impl ControllerHandler<'_> {
+    /// Sends a message of this broker's member. Reports to the group if that fails.
+    pub(super) fn send_group_message(&mut self, cx: &mut Cx<'_>, message: &PeerMessage) {
+        // Every member id is a broker id.
+        let Some(to) = broker_of(message.to) else { return };
+        if !self.send(cx, to, FrameKind::PeerMetadata, &message.encode()) {
+            let has_snapshot = matches!(message.body, PeerBody::Snapshot(_));
+            self.controller.on_send_failed(message.to, has_snapshot);
+        }
+    }
+
+    /// Handles a message of another member.
+    pub(super) fn on_group_message(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: BrokerId,
+        control: &[u8],
+    ) -> Received {
+        self.controller.on_contact(from);
+        let message = PeerMessage::decode(control).ok();
+        let Some(message) = message.filter(|message| message.from == member_id(from)) else {
+            cx.counters.frames_malformed += 1;
+            return Received::Ignored;
+        };
+        // Not a member: this broker is still recovering, or its metadata has failed.
+        let Some(node) = self.controller.group.node_mut() else {
+            cx.counters.peer_frames_dropped += 1;
+            return Received::Ignored;
+        };
+        match node.on_message(&message) {
+            Ok(()) => {}
+            Err(Refused::LostLog { .. }) => return Received::LostLog,
+            Err(_) => cx.counters.peer_frames_dropped += 1,
+        }
+        Received::Handled
+    }
+
+    /// Registers this broker if its record in the metadata is missing or outdated. Returns a command to propose if this
+    /// broker is the leader.
+    pub(super) fn register_broker(&mut self, cx: &mut Cx<'_>) -> Option<Command> {
+        if !cx.config.is_clustered() || self.lifecycle.is_stopping() {
+            return None;
+        }
+        let record = own_record(cx.config);
+        match self.controller.next_registration_step(&record)? {
+            RegistrationStep::Propose(command) => return Some(command),
+            RegistrationStep::Announce => {
+                for broker in self.connections.links.brokers_up() {
+                    self.announce_self(cx, broker);
+                }
+            }
+            RegistrationStep::Send(leader) => {
+                self.send_own_record(cx, leader, record);
+            }
+            RegistrationStep::AskToJoin => {
+                let brokers = cx.config.cluster_brokers.iter().map(|(id, _)| *id);
+                let others: Vec<BrokerId> = brokers.filter(|id| *id != record.id).collect();
+                for _ in 0..others.len() {
+                    let next = self.controller.registration.next_host(&others);
+                    if next.is_none_or(|to| self.send_own_record(cx, to, record.clone())) {
+                        break;
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    /// True if the record was sent. It is sent again only after a while.
+    fn send_own_record(&mut self, cx: &mut Cx<'_>, to: BrokerId, record: BrokerRecord) -> bool {
+        let is_sent = self.send_record(cx, to, record);
+        if is_sent {
+            self.controller.registration.on_sent();
+        }
+        is_sent
+    }
+
+    fn send_record(&mut self, cx: &mut Cx<'_>, to: BrokerId, record: BrokerRecord) -> bool {
+        let change = Change::BrokerRegister { record };
+        let body = ChangeRequest { token: 0, change }.encode();
+        self.send(cx, to, FrameKind::PeerChange, &body)
+    }
+
+    /// Sends the record of this broker to another one, because a connection to its shard 0 is up. The other broker
+    /// may have been down when this one joined, and need not have it in its configuration.
+    pub(crate) fn announce_self(&mut self, cx: &mut Cx<'_>, to: BrokerId) {
+        if self.controller.may_announce() {
+            self.send_record(cx, to, own_record(cx.config));
+        }
+    }
+
+    /// Handles the record of a broker, sent by itself or, to a joining broker, by another one. True if nothing is
+    /// left to do: this broker does not lead, or knows the record already.
+    pub(super) fn on_registration(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: BrokerId,
+        record: &BrokerRecord,
+    ) -> bool {
+        let is_leading = self.controller.is_leading();
+        let links = &mut self.connections.links;
+        if record.id != from {
+            if self.controller.is_joining() {
+                links.learn_address(record.id, record.address);
+            }
+            return !is_leading;
+        }
+        let state = self.controller.metadata.state();
+        if state.broker(record.id).is_none() {
+            // The sender joined while this broker was down, and may be the leader by now. This broker needs its
+            // address to answer.
+            links.learn_address(from, record.address);
+        }
+        let is_registered = self.controller.is_registered(record);
+        let leader = self.controller.leader_elsewhere().filter(|leader| *leader != from);
+        // A joining broker needs the addresses of all brokers, and may be a learner already. A voter has them. This
+        // broker's own record is left out: the receiver would answer it with records again, without end.
+        let members = self.controller.members();
+        if !members.is_some_and(|members| members.is_voter(member_id(from))) {
+            let is_other = |it: &&BrokerRecord| it.id != from && it.id != cx.config.broker;
+            let others: Vec<BrokerRecord> = state.brokers().filter(is_other).cloned().collect();
+            for other in others {
+                self.send_record(cx, from, other);
+            }
+        }
+        // Forwards only records that a broker has sent itself, so each is forwarded only once.
+        if let Some(leader) = leader.filter(|_| !is_leading && !is_registered) {
+            self.send_record(cx, leader, record.clone());
+        }
+        is_registered || !is_leading
+    }
+}

@@ -1,0 +1,206 @@
+//! This broker's part in the metadata's Raft group: its member, the records of that member, and the origin of each
+//! proposal.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use corelog_controller::raft::{
+    LogReplay, MemberChange, Members, Output, PeerMessage, ProposeError, RaftNode, Role, Status,
+};
+
+use super::records::Records;
+
+/// `P` is the origin of a proposal. It returns with the result.
+#[derive(Debug)]
+pub struct Group<P> {
+    phase: Phase,
+    pub records: Records,
+    /// Proposals without a result yet, by their contexts.
+    proposals: VecDeque<(u64, P)>,
+    next_context: u64,
+}
+
+#[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "one per broker")]
+enum Phase {
+    /// Recovery replays the records of lane 0.
+    Recovering(LogReplay),
+    Member(Box<RaftNode>),
+    /// The broker stops or was removed, or its metadata has failed.
+    Left,
+}
+
+/// An event of the group. Callers handle them in order.
+pub enum GroupEvent<P> {
+    /// Send this message now. It may be lost.
+    Send(PeerMessage),
+    /// Apply this command. `origin`: if this process has proposed it.
+    Committed {
+        command: Bytes,
+        origin: Option<P>,
+    },
+    /// Replace the state by this image.
+    InstallSnapshot(Bytes),
+    MembersChanged,
+    /// This proposal will not be reported as committed. `is_lost`: it has failed for certain. Otherwise its outcome is
+    /// unknown.
+    Dropped {
+        origin: P,
+        is_lost: bool,
+    },
+    /// A follower needs a snapshot: offer an image of the state.
+    SnapshotWanted,
+    Status(Status),
+}
+
+impl<P> Default for Group<P> {
+    fn default() -> Self {
+        Self {
+            phase: Phase::Recovering(LogReplay::default()),
+            records: Records::default(),
+            proposals: VecDeque::new(),
+            next_context: 0,
+        }
+    }
+}
+
+impl<P> Group<P> {
+    /// Replays a record found by recovery.
+    pub fn replay(&mut self, body: &[u8]) {
+        if let Phase::Recovering(replay) = &mut self.phase {
+            replay.on_record(body);
+        }
+    }
+
+    /// Ends recovery. The caller creates the member from the replayed records and passes it to [`Self::start`].
+    pub fn take_replay(&mut self) -> LogReplay {
+        match std::mem::replace(&mut self.phase, Phase::Left) {
+            Phase::Recovering(replay) => replay,
+            Phase::Member(_) | Phase::Left => LogReplay::default(),
+        }
+    }
+
+    pub fn start(&mut self, node: RaftNode) {
+        self.phase = Phase::Member(Box::new(node));
+    }
+
+    /// Takes no part any more. Returns the origins of all proposals without a result: they may still be committed.
+    pub fn leave(&mut self) -> impl Iterator<Item = P> + use<P> {
+        if matches!(self.phase, Phase::Member(_)) {
+            self.phase = Phase::Left;
+        }
+        self.records = Records::default();
+        std::mem::take(&mut self.proposals).into_iter().map(|(_, origin)| origin)
+    }
+
+    /// This broker's member. `None` while it recovers, and after it has left.
+    pub fn node(&self) -> Option<&RaftNode> {
+        match &self.phase {
+            Phase::Member(node) => Some(node),
+            Phase::Recovering(_) | Phase::Left => None,
+        }
+    }
+
+    pub fn node_mut(&mut self) -> Option<&mut RaftNode> {
+        match &mut self.phase {
+            Phase::Member(node) => Some(node),
+            Phase::Recovering(_) | Phase::Left => None,
+        }
+    }
+
+    pub fn is_leading(&self) -> bool {
+        self.node().is_some_and(|node| node.status().role == Role::Leader)
+    }
+
+    pub fn members(&self) -> Option<&Members> {
+        self.node().map(RaftNode::members)
+    }
+
+    pub fn has_proposals(&self) -> bool {
+        !self.proposals.is_empty()
+    }
+
+    /// True if this broker leads the group, its disk has stalled, and a follower's has not. Nothing can be committed
+    /// here.
+    pub fn is_disk_stalled(&self) -> bool {
+        self.records.is_disk_stalled() && self.node().is_some_and(RaftNode::is_behind_followers)
+    }
+
+    pub fn on_tick(&mut self) {
+        self.records.on_tick();
+        if let Some(node) = self.node_mut() {
+            node.tick();
+        }
+    }
+
+    /// # Errors
+    /// As [`RaftNode::propose`]. Without a member it is busy.
+    pub fn propose(&mut self, command: Vec<u8>, origin: P) -> Result<(), ProposeError> {
+        self.propose_with(origin, |node, context| node.propose(command, context))
+    }
+
+    /// # Errors
+    /// As [`RaftNode::change_members`]. Without a member it is busy.
+    pub fn change_members(
+        &mut self,
+        changes: &[MemberChange],
+        origin: P,
+    ) -> Result<(), ProposeError> {
+        self.propose_with(origin, |node, context| node.change_members(changes, context))
+    }
+
+    fn propose_with(
+        &mut self,
+        origin: P,
+        propose: impl FnOnce(&mut RaftNode, u64) -> Result<(), ProposeError>,
+    ) -> Result<(), ProposeError> {
+        let context = self.next_context;
+        propose(self.node_mut().ok_or(ProposeError::Busy)?, context)?;
+        self.next_context += 1;
+        self.proposals.push_back((context, origin));
+        Ok(())
+    }
+
+    /// Writes a checkpoint with this image of the state, or postpones it.
+    pub fn checkpoint(&mut self, image: Vec<u8>) {
+        match self.node_mut().and_then(|node| node.checkpoint(image.into())) {
+            Some((first, last)) => self.records.begin_checkpoint(first, last),
+            // A snapshot from the leader is not durable yet.
+            None => self.records.postpone_checkpoint(),
+        }
+    }
+
+    /// Returns the next event. Records of the member go to [`Self::records`].
+    pub fn poll(&mut self) -> Option<GroupEvent<P>> {
+        loop {
+            return Some(match self.node_mut()?.poll()? {
+                Output::Append { number, body } => {
+                    self.records.push(number, body);
+                    continue;
+                }
+                Output::Send(message) => GroupEvent::Send(message),
+                Output::Committed { context, command, .. } => {
+                    let origin = context.and_then(|context| self.take_origin(context));
+                    GroupEvent::Committed { command, origin }
+                }
+                Output::InstallSnapshot(snapshot) => GroupEvent::InstallSnapshot(snapshot.image),
+                Output::Members { context, .. } => {
+                    // No client waits for a change of members.
+                    _ = context.and_then(|context| self.take_origin(context));
+                    GroupEvent::MembersChanged
+                }
+                Output::Dropped { context, is_lost } => match self.take_origin(context) {
+                    Some(origin) => GroupEvent::Dropped { origin, is_lost },
+                    None => continue,
+                },
+                Output::SnapshotWanted => GroupEvent::SnapshotWanted,
+                Output::Status(status) => GroupEvent::Status(status),
+            });
+        }
+    }
+
+    fn take_origin(&mut self, context: u64) -> Option<P> {
+        let at = self.proposals.iter().position(|(proposed, _)| *proposed == context)?;
+        self.proposals.remove(at).map(|(_, origin)| origin)
+    }
+}

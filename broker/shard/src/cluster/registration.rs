@@ -1,0 +1,173 @@
+//! Registration of brokers, when a cluster starts and when it grows. Each broker registers until the metadata has its
+//! current record. When all configured first brokers have registered, the leader creates the lanes.
+//!
+//! A joining broker knows no leader. It sends its record to the brokers that it knows, one after the other. The
+//! receiver forwards the record to the leader and answers with the records of all other brokers. After the
+//! registration all brokers connect to the new one, and the leader adds it as a learner.
+//!
+//! ```text
+//! 4 → 1: record of 4      1 → 3 (leader): record of 4       3 registers 4; all connect to 4, which becomes a learner
+//! 4 → 1: record of 4      1 → 4: records of 2 and 3         3 → 4: snapshot and log      4 → 3: ack
+//! ```
+
+use corelog_controller::boot::boot_command;
+use corelog_controller::raft::RaftNode;
+use corelog_controller::{BrokerRecord, Change, Command};
+use corelog_protocol::ids::BrokerId;
+use corelog_protocol::peer::PeerRelation;
+
+use super::Controller;
+use crate::ShardConfig;
+
+/// Ticks until a registration without effect is repeated: half a second.
+const RETRY_TICKS: u32 = 10;
+
+#[derive(Debug, Default)]
+pub(super) struct Registration {
+    /// Ticks until the next attempt.
+    ticks_left: u32,
+    /// This broker has announced its address to all connected brokers since its registration.
+    has_announced: bool,
+    /// Number of join requests so far. Each goes to the next known broker.
+    join_requests: usize,
+}
+
+/// Next step of the registration.
+pub(super) enum RegistrationStep {
+    /// Send the record to all connected brokers. One that was down during the registration has no other way to learn
+    /// the address, and may be needed for a quorum.
+    Announce,
+    /// Propose the record: this broker is the leader.
+    Propose(Command),
+    /// Send the record to the leader.
+    Send(BrokerId),
+    /// Send the record to any broker of the cluster, see [`Registration::next_host`].
+    AskToJoin,
+}
+
+impl Registration {
+    /// Tries again with the next tick, because there is a new leader.
+    pub fn retry_now(&mut self) {
+        self.ticks_left = 0;
+    }
+
+    /// The record was sent.
+    pub fn on_sent(&mut self) {
+        self.ticks_left = RETRY_TICKS;
+    }
+
+    /// The broker that gets the next join request.
+    pub fn next_host(&mut self, brokers: &[BrokerId]) -> Option<BrokerId> {
+        let next = brokers.get(self.join_requests % brokers.len().max(1)).copied();
+        self.join_requests += 1;
+        next
+    }
+}
+
+/// The record with which this broker registers.
+pub(crate) fn own_record(config: &ShardConfig) -> BrokerRecord {
+    BrokerRecord {
+        id: config.broker,
+        incarnation: config.incarnation,
+        life: config.life,
+        address: config.advertise,
+        rack: config.rack.clone(),
+        shards: config.shards,
+        directories: config.directories,
+        age: config.age,
+    }
+}
+
+impl Controller {
+    /// True if this record is registered and up to date. The directory count is fixed at the first registration, so
+    /// it is not compared.
+    pub(super) fn is_registered(&self, record: &BrokerRecord) -> bool {
+        self.metadata.state().broker(record.id).is_some_and(|known| {
+            *known == BrokerRecord { directories: known.directories, ..record.clone() }
+        })
+    }
+
+    /// Called at each tick with the current record of this broker.
+    pub(super) fn next_registration_step(
+        &mut self,
+        record: &BrokerRecord,
+    ) -> Option<RegistrationStep> {
+        let is_registered = self.is_registered(record);
+        if is_registered && !std::mem::replace(&mut self.registration.has_announced, true) {
+            return Some(RegistrationStep::Announce);
+        }
+        let metadata = &self.metadata;
+        if is_registered
+            || metadata.is_failed()
+            || metadata.is_removed()
+            || metadata.state().is_removed(record.id)
+        {
+            return None;
+        }
+        if self.registration.ticks_left > 0 {
+            self.registration.ticks_left -= 1;
+            return None;
+        }
+        if self.is_leading() {
+            self.registration.on_sent();
+            let change = Change::BrokerRegister { record: record.clone() };
+            // If the proposal fails, a later tick tries again.
+            return change.command(metadata.state(), None).ok().map(RegistrationStep::Propose);
+        }
+        if self.is_joining() {
+            return Some(RegistrationStep::AskToJoin);
+        }
+        self.leader_elsewhere().map(RegistrationStep::Send)
+    }
+
+    /// True if this broker may announce itself: it is registered, or was removed and may still be needed as a voter.
+    pub(super) fn may_announce(&self) -> bool {
+        let metadata = &self.metadata;
+        let still_votes = metadata.state().is_removed(self.me) && self.is_member(self.me);
+        let is_known = metadata.state().broker(self.me).is_some() || still_votes;
+        !metadata.is_failed() && !metadata.is_removed() && is_known
+    }
+
+    /// Relation of another broker to this one, for the greeting between brokers. A broker that is not in the group
+    /// treats every broker as known.
+    pub(crate) fn relation_to(&self, other: BrokerId) -> PeerRelation {
+        let state = self.metadata.state();
+        let is_known = state.broker(other).is_some() || state.is_removed(other);
+        let begins = state.lanes().is_empty();
+        match self.group.node() {
+            _ if is_known => PeerRelation::Known,
+            None => PeerRelation::Known,
+            Some(node) if node.is_joining() => PeerRelation::Joining,
+            Some(_) if begins && self.is_member(other) => PeerRelation::Founder,
+            Some(_) => PeerRelation::UnknownBroker,
+        }
+    }
+
+    pub(super) fn is_joining(&self) -> bool {
+        self.group.node().is_some_and(RaftNode::is_joining)
+    }
+
+    /// Builds the command that creates the first lanes. `None` if there are lanes, or if a configured broker has not
+    /// registered yet.
+    pub(super) fn first_lanes(&self, config: &ShardConfig) -> Option<Command> {
+        let state = self.metadata.state();
+        let first = &config.cluster_brokers;
+        let is_due = state.lanes().is_empty()
+            && !self.group.has_proposals()
+            && (!config.is_clustered() || self.is_leading())
+            && first.iter().all(|(id, _)| state.broker(*id).is_some());
+        if !is_due {
+            return None;
+        }
+        let own = own_record(config);
+        let is_first = |it: &&BrokerRecord| first.iter().any(|(id, _)| *id == it.id);
+        let brokers: Vec<&BrokerRecord> = match config.is_clustered() {
+            // A broker without a cluster is not registered.
+            false => vec![&own],
+            // Brokers that join this early are not members yet, so they get no lanes.
+            true => state.brokers().filter(is_first).collect(),
+        };
+        let replicas = usize::from(config.replicas_default);
+        Some(boot_command(&brokers, config.lanes_per_shard, replicas))
+    }
+}

@@ -1,0 +1,220 @@
+//! Requests to change the metadata or to see its status: queued on the controller leader, forwarded to it, or decided
+//! and waiting until every shard has the result.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use corelog_base::limits::CHANGES_QUEUED_MAX;
+use corelog_controller::state::Outcome;
+use corelog_controller::{Change, ChangeResult};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::{BrokerId, ShardId};
+
+use crate::lanes::lane::ReplyTarget;
+use crate::step::message::{Answer, Refusal};
+
+const INVALID_SETTINGS: &str = "a topic setting is out of range, the maximum compaction lag is below the minimum, or \
+    the policy compact has a retention (use compact,delete)";
+
+/// Timeout of a forwarded change, in ticks of the group: 10 s.
+const CHANGE_TICKS_MAX: u32 = 200;
+/// Timeout of a status request, in ticks of the group: 1 s.
+const STATUS_TICKS_MAX: u32 = 20;
+
+/// The requester of a change. It gets the result.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Requester {
+    Local(ReplyTarget),
+    /// Another broker, which forwarded a request. Token 0: it wants no reply.
+    Peer {
+        broker: BrokerId,
+        token: u64,
+    },
+}
+
+/// Result of a change.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Decision {
+    /// In force from this version of the state on.
+    Decided {
+        outcome: Outcome,
+        version: u64,
+    },
+    Refused(Refusal),
+}
+
+impl Decision {
+    /// Converts the result for another broker.
+    pub fn into_result(self) -> ChangeResult {
+        match self {
+            Self::Decided { outcome, version } => ChangeResult::Decided { outcome, version },
+            Self::Refused(Refusal { code, retry_after_ms, .. }) => {
+                ChangeResult::Refused { code, retry_after_ms }
+            }
+        }
+    }
+
+    /// Converts the result for a client of this broker.
+    pub fn into_answer(self) -> Answer {
+        let (outcome, version) = match self {
+            Self::Decided { outcome, version } => (outcome, version),
+            Self::Refused(refusal) => return Answer::Refused(refusal),
+        };
+        let refused = |code, message| Answer::Refused(Refusal::new(code, message));
+        match outcome {
+            Outcome::Done(topic) => Answer::Changed(topic),
+            Outcome::Applied => Answer::Operated(Ok(version)),
+            Outcome::CheckPassed => Answer::Operated(Ok(0)),
+            Outcome::PreconditionFailed(precondition) => Answer::Operated(Err(precondition)),
+            Outcome::TopicExists => refused(ErrorCode::TopicExists, "a topic of this name exists"),
+            Outcome::UnknownTopic => refused(ErrorCode::UnknownTopic, "unknown topic"),
+            Outcome::Invalid => refused(ErrorCode::InvalidConfig, INVALID_SETTINGS),
+            Outcome::FewerPartitions => {
+                refused(ErrorCode::InvalidConfig, "the number of partitions can only grow")
+            }
+            Outcome::LimitReached => {
+                refused(ErrorCode::LimitReached, "the limit of topics or partitions is reached")
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Requests {
+    /// Changes that are not proposed yet.
+    pub queue: VecDeque<(Requester, Change)>,
+    pub forwarded: ForwardedRequests,
+    /// Results for other brokers that are not sent yet.
+    pub replies: Vec<(Requester, Decision)>,
+    /// Answers to clients that wait until every shard has this version, in its order.
+    awaiting_views: VecDeque<(u64, ReplyTarget, Answer)>,
+    /// Version that each shard has applied.
+    applied_versions: Vec<u64>,
+}
+
+impl Requests {
+    /// `life`: see [`ForwardedRequests::new`].
+    pub fn new(shards: u16, life: u64) -> Self {
+        Self {
+            queue: VecDeque::new(),
+            forwarded: ForwardedRequests::new(life),
+            replies: Vec::new(),
+            awaiting_views: VecDeque::new(),
+            applied_versions: vec![0; usize::from(shards)],
+        }
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.queue.is_empty() && self.awaiting_views.is_empty() && self.forwarded.open.is_empty()
+    }
+
+    pub fn is_queue_full(&self) -> bool {
+        self.queue.len() >= CHANGES_QUEUED_MAX
+    }
+
+    /// A change was committed. Clients get the answer when every shard has this version.
+    pub fn on_decided(&mut self, requester: Requester, outcome: Outcome, version: u64) {
+        let decision = Decision::Decided { outcome, version };
+        match requester {
+            Requester::Local(origin) => {
+                let at = self.awaiting_views.partition_point(|(earlier, ..)| *earlier <= version);
+                self.awaiting_views.insert(at, (version, origin, decision.into_answer()));
+            }
+            Requester::Peer { .. } => self.replies.push((requester, decision)),
+        }
+    }
+
+    pub fn on_view_applied(&mut self, shard: ShardId, version: u64) {
+        if let Some(applied) = self.applied_versions.get_mut(usize::from(shard.0)) {
+            *applied = version.max(*applied);
+        }
+    }
+
+    /// The version that every shard has applied.
+    pub fn applied_version(&self) -> u64 {
+        self.applied_versions.iter().copied().min().unwrap_or(0)
+    }
+
+    /// Returns the next answer that is due once every shard has applied `version`.
+    pub fn take_applied(&mut self, version: u64) -> Option<(ReplyTarget, Answer)> {
+        let (_, origin, answer) = self.awaiting_views.pop_front_if(|(due, ..)| *due <= version)?;
+        Some((origin, answer))
+    }
+
+    /// Returns the clients that wait for a later version than this one.
+    pub fn take_later_than(&mut self, version: u64) -> impl Iterator<Item = ReplyTarget> + use<> {
+        let known = self.awaiting_views.partition_point(|(due, ..)| *due <= version);
+        self.awaiting_views.split_off(known).into_iter().map(|(_, origin, _)| origin)
+    }
+}
+
+/// Requests that were forwarded to a leader and are not answered yet.
+#[derive(Debug, Default)]
+pub(super) struct ForwardedRequests {
+    open: BTreeMap<u64, ForwardedRequest>,
+    next_token: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum RequestKind {
+    /// A change of the metadata.
+    Change,
+    /// Status of brokers and replicas.
+    Status,
+}
+
+#[derive(Debug)]
+pub(super) struct ForwardedRequest {
+    pub leader: BrokerId,
+    pub origin: ReplyTarget,
+    pub kind: RequestKind,
+    pub ticks_left: u32,
+}
+
+impl ForwardedRequests {
+    /// Tokens start at `life`, a random number per process, so that a late reply to the previous process matches no
+    /// request.
+    pub fn new(life: u64) -> Self {
+        Self { open: BTreeMap::new(), next_token: life }
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.open.len() >= CHANGES_QUEUED_MAX
+    }
+
+    pub fn add(&mut self, leader: BrokerId, origin: ReplyTarget, kind: RequestKind) -> u64 {
+        // Token 0 means that no reply is wanted.
+        let token = self.next_token.max(1);
+        self.next_token = token.wrapping_add(1);
+        let ticks_left = match kind {
+            RequestKind::Change => CHANGE_TICKS_MAX,
+            RequestKind::Status => STATUS_TICKS_MAX,
+        };
+        self.open.insert(token, ForwardedRequest { leader, origin, kind, ticks_left });
+        token
+    }
+
+    /// Removes a request that was answered or could not be sent. Returns its origin.
+    pub fn close(
+        &mut self,
+        token: u64,
+        leader: BrokerId,
+        kind: RequestKind,
+    ) -> Option<ReplyTarget> {
+        let request = self.open.get(&token)?;
+        if request.leader != leader || request.kind != kind {
+            return None;
+        }
+        self.open.remove(&token).map(|request| request.origin)
+    }
+
+    pub fn on_tick(&mut self) {
+        self.open.values_mut().for_each(|request| request.ticks_left -= 1);
+    }
+
+    pub fn take(&mut self, is_over: impl Fn(&ForwardedRequest) -> bool) -> Vec<ForwardedRequest> {
+        self.open
+            .extract_if(.., |_, request| is_over(request))
+            .map(|(_, request)| request)
+            .collect()
+    }
+}

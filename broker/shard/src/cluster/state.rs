@@ -1,0 +1,498 @@
+//! State of the controller: the metadata, this broker's member of the Raft group, the requests, and the supervision
+//! of lanes.
+//!
+//! Nothing here sends a frame or writes to a log. The methods return what the shard has to do.
+
+use corelog_base::io::random::Random;
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::limits::GROUP_TICK_MS;
+use corelog_controller::membership::{Facts, MembershipStep, broker_of, member_id, next_step};
+use corelog_controller::metadata::Metadata;
+use corelog_controller::raft::{
+    MemberChange, Members, PeerMessage, RaftNode, RaftNodeConfig, ReplicaId, Role, Status,
+};
+use corelog_controller::state::Outcome;
+use corelog_controller::status::ReplicationStatus;
+use corelog_controller::supervisor::Supervisor;
+use corelog_controller::{Change, Command, LiveCluster};
+use corelog_protocol::entry::EntryKind;
+use corelog_protocol::ids::BrokerId;
+use corelog_replica::LaneReport;
+
+use super::raft_group::{Group, GroupEvent};
+use super::registration::Registration;
+use super::requests::{Requester, Requests};
+use crate::ShardConfig;
+
+/// Ticks after which a failed transfer of the group's leadership is tried with the next broker.
+const TRANSFER_RETRY_TICKS: u64 = 8;
+
+/// The origin of a proposed command.
+#[derive(Debug)]
+pub(super) enum Proposer {
+    /// No part waits for the result. The proposal is repeated as long as it is needed.
+    Nobody,
+    Requester(Requester),
+    /// The supervision of lanes. It must learn if the command is not committed.
+    Supervisor(Command),
+}
+
+#[derive(Debug)]
+pub(crate) struct Controller {
+    pub(super) me: BrokerId,
+    pub(super) metadata: Metadata,
+    pub(super) group: Group<Proposer>,
+    pub(super) requests: Requests,
+    pub(super) registration: Registration,
+    /// Supervises lanes while this broker is the controller leader. `None` without a cluster.
+    pub(super) supervisor: Option<Supervisor>,
+    /// Ticks of the group since the start.
+    ticks: u64,
+    /// The last controller leader other than this broker.
+    last_leader: Option<BrokerId>,
+    /// The members of the group have changed since connections to brokers were last checked.
+    pub(super) members_changed: bool,
+}
+
+/// Work for the shard, after the group has processed its input.
+#[derive(Default)]
+pub(super) struct GroupWork {
+    pub messages: Vec<PeerMessage>,
+    /// Origins of proposals that will not be reported as committed. True: the proposal is lost for certain. False: its
+    /// outcome is unknown.
+    pub dropped: Vec<(Proposer, bool)>,
+    /// A follower needs a snapshot, see [`Controller::offer_snapshot`].
+    pub wants_snapshot: bool,
+}
+
+impl Controller {
+    pub fn new(config: &ShardConfig) -> Self {
+        let supervisor = || Supervisor::new(config.broker, config.detect, config.balance);
+        Self {
+            me: config.broker,
+            metadata: Metadata::new(config.broker),
+            group: Group::default(),
+            requests: Requests::new(config.shards, config.life),
+            registration: Registration::default(),
+            supervisor: config.is_clustered().then(supervisor),
+            ticks: 0,
+            last_leader: None,
+            members_changed: false,
+        }
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.requests.is_idle() && !self.group.has_proposals()
+    }
+
+    pub fn is_leading(&self) -> bool {
+        self.group.is_leading()
+    }
+
+    pub fn knows_leader(&self) -> bool {
+        self.is_leading() || self.leader_elsewhere().is_some()
+    }
+
+    /// Whether the metadata cannot be read or written, so that this broker learns of no more changes.
+    pub fn has_failed(&self) -> bool {
+        self.metadata.is_failed()
+    }
+
+    /// The log of lane 0 has begun a new segment.
+    pub fn on_segment_rolled(&mut self) {
+        self.group.records.on_segment_rolled();
+    }
+
+    /// The log of lane 0 has space again.
+    pub fn on_room(&mut self) {
+        self.group.records.on_room();
+    }
+
+    /// The controller leader, if it is another broker and known.
+    pub(super) fn leader_elsewhere(&self) -> Option<BrokerId> {
+        let leader = self.group.node()?.status().leader?;
+        // Every member id is a broker id.
+        broker_of(leader).filter(|id| *id != self.me)
+    }
+
+    /// Current members of the group. `None` if this broker takes no part, or has not recovered yet.
+    pub fn members(&self) -> Option<&Members> {
+        self.group.members()
+    }
+
+    pub(super) fn is_member(&self, id: BrokerId) -> bool {
+        self.members().is_some_and(|members| members.all().contains(&member_id(id)))
+    }
+
+    /// The time by which lanes are supervised: ticks since the start. A paused process counts only one tick for the
+    /// whole pause, so it does not declare other brokers unreachable for messages that it could not receive.
+    pub(super) fn time(&self) -> Monotonic {
+        Monotonic(0) + Nanos(self.ticks.saturating_mul(Nanos::from_millis(GROUP_TICK_MS).0))
+    }
+
+    /// True if the group needs ticks. Always in a cluster: a leader without other members has to notice a joining
+    /// broker.
+    pub fn wants_ticks(&self) -> bool {
+        let is_clustered = self.supervisor.is_some();
+        let wants = |node: &RaftNode| is_clustered || node.wants_ticks();
+        !self.metadata.is_failed() && self.group.node().is_some_and(wants)
+    }
+
+    /// One tick of the group has passed.
+    pub(super) fn on_tick(&mut self) {
+        self.ticks += 1;
+        self.group.on_tick();
+        let (now, me) = (self.time(), self.me);
+        let progress = self.group.node().and_then(RaftNode::commit_progress);
+        if let (Some(supervisor), Some((committed, members))) = (&mut self.supervisor, progress) {
+            let brokers = members.filter_map(|(id, durable)| Some((broker_of(id)?, durable)));
+            let others = brokers.filter(|(broker, _)| *broker != me);
+            supervisor.failover.on_replicated(committed, others, now);
+        }
+    }
+
+    /// Replays an entry found by recovery.
+    pub(super) fn replay(&mut self, kind: u8, body: &[u8]) {
+        if kind == EntryKind::Consensus.to_wire() {
+            self.group.replay(body);
+        }
+    }
+
+    /// Creates the member from the replayed records. Without any record, this broker begins a new group or joins an
+    /// existing one.
+    pub(super) fn end_recovery(&mut self, config: &ShardConfig, is_corrupt: bool, random: Random) {
+        if is_corrupt {
+            // A missing command may have assigned ids. The remaining metadata is served, but can never change.
+            self.metadata.fail();
+        }
+        let replay = self.group.take_replay();
+        let node = node_config(config);
+        if replay.is_empty() {
+            if !self.metadata.is_failed() {
+                self.group.start(match config.join {
+                    true => RaftNode::join(node, random),
+                    false => {
+                        let image = self.metadata.state().image().into();
+                        RaftNode::bootstrap(node, first_members(config), image, random)
+                    }
+                });
+            }
+            return;
+        }
+        match replay.clone().finish() {
+            Ok(recovered) if !self.metadata.is_failed() => {
+                self.metadata.recover(recovered.snapshot.as_ref().map(|it| &it.image[..]));
+                if !self.metadata.is_failed() {
+                    self.group.start(RaftNode::restart(node, recovered, random));
+                }
+            }
+            _ => self.metadata.salvage(&replay),
+        }
+    }
+
+    /// Processes the events of the group: applies committed commands and adds to `work`.
+    pub(super) fn run_group(&mut self, work: &mut GroupWork) {
+        while let Some(event) = self.group.poll() {
+            match event {
+                GroupEvent::Send(message) => work.messages.push(message),
+                GroupEvent::Committed { command, origin } => self.on_committed(&command, origin),
+                GroupEvent::InstallSnapshot(image) => {
+                    self.members_changed |= self.metadata.install(&image);
+                }
+                GroupEvent::MembersChanged => self.members_changed = true,
+                GroupEvent::Dropped { origin, is_lost } => work.dropped.push((origin, is_lost)),
+                GroupEvent::SnapshotWanted => work.wants_snapshot = true,
+                GroupEvent::Status(status) => self.on_status(status),
+            }
+        }
+    }
+
+    fn on_committed(&mut self, command: &[u8], origin: Option<Proposer>) {
+        let Some(outcome) = self.metadata.apply(command) else { return };
+        if let Some(Proposer::Requester(requester)) = origin {
+            self.requests.on_decided(requester, outcome, self.metadata.state().version());
+        }
+    }
+
+    /// The role of this broker, the leader or the term has changed.
+    fn on_status(&mut self, status: Status) {
+        tracing::debug!(?status, "controller status");
+        self.registration.retry_now();
+        let now = self.time();
+        self.last_leader = self.leader_elsewhere().or(self.last_leader);
+        if let Some(supervisor) = &mut self.supervisor
+            && status.role == Role::Leader
+        {
+            tracing::info!(term = status.term, "became controller leader");
+            supervisor.on_elected(now, self.last_leader);
+        }
+    }
+
+    /// Offers the current state to followers that need a snapshot.
+    pub(super) fn offer_snapshot(&mut self) {
+        if let Some(node) = self.group.node_mut() {
+            node.offer_snapshot(self.metadata.state().image().into());
+        }
+    }
+
+    pub(super) fn on_send_failed(&mut self, to: ReplicaId, has_snapshot: bool) {
+        let Some(node) = self.group.node_mut() else { return };
+        node.on_unreachable(to);
+        if has_snapshot {
+            node.on_snapshot_sent(to, false);
+        }
+    }
+
+    /// Builds the command for a change, or returns the result if no command is needed.
+    pub(super) fn command_of(&self, change: &Change) -> Result<Command, Outcome> {
+        let live = match (&self.supervisor, self.group.members()) {
+            (Some(supervisor), Some(members)) => {
+                let failover = &supervisor.failover;
+                Some(LiveCluster { failover, now: self.time(), members })
+            }
+            _ => None,
+        };
+        change.command(self.metadata.state(), live)
+    }
+
+    /// True if this broker was removed from the cluster, and then from the group.
+    pub(super) fn has_left_group(&self) -> bool {
+        let is_removed = self.metadata.state().is_removed(self.me);
+        is_removed && self.group.node().is_some() && !self.is_member(self.me)
+    }
+
+    /// Status of brokers and replicas, if this broker is the controller leader.
+    pub(super) fn replication_status(&self) -> Option<ReplicationStatus> {
+        let supervisor = self.supervisor.as_ref().filter(|_| self.is_leading())?;
+        Some(supervisor.failover.replication_status(self.metadata.state(), self.time()))
+    }
+
+    /// The process of a broker has exited.
+    pub(super) fn on_broker_exited(&mut self, broker: BrokerId) {
+        let now = self.time();
+        if let Some(supervisor) = &mut self.supervisor {
+            supervisor.failover.on_exited(broker, now);
+        }
+        if let Some(node) = self.group.node_mut() {
+            node.on_peer_exited(member_id(broker));
+        }
+    }
+
+    /// A message of another broker's controller has arrived.
+    pub(super) fn on_contact(&mut self, from: BrokerId) {
+        let now = self.time();
+        if let Some(supervisor) = &mut self.supervisor {
+            supervisor.failover.brokers.on_contact(from, now);
+        }
+    }
+
+    /// Handles the report of a lane replica, as the controller leader. Returns a command to propose.
+    pub(super) fn on_lane_report(&mut self, from: BrokerId, report: LaneReport) -> Option<Command> {
+        let now = self.time();
+        let supervisor = self.supervisor.as_mut()?;
+        if let LaneReport::Reassigned { lane, epoch } = report {
+            return self.metadata.state().lane_reassigned(from, lane, epoch);
+        }
+        supervisor.failover.on_report(from, report, now);
+        None
+    }
+
+    /// The commands that are due for lanes, if this broker is the controller leader.
+    pub(super) fn due_lane_commands(&mut self) -> Vec<Command> {
+        let now = self.time();
+        match &mut self.supervisor {
+            Some(supervisor) if self.group.is_leading() => {
+                supervisor.due_commands(now, self.metadata.state())
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// A transfer that moves load to another broker, if one is due. None while a proposal is in flight: it may change
+    /// the loads.
+    pub(super) fn next_balancing_transfer(&mut self) -> Option<Command> {
+        if !self.is_leading() || self.group.has_proposals() {
+            return None;
+        }
+        let now = self.time();
+        self.supervisor.as_mut()?.balance(now, self.metadata.state())
+    }
+
+    /// A command of the supervision was not proposed, or will never be committed.
+    pub(super) fn on_lane_command_dropped(&mut self, command: &Command) {
+        // Tries again with the next tick. An immediate attempt would be refused again.
+        let next = self.time() + Nanos::from_millis(GROUP_TICK_MS);
+        if let Some(supervisor) = &mut self.supervisor {
+            supervisor.failover.on_dropped(command, next);
+        }
+    }
+
+    /// The change of members that is due now, if this broker leads the group.
+    pub(super) fn next_members(&self) -> Option<Vec<MemberChange>> {
+        if !self.is_leading() || self.metadata.is_failed() || self.group.records.are_waiting() {
+            return None;
+        }
+        let (Some(node), Some(supervisor)) = (self.group.node(), &self.supervisor) else {
+            return None;
+        };
+        let now = self.time();
+        let step = next_step(&Facts {
+            leader: self.me,
+            members: node.members(),
+            state: self.metadata.state(),
+            is_alive: &|id| supervisor.failover.brokers.is_reachable(id, now),
+            is_caught_up: &|id| node.is_caught_up(member_id(id)),
+        });
+        match step? {
+            MembershipStep::Change(changes) => Some(changes),
+            // A removed leader transfers its leadership as a draining one does, see `successor`.
+            MembershipStep::TransferLeadership => None,
+        }
+    }
+
+    /// True if a transfer of the group's leadership may be tried at this tick. The group gives up a transfer after one
+    /// election timeout.
+    pub(super) fn is_transfer_tick(&self) -> bool {
+        self.ticks.is_multiple_of(TRANSFER_RETRY_TICKS)
+    }
+
+    /// The broker that should lead the group next. `is_urgent`: this broker cannot lead any longer.
+    pub(super) fn successor(&self, is_urgent: bool) -> Option<ReplicaId> {
+        let (node, supervisor) = (self.group.node()?, self.supervisor.as_ref()?);
+        let (now, state) = (self.time(), self.metadata.state());
+        // Candidates are reachable voters with every committed entry. A voter with a stalled disk lacks some; it must
+        // not be preferred to draining ones that could lead.
+        let could_lead = |id: &BrokerId| {
+            let member = member_id(*id);
+            let is_able = node.members().is_voter(member) && node.is_caught_up(member);
+            *id != self.me && is_able && supervisor.failover.brokers.is_reachable(*id, now)
+        };
+        let mut others: Vec<BrokerId> =
+            state.brokers().map(|it| it.id).filter(could_lead).collect();
+        let is_draining = |id: &BrokerId| state.is_draining(*id);
+        // A draining broker is a candidate only if no other one can take the leadership, and this one has to give it
+        // up.
+        if !is_urgent || !others.iter().all(is_draining) {
+            others.retain(|id| !is_draining(id));
+        }
+        let attempt = self.ticks / TRANSFER_RETRY_TICKS;
+        others.get(attempt as usize % others.len().max(1)).copied().map(member_id)
+    }
+}
+
+/// First members of the group: the configured brokers, or this one without a cluster.
+fn first_members(config: &ShardConfig) -> Members {
+    let ids: Vec<ReplicaId> = match config.is_clustered() {
+        true => config.cluster_brokers.iter().map(|(id, _)| member_id(*id)).collect(),
+        false => vec![member_id(config.broker)],
+    };
+    Members::of_voters(&ids)
+}
+
+/// Heartbeats every 100 ms. The election timeout is 0.6 to 1.1 times `detect`, at least 200 ms: 300 to 550 ms for 500
+/// ms.
+fn node_config(config: &ShardConfig) -> RaftNodeConfig {
+    let new = RaftNodeConfig::new(member_id(config.broker));
+    let ticks = config.detect.as_millis() * 3 / 5 / GROUP_TICK_MS;
+    RaftNodeConfig { heartbeat_ticks: 2, election_ticks: ticks.clamp(4, 1_000) as u32, ..new }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_controller::boot::boot_command;
+    use corelog_controller::{BrokerRecord, State, TopicSettings};
+    use corelog_protocol::ids::{ClusterId, Incarnation, ShardId};
+
+    use super::*;
+
+    fn config() -> ShardConfig {
+        ShardConfig::new(ShardId(0), 1, ClusterId(1), Incarnation(1))
+    }
+
+    /// The records in lane 0.
+    type Disk = Vec<Vec<u8>>;
+
+    fn start(disk: &Disk, is_corrupt: bool) -> Controller {
+        let config = config();
+        let mut controller = Controller::new(&config);
+        disk.iter().for_each(|body| controller.replay(EntryKind::Consensus.to_wire(), body));
+        controller.end_recovery(&config, is_corrupt, Random::new(1));
+        run(&mut controller);
+        controller
+    }
+
+    fn run(controller: &mut Controller) {
+        let mut work = GroupWork::default();
+        controller.run_group(&mut work);
+        assert!(work.messages.is_empty(), "there is no other member");
+    }
+
+    fn write(controller: &mut Controller, disk: &mut Disk) {
+        let (last, bodies) = controller.group.records.take_waiting();
+        disk.extend(bodies);
+        controller.group.node_mut().unwrap().on_durable(last);
+        run(controller);
+    }
+
+    fn propose(controller: &mut Controller, command: &Command) {
+        controller.group.propose(command.encode(), Proposer::Nobody).unwrap();
+        run(controller);
+    }
+
+    fn create(controller: &mut Controller, disk: &mut Disk, name: &str) {
+        let settings = TopicSettings::unlimited(2);
+        let command = controller.metadata.state().topic_create(name, settings).unwrap();
+        propose(controller, &command);
+        assert!(controller.metadata.state().topic(name).is_none(), "not durable yet");
+        write(controller, disk);
+        assert!(controller.metadata.state().topic(name).is_some());
+    }
+
+    /// A broker without a cluster that has created these topics.
+    fn disk_with(topics: &[&str]) -> (Disk, Controller) {
+        let mut disk = Disk::new();
+        let mut controller = start(&disk, false);
+        controller.group.node_mut().unwrap().campaign();
+        run(&mut controller);
+        write(&mut controller, &mut disk);
+        let own = BrokerRecord::for_test(controller.me, 1);
+        propose(&mut controller, &boot_command(&[&own], 1, 3));
+        write(&mut controller, &mut disk);
+        topics.iter().for_each(|name| create(&mut controller, &mut disk, name));
+        (disk, controller)
+    }
+
+    #[test]
+    fn restart_recovers_the_state_from_its_records() {
+        let (disk, controller) = disk_with(&["a", "b"]);
+        let again = start(&disk, false);
+        assert!(!again.metadata.is_failed() && again.group.node().is_some());
+        assert_eq!(again.metadata.state(), controller.metadata.state());
+    }
+
+    #[test]
+    fn interrupted_first_start_begins_again() {
+        let (disk, _) = disk_with(&[]);
+        for written in 0..disk.len() {
+            let controller = start(&disk[..written].to_vec(), false);
+            let is_member = !controller.metadata.is_failed() && controller.group.node().is_some();
+            assert!(is_member, "{written} records");
+            assert_eq!(controller.metadata.state(), &State::default(), "{written} records");
+        }
+    }
+
+    #[test]
+    fn corrupt_metadata_is_served_read_only() {
+        let (mut disk, controller) = disk_with(&["b", "c", "d"]);
+        let whole = start(&disk, true);
+        let is_left = whole.metadata.is_failed() && whole.group.node().is_none();
+        assert!(is_left, "what is missing is not known");
+        assert_eq!(whole.metadata.state(), controller.metadata.state());
+        // The record of "c" is the last but one.
+        disk.remove(disk.len() - 2);
+        let damaged = start(&disk, true);
+        let state = damaged.metadata.state();
+        assert!(damaged.metadata.is_failed() && state.topic("c").is_none());
+        assert!(state.topic("b").is_some() && state.topic("d").is_some());
+    }
+}

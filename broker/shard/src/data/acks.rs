@@ -1,0 +1,303 @@
+//! Acknowledgments: when a producer learns that its batch reached the requested durability level.
+//!
+//! Errors in this file are indefinite: the batch may survive a failed directory or a passed deadline.
+
+use std::mem::take;
+use std::ops::Range;
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_log::{Appended, KnownBatch};
+use corelog_protocol::entry::entry_bytes;
+use corelog_protocol::ids::Lsn;
+use corelog_protocol::message::SlowOutcome;
+use corelog_protocol::produce::{ProduceAck, StageTimes};
+use corelog_protocol::{Durability, ErrorCode};
+
+use super::produce::{KIND, ProduceHandler};
+use crate::Cx;
+use crate::lanes::batch::NewBatch;
+use crate::lanes::lane::{PendingAck, ReplyTarget};
+use crate::step::message::Refusal;
+
+const STORAGE_FAILED: Refusal = Refusal::new(
+    ErrorCode::StorageFailed,
+    "the data directory failed before the batch was durable",
+);
+
+impl ProduceHandler<'_> {
+    /// Acknowledges an appended batch, now or when it reaches the requested level.
+    pub(crate) fn acknowledge(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: usize,
+        new: &NewBatch,
+        place: &Appended,
+    ) {
+        let level = new.produce.durability;
+        let bytes = entry_bytes(new.batch.len as usize) as u32;
+        let mut pending = new_pending_ack(new, place, bytes, cx.now.monotonic);
+        if self.lanes[lane].replica_context.is_some() {
+            return self.await_ack_level(cx, lane, new, pending);
+        }
+        if !level.is_durable() {
+            pending.deadline = Monotonic(u64::MAX);
+            pending.origin = ReplyTarget::None;
+            // A single replica is its own quorum. Levels below durable only need its memory.
+            self.acknowledge_now(cx, lane, new, &pending, Durability::QuorumMemory);
+        }
+        self.lanes[lane].push_pending(pending);
+    }
+
+    /// Acknowledges a batch that is already in the log, with the offset that it got the first time. Now, or when it
+    /// reaches the requested level.
+    pub(crate) fn acknowledge_duplicate(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: usize,
+        new: &NewBatch,
+        known: &KnownBatch,
+    ) {
+        let level = new.produce.durability;
+        let log = &mut self.lanes[lane].log;
+        let is_durable = known.lsn < log.committed_end();
+        if level.is_durable() && !is_durable {
+            log.flush_now();
+        }
+        let place = Appended {
+            // The duplicate waits for the last entry in the log: its own may have left the queue already.
+            lsn: Lsn(log.next_lsn().0 - 1),
+            partition_at: 0,
+            base_offset: known.base_offset,
+            epoch: known.epoch,
+            append_time: known.append_time,
+        };
+        let pending = new_pending_ack(new, &place, 0, cx.now.monotonic);
+        if self.lanes[lane].replica_context.is_some() && !is_durable {
+            return self.await_ack_level(cx, lane, new, pending);
+        }
+        let log = &mut self.lanes[lane].log;
+        if level.is_durable() && !is_durable && !is_planted(Bug::DuplicateAckedEarly) {
+            if log.failure().is_some() {
+                return self.connections.refuse(cx, new.origin, KIND, STORAGE_FAILED);
+            }
+
+            return self.lanes[lane].push_pending(pending);
+        }
+        let reached = match is_durable || level.is_durable() {
+            true => Durability::QuorumDurable,
+            false => Durability::QuorumMemory,
+        };
+        self.acknowledge_now(cx, lane, new, &pending, reached);
+    }
+
+    fn acknowledge_now(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: usize,
+        new: &NewBatch,
+        pending: &PendingAck,
+        reached: Durability,
+    ) {
+        if new.produce.durability.is_acknowledged() {
+            let stages = self.record(cx, lane, pending, SlowOutcome::Acknowledged);
+            self.connections.ack(cx, new.origin, &ack_of(pending, reached, stages));
+        }
+    }
+
+    /// Records a batch whose producer gets its answer now. Returns its stage times, if the recorder or the producer wants them.
+    #[inline]
+    fn record(
+        &mut self,
+        cx: &Cx<'_>,
+        lane: usize,
+        pending: &PendingAck,
+        outcome: SlowOutcome,
+    ) -> StageTimes {
+        if !cx.config.records_requests && !pending.want_stages {
+            return StageTimes::default();
+        }
+        let lane = &mut self.lanes[lane];
+        let is_replicated = lane.replica_context.is_some();
+        let mut stages = lane.times.stages(pending, is_replicated, cx.now.monotonic);
+        if pending.level == Durability::QuorumMemory {
+            // This level waits for the followers, and not for the leader's disk.
+            let disk_ns = take(&mut stages.write_ns).saturating_add(take(&mut stages.flush_ns));
+            stages.quorum_ns = stages.quorum_ns.saturating_add(disk_ns);
+        }
+        self.recorder.on_answered(cx, lane, pending, stages, outcome);
+        stages
+    }
+
+    /// Every entry up to and including this LSN is committed: acknowledges the batches that waited for it.
+    pub(crate) fn on_committed(&mut self, cx: &mut Cx<'_>, lane: usize, through: Lsn) {
+        let now = cx.now.monotonic;
+        loop {
+            let target = &mut self.lanes[lane];
+            let Some(pending) = target.pending.front().copied() else { break };
+            if pending.lsn > through {
+                break;
+            }
+            target.pending.pop_front();
+            self.fetches.wake_waiters(self.partitions, pending.partition, pending.bytes);
+            self.queues.wake(pending.partition, now);
+            if pending.origin == ReplyTarget::None {
+                continue;
+            }
+            let stages = self.record(cx, lane, &pending, SlowOutcome::Acknowledged);
+            let ack = ack_of(&pending, Durability::QuorumDurable, stages);
+            self.connections.ack(cx, pending.origin, &ack);
+        }
+        let target = &mut self.lanes[lane];
+        if target.pending.is_empty() {
+            target.on_no_pending_acks();
+        } else {
+            target.times.forget_below(through.next());
+        }
+    }
+
+    /// Acknowledges a batch of a replicated lane now if it has reached its level, as a duplicate may have. Otherwise
+    /// the batch waits.
+    fn await_ack_level(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: usize,
+        new: &NewBatch,
+        mut pending: PendingAck,
+    ) {
+        let is_reached = match pending.level {
+            Durability::None | Durability::LeaderMemory => true,
+            Durability::LeaderDurable => pending.lsn < self.lanes[lane].log.durable_end(),
+            Durability::QuorumMemory => {
+                self.lanes[lane].await_quorum_memory(pending.lsn);
+                pending.lsn < self.lanes[lane].quorum_memory_end()
+            }
+            Durability::QuorumDurable => false,
+        };
+        if is_reached {
+            pending.deadline = Monotonic(u64::MAX);
+            pending.origin = ReplyTarget::None;
+            self.acknowledge_now(cx, lane, new, &pending, pending.level);
+        }
+        self.lanes[lane].push_pending(pending);
+    }
+
+    /// Replicated lane: more entries may be durable here, in the memory of a quorum, or committed.
+    pub(crate) fn on_replication_progress(&mut self, cx: &mut Cx<'_>, lane: usize) {
+        if let Some(through) = self.lanes[lane].log.committed_end().0.checked_sub(1) {
+            self.on_committed(cx, lane, Lsn(through));
+        }
+        if self.lanes[lane].pending.is_empty() {
+            return;
+        }
+        let reached = (self.lanes[lane].log.durable_end(), self.lanes[lane].quorum_memory_end());
+        let told = std::mem::replace(&mut self.lanes[lane].early_acked, reached);
+        self.acknowledge_early(cx, lane, Durability::LeaderDurable, told.0..reached.0);
+        self.acknowledge_early(cx, lane, Durability::QuorumMemory, told.1..reached.1);
+    }
+
+    /// Acknowledges the batches in this range that asked for exactly this level, which is below a commit. Looks at no
+    /// other batches: there may be very many.
+    fn acknowledge_early(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: usize,
+        level: Durability,
+        entries: Range<Lsn>,
+    ) {
+        let first = self.lanes[lane].pending.partition_point(|it| it.lsn < entries.start);
+        for at in first.. {
+            let pending = self.lanes[lane].pending.get_mut(at);
+            let Some(pending) = pending.filter(|it| it.lsn < entries.end) else { break };
+            if pending.level != level || pending.origin == ReplyTarget::None {
+                continue;
+            }
+            let reached = *pending;
+            pending.origin = ReplyTarget::None;
+            pending.deadline = Monotonic(u64::MAX);
+            let stages = self.record(cx, lane, &reached, SlowOutcome::Acknowledged);
+            self.connections.ack(cx, reached.origin, &ack_of(&reached, level, stages));
+        }
+    }
+
+    /// The lane's data directory failed: batches that are not durable may or may not survive.
+    pub(crate) fn fail_pending(&mut self, cx: &mut Cx<'_>, lane: usize) {
+        self.fail_pending_with(cx, lane, STORAGE_FAILED);
+    }
+
+    pub(crate) fn fail_pending_with(&mut self, cx: &mut Cx<'_>, lane: usize, refusal: Refusal) {
+        while let Some(pending) = self.lanes[lane].pending.pop_front() {
+            if pending.origin != ReplyTarget::None {
+                self.record(cx, lane, &pending, SlowOutcome::Failed);
+            }
+            self.connections.refuse(cx, pending.origin, KIND, refusal);
+        }
+        self.lanes[lane].on_no_pending_acks();
+    }
+
+    /// Tells producers whose deadline has passed that the outcome is unknown. Their batches stay in the log.
+    pub(crate) fn expire_pending(&mut self, cx: &mut Cx<'_>, lane: usize) {
+        let now = cx.now.monotonic;
+        if self.lanes[lane].deadline_min > now {
+            return;
+        }
+        let mut next = Monotonic(u64::MAX);
+        for at in 0..self.lanes[lane].pending.len() {
+            let pending = &mut self.lanes[lane].pending[at];
+            if pending.deadline > now {
+                next = next.min(pending.deadline);
+                continue;
+            }
+            let origin = std::mem::replace(&mut pending.origin, ReplyTarget::None);
+            pending.deadline = Monotonic(u64::MAX);
+            let expired = *pending;
+            self.record(cx, lane, &expired, SlowOutcome::Failed);
+            cx.counters.requests_expired += 1;
+            let late = "the deadline passed before the batch was durable";
+            self.connections.refuse(
+                cx,
+                origin,
+                KIND,
+                Refusal::new(ErrorCode::DeadlineExceeded, late),
+            );
+        }
+        self.lanes[lane].deadline_min = next;
+    }
+}
+
+/// `bytes`: size of the stored entry. 0 for a duplicate, which added none.
+fn new_pending_ack(new: &NewBatch, place: &Appended, bytes: u32, now: Monotonic) -> PendingAck {
+    PendingAck {
+        lsn: place.lsn,
+        origin: new.origin,
+        base_offset: place.base_offset,
+        epoch: place.epoch,
+        append_time: place.append_time,
+        partition: new.produce.partition,
+        level: new.produce.durability,
+        record_count: new.checked.record_count,
+        bytes,
+        socket_ns: new.socket_ns,
+        queue_ns: saturating_ns(now - new.received_at),
+        want_stages: new.produce.want_stages,
+        appended_at: now,
+        deadline: new.deadline(),
+    }
+}
+
+fn ack_of(pending: &PendingAck, level: Durability, stages: StageTimes) -> ProduceAck {
+    ProduceAck {
+        base_offset: pending.base_offset,
+        epoch: pending.epoch,
+        append_time: pending.append_time,
+        partition: pending.partition,
+        record_count: pending.record_count,
+        level: if is_planted(Bug::LevelOverstated) { Durability::QuorumDurable } else { level },
+        stages: pending.want_stages.then_some(stages),
+    }
+}
+
+/// Nanoseconds as stage times store them: longer durations become the maximum, 4.3 s.
+pub(crate) fn saturating_ns(length: Nanos) -> u32 {
+    u32::try_from(length.0).unwrap_or(u32::MAX)
+}

@@ -1,0 +1,54 @@
+//! Opens and closes the partitions of this shard's lanes, as the metadata says.
+
+use std::sync::Arc;
+
+use corelog_controller::Topic;
+use corelog_protocol::ids::LaneId;
+
+use super::fetch::Fetches;
+use crate::Cx;
+use crate::admin::topics::open_in_log;
+use crate::lanes::Lanes;
+use crate::lanes::partitions::Partitions;
+
+/// Borrows what changes when partitions come and go.
+pub(crate) struct Assignment<'a> {
+    pub lanes: &'a mut Lanes,
+    pub partitions: &'a mut Partitions,
+    pub fetches: &'a mut Fetches,
+}
+
+impl Assignment<'_> {
+    /// Starts to serve the partitions of a lane that was just added.
+    pub fn open_partitions_in(&mut self, cx: &Cx<'_>, id: LaneId) {
+        let Some(lane) = self.lanes.index_of(id) else { return };
+        let view = Arc::clone(cx.view);
+        for topic in view.state().topics().values() {
+            for (partition, _) in topic.partitions().filter(|(_, link)| link.lane == id) {
+                self.partitions.open(partition, lane, topic.settings.cleanup.policy);
+            }
+        }
+        self.lanes[usize::from(lane)].open_partitions(cx);
+    }
+
+    /// Starts to serve new partitions of a topic, and applies its settings to all.
+    pub fn open_partitions(&mut self, topic: &Topic) {
+        for (partition, link) in topic.partitions() {
+            if let Some(lane) = self.lanes.index_of(link.lane) {
+                self.partitions.open(partition, lane, topic.settings.cleanup.policy);
+                open_in_log(&mut self.lanes[usize::from(lane)].log, partition, topic);
+            }
+        }
+    }
+
+    pub fn close_partitions(&mut self, topic: &Topic) {
+        for (partition, _) in topic.partitions() {
+            let Some(closed) = self.partitions.remove(partition) else { continue };
+            let log = &mut self.lanes[usize::from(closed.lane)].log;
+            log.delete_partition(partition);
+            log.delete_partition(partition.queue_state());
+            // Waiting fetches learn that the partition is unknown.
+            self.fetches.force_complete_waiters(closed.waiters);
+        }
+    }
+}

@@ -1,0 +1,643 @@
+//! Fetch requests: return stored entries from the log, without a copy.
+//!
+//! A fetch makes a pass over its partitions and reads each from its log. If a read needs the disk, the pass resumes
+//! when the data is there. If the pass found less than `bytes_min`, the fetch becomes a long poll: it is on the waiter
+//! list of each partition, and costs nothing until one of them grows or the deadline passes.
+//!
+//! ```text
+//! start_fetch ─▶ run_fetch ─▶ end_pass ─▶ finish_fetch
+//!                  ▲  │ disk     │ too little
+//!                  │  ▼          ▼
+//!              on_fetch_read   wake_waiters / force_complete_fetch ─▶ run_fetch
+//! ```
+
+mod waking;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+
+use corelog_base::io::connection::Conn;
+use corelog_base::io::jobs::{JobId, Jobs};
+use corelog_base::io::memory::Piece;
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::limits::{FETCH_BYTES_MAX, FETCH_WAIT_MS_MAX, FETCHES_MAX};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_log::{PartitionBounds, Read, ReadId};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::frame::{FrameHeader, FrameKind};
+use corelog_protocol::ids::{Offset, PartitionId, ShardId};
+use corelog_protocol::message::{Fetch, FetchReply, FetchedPartition};
+
+use super::offsets::OffsetsJobs;
+use crate::Cx;
+use crate::lanes::Lanes;
+use crate::lanes::lane::{ReadOwner, ReadRole, ReplyTarget};
+use crate::lanes::partitions::{Partitions, Waiter};
+use crate::parts::lifecycle::Lifecycle;
+use crate::route::fan_out::FanOut;
+use crate::route::forward::Forwards;
+use crate::step::message::{Answer, Token};
+use crate::wire::connections::Connections;
+use crate::wire::replies::{OVERLOADED, STOPPING};
+
+/// Smallest amount that a read from the disk takes, in bytes.
+const READ_BYTES_MIN: usize = 256 << 10;
+
+/// Upper bounds for the control part of a reply, in bytes: for each partition, and for the rest.
+const CONTROL_BYTES_PER_PARTITION: usize = 56;
+const CONTROL_BYTES: usize = 256;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum FetchWait {
+    /// Nothing: runs in this step or the next turn.
+    No,
+    /// For the disk. `None`: the log had too many reads in flight and has to be asked again.
+    Disk(u16, Option<ReadId>),
+    /// For new records: a long poll.
+    Commit,
+}
+
+#[derive(Debug)]
+pub(crate) struct FetchJob {
+    pub origin: ReplyTarget,
+    fetch: Fetch,
+    deadline: Monotonic,
+    waiting: FetchWait,
+    /// Number of the current long poll. Waiter lists may still name an earlier one, which is then ignored.
+    wait_number: u32,
+    /// Role in which the current partition is read.
+    read_role: ReadRole,
+    /// Results of this pass, in the order of the request. The length is the index of the current partition.
+    found: Vec<FetchedPartition>,
+    pieces: Vec<Piece>,
+    bytes: usize,
+    has_error: bool,
+    /// The pass waited for the disk, so partitions read earlier may have grown.
+    is_stale: bool,
+    /// Bytes that must be committed before the fetch runs again.
+    missing_bytes: u64,
+    is_forced: bool,
+    held_bytes: usize,
+    /// Part of `held_bytes`: upper bound for the read in flight.
+    read_bytes: usize,
+}
+
+/// Fetches in flight on this shard.
+#[derive(Debug, Default)]
+pub(crate) struct Fetches {
+    pub jobs: Jobs<FetchJob>,
+    /// Fetches to run in this step or the next.
+    pub ready: VecDeque<JobId>,
+    /// Fetches that other shards forwarded to this one, by shard number and token.
+    pub forwarded: BTreeMap<(u16, Token), JobId>,
+    /// Long polls by deadline.
+    pub deadlines: BTreeSet<(Monotonic, JobId)>,
+}
+
+impl FetchJob {
+    fn is_in_wait(&self, wait: u32) -> bool {
+        self.waiting == FetchWait::Commit && self.wait_number == wait
+    }
+}
+
+/// Error code for a reader. Where only the leader can know the truth, a follower answers `NotLeader`.
+fn code_for(voice: ReadRole, code: ErrorCode) -> ErrorCode {
+    match voice {
+        ReadRole::Leader => code,
+        ReadRole::Follower => ErrorCode::NotLeader,
+    }
+}
+
+/// Whether a fetch names a partition more than once.
+pub(crate) fn has_duplicates(fetch: &Fetch) -> bool {
+    let ids = || fetch.partitions.iter().map(|wanted| wanted.partition);
+    if ids().is_sorted_by(|a, b| a < b) {
+        return false;
+    }
+    let mut sorted: Vec<PartitionId> = ids().collect();
+    sorted.sort_unstable();
+    sorted.windows(2).any(|pair| pair[0] == pair[1])
+}
+
+/// A read that met a corrupt entry. The caller decides whether another replica can serve it, and repairs this one.
+pub(crate) struct DamagedRead {
+    pub fetch: JobId,
+    pub lane: usize,
+    pub role: ReadRole,
+    bounds: PartitionBounds,
+    range: Range<Offset>,
+}
+
+/// Handles fetch and offsets requests, and requests with parts on several shards.
+pub(crate) struct FetchHandler<'a> {
+    pub lifecycle: &'a Lifecycle,
+    pub connections: &'a mut Connections,
+    pub lanes: &'a mut Lanes,
+    pub partitions: &'a mut Partitions,
+    pub fetches: &'a mut Fetches,
+    pub offsets: &'a mut OffsetsJobs,
+    pub fan_outs: &'a mut Jobs<FanOut>,
+    pub forwards: &'a mut Forwards,
+}
+
+impl FetchHandler<'_> {
+    pub(crate) fn on_fetch_request(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        header: &FrameHeader,
+        fetch: Fetch,
+    ) {
+        cx.counters.fetches += 1;
+        let origin = ReplyTarget::Conn { conn, correlation: header.correlation };
+        if !self.can_admit_fetch(cx, &fetch) {
+            return self.connections.refuse(cx, origin, FrameKind::Fetch.to_wire(), OVERLOADED);
+        }
+        let is_elsewhere = |id: PartitionId| self.partitions.get(id).is_none();
+        let elsewhere = fetch.partitions.iter().any(|wanted| is_elsewhere(wanted.partition));
+        if let Some(session) = self.connections.sessions.answerable(conn) {
+            session.requests += 1;
+        }
+        if elsewhere {
+            self.fan_out_fetch(cx, conn, header.correlation, fetch);
+        } else {
+            self.start_fetch(cx, origin, fetch);
+        }
+    }
+
+    fn can_admit_fetch(&self, cx: &Cx<'_>, fetch: &Fetch) -> bool {
+        let bytes = fetch.bytes_max.min(FETCH_BYTES_MAX) as usize;
+        self.fetches.jobs.len() < FETCHES_MAX
+            && cx.can_hold(bytes.min(cx.config.frame_bytes_max) / 4)
+    }
+
+    pub(crate) fn on_forwarded_fetch(
+        &mut self,
+        cx: &mut Cx<'_>,
+        shard: ShardId,
+        token: Token,
+        fetch: Fetch,
+    ) {
+        cx.counters.requests_adopted += 1;
+        let origin = ReplyTarget::Shard { shard, token };
+        let kind = FrameKind::Fetch.to_wire();
+        if self.lifecycle.is_stopping() {
+            return self.connections.refuse(cx, origin, kind, STOPPING);
+        }
+        if !self.can_admit_fetch(cx, &fetch) {
+            return self.connections.refuse(cx, origin, kind, OVERLOADED);
+        }
+        let id = self.start_fetch(cx, origin, fetch);
+        self.fetches.forwarded.insert((shard.0, token), id);
+    }
+
+    /// Queues a fetch to run. Clamps its limits to those of the broker.
+    pub(crate) fn start_fetch(
+        &mut self,
+        cx: &mut Cx<'_>,
+        origin: ReplyTarget,
+        mut fetch: Fetch,
+    ) -> JobId {
+        fetch.wait_max_ms = fetch.wait_max_ms.min(FETCH_WAIT_MS_MAX);
+        fetch.bytes_max = fetch.bytes_max.clamp(1, FETCH_BYTES_MAX);
+        // Batches rarely fill a reply to the last byte. Rounded up, since a fetch of 0 bytes would never wait.
+        fetch.bytes_min = fetch.bytes_min.min(fetch.bytes_max.div_ceil(2));
+        let wait = Nanos::from_millis(u64::from(fetch.wait_max_ms));
+        let held_bytes = 512 + fetch.partitions.len() * 96;
+        *cx.held_bytes += held_bytes;
+        let job = FetchJob {
+            origin,
+            deadline: cx.now.monotonic + wait,
+            waiting: FetchWait::No,
+            wait_number: 0,
+            read_role: ReadRole::Leader,
+            found: Vec::with_capacity(fetch.partitions.len()),
+            pieces: Vec::new(),
+            bytes: 0,
+            has_error: false,
+            is_stale: false,
+            missing_bytes: 0,
+            is_forced: wait == Nanos(0),
+            held_bytes,
+            read_bytes: 0,
+            fetch,
+        };
+        let id = self.fetches.jobs.insert(job);
+        if let ReplyTarget::Conn { conn, .. } = origin
+            && let Some(session) = self.connections.sessions.answerable(conn)
+        {
+            session.fetches.push(id);
+        }
+        self.fetches.ready.push_back(id);
+        id
+    }
+
+    /// Runs a fetch until it has to wait, is answered, or meets damage. In the last case the caller passes the damage to
+    /// `add_damaged` and calls again.
+    pub(crate) fn run_fetch(&mut self, cx: &mut Cx<'_>, id: JobId) -> Option<DamagedRead> {
+        let job = self.fetches.jobs.get_mut(id)?;
+        match job.waiting {
+            FetchWait::Disk(..) => return None,
+            FetchWait::Commit => self.fetches.unpark(id),
+            FetchWait::No => {}
+        }
+        let frame_bytes_max = cx.config.frame_bytes_max;
+        loop {
+            // Reserve memory for the read: its buffer lives until the slowest client has read the reply.
+            let free = cx.room();
+            let job = self.fetches.jobs.get_mut(id)?;
+            let Some(&wanted) = job.fetch.partitions.get(job.found.len()) else { break };
+            let Some(local) = self.partitions.get_mut(wanted.partition) else {
+                let code = cx.unknown_partition(wanted.partition).code;
+                self.add_result(id, wanted.partition, Err(code), 0, None);
+                continue;
+            };
+            let lane = usize::from(local.lane);
+            let target = &mut self.lanes[lane];
+            match target.read_role(job.fetch.any_replica, cx.now.monotonic) {
+                Ok(voice) => job.read_role = voice,
+                Err(code) => {
+                    self.add_result(id, wanted.partition, Err(code), 0, None);
+                    continue;
+                }
+            }
+            let found = target.log.partition_at(wanted.partition, local.log_index);
+            let Some((log_at, bounds)) = found else {
+                let code = code_for(job.read_role, ErrorCode::UnknownPartition);
+                self.add_result(id, wanted.partition, Err(code), 0, None);
+                continue;
+            };
+            local.log_index = log_at;
+            if job.read_role == ReadRole::Follower && wanted.offset > bounds.committed_end {
+                // This follower may lag behind the leader, from which the client may have read further.
+                self.add_result(id, wanted.partition, Ok(bounds), 0, None);
+                continue;
+            }
+            let control = CONTROL_BYTES + job.fetch.partitions.len() * CONTROL_BYTES_PER_PARTITION;
+            let room = (job.fetch.bytes_max as usize)
+                .min(frame_bytes_max.saturating_sub(control))
+                .saturating_sub(job.bytes);
+            if room == 0 && job.bytes > 0 {
+                self.add_result(id, wanted.partition, Ok(bounds), 0, None);
+                continue;
+            }
+            let bytes_max = wanted.bytes_max.clamp(1, room.max(1) as u32);
+            let read_bytes = (bytes_max as usize).max(READ_BYTES_MIN);
+            if read_bytes > free && wanted.offset < bounds.committed_end {
+                if job.bytes > 0 {
+                    // Answer with the records found so far. That frees memory for the rest.
+                    job.is_forced = true;
+                    self.add_result(id, wanted.partition, Ok(bounds), 0, None);
+                } else {
+                    self.add_result(id, wanted.partition, Err(ErrorCode::Overloaded), 0, None);
+                }
+                continue;
+            }
+            let before = job.pieces.len();
+            let io = &mut cx.io();
+            let place = (wanted.partition, log_at);
+            let (offset, pieces, spare) =
+                (wanted.offset, &mut job.pieces, free.saturating_sub(read_bytes) / 4);
+            let ahead = target.log.read_ahead(io, place, offset, bytes_max, spare, pieces);
+            // A client that reads from the disk is behind, so it does not wait for new records.
+            job.is_forced |= matches!(ahead, Some(Read::Ready { .. }));
+            let read =
+                ahead.unwrap_or_else(|| target.log.read(io, place, offset, bytes_max, pieces));
+            match read {
+                Read::Waiting(read) => {
+                    target.reads.insert(read, ReadOwner::Fetch(id));
+                    job.waiting = FetchWait::Disk(lane as u16, Some(read));
+                    job.is_stale = true;
+                    job.read_bytes = read_bytes;
+                    job.held_bytes += read_bytes;
+                    *cx.held_bytes += read_bytes;
+                    return None;
+                }
+                Read::Busy => {
+                    target.reads_to_retry.push_back(ReadOwner::Fetch(id));
+                    job.waiting = FetchWait::Disk(lane as u16, None);
+                    job.is_stale = true;
+                    return None;
+                }
+                read => {
+                    let damaged = self.take_read(cx, id, read, before, bounds);
+                    if damaged.is_some() {
+                        return damaged;
+                    }
+                }
+            }
+        }
+        self.end_pass(cx, id);
+        None
+    }
+
+    /// Adds a completed read to the result of the current partition. Its pieces start at index `before`.
+    fn take_read(
+        &mut self,
+        cx: &mut Cx<'_>,
+        id: JobId,
+        read: Read,
+        before: usize,
+        bounds: PartitionBounds,
+    ) -> Option<DamagedRead> {
+        let job = self.fetches.jobs.get_mut(id)?;
+        let (partition, voice) = (job.fetch.partitions[job.found.len()].partition, job.read_role);
+        match read {
+            Read::Ready { bytes } => {
+                let listed: usize =
+                    job.pieces[before..].iter().map(|piece| piece.len as usize).sum();
+                assert!(listed == bytes as usize, "pieces hold what was announced");
+                let partitions = job.fetch.partitions.len().min(job.found.len() + 1);
+                let control = CONTROL_BYTES + partitions * CONTROL_BYTES_PER_PARTITION;
+                let whole = job.bytes + bytes as usize + control;
+                if job.bytes > 0 && whole > cx.config.frame_bytes_max {
+                    // The entry is too large for the rest of this reply. The next fetch starts with it.
+                    for piece in job.pieces.drain(before..) {
+                        cx.memory.release(piece.slot);
+                    }
+                    self.add_result(id, partition, Ok(bounds), 0, None);
+                    return None;
+                }
+                job.bytes += bytes as usize;
+                cx.counters.follower_reads += u64::from(voice == ReadRole::Follower);
+                self.add_result(id, partition, Ok(bounds), bytes, None);
+            }
+            Read::AtEnd => self.add_result(id, partition, Ok(bounds), 0, None),
+            Read::OutOfRange { .. } => {
+                let code = code_for(voice, ErrorCode::OffsetOutOfRange);
+                self.add_error(id, partition, code, bounds, None);
+            }
+            Read::Corrupt { .. } if is_planted(Bug::CorruptRangeNotReported) => {
+                self.add_result(id, partition, Ok(bounds), 0, None);
+            }
+            Read::Corrupt { from, to } => {
+                let lane = usize::from(self.partitions.get(partition)?.lane);
+                if self.lanes[lane].replica_context.is_none() {
+                    self.lanes[lane].lost.add(partition, from..to);
+                }
+                return Some(DamagedRead { fetch: id, lane, role: voice, bounds, range: from..to });
+            }
+            // Only the leader reports lost ranges.
+            Read::MarkedLost { .. } if voice == ReadRole::Follower => {
+                self.add_error(id, partition, ErrorCode::NotLeader, bounds, None);
+            }
+            Read::MarkedLost { from, to } => {
+                if let Some(local) = self.partitions.get(partition) {
+                    self.lanes[usize::from(local.lane)].lost.add(partition, from..to);
+                }
+                self.add_lost_range(id, bounds, from..to);
+            }
+            Read::UnknownPartition => {
+                let code = code_for(voice, ErrorCode::UnknownPartition);
+                self.add_result(id, partition, Err(code), 0, None);
+            }
+            Read::Failed => {
+                let code = code_for(voice, ErrorCode::StorageUnavailable);
+                self.add_error(id, partition, code, bounds, None);
+            }
+            Read::Waiting(_) | Read::Busy => unreachable!("handled where the lane is known"),
+        }
+        None
+    }
+
+    /// Adds the result of a read that met damage. `is_led_elsewhere`: a replica with the entries intact serves them.
+    pub(crate) fn add_damaged(&mut self, damaged: DamagedRead, is_led_elsewhere: bool) {
+        let DamagedRead { fetch, bounds, range, .. } = damaged;
+        if !is_led_elsewhere {
+            return self.add_lost_range(fetch, bounds, range);
+        }
+        let Some(job) = self.fetches.jobs.get(fetch) else { return };
+        let partition = job.fetch.partitions[job.found.len()].partition;
+        self.add_error(fetch, partition, ErrorCode::NotLeader, bounds, None);
+    }
+
+    fn add_lost_range(&mut self, id: JobId, bounds: PartitionBounds, range: Range<Offset>) {
+        let Some(job) = self.fetches.jobs.get(id) else { return };
+        let partition = job.fetch.partitions[job.found.len()].partition;
+        let range = Some(range).filter(|range| range.start < range.end);
+        self.add_error(id, partition, ErrorCode::RangeCorrupt, bounds, range);
+    }
+
+    fn add_error(
+        &mut self,
+        id: JobId,
+        partition: PartitionId,
+        code: ErrorCode,
+        bounds: PartitionBounds,
+        corrupt: Option<Range<Offset>>,
+    ) {
+        self.add_result(id, partition, Ok(bounds), 0, corrupt);
+        if let Some(job) = self.fetches.jobs.get_mut(id) {
+            job.has_error = true;
+            job.found.last_mut().expect("just added").error = Some(code);
+        }
+    }
+
+    /// Adds the result of the current partition and advances the pass.
+    fn add_result(
+        &mut self,
+        id: JobId,
+        partition: PartitionId,
+        bounds: Result<PartitionBounds, ErrorCode>,
+        bytes: u32,
+        corrupt: Option<Range<Offset>>,
+    ) {
+        let Some(job) = self.fetches.jobs.get_mut(id) else { return };
+        let (log_start, committed_end) =
+            bounds.map_or_else(|_| Default::default(), |b| (b.log_start, b.committed_end));
+        job.has_error |= bounds.is_err();
+        let error = bounds.err();
+        job.found.push(FetchedPartition {
+            partition,
+            error,
+            log_start,
+            committed_end,
+            bytes,
+            corrupt,
+        });
+    }
+
+    /// The pass is complete: answers the client, or starts a long poll.
+    fn end_pass(&mut self, cx: &mut Cx<'_>, id: JobId) {
+        let now = cx.now.monotonic;
+        let is_stopping = self.lifecycle.is_stopping();
+        let Some(job) = self.fetches.jobs.get_mut(id) else { return };
+        let is_enough = job.bytes >= job.fetch.bytes_min as usize
+            || job.has_error
+            || job.is_forced
+            || is_stopping
+            || job.deadline <= now;
+        if is_enough {
+            return self.finish_fetch(cx, id);
+        }
+        let grew = job.is_stale
+            && job.found.iter().any(|found| {
+                let lane = self.partitions.get(found.partition).map(|local| local.lane);
+                let log = lane.map(|lane| &self.lanes[usize::from(lane)].log);
+                let bounds = log.and_then(|log| log.partition(found.partition));
+                bounds.is_none_or(|bounds| bounds.committed_end != found.committed_end)
+            });
+        for piece in job.pieces.drain(..) {
+            cx.memory.release(piece.slot);
+        }
+        job.missing_bytes = u64::from(job.fetch.bytes_min) - job.bytes as u64;
+        job.bytes = 0;
+        job.is_stale = false;
+        job.found.clear();
+        if grew {
+            self.fetches.ready.push_back(id);
+            return;
+        }
+        cx.counters.fetch_waits += 1;
+        job.waiting = FetchWait::Commit;
+        let (deadline, waiter) = (job.deadline, Waiter { fetch: id, wait_number: job.wait_number });
+        if !is_planted(Bug::LongPollForgotten) {
+            self.fetches.deadlines.insert((deadline, id));
+        }
+        let fetches = &self.fetches.jobs;
+        let waits = |known: Waiter| {
+            fetches.get(known.fetch).is_some_and(|job| job.is_in_wait(known.wait_number))
+        };
+        let Some(job) = fetches.get(id) else { return };
+        for wanted in &job.fetch.partitions {
+            if let Some(partition) = self.partitions.get_mut(wanted.partition) {
+                partition.push_waiter(waiter, waits);
+                let log = &mut self.lanes[usize::from(partition.lane)].log;
+                log.flush_now();
+                log.watch_commits();
+            }
+        }
+    }
+
+    /// A read from the disk is complete.
+    pub(crate) fn on_fetch_read(
+        &mut self,
+        cx: &mut Cx<'_>,
+        id: JobId,
+        read: Read,
+        pieces: Vec<Piece>,
+    ) -> Option<DamagedRead> {
+        let Some(job) = self.fetches.jobs.get_mut(id) else {
+            for piece in pieces {
+                cx.memory.release(piece.slot);
+            }
+            return None;
+        };
+        job.waiting = FetchWait::No;
+        // A client that reads from the disk is behind. It gets this data now instead of waiting for new records.
+        job.is_forced |= matches!(read, Read::Ready { bytes: 1.. });
+        // The buffer pool counts these bytes from now on.
+        let read_bytes = std::mem::take(&mut job.read_bytes);
+        job.held_bytes -= read_bytes;
+        *cx.held_bytes -= read_bytes;
+        let before = job.pieces.len();
+        job.pieces.extend(pieces);
+        let partition = job.fetch.partitions[job.found.len()].partition;
+        let lane = self.partitions.get(partition).map(|local| usize::from(local.lane));
+        let now = cx.now.monotonic;
+        let serves = |lane: &usize| {
+            job.read_role == ReadRole::Leader || self.lanes[*lane].read_role(true, now).is_ok()
+        };
+        let lane = lane.filter(serves);
+        let bounds = lane.and_then(|lane| self.lanes[lane].log.partition(partition));
+        match bounds {
+            Some(bounds) if !matches!(read, Read::Busy | Read::Waiting(_)) => {
+                let damaged = self.take_read(cx, id, read, before, bounds);
+                if damaged.is_some() {
+                    return damaged;
+                }
+            }
+            _ => {
+                // The partition was deleted meanwhile, or this replica stopped serving reads.
+                let job = self.fetches.jobs.get_mut(id).expect("looked up above");
+                for piece in job.pieces.drain(before..) {
+                    cx.memory.release(piece.slot);
+                }
+                let code = code_for(job.read_role, ErrorCode::UnknownPartition);
+                self.add_result(id, partition, Err(code), 0, None);
+            }
+        }
+        self.fetches.ready.push_back(id);
+        None
+    }
+
+    fn finish_fetch(&mut self, cx: &mut Cx<'_>, id: JobId) {
+        let Some(mut job) = self.fetches.jobs.remove(id) else { return };
+        *cx.held_bytes -= job.held_bytes;
+        cx.counters.fetch_bytes_out += job.bytes as u64;
+        for found in job.found.iter().filter(|found| found.bytes > 0) {
+            if let Some(local) = self.partitions.get_active(found.partition) {
+                local.traffic.on_served(u64::from(found.bytes));
+                let traffic = &mut self.lanes[usize::from(local.lane)].traffic;
+                traffic.on_served(u64::from(found.bytes));
+            }
+        }
+        match job.origin {
+            ReplyTarget::Conn { conn, correlation } => {
+                if let Some(session) = self.connections.sessions.answerable(conn) {
+                    session.requests -= 1;
+                    session.fetches.retain(|&known| known != id);
+                }
+                let reply = FetchReply { partitions: job.found };
+                self.connections.send_with_payload(cx, conn, correlation, &reply, &mut job.pieces);
+            }
+            ReplyTarget::Shard { shard, token } => {
+                self.fetches.forwarded.remove(&(shard.0, token));
+                let mut payload = Vec::with_capacity(job.bytes);
+                for piece in job.pieces {
+                    payload.extend_from_slice(cx.memory.piece(piece));
+                    cx.memory.release(piece.slot);
+                }
+                // Released by `PayloadTaken`, when the other shard has the bytes.
+                *cx.held_bytes += payload.len();
+                let answer = Answer::Fetched { partitions: job.found, payload };
+                self.connections.answer(cx, job.origin, answer);
+            }
+            ReplyTarget::FanOut(gather) => {
+                self.on_own_fetch_part(cx, gather, job.found, job.pieces);
+            }
+            ReplyTarget::None => unreachable!("somebody asked"),
+        }
+    }
+
+    /// The client's connection is closed: releases everything that the fetch holds.
+    pub(crate) fn abandon_fetch(&mut self, cx: &mut Cx<'_>, id: JobId) {
+        let Some(job) = self.fetches.jobs.get_mut(id) else { return };
+        match job.waiting {
+            FetchWait::Commit => self.fetches.unpark(id),
+            FetchWait::Disk(lane, Some(read)) => {
+                let lane = &mut self.lanes[usize::from(lane)];
+                lane.reads.remove(&read);
+                lane.log.cancel_read(read);
+            }
+            FetchWait::Disk(_, None) | FetchWait::No => {}
+        }
+        let Some(job) = self.fetches.jobs.remove(id) else { return };
+        *cx.held_bytes -= job.held_bytes;
+        for piece in job.pieces {
+            cx.memory.release(piece.slot);
+        }
+    }
+
+    /// The connection is closed: ends its long polls and drops its fan-outs.
+    pub(crate) fn abandon_requests(
+        &mut self,
+        cx: &mut Cx<'_>,
+        fetches: Vec<JobId>,
+        gathers: Vec<JobId>,
+    ) {
+        for id in fetches {
+            self.abandon_fetch(cx, id);
+        }
+        for id in gathers {
+            self.abandon_fan_out(cx, id);
+        }
+    }
+}
+
+impl Fetches {
+    /// Number of partitions of a fetch.
+    pub fn partitions_of(&self, id: JobId) -> usize {
+        self.jobs.get(id).map_or(0, |job| job.fetch.partitions.len())
+    }
+}

@@ -1,0 +1,66 @@
+//! Ends the waits of fetches: when a partition grows, at a deadline, or when the log can take another read.
+
+use corelog_base::io::jobs::JobId;
+use corelog_protocol::ids::PartitionId;
+
+use super::{FetchWait, Fetches};
+use crate::lanes::partitions::{Partitions, Waiter};
+
+impl Fetches {
+    /// Ends a long poll. Its entries in the waiter lists become invalid and are removed later.
+    pub(super) fn unpark(&mut self, id: JobId) {
+        let Some(job) = self.jobs.get_mut(id) else { return };
+        job.waiting = FetchWait::No;
+        job.wait_number = job.wait_number.wrapping_add(1);
+        self.deadlines.remove(&(job.deadline, id));
+    }
+
+    /// Tells the long polls of a partition that `bytes` more have been committed.
+    #[inline]
+    pub(crate) fn wake_waiters(
+        &mut self,
+        partitions: &mut Partitions,
+        partition: PartitionId,
+        bytes: u32,
+    ) {
+        let Some(partition) = partitions.get_mut(partition) else { return };
+        let (fetches, ready) = (&mut self.jobs, &mut self.ready);
+        partition.waiters.retain(|waiter| {
+            let job =
+                fetches.get_mut(waiter.fetch).filter(|job| job.is_in_wait(waiter.wait_number));
+            let Some(job) = job.filter(|job| job.missing_bytes > 0) else { return false };
+            job.missing_bytes = job.missing_bytes.saturating_sub(u64::from(bytes));
+            if job.missing_bytes == 0 {
+                ready.push_back(waiter.fetch);
+            }
+            job.missing_bytes > 0
+        });
+    }
+
+    /// The partition was deleted or moved: its long polls are answered now.
+    pub(crate) fn force_complete_waiters(&mut self, waiters: Vec<Waiter>) {
+        for waiter in waiters {
+            if self.jobs.get(waiter.fetch).is_some_and(|job| job.is_in_wait(waiter.wait_number)) {
+                self.force_complete_fetch(waiter.fetch);
+            }
+        }
+    }
+
+    /// Makes a fetch answer with the records found so far.
+    pub(crate) fn force_complete_fetch(&mut self, id: JobId) {
+        let Some(job) = self.jobs.get_mut(id) else { return };
+        job.is_forced = true;
+        if job.waiting == FetchWait::Commit {
+            self.ready.push_back(id);
+        }
+    }
+
+    /// The log has capacity for a read that it refused before.
+    pub(crate) fn retry_fetch(&mut self, id: JobId) {
+        let Some(job) = self.jobs.get_mut(id) else { return };
+        if matches!(job.waiting, FetchWait::Disk(_, None)) {
+            job.waiting = FetchWait::No;
+            self.ready.push_back(id);
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! Requests about the records of partitions: produce, fetch, offsets, deletion.
+
+pub mod acks;
+pub mod assignment;
+pub mod delete_records;
+pub mod fetch;
+pub mod offsets;
+pub mod produce;

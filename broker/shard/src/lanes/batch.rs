@@ -1,0 +1,138 @@
+//! A batch on its way into a lane. The shard that receives it checks it once.
+//!
+//! The result of the check travels with the batch. So no later step reads the batch header again, even if the batch
+//! waits for space or is forwarded.
+
+use corelog_base::io::memory::Piece;
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_log::ProducerInfo;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchError, BatchView, Compression};
+use corelog_protocol::checksum::crc32c;
+use corelog_protocol::compression::{Codec, PackFault, UNPACKED_BYTES_MAX};
+use corelog_protocol::frame::FrameKind;
+use corelog_protocol::ids::PartitionId;
+use corelog_protocol::produce::Produce;
+
+use super::lane::ReplyTarget;
+use crate::step::message::Refusal;
+
+/// Values from a batch that passed all checks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CheckedBatch {
+    pub record_count: u32,
+    /// Producer id, epoch and sequence. `None` for a batch without a producer id.
+    pub producer: Option<ProducerInfo>,
+    /// Only the header has come, with a `ProduceQuery`: the batch may be acknowledged, but never appended.
+    pub is_query: bool,
+}
+
+impl CheckedBatch {
+    /// Checks header, checksum and records, each once.
+    ///
+    /// # Errors
+    /// The first rule that the batch violates.
+    pub fn check(partition: PartitionId, bytes: &[u8]) -> Result<Self, BatchError> {
+        let batch = BatchView::check_header(bytes)?;
+        if !is_planted(Bug::BodyChecksumNotChecked) {
+            batch.check_crc()?;
+        }
+        batch.check_produced()?;
+        let header = batch.header();
+        let producer = ProducerInfo::of(partition, header, batch.stored_crc());
+        Ok(Self { record_count: header.record_count, producer, is_query: false })
+    }
+
+    /// Checks the payload of a `Produce` or `ProduceQuery`. A query with an invalid header finds no batch.
+    ///
+    /// # Errors
+    /// As [`Self::check`].
+    pub fn of_frame(
+        kind: FrameKind,
+        partition: PartitionId,
+        payload: &[u8],
+    ) -> Result<Self, BatchError> {
+        if kind != FrameKind::ProduceQuery {
+            // Damage in transit may also break the header. The producer must then retry, as after any wrong checksum.
+            return Self::check(partition, payload)
+                .map_err(|error| wrong_checksum(payload).unwrap_or(error));
+        }
+        let producer = ProducerInfo::read(partition, payload);
+        Ok(Self {
+            record_count: producer.map_or(0, |it| it.record_count),
+            producer,
+            is_query: true,
+        })
+    }
+}
+
+fn wrong_checksum(batch: &[u8]) -> Option<BatchError> {
+    let (stored, rest) = batch.split_first_chunk().filter(|_| batch.len() >= BATCH_HEADER_BYTES)?;
+    let (stored, computed) = (u32::from_be_bytes(*stored), crc32c(rest));
+    (stored != computed).then_some(BatchError::Crc { stored, computed })
+}
+
+/// Checks the keys of batches for compacted topics, and counts the work.
+#[derive(Default)]
+pub struct KeyCheck {
+    codec: Codec,
+    /// Bytes decompressed so far. Sessions and steps are charged for them as for received bytes.
+    pub inflated_bytes: i64,
+}
+
+impl KeyCheck {
+    fn has_keys(&mut self, batch: &[u8]) -> Result<bool, PackFault> {
+        let view = BatchView::check_header(batch).map_err(PackFault::Records)?;
+        let mut plain = None;
+        if view.header().compression != Compression::None {
+            let unpacked = self.codec.unpack(batch);
+            // A fault may have shown only in the last byte.
+            self.inflated_bytes += unpacked.as_ref().map_or(UNPACKED_BYTES_MAX, Vec::len) as i64;
+            plain = Some(unpacked?);
+        }
+        let mut has_keys = true;
+        self.codec.visit(plain.as_deref().unwrap_or(batch), |it| has_keys &= it.key.is_some())?;
+        Ok(has_keys)
+    }
+
+    /// Checks that every record has a key. Decompresses the batch if need be.
+    pub fn check(&mut self, batch: &[u8]) -> Result<(), Refusal> {
+        match self.has_keys(batch) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(Refusal::new(
+                ErrorCode::KeyRequired,
+                "the topic is compacted, and a record of the batch has no key; nothing was appended",
+            )),
+            Err(_) => Err(Refusal::new(
+                ErrorCode::InvalidBatch,
+                "the batch cannot be decompressed; nothing was appended",
+            )),
+        }
+    }
+}
+
+/// A batch for a lane of this shard, about to be appended or waiting for space.
+#[derive(Clone, Copy, Debug)]
+pub struct NewBatch {
+    pub origin: ReplyTarget,
+    pub produce: Produce,
+    pub checked: CheckedBatch,
+    pub batch: Piece,
+    pub socket_ns: u32,
+    pub received_at: Monotonic,
+}
+
+impl NewBatch {
+    pub fn deadline(&self) -> Monotonic {
+        deadline_of(&self.produce, self.received_at)
+    }
+}
+
+/// Deadline of a produce request that was received at this time. `Monotonic(u64::MAX)`: none.
+pub fn deadline_of(produce: &Produce, received_at: Monotonic) -> Monotonic {
+    match produce.timeout_ms {
+        0 => Monotonic(u64::MAX),
+        timeout_ms => received_at + Nanos::from_millis(u64::from(timeout_ms)),
+    }
+}

@@ -1,0 +1,36 @@
+//! Offsets of a lane that no replica can read, for the health report. After a restart, readers find them again.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use corelog_health::report::Fault;
+use corelog_log::Log;
+use corelog_protocol::ids::{Offset, PartitionId};
+
+const PARTITIONS_MAX: usize = 16;
+
+/// The smallest range that covers the known losses of each partition.
+#[derive(Debug, Default)]
+pub struct LostRanges(BTreeMap<PartitionId, Range<Offset>>);
+
+impl LostRanges {
+    pub fn add(&mut self, partition: PartitionId, lost: Range<Offset>) {
+        if let Some(known) = self.0.get_mut(&partition) {
+            *known = known.start.min(lost.start)..known.end.max(lost.end);
+        } else if self.0.len() < PARTITIONS_MAX && !lost.is_empty() {
+            self.0.insert(partition, lost);
+        }
+    }
+
+    /// Forgets the ranges that have expired or were deleted, and returns the rest.
+    pub fn faults(&mut self, log: &Log) -> impl Iterator<Item = Fault> {
+        if log.is_recovered() {
+            self.0.retain(|id, lost| log.partition(*id).is_some_and(|it| it.log_start < lost.end));
+        }
+        self.0.iter().map(|(&partition, lost)| Fault::RecordsLost {
+            partition,
+            first: lost.start,
+            last: Offset(lost.end.0 - 1),
+        })
+    }
+}

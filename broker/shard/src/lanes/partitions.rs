@@ -1,0 +1,196 @@
+//! Table of the partitions that this shard serves.
+//!
+//! Partition ids are dense and never reused. So a lookup takes two array accesses: a page of 256 ids, then the entry in
+//! the page.
+
+use corelog_base::io::jobs::JobId;
+use corelog_protocol::ids::PartitionId;
+use corelog_protocol::message::CleanupPolicy;
+use corelog_replica::Traffic;
+
+const PAGE: usize = 256;
+const NONE: u32 = u32::MAX;
+
+/// Shorter waiter lists are not searched for invalid entries.
+const WAITERS_MIN: usize = 16;
+
+/// An entry in a partition's waiter list. Valid only during the fetch's long poll with this number.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Waiter {
+    pub fetch: JobId,
+    pub wait_number: u32,
+}
+
+/// A partition of a lane with a replica here.
+#[derive(Debug)]
+pub struct Partition {
+    /// Traffic since the last observation.
+    pub traffic: Traffic,
+    /// Index of its lane on this shard.
+    pub lane: u16,
+    /// Index of the partition in the log's own table, as of the last access. Only a hint.
+    pub log_index: u32,
+    /// The topic is compacted, so every record needs a key.
+    pub requires_keys: bool,
+    /// Long polls for new records. Contains invalid entries: a fetch does not search all lists when its long poll ends.
+    pub waiters: Vec<Waiter>,
+    /// Length of `waiters` at which invalid entries are removed.
+    compact_at: usize,
+}
+
+impl Partition {
+    /// Adds a long poll. Removes invalid entries first if the list has doubled since the last time.
+    pub fn push_waiter(&mut self, waiter: Waiter, waits: impl Fn(Waiter) -> bool) {
+        if self.waiters.len() >= self.compact_at {
+            self.waiters.retain(|&known| waits(known));
+            self.compact_at = WAITERS_MIN.max(2 * self.waiters.len());
+        }
+        self.waiters.push(waiter);
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Partitions {
+    pages: Vec<Option<Box<Page>>>,
+    slots: Vec<Option<Partition>>,
+    free: Vec<u32>,
+    /// Partitions with traffic since the last observation. Some may have been removed since.
+    active: Vec<PartitionId>,
+}
+
+#[derive(Debug)]
+struct Page {
+    slots: [u32; PAGE],
+    used: u32,
+}
+
+impl Partitions {
+    #[inline]
+    fn slot(&self, id: PartitionId) -> Option<u32> {
+        let page = self.pages.get(id.0 as usize / PAGE)?.as_deref()?;
+        Some(page.slots[id.0 as usize % PAGE]).filter(|&slot| slot != NONE)
+    }
+
+    /// Number of partitions served.
+    pub fn count(&self) -> usize {
+        self.slots.len() - self.free.len()
+    }
+
+    #[inline]
+    pub fn get(&self, id: PartitionId) -> Option<&Partition> {
+        self.slots[self.slot(id)? as usize].as_ref()
+    }
+
+    #[inline]
+    pub fn get_mut(&mut self, id: PartitionId) -> Option<&mut Partition> {
+        let slot = self.slot(id)?;
+        self.slots[slot as usize].as_mut()
+    }
+
+    /// Like [`Self::get_mut`], for a caller that counts traffic.
+    #[inline]
+    pub fn get_active(&mut self, id: PartitionId) -> Option<&mut Partition> {
+        let slot = self.slot(id)?;
+        let partition = self.slots[slot as usize].as_mut()?;
+        if partition.traffic.requests == 0 {
+            self.active.push(id);
+        }
+        Some(partition)
+    }
+
+    /// Returns the traffic since the previous call, of the partitions that had any.
+    pub fn take_traffic(&mut self) -> Vec<(PartitionId, Traffic)> {
+        let mut taken = Vec::with_capacity(self.active.len());
+        while let Some(id) = self.active.pop() {
+            if let Some(partition) = self.get_mut(id).filter(|it| it.traffic.requests > 0) {
+                taken.push((id, std::mem::take(&mut partition.traffic)));
+            }
+        }
+        taken
+    }
+
+    /// Adds a partition unless it is served already, and applies its topic's policy.
+    pub fn open(&mut self, id: PartitionId, lane: u16, policy: CleanupPolicy) {
+        if self.slot(id).is_none() {
+            self.insert(id, lane);
+        }
+        self.get_mut(id).expect("inserted above").requires_keys = policy.compacts();
+    }
+
+    fn insert(&mut self, id: PartitionId, lane: u16) {
+        assert!(self.slot(id).is_none(), "{id:?} is served already");
+        let partition = Partition {
+            traffic: Traffic::default(),
+            lane,
+            log_index: 0,
+            requires_keys: false,
+            waiters: Vec::new(),
+            compact_at: WAITERS_MIN,
+        };
+        let slot = match self.free.pop() {
+            Some(slot) => {
+                self.slots[slot as usize] = Some(partition);
+                slot
+            }
+            None => {
+                self.slots.push(Some(partition));
+                self.slots.len() as u32 - 1
+            }
+        };
+        let at = id.0 as usize / PAGE;
+        if self.pages.len() <= at {
+            self.pages.resize_with(at + 1, || None);
+        }
+        let page =
+            self.pages[at].get_or_insert_with(|| Box::new(Page { slots: [NONE; PAGE], used: 0 }));
+        page.slots[id.0 as usize % PAGE] = slot;
+        page.used += 1;
+    }
+
+    /// Removes and returns the long polls on all partitions of a lane, given by its index on this shard.
+    pub fn take_waiters_of(&mut self, lane: u16) -> Vec<Waiter> {
+        let partitions = self.slots.iter_mut().flatten().filter(|found| found.lane == lane);
+        partitions.flat_map(|partition| std::mem::take(&mut partition.waiters)).collect()
+    }
+
+    pub fn remove(&mut self, id: PartitionId) -> Option<Partition> {
+        let slot = self.slot(id)?;
+        let at = id.0 as usize / PAGE;
+        let page = self.pages[at].as_deref_mut()?;
+        page.slots[id.0 as usize % PAGE] = NONE;
+        page.used -= 1;
+        if page.used == 0 {
+            self.pages[at] = None;
+        }
+        self.free.push(slot);
+        self.slots[slot as usize].take()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn inserted_and_removed_partitions_are_never_mixed_up() {
+        let mut partitions = Partitions::default();
+        for id in (1..2_000).step_by(3) {
+            partitions.insert(PartitionId(id), id as u16);
+        }
+        for id in (1..2_000).step_by(6) {
+            assert_eq!(partitions.remove(PartitionId(id)).unwrap().lane, id as u16);
+            assert!(partitions.remove(PartitionId(id)).is_none());
+        }
+        for id in 2_000..2_100 {
+            partitions.insert(PartitionId(id), id as u16);
+        }
+        for id in 0..2_200 {
+            let lives = (2_000..2_100).contains(&id) || (id < 2_000 && id % 6 == 4);
+            let found = partitions.get(PartitionId(id)).map(|partition| partition.lane);
+            assert_eq!(found, lives.then_some(id as u16), "{id}");
+        }
+        assert!(partitions.get(PartitionId(u32::MAX)).is_none());
+        let living = (0..2_200).filter(|&id| partitions.get(PartitionId(id)).is_some()).count();
+        assert_eq!(partitions.count(), living);
+    }
+}

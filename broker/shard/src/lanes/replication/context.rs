@@ -1,0 +1,145 @@
+//! The state of one replicated lane on this shard, besides its log.
+
+use corelog_base::io::memory::Memory;
+use corelog_base::io::time::Monotonic;
+use corelog_base::lane_log::Resume;
+use corelog_controller::LaneRecord;
+use corelog_log::LaneSnapshot;
+use corelog_protocol::ids::{Epoch, Lsn};
+use corelog_replica::{LaneView, Replica, Transfer};
+
+use super::incoming::Inbox;
+use super::repair::Repair;
+use super::sending::FollowerRead;
+use super::vote_file::VoteFile;
+use crate::Cx;
+
+pub(crate) struct ReplicaContext {
+    pub(super) member: Member,
+    pub(super) vote: VoteFile,
+    /// Set while the log stops in order to be opened again.
+    pub(super) reopen: Option<Reopen>,
+    /// The leader's snapshot, from its acceptance until the replica's order to install it.
+    pub(super) accepted_snapshot: Option<Box<LaneSnapshot>>,
+    /// End of the log before it was last reopened after a repair.
+    pub(super) end_before_reopen: Option<Lsn>,
+    /// Epoch whose start entry waits for room in the log.
+    pub(super) pending_epoch_start: Option<Epoch>,
+    pub(super) inbox: Inbox,
+    /// Disk reads for followers that are behind.
+    pub(super) follower_reads: Vec<FollowerRead>,
+    pub(super) repair: Repair,
+    /// Whether consumers were served by this follower at the last check.
+    served_as_follower: bool,
+}
+
+/// The replica, which exists as soon as its vote is known.
+#[allow(clippy::large_enum_variant, reason = "one per lane, and nearly always `Ready`")]
+pub(super) enum Member {
+    AwaitingVote {
+        /// The log is recovered.
+        is_log_open: bool,
+        lost_vote: Option<LostVote>,
+    },
+    Ready(Replica),
+}
+
+/// Why the last promise is unknown.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum LostVote {
+    /// There is no vote file. If the log is empty, too, the lane is new here and nothing was promised.
+    Missing,
+    /// The vote file exists, and cannot be read.
+    Unreadable,
+}
+
+/// How the log is opened again.
+pub(super) enum Reopen {
+    /// Truncated, from the given position on.
+    Truncated(Resume),
+    /// Replaced by the leader's snapshot.
+    FromSnapshot(Resume, Box<LaneSnapshot>),
+    /// Unchanged: recovery finds the repaired entries.
+    Unchanged,
+}
+
+impl ReplicaContext {
+    pub(super) fn new(vote: VoteFile) -> Self {
+        Self {
+            member: Member::AwaitingVote { is_log_open: false, lost_vote: None },
+            vote,
+            reopen: None,
+            accepted_snapshot: None,
+            end_before_reopen: None,
+            pending_epoch_start: None,
+            inbox: Inbox::default(),
+            follower_reads: Vec::new(),
+            repair: Repair::default(),
+            served_as_follower: false,
+        }
+    }
+
+    pub fn replica(&self) -> Option<&Replica> {
+        match &self.member {
+            Member::AwaitingVote { .. } => None,
+            Member::Ready(replica) => Some(replica),
+        }
+    }
+
+    pub fn replica_mut(&mut self) -> Option<&mut Replica> {
+        match &mut self.member {
+            Member::AwaitingVote { .. } => None,
+            Member::Ready(replica) => Some(replica),
+        }
+    }
+
+    /// Whether appends are accepted here now.
+    pub fn accepts_batches(&self) -> bool {
+        self.replica().is_some_and(Replica::accepts_batches)
+    }
+
+    /// Whether this replica serves as leader now.
+    pub fn is_serving(&self) -> bool {
+        self.replica().is_some_and(|replica| replica.serving_epoch().is_some())
+    }
+
+    /// Whether this follower serves consumers that accept any replica.
+    pub fn serves_as_follower(&self, now: Monotonic) -> bool {
+        self.replica().is_some_and(|replica| replica.serves_as_follower(now))
+    }
+
+    /// Whether this follower has stopped to serve consumers since the last call.
+    pub(super) fn take_end_of_service(&mut self, now: Monotonic) -> bool {
+        let serves = self.serves_as_follower(now);
+        std::mem::replace(&mut self.served_as_follower, serves) && !serves
+    }
+
+    /// The lane leaves this broker: discards everything that waits for its log.
+    pub fn discard_pending(&mut self, memory: &mut dyn Memory) {
+        self.reopen = None;
+        self.pending_epoch_start = None;
+        self.inbox.clear(memory);
+    }
+
+    /// Closes the vote file, if no write to it is in flight. True if it is closed.
+    pub fn close(&mut self, cx: &mut Cx<'_>) -> bool {
+        self.vote.close(cx)
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.vote.is_closed()
+    }
+}
+
+/// Reduces a lane's metadata to the part that its replica needs.
+pub(super) fn view_of(record: &LaneRecord) -> LaneView {
+    let target_replicas = record.target_replicas.as_deref().unwrap_or_default();
+    LaneView {
+        epoch: record.epoch,
+        leader: record.leader.map(|leader| (leader.broker, leader.position)),
+        members: record.replicas.iter().map(|replica| replica.broker).collect(),
+        previous_set_counts: record.previous_replicas.is_some(),
+        target_replicas: target_replicas.iter().map(|replica| replica.broker).collect(),
+        transfer: record.transfer.map(|it| Transfer { to: it.to, number: it.number }),
+    }
+}

@@ -1,0 +1,93 @@
+//! The shard's reaction to unreadable entries: it logs them, and lets the replica step down or truncate if no repair works.
+
+use corelog_protocol::ids::Lsn;
+
+use super::context::Reopen;
+use crate::{Cx, Parts};
+
+impl Parts {
+    /// An entry that was durable cannot be read any more.
+    pub(crate) fn on_damaged(&mut self, cx: &mut Cx<'_>, lane: usize, lsn: Lsn, sequence: u64) {
+        tracing::error!(
+            lane = self.lanes[lane].id.0,
+            lsn = lsn.0,
+            file = &*self.lanes[lane].log.file_name(sequence),
+            "a durable entry became unreadable"
+        );
+        self.resolve_damage(cx, lane);
+    }
+
+    /// The log has repaired a range with `filled` copies of entries and `marked_lost` marks that one is lost.
+    pub(crate) fn on_repaired(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: usize,
+        sequence: u64,
+        filled: u64,
+        marked_lost: u64,
+        needs_reopen: bool,
+    ) {
+        cx.counters.repairs += 1;
+        let target = &mut self.lanes[lane];
+        tracing::warn!(
+            lane = target.id.0,
+            file = &*target.log.file_name(sequence),
+            entries = filled,
+            lost = marked_lost,
+            "repaired unreadable entries with copies from other replicas"
+        );
+        if !needs_reopen || !target.log.is_dormant() {
+            self.on_replica_durable(cx, lane);
+            self.resolve_damage(cx, lane);
+        } else if !self.lifecycle.is_stopping() {
+            // A dormant log is recovered a second time, and finds more.
+            target.stop_to_reopen(cx, Reopen::Unchanged);
+        }
+    }
+
+    /// An entry cannot be repaired in place.
+    pub(crate) fn on_unrepairable(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: usize,
+        lsn: Lsn,
+        sequence: u64,
+    ) {
+        tracing::warn!(
+            lane = self.lanes[lane].id.0,
+            lsn = lsn.0,
+            file = &*self.lanes[lane].log.file_name(sequence),
+            "an unreadable entry cannot be repaired in place"
+        );
+        self.resolve_damage(cx, lane);
+    }
+
+    /// Handles damage that is located and cannot be repaired in place: a leader steps down, a follower truncates its
+    /// log.
+    pub(crate) fn resolve_damage(&mut self, cx: &mut Cx<'_>, lane: usize) {
+        let mut is_resolved = false;
+        self.with_replica(cx, lane, |replica, log, now| {
+            is_resolved = log.is_damaged() && !log.is_repairing() && replica.on_damaged(log, now);
+        });
+        cx.counters.repairs += u64::from(is_resolved);
+    }
+
+    /// A consumer has met an unreadable entry on this leader. True if the consumer should try again instead of getting
+    /// an error: the entry may soon be repaired, or another replica that has it will lead.
+    pub(crate) fn steps_down_for_damage(&mut self, cx: &mut Cx<'_>, lane: usize) -> bool {
+        let target = &self.lanes[lane];
+        if target.log.is_repairing() || target.log.is_locating_damage() {
+            let context = target.replica_context.as_ref();
+            return context.is_some_and(|it| it.repair.may_succeed_soon(cx.now.monotonic));
+        }
+        let mut steps_down = false;
+        self.with_replica(cx, lane, |replica, log, now| {
+            steps_down = log.is_damaged() && replica.has_complete_follower();
+            if steps_down {
+                // The damage was found at a time when no follower could take over.
+                replica.on_damaged(log, now);
+            }
+        });
+        steps_down
+    }
+}

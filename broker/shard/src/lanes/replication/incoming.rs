@@ -1,0 +1,258 @@
+//! The entries of a leader, on their way into the log of its follower.
+//!
+//! If the log has no room, a bounded part of the entries is held and appended later. The rest is dropped, and requested
+//! again.
+
+use std::collections::VecDeque;
+
+use corelog_base::io::memory::{Memory, Piece};
+use corelog_base::limits::REPLICATION_WINDOW_BYTES;
+use corelog_log::{AppendError, CopyError, LaneSnapshot};
+use corelog_protocol::ids::{BrokerId, Epoch, Lsn};
+use corelog_replica::{Append, LaneMessage, Replica};
+
+use crate::Cx;
+use crate::lanes::lane::Lane;
+use crate::wire::connections::Connections;
+
+/// Entries that wait for room in the log.
+#[derive(Default)]
+pub(super) struct Inbox {
+    held: VecDeque<ReceivedEntries>,
+    /// Further entries were dropped. The leader is asked for them when there is room.
+    has_dropped: bool,
+    /// The leader allows the use of reserved disk space: its next entries lead to space being freed.
+    may_use_reserve: bool,
+}
+
+/// An `Append` message of a leader, whose entries are not in the log yet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReceivedEntries {
+    pub from: BrokerId,
+    pub epoch: Epoch,
+    pub append: Append,
+    /// The entries. Those in an [`Inbox`] own a reference to their slot.
+    pub piece: Piece,
+}
+
+/// Result of an attempt to append a leader's entries.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum AppendOutcome {
+    All,
+    /// This many bytes were appended. The rest waits for room.
+    Part(u32),
+    /// The entries do not fit this log: another leader or epoch, or a gap before them.
+    Rejected,
+}
+
+impl Inbox {
+    pub fn is_empty(&self) -> bool {
+        self.held.is_empty()
+    }
+
+    pub fn clear(&mut self, memory: &mut dyn Memory) {
+        for entries in self.held.drain(..) {
+            memory.release(entries.piece.slot);
+        }
+    }
+
+    /// Whether entries were dropped since the last call. False while held entries are left, which have to be appended
+    /// first.
+    pub fn take_dropped(&mut self) -> bool {
+        self.held.is_empty() && std::mem::take(&mut self.has_dropped)
+    }
+}
+
+impl ReceivedEntries {
+    /// The rest after `used` bytes were appended to a log whose next entry is `next` now.
+    fn after(self, used: u32, next: Lsn) -> Self {
+        let Piece { start, len, slot } = self.piece;
+        let piece = Piece { start: start + used, len: len - used, slot };
+        let first = if used == 0 { self.append.first } else { next };
+        Self { append: Append { first, ..self.append }, piece, ..self }
+    }
+}
+
+impl Lane {
+    /// Notes whether the leader allows the use of reserved disk space. True if it does now and did not before, so that
+    /// entries which wait for room may be tried again.
+    pub(super) fn update_reserve_permission(&mut self, entries: &ReceivedEntries) -> bool {
+        let Some(context) = &mut self.replica_context else { return false };
+        let follower = context.replica().and_then(Replica::follower);
+        let is_from_leader =
+            follower.is_some_and(|it| it.leader == entries.from && it.epoch == entries.epoch);
+        let may_use_reserve = entries.append.may_use_reserve;
+        if !is_from_leader || context.inbox.may_use_reserve == may_use_reserve {
+            return false;
+        }
+        context.inbox.may_use_reserve = may_use_reserve;
+        may_use_reserve
+    }
+
+    /// Appends entries of the leader, as far as the log has room.
+    pub(super) fn append_received(
+        &mut self,
+        cx: &mut Cx<'_>,
+        entries: &ReceivedEntries,
+    ) -> AppendOutcome {
+        let ReceivedEntries { from, epoch, append, piece } = *entries;
+        let Some(context) = &mut self.replica_context else { return AppendOutcome::Rejected };
+        let may_use_reserve = context.inbox.may_use_reserve;
+        let Some(replica) = context.replica_mut() else { return AppendOutcome::Rejected };
+        if !replica.accepts_entries(from, epoch, &append, &self.log, cx.now.monotonic) {
+            return AppendOutcome::Rejected;
+        }
+        let mut used = 0;
+        while used < piece.len {
+            let rest = Piece { start: piece.start + used, len: piece.len - used, ..piece };
+            let gaps = self.log.counters().gaps_copied;
+            match self.log.append_copy(&mut cx.io(), rest, may_use_reserve, append.may_linger) {
+                Ok(0) => break,
+                Ok(bytes) => {
+                    used += bytes;
+                    if self.log.counters().gaps_copied > gaps {
+                        replica.on_gap_appended(cx.now.monotonic);
+                    }
+                    cx.counters.copy_bytes_in += u64::from(bytes);
+                }
+                Err(CopyError::Refused(AppendError::Busy | AppendError::Full)) => {
+                    return AppendOutcome::Part(used);
+                }
+                Err(error) => {
+                    cx.counters.copies_refused += 1;
+                    tracing::warn!(
+                        lane = self.id.0,
+                        from = from.0,
+                        ?error,
+                        "rejected entries of the leader"
+                    );
+                    break;
+                }
+            }
+        }
+        replica.on_entries_appended();
+        if used > 0 {
+            // An entry that is not committed yet has just been appended.
+            let is_fresh = Lsn(0) < append.committed && append.committed < self.log.next_lsn();
+            self.log.follow_leader_clock(is_fresh.then_some(cx.now));
+        }
+        let committed = replica.committed(&self.log);
+        self.log.set_committed(committed);
+        AppendOutcome::All
+    }
+
+    /// Holds a copy of the entries after the first `used` bytes, for which the log has no room, up to a limit. With a
+    /// full disk the limit is one message, since the wait may take days.
+    pub(super) fn hold_received(&mut self, cx: &mut Cx<'_>, entries: ReceivedEntries, used: u32) {
+        if let Some(replica) = self.replica_mut() {
+            replica.on_entries_held(entries.from, entries.epoch, entries.append.committed);
+        }
+        let rest = entries.after(used, self.log.next_lsn());
+        let len = rest.piece.len as usize;
+        let Some(context) = self.replica_context.as_mut().filter(|_| len > 0) else { return };
+        let inbox = &mut context.inbox;
+        let held: usize = inbox.held.iter().map(|it| it.piece.len as usize).sum();
+        let held_max = if self.log.is_disk_full() { 0 } else { 2 * REPLICATION_WINDOW_BYTES };
+        // One message is always held. Otherwise a large one would be sent again and again.
+        if held > 0 && held + len > held_max {
+            inbox.has_dropped = true;
+            return;
+        }
+        let slot = cx.memory.allocate(len);
+        let (source, target) = cx.memory.pair(rest.piece.slot, slot);
+        target[..len].copy_from_slice(&source[rest.piece.range()]);
+        inbox.held.push_back(ReceivedEntries { piece: Piece::new(slot, 0, len), ..rest });
+    }
+
+    /// Appends the entries that have waited longest. `None` if none wait.
+    pub(super) fn append_held(&mut self, cx: &mut Cx<'_>) -> Option<AppendOutcome> {
+        let entries = self.replica_context.as_mut()?.inbox.held.pop_front()?;
+        let outcome = self.append_received(cx, &entries);
+        let AppendOutcome::Part(used) = outcome else {
+            cx.memory.release(entries.piece.slot);
+            return Some(outcome);
+        };
+        let inbox = &mut self.replica_context.as_mut()?.inbox;
+        inbox.held.push_front(entries.after(used, self.log.next_lsn()));
+        if self.log.is_disk_full() {
+            for dropped in inbox.held.drain(1..) {
+                inbox.has_dropped = true;
+                cx.memory.release(dropped.piece.slot);
+            }
+        }
+        Some(outcome)
+    }
+
+    /// Sends the acknowledgment that this follower owes its leader, if one is due.
+    pub(super) fn send_due_ack(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
+        let Some(context) = &mut self.replica_context else { return };
+        let ack = context.replica_mut().and_then(|replica| replica.poll_ack(&self.log));
+        if let Some((to, epoch, message)) = ack {
+            self.send_message(cx, connections, to, epoch, &message, &[]);
+        }
+    }
+
+    /// The leader has sent its log starts, since this follower's disk is full.
+    pub(super) fn on_log_starts(
+        &mut self,
+        from: BrokerId,
+        epoch: Epoch,
+        cleanable_end: Lsn,
+        body: &[u8],
+    ) {
+        let Some(replica) = self.replica_context.as_ref().and_then(|it| it.replica()) else {
+            return;
+        };
+        if replica.follower().is_some_and(|it| it.leader == from && it.epoch == epoch) {
+            self.log.set_committed(replica.committed(&self.log));
+            self.log.adopt_log_starts(body, cleanable_end);
+        }
+    }
+
+    /// While tombstones wait for it, a follower reports how far it has compacted, and the leader collects the reports.
+    pub(super) fn exchange_purged_round(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
+        let Some(round) = self.log.purged_round() else { return };
+        if let Some(leader) = self.leader() {
+            let lowest = leader.followers.iter().map(|it| it.purged_round).min();
+            self.log.set_purged_by_followers(lowest.unwrap_or(round));
+        } else if let Some(follower) = self.replica_mut().and_then(|it| it.follower()) {
+            let (to, epoch) = (follower.leader, follower.epoch);
+            self.send_message(cx, connections, to, epoch, &LaneMessage::Purged { round }, &[]);
+        }
+    }
+
+    /// The leader's log starts above this log's end: accepts the leader's snapshot in place of this log, if it fits.
+    /// `payload`: the checkpoint at the start of the leader's log. `end`: the end of that log.
+    pub(super) fn accept_snapshot(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: BrokerId,
+        epoch: Epoch,
+        first: Lsn,
+        end: Lsn,
+        payload: Piece,
+    ) -> bool {
+        let Some(context) = self.replica_context.as_mut() else { return false };
+        let Some(replica) = context.replica_mut() else { return false };
+        replica.on_contact(from, cx.now.monotonic);
+        let snapshot = LaneSnapshot::read(self.id, cx.memory.piece(payload));
+        match snapshot.filter(|it| it.first() == first && it.epoch() <= epoch) {
+            Some(snapshot) => {
+                let is_accepted = replica.on_snapshot(from, epoch, first, end, &self.log);
+                if is_accepted {
+                    context.accepted_snapshot = Some(Box::new(snapshot));
+                }
+                is_accepted
+            }
+            None => {
+                cx.counters.copies_refused += 1;
+                tracing::warn!(
+                    lane = self.id.0,
+                    from = from.0,
+                    "rejected the leader's snapshot: it is damaged, or of another lane or epoch"
+                );
+                false
+            }
+        }
+    }
+}

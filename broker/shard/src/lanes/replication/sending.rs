@@ -1,0 +1,317 @@
+//! Sends entries to followers, in the bytes in which they were written. They come from the log's tail in memory, or
+//! from the disk for a follower that is behind.
+//!
+//! The bytes in flight are limited for each follower. So a slow follower costs bounded memory and does not delay
+//! another one.
+
+use std::collections::BTreeSet;
+
+use corelog_base::io::memory::Piece;
+use corelog_base::limits::{FRAME_BYTES_HARD, REPLICATION_FRAME_BYTES};
+use corelog_controller::view::lane_shard;
+use corelog_log::{LaneRead, ReadId};
+use corelog_protocol::frame::FrameKind;
+use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn, ShardId};
+use corelog_replica::{Append, ExpectedRead, LaneMessage, Progress};
+
+use crate::Cx;
+use crate::lanes::Lanes;
+use crate::lanes::lane::Lane;
+use crate::wire::connections::Connections;
+
+/// A disk read for a follower that is behind.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FollowerRead {
+    read: ReadId,
+    to: BrokerId,
+    epoch: Epoch,
+}
+
+/// Whether a leader can go on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[must_use]
+pub(super) enum LeaderState {
+    Fit,
+    /// The leader cannot read its whole log, so it has to step down.
+    MustStepDown,
+}
+
+/// How sending to a follower goes on after one message.
+enum Next {
+    /// More entries can be sent at once.
+    Entries,
+    /// Sending goes on with the follower's next message, a completed disk read, or new entries.
+    Wait,
+    StepDown,
+}
+
+/// Shard of another broker that has this lane.
+pub(super) fn peer_shard(cx: &Cx<'_>, broker: BrokerId, lane: LaneId) -> Option<ShardId> {
+    Some(lane_shard(lane, cx.view.broker(broker)?.shards))
+}
+
+impl Lane {
+    /// Sends a message to the lane's shard on broker `to`. False if it could not be sent.
+    pub(super) fn send_message(
+        &self,
+        cx: &mut Cx<'_>,
+        connections: &mut Connections,
+        to: BrokerId,
+        epoch: Epoch,
+        message: &LaneMessage,
+        payload: &[Piece],
+    ) -> bool {
+        let Some(shard) = peer_shard(cx, to, self.id) else { return false };
+        let control = message.encode(self.id, epoch);
+        connections.send_peer(cx, to, shard, FrameKind::PeerLane, &control, payload)
+    }
+
+    /// Whether a follower may be sent entries that it lacks.
+    pub(super) fn has_entries_to_send(&self) -> bool {
+        let Some(leader) = self.leader() else { return false };
+        let end = self.log.sendable_end();
+        leader.followers.iter().any(|it| it.sent < end && it.sendable_bytes() > 0)
+    }
+
+    /// Sends missing entries to the lane's followers, as far as their windows allow.
+    pub(super) fn replicate(
+        &mut self,
+        cx: &mut Cx<'_>,
+        connections: &mut Connections,
+    ) -> LeaderState {
+        let leader = self.leader().filter(|leader| leader.epoch_start.is_some());
+        for at in 0..leader.map_or(0, |leader| leader.followers.len()) {
+            loop {
+                match self.send_next_entries(cx, connections, at) {
+                    Next::Entries => {}
+                    Next::Wait => break,
+                    Next::StepDown => return LeaderState::MustStepDown,
+                }
+            }
+        }
+        LeaderState::Fit
+    }
+
+    /// Sends the next entries to the follower with index `at`, or has them read from the disk.
+    fn send_next_entries(
+        &mut self,
+        cx: &mut Cx<'_>,
+        connections: &mut Connections,
+        at: usize,
+    ) -> Next {
+        let Some(leader) = self.leader() else { return Next::Wait };
+        let (epoch, Some(follower)) = (leader.epoch, leader.followers.get(at)) else {
+            return Next::Wait;
+        };
+        let (to, from, window) = (follower.broker, follower.sent, follower.sendable_bytes());
+        let shard = peer_shard(cx, to, self.id);
+        if window == 0
+            || shard.is_none_or(|shard| !connections.has_peer_room(to, shard))
+            || self.follower_reads().is_some_and(|reads| reads.iter().any(|it| it.to == to))
+        {
+            return Next::Wait;
+        }
+        if self.log.corruption_at(from) == Some(true) {
+            // The entry is being repaired. Sending goes on after that.
+            return Next::Wait;
+        }
+        let bytes_max = window.min(REPLICATION_FRAME_BYTES) as u32;
+        let mut pieces = Vec::new();
+        match self.log.read_lane(&mut cx.io(), from, bytes_max, &mut pieces) {
+            LaneRead::Ready { end, .. } => {
+                if self.send_entries(cx, connections, to, from, end, pieces) {
+                    return Next::Entries;
+                }
+            }
+            LaneRead::Waiting(read) => self.add_follower_read(FollowerRead { read, to, epoch }),
+            LaneRead::Gone { first } => {
+                self.change_follower(to, Progress::require_snapshot);
+                tracing::warn!(
+                    lane = self.id.0,
+                    follower = to.0,
+                    first = first.0,
+                    wanted = from.0,
+                    "a follower needs entries that this log no longer has: sending it a snapshot"
+                );
+                match self.log.read_snapshot(&mut cx.io()) {
+                    LaneRead::Waiting(read) => {
+                        self.add_follower_read(FollowerRead { read, to, epoch });
+                    }
+                    // The follower announces its position again, which leads to the next attempt.
+                    _ => self.change_follower(to, Progress::become_probing),
+                }
+            }
+            LaneRead::Unreadable { .. } if !self.log.is_repairing() => {
+                self.change_follower(to, Progress::require_snapshot);
+                return Next::StepDown;
+            }
+            // If the log is busy, it will say when it has room. If it is stopping or has failed, the shard knows.
+            LaneRead::AtEnd | LaneRead::Busy | LaneRead::Failed | LaneRead::Unreadable { .. } => {}
+        }
+        Next::Wait
+    }
+
+    fn follower_reads(&mut self) -> Option<&mut Vec<FollowerRead>> {
+        self.replica_context.as_mut().map(|context| &mut context.follower_reads)
+    }
+
+    fn add_follower_read(&mut self, read: FollowerRead) {
+        if let Some(reads) = self.follower_reads() {
+            reads.push(read);
+        }
+    }
+
+    fn take_follower_read(&mut self, read: ReadId) -> Option<FollowerRead> {
+        let reads = self.follower_reads()?;
+        let at = reads.iter().position(|it| it.read == read)?;
+        Some(reads.swap_remove(at))
+    }
+
+    fn change_follower(&mut self, broker: BrokerId, change: impl FnOnce(&mut Progress)) {
+        if let Some(follower) = self.leader_mut().and_then(|leader| leader.follower(broker)) {
+            change(follower);
+        }
+    }
+
+    /// A disk read for a follower is complete: sends the entries or the snapshot. `first`: LSN of the first entry read.
+    pub(super) fn on_follower_read(
+        &mut self,
+        cx: &mut Cx<'_>,
+        connections: &mut Connections,
+        read: ReadId,
+        first: Lsn,
+        answer: LaneRead,
+        pieces: Vec<Piece>,
+    ) -> LeaderState {
+        let expected =
+            self.take_follower_read(read).and_then(|FollowerRead { to, epoch, .. }| {
+                let leader = self.leader().filter(|leader| leader.epoch == epoch)?;
+                let follower = leader.followers.iter().find(|it| it.broker == to)?;
+                Some((to, epoch, follower.expected_read(first)?))
+            });
+        match (expected, answer) {
+            (Some((to, epoch, ExpectedRead::Snapshot)), LaneRead::Ready { .. }) => {
+                self.send_snapshot(cx, connections, to, epoch, first, pieces);
+                return LeaderState::Fit;
+            }
+            (Some((to, _, ExpectedRead::Entries)), LaneRead::Ready { end, .. }) => {
+                self.send_entries(cx, connections, to, first, end, pieces);
+                return LeaderState::Fit;
+            }
+            _ => pieces.iter().for_each(|piece| cx.memory.release(piece.slot)),
+        }
+        match (expected, answer) {
+            (Some((to, ..)), LaneRead::Unreadable { .. }) if !self.log.is_repairing() => {
+                self.change_follower(to, Progress::require_snapshot);
+                return LeaderState::MustStepDown;
+            }
+            // The follower announces its position again, which leads to the next attempt.
+            (Some((to, _, ExpectedRead::Snapshot)), _) => {
+                self.change_follower(to, Progress::become_probing);
+            }
+            _ => {}
+        }
+        LeaderState::Fit
+    }
+
+    /// Sends the checkpoint at the start of the log as a snapshot. The follower gets nothing else until it announces
+    /// its position.
+    fn send_snapshot(
+        &mut self,
+        cx: &mut Cx<'_>,
+        connections: &mut Connections,
+        to: BrokerId,
+        epoch: Epoch,
+        first: Lsn,
+        pieces: Vec<Piece>,
+    ) {
+        self.change_follower(to, Progress::become_probing);
+        let message = LaneMessage::InstallSnapshot { first, end: self.log.next_lsn() };
+        let bytes: usize = pieces.iter().map(|piece| piece.len as usize).sum();
+        if message.encode(self.id, epoch).len() + bytes > FRAME_BYTES_HARD {
+            tracing::error!(
+                lane = self.id.0,
+                bytes,
+                "the lane's snapshot is too large to be sent: the follower cannot catch up"
+            );
+        } else {
+            self.send_message(cx, connections, to, epoch, &message, &pieces);
+        }
+        pieces.iter().for_each(|piece| cx.memory.release(piece.slot));
+    }
+
+    /// Sends the entries from `first` up to `end`, and releases their pieces. True if they were sent.
+    fn send_entries(
+        &mut self,
+        cx: &mut Cx<'_>,
+        connections: &mut Connections,
+        to: BrokerId,
+        first: Lsn,
+        end: Lsn,
+        pieces: Vec<Piece>,
+    ) -> bool {
+        let now = cx.now.monotonic;
+        let context = self.replica_context.as_mut();
+        let append = context
+            .and_then(|context| context.replica_mut()?.append_message(to, first, &self.log, now));
+        let is_sent = append.is_some_and(|(epoch, append)| {
+            let may_linger = self.log.is_lingering(first);
+            let message = LaneMessage::Append(Append { may_linger, ..append });
+            self.send_message(cx, connections, to, epoch, &message, &pieces)
+        });
+        let bytes: u32 = pieces.iter().map(|piece| piece.len).sum();
+        pieces.iter().for_each(|piece| cx.memory.release(piece.slot));
+        if is_sent {
+            self.change_follower(to, |follower| follower.on_sent(end, bytes, now));
+            cx.counters.copy_bytes_out += u64::from(bytes);
+            self.record_replication_time(now);
+        } else {
+            self.change_follower(to, Progress::become_probing);
+        }
+        is_sent
+    }
+
+    /// Tells a follower with a full disk which of its records have expired.
+    pub(super) fn send_log_starts(
+        &mut self,
+        cx: &mut Cx<'_>,
+        connections: &mut Connections,
+        to: BrokerId,
+    ) {
+        if let Some(epoch) = self.replica_mut().and_then(|replica| replica.serving_epoch()) {
+            let body = self.log.committed_log_starts();
+            let message = LaneMessage::LogStarts { cleanable_end: self.log.cleanable_end() };
+            self.send_with_bytes(cx, connections, to, epoch, &message, &body);
+        }
+    }
+
+    /// Sends the committed LSN to followers that are due it.
+    pub(super) fn send_commit_updates(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
+        let now = cx.now.monotonic;
+        let Some(leader) = self.leader() else { return };
+        for (to, next) in leader.due_commit_updates(self.log.is_disk_full(), now) {
+            let context = self.replica_context.as_mut();
+            let append = context.and_then(|context| {
+                context.replica_mut()?.append_message(to, next, &self.log, now)
+            });
+            if let Some((epoch, append)) = append {
+                self.send_message(cx, connections, to, epoch, &LaneMessage::Append(append), &[]);
+            }
+        }
+    }
+}
+
+/// Tells every shard that shares a lane with this one that this broker is alive.
+pub(super) fn send_heartbeats(cx: &mut Cx<'_>, lanes: &Lanes, connections: &mut Connections) {
+    let mut peers = BTreeSet::new();
+    for lane in lanes.iter().filter(|lane| lane.replica_context.is_some()) {
+        let Some(record) = cx.view.lane(lane.id) else { continue };
+        let others = record.replicas.iter().filter(|it| it.broker != cx.config.broker);
+        peers
+            .extend(others.filter_map(|it| Some((it.broker, peer_shard(cx, it.broker, lane.id)?))));
+    }
+    let heartbeat = LaneMessage::Heartbeat.encode(LaneId::METADATA, Epoch(0));
+    for (broker, shard) in peers {
+        connections.send_peer(cx, broker, shard, FrameKind::PeerLane, &heartbeat, &[]);
+    }
+}

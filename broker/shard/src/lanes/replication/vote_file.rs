@@ -1,0 +1,274 @@
+//! The file with a replica's vote. It is opened or created at the start. After that, each vote costs one write and one
+//! flush, to the two blocks of the file in turn.
+//!
+//! A new file gets its final name only when it is durable. So a missing file never existed, and an unreadable one is
+//! damaged. In the latter case the promise is unknown, and the file is replaced once the replica can promise again
+//! (`lost_vote.rs`).
+
+use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, DiskOrder, DiskPath, FileId};
+use corelog_base::io::memory::Slot;
+use corelog_base::limits::BLOCK_BYTES;
+use corelog_protocol::ids::{Incarnation, LaneId};
+use corelog_replica::{VOTE_BYTES, Vote, VoteRecord};
+
+use crate::Cx;
+use crate::step::effect::Effect;
+
+const FOLDER: &str = "votes";
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Step {
+    New,
+    Opening,
+    Reading,
+    /// Closing a file that cannot be read.
+    ClosingUnreadable,
+    /// There is no usable file: [`VoteFile::create`] is awaited.
+    None,
+    /// The disk had no space for a new file: [`VoteFile::retry_creation`] is awaited.
+    AwaitingSpace,
+    MakingFolder,
+    /// Removing the remains of an earlier creation that was interrupted.
+    RemovingLeftover,
+    Creating,
+    FillingNew,
+    FlushingNew,
+    Renaming,
+    SyncingFolder,
+    Idle,
+    Writing,
+    Flushing,
+    Closing,
+    Closed,
+    Failed,
+}
+
+/// Result of a completed disk order.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum VoteEvent {
+    /// The file is not ready yet, or nothing has changed.
+    None,
+    /// The vote was read, or written into a new file.
+    Loaded { vote: Vote },
+    /// The vote given to [`VoteFile::store`] is durable.
+    Stored { vote: Vote },
+    /// There is no vote file.
+    Missing,
+    /// The file cannot be read, or not all of it: the last promise is unknown.
+    Unreadable,
+    /// The data directory has failed.
+    Failed,
+}
+
+/// The vote file of one replica, as a state machine. It submits disk orders and is told of their completion.
+#[derive(Debug)]
+pub struct VoteFile {
+    lane: LaneId,
+    directory: DirectoryId,
+    incarnation: Incarnation,
+    owner: u16,
+    file: Option<FileId>,
+    slot: Option<Slot>,
+    step: Step,
+    is_retried: bool,
+    stored: VoteRecord,
+    in_flight: Option<VoteRecord>,
+}
+
+impl VoteFile {
+    pub fn new(lane: LaneId, directory: DirectoryId, incarnation: Incarnation, owner: u16) -> Self {
+        let stored = VoteRecord { number: 0, vote: Vote::default() };
+        Self {
+            lane,
+            directory,
+            incarnation,
+            owner,
+            file: None,
+            slot: None,
+            step: Step::New,
+            is_retried: false,
+            stored,
+            in_flight: None,
+        }
+    }
+
+    fn place(&self, suffix: &str) -> DiskPath {
+        let path = format!("{FOLDER}/{}.{suffix}", self.lane).into();
+        DiskPath { directory: self.directory, path }
+    }
+
+    fn submit(&mut self, cx: &mut Cx<'_>, step: Step, order: DiskOrder) {
+        self.step = step;
+        let op = cx.ops.next(self.owner);
+        cx.effects.push(Effect::Disk { op, order });
+    }
+
+    /// Opens the file. `on_done` returns the vote, or that there is none.
+    pub fn start(&mut self, cx: &mut Cx<'_>) {
+        assert_eq!(self.step, Step::New);
+        let file = cx.ops.next_file(self.owner);
+        self.file = Some(file);
+        let place = self.place("vote");
+        self.submit(cx, Step::Opening, DiskOrder::Open { file, place });
+    }
+
+    /// Creates the file with this vote, or replaces an unreadable one.
+    pub fn create(&mut self, cx: &mut Cx<'_>, vote: Vote) {
+        assert_eq!(self.step, Step::None);
+        self.file = Some(cx.ops.next_file(self.owner));
+        self.stored = VoteRecord { number: 0, vote };
+        let place = DiskPath { directory: self.directory, path: FOLDER.into() };
+        self.submit(cx, Step::MakingFolder, DiskOrder::MakeFolder { place });
+    }
+
+    /// Tries again to create the file, if the disk was full. The replica takes no part until that succeeds.
+    pub fn retry_creation(&mut self, cx: &mut Cx<'_>) {
+        if self.step == Step::AwaitingSpace {
+            self.step = Step::None;
+            self.create(cx, self.stored.vote);
+        }
+    }
+
+    fn read(&mut self, cx: &mut Cx<'_>, file: FileId) {
+        let slot = *self.slot.get_or_insert_with(|| cx.memory.allocate(VOTE_BYTES));
+        let order = DiskOrder::Read { file, position: 0, slot, len: VOTE_BYTES as u32 };
+        self.submit(cx, Step::Reading, order);
+    }
+
+    /// Writes a vote. The write before it must be complete.
+    pub fn store(&mut self, cx: &mut Cx<'_>, vote: Vote) {
+        if matches!(self.step, Step::Failed | Step::Closing | Step::Closed) {
+            // The file is closing. A vote that is not stored was never promised.
+            return;
+        }
+        assert_eq!(self.step, Step::Idle, "one vote at a time");
+        let next = VoteRecord { number: self.stored.number + 1, vote };
+        self.in_flight = Some(next);
+        let slot = cx.memory.allocate(BLOCK_BYTES);
+        next.encode(self.lane, self.incarnation, &mut cx.memory.bytes_mut(slot)[..BLOCK_BYTES]);
+        let position = (next.block() * BLOCK_BYTES) as u64;
+        self.write(cx, Step::Writing, slot, position, BLOCK_BYTES);
+    }
+
+    fn write(&mut self, cx: &mut Cx<'_>, step: Step, slot: Slot, position: u64, len: usize) {
+        // The disk order owns the slot.
+        let Some(file) = self.file else { return };
+        self.submit(cx, step, DiskOrder::Write { file, position, slot, len: len as u32 });
+    }
+
+    /// Handles the completion of the disk order in flight, and submits the next one.
+    pub fn on_done(&mut self, cx: &mut Cx<'_>, done: DiskDone) -> VoteEvent {
+        let Some(file) = self.file else { return VoteEvent::None };
+        let error = match done {
+            DiskDone::Failed(error) => Some(error),
+            _ => None,
+        };
+        match (self.step, error) {
+            (Step::Opening, None) => self.read(cx, file),
+            (Step::Opening, Some(DiskError::Missing)) => {
+                self.step = Step::None;
+                return VoteEvent::Missing;
+            }
+            (Step::Reading, Some(_)) if !self.is_retried => {
+                self.is_retried = true;
+                self.read(cx, file);
+            }
+            (Step::Reading, _) => {
+                let Some(slot) = self.slot.take() else { return self.fail() };
+                let bytes = &cx.memory.bytes(slot)[..VOTE_BYTES];
+                let stored = VoteRecord::decode(self.lane, self.incarnation, bytes);
+                cx.memory.release(slot);
+                let Some(stored) = stored.filter(|_| error.is_none()) else {
+                    self.submit(cx, Step::ClosingUnreadable, DiskOrder::Close { file });
+                    return VoteEvent::None;
+                };
+                self.stored = stored;
+                self.step = Step::Idle;
+                return VoteEvent::Loaded { vote: stored.vote };
+            }
+            (Step::ClosingUnreadable, _) => {
+                self.step = Step::None;
+                return VoteEvent::Unreadable;
+            }
+            (Step::MakingFolder, None) => {
+                let place = self.place("new");
+                self.submit(cx, Step::RemovingLeftover, DiskOrder::Remove { place });
+            }
+            (Step::RemovingLeftover, None) => {
+                let place = self.place("new");
+                let order = DiskOrder::Create { file, place, bytes: VOTE_BYTES as u64 };
+                self.submit(cx, Step::Creating, order);
+            }
+            (Step::MakingFolder | Step::Creating, Some(DiskError::Full)) => {
+                self.step = Step::AwaitingSpace;
+            }
+            (Step::Creating, None) => {
+                let slot = cx.memory.allocate(VOTE_BYTES);
+                let bytes = &mut cx.memory.bytes_mut(slot)[..VOTE_BYTES];
+                let (first, second) = bytes.split_at_mut(BLOCK_BYTES);
+                self.stored.encode(self.lane, self.incarnation, first);
+                second.fill(0);
+                self.write(cx, Step::FillingNew, slot, 0, VOTE_BYTES);
+            }
+            (Step::FillingNew, None) => {
+                self.submit(cx, Step::FlushingNew, DiskOrder::Flush { file });
+            }
+            (Step::FlushingNew, None) => {
+                let to = self.place("vote");
+                self.submit(cx, Step::Renaming, DiskOrder::Rename { file, to });
+            }
+            (Step::Renaming, None) => {
+                let place = DiskPath { directory: self.directory, path: FOLDER.into() };
+                self.submit(cx, Step::SyncingFolder, DiskOrder::SyncFolder { place });
+            }
+            (Step::SyncingFolder, None) => {
+                self.step = Step::Idle;
+                return VoteEvent::Loaded { vote: self.stored.vote };
+            }
+            (Step::Writing, None) => {
+                self.submit(cx, Step::Flushing, DiskOrder::Flush { file });
+            }
+            (Step::Flushing, None) => {
+                self.step = Step::Idle;
+                if let Some(stored) = self.in_flight.take() {
+                    self.stored = stored;
+                }
+                return VoteEvent::Stored { vote: self.stored.vote };
+            }
+            (Step::Closing, _) => self.step = Step::Closed,
+            (
+                Step::New
+                | Step::None
+                | Step::AwaitingSpace
+                | Step::Idle
+                | Step::Closed
+                | Step::Failed,
+                _,
+            ) => {}
+            (_, Some(_)) => return self.fail(),
+        }
+        VoteEvent::None
+    }
+
+    fn fail(&mut self) -> VoteEvent {
+        self.step = Step::Failed;
+        VoteEvent::Failed
+    }
+
+    /// No disk order is in flight, and none will follow.
+    pub fn is_closed(&self) -> bool {
+        matches!(
+            self.step,
+            Step::New | Step::None | Step::AwaitingSpace | Step::Closed | Step::Failed
+        )
+    }
+
+    /// Closes the file if no disk order is in flight. True if the file is closed.
+    pub fn close(&mut self, cx: &mut Cx<'_>) -> bool {
+        if self.step == Step::Idle {
+            let Some(file) = self.file else { return true };
+            self.submit(cx, Step::Closing, DiskOrder::Close { file });
+        }
+        self.is_closed()
+    }
+}

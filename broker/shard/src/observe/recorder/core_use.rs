@@ -1,0 +1,110 @@
+//! The shard's use of its core. The kernel reports only sums, so the overlap with a request is an upper bound.
+
+use std::collections::VecDeque;
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_protocol::message::Disturbance;
+
+use super::slow_log::SlowEntry;
+
+/// Covers requests of up to 12 s, at ten samples per second.
+const PERIODS_MAX: usize = 128;
+/// Normal wait for the core at each wake-up: the kernel's I/O workers of the shard share it.
+const WAKE_UP: Nanos = Nanos::from_micros(25);
+/// Share of the time from which a core counts as fully used.
+const BUSY_PERCENT: u64 = 85;
+
+/// Scheduling of the shard's thread since the previous sample.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CoreSample {
+    pub elapsed: Nanos,
+    /// Time on the core.
+    pub busy: Nanos,
+    /// Time in which the thread was ready to run, but did not.
+    pub stolen: Nanos,
+    /// Number of times that the thread got the core.
+    pub wake_ups: u64,
+}
+
+#[derive(Debug)]
+pub struct CoreUse {
+    /// Sums of the times of all samples.
+    pub total: CoreSample,
+    /// Oldest first.
+    periods: VecDeque<Period>,
+    stepped_at: Monotonic,
+    /// Longest time between two steps since the previous sample.
+    gap_max: Nanos,
+}
+
+/// The time between two samples.
+#[derive(Clone, Copy, Debug)]
+pub struct Period {
+    pub start: Monotonic,
+    end: Monotonic,
+    /// Stolen time beyond normal wake-ups.
+    stolen: Nanos,
+    /// Upper bound of the longest single wait for the core.
+    pub pause: Nanos,
+    is_busy: bool,
+}
+
+impl Default for CoreUse {
+    fn default() -> Self {
+        Self {
+            total: CoreSample::default(),
+            periods: VecDeque::with_capacity(PERIODS_MAX),
+            stepped_at: Monotonic(0),
+            gap_max: Nanos(0),
+        }
+    }
+}
+
+impl CoreUse {
+    #[inline]
+    pub fn on_step(&mut self, now: Monotonic) {
+        self.gap_max = self.gap_max.max(now - self.stepped_at);
+        self.stepped_at = now;
+    }
+
+    pub fn on_sample(&mut self, now: Monotonic, sample: CoreSample) -> Period {
+        self.on_step(now);
+        self.total.elapsed.0 += sample.elapsed.0;
+        self.total.busy.0 += sample.busy.0;
+        self.total.stolen.0 += sample.stolen.0;
+        let stolen = Nanos(sample.stolen.0.saturating_sub(sample.wake_ups * WAKE_UP.0));
+        let period = Period {
+            start: Monotonic(now.0.saturating_sub(sample.elapsed.0)),
+            end: now,
+            stolen,
+            pause: stolen.min(std::mem::take(&mut self.gap_max)),
+            is_busy: sample.busy.0 * 100 >= sample.elapsed.0 * BUSY_PERCENT,
+        };
+        if self.periods.len() == PERIODS_MAX {
+            self.periods.pop_front();
+        }
+        self.periods.push_back(period);
+        period
+    }
+
+    pub fn periods_since(&self, from: Monotonic) -> impl Iterator<Item = &Period> {
+        self.periods.iter().rev().take_while(move |period| period.end > from)
+    }
+
+    pub fn each_counter(&self, mut visit: impl FnMut(&str, u64)) {
+        visit("sampled_us", self.total.elapsed.0 / 1_000);
+        visit("busy_us", self.total.busy.0 / 1_000);
+        visit("stolen_us", self.total.stolen.0 / 1_000);
+    }
+}
+
+impl Period {
+    /// Adds this period's overlap with a request to the request's disturbances.
+    pub fn add_to(&self, entry: &mut SlowEntry) {
+        let overlap = self.end.min(entry.ended_at) - self.start.max(entry.began_at());
+        entry.add(Disturbance::StolenCore, overlap.min(self.stolen));
+        if self.is_busy {
+            entry.add(Disturbance::BusyCore, overlap);
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Stage times of all acknowledged produce requests since the start. All shards have the same buckets, so their
+//! histograms can be summed, and two readings can be subtracted.
+
+use std::sync::LazyLock;
+
+use corelog_base::io::time::Nanos;
+use corelog_protocol::produce::StageTimes;
+
+/// Upper bound of the first bucket. Each further bound is twice the one before, up to 4.2 s.
+const FIRST_BOUND_US: u64 = 8;
+const BOUNDS: usize = 20;
+
+/// Counter names, in the order of [`StageHistograms::each_counter`].
+static NAMES: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let of_stage = |stage| {
+        let bounds = (0..BOUNDS).map(|at| format!("le_{}", FIRST_BOUND_US << at));
+        bounds
+            .chain(["count".into(), "sum_us".into()])
+            .map(move |end| format!("stage_{stage}_{end}"))
+    };
+    StageTimes::NAMES.into_iter().chain(["total"]).flat_map(of_stage).collect()
+});
+
+#[derive(Debug, Default)]
+pub struct StageHistograms {
+    stages: [Histogram; StageTimes::NAMES.len()],
+    total: Histogram,
+}
+
+#[derive(Debug, Default)]
+struct Histogram {
+    /// The last bucket has no upper bound.
+    buckets: [u64; BOUNDS + 1],
+    sum_ns: u128,
+}
+
+impl StageHistograms {
+    #[inline]
+    pub fn record(&mut self, stages: StageTimes, total: Nanos) {
+        for (histogram, ns) in self.stages.iter_mut().zip(stages.to_array()) {
+            histogram.record(ns.into());
+        }
+        self.total.record(total.0);
+    }
+
+    /// Visits `stage_flush_le_8` and the like. Each bucket includes those below it, as in Prometheus.
+    pub fn each_counter(&self, mut visit: impl FnMut(&str, u64)) {
+        let values = self.stages.iter().chain([&self.total]).flat_map(Histogram::values);
+        NAMES.iter().zip(values).for_each(|(name, value)| visit(name, value));
+    }
+}
+
+impl Histogram {
+    #[inline]
+    fn record(&mut self, ns: u64) {
+        let multiples = ns.saturating_sub(1) / (FIRST_BOUND_US * 1_000);
+        self.buckets[((u64::BITS - multiples.leading_zeros()) as usize).min(BOUNDS)] += 1;
+        self.sum_ns += u128::from(ns);
+    }
+
+    fn values(&self) -> impl Iterator<Item = u64> {
+        let cumulative = self.buckets.iter().scan(0, |sum, count| {
+            *sum += count;
+            Some(*sum)
+        });
+        cumulative.chain([(self.sum_ns / 1_000) as u64])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn buckets_include_their_bound_and_all_lower_buckets() {
+        let mut histograms = StageHistograms::default();
+        for flush_ns in [0, 8_000, 8_001, 16_000, 16_001, 4_200_000_000] {
+            histograms.record(StageTimes { flush_ns, ..StageTimes::default() }, Nanos(0));
+        }
+        let mut counters = std::collections::BTreeMap::new();
+        histograms.each_counter(|name, value| _ = counters.insert(name.to_owned(), value));
+        let ends = ["le_8", "le_16", "le_32", "le_4194304", "count", "sum_us"];
+        assert_eq!(
+            ends.map(|end| counters[&format!("stage_flush_{end}")]),
+            [2, 4, 5, 5, 6, 4_200_048]
+        );
+    }
+}

@@ -1,0 +1,33 @@
+//! How long a lane had no leader. Requests wait for an election in their clients, where no broker can time them. So the
+//! new leader adds the time of the election to its first batch.
+
+use corelog_base::io::time::{Monotonic, Nanos};
+
+use super::RETRY_WITHIN;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub enum Leaderless {
+    /// This replica has not met a leader, or has recorded its own election.
+    #[default]
+    Unknown,
+    /// Last time at which the lane was known to have a leader.
+    LedAt(Monotonic),
+    /// This replica was elected, and has answered no batch yet.
+    Ended { at: Monotonic, length: Nanos },
+}
+
+impl Leaderless {
+    pub fn on_elected(&mut self, now: Monotonic) {
+        if let Self::LedAt(before) = *self {
+            *self = Self::Ended { at: now, length: now - before };
+        }
+    }
+
+    /// Returns the time without a leader, once. 0 if the first batch came so late that it cannot have waited.
+    #[inline]
+    pub fn take(&mut self, appended_at: Monotonic) -> Nanos {
+        let Self::Ended { at, length } = *self else { return Nanos(0) };
+        *self = Self::Unknown;
+        if appended_at - at < RETRY_WITHIN { length } else { Nanos(0) }
+    }
+}

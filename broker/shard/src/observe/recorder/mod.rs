@@ -1,0 +1,162 @@
+//! Records how long produce requests take, and why. No decision of the shard depends on these records.
+//!
+//! - `histograms`: the stage times of all acknowledged requests.
+//! - `slow_log`: the slowest requests, each with the disturbances that coincided.
+//! - `spans`: when the logs did background work.
+//! - `core_use`: the shard's share of its core, from samples of the driver.
+//! - `leaderless`: how long a lane had no leader.
+//!
+//! Recording allocates nothing. `corelog why-slow` turns the records into causes.
+
+mod core_use;
+mod histograms;
+mod leaderless;
+mod slow_log;
+mod spans;
+
+pub use core_use::CoreSample;
+use core_use::CoreUse;
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::limits::RETRY_AFTER_MS;
+use corelog_protocol::ids::PartitionId;
+use corelog_protocol::message::{Disturbance, SlowOutcome, SlowRequests, SlowRequestsReply};
+use corelog_protocol::produce::StageTimes;
+use histograms::StageHistograms;
+pub(crate) use leaderless::Leaderless;
+pub(crate) use slow_log::merge_slowest;
+use slow_log::{SlowEntry, SlowLog};
+use spans::Spans;
+
+use crate::Cx;
+use crate::lanes::Lanes;
+use crate::lanes::lane::{Lane, PendingAck};
+
+/// After a pause, the shard reads a waiting request within this time.
+const READ_WITHIN: Nanos = Nanos::from_millis(10);
+/// A refused producer sends again within this time.
+const RETRY_WITHIN: Nanos = Nanos::from_secs(2);
+
+#[derive(Debug, Default)]
+pub(crate) struct Recorder {
+    histograms: StageHistograms,
+    slowest: SlowLog,
+    core: CoreUse,
+    rolls: Spans,
+    zero_fills: Spans,
+    cleanings: Spans,
+    /// Time of the latest acknowledgment.
+    answered_at: Option<Monotonic>,
+    /// First and last refusal for lack of memory since then.
+    refusals: Option<(Monotonic, Monotonic)>,
+    /// Time and pause of the latest sample, if its period had no request. Requests may have waited in their sockets meanwhile.
+    idle_pause: Option<(Monotonic, Nanos)>,
+}
+
+impl Recorder {
+    /// Use of the core since the start.
+    pub fn core_total(&self) -> CoreSample {
+        self.core.total
+    }
+
+    /// Notes the background work that a step leaves in flight.
+    pub fn on_step_end(&mut self, cx: &Cx<'_>, lanes: &Lanes) {
+        if !cx.config.records_requests {
+            return;
+        }
+        let now = cx.now.monotonic;
+        self.core.on_step(now);
+        self.rolls.set(now, lanes.iter().any(|lane| lane.log.is_roll_waiting()));
+        self.zero_fills.set(now, lanes.iter().any(|lane| lane.log.is_zero_filling()));
+        self.cleanings.set(now, lanes.iter().any(|lane| lane.log.is_cleaning()));
+    }
+
+    /// Records an appended batch whose producer gets its answer now.
+    pub fn on_answered(
+        &mut self,
+        cx: &Cx<'_>,
+        lane: &mut Lane,
+        pending: &PendingAck,
+        stages: StageTimes,
+        outcome: SlowOutcome,
+    ) {
+        if !cx.config.records_requests {
+            return;
+        }
+        let now = cx.now.monotonic;
+        (self.answered_at, self.refusals) = (Some(now), None);
+        let in_broker = now.since(pending.appended_at)
+            + u64::from(pending.socket_ns)
+            + u64::from(pending.queue_ns);
+        if outcome == SlowOutcome::Acknowledged {
+            self.histograms.record(stages, Nanos(in_broker));
+        }
+        if let Some((sampled_at, pause)) = self.idle_pause.take()
+            && pending.appended_at - sampled_at < READ_WITHIN
+        {
+            self.record_pause(now, pause);
+        }
+        let leaderless = lane.times.leaderless.take(pending.appended_at);
+        let total = Nanos(in_broker + leaderless.0);
+        if !self.slowest.admits(now, total) {
+            return;
+        }
+        let mut entry = SlowEntry::new(now, total, outcome);
+        (entry.partition, entry.bytes, entry.stages) =
+            (Some(pending.partition), pending.bytes, stages);
+        let arrived_at = Monotonic(now.0.saturating_sub(in_broker));
+        entry.add(Disturbance::Election, leaderless);
+        entry.add(Disturbance::SegmentRoll, self.rolls.overlap(arrived_at, now));
+        entry.add(Disturbance::ZeroFilling, self.zero_fills.overlap(arrived_at, now));
+        entry.add(Disturbance::Cleaning, self.cleanings.overlap(arrived_at, now));
+        self.core.periods_since(arrived_at).for_each(|period| period.add_to(&mut entry));
+        self.slowest.insert(entry);
+    }
+
+    /// Records a batch that the memory budget does not admit. The refusal is quick, but the producer has to wait.
+    pub fn on_memory_refusal(&mut self, cx: &Cx<'_>, partition: Option<PartitionId>, bytes: u32) {
+        if !cx.config.records_requests {
+            return;
+        }
+        let now = cx.now.monotonic;
+        let earlier = self.refusals.filter(|(_, last)| now - *last < RETRY_WITHIN);
+        let first = earlier.map_or(now, |(first, _)| first);
+        self.refusals = Some((first, now));
+        let total = now + Nanos::from_millis(RETRY_AFTER_MS.into()) - first;
+        let mut entry = SlowEntry::new(now, total, SlowOutcome::Refused);
+        (entry.partition, entry.bytes) = (partition, bytes);
+        entry.add(Disturbance::MemoryPressure, total);
+        self.slowest.insert(entry);
+    }
+
+    /// Adds the use of the core to the requests that ended since the previous sample.
+    pub fn on_core_sampled(&mut self, now: Monotonic, sample: CoreSample) {
+        let period = self.core.on_sample(now, sample);
+        self.slowest.ended_after(period.start).for_each(|entry| period.add_to(entry));
+        // Stage times begin when the shard reads a request, so they miss a pause before the read.
+        self.idle_pause = None;
+        if self.answered_at > Some(period.start) {
+            self.record_pause(now, period.pause);
+        } else {
+            self.idle_pause = Some((now, period.pause));
+        }
+    }
+
+    fn record_pause(&mut self, now: Monotonic, pause: Nanos) {
+        if pause > Nanos(0) {
+            let mut entry = SlowEntry::new(now, pause, SlowOutcome::Unread);
+            entry.add(Disturbance::StolenCore, pause);
+            self.slowest.insert(entry);
+        }
+    }
+
+    /// This shard's part of the answer.
+    pub fn slowest(&self, cx: &Cx<'_>, query: &SlowRequests) -> SlowRequestsReply {
+        let requests = self.slowest.report(cx, Nanos::from_millis(query.within_ms.into()));
+        SlowRequestsReply { is_recording: cx.config.records_requests, requests }
+    }
+
+    pub fn each_counter(&self, mut visit: impl FnMut(&str, u64)) {
+        self.core.each_counter(&mut visit);
+        self.histograms.each_counter(visit);
+    }
+}

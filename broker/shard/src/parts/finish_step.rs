@@ -1,0 +1,349 @@
+//! The end of each step: handles the events of the logs, runs fetches, sends replies, and orders the next turn and
+//! deadline.
+
+use std::collections::VecDeque;
+
+use corelog_base::io::disk::DirectoryId;
+use corelog_base::io::jobs::JobId;
+use corelog_base::io::memory::Piece;
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::limits::{GROUP_TICK_MS, LANE_WAKE_MS_MIN, PARTITIONS_PER_REQUEST_MAX, TICK_MS};
+use corelog_log::{LogEvent, LogFailure, Read};
+use corelog_protocol::ids::{LaneId, ShardId};
+
+use super::lifecycle::Shutdown;
+use crate::data::fetch::DamagedRead;
+use crate::lanes::lane::{LaneState, ReadOwner, ReadRole, ReplyTarget};
+use crate::step::effect::Effect;
+use crate::step::message::ShardMessage;
+use crate::{Cx, Parts};
+
+/// Limits for one step: fetches run, and partitions read by them. The rest continues in the next turn.
+const FETCHES_PER_STEP: usize = 256;
+const PARTITIONS_PER_STEP: usize = 8 * PARTITIONS_PER_REQUEST_MAX;
+
+impl Parts {
+    pub(crate) fn finish_step(&mut self, cx: &mut Cx<'_>) {
+        // A log event can make a fetch ready, and a fetch can cause a log event. The loop ends because fetches beyond a
+        // limit wait for the next turn.
+        loop {
+            let mut is_quiet = true;
+            for lane in 0..self.lanes.len() {
+                while let Some(event) = self.lanes[lane].log.poll_event() {
+                    is_quiet = false;
+                    self.on_log_event(cx, lane, event);
+                }
+            }
+            if is_quiet {
+                break;
+            }
+        }
+        let mut has_read = self.run_ready_fetches(cx);
+        if let Some(id) = self.offsets.ready.pop_front() {
+            self.reads().run_offsets(cx, id);
+            has_read = true;
+        }
+        if self.groups().finish_step(cx) {
+            while let Some(lane) = self.groups.take_damaged_lane() {
+                self.steps_down_for_damage(cx, lane);
+            }
+            has_read = true;
+        }
+        if has_read {
+            self.handle_log_events(cx);
+        }
+        self.replicate_lanes(cx);
+        self.run_controller(cx);
+        self.check_ready(cx);
+        self.dial_due_links(cx);
+        self.disconnect_clients(cx);
+        if self.progress_controlled_shutdown(cx) {
+            self.handle_log_events(cx);
+        }
+        self.deletions().answer_finished(cx);
+        self.progress_stop(cx);
+        self.connections.flush_dirty(cx);
+        self.recorder.on_step_end(cx, &self.lanes);
+        self.order_turn(cx);
+        self.order_wake(cx);
+    }
+
+    /// Runs the queues that are due. One run serves all requests since the last turn, with one batch of the journal.
+    pub(crate) fn run_queues(&mut self, cx: &mut Cx<'_>) {
+        let follow_up = self.queues().run_due(cx);
+        for lane in follow_up.damaged_lanes {
+            self.steps_down_for_damage(cx, lane);
+        }
+        for change in follow_up.changes {
+            if cx.config.shard == ShardId(0) {
+                self.on_change(cx, ReplyTarget::None, change);
+            } else {
+                let message = Box::new(ShardMessage::Propose(change));
+                cx.effects.push(Effect::SendToShard { to: ShardId(0), message });
+            }
+        }
+    }
+
+    fn handle_log_events(&mut self, cx: &mut Cx<'_>) {
+        for lane in 0..self.lanes.len() {
+            while let Some(event) = self.lanes[lane].log.poll_event() {
+                self.on_log_event(cx, lane, event);
+            }
+        }
+    }
+
+    fn on_log_event(&mut self, cx: &mut Cx<'_>, lane: usize, event: LogEvent) {
+        let is_metadata = self.lanes[lane].id == LaneId::METADATA;
+        match event {
+            LogEvent::Durable { through, write_ordered_at, write_done_at, flush_done_at } => {
+                let now = cx.now.monotonic;
+                self.lanes.commit_writes.record(now, write_done_at - write_ordered_at);
+                self.lanes.commit_flushes.record(now, flush_done_at - write_done_at);
+                cx.counters.commits_led += u64::from(!self.lanes[lane].pending.is_empty());
+                self.lanes[lane].on_flushed(through, write_done_at, flush_done_at);
+                if is_metadata {
+                    self.on_metadata_durable(cx, through);
+                } else if self.lanes[lane].replica_context.is_some() {
+                    self.on_replica_durable(cx, lane);
+                } else {
+                    self.produce().on_committed(cx, lane, through);
+                }
+            }
+            LogEvent::Room => {
+                self.lanes[lane].is_busy = false;
+                if let Some(controller) = self.controller.as_mut().filter(|_| is_metadata) {
+                    controller.on_room();
+                }
+                self.on_log_room(cx, lane);
+            }
+            LogEvent::ReadDone { read, answer, pieces } => {
+                match self.lanes[lane].reads.remove(&read) {
+                    Some(ReadOwner::Fetch(id)) => self.on_fetch_read(cx, id, answer, pieces),
+                    Some(ReadOwner::Queues(partition)) => {
+                        self.queues.on_read(cx, &self.lanes[lane], partition, read, answer, pieces)
+                    }
+                    Some(ReadOwner::Groups) => {
+                        self.groups.on_read(cx.memory, (lane, read), answer, pieces)
+                    }
+                    _ => {
+                        for piece in pieces {
+                            cx.memory.release(piece.slot);
+                        }
+                    }
+                }
+            }
+            LogEvent::LookupDone { read, answer } => {
+                if let Some(ReadOwner::Offsets(id)) = self.lanes[lane].reads.remove(&read) {
+                    self.reads().on_offsets_lookup(cx, id, answer);
+                }
+            }
+            LogEvent::ReadRoom => {
+                self.retry_reads(cx, lane);
+                self.replicate_lane(cx, lane);
+            }
+            LogEvent::Replayed(entry) => self.on_replayed(cx, lane, &entry),
+            LogEvent::Recovered(report) => {
+                self.lanes[lane].is_recovered = true;
+                if self.lanes[lane].state == LaneState::Recovering {
+                    self.lanes[lane].state = LaneState::Serving;
+                }
+                if is_metadata {
+                    self.on_metadata_recovered(cx, report.entries_corrupt > 0);
+                } else {
+                    let next = self.lanes[lane].log.next_lsn();
+                    self.lanes[lane].log.set_needed_from(next);
+                    self.lanes[lane].drop_deleted_partitions(cx.view);
+                    self.on_log_open(cx, lane);
+                }
+            }
+            LogEvent::Rolled { first_lsn } => match &mut self.controller {
+                Some(controller) if is_metadata => controller.on_segment_rolled(),
+                // The shard rebuilds no state from the entries of data lanes, so no log has to retain entries for that.
+                _ => {
+                    self.lanes[lane].log.set_needed_from(first_lsn);
+                    // A follower may have copied batches of a topic that is deleted by now.
+                    self.lanes[lane].drop_deleted_partitions(cx.view);
+                }
+            },
+            LogEvent::LogStartMoved => {}
+            LogEvent::Resumed => self.on_log_open(cx, lane),
+            LogEvent::LaneReadDone { read, from, answer, pieces } => {
+                self.on_follower_read(cx, lane, read, from, answer, pieces);
+            }
+            LogEvent::Damaged { lsn, sequence } => self.on_damaged(cx, lane, lsn, sequence),
+            LogEvent::EntryMissing { lsn } => {
+                self.lanes[lane].on_missing_entry(cx, &mut self.connections, lsn);
+            }
+            LogEvent::Repaired { sequence, filled, marked_lost, needs_reopen } => {
+                self.on_repaired(cx, lane, sequence, filled, marked_lost, needs_reopen);
+            }
+            LogEvent::Unrepairable { lsn, sequence } => {
+                self.on_unrepairable(cx, lane, lsn, sequence)
+            }
+            LogEvent::Failed(failure) => self.on_lane_failed(cx, lane, failure),
+            LogEvent::Stopped if self.reopen_log(cx, lane) => {
+                self.lanes[lane].log.pause_cleaning(self.space.is_cleaner_paused);
+            }
+            LogEvent::Stopped => {
+                self.lanes[lane].state = LaneState::Stopped;
+                self.lanes[lane].is_busy = false;
+            }
+        }
+    }
+
+    /// Runs queued fetches. Returns whether there were any.
+    fn run_ready_fetches(&mut self, cx: &mut Cx<'_>) -> bool {
+        let mut ran = false;
+        let mut left = PARTITIONS_PER_STEP;
+        for _ in 0..FETCHES_PER_STEP {
+            if left == 0 {
+                break;
+            }
+            let Some(id) = self.fetches.ready.pop_front() else { break };
+            ran = true;
+            left = left.saturating_sub(self.fetches.partitions_of(id));
+            while let Some(damaged) = self.reads().run_fetch(cx, id) {
+                self.on_damaged_read(cx, damaged);
+            }
+        }
+        ran
+    }
+
+    /// A read from the disk is complete.
+    pub(crate) fn on_fetch_read(
+        &mut self,
+        cx: &mut Cx<'_>,
+        id: JobId,
+        read: Read,
+        pieces: Vec<Piece>,
+    ) {
+        if let Some(damaged) = self.reads().on_fetch_read(cx, id, read, pieces) {
+            self.on_damaged_read(cx, damaged);
+            self.fetches.ready.push_back(id);
+        }
+    }
+
+    /// Repairs the replica. Its leader steps down if another replica has the entries intact.
+    fn on_damaged_read(&mut self, cx: &mut Cx<'_>, damaged: DamagedRead) {
+        let is_led_elsewhere = match damaged.role {
+            ReadRole::Leader => self.steps_down_for_damage(cx, damaged.lane),
+            ReadRole::Follower => {
+                self.resolve_damage(cx, damaged.lane);
+                true
+            }
+        };
+        self.reads().add_damaged(damaged, is_led_elsewhere);
+    }
+
+    fn on_lane_failed(&mut self, cx: &mut Cx<'_>, lane: usize, failure: LogFailure) {
+        tracing::error!(
+            lane = self.lanes[lane].id.0,
+            ?failure,
+            "log failed: it takes no writes until the broker is restarted"
+        );
+        let was_recovering = self.lanes[lane].state == LaneState::Recovering;
+        self.lanes[lane].state = LaneState::Failed;
+        self.lanes[lane].is_busy = false;
+        self.produce().fail_pending(cx, lane);
+        self.on_replica_failed(cx, lane);
+        if self.lanes[lane].id == LaneId::METADATA {
+            self.fail_controller(cx);
+            if was_recovering {
+                self.publish_view(cx);
+            }
+        }
+        if matches!(failure, LogFailure::Write | LogFailure::Flush) {
+            let directory = self.lanes[lane].log.config().directory;
+            self.fail_directory_everywhere(cx, directory);
+        }
+    }
+
+    /// A write or flush in this directory failed: no shard writes to it any more.
+    pub(crate) fn fail_directory_everywhere(&mut self, cx: &mut Cx<'_>, directory: DirectoryId) {
+        self.lanes.fail_directory(directory);
+        for to in (0..cx.config.shards).map(ShardId) {
+            if to != cx.config.shard {
+                let message = Box::new(ShardMessage::DirectoryFailed { directory });
+                cx.effects.push(Effect::SendToShard { to, message });
+            }
+        }
+    }
+
+    /// A read is complete: repeats the reads that the log refused for lack of capacity.
+    fn retry_reads(&mut self, cx: &mut Cx<'_>, lane: usize) {
+        let put_off: VecDeque<ReadOwner> = std::mem::take(&mut self.lanes[lane].reads_to_retry);
+        for reader in put_off {
+            match reader {
+                ReadOwner::Fetch(id) => self.fetches.retry_fetch(id),
+                ReadOwner::Offsets(id) => self.reads().run_offsets(cx, id),
+                ReadOwner::Groups | ReadOwner::Queues(_) => {}
+            }
+        }
+    }
+
+    fn order_turn(&mut self, cx: &mut Cx<'_>) {
+        if self.timers.is_turn_requested {
+            return;
+        }
+        let is_wanted = !self.connections.ready.is_empty()
+            || !self.fetches.ready.is_empty()
+            || !self.offsets.ready.is_empty()
+            || self.queues.is_due(cx.now.monotonic)
+            || self.lanes.iter().any(|lane| lane.log.wants_turn() || lane.can_serve_waiting());
+        if is_wanted {
+            self.timers.is_turn_requested = true;
+            cx.effects.push(Effect::Turn);
+        }
+    }
+
+    /// Reports the next deadline to the driver, if it is earlier than the one that the driver knows.
+    pub(crate) fn order_wake(&mut self, cx: &mut Cx<'_>) {
+        let never = Monotonic(u64::MAX);
+        let is_waited_for = self.lanes.iter().any(|lane| !lane.waiting.is_empty());
+        if self.timers.tick_at == never && (is_waited_for || !self.connections.watched.is_empty()) {
+            self.timers.tick_at = cx.now.monotonic + Nanos::from_millis(TICK_MS);
+        }
+        let wants_ticks = self.controller.as_ref().is_some_and(|keeper| keeper.wants_ticks());
+        if self.timers.metadata_tick_at == never && wants_ticks {
+            self.timers.metadata_tick_at = cx.now.monotonic + Nanos::from_millis(GROUP_TICK_MS);
+        }
+        if self.timers.replica_tick_at == never
+            && !self.lifecycle.is_stopping()
+            && self.has_replicated_lanes()
+        {
+            self.timers.replica_tick_at = self.next_replica_tick(cx.now.monotonic);
+        }
+        let fetch = self.fetches.deadlines.first().map_or(never, |&(deadline, _)| deadline);
+        let mut next = self.timers.tick_at.min(fetch).min(self.timers.metadata_tick_at);
+        // A stopping broker dials no other brokers.
+        if !self.lifecycle.is_stopping() {
+            next = next.min(self.connections.links.due_at);
+            next = next.min(self.groups.next_tick().unwrap_or(never));
+            // Queues that are due get a turn instead.
+            next = next
+                .min(self.queues.next_run().filter(|at| *at > cx.now.monotonic).unwrap_or(never));
+        }
+        next = next.min(self.timers.replica_tick_at);
+        next = self.deletions.iter().fold(next, |next, deletion| next.min(deletion.deadline));
+        // A log with a past deadline waits for the disk. Waking it at once would change nothing.
+        let soon = cx.now.monotonic + Nanos::from_millis(LANE_WAKE_MS_MIN);
+        for lane in self.lanes.iter() {
+            let due = lane.log.next_deadline().unwrap_or(never);
+            let is_past = due <= cx.now.monotonic;
+            next = next.min(if is_past { soon } else { due }).min(lane.deadline_min);
+        }
+        match &self.lifecycle.shutdown {
+            Shutdown::No => {}
+            Shutdown::Transferring { until } => next = next.min(*until),
+            Shutdown::Stopping(stopping) => {
+                let due = [stopping.group_exit_at, stopping.deadline];
+                let due = due.into_iter().find(|due| cx.now.monotonic < *due);
+                next = next.min(due.unwrap_or(never));
+            }
+        }
+        if next < self.timers.wake_at {
+            self.timers.wake_at = next;
+            cx.effects.push(Effect::Wake { at: next });
+        }
+    }
+}

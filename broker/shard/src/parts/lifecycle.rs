@@ -1,0 +1,425 @@
+//! Start of a shard, its lanes, and its end.
+//!
+//! **Start**: shard 0 recovers the metadata and sends it to the other shards. Then each shard recovers its lanes and reports
+//! that it is ready.
+//!
+//! **New metadata** creates and removes lanes. Which lanes belong to a shard follows from the number of shards, which may
+//! differ from boot to boot. When a lane is reassigned while the broker runs:
+//! - Added: the lane is created as at a start, empty or with the files of an earlier assignment. It gets the missing
+//!   entries from its leader.
+//! - Removed: the lane's log stops once the broker is in no replica set that still counts. Its entry in the list of lanes
+//!   stays until the process ends, since disk operations refer to it by index. Its files stay as well: they contain the
+//!   replica's vote.
+//!
+//! **End**, in two phases:
+//! 1. Controlled shutdown, in a cluster only: the broker transfers its leaderships to other brokers and keeps serving, for
+//!    at most `STOP_DRAIN_MS`.
+//! 2. Stop: refuse new requests, answer those in flight, make the logs durable, close the connections. After
+//!    `STOP_GRACE_MS` unanswered requests are given up.
+
+use std::sync::Arc;
+
+use corelog_base::io::connection::Conn;
+use corelog_base::io::disk::DirectoryId;
+use corelog_base::io::random::Random;
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::limits::{STOP_DRAIN_MS, STOP_GRACE_MS, STOP_METADATA_GROUP_MS};
+use corelog_controller::view::View;
+use corelog_log::Log;
+use corelog_protocol::ids::{LaneId, ShardId};
+
+use crate::cluster::Controller;
+use crate::lanes::lane::{Lane, LaneState};
+use crate::step::effect::Effect;
+use crate::step::log_config::log_config;
+use crate::step::message::ShardMessage;
+use crate::{Cx, Parts};
+
+#[derive(Debug, Default)]
+pub(crate) struct Lifecycle {
+    /// Time of `Event::Start`.
+    pub started_at: Option<Monotonic>,
+    /// A view was applied. It may be empty if the metadata could not be read.
+    pub has_view: bool,
+    pub are_lanes_created: bool,
+    /// `Effect::Ready` was ordered.
+    pub is_ready: bool,
+    pub shutdown: Shutdown,
+}
+
+#[derive(Debug, Default)]
+pub(crate) enum Shutdown {
+    #[default]
+    No,
+    /// Controlled shutdown: other brokers take over the leaderships, for at most this long.
+    Transferring {
+        until: Monotonic,
+    },
+    Stopping(Stopping),
+}
+
+#[derive(Debug)]
+pub(crate) struct Stopping {
+    /// When waiting for requests and clients ends.
+    pub deadline: Monotonic,
+    /// When this broker leaves the metadata's Raft group at the latest, even if its disk hangs. Until then a leader would
+    /// keep the other members from electing a new one.
+    pub group_exit_at: Monotonic,
+    pub stage: StopStage,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum StopStage {
+    /// Requests in flight are answered, and the logs stop.
+    Answering,
+    /// The connections are being closed.
+    Disconnecting,
+    /// `Effect::Stopped` was ordered.
+    Stopped,
+}
+
+impl Lifecycle {
+    pub fn is_stopping(&self) -> bool {
+        matches!(self.shutdown, Shutdown::Stopping(_))
+    }
+
+    /// Whether this broker transfers its leaderships before it stops.
+    pub fn is_transferring(&self) -> bool {
+        matches!(self.shutdown, Shutdown::Transferring { .. })
+    }
+
+    pub fn stopping(&self) -> Option<&Stopping> {
+        match &self.shutdown {
+            Shutdown::Stopping(stopping) => Some(stopping),
+            _ => None,
+        }
+    }
+
+    pub fn stopping_mut(&mut self) -> Option<&mut Stopping> {
+        match &mut self.shutdown {
+            Shutdown::Stopping(stopping) => Some(stopping),
+            _ => None,
+        }
+    }
+
+    /// Whether this broker must lead nothing: it is shutting down, draining or removed.
+    pub fn must_not_lead(&self, cx: &Cx<'_>) -> bool {
+        let (state, me) = (cx.view.state(), cx.config.broker);
+        self.is_transferring() || state.is_draining(me) || state.is_removed(me)
+    }
+}
+
+impl Parts {
+    pub(crate) fn on_start(&mut self, cx: &mut Cx<'_>) {
+        self.lifecycle.started_at = Some(cx.now.monotonic);
+        if cx.config.shard == ShardId(0) {
+            self.controller = Some(Controller::new(cx.config));
+            self.make_lane(cx, LaneId::METADATA, DirectoryId(0), false);
+        } else if cx.view.version() > 0 {
+            // The metadata arrived before `Event::Start`.
+            self.make_lanes(cx);
+            let view = std::mem::take(cx.view);
+            self.lifecycle.has_view = false;
+            self.on_view(cx, view);
+        }
+    }
+
+    /// Reports once that connections are welcome, when recovery has ended on all lanes.
+    pub(crate) fn check_ready(&mut self, cx: &mut Cx<'_>) {
+        if self.lifecycle.is_ready || self.lifecycle.started_at.is_none() {
+            return;
+        }
+        if cx.config.is_clustered() {
+            // In a cluster, brokers must be able to connect before a leader exists, and thus before there is a view.
+            let is_recovered = |lane: &Lane| lane.state != LaneState::Recovering;
+            if self.controller.is_none() || self.lanes.iter().next().is_some_and(is_recovered) {
+                self.lifecycle.is_ready = true;
+                cx.effects.push(Effect::Ready);
+            }
+            return;
+        }
+        if !self.lifecycle.has_view {
+            return;
+        }
+        let is_known = self.lifecycle.are_lanes_created || cx.view.is_incomplete();
+        let is_recovered = self.lanes.iter().all(|lane| lane.state != LaneState::Recovering);
+        if is_known && is_recovered {
+            self.lifecycle.is_ready = true;
+            cx.effects.push(Effect::Ready);
+        }
+    }
+
+    /// Applies new metadata: adds and removes lanes and partitions, and reports the version to shard 0.
+    pub(crate) fn on_view(&mut self, cx: &mut Cx<'_>, view: Arc<View>) {
+        let version = view.version();
+        let is_first = !self.lifecycle.has_view;
+        let is_news = view.is_incomplete() || view.is_self_removed() && !cx.view.is_self_removed();
+        if !is_first && version <= cx.view.version() && !is_news {
+            return;
+        }
+        cx.counters.views_applied += 1;
+        self.lifecycle.has_view = true;
+        let old = std::mem::replace(cx.view, view);
+        if cx.config.shard == ShardId(0)
+            && let Some(own) = cx.view.broker(cx.config.broker)
+            && own.life == cx.config.life
+        {
+            cx.counters.age_registered = u64::from(own.age);
+        }
+        if version > 0 && self.lanes_are_due() {
+            self.make_lanes(cx);
+        } else if version > 0 {
+            self.apply_lane_assignment(cx);
+        }
+        let new = Arc::clone(cx.view);
+        let lanes = new.lanes_changed_since(&old);
+        for id in new.topics_changed_since(&old) {
+            match (old.state().topic_with_id(id), new.state().topic_with_id(id)) {
+                (Some(was), None) => self.assignment().close_partitions(was),
+                // Unchanged topics are shared between versions.
+                (Some(was), Some(is)) if Arc::ptr_eq(was, is) => {}
+                (_, Some(is)) => self.assignment().open_partitions(is),
+                (None, None) => {}
+            }
+        }
+        self.apply_view_to_lanes(cx, &lanes);
+        self.groups.on_view(&new, cx.now.monotonic);
+        if new.is_self_removed() && !old.is_self_removed() {
+            self.connections.must_disconnect_clients = true;
+        }
+        if cx.config.shard != ShardId(0) {
+            let message = Box::new(ShardMessage::ViewApplied { version });
+            cx.effects.push(Effect::SendToShard { to: ShardId(0), message });
+        }
+    }
+
+    /// Whether the lanes still have to be created.
+    pub(crate) fn lanes_are_due(&self) -> bool {
+        let own = usize::from(self.controller.is_some());
+        self.lifecycle.started_at.is_some()
+            && self.lanes.len() == own
+            && !self.lifecycle.are_lanes_created
+    }
+
+    /// Creates the lanes with a replica on this shard, and starts their recovery.
+    pub(crate) fn make_lanes(&mut self, cx: &mut Cx<'_>) {
+        if cx.view.state().lanes().is_empty() {
+            return;
+        }
+        self.lifecycle.are_lanes_created = true;
+        let view = std::sync::Arc::clone(cx.view);
+        for record in view.lanes_of(cx.config.shard, cx.config.shards) {
+            let Some(replica) = record.replica_in_any_set(view.me()) else { continue };
+            let is_replicated = record.replicas.len() > 1;
+            self.make_lane(cx, record.id, replica.directory, is_replicated);
+        }
+    }
+
+    pub(crate) fn make_lane(
+        &mut self,
+        cx: &mut Cx<'_>,
+        id: LaneId,
+        directory: DirectoryId,
+        is_replicated: bool,
+    ) {
+        let owner = u16::try_from(self.lanes.len()).expect("far fewer lanes");
+        let mut config = log_config(cx.config, id, directory, owner);
+        config.replicated = is_replicated;
+        let mut log = Log::new(config, Random::new(cx.random.next_u64()));
+        log.pause_cleaning(self.space.is_cleaner_paused);
+        if directory.0 < cx.config.directories {
+            log.start(&mut cx.io());
+        } else {
+            // The configuration no longer lists this data directory.
+            log.fail();
+        }
+        self.lanes.push(Lane::new(id, log));
+        if is_replicated {
+            self.open_replica(cx, usize::from(owner));
+        }
+    }
+
+    /// Compares the lanes here with the replica sets in the view.
+    pub(crate) fn apply_lane_assignment(&mut self, cx: &mut Cx<'_>) {
+        // Metadata that is not completely readable may be outdated.
+        if !self.lifecycle.are_lanes_created
+            || self.lifecycle.is_stopping()
+            || cx.view.is_incomplete()
+        {
+            return;
+        }
+        let view = Arc::clone(cx.view);
+        let me = view.me();
+        for lane in 0..self.lanes.len() {
+            let record = view.lane(self.lanes[lane].id);
+            if record.is_some_and(|record| record.replica_in_any_set(me).is_none())
+                && !self.lanes.is_removed(lane)
+            {
+                self.remove_lane(cx, lane);
+            }
+        }
+        for record in view.lanes_of(cx.config.shard, cx.config.shards) {
+            let Some(replica) = record.replica_in_any_set(me) else { continue };
+            // A lane can only return after its old files are closed.
+            let is_open = |it: &crate::lanes::lane::Lane| it.id == record.id && !it.is_closed();
+            // Nothing is written to a directory after a failure.
+            let has_failed = |it: &crate::lanes::lane::Lane| {
+                it.log.config().directory == replica.directory && it.state == LaneState::Failed
+            };
+            let is_free = !self.lanes.iter().any(|it| is_open(it) || has_failed(it));
+            if self.lanes.index_of(record.id).is_none() && is_free {
+                cx.counters.lanes_adopted += 1;
+                self.make_lane(cx, record.id, replica.directory, record.is_replicated());
+                self.assignment().open_partitions_in(cx, record.id);
+            }
+        }
+    }
+
+    fn remove_lane(&mut self, cx: &mut Cx<'_>, lane: usize) {
+        let id = self.lanes[lane].id;
+        tracing::info!(lane = id.0, "replica removed: the lane was reassigned to other brokers");
+        cx.counters.lanes_parted += 1;
+        self.on_replica_failed(cx, lane);
+        self.lanes.mark_removed(id);
+        let view = Arc::clone(cx.view);
+        for topic in view.state().topics().values() {
+            for (partition, _) in topic.partitions().filter(|(_, link)| link.lane == id) {
+                if let Some(closed) = self.partitions.remove(partition) {
+                    self.fetches.force_complete_waiters(closed.waiters);
+                }
+            }
+        }
+        let target = &mut self.lanes[lane];
+        target.is_busy = false;
+        if let Some(seat) = &mut target.replica_context {
+            seat.discard_pending(cx.memory);
+        }
+        if !matches!(target.state, LaneState::Failed | LaneState::Stopped) {
+            target.log.stop(&mut cx.io());
+        }
+        self.lanes.close_votes_of_removed(cx);
+    }
+
+    pub(crate) fn on_stop(&mut self, cx: &mut Cx<'_>) {
+        if !matches!(self.lifecycle.shutdown, Shutdown::No) {
+            return;
+        }
+        let until = cx.now.monotonic + Nanos::from_millis(STOP_DRAIN_MS);
+        self.lifecycle.shutdown = Shutdown::Transferring { until };
+        self.offer_transfers(cx);
+        self.progress_controlled_shutdown(cx);
+    }
+
+    /// Stops the broker once it leads nothing any more, or when the time is up. Returns whether that happened now.
+    pub(crate) fn progress_controlled_shutdown(&mut self, cx: &mut Cx<'_>) -> bool {
+        let Shutdown::Transferring { until } = self.lifecycle.shutdown else { return false };
+        let has_others = self.connections.links.links_up() > 0;
+        let leads = leads_lanes(cx) || cx.config.is_clustered() && self.is_leading_metadata();
+        // All shards stop together, when shard 0 says so.
+        let is_told = cx.config.is_clustered() && cx.config.shard != ShardId(0);
+        if cx.now.monotonic < until && (is_told || has_others && leads) {
+            return false;
+        }
+        self.stop_now(cx);
+        true
+    }
+
+    /// Ends the controlled shutdown, and begins to stop.
+    pub(crate) fn stop_now(&mut self, cx: &mut Cx<'_>) {
+        if self.lifecycle.is_stopping() {
+            return;
+        }
+        if cx.config.shard == ShardId(0) {
+            for to in (1..cx.config.shards).map(ShardId) {
+                cx.effects.push(Effect::SendToShard { to, message: Box::new(ShardMessage::Stop) });
+            }
+        }
+        self.begin_stop(cx);
+    }
+
+    fn begin_stop(&mut self, cx: &mut Cx<'_>) {
+        // Acceptances since the last turn still reach the log.
+        self.run_queues(cx);
+        let deadline = cx.now.monotonic + Nanos::from_millis(STOP_GRACE_MS);
+        let group_exit_at = match cx.config.is_clustered() {
+            true => cx.now.monotonic + Nanos::from_millis(STOP_METADATA_GROUP_MS),
+            false => deadline,
+        };
+        self.lifecycle.shutdown =
+            Shutdown::Stopping(Stopping { deadline, group_exit_at, stage: StopStage::Answering });
+        if let Some(mut controller) = self.controller() {
+            controller.answer_applied_changes(cx);
+        }
+        for id in self.fetches.jobs.ids().collect::<Vec<_>>() {
+            self.fetches.force_complete_fetch(id);
+        }
+        for lane in self.lanes.iter_mut() {
+            // Producers that wait for space are refused now.
+            lane.is_busy = false;
+            lane.log.stop(&mut cx.io());
+        }
+    }
+
+    /// Advances the stop as far as possible in this step.
+    pub(crate) fn progress_stop(&mut self, cx: &mut Cx<'_>) {
+        let Some(stopping) = self.lifecycle.stopping() else { return };
+        let is_late = cx.now.monotonic >= stopping.deadline;
+        let must_exit_group = cx.now.monotonic >= stopping.group_exit_at;
+        let mut stage = stopping.stage;
+        if stage == StopStage::Stopped {
+            return;
+        }
+        self.stop_controller(cx, must_exit_group);
+        let are_logs_stopped =
+            self.lanes.iter().all(|lane| lane.state == LaneState::Stopped) && self.close_votes(cx);
+        let is_answered = self.forwards.is_empty()
+            && self.fetches.jobs.is_empty()
+            && self.lanes.iter().all(|lane| lane.waiting.is_empty())
+            && self.controller.as_ref().is_none_or(|keeper| keeper.is_idle());
+        // A hanging disk never completes its operations. Clients are disconnected at the deadline, so that they turn to
+        // other brokers.
+        if stage == StopStage::Answering && (are_logs_stopped && is_answered || is_late) {
+            stage = StopStage::Disconnecting;
+            for conn in self.connections.sessions.conns().collect::<Vec<Conn>>() {
+                self.connections.close(cx, conn, true);
+            }
+        }
+        let is_alone = self.connections.sessions.count() == 0 || is_late;
+        if stage == StopStage::Disconnecting && are_logs_stopped && is_alone {
+            stage = StopStage::Stopped;
+            cx.effects.push(Effect::Stopped);
+        }
+        if let Some(stopping) = self.lifecycle.stopping_mut() {
+            stopping.stage = stage;
+        }
+    }
+
+    /// Disconnects clients after the removal of this broker, so that they reconnect to other brokers. Requests in
+    /// progress are answered first, and no new ones are accepted.
+    pub(crate) fn disconnect_clients(&mut self, cx: &mut Cx<'_>) {
+        if !self.connections.must_disconnect_clients || !self.forwards.is_empty() {
+            return;
+        }
+        self.connections.must_disconnect_clients = false;
+        if self.controller.is_some() {
+            let broker = cx.config.broker;
+            tracing::error!(
+                %broker,
+                "this broker was removed from the cluster: disconnecting clients; its broker id cannot be reused"
+            );
+        }
+        for conn in self.connections.sessions.conns().collect::<Vec<_>>() {
+            let session = self.connections.sessions.get(conn);
+            if session.is_some_and(|it| it.role == crate::wire::session::Role::Client) {
+                self.connections.close(cx, conn, true);
+            }
+        }
+    }
+}
+
+/// Whether this broker leads any lane with followers, according to the view.
+pub(crate) fn leads_lanes(cx: &Cx<'_>) -> bool {
+    let me = Some(cx.config.broker);
+    let lanes = cx.view.state().lanes();
+    lanes.iter().any(|lane| lane.is_replicated() && lane.leader_id() == me)
+}

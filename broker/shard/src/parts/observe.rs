@@ -1,0 +1,130 @@
+//! Copies facts out of a shard, between two steps, for the health evaluation and for metrics. No decision of the shard
+//! depends on an observation.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use corelog_base::io::memory::Memory;
+use corelog_base::io::time::{Monotonic, Nanos, Now};
+use corelog_controller::membership::broker_of;
+use corelog_health::observation::{ClusterFacts, Depth, Follower, Inventory, Observation, Totals};
+use corelog_health::report::{Fault, Membership};
+use corelog_protocol::ids::{BrokerId, LaneId};
+
+use crate::lanes::lane::{Lane, LaneState};
+use crate::step::effect::Effects;
+use crate::{Cx, Parts, Shard};
+
+/// A follower answers several heartbeats in this time.
+const FOLLOWER_SILENCE: Nanos = Nanos::from_secs(2);
+
+impl Shard {
+    /// Takes the traffic and the reports since the previous call, so a shard can have only one observer.
+    pub fn observe(&mut self, now: Now, memory: &mut dyn Memory, depth: Depth) -> Observation {
+        let mut effects = Effects::default();
+        let (parts, cx) = &mut self.split(now, memory, &mut effects);
+        let core = parts.recorder.core_total();
+        let mut observation = Observation {
+            cluster: parts.cluster_facts(cx),
+            traffic: parts.partitions.take_traffic(),
+            totals: Totals {
+                busy_us: core.busy.0 / 1_000,
+                sampled_us: core.elapsed.0 / 1_000,
+                connections_refused: cx.counters.connections_refused,
+                repairs: cx.counters.repairs,
+            },
+            ..Observation::default()
+        };
+        let mut partitions = Vec::new();
+        for at in 0..parts.lanes.len() {
+            if parts.lanes.is_removed(at) {
+                continue;
+            }
+            observe_lane(&mut parts.lanes[at], cx.config.broker, now.monotonic, &mut observation);
+            if depth != Depth::Lanes {
+                partitions.extend(parts.lanes[at].log.live_partitions());
+            }
+        }
+        if parts.controller.as_ref().is_some_and(|it| it.has_failed()) && !cx.view.is_self_removed()
+        {
+            observation.faults.push(Fault::LogFailed { lane: LaneId::METADATA, directory: 0 });
+        }
+        if let Depth::Inventory { groups_max } = depth {
+            let directories = parts.space.directories(cx, &parts.lanes);
+            let groups = parts.groups.summaries(cx, groups_max);
+            observation.inventory = Some(Inventory { directories, partitions, groups });
+        }
+        observation
+    }
+
+    /// Returns the counters of a status reply.
+    pub fn status(&mut self, now: Now, memory: &mut dyn Memory) -> Vec<(String, u64)> {
+        let mut effects = Effects::default();
+        let (parts, cx) = &self.split(now, memory, &mut effects);
+        let counters = parts.counters();
+        counters.select(cx, "").names.into_iter().zip(counters.values(cx)).collect()
+    }
+}
+
+impl Parts {
+    fn cluster_facts(&mut self, cx: &Cx<'_>) -> Option<ClusterFacts> {
+        let (controller, state) = (self.controller.as_ref()?, cx.view.state());
+        let is_forming = state.lanes().is_empty();
+        let configured = cx.config.cluster_brokers.iter().copied().filter(|_| is_forming);
+        let mut brokers: BTreeMap<_, _> = configured.collect();
+        brokers.extend(state.brokers().map(|it| (it.id, Some(it.address))));
+        brokers.insert(cx.config.broker, Some(cx.config.advertise));
+        let voters = controller.members().into_iter().flat_map(|it| it.voters.iter());
+        Some(ClusterFacts {
+            now: cx.now,
+            me: cx.config.broker,
+            view: Arc::clone(cx.view),
+            membership: match () {
+                () if cx.view.is_self_removed() => Membership::Removed,
+                () if is_forming || !cx.is_view_caught_up() => Membership::Starting,
+                () => Membership::Member,
+            },
+            brokers: brokers.into_iter().collect(),
+            voters: voters.copied().filter_map(broker_of).collect(),
+            knows_controller: controller.knows_leader(),
+            linked: self.connections.links.brokers_up(),
+            reports: std::mem::take(&mut self.health.inbox).into_iter().collect(),
+        })
+    }
+}
+
+fn observe_lane(lane: &mut Lane, me: BrokerId, now: Monotonic, into: &mut Observation) {
+    let (id, directory) = (lane.id, lane.log.config().directory.0);
+    into.faults.extend(lane.lost.faults(&lane.log));
+    if lane.state == LaneState::Failed {
+        return into.faults.push(Fault::LogFailed { lane: id, directory });
+    }
+    if lane.log.is_disk_full() {
+        into.faults.push(Fault::LogFull { directory });
+    }
+    if lane.log.is_damaged() || lane.log.is_repairing() {
+        into.faults.push(Fault::LogCorrupt { lane: id });
+    }
+    if id != LaneId::METADATA && lane.read_role(true, now).is_ok() {
+        into.served.push(id);
+    }
+    if lane.read_role(false, now).is_ok() {
+        into.followers.push(Follower {
+            lane: id,
+            broker: me,
+            leader_end: lane.log.next_lsn(),
+            durable_end: Some(lane.log.durable_end()),
+        });
+    }
+    let leader = lane.leader().filter(|it| it.is_serving());
+    for follower in leader.into_iter().flat_map(|it| it.voting_followers()) {
+        let is_in_contact =
+            !follower.is_probing() && now < follower.last_contact + FOLLOWER_SILENCE;
+        into.followers.push(Follower {
+            lane: id,
+            broker: follower.broker,
+            leader_end: lane.log.next_lsn(),
+            durable_end: is_in_contact.then_some(follower.durable),
+        });
+    }
+}

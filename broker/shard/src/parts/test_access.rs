@@ -1,0 +1,113 @@
+//! What tests in the simulator need of a shard besides events: a look at its queues, and a few states that events reach
+//! only by rare timing. The driver uses none of this.
+
+use corelog_base::io::connection::Conn;
+use corelog_base::io::memory::{Memory, Piece};
+use corelog_base::io::time::Now;
+use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId};
+
+use crate::Shard;
+use crate::lanes::lane::{Lane, LaneState};
+use crate::step::effect::Effects;
+
+/// A change of a shard's state that a test makes directly.
+#[derive(Clone, Copy, Debug)]
+pub enum Intervention<'a> {
+    /// The partition's lane is as if its directory had failed during the recovery.
+    FailRecovery(PartitionId),
+    /// The log of the partition's lane reports space although it has too little.
+    ReportRoom(PartitionId),
+    /// Sends any bytes as a lane message to shard 0 of a broker. The payload leaves in two pieces.
+    SendLaneMessage { to: BrokerId, control: &'a [u8], payload: &'a [u8] },
+    /// Handles a lane message as if shard 0 of a broker had sent it.
+    ReceiveLaneMessage { from: BrokerId, control: &'a [u8], payload: &'a [u8] },
+}
+
+impl Shard {
+    /// A step with an intervention in place of an event. Returns false if a message could not be sent.
+    ///
+    /// # Panics
+    /// If the shard does not serve the named partition.
+    pub fn intervene(
+        &mut self,
+        now: Now,
+        intervention: Intervention<'_>,
+        memory: &mut dyn Memory,
+        effects: &mut Effects,
+    ) -> bool {
+        let (parts, cx) = &mut self.split(now, memory, effects);
+        let lane_of =
+            |partition| usize::from(parts.partitions.get(partition).expect("served").lane);
+        let mut is_sent = true;
+        match intervention {
+            Intervention::FailRecovery(partition) => {
+                let lane = &mut parts.lanes[lane_of(partition)];
+                lane.is_recovered = false;
+                lane.state = LaneState::Failed;
+            }
+            Intervention::ReportRoom(partition) => {
+                // The step is not finished, so that the test can deliver the turn itself.
+                parts.lanes[lane_of(partition)].is_busy = false;
+                return true;
+            }
+            Intervention::SendLaneMessage { to, control, payload } => {
+                let slot = copy_to_pool(cx.memory, payload).slot;
+                let half = payload.len() / 2;
+                let pieces =
+                    [Piece::new(slot, 0, half), Piece::new(slot, half, payload.len() - half)];
+                let pieces = if payload.is_empty() { &[] } else { &pieces[..] };
+                let kind = corelog_protocol::frame::FrameKind::PeerLane;
+                is_sent = parts.connections.send_peer(cx, to, ShardId(0), kind, control, pieces);
+                cx.memory.release(slot);
+            }
+            Intervention::ReceiveLaneMessage { from, control, payload } => {
+                let piece = copy_to_pool(cx.memory, payload);
+                _ = parts.on_lane_message(cx, from, ShardId(0), control, piece);
+                cx.memory.release(piece.slot);
+            }
+        }
+        parts.finish_step(cx);
+        is_sent
+    }
+
+    /// Length of a partition's list of long polls, with the entries of those that have ended.
+    pub fn fetch_waiter_count(&self, partition: PartitionId) -> usize {
+        self.parts.partitions.get(partition).expect("served").waiters.len()
+    }
+
+    /// Connections that wait for space in the partition's lane, first in line first.
+    pub fn connections_waiting_for(&self, partition: PartitionId) -> Vec<Conn> {
+        self.lane_of(partition).waiting.conns.iter().copied().collect()
+    }
+
+    /// Whether the log of the partition's lane has refused an append for lack of space.
+    pub fn is_lane_busy(&self, partition: PartitionId) -> bool {
+        self.lane_of(partition).is_busy
+    }
+
+    /// Number of segments of a lane's replica here.
+    pub fn segment_count(&self, lane: LaneId) -> usize {
+        let index = self.parts.lanes.index_of(lane).expect("a replica is here");
+        self.parts.lanes[usize::from(index)].log.segment_count()
+    }
+
+    /// Heap bytes that count against the memory budget.
+    pub fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    /// Whether a link to this broker is established.
+    pub fn is_linked_to(&self, broker: BrokerId) -> bool {
+        self.parts.connections.links.brokers_up().contains(&broker)
+    }
+
+    fn lane_of(&self, partition: PartitionId) -> &Lane {
+        &self.parts.lanes[usize::from(self.parts.partitions.get(partition).expect("served").lane)]
+    }
+}
+
+fn copy_to_pool(memory: &mut dyn Memory, bytes: &[u8]) -> Piece {
+    let slot = memory.allocate(bytes.len().max(1));
+    memory.bytes_mut(slot)[..bytes.len()].copy_from_slice(bytes);
+    Piece::new(slot, 0, bytes.len())
+}

@@ -1,0 +1,168 @@
+//! Configuration of one shard. Fixed while the shard lives, except `age` and the addresses in `cluster_brokers`.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use corelog_base::io::time::Nanos;
+use corelog_base::limits;
+use corelog_controller::balance::BalanceConfig;
+use corelog_coordinator::group::GroupSettings;
+use corelog_protocol::ids::{BrokerId, ClusterId, Incarnation, ShardId};
+
+/// Settings of a shard. A plain list that nothing changes but [`super::event::Event::DirectoriesAged`]; hence its many fields.
+#[derive(Clone, Debug)]
+pub struct ShardConfig {
+    pub shard: ShardId,
+    /// Number of shards of this broker, at least 1. May differ from boot to boot.
+    pub shards: u16,
+    pub cluster: ClusterId,
+    pub incarnation: Incarnation,
+    /// Number of data directories of this broker, at least 1. The metadata lane is in the first.
+    pub directories: u16,
+    /// Lanes led per shard. Recorded in the metadata at the first boot and ignored later.
+    pub lanes_per_shard: u16,
+    /// Size of a full segment in bytes, a multiple of `BLOCK_BYTES`.
+    pub segment_bytes: u64,
+    /// For the simulator: metadata segments are no larger than data segments, so that a run fills many of them. They
+    /// may be too small for a snapshot of all metadata that a broker can hold.
+    pub has_small_metadata: bool,
+    /// Batching while the disk is busy: with n commits of a lane in flight, the next one starts after n times this many
+    /// bytes.
+    pub gather_bytes: usize,
+    /// Commits of one lane that are being written or flushed: 1 to `COMMITS_IN_FLIGHT_MAX`.
+    pub commits_in_flight_max: usize,
+    /// Rate at which the shard reads sealed segments to verify their checksums. 0: never.
+    pub scrub_bytes_per_second: u64,
+    /// Free space of each data directory that batches leave to the cleaner. The logs keep a smaller reserve in any case.
+    pub free_bytes_min: u64,
+    /// Interval at which retention, compaction and the cleaner look for work.
+    pub retention_every: Nanos,
+    /// Memory budget in bytes, for everything that the shard holds for clients and commits.
+    pub memory_bytes: usize,
+    /// Largest frame after hello in bytes, control table and payload together.
+    pub frame_bytes_max: usize,
+    /// Client connections of this shard.
+    pub connections_max: u32,
+    /// Client connections of this shard from one IP address.
+    pub connections_per_address_max: u32,
+    /// This broker's id in its cluster. 1 for a single broker.
+    pub broker: BrokerId,
+    /// Random number drawn at each start of the broker, the same for all its shards. Distinguishes the processes of one
+    /// broker.
+    pub life: u64,
+    /// Age of the data directories, updated by [`super::event::Event::DirectoriesAged`]. 0: unknown.
+    pub age: u32,
+    /// Brokers that found the cluster, or existing members if this broker joins. Includes this broker; sorted by id.
+    /// The address is `None` until the host name resolves, see [`super::event::Event::AddressesResolved`]. Empty for a
+    /// single broker.
+    pub cluster_brokers: Vec<(BrokerId, Option<SocketAddr>)>,
+    /// Join an existing cluster: without metadata of its own, this broker never founds a new one.
+    pub join: bool,
+    /// Address that other brokers and clients connect to.
+    pub advertise: SocketAddr,
+    /// Rack of this broker. The replicas of a lane are spread over racks. Empty: no preference.
+    pub rack: Box<str>,
+    /// Replicas per lane, an odd number. Fewer if the cluster has fewer brokers.
+    pub replicas_default: u8,
+    /// A broker that has been unreachable for this long loses its leaderships.
+    pub detect: Nanos,
+    /// How this broker balances lane leaders by load while it leads the metadata. `None`: not at all.
+    pub balance: Option<BalanceConfig>,
+    pub groups: GroupSettings,
+    /// Keep histograms of stage times, and the slowest requests.
+    pub records_requests: bool,
+}
+
+impl ShardConfig {
+    /// Configuration of a single broker with all defaults.
+    pub fn new(shard: ShardId, shards: u16, cluster: ClusterId, incarnation: Incarnation) -> Self {
+        Self {
+            shard,
+            shards,
+            cluster,
+            incarnation,
+            directories: 1,
+            lanes_per_shard: limits::LANES_PER_SHARD_DEFAULT,
+            segment_bytes: limits::SEGMENT_BYTES_DEFAULT as u64,
+            has_small_metadata: false,
+            gather_bytes: limits::GATHER_BYTES_DEFAULT,
+            commits_in_flight_max: limits::COMMITS_IN_FLIGHT_MAX,
+            scrub_bytes_per_second: 0,
+            free_bytes_min: 0,
+            retention_every: Nanos::from_secs(1),
+            memory_bytes: limits::SHARD_MEMORY_BYTES_DEFAULT,
+            frame_bytes_max: limits::FRAME_BYTES_DEFAULT,
+            connections_max: limits::CONNECTIONS_DEFAULT,
+            connections_per_address_max: limits::CONNECTIONS_PER_ADDRESS_DEFAULT,
+            broker: BrokerId(1),
+            life: 1,
+            age: 0,
+            cluster_brokers: Vec::new(),
+            join: false,
+            advertise: SocketAddr::from((Ipv4Addr::LOCALHOST, limits::PORT_DEFAULT)),
+            rack: "".into(),
+            replicas_default: limits::REPLICAS_DEFAULT,
+            detect: Nanos::from_millis(limits::DETECT_MS_DEFAULT),
+            balance: None,
+            groups: GroupSettings::default(),
+            records_requests: true,
+        }
+    }
+
+    /// Whether this broker belongs to a cluster.
+    pub fn is_clustered(&self) -> bool {
+        !self.cluster_brokers.is_empty()
+    }
+
+    /// Checks all limits. The error describes the first violation for the operator.
+    pub fn check(&self) -> Result<(), String> {
+        let fail = |text: String| Err(text);
+        if self.shards == 0 || self.shards > limits::SHARDS_MAX || self.shard.0 >= self.shards {
+            return fail(format!(
+                "shard {} of {}: there must be 1 to {} shards, numbered from 0",
+                self.shard,
+                self.shards,
+                limits::SHARDS_MAX
+            ));
+        }
+        if self.directories == 0 {
+            return fail("at least one data directory is needed".into());
+        }
+        if self.lanes_per_shard == 0 || self.lanes_per_shard > limits::LANES_PER_SHARD_MAX {
+            return fail(format!("lanes_per_shard must be 1 to {}", limits::LANES_PER_SHARD_MAX));
+        }
+        let (least, most) = (limits::SEGMENT_BYTES_MIN as u64, limits::SEGMENT_BYTES_MAX as u64);
+        if !(least..=most).contains(&self.segment_bytes)
+            || !self.segment_bytes.is_multiple_of(limits::BLOCK_BYTES as u64)
+        {
+            return fail(format!(
+                "segment_bytes must be {least} to {most} and a multiple of {}",
+                limits::BLOCK_BYTES
+            ));
+        }
+        if !(limits::FRAME_BYTES_PRE_HELLO..=limits::FRAME_BYTES_HARD)
+            .contains(&self.frame_bytes_max)
+        {
+            return fail(format!(
+                "frame_bytes_max must be {} to {}",
+                limits::FRAME_BYTES_PRE_HELLO,
+                limits::FRAME_BYTES_HARD
+            ));
+        }
+        if self.memory_bytes < limits::SHARD_MEMORY_BYTES_MIN {
+            return fail(format!(
+                "memory_bytes must be at least {}",
+                limits::SHARD_MEMORY_BYTES_MIN
+            ));
+        }
+        if self.broker == BrokerId(0) {
+            return fail("the broker id must be at least 1".into());
+        }
+        if self.is_clustered() && self.cluster_brokers.iter().all(|(id, _)| *id != self.broker) {
+            return fail(format!(
+                "broker {} is missing in the list of the cluster's brokers",
+                self.broker
+            ));
+        }
+        Ok(())
+    }
+}

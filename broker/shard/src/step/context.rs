@@ -1,0 +1,37 @@
+//! What a step lends to the parts of a shard.
+
+use std::sync::Arc;
+
+use corelog_base::io::memory::Memory;
+use corelog_base::io::random::Random;
+use corelog_base::io::time::Now;
+use corelog_controller::view::View;
+use corelog_log::{Io, OpIds};
+
+use super::config::ShardConfig;
+use super::counters::ShardCounters;
+use super::effect::Effects;
+
+/// Everything that a handler may use without owning it: the arguments of `Shard::step`, and what all parts have in common.
+pub(crate) struct Cx<'a> {
+    pub now: Now,
+    pub memory: &'a mut dyn Memory,
+    pub effects: &'a mut Effects,
+    pub config: &'a mut ShardConfig,
+    /// The metadata that is in force on this shard.
+    pub view: &'a mut Arc<View>,
+    pub counters: &'a mut ShardCounters,
+    /// Heap bytes held on behalf of clients: fetch state, and batches on their way to another shard. Part of the memory
+    /// budget, see `admission`.
+    pub held_bytes: &'a mut usize,
+    /// Issues the numbers of disk orders.
+    pub ops: &'a mut OpIds,
+    pub random: &'a mut Random,
+}
+
+impl Cx<'_> {
+    /// The part that a log needs.
+    pub fn io(&mut self) -> Io<'_> {
+        Io { now: self.now, memory: self.memory, disk_queue: self.effects, ops: self.ops }
+    }
+}

@@ -1,0 +1,103 @@
+//! Effects: orders of a shard to its driver.
+//!
+//! The effects of one step are unordered, with one exception. `Send`s of one connection leave in the order given, and
+//! `Close { after_sends: true }` follows them. An effect owns a reference to each memory slot that it names; the driver
+//! releases it on completion. Exception: the target of `Receive` stays the shard's.
+
+use std::net::SocketAddr;
+use std::ops::Range;
+
+use corelog_base::io::connection::{Conn, DialId, SendQueue};
+use corelog_base::io::disk::{DiskOrder, DiskQueue, OpId};
+use corelog_base::io::memory::Piece;
+use corelog_base::io::time::Monotonic;
+use corelog_protocol::ids::ShardId;
+
+use crate::step::message::ShardMessage;
+
+#[derive(Debug)]
+pub enum Effect {
+    /// Read from the connection. Without a target: into the shared receive buffer, until `Pause`. With a target: into
+    /// that range, once; after its `Received` the shard orders the next read.
+    Receive {
+        conn: Conn,
+        target: Option<Piece>,
+    },
+    /// Stop reading until the next `Receive`. The remote side feels TCP back-pressure.
+    Pause {
+        conn: Conn,
+    },
+    /// Send `Effects::pieces[pieces]` in order, then report `Sent`.
+    Send {
+        conn: Conn,
+        pieces: Range<u32>,
+    },
+    Close {
+        conn: Conn,
+        after_sends: bool,
+    },
+    /// Connect to a shard of another broker, and report `Dialed` within about a second.
+    Dial {
+        dial: DialId,
+        address: SocketAddr,
+        shard: ShardId,
+    },
+    Disk {
+        op: OpId,
+        order: DiskOrder,
+    },
+    SendToShard {
+        to: ShardId,
+        message: Box<ShardMessage>,
+    },
+    /// Deliver `Event::Turn` after everything that is ready now.
+    Turn,
+    /// Deliver `Event::Woken` at this time. Replaces the previous deadline.
+    Wake {
+        at: Monotonic,
+    },
+    /// Recovery is complete: accept connections.
+    Ready,
+    /// All logs are durable and closed. The shard takes no more events.
+    Stopped,
+}
+
+/// Effects of one step. The buffers are reused from step to step.
+#[derive(Debug, Default)]
+pub struct Effects {
+    pub list: Vec<Effect>,
+    pub pieces: Vec<Piece>,
+}
+
+impl Effects {
+    pub fn push(&mut self, effect: Effect) {
+        self.list.push(effect);
+    }
+
+    /// Orders these pieces to be sent on the connection.
+    pub fn send(&mut self, conn: Conn, pieces: impl IntoIterator<Item = Piece>) {
+        let start = self.pieces.len() as u32;
+        self.pieces.extend(pieces);
+        let end = self.pieces.len() as u32;
+        assert!(end > start, "an empty send would never complete");
+        self.list.push(Effect::Send { conn, pieces: start..end });
+    }
+
+    /// Empties both lists but keeps their capacity.
+    pub fn clear(&mut self) {
+        self.list.clear();
+        self.pieces.clear();
+    }
+}
+
+impl DiskQueue for Effects {
+    fn push_disk_order(&mut self, op: OpId, order: DiskOrder) {
+        self.push(Effect::Disk { op, order });
+    }
+}
+
+impl SendQueue for Effects {
+    fn push_send(&mut self, conn: Conn, pieces: impl IntoIterator<Item = Piece>) {
+        self.send(conn, pieces);
+    }
+}

@@ -1,0 +1,56 @@
+//! Events: everything that can happen to a shard. The driver or the simulator delivers them to [`crate::Shard::step`].
+
+use std::net::SocketAddr;
+
+use corelog_base::io::connection::{Conn, DialId, RemoteAddr};
+use corelog_base::io::disk::{DiskDone, OpId};
+use corelog_base::io::memory::Piece;
+use corelog_protocol::ids::{BrokerId, ShardId};
+use corelog_protocol::message::HealthReply;
+
+use super::message::ShardMessage;
+use crate::CoreSample;
+
+#[derive(Debug)]
+pub enum Event {
+    /// First event of a shard's life: recover, then serve.
+    Start,
+    /// A client or broker has connected to this shard. The driver has already read the preamble, which names the shard.
+    Opened { conn: Conn, peer: RemoteAddr },
+    /// Result of `Effect::Dial`; `conn` is `None` if it failed. The driver has sent the preamble and nothing else.
+    Dialed { dial: DialId, conn: Option<Conn> },
+    /// The remote host refused the connection: no process listens at the address.
+    DialRefused { dial: DialId },
+    /// Bytes from a connection. They lie in the shared receive buffer, which the shard may read only during this step,
+    /// or in the target of the connection's last `Effect::Receive`.
+    Received { conn: Conn, piece: Piece },
+    /// The connection's oldest `Effect::Send` was handed to the kernel in full.
+    Sent { conn: Conn },
+    /// Last event of a connection: the remote side closed it, or `Effect::Close` was carried out. Incomplete sends
+    /// never complete; the driver has released their memory.
+    Closed { conn: Conn },
+    /// A disk operation is complete.
+    Disk { op: OpId, done: DiskDone },
+    /// A message from another shard of this broker.
+    FromShard { from: ShardId, message: Box<ShardMessage> },
+    /// Host names in the configuration resolve to new addresses. Brokers that are not listed keep theirs.
+    AddressesResolved { brokers: Vec<(BrokerId, SocketAddr)> },
+    /// The driver has raised the age stored in the data directories, and flushed it. Only for shard 0. The age exposes
+    /// disks that were restored from an old copy.
+    DirectoriesAged { age: u32 },
+    /// This broker has a new health report for the other brokers. Only for shard 0.
+    HealthReported { report: Vec<u8> },
+    /// The health evaluation has a new answer for clients.
+    HealthEvaluated { reply: HealthReply },
+    /// Free space of each data directory, measured every few seconds. Only for reports to the operator.
+    SpaceMeasured { free_bytes: Vec<u64> },
+    /// The shard's use of its core, sampled ten times per second. Only for reports to the operator.
+    CoreSampled(CoreSample),
+    /// Answer to `Effect::Turn`: everything that was ready has been delivered. The shard does the work that it
+    /// postponed.
+    Turn,
+    /// The deadline of the last `Effect::Wake` has passed.
+    Woken,
+    /// Stop in good order: refuse new requests, make acknowledged batches durable, then report `Effect::Stopped`.
+    Stop,
+}

@@ -1,0 +1,77 @@
+//! Settings of a lane's log, from the settings of its shard: sizes, and shares of the memory.
+
+use corelog_base::io::disk::DirectoryId;
+use corelog_base::limits::{
+    BLOCK_BYTES, BODY_BYTES_HARD, COMMIT_BYTES_TARGET, FRAME_BYTES_HARD, METADATA_BODY_BYTES_MAX,
+    METADATA_SEGMENT_BYTES, PRODUCER_BYTES, PRODUCER_IMAGE_BYTES, RESERVE_BYTES_MAX,
+    SEGMENT_BYTES_FIRST, UNCOMMITTED_BYTES,
+};
+use corelog_log::LogConfig;
+use corelog_protocol::batch::RECORDS_PER_BATCH_MAX;
+use corelog_protocol::ids::LaneId;
+
+use super::config::ShardConfig;
+
+/// Largest body of an entry that a segment takes. The segment also needs space for headers, a checkpoint and a footer.
+pub(crate) fn entry_body_bytes_max(segment_bytes: u64) -> usize {
+    (segment_bytes as usize).saturating_sub(8 * BLOCK_BYTES)
+}
+
+pub(crate) fn log_config(
+    shard: &ShardConfig,
+    id: LaneId,
+    directory: DirectoryId,
+    owner: u16,
+) -> LogConfig {
+    let mut config = LogConfig::new(id, directory, shard.cluster, shard.incarnation, owner);
+    let is_metadata = id == LaneId::METADATA;
+    let metadata_bytes = match shard.has_small_metadata {
+        true => shard.segment_bytes.min(METADATA_SEGMENT_BYTES as u64),
+        false => METADATA_SEGMENT_BYTES as u64,
+    };
+    config.segment_bytes = if is_metadata { metadata_bytes } else { shard.segment_bytes };
+    let fits = entry_body_bytes_max(config.segment_bytes);
+    let body_bytes_max = match is_metadata {
+        true => METADATA_BODY_BYTES_MAX,
+        false => shard.frame_bytes_max.min(BODY_BYTES_HARD),
+    };
+    config.body_bytes_max = body_bytes_max.min(fits) as u32;
+    config.segment_bytes_first = config.segment_bytes.min(SEGMENT_BYTES_FIRST as u64);
+    config.records_per_entry_max = RECORDS_PER_BATCH_MAX;
+    let lanes = u64::from(shard.lanes_per_shard).max(1);
+    config.tail_cache_bytes = match is_metadata {
+        true => 0,
+        false => (shard.memory_bytes / 32 / lanes as usize).max(4 * BLOCK_BYTES),
+    };
+    // An eighth of the memory for reads from the disk, so that lagging consumers do not crowd out producers.
+    config.read_bytes_max = shard.memory_bytes / 8 / lanes as usize;
+    // Commits must leave room for everything else if the memory budget is small.
+    let share = shard.memory_bytes / 4 / lanes as usize;
+    // A commit is never larger than its segment.
+    let commit_bytes = COMMIT_BYTES_TARGET.min(config.segment_bytes as usize);
+    config.commits_in_flight_max = (share / commit_bytes).clamp(1, shard.commits_in_flight_max);
+    config.key_table_bytes = shard.memory_bytes / 16 / lanes as usize;
+    config.retention_every = shard.retention_every;
+    config.gather_bytes = shard.gather_bytes;
+    // The lanes of a shard share the rate.
+    config.scrub_bytes_per_second = match is_metadata {
+        true => 0,
+        false => shard.scrub_bytes_per_second.div_ceil(lanes),
+    };
+    // The producer table must fit into an eighth of a segment as a checkpoint, into a frame to another broker, and
+    // into a sixteenth of the memory.
+    let checkpoint_bytes = (config.segment_bytes as usize / 8).min(FRAME_BYTES_HARD / 2);
+    let producers = (checkpoint_bytes / PRODUCER_IMAGE_BYTES)
+        .min(shard.memory_bytes / 16 / lanes as usize / PRODUCER_BYTES);
+    config.producers_max = config.producers_max.min(producers).max(16);
+    // Taken from the quarter of the memory that clients cannot fill with data.
+    let uncommitted = shard.memory_bytes / 4 / lanes as usize / UNCOMMITTED_BYTES;
+    config.uncommitted_max = config.uncommitted_max.min(uncommitted).max(1_000);
+    if !is_metadata {
+        let for_metadata = RESERVE_BYTES_MAX as u64 / 3;
+        config.reserve_least_bytes = (4 * metadata_bytes).min(for_metadata);
+        let least = config.reserve_least_bytes + (8 * shard.segment_bytes).min(2 * for_metadata);
+        config.reserve_bytes = least.max(shard.free_bytes_min);
+    }
+    config
+}

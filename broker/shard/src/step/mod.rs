@@ -1,0 +1,11 @@
+//! What a step takes and gives: events, effects, messages between shards, and the context that all handlers get.
+
+pub mod admission;
+pub mod config;
+pub mod context;
+pub mod counters;
+pub mod effect;
+pub mod event;
+pub mod log_config;
+pub mod message;
+pub mod timers;

@@ -1,0 +1,155 @@
+//! Hello: the first request of a client connection. Checks protocol version and cluster, and enforces connection
+//! limits.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::Ipv6Addr;
+
+use corelog_base::io::connection::{Conn, RemoteAddr};
+use corelog_base::io::time::Nanos;
+use corelog_base::limits::RETRY_AFTER_MS;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::frame::FrameHeader;
+use corelog_protocol::message::{ErrorReply, Hello, HelloReply};
+use corelog_protocol::produce::Produce;
+
+use super::connections::Connections;
+use crate::Cx;
+use crate::cluster::REMOVED;
+use crate::parts::receive::Flow;
+use crate::step::config::ShardConfig;
+use crate::step::log_config::entry_body_bytes_max;
+use crate::step::message::Refusal;
+use crate::wire::session::{Phase, Role, Session, Wait};
+
+const SOFTWARE: &str = concat!("corelogd ", env!("CARGO_PKG_VERSION"));
+
+/// Has no time to retry, by which clients tell it from a connection limit.
+const ONLY_SLOW: Refusal =
+    Refusal::new(ErrorCode::Overloaded, "the connection to be replaced is slow, not dead: keep it");
+
+/// A frame counts as arriving for this long after its latest bytes.
+const ARRIVING: Nanos = Nanos::from_millis(500);
+
+/// The bits of a connection's name that hold its index.
+const INDEX_MASK: u64 = (1 << 24) - 1;
+
+/// Name of a connection for its client, never 0. Any client that knows the name can close the connection, so the bits above the index
+/// are a hash that includes the random number of this process.
+fn name_of(config: &ShardConfig, conn: Conn) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (config.life, config.broker.0, config.shard.0, conn.index, conn.generation).hash(&mut hasher);
+    (hasher.finish() & !INDEX_MASK).max(INDEX_MASK + 1) | u64::from(conn.index)
+}
+
+/// Whether a connection has a reason to leave a ping unanswered: the batch before the ping waits for the disk, or is
+/// still arriving. A new connection would only carry the same bytes again.
+fn is_only_slow(cx: &Cx<'_>, session: &Session) -> bool {
+    let incoming = &session.incoming;
+    let is_arriving =
+        incoming.held_bytes() > 0 && cx.now.monotonic < incoming.last_byte_at + ARRIVING;
+    is_arriving || matches!(session.wait, Wait::Lane(_) | Wait::Turn)
+}
+
+impl Connections {
+    pub(crate) fn on_hello(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        header: &FrameHeader,
+        hello: &Hello,
+    ) -> Flow {
+        let kind = header.kind.to_wire();
+        let Some(version) = hello.common_version() else {
+            cx.counters.frames_unsupported += 1;
+            self.refuse_unsupported(cx, conn, header.correlation, kind);
+            self.close(cx, conn, true);
+            return Flow::Done;
+        };
+        if cx.view.is_self_removed() {
+            self.refuse_conn(cx, conn, header.correlation, kind, REMOVED);
+            self.close(cx, conn, true);
+            return Flow::Done;
+        }
+        // A client that knew another incarnation of this broker may hold offsets that never existed here. It must look
+        // up its topics again.
+        let is_stranger = hello.cluster.is_some_and(|cluster| cluster != cx.config.cluster)
+            || hello.incarnation.is_some_and(|incarnation| incarnation != cx.config.incarnation);
+        if is_stranger {
+            let refusal = Refusal::new(
+                ErrorCode::WrongCluster,
+                "the cluster id or the incarnation differs: look up the topics again",
+            );
+            self.refuse_conn(cx, conn, header.correlation, kind, refusal);
+            self.close(cx, conn, true);
+            return Flow::Done;
+        }
+        let Some(peer) = self.sessions.answerable(conn).map(|session| session.peer) else {
+            return Flow::Done;
+        };
+        let replaced = self.named(cx.config, hello.replaces);
+        if replaced.is_some_and(|it| is_only_slow(cx, it)) {
+            self.refuse_conn(cx, conn, header.correlation, kind, ONLY_SLOW);
+            self.close(cx, conn, true);
+            return Flow::Done;
+        }
+        // The counts include this connection and the replaced one. A replacement from the same address raises neither.
+        let is_exchange = replaced.is_some_and(|it| it.peer.address == peer.address);
+        let replaced = replaced.map(|it| it.conn);
+        if !is_exchange && self.is_at_connection_limit(cx, peer, 1 + u32::from(replaced.is_some()))
+        {
+            cx.counters.connections_refused += 1;
+            let reason = self.report_connection_limit(cx, peer);
+            let mut error = ErrorReply::new(ErrorCode::Overloaded, kind, &reason);
+            error.retry_after_ms = RETRY_AFTER_MS;
+            self.send_error(cx, conn, header.correlation, &error);
+            self.close(cx, conn, true);
+            return Flow::Done;
+        }
+        if let Some(replaced) = replaced {
+            // Late bytes of the old connection would put batches of level `none` behind newer ones.
+            self.close(cx, replaced, false);
+        }
+        if let Some(session) = self.sessions.answerable(conn) {
+            session.phase = Phase::Open;
+        }
+        // Clients size their batches by this limit, so it must cover that of a small segment.
+        let fits = entry_body_bytes_max(cx.config.segment_bytes) + Produce::CONTROL_BYTES;
+        let reply = HelloReply {
+            version,
+            cluster: cx.config.cluster,
+            incarnation: cx.config.incarnation,
+            shard: cx.config.shard,
+            shards: cx.config.shards,
+            frame_bytes_max: cx.config.frame_bytes_max.min(fits) as u32,
+            software: SOFTWARE.to_owned(),
+            connection: name_of(cx.config, conn),
+        };
+        self.send_message(cx, conn, header.correlation, &reply);
+        Flow::Done
+    }
+
+    /// The open client session with this name.
+    fn named(&self, config: &ShardConfig, name: u64) -> Option<&Session> {
+        let session = self.sessions.at_index((name & INDEX_MASK) as usize)?;
+        let is_open = session.role == Role::Client && session.phase == Phase::Open;
+        (is_open && name_of(config, session.conn) == name).then_some(session)
+    }
+
+    /// Returns the limit that keeps this client out, as a sentence, and logs it once a minute.
+    pub(crate) fn report_connection_limit(&mut self, cx: &Cx<'_>, peer: RemoteAddr) -> String {
+        let address = Ipv6Addr::from(peer.address).to_canonical();
+        let (all, each) = (cx.config.connections_max, cx.config.connections_per_address_max);
+        let reason = match self.sessions.count_from(peer) > each {
+            true => format!(
+                "too many connections from {address} ({each}: `network.connections_per_address_max`)"
+            ),
+            false => format!(
+                "too many connections ({all}: `network.connections_max`, or the limit of open files)"
+            ),
+        };
+        if self.warnings.connection_limit.is_due(cx.now.monotonic) {
+            tracing::warn!("connection rejected: {reason}");
+        }
+        reason
+    }
+}

@@ -1,0 +1,186 @@
+//! Outbound links: dialing, and dialing again after a loss.
+
+use std::net::{IpAddr, SocketAddr};
+
+use corelog_base::io::connection::{Conn, DialId, RemoteAddr};
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::limits::{REDIAL_MS_MAX, REDIAL_MS_MIN};
+use corelog_protocol::ids::BrokerId;
+
+use super::{LinkState, Links, PeerShard};
+use crate::Cx;
+use crate::step::effect::Effect;
+use crate::wire::connections::Connections;
+use crate::wire::session::{Role, Session};
+
+impl Links {
+    /// Dials the links that are due.
+    pub fn dial(&mut self, cx: &mut Cx<'_>) {
+        if cx.now.monotonic < self.due_at {
+            return;
+        }
+        let mut due_at = Monotonic(u64::MAX);
+        for (&(_, shard), link) in &mut self.links {
+            let LinkState::Waiting { until } = link.state else { continue };
+            if cx.now.monotonic < until {
+                due_at = due_at.min(until);
+                continue;
+            }
+            let dial = DialId(self.next_dial);
+            self.next_dial += 1;
+            link.state = LinkState::Dialing { dial };
+            cx.counters.peer_dials += 1;
+            cx.effects.push(Effect::Dial { dial, address: link.address, shard });
+        }
+        self.due_at = due_at;
+    }
+
+    /// Schedules the next attempt. The wait about doubles each time, and half of it is random.
+    pub fn schedule_redial(&mut self, cx: &mut Cx<'_>, place: PeerShard) {
+        let Some(link) = self.links.get_mut(&place) else { return };
+        let half = link.backoff.0 / 2;
+        let wait = Nanos(half + cx.random.below(half.max(1)));
+        let until = cx.now.monotonic + wait;
+        link.backoff = Nanos((2 * link.backoff.0).min(Nanos::from_millis(REDIAL_MS_MAX).0));
+        link.state = LinkState::Waiting { until };
+        self.due_at = self.due_at.min(until);
+    }
+
+    /// A new process of this broker is running: dials its links at once. Only once per process, since two brokers that
+    /// reject each other would otherwise dial without pause.
+    pub fn redial_now(&mut self, cx: &Cx<'_>, broker: BrokerId) {
+        for (_, link) in self.links.iter_mut().filter(|((to, _), _)| *to == broker) {
+            if let LinkState::Waiting { until } = &mut link.state {
+                *until = cx.now.monotonic;
+                link.backoff = Nanos::from_millis(REDIAL_MS_MIN);
+                self.due_at = cx.now.monotonic;
+            }
+        }
+    }
+
+    /// The destination of a refused connection attempt, if the link to it was up before.
+    pub fn lost_destination(&self, dial: DialId) -> Option<PeerShard> {
+        let mut links = self.links.iter();
+        let found = links.find(|(_, link)| link.state == LinkState::Dialing { dial });
+        found.filter(|(_, link)| link.was_up).map(|(place, _)| *place)
+    }
+
+    /// An inbound or outbound link is closed. Returns an established link that was lost.
+    pub fn on_closed(&mut self, cx: &mut Cx<'_>, conn: Conn, role: Role) -> Option<PeerShard> {
+        match role {
+            Role::Client => None,
+            Role::Peer { broker, shard } => {
+                let place = (broker, shard);
+                if self.incoming.get(&place) == Some(&conn) {
+                    self.incoming.remove(&place);
+                }
+                None
+            }
+            Role::Dialed { broker, shard } => {
+                let place = (broker, shard);
+                let link = self.links.get_mut(&place)?;
+                match link.state {
+                    LinkState::Handshake { conn: own } if own == conn => {
+                        link.try_next_address();
+                        self.schedule_redial(cx, place);
+                        None
+                    }
+                    LinkState::Up { conn: own, .. } if own == conn => {
+                        // The link was working, so the first attempt comes soon.
+                        link.backoff = Nanos::from_millis(REDIAL_MS_MIN);
+                        link.was_up = true;
+                        self.schedule_redial(cx, place);
+                        Some(place)
+                    }
+                    _ => None,
+                }
+            }
+        }
+    }
+
+    /// Whether this address belongs to the host of a known broker.
+    pub fn is_host_of_broker(&self, cx: &Cx<'_>, peer: RemoteAddr) -> bool {
+        let is_there = |address: &SocketAddr| peer_of(*address).address == peer.address;
+        cx.config.cluster_brokers.iter().filter_map(|(_, address)| address.as_ref()).any(is_there)
+            || self.links.values().any(|link| link.addresses.iter().any(is_there))
+    }
+}
+
+impl Connections {
+    /// Result of a connection attempt.
+    pub(super) fn on_dialed(
+        &mut self,
+        cx: &mut Cx<'_>,
+        dial: DialId,
+        conn: Option<Conn>,
+        is_stopping: bool,
+    ) {
+        let mut links = self.links.links.iter_mut();
+        let found = links.find(|(_, link)| link.state == LinkState::Dialing { dial });
+        let Some((&place, link)) = found.filter(|_| !is_stopping) else {
+            if let Some(conn) = conn {
+                // The link is no longer needed.
+                cx.effects.push(Effect::Close { conn, after_sends: false });
+            }
+            return;
+        };
+        let Some(conn) = conn else {
+            link.try_next_address();
+            return self.links.schedule_redial(cx, place);
+        };
+        link.state = LinkState::Handshake { conn };
+        let (broker, shard) = place;
+        let mut session = Session::new(conn, peer_of(link.address));
+        session.role = Role::Dialed { broker, shard };
+        self.sessions.insert(session);
+        self.send_hello(cx, conn);
+        self.order_receive(cx, conn, None);
+        self.watch(conn);
+    }
+
+    /// Removes a link that is no longer needed. Returns whether it was established.
+    pub(super) fn remove_link(&mut self, cx: &mut Cx<'_>, place: PeerShard) -> bool {
+        let Some(link) = self.links.links.remove(&place) else { return false };
+        match link.state {
+            LinkState::Handshake { conn } => self.close(cx, conn, true),
+            LinkState::Up { conn, .. } => {
+                self.close(cx, conn, true);
+                return true;
+            }
+            // The connection is closed when it arrives: no link refers to it.
+            LinkState::Waiting { .. } | LinkState::Dialing { .. } => {}
+        }
+        false
+    }
+
+    /// Closes links to a former process of this broker.
+    pub(super) fn close_links_to_former_process(
+        &mut self,
+        cx: &mut Cx<'_>,
+        broker: BrokerId,
+        life: u64,
+    ) {
+        let stale: Vec<Conn> = self
+            .links
+            .links
+            .values()
+            .filter_map(|link| match link.state {
+                LinkState::Up { conn, other } if other.broker == broker && other.life != life => {
+                    Some(conn)
+                }
+                _ => None,
+            })
+            .collect();
+        for conn in stale {
+            self.close(cx, conn, false);
+        }
+    }
+}
+
+fn peer_of(address: SocketAddr) -> RemoteAddr {
+    let octets = match address.ip() {
+        IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
+        IpAddr::V6(ip) => ip.octets(),
+    };
+    RemoteAddr { address: octets, port: address.port() }
+}

@@ -1,0 +1,211 @@
+//! Handshake between brokers: both sides identify themselves before any other message.
+//!
+//! It keeps out brokers of other clusters, removed brokers, and brokers with a replaced or outdated disk. Such a disk
+//! may have lost votes, so the broker could vote twice.
+
+use corelog_base::io::connection::Conn;
+use corelog_base::io::time::Nanos;
+use corelog_base::limits::{KNOWN_PEERS_MAX, REDIAL_MS_MAX, REDIAL_MS_MIN};
+use corelog_controller::view::View;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::frame::FrameHeader;
+use corelog_protocol::ids::{BrokerId, Incarnation};
+use corelog_protocol::message::ErrorReply;
+use corelog_protocol::peer::{PEER_VERSION, PeerHello, PeerHelloReply, PeerIdentity, PeerRelation};
+
+use super::{LinkState, Links, PeerShard};
+use crate::cluster::REMOVED;
+use crate::step::message::Refusal;
+use crate::wire::connections::Connections;
+use crate::wire::session::{Phase, Role};
+use crate::{Cx, ShardConfig};
+
+/// Maximum number of rejection reasons that a process logs.
+const REFUSALS_LOGGED_MAX: usize = 16;
+
+fn identity(config: &ShardConfig) -> PeerIdentity {
+    PeerIdentity {
+        cluster: config.cluster,
+        broker: config.broker,
+        incarnation: config.incarnation,
+        life: config.life,
+        shard: config.shard,
+        shards: config.shards,
+        age: config.age,
+    }
+}
+
+/// Whether the broker's disks are an old copy, by the age recorded in the metadata.
+pub(super) fn has_stale_disks(view: &View, from: &PeerIdentity) -> bool {
+    let known = view.broker(from.broker);
+    known.is_some_and(|known| known.is_disk_rollback(from.life, from.age))
+}
+
+impl Links {
+    /// Checks the identity of a broker against the metadata and earlier handshakes, and remembers it. Returns whether
+    /// this is a new process of the broker.
+    pub fn check_identity(
+        &mut self,
+        cx: &Cx<'_>,
+        from: &PeerIdentity,
+        is_gone: bool,
+    ) -> Result<bool, Refusal> {
+        let refuse = |reason| Err(Refusal::new(ErrorCode::WrongCluster, reason));
+        if !cx.config.is_clustered() {
+            return refuse("this broker is not part of a cluster");
+        }
+        if from.cluster != cx.config.cluster {
+            return refuse("the cluster id differs");
+        }
+        if from.broker == cx.config.broker {
+            return refuse("the dialed broker has the same id");
+        }
+        if is_gone {
+            return Err(REMOVED);
+        }
+        if self.known_incarnation(cx, from.broker).is_some_and(|known| known != from.incarnation) {
+            return refuse(
+                "this broker id is registered with another data directory: its disk was replaced",
+            );
+        }
+        if has_stale_disks(cx.view, from) {
+            return refuse(
+                "the data directories are an outdated copy: later votes are missing on them",
+            );
+        }
+        if self.known_identities.len() >= KNOWN_PEERS_MAX
+            && !self.known_identities.contains_key(&from.broker)
+        {
+            return refuse("too many brokers");
+        }
+        let before = self.known_identities.insert(from.broker, *from);
+        // Handshakes can arrive out of order. A lower age marks an older process.
+        Ok(before.is_none_or(|before| before.life != from.life && before.age <= from.age))
+    }
+
+    /// The incarnation that a broker must have, if known.
+    ///
+    /// Registered brokers: the one in the metadata. Founders that are not registered yet, and removed brokers that
+    /// still vote: the one from the first handshake with this process, since they may have voted. Brokers that are
+    /// joining have not voted, so their disks may still be replaced.
+    fn known_incarnation(&self, cx: &Cx<'_>, broker: BrokerId) -> Option<Incarnation> {
+        if let Some(record) = cx.view.broker(broker) {
+            return Some(record.incarnation);
+        }
+        let state = cx.view.state();
+        let mut listed = cx.config.cluster_brokers.iter();
+        // All founders have registered before lanes exist.
+        let begins = state.lanes().is_empty() && listed.any(|(id, _)| *id == broker);
+        let may_vote = begins || state.is_removed(broker);
+        self.known_identities.get(&broker).map(|met| met.incarnation).filter(|_| may_vote)
+    }
+
+    /// Whether both brokers can belong to the same cluster, by their metadata. If not, this broker sends nothing: a
+    /// newly founded cluster could overwrite the data of an existing one. Both sides notice, since both dial.
+    pub fn shares_metadata(&mut self, relation: PeerRelation, reply: &PeerHelloReply) -> bool {
+        let broker = reply.from.broker;
+        let can_share = relation.agrees_with(reply.relation);
+        if !can_share && self.refusals.insert(format!("metadata of {broker}")) {
+            tracing::error!(
+                %broker,
+                "the other broker is in another cluster of the same `cluster.id`, and the two take no part with each other: \
+                 start the one that has nothing yet with an empty data directory and `cluster.join = true`"
+            );
+        }
+        can_share
+    }
+
+    /// Logs why another broker rejected this one. Each reason once.
+    pub fn log_refusal(&mut self, by: BrokerId, error: &ErrorReply) {
+        let refusals = &mut self.refusals;
+        if refusals.len() < REFUSALS_LOGGED_MAX && refusals.insert(error.message.clone()) {
+            let reason = &error.message;
+            tracing::error!(%by, %reason, "another broker rejected this one");
+        }
+    }
+}
+
+impl Connections {
+    /// Sends this broker's identity to the broker that was dialed.
+    pub(super) fn send_hello(&mut self, cx: &mut Cx<'_>, conn: Conn) {
+        let hello = PeerHello { version: PEER_VERSION, from: identity(cx.config) };
+        self.send_bytes(cx, conn, &hello.encode_frame());
+    }
+
+    /// Refuses a broker whose version is too old or too new. That broker logs the reason.
+    pub(super) fn refuse_version(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        header: &FrameHeader,
+        hello: &PeerHello,
+    ) {
+        cx.counters.peer_hellos_refused += 1;
+        let reason = format!(
+            "broker {} has version {} of the protocol between brokers, and broker {} (corelogd {}) has version \
+             {PEER_VERSION}: upgrade all brokers by one version at a time",
+            hello.from.broker,
+            hello.version,
+            cx.config.broker,
+            env!("CARGO_PKG_VERSION"),
+        );
+        let mut error = ErrorReply::new(ErrorCode::Unsupported, header.kind.to_wire(), &reason);
+        error.versions = (PEER_VERSION - 1, PEER_VERSION);
+        self.send_error(cx, conn, header.correlation, &error);
+        self.close(cx, conn, true);
+    }
+
+    /// Accepts an inbound link whose handshake was correct.
+    pub(super) fn accept_link(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        hello: &PeerHello,
+        relation: PeerRelation,
+    ) {
+        let from = hello.from;
+        // Links to the broker's former process are dead, even if the network has not noticed yet.
+        self.close_links_to_former_process(cx, from.broker, from.life);
+        let place = (from.broker, from.shard);
+        if let Some(older) = self.links.incoming.insert(place, conn) {
+            // Messages in flight on the older link must not arrive after messages on this one.
+            self.close(cx, older, false);
+        }
+        self.sessions.set_role(conn, Role::Peer { broker: from.broker, shard: from.shard });
+        if let Some(session) = self.sessions.answerable(conn) {
+            session.phase = Phase::Open;
+        }
+        let version = hello.version.min(PEER_VERSION);
+        let relation = if version == 1 { PeerRelation::Known } else { relation };
+        let reply = PeerHelloReply { version, from: identity(cx.config), relation };
+        self.send_bytes(cx, conn, &reply.encode_frame());
+    }
+
+    /// An outbound link is established, unless it was replaced meanwhile. Returns whether it is.
+    pub(super) fn establish_link(
+        &mut self,
+        conn: Conn,
+        place: PeerShard,
+        other: PeerIdentity,
+    ) -> bool {
+        let Some(link) = self.links.links.get_mut(&place) else { return false };
+        if link.state != (LinkState::Handshake { conn }) {
+            return false;
+        }
+        link.state = LinkState::Up { conn, other };
+        link.was_up = false;
+        link.backoff = Nanos::from_millis(REDIAL_MS_MIN);
+        if let Some(session) = self.sessions.answerable(conn) {
+            session.phase = Phase::Open;
+        }
+        true
+    }
+
+    /// The handshake failed: closes the connection, and waits long before the next attempt.
+    pub(super) fn close_refused(&mut self, cx: &mut Cx<'_>, conn: Conn, place: super::PeerShard) {
+        if let Some(link) = self.links.links.get_mut(&place) {
+            link.backoff = Nanos::from_millis(REDIAL_MS_MAX);
+        }
+        self.close(cx, conn, false);
+    }
+}

@@ -1,0 +1,151 @@
+//! Links to the other brokers of a cluster.
+//!
+//! ```text
+//! Waiting ─▶ Dialing ─▶ Handshake ─▶ Up ─▶ (connection lost) ─▶ Waiting …
+//! ```
+//! A shard keeps one link to each remote shard that it sends messages to ([`wanted`]). A link carries messages in one
+//! direction. For the other direction the remote broker dials a link of its own ([`handshake`]).
+//!
+//! Messages may be lost: together with their link, or because there is none ([`send`]). Messages of one link arrive in
+//! order, and never after messages of a later link from the same shard. Received messages go to their handlers by kind
+//! ([`events`]).
+
+mod dialing;
+mod events;
+mod handshake;
+mod send;
+mod wanted;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use corelog_base::io::connection::{Conn, DialId};
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_controller::BROKERS_MAX;
+use corelog_protocol::ids::{BrokerId, ShardId};
+use corelog_protocol::peer::PeerIdentity;
+
+/// A shard of another broker.
+type PeerShard = (BrokerId, ShardId);
+
+#[derive(Debug)]
+pub(crate) struct Links {
+    /// Outbound links, by destination.
+    links: BTreeMap<PeerShard, Link>,
+    /// Inbound links, by sender. Only the newest of each.
+    incoming: BTreeMap<PeerShard, Conn>,
+    /// Identity that each broker gave in its last handshake with this process.
+    known_identities: BTreeMap<BrokerId, PeerIdentity>,
+    /// Version of the view from which `links` was computed. `None`: compute them again.
+    view_version: Option<u64>,
+    /// When the next link is to be dialed.
+    pub due_at: Monotonic,
+    next_dial: u64,
+    /// Buffer for the control part of the frame being handled.
+    control: Vec<u8>,
+    /// Addresses learned from brokers themselves. The configuration and the view may lack a broker that joins, or have
+    /// an old address of one that was down.
+    announced_addresses: BTreeMap<BrokerId, SocketAddr>,
+    /// Reasons why other brokers rejected this one. Each is logged once.
+    refusals: BTreeSet<String>,
+}
+
+#[derive(Debug)]
+struct Link {
+    /// Address of the current or next attempt.
+    address: SocketAddr,
+    /// All known addresses, the most likely first. A broker that has moved is not at the address in the view.
+    addresses: Vec<SocketAddr>,
+    state: LinkState,
+    /// Upper bound of the next wait. Doubles with each failure.
+    backoff: Nanos,
+    /// The link was up, and has not been since.
+    was_up: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum LinkState {
+    Waiting {
+        until: Monotonic,
+    },
+    Dialing {
+        dial: DialId,
+    },
+    /// Connected; the remote broker has not identified itself yet.
+    Handshake {
+        conn: Conn,
+    },
+    Up {
+        conn: Conn,
+        other: PeerIdentity,
+    },
+}
+
+impl Default for Links {
+    fn default() -> Self {
+        Self {
+            links: BTreeMap::new(),
+            incoming: BTreeMap::new(),
+            known_identities: BTreeMap::new(),
+            view_version: None,
+            due_at: Monotonic(u64::MAX),
+            next_dial: 0,
+            control: Vec::new(),
+            announced_addresses: BTreeMap::new(),
+            refusals: BTreeSet::new(),
+        }
+    }
+}
+
+impl Link {
+    /// No broker or the wrong one is at this address: the next attempt uses the next address.
+    fn try_next_address(&mut self) {
+        let at = self.addresses.iter().position(|address| *address == self.address);
+        let next = at.map_or(0, |at| at + 1);
+        let next = self.addresses.get(next).or(self.addresses.first());
+        self.address = next.copied().unwrap_or(self.address);
+    }
+}
+
+impl Links {
+    /// Makes the next step compute the links again, even if the view has not changed.
+    pub fn invalidate_links(&mut self) {
+        self.view_version = None;
+    }
+
+    /// Stores a broker's address that is not in the view yet.
+    pub fn learn_address(&mut self, broker: BrokerId, address: SocketAddr) {
+        let is_new = self.announced_addresses.insert(broker, address) != Some(address);
+        if self.announced_addresses.len() > BROKERS_MAX {
+            self.announced_addresses.pop_last();
+        }
+        if is_new {
+            self.invalidate_links();
+        }
+    }
+
+    /// Brokers with an established link to their shard 0.
+    pub fn brokers_up(&self) -> Vec<BrokerId> {
+        let first = self.links.keys().filter(|place| place.1 == ShardId(0));
+        first.filter(|place| self.conn_to(**place).is_some()).map(|place| place.0).collect()
+    }
+
+    /// Number of established links.
+    pub fn links_up(&self) -> u64 {
+        self.links.values().filter(|link| matches!(link.state, LinkState::Up { .. })).count() as u64
+    }
+
+    /// Whether any connection to or from the broker is open.
+    fn is_connected(&self, broker: BrokerId) -> bool {
+        let is_up = |place: &PeerShard| place.0 == broker && self.conn_to(*place).is_some();
+        self.incoming.keys().any(|(from, _)| *from == broker) || self.links.keys().any(is_up)
+    }
+
+    /// Connection of an established link.
+    fn conn_to(&self, place: PeerShard) -> Option<Conn> {
+        match self.links.get(&place)?.state {
+            LinkState::Up { conn, .. } => Some(conn),
+            _ => None,
+        }
+    }
+}

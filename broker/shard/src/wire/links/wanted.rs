@@ -1,0 +1,110 @@
+//! Which links this shard needs, by the configuration and the view.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use corelog_base::io::connection::Conn;
+use corelog_base::io::time::Nanos;
+use corelog_base::limits::REDIAL_MS_MIN;
+use corelog_controller::view::lane_shard;
+use corelog_protocol::ids::{BrokerId, ShardId};
+
+use super::handshake::has_stale_disks;
+use super::{Link, LinkState, Links, PeerShard};
+use crate::Cx;
+
+/// Required links with the addresses to try, at least one each.
+pub(super) type WantedLinks = BTreeMap<PeerShard, Vec<SocketAddr>>;
+
+fn want(wanted: &mut WantedLinks, place: PeerShard, address: SocketAddr) {
+    let addresses = wanted.entry(place).or_default();
+    if !addresses.contains(&address) {
+        addresses.push(address);
+    }
+}
+
+impl Links {
+    /// Shard 0 needs a link to shard 0 of every broker, for the metadata. Each shard needs links to the shards with the
+    /// other replicas of its lanes.
+    ///
+    /// The first address is the one in the view. It may be outdated: if all brokers have moved at once, none could
+    /// register its new address. Then the address announced by the broker itself helps, or the one from the
+    /// configuration.
+    ///
+    /// `is_gone`: brokers that were removed and whose vote is not needed any more.
+    pub fn wanted(&self, cx: &Cx<'_>, is_gone: impl Fn(BrokerId) -> bool) -> WantedLinks {
+        let (shard, shards) = (cx.config.shard, cx.config.shards);
+        let mut wanted = WantedLinks::new();
+        if shard == ShardId(0) {
+            for broker in cx.view.state().brokers() {
+                want(&mut wanted, (broker.id, ShardId(0)), broker.address);
+            }
+            for (&id, &address) in &self.announced_addresses {
+                want(&mut wanted, (id, ShardId(0)), address);
+            }
+            // The view has no address for removed brokers, but they may still have to vote.
+            let links = self.links.iter();
+            for (&(id, _), link) in links.filter(|((id, _), _)| cx.view.state().is_removed(*id)) {
+                for address in [link.address].iter().chain(&link.addresses) {
+                    want(&mut wanted, (id, ShardId(0)), *address);
+                }
+            }
+            for &(id, address) in &cx.config.cluster_brokers {
+                if let Some(address) = address {
+                    want(&mut wanted, (id, ShardId(0)), address);
+                }
+            }
+        }
+        for lane in cx.view.lanes_of(shard, shards) {
+            for replica in lane.replicas.iter().chain(lane.adding_replicas()) {
+                if let Some(broker) = cx.view.broker(replica.broker) {
+                    let place = (broker.id, lane_shard(lane.id, broker.shards));
+                    want(&mut wanted, place, broker.address);
+                }
+            }
+        }
+        wanted.retain(|(id, _), _| *id != cx.config.broker && !is_gone(*id));
+        wanted
+    }
+
+    /// Links that are no longer needed.
+    pub fn unwanted(&self, wanted: &WantedLinks) -> Vec<PeerShard> {
+        self.links.keys().filter(|place| !wanted.contains_key(place)).copied().collect()
+    }
+
+    /// Connections to brokers that were removed, or whose disks turned out to be an old copy after their handshake.
+    pub fn outdated(&self, cx: &Cx<'_>, is_gone: impl Fn(BrokerId) -> bool) -> Vec<Conn> {
+        let is_copy =
+            |id| self.known_identities.get(&id).is_some_and(|met| has_stale_disks(cx.view, met));
+        let inbound = self.incoming.iter().filter(|((id, _), _)| is_gone(*id) || is_copy(*id));
+        let outbound = self.links.values().filter_map(|link| match &link.state {
+            LinkState::Up { conn, other } if has_stale_disks(cx.view, other) => Some(conn),
+            _ => None,
+        });
+        inbound.map(|(_, conn)| conn).chain(outbound).copied().collect()
+    }
+
+    /// Adds links that are missing, and updates the addresses of all.
+    pub fn add_wanted(&mut self, cx: &Cx<'_>, wanted: WantedLinks) {
+        for (place, addresses) in wanted {
+            let Some(&address) = addresses.first() else { continue };
+            let new = || Link {
+                address,
+                addresses: Vec::new(),
+                state: LinkState::Waiting { until: cx.now.monotonic },
+                backoff: Nanos::from_millis(REDIAL_MS_MIN),
+                was_up: false,
+            };
+            let link = self.links.entry(place).or_insert_with(new);
+            if link.addresses != addresses {
+                // A new address is tried first, and at once: each attempt at a former one takes a second to fail.
+                let learned = addresses.iter().copied().find(|it| !link.addresses.contains(it));
+                if learned.is_some() && matches!(link.state, LinkState::Dialing { .. }) {
+                    link.state = LinkState::Waiting { until: cx.now.monotonic };
+                }
+                (link.address, link.addresses) = (learned.unwrap_or(address), addresses);
+            }
+        }
+        self.due_at = cx.now.monotonic;
+    }
+}

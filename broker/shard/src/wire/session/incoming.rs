@@ -1,0 +1,140 @@
+//! Receive buffer of a connection, for bytes that are not consumed yet.
+//!
+//! Most frames are complete in the shared receive buffer and never come here. A session has a buffer of its own only
+//! while a frame is incomplete, or while frames wait for their turn:
+//!
+//! ```text
+//! own buffer:  ···consumed···[start── not consumed ──end]···space for the rest of the frame···
+//! ```
+//! The buffer grows with the bytes that have arrived, never by a declared length alone: to four times what is there, or
+//! to the largest frame that this connection has completed before.
+
+use corelog_base::io::memory::{Memory, Piece, Slot};
+use corelog_base::io::time::Monotonic;
+use corelog_base::limits::{RECEIVE_BYTES, SLOT_BYTES_MIN};
+use corelog_protocol::frame::FRAME_HEADER_BYTES;
+
+/// Frames smaller than half of this are read many at a time.
+const STREAM_BYTES: usize = RECEIVE_BYTES;
+
+#[derive(Debug, Default)]
+pub struct Incoming {
+    own: Option<Slot>,
+    start: usize,
+    end: usize,
+    /// Bytes of a refused frame that are still to come and will be dropped.
+    pub skip: u64,
+    /// Largest complete frame so far, in bytes.
+    frame_bytes_seen_max: usize,
+    /// Number of bytes in the last read.
+    pub last_bytes: usize,
+    /// When the first unconsumed byte arrived.
+    pub first_byte_at: Monotonic,
+    /// When the last byte arrived.
+    pub last_byte_at: Monotonic,
+}
+
+impl Incoming {
+    /// The unconsumed bytes in the own buffer.
+    pub fn held(&self) -> Option<Piece> {
+        let slot = self.own?;
+        (self.end > self.start).then(|| Piece::new(slot, self.start, self.end - self.start))
+    }
+
+    pub fn held_bytes(&self) -> usize {
+        self.end - self.start
+    }
+
+    /// Whether the driver read these bytes directly into the own buffer.
+    pub fn is_own(&self, piece: Piece) -> bool {
+        self.own == Some(piece.slot)
+    }
+
+    /// Adds bytes that the driver read directly into the own buffer.
+    pub fn received_own(&mut self, piece: Piece) {
+        assert!(self.end == piece.start as usize, "received elsewhere than ordered");
+        self.end = piece.range().end;
+    }
+
+    pub fn frame_is_whole(&mut self, frame_bytes: usize) {
+        self.frame_bytes_seen_max = self.frame_bytes_seen_max.max(frame_bytes);
+    }
+
+    /// Copies bytes from the shared receive buffer into the own one.
+    pub fn hold(&mut self, memory: &mut dyn Memory, piece: Piece) {
+        let wanted = self.held_bytes() + piece.len as usize;
+        self.make_room(memory, wanted);
+        let slot = self.own.expect("room was made");
+        let (source, target) = memory.pair(piece.slot, slot);
+        target[self.end..self.end + piece.len as usize].copy_from_slice(&source[piece.range()]);
+        self.end += piece.len as usize;
+    }
+
+    /// Consumes the first bytes. Releases the buffer when it is empty.
+    pub fn use_up(&mut self, memory: &mut dyn Memory, bytes: usize) {
+        self.start += bytes;
+        assert!(self.start <= self.end);
+        if self.start == self.end {
+            self.release(memory);
+        }
+    }
+
+    pub fn release(&mut self, memory: &mut dyn Memory) {
+        if let Some(slot) = self.own.take() {
+            memory.release(slot);
+        }
+        self.start = 0;
+        self.end = 0;
+    }
+
+    /// Buffer size that a frame of `frame_bytes` may claim when `have` of its bytes have arrived.
+    pub fn grant(&self, have: usize, frame_bytes: usize) -> usize {
+        // Includes the next frame's header, so that the rest of that frame can be read directly into its buffer.
+        let whole = frame_bytes + FRAME_HEADER_BYTES;
+        let earned = (4 * have).max(self.frame_bytes_seen_max + FRAME_HEADER_BYTES);
+        whole.min(earned.max(SLOT_BYTES_MIN))
+    }
+
+    /// Where the driver shall read the rest of a frame of `frame_bytes`. Its first bytes are in the own buffer.
+    ///
+    /// A large frame is read to its end and no further, so that it need not be moved. Small frames that arrive in a
+    /// stream would cost a system call each. For them the buffer is sized by the last read and filled, if memory is
+    /// `roomy`.
+    pub fn target(&mut self, memory: &mut dyn Memory, frame_bytes: usize, roomy: bool) -> Piece {
+        let granted = self.grant(self.held_bytes(), frame_bytes);
+        let is_small = frame_bytes < STREAM_BYTES / 2;
+        let streamed = if is_small && roomy { (4 * self.last_bytes).min(STREAM_BYTES) } else { 0 };
+        self.make_room(memory, granted.max(streamed));
+        let slot = self.own.expect("room was made");
+        let capacity = memory.capacity(slot);
+        let whole = self.start + frame_bytes + FRAME_HEADER_BYTES;
+        let stop = if is_small { capacity } else { whole.min(capacity) };
+        assert!(stop > self.end, "an empty target would never be filled");
+        Piece::new(slot, self.end, stop - self.end)
+    }
+
+    /// Ensures that the buffer can hold `wanted` bytes from `start` on, and at least one more than it holds now.
+    fn make_room(&mut self, memory: &mut dyn Memory, wanted: usize) {
+        let wanted = wanted.max(self.held_bytes() + 1);
+        let Some(old) = self.own else {
+            self.own = Some(memory.allocate(wanted));
+            (self.start, self.end) = (0, 0);
+            return;
+        };
+        let capacity = memory.capacity(old);
+        if self.start + wanted <= capacity {
+            return;
+        }
+        let held = self.held_bytes();
+        if wanted <= capacity {
+            memory.bytes_mut(old).copy_within(self.start..self.end, 0);
+        } else {
+            let new = memory.allocate(wanted);
+            let (source, target) = memory.pair(old, new);
+            target[..held].copy_from_slice(&source[self.start..self.end]);
+            memory.release(old);
+            self.own = Some(new);
+        }
+        (self.start, self.end) = (0, held);
+    }
+}

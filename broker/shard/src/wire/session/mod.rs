@@ -1,0 +1,126 @@
+//! A session: the state of one connection, with its receive buffer ([`incoming`]), its send queue ([`outgoing`]), and
+//! the counts behind its limits and timeouts. [`table`] holds all sessions of a shard.
+//!
+//! Invariant: a session knows frames and buffers. It knows nothing of topics, lanes or other sessions.
+
+pub mod incoming;
+pub mod outgoing;
+pub mod table;
+
+use corelog_base::io::connection::{Conn, RemoteAddr};
+use corelog_base::io::jobs::JobId;
+use corelog_protocol::ids::{BrokerId, ShardId};
+use incoming::Incoming;
+use outgoing::Outgoing;
+
+/// Phase of the connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Phase {
+    /// Only a hello is accepted.
+    BeforeHello,
+    Open,
+    /// `Effect::Close` was ordered. Received bytes are dropped until `Event::Closed`.
+    Closing,
+}
+
+/// Type of the remote side.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Role {
+    /// A client, or a connection before its hello.
+    Client,
+    /// Inbound link: the remote broker sends messages, this one only answers the handshake.
+    Peer { broker: BrokerId, shard: ShardId },
+    /// Outbound link: this broker dialed and sends messages.
+    Dialed { broker: BrokerId, shard: ShardId },
+}
+
+/// Where the driver reads the connection's bytes to, as ordered last.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Reading {
+    /// Into the shared receive buffer, until paused.
+    Shared,
+    /// Into the session's own buffer, once.
+    Own,
+    /// The driver does not read.
+    Paused,
+}
+
+/// Why a session does not handle its next frame yet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Wait {
+    /// No reason: it handles frames as they arrive.
+    No,
+    /// The session used up its share of a step. Other sessions come first.
+    Turn,
+    /// A lane's log has no space. The number is the lane's index on this shard.
+    Lane(u16),
+    /// The remote side has too many unread replies.
+    Sends,
+}
+
+#[derive(Debug)]
+pub struct Session {
+    pub conn: Conn,
+    pub peer: RemoteAddr,
+    pub role: Role,
+    pub phase: Phase,
+    pub reading: Reading,
+    pub wait: Wait,
+    pub incoming: Incoming,
+    pub outgoing: Outgoing,
+    /// Bytes that the session may consume before other sessions have their turn. Negative after a large frame.
+    pub credit: i64,
+    pub bad_frames: BadFrames,
+    /// Number of long-running requests in flight: fetches, and requests to other shards.
+    pub requests: u32,
+    /// Fetches that run on this shard only.
+    pub fetches: Vec<JobId>,
+    /// Requests with parts on several shards.
+    pub fan_outs: Vec<JobId>,
+    pub timeouts: Timeouts,
+    /// Whether the session is in the list of those with frames to send at the end of the step.
+    pub is_dirty: bool,
+}
+
+/// Numbers of refused frames. Too many close the connection.
+#[derive(Debug, Default)]
+pub struct BadFrames {
+    /// Frames of unknown kinds or versions, and frames that violated a rule of their kind.
+    pub unsupported: u32,
+    pub malformed: u32,
+}
+
+/// Counts behind the timeouts of a connection.
+#[derive(Debug, Default)]
+pub struct Timeouts {
+    /// Ticks that the connection has spent without hello, with an incomplete frame, or without reading its replies.
+    pub ticks_hello: u32,
+    pub ticks_frame: u32,
+    pub ticks_send: u32,
+    /// Bytes received since the last tick.
+    pub bytes_since_tick: u64,
+    /// Whether the timers count ticks for this session.
+    pub is_watched: bool,
+}
+
+impl Session {
+    pub fn new(conn: Conn, peer: RemoteAddr) -> Self {
+        Self {
+            conn,
+            peer,
+            role: Role::Client,
+            phase: Phase::BeforeHello,
+            reading: Reading::Paused,
+            wait: Wait::No,
+            incoming: Incoming::default(),
+            outgoing: Outgoing::default(),
+            credit: 0,
+            bad_frames: BadFrames::default(),
+            requests: 0,
+            fetches: Vec::new(),
+            fan_outs: Vec::new(),
+            timeouts: Timeouts::default(),
+            is_dirty: false,
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Send queue of a connection. Frames written during a step share one buffer and leave with one send. Payloads (stored
+//! entries) go between them without a copy.
+
+use std::collections::VecDeque;
+
+use corelog_base::io::connection::{Conn, SendQueue};
+use corelog_base::io::memory::{Memory, Piece, Slot};
+use corelog_base::limits::SLOT_BYTES_MIN;
+
+#[derive(Debug, Default)]
+pub struct Outgoing {
+    /// Buffer being filled. The range `mark..filled` is not in `pieces` yet. The first piece of the buffer takes over
+    /// its reference; each further piece adds one.
+    slot: Option<Slot>,
+    capacity: usize,
+    mark: usize,
+    filled: usize,
+    is_shared: bool,
+    pieces: Vec<Piece>,
+    pieces_bytes: usize,
+    /// Size of each send in flight, oldest first.
+    sends: VecDeque<usize>,
+    unsent_bytes: usize,
+}
+
+impl Outgoing {
+    /// Reserves `len` bytes for a frame. The caller fills them at once.
+    pub fn frame<'m>(&mut self, memory: &'m mut dyn Memory, len: usize) -> &'m mut [u8] {
+        if self.slot.is_none() || self.capacity - self.filled < len {
+            self.close_slot(memory);
+            let slot = memory.allocate(len.max(SLOT_BYTES_MIN));
+            self.capacity = memory.capacity(slot);
+            self.slot = Some(slot);
+        }
+        let at = self.filled;
+        self.filled += len;
+        let slot = self.slot.expect("made above");
+        &mut memory.bytes_mut(slot)[at..at + len]
+    }
+
+    /// Adds a payload behind the last frame. Takes over the caller's reference.
+    pub fn payload(&mut self, memory: &mut dyn Memory, piece: Piece) {
+        self.cut(memory);
+        self.pieces_bytes += piece.len as usize;
+        self.pieces.push(piece);
+    }
+
+    /// Turns the bytes written since the last piece into a new piece.
+    fn cut(&mut self, memory: &mut dyn Memory) {
+        let Some(slot) = self.slot else { return };
+        if self.filled == self.mark {
+            return;
+        }
+        if self.is_shared {
+            memory.retain(slot);
+        }
+        self.is_shared = true;
+        self.pieces.push(Piece::new(slot, self.mark, self.filled - self.mark));
+        self.pieces_bytes += self.filled - self.mark;
+        self.mark = self.filled;
+    }
+
+    fn close_slot(&mut self, memory: &mut dyn Memory) {
+        self.cut(memory);
+        if let Some(slot) = self.slot.take()
+            && !self.is_shared
+        {
+            memory.release(slot);
+        }
+        (self.mark, self.filled, self.capacity, self.is_shared) = (0, 0, 0, false);
+    }
+
+    /// Orders everything queued to be sent. Returns the number of bytes, 0 if the queue is empty.
+    pub fn flush(
+        &mut self,
+        memory: &mut dyn Memory,
+        sends: &mut impl SendQueue,
+        conn: Conn,
+    ) -> usize {
+        self.close_slot(memory);
+        if self.pieces.is_empty() {
+            return 0;
+        }
+        let bytes = std::mem::take(&mut self.pieces_bytes);
+        sends.push_send(conn, self.pieces.drain(..));
+        self.sends.push_back(bytes);
+        self.unsent_bytes += bytes;
+        bytes
+    }
+
+    /// The oldest send is complete.
+    pub fn sent(&mut self) {
+        let bytes = self.sends.pop_front().expect("a send was in flight");
+        self.unsent_bytes -= bytes;
+    }
+
+    /// Bytes queued, and bytes in sends that are not complete.
+    pub fn pending_bytes(&self) -> usize {
+        self.unsent_bytes + self.pieces_bytes + (self.filled - self.mark)
+    }
+
+    /// Sends that are not complete. Each holds at least one slot, however few its bytes are.
+    pub fn send_count(&self) -> usize {
+        self.sends.len()
+    }
+
+    pub fn has_sends(&self) -> bool {
+        !self.sends.is_empty()
+    }
+
+    /// Drops the queue and releases its buffers, when the connection is closed.
+    pub fn release(&mut self, memory: &mut dyn Memory) {
+        self.close_slot(memory);
+        for piece in self.pieces.drain(..) {
+            memory.release(piece.slot);
+        }
+        self.pieces_bytes = 0;
+        self.sends.clear();
+        self.unsent_bytes = 0;
+    }
+}

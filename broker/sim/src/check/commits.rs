@@ -1,0 +1,393 @@
+//! I1, I2, I4, I6 of a lane's log: a committed entry is on a quorum of disks, and stays there. A broker that becomes a
+//! replica has copied the lane before, so that a minority may be lost at any time.
+//!
+//! An acknowledgment, an entry served to a consumer, and a leader's message to its followers each claim that an LSN is
+//! committed, with everything below it. At that moment a quorum of disks must hold the same entry at each of these LSNs.
+//! Batches among them have dense offsets, and each producer sequence is there once.
+
+use std::collections::BTreeMap;
+
+use corelog_controller::State;
+use corelog_protocol::entry::{EntryHeader, EntryKind};
+
+use super::disks::{Disks, Id, Known, Sequence, end_of};
+use super::expired::Expired;
+use super::rotten::Rotten;
+use crate::trace::{Checked, Violation};
+
+#[derive(Clone, Copy, Debug)]
+struct Committed {
+    id: Id,
+    /// The greatest epoch of the lane when it was seen committed: later leaders have it.
+    by: u64,
+}
+
+/// A new replica may lack fewer of the lane's last entries than this.
+const LACKING_MAX: usize = 8;
+
+#[derive(Debug, Default)]
+struct Lane {
+    log: Vec<Committed>,
+    epoch_max: u64,
+    /// Latest version of the metadata, and whether the lane's replicas were being reassigned in it.
+    version: u64,
+    is_changing: bool,
+}
+
+#[derive(Debug)]
+pub struct Commits {
+    quorum: usize,
+    lanes: BTreeMap<u32, Lane>,
+    /// The next offset of each partition.
+    offsets: BTreeMap<u32, u64>,
+    sequences: BTreeMap<Sequence, (u32, u64)>,
+    /// A medium has lost entries: partitions go on behind all offsets that those may have had.
+    is_damaged: bool,
+    pub expired: Expired,
+    pub looked: u64,
+    pub sequences_looked: u64,
+    pub replicas_looked: u64,
+}
+
+impl Commits {
+    pub fn new(quorum: usize) -> Self {
+        Self {
+            quorum,
+            lanes: BTreeMap::new(),
+            offsets: BTreeMap::new(),
+            sequences: BTreeMap::new(),
+            is_damaged: false,
+            expired: Expired::default(),
+            looked: 0,
+            sequences_looked: 0,
+            replicas_looked: 0,
+        }
+    }
+
+    pub fn see_epoch(&mut self, lane: u32, epoch: u64) {
+        let lane = self.lanes.entry(lane).or_default();
+        lane.epoch_max = lane.epoch_max.max(epoch);
+    }
+
+    /// I14: a new replica of a lane has copied its entries before, except expired ones.
+    pub fn on_view(&mut self, state: &State, disks: &Disks) -> Checked {
+        self.expired.on_view(state);
+        for record in state.lanes() {
+            let lane = self.lanes.entry(record.id.0).or_default();
+            if state.version() <= lane.version {
+                continue;
+            }
+            lane.version = state.version();
+            let was_changing =
+                std::mem::replace(&mut lane.is_changing, record.previous_replicas.is_some());
+            let Some(before) = record.previous_replicas.as_deref().filter(|_| !was_changing) else {
+                continue;
+            };
+            let last = lane.log.iter().enumerate().rev().take(LACKING_MAX);
+            for new in record.replicas.iter().filter(|replica| !before.contains(replica)) {
+                let broker = new.broker.0 as usize - 1;
+                let has = |(lsn, entry): (usize, &Committed)| {
+                    disks.at(broker, record.id.0, lsn as u64) == Some(entry.id)
+                };
+                let may_be_gone = |(lsn, entry): (usize, &Committed)| {
+                    let known = disks.known(record.id.0, entry.id.epoch, lsn as u64);
+                    known.is_some_and(|known| self.expired.may_be_gone(&known.header))
+                };
+                self.replicas_looked += 1;
+                if !last.clone().any(has) && !last.clone().all(may_be_gone) {
+                    let text = format!(
+                        "broker {broker} gets lane {}, and has none of the last of {} entries",
+                        record.id,
+                        lane.log.len()
+                    );
+                    return Err(Violation::new("I14", text));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a claim that everything below `end` is committed.
+    pub fn claim(&mut self, lane: u32, end: u64, disks: &Disks, who: &str) -> Checked {
+        let by = self.lanes.entry(lane).or_default().epoch_max;
+        loop {
+            let lsn = self.lanes.entry(lane).or_default().log.len() as u64;
+            if lsn >= end {
+                return Ok(());
+            }
+            match disks.most_held(lane, lsn) {
+                Some((id, count)) if count >= self.quorum => {
+                    self.looked += 1;
+                    self.lanes.entry(lane).or_default().log.push(Committed { id, by });
+                    self.on_committed(lane, lsn, id, disks)?;
+                }
+                _ => {
+                    let text = format!(
+                        "{who}: lane {lane} is committed below {end}, and {lsn} is not on a quorum of disks: {:?}",
+                        disks.holders(lane, lsn)
+                    );
+                    return Err(Violation::new("I2", text));
+                }
+            }
+        }
+    }
+
+    /// Checks a claim that this entry is committed.
+    pub fn demand(&mut self, lane: u32, lsn: u64, id: Id, disks: &Disks, who: &str) -> Checked {
+        self.claim(lane, lsn + 1, disks, who)?;
+        let committed = self.lanes.get(&lane).and_then(|lane| lane.log.get(lsn as usize));
+        match committed {
+            Some(committed) if committed.id == id => Ok(()),
+            _ => {
+                let text = format!(
+                    "{who}: lane {lane} LSN {lsn} is committed as {committed:?}, not {id:?}"
+                );
+                Err(Violation::new("I1", text))
+            }
+        }
+    }
+
+    /// Checks that a later leader does not overwrite a committed entry.
+    pub fn on_durable(
+        &mut self,
+        broker: usize,
+        header: &EntryHeader,
+        id: Id,
+        disks: &Disks,
+    ) -> Checked {
+        self.see_epoch(header.lane.0, id.epoch);
+        let lane = &self.lanes[&header.lane.0];
+        match lane.log.get(header.lsn.0 as usize) {
+            Some(committed) if committed.id != id && id.epoch > committed.by => {
+                let text = format!(
+                    "broker {broker} writes {header:?} over {:?}, which is committed",
+                    disks.known(header.lane.0, committed.id.epoch, header.lsn.0)
+                );
+                Err(Violation::new("I1", text))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn on_committed(&mut self, lane: u32, lsn: u64, id: Id, disks: &Disks) -> Checked {
+        let Some(known) = disks.known(lane, id.epoch, lsn) else { return Ok(()) };
+        self.expired.on_committed(&known.header, &known.content);
+        if known.header.kind == EntryKind::Batch {
+            let next = self.offsets.entry(known.header.partition.0).or_default();
+            let base = known.header.base_offset.0;
+            if base != *next && !(self.is_damaged && base > *next) {
+                let text =
+                    format!("the next offset is {next}, and {:?} is committed", known.header);
+                return Err(Violation::new("I4", text));
+            }
+            *next = base + u64::from(known.header.offsets);
+        }
+        if let Some(sequence) = known.sequence {
+            self.sequences_looked += 1;
+            if let Some(other) = self.sequences.insert(sequence, (lane, lsn)) {
+                let text = format!("{sequence:?} is committed at {other:?} and at {lane}, {lsn}");
+                return Err(Violation::new("I6", text));
+            }
+        }
+        Ok(())
+    }
+
+    /// A single broker's medium has lost the entries from these LSNs on: they are committed no more.
+    pub fn on_damage(&mut self, ends: &BTreeMap<u32, u64>, disks: &Disks) {
+        self.is_damaged = true;
+        self.sequences.retain(|_, (lane, lsn)| *lsn < end_of(ends, *lane));
+        self.offsets.clear();
+        for (lane, known) in &mut self.lanes {
+            known.log.truncate(end_of(ends, *lane) as usize);
+            for (lsn, committed) in known.log.iter().enumerate() {
+                let entry = disks.known(*lane, committed.id.epoch, lsn as u64);
+                if let Some(Known { header, .. }) = entry
+                    && header.kind == EntryKind::Batch
+                {
+                    let end = header.base_offset.0 + u64::from(header.offsets);
+                    self.offsets.insert(header.partition.0, end);
+                }
+            }
+        }
+    }
+
+    /// Committed entries by lane.
+    pub fn lanes(&self) -> impl Iterator<Item = (u32, impl Iterator<Item = Id> + '_)> {
+        self.lanes.iter().map(|(lane, log)| (*lane, log.log.iter().map(|committed| committed.id)))
+    }
+
+    /// The first committed LSN that this broker's disk does not hold and could, if any.
+    pub fn first_missing(
+        &self,
+        broker: usize,
+        disks: &Disks,
+        rotten: &Rotten,
+    ) -> Option<(u32, u64)> {
+        let lanes = self.lanes.iter();
+        let mut missing = lanes.filter_map(|(lane, known)| {
+            let lacks =
+                |lsn: &usize| disks.at(broker, *lane, *lsn as u64) != Some(known.log[*lsn].id);
+            // Replicas lack a tail, so that a look from the end is short.
+            let left = (0..known.log.len()).rev();
+            let left = left.filter(|lsn| !rotten.is_forsaken(*lane, *lsn as u64));
+            let first = left.take_while(lacks).last()?;
+            Some((*lane, first as u64))
+        });
+        missing.next()
+    }
+
+    pub fn quorum(&self) -> usize {
+        self.quorum
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use corelog_base::io::disk::DirectoryId;
+    use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId};
+
+    use super::*;
+    use crate::check::Checks;
+    use crate::check::history::PartitionRef;
+    use crate::check::logs::compare;
+    use crate::disk::{self, Image};
+
+    fn entry(epoch: u64, lsn: u64) -> Vec<u8> {
+        let body =
+            [&crc32c::crc32c(&lsn.to_le_bytes()).to_be_bytes()[..], &lsn.to_le_bytes()].concat();
+        let header = EntryHeader {
+            kind: EntryKind::Batch,
+            body_len: body.len() as u32,
+            offsets: 1,
+            partition: PartitionId(0),
+            body_crc: u32::from_be_bytes(body[..4].try_into().unwrap()),
+            lsn: Lsn(lsn),
+            epoch: Epoch(epoch),
+            base_offset: Offset(lsn),
+            append_time: 0,
+            lane: LaneId(1),
+        };
+        let mut commit = vec![0; 64];
+        commit.extend_from_slice(&header.encode());
+        commit.extend_from_slice(&body);
+        commit.resize(commit.len().next_multiple_of(8), 0);
+        commit
+    }
+
+    fn write(
+        disks: &mut Disks,
+        commits: &mut Commits,
+        broker: usize,
+        epoch: u64,
+        lsn: u64,
+    ) -> Checked {
+        for (header, id) in
+            disks.on_durable_write(broker, &[], &entry(epoch, lsn), &commits.expired)?
+        {
+            commits.on_durable(broker, &header, id, disks)?;
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn committed_entry_is_on_a_quorum_of_disks_and_never_overwritten() {
+        let (mut disks, mut commits) = (Disks::new(3), Commits::new(2));
+        write(&mut disks, &mut commits, 0, 1, 0).unwrap();
+        assert!(commits.claim(1, 1, &disks, "a").is_err(), "one disk is no quorum");
+        write(&mut disks, &mut commits, 1, 1, 0).unwrap();
+        commits.claim(1, 1, &disks, "a").unwrap();
+        write(&mut disks, &mut commits, 2, 1, 0).unwrap();
+        assert!(write(&mut disks, &mut commits, 2, 2, 0).is_err(), "a later leader has it");
+    }
+
+    #[test]
+    fn superseded_leader_may_write_entries_that_never_commit() {
+        let (mut disks, mut commits) = (Disks::new(3), Commits::new(2));
+        for broker in 0..2 {
+            write(&mut disks, &mut commits, broker, 2, 0).unwrap();
+        }
+        commits.claim(1, 1, &disks, "a").unwrap();
+        write(&mut disks, &mut commits, 2, 1, 0).unwrap();
+        let rotten = Rotten::default();
+        assert_eq!(commits.first_missing(2, &disks, &rotten), Some((1, 0)));
+        assert_eq!(commits.first_missing(1, &disks, &rotten), None);
+    }
+
+    #[test]
+    fn unflushed_write_kept_by_a_power_cut_counts_as_the_last() {
+        let mut disks = Disks::new(3);
+        let epoch = |disks: &Disks, broker| disks.at(broker, 1, 16).map(|id| id.epoch);
+        let (old, new) = (entry(3, 16), entry(4, 16));
+        let mut both = old.clone();
+        both.resize(4096, 0);
+        both.extend_from_slice(&new);
+        both.resize(8192, 0);
+        disks.on_durable_write(0, &[], &old, &Expired::default()).unwrap();
+        disks.on_power_cut(0, &Expired::default(), [&both[..]].into_iter()).unwrap();
+        assert_eq!(epoch(&disks, 0), Some(4));
+        // Entries that were durable before the power cut are not new, whatever their epoch.
+        disks.on_durable_write(1, &[], &new, &Expired::default()).unwrap();
+        disks.on_durable_write(1, &[], &old, &Expired::default()).unwrap();
+        disks.on_power_cut(1, &Expired::default(), [&both[..]].into_iter()).unwrap();
+        assert_eq!(epoch(&disks, 1), Some(3));
+        disks.on_power_cut(1, &Expired::default(), [&new[..]].into_iter()).unwrap();
+        assert_eq!(epoch(&disks, 1), Some(3), "it has rotted, and what it replaced is not back");
+    }
+
+    /// A commit's nonce.
+    fn stamp(mut commit: Vec<u8>, nonce: u8) -> Vec<u8> {
+        commit[8] = nonce;
+        commit
+    }
+
+    #[test]
+    fn repair_in_place_is_not_new_and_must_not_change_the_entry() {
+        let (mut disks, mut commits) = (Disks::new(3), Commits::new(2));
+        let old = stamp(entry(1, 0), 7);
+        disks.on_durable_write(0, &[0; 4096], &old, &Expired::default()).unwrap();
+        for broker in 0..2 {
+            write(&mut disks, &mut commits, broker, 2, 0).unwrap();
+        }
+        commits.claim(1, 1, &disks, "a").unwrap();
+        disks.on_durable_write(0, &old, &old, &Expired::default()).unwrap();
+        assert_eq!(disks.written_again, 1);
+        assert_eq!(disks.at(0, 1, 0).map(|id| id.epoch), Some(2), "it was truncated long ago");
+        let found =
+            disks.on_durable_write(0, &old, &stamp(entry(3, 0), 7), &Expired::default()).unwrap();
+        assert!(commits.on_durable(0, &found[0].0, found[0].1, &disks).is_err());
+        // Another life of the file.
+        disks.on_durable_write(0, &old, &stamp(entry(1, 0), 8), &Expired::default()).unwrap();
+        assert_eq!(disks.at(0, 1, 0).map(|id| id.epoch), Some(1));
+    }
+
+    #[test]
+    fn entry_lost_on_all_disks_is_demanded_on_none_unlike_its_neighbors() {
+        let (mut disks, mut commits) = (Disks::new(3), Commits::new(2));
+        for (broker, lsn) in [(0, 0), (0, 1), (0, 2), (1, 0), (1, 1), (1, 2)] {
+            write(&mut disks, &mut commits, broker, 1, lsn).unwrap();
+        }
+        commits.claim(1, 3, &disks, "a").unwrap();
+        let mut rotten = Rotten::default();
+        let place = PartitionRef { topic: 0, partition: 0 };
+        rotten.forsake(&disks.known(1, 1, 2).unwrap().header, place);
+        assert_eq!(commits.first_missing(2, &disks, &rotten), Some((1, 0)));
+        write(&mut disks, &mut commits, 2, 1, 0).unwrap();
+        assert_eq!(commits.first_missing(2, &disks, &rotten), Some((1, 1)));
+        write(&mut disks, &mut commits, 2, 1, 1).unwrap();
+        assert_eq!(commits.first_missing(2, &disks, &rotten), None);
+
+        let disk = |lsns: &[u64]| {
+            let files = lsns.iter().map(|lsn| {
+                (disk::image::place(DirectoryId(0), &lsn.to_string()), Arc::new(entry(1, *lsn)))
+            });
+            Image { files: files.collect(), ..Image::default() }
+        };
+        let settled = [(1, 3)].into();
+        let checks = Checks { disks, commits, rotten, ..Checks::new(3, 3) };
+        let compare = |images: &[Image]| compare(images, &checks, &settled, 3);
+        assert_eq!(compare(&[disk(&[0, 1]), disk(&[0, 1]), disk(&[0, 1])]), Ok(6));
+        assert!(compare(&[disk(&[0, 1, 2]), disk(&[0, 1, 2]), disk(&[0, 2])]).is_err());
+    }
+}

@@ -1,0 +1,102 @@
+//! I7: an epoch of a lane is led by one life of one broker, and what a follower acknowledges is on its disk and equal to
+//! the leader's.
+
+use std::collections::BTreeMap;
+
+use corelog_replica::LaneMessage;
+
+use super::disks::Disks;
+use super::rotten::Rotten;
+use crate::trace::{Checked, Violation};
+
+#[derive(Debug, Default)]
+pub struct EpochCheck {
+    /// By lane and epoch: the broker, and its life.
+    leaders: BTreeMap<(u32, u64), (usize, u64)>,
+    /// End of the compared entries, by follower, its life, lane and epoch.
+    acked: BTreeMap<(usize, u64, u32, u64), u64>,
+    /// By follower and lane: where its log begins, if it was told to begin anew since its leader's did not reach back.
+    begun: BTreeMap<(usize, u32), u64>,
+    pub acks_looked: u64,
+}
+
+impl EpochCheck {
+    pub fn led(&self) -> u64 {
+        self.leaders.len() as u64
+    }
+
+    pub fn on_message(
+        &mut self,
+        from: (usize, u64),
+        to: usize,
+        (lane, epoch): (u32, u64),
+        message: &LaneMessage,
+        disks: (&Disks, &Rotten),
+    ) -> Checked {
+        match message {
+            LaneMessage::LeaderAnnounce { .. } | LaneMessage::Append(_) => {
+                let leader = *self.leaders.entry((lane, epoch)).or_insert(from);
+                if leader != from {
+                    let text =
+                        format!("lane {lane} epoch {epoch} is led by {leader:?} and by {from:?}");
+                    return Err(Violation::new("I7", text));
+                }
+                Ok(())
+            }
+            LaneMessage::InstallSnapshot { first, .. } => {
+                let begun = self.begun.entry((to, lane)).or_default();
+                *begun = first.0.max(*begun);
+                Ok(())
+            }
+            LaneMessage::ReplicateFrom { durable, .. } => {
+                self.acked.insert((from.0, from.1, lane, epoch), 0);
+                self.on_ack(from, to, (lane, epoch), durable.0, disks)
+            }
+            LaneMessage::Ack { durable, .. } => {
+                self.on_ack(from, to, (lane, epoch), durable.0, disks)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn on_ack(
+        &mut self,
+        from: (usize, u64),
+        to: usize,
+        (lane, epoch): (u32, u64),
+        durable: u64,
+        (disks, rotten): (&Disks, &Rotten),
+    ) -> Checked {
+        let compared = self.acked.entry((from.0, from.1, lane, epoch)).or_default();
+        let begun = self.begun.get(&(from.0, lane)).copied().unwrap_or_default();
+        for lsn in begun.max(*compared)..durable {
+            // The follower may have got the entry from its leader as lost.
+            if rotten.is_forsaken(lane, lsn) {
+                continue;
+            }
+            self.acks_looked += 1;
+            let Some(own) = disks.at(from.0, lane, lsn) else {
+                let text = format!(
+                    "broker {} acknowledges lane {lane} below {durable} in epoch {epoch}, and {lsn} is not on its disk",
+                    from.0
+                );
+                return Err(Violation::new("I2", text));
+            };
+            // Unflushed entries of the leader are of its own epoch. A leader that has joined a later epoch, unknown to the
+            // follower, ignores the acknowledgment.
+            let differs = disks
+                .at(to, lane, lsn)
+                .is_some_and(|led| led != own && (own.epoch..=epoch).contains(&led.epoch));
+            if differs || own.epoch > epoch {
+                let text = format!(
+                    "broker {} acknowledges lane {lane} LSN {lsn} in epoch {epoch} with {own:?}; the leader {to} has {:?}",
+                    from.0,
+                    disks.at(to, lane, lsn)
+                );
+                return Err(Violation::new("I7", text));
+            }
+        }
+        *compared = (*compared).max(durable);
+        Ok(())
+    }
+}

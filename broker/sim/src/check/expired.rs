@@ -1,0 +1,132 @@
+//! The entries and records that the cleaner may remove (I1, I3): those below a committed log start, those of deleted
+//! topics, and in compacted topics tombstones and records with a later committed one of the same key.
+
+use std::collections::BTreeMap;
+
+use corelog_controller::State;
+use corelog_log::format::log_start;
+use corelog_protocol::batch::BatchView;
+use corelog_protocol::entry::{EntryHeader, EntryKind};
+use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
+
+#[derive(Debug, Default)]
+pub struct Expired {
+    starts: BTreeMap<PartitionId, Offset>,
+    /// LSN of the latest committed lane checkpoint.
+    checkpoints: BTreeMap<LaneId, Lsn>,
+    /// Committed records with a key, by partition and offset.
+    records: BTreeMap<(PartitionId, u64), Keyed>,
+    /// Offset of the latest committed record of each key.
+    latest: BTreeMap<(PartitionId, u32), u64>,
+    /// The latest metadata of any broker.
+    state: State,
+}
+
+/// A record with a key. Checksums stand for the bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Keyed {
+    pub offset: u64,
+    key: u32,
+    /// `None`: a tombstone.
+    value: Option<u32>,
+}
+
+/// The part of an entry that lets older records go once it is committed.
+#[derive(Debug, Default)]
+pub struct Content {
+    starts: Vec<(PartitionId, Offset)>,
+    pub records: Vec<Keyed>,
+}
+
+impl Content {
+    pub fn of(header: &EntryHeader, body: &[u8]) -> Self {
+        let mut content = Self::default();
+        match (header.kind, BatchView::check_header(body)) {
+            (EntryKind::LogStart, _) => {
+                content.starts.extend(log_start::decode(body).into_iter().flatten())
+            }
+            (EntryKind::Batch, Ok(batch)) => {
+                content.records.extend(batch.records().map_while(Result::ok).filter_map(
+                    |record| {
+                        let offset = header.base_offset.0 + u64::from(record.offset_delta);
+                        Some(Keyed {
+                            offset,
+                            key: crc32c::crc32c(record.key?),
+                            value: record.value.map(crc32c::crc32c),
+                        })
+                    },
+                ));
+            }
+            _ => {}
+        }
+        content
+    }
+}
+
+impl Expired {
+    pub fn on_view(&mut self, state: &State) {
+        if state.version() > self.state.version() {
+            self.state = state.clone();
+        }
+    }
+
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
+    pub fn on_committed(&mut self, header: &EntryHeader, content: &Content) {
+        let partition = header.partition;
+        if header.kind == EntryKind::LaneCheckpoint {
+            self.checkpoints.insert(header.lane, header.lsn);
+        }
+        for (partition, start) in &content.starts {
+            let known = self.starts.entry(*partition).or_default();
+            *known = (*start).max(*known);
+        }
+        if self
+            .state
+            .topic_of(partition)
+            .is_some_and(|topic| topic.settings.cleanup.policy.compacts())
+        {
+            for record in &content.records {
+                self.records.insert((partition, record.offset), *record);
+                self.latest.insert((partition, record.key), record.offset);
+            }
+        }
+    }
+
+    /// Whether compaction may remove the record at this offset.
+    pub fn may_be_compacted(&self, partition: PartitionId, offset: u64) -> bool {
+        let record = self.records.get(&(partition, offset));
+        record.is_some_and(|it| it.value.is_none() || self.latest[&(partition, it.key)] > offset)
+    }
+
+    /// Whether a gap may stand for this entry: a later lane checkpoint must have its effect on the state.
+    pub fn may_be_gap(&self, header: &EntryHeader) -> bool {
+        self.may_be_gone(header) && self.checkpoints.get(&header.lane) > Some(&header.lsn)
+    }
+
+    /// Whether no consumer needs this entry any more.
+    pub fn may_be_gone(&self, header: &EntryHeader) -> bool {
+        let start = self.starts.get(&header.partition).copied().unwrap_or_default();
+        let mut offsets = header.base_offset.max(start).0..header.next_offset().0;
+        self.state.is_deleted(header.partition)
+            || offsets.all(|offset| self.may_be_compacted(header.partition, offset))
+    }
+
+    /// The offset of a deleted value that has come back, if a full read up to `end` has found these records.
+    pub fn resurrected<T>(
+        &self,
+        partition: PartitionId,
+        found: &BTreeMap<u64, T>,
+        end: u64,
+    ) -> Option<u64> {
+        let mut last = BTreeMap::new();
+        for record in found.keys().filter_map(|offset| self.records.get(&(partition, *offset))) {
+            last.insert(record.key, record);
+        }
+        let is_stale =
+            |it: &&Keyed| (it.offset + 1..end).contains(&self.latest[&(partition, it.key)]);
+        last.into_values().filter(|it| it.value.is_some()).find(is_stale).map(|it| it.offset)
+    }
+}

@@ -1,0 +1,294 @@
+//! The invariants, one checker per file. They listen to the connections and look at the disks; they rely on no broker.
+//!
+//! [`disks`] knows the durable entry of each disk at each LSN, [`commits`] the committed ones, [`epochs`] the leaders and
+//! the acknowledgments of followers, [`readers`] which followers may serve consumers, [`metadata`] the Raft group,
+//! [`rotten`] the corrupted entries, [`expired`] the entries that retention may have removed, [`medium`] the entries that a
+//! damaged disk still attests. [`history`], [`order`] and [`answers`] compare the answers to clients with the records that
+//! consumers read. Each checker counts its work: a run in which a checker saw nothing proves nothing about its invariant.
+
+pub mod answers;
+pub mod commits;
+pub mod deliveries;
+pub mod disks;
+pub mod entries;
+pub mod epochs;
+pub mod expired;
+pub mod groups;
+pub mod history;
+pub mod logs;
+pub mod medium;
+pub mod memory;
+pub mod metadata;
+pub mod order;
+pub mod queues;
+pub mod readers;
+pub mod record;
+pub mod rotten;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use answers::{AnswerCheck, Request};
+use commits::Commits;
+use corelog_protocol::Durability;
+use corelog_protocol::entry::EntryKind;
+use corelog_protocol::ids::{Epoch, LaneId};
+use corelog_protocol::produce::ProduceAck;
+use corelog_replica::{Append, LaneMessage};
+use disks::Disks;
+use entries::{Placed, entries};
+use epochs::EpochCheck;
+use history::History;
+use memory::MemoryCheck;
+use metadata::MetadataCheck;
+use order::OrderCheck;
+use readers::ReaderCheck;
+use rotten::Rotten;
+
+use crate::tally::Tally;
+use crate::trace::{Checked, Violation};
+
+#[derive(Debug)]
+pub struct Checks {
+    pub history: History,
+    pub deliveries: deliveries::DeliveryCheck,
+    pub order: OrderCheck,
+    pub answers: AnswerCheck,
+    pub memory: MemoryCheck,
+    pub disks: Disks,
+    pub commits: Commits,
+    pub epochs: EpochCheck,
+    pub metadata: MetadataCheck,
+    pub readers: ReaderCheck,
+    pub rotten: Rotten,
+
+    acks: u64,
+    served: u64,
+    compacted_served: u64,
+}
+
+impl Checks {
+    pub fn new(brokers: usize, replicas: usize) -> Self {
+        Self {
+            history: History::default(),
+            deliveries: deliveries::DeliveryCheck::default(),
+            order: OrderCheck::default(),
+            answers: AnswerCheck::default(),
+            memory: MemoryCheck::default(),
+            disks: Disks::new(brokers),
+            commits: Commits::new(replicas / 2 + 1),
+            epochs: EpochCheck::default(),
+            metadata: MetadataCheck::default(),
+            readers: ReaderCheck::default(),
+            rotten: Rotten::default(),
+
+            acks: 0,
+            served: 0,
+            compacted_served: 0,
+        }
+    }
+
+    /// Records a write that a flush has just covered, over the bytes that were durable there before.
+    pub fn on_durable_write(&mut self, broker: usize, before: &[u8], bytes: &[u8]) -> Checked {
+        disks::check_padding(bytes)?;
+        for (header, id) in
+            self.disks.on_durable_write(broker, before, bytes, &self.commits.expired)?
+        {
+            self.commits.on_durable(broker, &header, id, &self.disks)?;
+        }
+        Ok(())
+    }
+
+    /// A machine lost its power: whatever its files hold now is durable.
+    pub fn on_power_cut<'a>(
+        &mut self,
+        broker: usize,
+
+        files: impl Iterator<Item = &'a [u8]>,
+    ) -> Checked {
+        self.disks.on_power_cut(broker, &self.commits.expired, files)
+    }
+
+    /// A single broker's medium attests nothing from these LSNs on. Returns what its partitions have lost.
+    pub fn on_damage(
+        &mut self,
+        ends: &BTreeMap<u32, u64>,
+    ) -> impl Iterator<Item = disks::Lost> + use<> {
+        self.commits.on_damage(ends, &self.disks);
+        self.disks.lost_from(ends)
+    }
+
+    /// I2: what an acknowledgment says is true on the disks, in the moment in which it is said.
+    pub fn on_ack(
+        &mut self,
+        broker: usize,
+        request: &Request,
+        ack: &ProduceAck,
+        tally: &mut Tally,
+    ) -> Checked {
+        let Request::Produce { partition, durability, body_crc, record_count } = *request else {
+            return Err(Violation::new("I12", format!("{ack:?} answers {request:?}")));
+        };
+        tally.add(level_name(ack.level), u64::from(record_count));
+        let faithful = ack.partition == partition && ack.record_count == record_count;
+        if !faithful || durability == Durability::None {
+            return Err(Violation::new("I12", format!("{ack:?} does not answer {request:?}")));
+        }
+        let is_enough = match durability {
+            Durability::QuorumDurable => ack.level == Durability::QuorumDurable,
+            Durability::LeaderDurable => ack.level.is_durable(),
+            Durability::QuorumMemory => {
+                matches!(ack.level, Durability::QuorumMemory | Durability::QuorumDurable)
+            }
+            Durability::None | Durability::LeaderMemory => true,
+        };
+        if !is_enough {
+            return Err(Violation::new("I2", format!("asked for {durability}, got {ack:?}")));
+        }
+        if !ack.level.is_durable() {
+            return Ok(());
+        }
+        self.acks += 1;
+        let placed = Placed { partition, base_offset: ack.base_offset, record_count, body_crc };
+        let Some((lane, lsn, id)) = self.disks.find(&placed, ack.epoch) else {
+            let text =
+                format!("broker {broker}: {ack:?} left before its batch was durable anywhere");
+            return Err(Violation::new("I2", text));
+        };
+        if ack.level == Durability::QuorumDurable {
+            return self.commits.demand(lane, lsn, id, &self.disks, &format!("{ack:?}"));
+        }
+        match self.disks.at(broker, lane, lsn) {
+            Some(own) if own == id => Ok(()),
+            _ => {
+                let text = format!("broker {broker}: {ack:?} left before its disk had the batch");
+                Err(Violation::new("I2", text))
+            }
+        }
+    }
+
+    /// I3 and I10: fetches carry only committed batches, with sound checksums. `has`: whether the shard that answers has
+    /// this lane; else another one gave the entries, some time ago.
+    pub fn on_served(
+        &mut self,
+        broker: usize,
+        asked_at: u64,
+        has: impl Fn(LaneId) -> bool,
+        payload: &[u8],
+    ) -> Checked {
+        let mut lanes = BTreeSet::new();
+        let mut read = 0;
+        for (header, body) in entries(payload) {
+            read += header.entry_bytes();
+            if let Err(error) = header.check_body(body) {
+                return Err(Violation::new("I10", format!("{header:?} was served: {error}")));
+            }
+            if header.kind != EntryKind::Batch {
+                return Err(Violation::new("I3", format!("{header:?} was served to a consumer")));
+            }
+            self.served += 1;
+            if header.body_len
+                < self
+                    .disks
+                    .known(header.lane.0, header.epoch.0, header.lsn.0)
+                    .map_or(0, |it| it.header.body_len)
+            {
+                self.compacted_served += 1;
+            }
+            let (lane, lsn, id) = (header.lane.0, header.lsn.0, self.disks.original_id(&header));
+            self.commits.demand(lane, lsn, id, &self.disks, &format!("{header:?} served"))?;
+            lanes.extend(has(header.lane).then_some(lane));
+        }
+        for lane in lanes {
+            self.readers.on_served(broker, lane, asked_at)?;
+        }
+        if read != payload.len() {
+            let text = format!("a fetch was answered with bytes that are no entry, at {read}");
+            return Err(Violation::new("I10", text));
+        }
+        Ok(())
+    }
+
+    /// Checks a message between the replicas of a lane.
+    pub fn on_lane_message(
+        &mut self,
+        from: (usize, u64),
+        to: usize,
+        (lane, epoch): (LaneId, Epoch),
+        message: &LaneMessage,
+        payload: &[u8],
+    ) -> Checked {
+        if let LaneMessage::Append(Append { first, committed, .. }) = message {
+            let mut next = *first;
+            for (header, body) in entries(payload) {
+                if header.is_local() {
+                    continue;
+                }
+                let is_own = header.check_body(body).is_ok() || self.rotten.is_lost(&header, body);
+                let sound = is_own && header.lane == lane;
+                if !sound || !header.lsns().contains(&next) || header.epoch > epoch {
+                    let text = format!(
+                        "broker {} sends {header:?} in {epoch} at {next}: sound {sound}",
+                        from.0
+                    );
+                    return Err(Violation::new("I7", text));
+                }
+                next = header.next_lsn();
+                self.disks.note(&header, body, &self.commits.expired)?;
+            }
+            self.commits.see_epoch(lane.0, epoch.0);
+            self.commits.claim(lane.0, committed.0, &self.disks, &format!("broker {}", from.0))?;
+        }
+        if let LaneMessage::RepairData { lsn } = message {
+            let given = entries(payload).next().filter(|(header, body)| {
+                header.lane == lane
+                    && header.lsns().contains(lsn)
+                    && header.check_body(body).is_ok()
+            });
+            let Some((header, body)) = given else {
+                let text = format!("broker {} has LSN {lsn} of {lane}, and gives another", from.0);
+                return Err(Violation::new("I7", text));
+            };
+            self.disks.note(&header, body, &self.commits.expired)?;
+        }
+        self.readers.on_message(from.0, (lane.0, epoch.0), message);
+        self.epochs.on_message(from, to, (lane.0, epoch.0), message, (&self.disks, &self.rotten))
+    }
+
+    /// How much each checker looked at.
+    pub fn count(&self, tally: &mut Tally) {
+        tally.add("checked pauses after a silent death", self.deliveries.paused);
+        tally.add("checked I1 records read back", self.history.read_back);
+        tally.add("checked I1 committed entries", self.commits.looked);
+        tally.add("checked I1 gaps", self.disks.gaps_looked);
+        tally.add("compacted batches served", self.compacted_served);
+        tally.add("checked I2 acks against the disks", self.acks);
+        tally.add("checked I3 entries served", self.served);
+        tally.add("fetches served by followers", self.readers.by_followers);
+        tally.add("checked I4 records in order", self.order.looked);
+        tally.add("checked I5 failures never seen", self.history.failures);
+        tally.add("checked I6 batches with sequences", self.commits.sequences_looked);
+        tally.add("checked I7 acknowledged entries", self.epochs.acks_looked);
+        tally.add("checked I7 epochs led", self.epochs.led());
+        tally.add("checked I7 entries compared", self.disks.compared);
+        tally.add("checked I12 requests answered", self.answers.looked);
+        tally.add("checked I12 steps within memory", self.memory.looked);
+        tally.add("records voided by the medium", self.history.voided);
+        tally.add("checked I14 new replicas", self.commits.replicas_looked);
+        tally.add("commits written again in their place", self.disks.written_again);
+        tally.add("ranges refused for rot on all disks", self.rotten.refused);
+        tally.add("records damaged, with a typed error", self.history.lost_to_damage);
+        tally.add("checked metadata versions", self.metadata.versions_looked);
+        tally.add("leader changes", self.epochs.led());
+        tally.add("metadata terms led", self.metadata.terms());
+    }
+}
+
+fn level_name(level: Durability) -> &'static str {
+    match level {
+        Durability::None => "records acknowledged none",
+        Durability::LeaderMemory => "records acknowledged leader_memory",
+        Durability::LeaderDurable => "records acknowledged leader_durable",
+        Durability::QuorumMemory => "records acknowledged quorum_memory",
+        Durability::QuorumDurable => "records acknowledged quorum_durable",
+    }
+}

@@ -1,0 +1,250 @@
+//! The promises of a queue in one partition, checked on the wire.
+//!
+//! - I17: a record is not delivered after its acceptance or rejection, and a lease has one holder.
+//! - A worker reports an answer as durable only after a leader has confirmed it.
+//! - Delivery counts grow and keep their limit. No record comes before its delay or its backoff has passed.
+//! - With order by key, the records of a key come in order, and one at a time.
+//!
+//! Replies on different connections overtake each other, so deliveries are ordered by their lease ids.
+//! `world/queues.rs` checks that every record is finished after the faults.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use corelog_protocol::ids::Offset;
+use corelog_protocol::message::queue_headers::{DELAY_MS, NOT_BEFORE_MS};
+use corelog_protocol::message::{AckAction, QueueAck, QueueFetchReply, QueueRecord, QueueSettings};
+
+use super::groups::demand;
+use crate::trace::Checked;
+
+const MILLIS: u64 = 1_000_000;
+
+/// When a request arrived, or a reply left.
+#[derive(Clone, Copy, Debug)]
+pub struct Moment {
+    pub now: u64,
+    /// `None` in runs with clocks that jump.
+    pub wall_ms: Option<i64>,
+    /// The broker, its life, and its shard's count of replays. Leases may end when this changes.
+    pub leadership: (usize, u64, u64),
+}
+
+#[derive(Debug, Default)]
+pub struct QueueCheck {
+    settings: QueueSettings,
+    /// Retention or compaction may end a record at any time.
+    may_expire: bool,
+    /// All deliveries by offset and lease.
+    deliveries: BTreeMap<Offset, BTreeMap<u64, Delivery>>,
+    /// Lease and offset of each key's deliveries.
+    keys: BTreeMap<Vec<u8>, BTreeSet<(u64, Offset)>>,
+    /// Acknowledgments that a leader has applied, and that no reply has confirmed yet.
+    unconfirmed: Vec<Applied>,
+    pub dead_letters: BTreeSet<Offset>,
+}
+
+#[derive(Debug)]
+struct Applied {
+    ack: QueueAck,
+    offset: Offset,
+    asked_at: u64,
+    /// The journal, and the position up to which it must be committed.
+    journal_id: u64,
+    end: u64,
+}
+
+#[derive(Debug)]
+struct Delivery {
+    count: u32,
+    asked: Moment,
+    sent: Moment,
+    /// Lower bounds: of the end of the lease, and of the next delivery after a release.
+    held_until: u64,
+    retry_at: u64,
+    /// The answers that have reached a broker, and the confirmed one with its time. Renewals are neither.
+    requested: BTreeSet<AckAction>,
+    confirmed: Option<(AckAction, u64)>,
+}
+
+impl Delivery {
+    /// When a broker confirmed an acceptance or a rejection.
+    fn finished_at(&self) -> Option<u64> {
+        let (action, at) = self.confirmed?;
+        matches!(action, AckAction::Accept | AckAction::Reject).then_some(at)
+    }
+
+    /// Whether the lease was certainly running when the other delivery was sent.
+    fn is_held_at(&self, other: &Self) -> bool {
+        self.requested.is_empty()
+            && self.asked.leadership == other.sent.leadership
+            && other.sent.now < self.held_until
+    }
+}
+
+impl QueueCheck {
+    pub fn new(settings: QueueSettings, may_expire: bool) -> Self {
+        Self { settings, may_expire, ..Self::default() }
+    }
+
+    pub fn on_request(&mut self, acks: &[QueueAck]) {
+        for (ack, offset) in each(acks).filter(|(ack, _)| ack.action != AckAction::Renew) {
+            if let Some(delivery) = self.delivery(offset, ack.lease) {
+                delivery.requested.insert(ack.action);
+            }
+        }
+    }
+
+    pub fn on_reply(
+        &mut self,
+        acks: &[QueueAck],
+        asked: Moment,
+        reply: &QueueFetchReply,
+        sent: Moment,
+    ) -> Checked {
+        for (_, (ack, offset)) in
+            (0..).zip(each(acks)).filter(|(at, _)| !reply.refused.contains(at))
+        {
+            let (ack, journal_id, end) = (ack.clone(), reply.journal_id, reply.acks_end);
+            self.unconfirmed.push(Applied { ack, offset, asked_at: asked.now, journal_id, end });
+        }
+        let is_confirmed =
+            |it: &mut Applied| it.journal_id == reply.journal_id && it.end <= reply.committed_end;
+        for it in self.unconfirmed.extract_if(.., is_confirmed).collect::<Vec<_>>() {
+            self.on_confirmed(&it.ack, it.offset, it.asked_at, sent.now)?;
+        }
+        for record in &reply.records {
+            // The lower half of a lease's id is the position of its record in the journal.
+            demand(u64::from(reply.lease as u32) < reply.committed_end, "one holder", || {
+                format!("lease {} is sent before its commit", reply.lease)
+            })?;
+            let held_until = asked.now + u64::from(self.settings.lease_ms) * MILLIS;
+            let (retry_at, requested, confirmed) = Default::default();
+            let delivery = Delivery {
+                count: record.deliveries,
+                asked,
+                sent,
+                held_until,
+                retry_at,
+                requested,
+                confirmed,
+            };
+            let earlier =
+                self.deliveries.entry(record.offset).or_default().insert(reply.lease, delivery);
+            demand(earlier.is_none(), "one holder", || {
+                format!("{:?} is sent twice under lease {}", record.offset, reply.lease)
+            })?;
+            self.check_history(record.offset)?;
+            self.check_record(record, sent)?;
+            self.check_key(record, reply.lease)?;
+        }
+        Ok(())
+    }
+
+    /// A worker has told its application that this answer is durable.
+    pub fn on_completed(&mut self, offset: Offset, lease: u64) -> Checked {
+        let is_confirmed = self.delivery(offset, lease).is_some_and(|it| it.confirmed.is_some());
+        demand(is_confirmed, "I17", || {
+            format!("no leader has confirmed the answer to {offset:?} under lease {lease}")
+        })
+    }
+
+    fn on_confirmed(&mut self, ack: &QueueAck, offset: Offset, asked_at: u64, now: u64) -> Checked {
+        let QueueSettings { lease_ms, backoff_ms, backoff_ms_max, .. } = self.settings;
+        let text =
+            || format!("{ack:?} is confirmed for {offset:?}, which was not held under this lease");
+        let Some(delivery) = self.delivery(offset, ack.lease) else {
+            return demand(false, "one holder", text);
+        };
+        let after = |default: u32| {
+            asked_at + u64::from(if ack.time_ms > 0 { ack.time_ms } else { default }) * MILLIS
+        };
+        match ack.action {
+            AckAction::Renew => delivery.held_until = delivery.held_until.max(after(lease_ms)),
+            action => {
+                demand(delivery.confirmed.replace((action, now)).is_none(), "one holder", text)?
+            }
+        }
+        if ack.action == AckAction::Release {
+            delivery.retry_at =
+                after((backoff_ms << (delivery.count.clamp(1, 16) - 1)).min(backoff_ms_max));
+        }
+        self.check_history(offset)
+    }
+
+    fn check_history(&self, offset: Offset) -> Checked {
+        let all = self.deliveries[&offset].values();
+        let finished_at = all.clone().next_back().and_then(Delivery::finished_at);
+        for (first, next) in all.clone().zip(all.skip(1)) {
+            let text = || format!("{offset:?} had {first:?}, and then {next:?}");
+            demand(first.finished_at().is_none(), "I17", text)?;
+            // A deposed leader must not answer a later fetch with a lease that it has prepared.
+            demand(finished_at.is_none_or(|at| first.asked.now <= at), "I17", text)?;
+            demand(!first.is_held_at(next), "one holder", text)?;
+            let counts = !first.requested.contains(&AckAction::Return);
+            demand(next.count >= first.count + u32::from(counts), "delivery count", text)?;
+            demand(
+                next.sent.now >= first.retry_at || next.sent.wall_ms.is_none(),
+                "backoff",
+                text,
+            )?;
+        }
+        Ok(())
+    }
+
+    fn check_record(&self, record: &QueueRecord, sent: Moment) -> Checked {
+        let number = |name| record.header(name).and_then(|it| it.parse::<i64>().ok());
+        let delayed =
+            record.timestamp_ms + number(DELAY_MS).unwrap_or(self.settings.delay_ms.into());
+        let due = delayed.max(number(NOT_BEFORE_MS).unwrap_or(0));
+        let text = || {
+            format!(
+                "delivery {} of {:?}, due at {due}, is sent at {sent:?}",
+                record.deliveries, record.offset
+            )
+        };
+        demand(sent.wall_ms.is_none_or(|now| now >= due), "not early", text)?;
+        demand(
+            !(1..record.deliveries).contains(&self.settings.deliveries_max),
+            "delivery count",
+            text,
+        )
+    }
+
+    fn check_key(&mut self, record: &QueueRecord, lease: u64) -> Checked {
+        let Some(key) = record.key.as_ref().filter(|_| self.settings.order_by_key) else {
+            return Ok(());
+        };
+        let all = self.keys.entry(key.clone()).or_default();
+        all.insert((lease, record.offset));
+        for (first, next) in
+            all.iter().zip(all.iter().skip(1)).filter(|(a, b)| a.0 == lease || b.0 == lease)
+        {
+            let [earlier, later] =
+                [first, next].map(|(lease, offset)| &self.deliveries[offset][lease]);
+            let is_in_order = first.1 <= next.1 && (self.may_expire || !earlier.is_held_at(later));
+            demand(is_in_order, "order by key", || {
+                format!("a key had {first:?} {earlier:?}, then {next:?} {later:?}")
+            })?;
+        }
+        Ok(())
+    }
+
+    /// The first offset below `end` that has no dead letter, although no worker can have accepted it.
+    pub fn first_unexplained(&self, end: u64) -> Option<Offset> {
+        let may_be_accepted = |offset: &Offset| {
+            let last = self.deliveries.get(offset).and_then(|all| all.values().next_back());
+            last.is_some_and(|it| it.requested.contains(&AckAction::Accept))
+        };
+        (0..end)
+            .map(Offset)
+            .find(|it| !self.may_expire && !may_be_accepted(it) && !self.dead_letters.contains(it))
+    }
+
+    fn delivery(&mut self, offset: Offset, lease: u64) -> Option<&mut Delivery> {
+        self.deliveries.get_mut(&offset)?.get_mut(&lease)
+    }
+}
+
+fn each(acks: &[QueueAck]) -> impl Iterator<Item = (&QueueAck, Offset)> {
+    acks.iter().flat_map(|ack| ack.offsets().map(move |offset| (ack, offset)))
+}

@@ -1,0 +1,84 @@
+//! The content of an idle disk: whole files by name.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use corelog_base::io::disk::{DirectoryId, DiskPath};
+use corelog_base::limits::BLOCK_BYTES;
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Image {
+    pub folders: BTreeSet<DiskPath>,
+    /// Shared with the disk that they were taken from, or were put on, until one of them changes.
+    pub files: BTreeMap<DiskPath, Arc<Vec<u8>>>,
+    /// Blocks that cannot be read until they are written again.
+    pub bad: BTreeMap<DiskPath, BTreeSet<u64>>,
+}
+
+/// Content of a block after it was unreadable.
+pub const SPOILT: u8 = 0x5a;
+
+impl Image {
+    /// Returns the contents of the files, in the order of their names.
+    pub fn contents(&self) -> impl Iterator<Item = &[u8]> {
+        self.files.values().map(|bytes| bytes.as_slice())
+    }
+
+    /// The files, by name.
+    pub fn list(&self) -> impl Iterator<Item = (&DiskPath, usize)> {
+        self.files.iter().map(|(place, bytes)| (place, bytes.len()))
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.contents().map(<[u8]>::len).sum()
+    }
+
+    /// Flips one bit of a file; `bit` counts from the file's start.
+    ///
+    /// # Panics
+    /// If there is no such file or bit.
+    pub fn flip_bit(&mut self, place: &DiskPath, bit: usize) {
+        let file = self.files.get_mut(place).expect("a file of this name");
+        Arc::make_mut(file)[bit / 8] ^= 1 << (bit % 8);
+    }
+
+    /// The device does not give this block any more until it is written again.
+    ///
+    /// # Panics
+    /// If there is no such file or block.
+    pub fn spoil_block(&mut self, place: &DiskPath, position: u64) {
+        let file = self.files.get_mut(place).expect("a file of this name");
+        Arc::make_mut(file)[position as usize..][..BLOCK_BYTES].fill(SPOILT);
+        self.bad.entry(place.clone()).or_default().insert(position);
+    }
+
+    /// A hash of all names and bytes, to compare images cheaply.
+    pub fn digest(&self) -> u64 {
+        let mut hash = 0xcbf2_9ce4_8422_2325u64;
+        let mut mix = |bytes: &[u8]| {
+            let crc = u64::from(crc32c::crc32c(bytes));
+            hash = (hash ^ crc ^ ((bytes.len() as u64) << 32)).wrapping_mul(0x0100_0000_01b3);
+        };
+        for (place, bytes) in &self.files {
+            mix(&place.directory.0.to_le_bytes());
+            mix(place.path.as_bytes());
+            mix(bytes);
+        }
+        hash
+    }
+}
+
+/// The folder that a file or folder lies in; the data directory itself for a name without one.
+pub fn folder_of(place: &DiskPath) -> DiskPath {
+    let path = place.path.rsplit_once('/').map_or("", |(folder, _)| folder);
+    self::place(place.directory, path)
+}
+
+/// The name without the folder.
+pub fn name_of(place: &DiskPath) -> &str {
+    place.path.rsplit_once('/').map_or(&place.path, |(_, name)| name)
+}
+
+pub fn place(directory: DirectoryId, path: &str) -> DiskPath {
+    DiskPath { directory, path: path.into() }
+}

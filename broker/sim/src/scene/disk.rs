@@ -1,0 +1,142 @@
+//! The disk: it works at once, unless it is held, full or broken.
+
+use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, DiskPath, ListedFile, OpId};
+use corelog_base::io::memory::Memory;
+use corelog_shard::event::Event;
+
+use super::World;
+
+impl World {
+    fn free_bytes(&self) -> u64 {
+        let used: usize = self.disk.values().map(Vec::len).sum();
+        self.disk_bytes_max.saturating_sub(used as u64)
+    }
+
+    /// Changes one byte behind each copy of these bytes on the disk. Returns the number of copies.
+    pub fn rot(&mut self, needle: &[u8]) -> usize {
+        let mut count = 0;
+        for bytes in self.disk.values_mut() {
+            let places = bytes.windows(needle.len()).enumerate();
+            let places: Vec<usize> =
+                places.filter(|(_, found)| *found == needle).map(|(at, _)| at).collect();
+            for at in places {
+                if let Some(byte) = bytes.get_mut(at + needle.len()) {
+                    *byte ^= 0x55;
+                    count += 1;
+                }
+            }
+        }
+        count
+    }
+
+    /// Returns the bytes of a file, to damage them.
+    pub fn file_mut(&mut self, path: &str) -> Option<&mut Vec<u8>> {
+        self.disk.iter_mut().find(|((_, of), _)| **of == *path).map(|(_, bytes)| bytes)
+    }
+
+    /// The file of this name is not there any more. No process has it open.
+    pub fn remove_file(&mut self, path: &str) {
+        self.disk.retain(|(_, of), _| **of != *path);
+    }
+
+    pub(super) fn is_held(&self, shard: usize, order: &DiskOrder) -> bool {
+        let Some(lane) = self.held_lane else { return true };
+        let file = match order {
+            DiskOrder::Write { file, .. } | DiskOrder::Zero { file, .. } => *file,
+            DiskOrder::Flush { file } | DiskOrder::Read { file, .. } => *file,
+            _ => return false,
+        };
+        let folder = format!("lanes/{lane}/");
+        let file = self.nodes[shard].files.get(&file);
+        file.is_some_and(|(_, path)| path.starts_with(&folder))
+    }
+
+    /// Completes the orders that the disk has held back.
+    pub fn release_disk(&mut self) {
+        self.is_disk_held = false;
+        while let Some((shard, op, order)) = self.held.pop_front() {
+            self.complete(shard, op, order);
+        }
+        self.run();
+    }
+
+    pub(super) fn complete(&mut self, shard: usize, op: OpId, order: DiskOrder) {
+        let done = self.carry_out_order(shard, order).unwrap_or_else(DiskDone::Failed);
+        self.events.push_back((shard, Event::Disk { op, done }));
+    }
+
+    fn carry_out_order(&mut self, shard: usize, order: DiskOrder) -> Result<DiskDone, DiskError> {
+        let free_bytes = match order {
+            DiskOrder::Create { .. } | DiskOrder::Space { .. } => self.free_bytes(),
+            _ => 0,
+        };
+        let node = &mut self.nodes[shard];
+        let key = |place: &DiskPath| (place.directory, place.path.clone());
+        match order {
+            DiskOrder::MakeFolder { .. }
+            | DiskOrder::Flush { .. }
+            | DiskOrder::SyncFolder { .. } => {}
+            DiskOrder::List { place } => {
+                let folder = format!("{}/", place.path);
+                let inside = self.disk.iter().filter(|((directory, path), _)| {
+                    *directory == place.directory && path.starts_with(&folder)
+                });
+                let files = inside
+                    .map(|((_, path), bytes)| ListedFile {
+                        name: path[folder.len()..].into(),
+                        bytes: bytes.len() as u64,
+                    })
+                    .collect();
+                return Ok(DiskDone::Listed { files });
+            }
+            DiskOrder::Open { file, place } => {
+                let bytes = self.disk.get(&key(&place)).ok_or(DiskError::Missing)?.len() as u64;
+                node.files.insert(file, key(&place));
+                return Ok(DiskDone::Opened { bytes });
+            }
+            DiskOrder::Create { file, place, bytes } => {
+                if free_bytes < bytes {
+                    return Err(DiskError::Full);
+                }
+                if self.disk.contains_key(&key(&place)) {
+                    return Err(DiskError::Exists);
+                }
+                self.disk.insert(key(&place), vec![0; bytes as usize]);
+                node.files.insert(file, key(&place));
+            }
+            DiskOrder::Read { file, position, slot, len } => {
+                let bytes = &self.disk[&node.files[&file]];
+                let range = position as usize..position as usize + len as usize;
+                let bytes = bytes.get(range).ok_or(DiskError::Io)?;
+                node.memory.deliver_read(slot, bytes);
+            }
+            DiskOrder::Write { file, position, slot, len } => {
+                let key = &node.files[&file];
+                if self.fail_writes {
+                    node.memory.release(slot);
+                    return Err(DiskError::Io);
+                }
+                let bytes = self.disk.get_mut(key).ok_or(DiskError::Io)?;
+                let range = position as usize..position as usize + len as usize;
+                bytes[range].copy_from_slice(&node.memory.bytes(slot)[..len as usize]);
+                node.memory.release(slot);
+            }
+            DiskOrder::Zero { file, position, len } => {
+                let bytes = self.disk.get_mut(&node.files[&file]).ok_or(DiskError::Io)?;
+                bytes[position as usize..position as usize + len as usize].fill(0);
+            }
+            DiskOrder::Rename { file, to } => {
+                let from = node.files[&file].clone();
+                let bytes = self.disk.remove(&from).ok_or(DiskError::Missing)?;
+                self.disk.insert(key(&to), bytes);
+                node.files.insert(file, key(&to));
+            }
+            DiskOrder::Close { file } => _ = node.files.remove(&file),
+            DiskOrder::Remove { place } => _ = self.disk.remove(&key(&place)),
+            DiskOrder::Space { .. } => {
+                return Ok(DiskDone::Space { free_bytes });
+            }
+        }
+        Ok(DiskDone::Done)
+    }
+}

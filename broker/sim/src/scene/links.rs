@@ -1,0 +1,170 @@
+//! Connections: bytes on their way to a shard, and those that it has sent.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+
+use corelog_base::io::connection::{Conn, DialId, RemoteAddr};
+use corelog_base::io::memory::{Memory, Piece};
+use corelog_base::limits::RECEIVE_BYTES;
+use corelog_protocol::ids::ShardId;
+use corelog_shard::event::Event;
+
+use super::World;
+
+/// A client's end of a connection.
+#[derive(Debug, Default)]
+pub struct Link {
+    /// Sent and not read by the shard yet.
+    outbox: VecDeque<u8>,
+    /// Received and not taken yet.
+    pub(super) inbox: Vec<u8>,
+    pub(super) target: Option<Piece>,
+    pub(super) is_shared: bool,
+    pub is_closed: bool,
+    /// The client does not read: sends stay with the driver.
+    pub is_stalled: bool,
+    pub(super) stalled: VecDeque<Vec<Piece>>,
+    pub generation: u32,
+}
+
+/// A client: its shard and its place there.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Client {
+    pub shard: usize,
+    pub link: usize,
+}
+
+/// A connection that a shard wants, and that is not answered yet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Dial {
+    pub shard: usize,
+    pub dial: DialId,
+    pub address: SocketAddr,
+    pub wanted: ShardId,
+}
+
+impl World {
+    pub(super) fn deliver_bytes(&mut self) -> bool {
+        for shard in 0..self.nodes.len() {
+            let node = &mut self.nodes[shard];
+            for at in 0..node.links.len() {
+                let link = &mut node.links[at];
+                let wanted = match link.target {
+                    Some(target) => target,
+                    None if link.is_shared => Piece::new(node.receive, 0, RECEIVE_BYTES),
+                    None => continue,
+                };
+                if link.outbox.is_empty() || link.is_closed {
+                    continue;
+                }
+                let len = link.outbox.len().min(wanted.len as usize);
+                let bytes: Vec<u8> = link.outbox.drain(..len).collect();
+                let piece = Piece::new(wanted.slot, wanted.start as usize, len);
+                node.memory.bytes_mut(wanted.slot)[piece.range()].copy_from_slice(&bytes);
+                link.target = None;
+                let conn = Conn { index: at as u32, generation: link.generation };
+                self.step(shard, Event::Received { conn, piece });
+                return true;
+            }
+        }
+        false
+    }
+
+    /// A connection of which nothing has been said yet.
+    pub fn connect(&mut self, shard: usize) -> Client {
+        let (client, conn) = self.new_link(shard);
+        let peer = RemoteAddr { address: [1; 16], port: 1000 + client.link as u16 };
+        self.tell(shard, Event::Opened { conn, peer });
+        client
+    }
+
+    /// Returns the dials of the shards since the last call.
+    pub fn take_dials(&mut self) -> Vec<Dial> {
+        std::mem::take(&mut self.dials)
+    }
+
+    /// Connects a dial. Returns the other end of the connection.
+    pub fn answer_dial(&mut self, dial: Dial) -> Client {
+        let (client, conn) = self.new_link(dial.shard);
+        self.tell(dial.shard, Event::Dialed { dial: dial.dial, conn: Some(conn) });
+        client
+    }
+
+    /// Refuses a dial, as a port without a listener does.
+    pub fn refuse_dial(&mut self, dial: Dial) {
+        self.tell(dial.shard, Event::DialRefused { dial: dial.dial });
+    }
+
+    /// No answer comes.
+    pub fn drop_dial(&mut self, dial: Dial) {
+        self.tell(dial.shard, Event::Dialed { dial: dial.dial, conn: None });
+    }
+
+    fn new_link(&mut self, shard: usize) -> (Client, Conn) {
+        let links = &mut self.nodes[shard].links;
+        // Places are used again, as a driver does; the shard has heard of the end of the one before.
+        let at = links.iter().position(|link| link.is_closed).unwrap_or(links.len());
+        let generation = links.get(at).map_or(1, |link| link.generation + 1);
+        let link = Link { generation, ..Link::default() };
+        match links.get_mut(at) {
+            Some(place) => *place = link,
+            None => links.push(link),
+        }
+        (Client { shard, link: at }, Conn { index: at as u32, generation })
+    }
+
+    pub fn link(&mut self, client: Client) -> &mut Link {
+        &mut self.nodes[client.shard].links[client.link]
+    }
+
+    pub fn is_closed(&mut self, client: Client) -> bool {
+        self.link(client).is_closed
+    }
+
+    pub fn send(&mut self, client: Client, bytes: &[u8]) {
+        self.link(client).outbox.extend(bytes);
+        self.run();
+    }
+
+    /// Bytes on their way, to be read at the next [`run`](Self::run).
+    pub fn queue(&mut self, client: Client, bytes: &[u8]) {
+        self.link(client).outbox.extend(bytes);
+    }
+
+    /// Returns all received bytes.
+    pub fn take_bytes(&mut self, client: Client) -> Vec<u8> {
+        std::mem::take(&mut self.link(client).inbox)
+    }
+
+    /// The client hangs up.
+    pub fn hang_up(&mut self, client: Client) {
+        self.hang_up_at(client.shard, client.link);
+        self.run();
+    }
+
+    pub(super) fn hang_up_at(&mut self, shard: usize, at: usize) {
+        let node = &mut self.nodes[shard];
+        let link = &mut node.links[at];
+        link.is_closed = true;
+        for piece in link.stalled.drain(..).flatten() {
+            node.memory.unpin(piece.slot);
+            node.memory.release(piece.slot);
+        }
+        let conn = Conn { index: at as u32, generation: link.generation };
+        self.events.push_back((shard, Event::Closed { conn }));
+    }
+
+    /// The client reads again.
+    pub fn unstall(&mut self, client: Client) {
+        let node = &mut self.nodes[client.shard];
+        let link = &mut node.links[client.link];
+        link.is_stalled = false;
+        let conn = Conn { index: client.link as u32, generation: link.generation };
+        for pieces in link.stalled.drain(..) {
+            pieces.iter().for_each(|piece| node.memory.unpin(piece.slot));
+            link.inbox.extend(node.memory.take_pieces(pieces));
+            self.events.push_back((client.shard, Event::Sent { conn }));
+        }
+        self.run();
+    }
+}

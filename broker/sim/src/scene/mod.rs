@@ -1,0 +1,299 @@
+//! A broker of a few shards on one thread, with a disk that works at once unless it is held, and
+//! clients that are lists of bytes. No chance in it: for that there is the simulator.
+
+mod disk;
+mod frames;
+mod links;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use corelog_base::io::disk::{DirectoryId, DiskOrder, FileId, OpId};
+use corelog_base::io::memory::{Memory, Piece, Slot};
+use corelog_base::io::random::Random;
+use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
+use corelog_base::limits::RECEIVE_BYTES;
+use corelog_protocol::ids::{ClusterId, Incarnation, LaneId, ShardId};
+use corelog_shard::effect::{Effect, Effects};
+use corelog_shard::event::Event;
+use corelog_shard::test_access::Intervention;
+use corelog_shard::{Shard, ShardConfig};
+use corelog_testkit::SimMemory;
+pub use frames::{
+    Frame, batch, batch_of, codes, frame, produce, produce_head, produce_with, topic_create,
+};
+pub use links::{Client, Dial, Link};
+
+pub const CLUSTER: ClusterId = ClusterId(0xc0de);
+pub const INCARNATION: Incarnation = Incarnation(7);
+
+pub struct Node {
+    pub shard: Shard,
+    pub memory: SimMemory,
+    effects: Effects,
+    receive: Slot,
+    pub links: Vec<Link>,
+    files: BTreeMap<FileId, (DirectoryId, Box<str>)>,
+    turn: bool,
+    pub wake: Option<Monotonic>,
+    pub is_ready: bool,
+    pub is_stopped: bool,
+}
+
+pub struct World {
+    pub now: Now,
+    pub nodes: Vec<Node>,
+    disk: BTreeMap<(DirectoryId, Box<str>), Vec<u8>>,
+    events: VecDeque<(usize, Event)>,
+    /// Completions wait here while the disk is held.
+    pub is_disk_held: bool,
+    /// While the disk is held: holds only orders for files of this lane.
+    pub held_lane: Option<LaneId>,
+    held: VecDeque<(usize, OpId, DiskOrder)>,
+    pub fail_writes: bool,
+    /// Capacity of the disk. Less than its present content means that nothing more fits.
+    pub disk_bytes_max: u64,
+    config: Box<dyn Fn(&mut ShardConfig)>,
+    /// The owner of this world answers its dials.
+    pub is_networked: bool,
+    dials: Vec<Dial>,
+}
+
+impl World {
+    /// A broker that has started for the first time and is ready.
+    pub fn new(shards: u16) -> Self {
+        Self::with(shards, |_| {})
+    }
+
+    pub fn with(shards: u16, config: impl Fn(&mut ShardConfig) + 'static) -> Self {
+        let mut world = Self::unstarted(shards, config);
+        world.start();
+        assert!(world.nodes.iter().all(|node| node.is_ready));
+        world
+    }
+
+    pub fn unstarted(shards: u16, config: impl Fn(&mut ShardConfig) + 'static) -> Self {
+        let now = Now { monotonic: Monotonic(1_000_000_000), wall: Wall(1_700_000_000_000) };
+        let mut world = Self {
+            now,
+            nodes: Vec::new(),
+            disk: BTreeMap::new(),
+            events: VecDeque::new(),
+            is_disk_held: false,
+            held_lane: None,
+            held: VecDeque::new(),
+            fail_writes: false,
+            disk_bytes_max: 1 << 40,
+            config: Box::new(config),
+            is_networked: false,
+            dials: Vec::new(),
+        };
+        world.make_nodes(shards);
+        world
+    }
+
+    fn make_nodes(&mut self, shards: u16) {
+        for shard in 0..shards {
+            let mut config = ShardConfig::new(ShardId(shard), shards, CLUSTER, INCARNATION);
+            config.segment_bytes = 1 << 20;
+            config.has_small_metadata = true;
+            config.frame_bytes_max = 256 << 10;
+            (self.config)(&mut config);
+            let seed = 100 + u64::from(shard) + 1_000 * u64::from(config.broker.0 - 1);
+            let mut memory = SimMemory::new(u64::from(shard));
+            let receive = memory.allocate(RECEIVE_BYTES);
+            self.nodes.push(Node {
+                shard: Shard::new(config, Random::new(seed)),
+                memory,
+                effects: Effects::default(),
+                receive,
+                links: Vec::new(),
+                files: BTreeMap::new(),
+                turn: false,
+                wake: None,
+                is_ready: false,
+                is_stopped: false,
+            });
+        }
+    }
+
+    pub fn start(&mut self) {
+        for shard in 0..self.nodes.len() {
+            self.events.push_back((shard, Event::Start));
+        }
+        self.run();
+    }
+
+    /// The process ends without a word, and another starts with this many shards.
+    pub fn crash_and_restart(&mut self, shards: u16) {
+        self.crash();
+        self.make_nodes(shards);
+        self.start();
+    }
+
+    /// The process ends without a word. What the disk has done stays.
+    pub fn crash(&mut self) {
+        self.nodes.clear();
+        self.events.clear();
+        self.held.clear();
+        self.dials.clear();
+    }
+
+    /// The disk is empty from now on. Of a broker that does not run.
+    pub fn wipe(&mut self) {
+        assert!(self.nodes.is_empty());
+        self.disk.clear();
+    }
+
+    pub fn tell(&mut self, shard: usize, event: Event) {
+        self.events.push_back((shard, event));
+        self.run();
+    }
+
+    /// Delivers everything that can happen without time passing.
+    pub fn run(&mut self) {
+        for _ in 0..1_000_000 {
+            if let Some((shard, event)) = self.events.pop_front() {
+                self.step(shard, event);
+            } else if !self.deliver_bytes() && !self.deliver_turn() {
+                return;
+            }
+        }
+        panic!("the shards never come to rest");
+    }
+
+    /// Lets time pass, waking the shards when they asked to be.
+    pub fn pass(&mut self, length: Nanos) {
+        let end = self.now.monotonic + length;
+        self.run();
+        while let Some(at) = self.next_wake().filter(|at| *at <= end) {
+            self.advance(at - self.now.monotonic);
+            self.wake();
+        }
+        self.advance(end - self.now.monotonic);
+    }
+
+    /// When the first of the shards asked to be woken.
+    pub fn next_wake(&self) -> Option<Monotonic> {
+        self.nodes.iter().filter_map(|node| node.wake).min()
+    }
+
+    /// Wakes the one that asked for the earliest time, if any did.
+    pub fn wake(&mut self) {
+        let wakes = self.nodes.iter().enumerate().filter_map(|(at, node)| Some((node.wake?, at)));
+        let Some((_, shard)) = wakes.min() else { return };
+        self.nodes[shard].wake = None;
+        self.tell(shard, Event::Woken);
+    }
+
+    pub fn advance(&mut self, length: Nanos) {
+        self.now.monotonic = self.now.monotonic + length;
+        self.now.wall.0 += length.as_millis() as i64;
+    }
+
+    fn deliver_turn(&mut self) -> bool {
+        let Some(shard) = self.nodes.iter().position(|node| node.turn) else { return false };
+        self.nodes[shard].turn = false;
+        self.step(shard, Event::Turn);
+        true
+    }
+
+    fn step(&mut self, shard: usize, event: Event) {
+        self.now.monotonic.0 += 1_000;
+        let node = &mut self.nodes[shard];
+        if node.is_stopped {
+            return;
+        }
+        let mut effects = std::mem::take(&mut node.effects);
+        node.shard.step(self.now, event, &mut node.memory, &mut effects);
+        self.carry_out_all(shard, effects);
+    }
+
+    fn carry_out_all(&mut self, shard: usize, mut effects: Effects) {
+        let list: Vec<Effect> = effects.list.drain(..).collect();
+        let pieces: Vec<Piece> = effects.pieces.clone();
+        effects.clear();
+        self.nodes[shard].effects = effects;
+        for effect in list {
+            self.carry_out(shard, effect, &pieces);
+        }
+    }
+
+    fn carry_out(&mut self, shard: usize, effect: Effect, pieces: &[Piece]) {
+        let node = &mut self.nodes[shard];
+        match effect {
+            Effect::Receive { conn, target } => {
+                let link = &mut node.links[conn.index as usize];
+                link.is_shared = target.is_none();
+                link.target = target;
+            }
+            Effect::Pause { conn } => {
+                let link = &mut node.links[conn.index as usize];
+                link.is_shared = false;
+                link.target = None;
+            }
+            Effect::Send { conn, pieces: range } => {
+                let pieces = pieces[range.start as usize..range.end as usize].to_vec();
+                let link = &mut node.links[conn.index as usize];
+                if link.is_stalled {
+                    pieces.iter().for_each(|piece| node.memory.pin(piece.slot));
+                    link.stalled.push_back(pieces);
+                } else {
+                    link.inbox.extend(node.memory.take_pieces(pieces));
+                    self.events.push_back((shard, Event::Sent { conn }));
+                }
+            }
+            Effect::Close { conn, after_sends } => {
+                let link = &mut node.links[conn.index as usize];
+                if !link.is_closed && (link.stalled.is_empty() || !after_sends) {
+                    self.hang_up_at(shard, conn.index as usize);
+                }
+            }
+            Effect::Dial { dial, address, shard: wanted } => match self.is_networked {
+                true => self.dials.push(Dial { shard, dial, address, wanted }),
+                // A world of its own has no other broker.
+                false => self.events.push_back((shard, Event::Dialed { dial, conn: None })),
+            },
+            Effect::Disk { op, order } => {
+                if self.is_disk_held && self.is_held(shard, &order) {
+                    self.held.push_back((shard, op, order));
+                } else {
+                    self.complete(shard, op, order);
+                }
+            }
+            Effect::SendToShard { to, message } => {
+                let from = ShardId(shard as u16);
+                self.events.push_back((usize::from(to.0), Event::FromShard { from, message }));
+            }
+            Effect::Turn => node.turn = true,
+            Effect::Wake { at } => node.wake = Some(at),
+            Effect::Ready => node.is_ready = true,
+            Effect::Stopped => node.is_stopped = true,
+        }
+    }
+
+    /// Changes a shard without an event, and carries out its effects. Returns false if a message could not be sent.
+    pub fn intervene(&mut self, shard: usize, intervention: Intervention<'_>) -> bool {
+        let node = &mut self.nodes[shard];
+        let mut effects = std::mem::take(&mut node.effects);
+        let is_sent = node.shard.intervene(self.now, intervention, &mut node.memory, &mut effects);
+        self.carry_out_all(shard, effects);
+        self.run();
+        is_sent
+    }
+
+    pub fn counter(&self, shard: usize, name: &str) -> u64 {
+        let mut found = None;
+        self.nodes[shard].shard.counters().each(|known, value| {
+            if known == name {
+                found = Some(value);
+            }
+        });
+        found.expect("a counter of this name")
+    }
+
+    /// Commits of all the shard's lanes.
+    pub fn commits(&self, shard: usize) -> u64 {
+        let lanes = self.nodes[shard].shard.lane_counters();
+        lanes.map(|(_, counters)| counters.commits).sum()
+    }
+}

@@ -1,0 +1,117 @@
+//! A medium that breaks its word, under a single broker: flipped bits, misplaced sectors, writes that are reported and lost or
+//! land elsewhere. In data lanes only, and not in the headers of segments: a single broker cannot replace those.
+
+use std::sync::Arc;
+
+use corelog_base::io::disk::{DiskError, DiskOrder};
+use corelog_base::limits::BLOCK_BYTES;
+
+use super::World;
+use super::machine::DueCut;
+use super::plan::{CutStyle, DiskFault};
+use super::rot::is_data;
+use crate::check::entries::entries;
+use crate::check::medium::promised_ends;
+use crate::disk::{Fault, Image, SECTOR_BYTES};
+
+const HEADER_BYTES: u64 = 2 * BLOCK_BYTES as u64;
+
+impl World {
+    /// Changes one or two places in commits.
+    pub(super) fn damage(&mut self, image: &mut Image) {
+        let mut places = Vec::new();
+        for (place, bytes) in image.files.iter().filter(|(place, _)| is_data(place)) {
+            for block in (0..bytes.len()).step_by(BLOCK_BYTES) {
+                if entries(&bytes[(block + 64).min(bytes.len())..]).next().is_some() {
+                    places.push((place.clone(), block));
+                }
+            }
+        }
+        if places.is_empty() {
+            return;
+        }
+        self.checks.disks.is_damaged = true;
+        for _ in 0..1 + self.random.below(2) {
+            let (place, block) = &places[self.random.below(places.len() as u64) as usize];
+            let file = Arc::make_mut(image.files.get_mut(place).expect("listed just now"));
+            let within = self.random.below(BLOCK_BYTES as u64) as usize;
+            self.trace.line(self.now, || format!("DAMAGE {} at {}", place.path, block + within));
+            if self.random.chance(2, 3) {
+                file[block + within] ^= 1 << self.random.below(8);
+                self.tally.one("fault bit flipped on disk");
+            } else {
+                let sector = block + within / SECTOR_BYTES * SECTOR_BYTES;
+                let other = self.random.below((file.len() / SECTOR_BYTES) as u64) as usize;
+                let other = other * SECTOR_BYTES;
+                file.copy_within(other..other + SECTOR_BYTES, sector);
+                self.tally.one("fault sector misplaced on disk");
+            }
+        }
+    }
+
+    /// Returns how a disk order fails, if a planned fault fits it.
+    pub(super) fn draw_fault(
+        &mut self,
+        broker: usize,
+        shard: usize,
+        order: &DiskOrder,
+    ) -> Option<Fault> {
+        let machine = &mut self.machines[broker];
+        let fits = |fault: &DiskFault| match (fault, order) {
+            (DiskFault::RefuseWrite, DiskOrder::Write { .. } | DiskOrder::Zero { .. }) => true,
+            (DiskFault::RefuseFlush, DiskOrder::Flush { .. }) => true,
+            (DiskFault::RefuseRead, DiskOrder::Read { .. }) => true,
+            (DiskFault::Lose | DiskFault::Misdirect, DiskOrder::Write { file, position, .. }) => {
+                let file = machine.disk.open_file(shard as u16, *file);
+                *position >= HEADER_BYTES && file.is_some_and(|(place, _)| is_data(place))
+            }
+            _ => false,
+        };
+        let at = machine.trouble.faults.iter().position(fits)?;
+        let fault = machine.trouble.faults.remove(at);
+        // Four read errors in a row make both copies of a segment header unreadable, and the broker rightly refuses the log.
+        let mut reads = 0;
+        machine.trouble.faults.retain(|it| {
+            reads += usize::from(*it == DiskFault::RefuseRead);
+            fault != DiskFault::RefuseRead || *it != fault || reads <= 2
+        });
+        match (fault, order) {
+            (DiskFault::Lose | DiskFault::Misdirect, DiskOrder::Write { file, position, .. }) => {
+                let (_, size) = machine.disk.open_file(shard as u16, *file)?;
+                self.checks.disks.is_damaged = true;
+                let blocks = 1 + self.random.below(size / BLOCK_BYTES as u64 - 1) as u32;
+                let lands = (position + u64::from(blocks) * BLOCK_BYTES as u64) % size;
+                self.line(|| {
+                    format!("BROKEN WORD: the write at {position} is lost, or at {lands}")
+                });
+                if self.random.chance(3, 4) {
+                    // Before a later commit attests that this one was durable.
+                    let left = 1 + self.random.below(4) as u32;
+                    self.plan_power_cut(broker, DueCut::once(left, CutStyle::Bare, 50_000_000));
+                }
+                if fault == DiskFault::Lose || lands < HEADER_BYTES {
+                    self.tally.one("fault write lost");
+                    return Some(Fault::Lose);
+                }
+                self.tally.one("fault write misdirected");
+                Some(Fault::Misdirect { blocks })
+            }
+            (DiskFault::RefuseWrite | DiskFault::RefuseFlush, _) => {
+                self.give_up_disk(broker);
+                Some(Fault::Refuse(DiskError::Io))
+            }
+            _ => Some(Fault::Refuse(DiskError::Io)),
+        }
+    }
+
+    /// Ends the promises about entries that no header on the damaged medium attests.
+    pub(super) fn void_lost_entries(&mut self, image: &Image) {
+        if self.checks.disks.is_damaged {
+            let ends = promised_ends(image);
+            for lost in self.checks.on_damage(&ends) {
+                self.line(|| format!("lost from offset {}: {:?}", lost.first, lost.records));
+                self.checks.history.void(lost.first, &lost.records);
+            }
+        }
+    }
+}

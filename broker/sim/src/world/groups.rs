@@ -1,0 +1,366 @@
+//! The workload of consumer groups. Members join, process, stall, leave, crash and are cut off. An auditor reads the
+//! committed offsets, and sends old requests of members again, as a slow network might.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use corelog::Error;
+use corelog::engine::{
+    AdminRequest, Commits, ConsumerId, GroupConfig, GroupError, GroupEvent, Member, Position,
+    Rebalance,
+};
+use corelog_coordinator::group::GroupSettings;
+use corelog_protocol::frame::FrameHeader;
+use corelog_protocol::ids::PartitionId;
+use corelog_protocol::message::{
+    GROUPS_TOPIC, GroupOffsets, GroupPartition, GroupReply, GroupRequest,
+};
+use corelog_shard::Shard;
+
+use super::World;
+use super::clients::{Role, topic_name, topic_number};
+use super::plan::{CutWay, Plan, RACKS, Theme, rack_name};
+use crate::check::groups::{Asked, GroupCheck};
+use crate::check::history::PartitionRef;
+use crate::check::record::RecordId;
+use crate::trace::{Checked, Violation};
+
+const MILLIS: u64 = 1_000_000;
+const SESSION: u64 = 600 * MILLIS;
+/// Short times and small snapshots, so that a run of seconds has many of each.
+pub const SETTINGS: GroupSettings = GroupSettings {
+    heartbeat_interval_ms: 200,
+    session_timeout_ms: (SESSION / MILLIS) as u32,
+    offsets_retention_ms: 1 << 50,
+    snapshot_bytes: 1 << 10,
+};
+/// The first two share a home.
+const NAMES: [&str; 3] = ["billing", "audit-26", "search"];
+const MEMBERS_MAX: usize = 8;
+/// Time after the faults in which every group must have processed and committed everything.
+const RECOVERY: u64 = 30_000 * MILLIS;
+
+#[derive(Debug, Default)]
+pub struct Groups {
+    /// The members that have neither left nor crashed, by client.
+    members: BTreeMap<usize, Application>,
+    checks: BTreeMap<String, GroupCheck>,
+    /// Requests without an answer, by stream and correlation id.
+    asked: BTreeMap<(usize, u64), Asked>,
+    /// The requests of members so far.
+    overheard: Vec<GroupRequest>,
+    /// The latest answer about each group's offsets, and its time.
+    audits: BTreeMap<String, (u64, Vec<GroupPartition>)>,
+    /// When a deposed coordinator last renewed a member's session. For a session from then on, it may read too long.
+    misled_at: BTreeMap<String, u64>,
+    /// A coordinator has reported records of groups that no replica can read.
+    has_lost_state: bool,
+}
+
+#[derive(Debug)]
+struct Application {
+    id: ConsumerId,
+    group: &'static str,
+    commits: Commits,
+    /// Records that the client has returned, and that a crash would leave unprocessed.
+    in_progress: Option<(PartitionRef, Range<u64>)>,
+}
+
+impl World {
+    fn group_names(&self) -> &'static [&'static str] {
+        &NAMES[..self.plan.groups]
+    }
+
+    pub(super) fn auditor_work(&mut self, client: usize) {
+        for group in self.group_names() {
+            if self.groups.members.values().all(|it| it.group != *group) {
+                self.add_member(group);
+            }
+        }
+        let group = NAMES[self.random.below(self.plan.groups as u64) as usize];
+        let mut request =
+            GroupRequest::Offsets(GroupOffsets { group: group.into(), first: PartitionId(0) });
+        if !self.ending.has_begun() {
+            self.disturb_group(group);
+            let reach = 4 << self.random.below(8);
+            let age = self.random.below(reach) as usize;
+            if let Some(old) = self.groups.overheard.iter().rev().nth(age) {
+                self.tally.one("group requests repeated");
+                let old = std::mem::replace(&mut request, old.clone());
+                self.ask(client, AdminRequest::Group(Box::new(old)));
+            }
+        }
+        self.ask(client, AdminRequest::Group(Box::new(request)));
+        let pause = 1 + self.random.below(if self.ending.has_begun() { 600 } else { 120 } * MILLIS);
+        self.plan_work(client, pause);
+    }
+
+    fn disturb_group(&mut self, group: &'static str) {
+        let count = self.groups.members.len();
+        let chosen = self.random.below(count as u64) as usize;
+        let Some(&client) = self.groups.members.keys().nth(chosen) else { return };
+        // Some seeds leave their groups alone for long, so that no later rebalance hides a missing one.
+        match self.random.below(16 << (2 * (self.plan.seed / 3 % 3))) {
+            0..=3 if count < MEMBERS_MAX => self.add_member(group),
+            4 => {
+                self.tally.one("members left");
+                self.with_member(client, |member| member.leave());
+                self.groups.members.remove(&client);
+            }
+            5 => {
+                self.tally.one("members crashed");
+                self.with_client(client, |engine, now, effects| engine.close(now, effects));
+                self.groups.members.remove(&client);
+            }
+            6 => {
+                self.tally.one("members cut off");
+                let broker = self.random.below(self.plan.brokers as u64) as usize;
+                let ways = Self::ways_between(
+                    self.host_of_client(client),
+                    broker..self.plan.brokers,
+                    CutWay::Both,
+                    false,
+                );
+                let length = 1 + self.random.below(3 * SESSION);
+                self.cut(ways, length);
+            }
+            _ => {}
+        }
+    }
+
+    fn add_member(&mut self, group: &'static str) {
+        self.tally.one("members joined");
+        let topics: Vec<_> = (0..self.plan.topics.len()).map(topic_name).collect();
+        let mut config = match self.random.chance(1, 3) {
+            true => GroupConfig::matching(group, &topics.join("|")),
+            false => GroupConfig::new(group, topics),
+        };
+        let interval = Duration::from_millis(20 << self.random.below(5));
+        let commits =
+            if self.random.chance(1, 4) { Commits::Manual } else { Commits::Every(interval) };
+        config.commits = commits;
+        config.instance =
+            self.random.chance(1, 3).then(|| format!("host-{}", self.random.below(2)));
+        config.processing_max = Duration::from_nanos(SESSION);
+        config.consumer.rack =
+            self.random.chance(1, 2).then(|| rack_name(self.random.below(RACKS)));
+        let client = self.add_client(Role::Member, |_| {});
+        let joined =
+            self.with_client(client, |engine, now, effects| engine.join(now, config, effects));
+        let id = joined.expect("the settings are valid");
+        self.groups.members.insert(client, Application { id, group, commits, in_progress: None });
+    }
+
+    fn with_member<R>(
+        &mut self,
+        client: usize,
+        act: impl FnOnce(&mut Member<'_, RecordId>) -> R,
+    ) -> Option<R> {
+        let id = self.groups.members.get(&client)?.id;
+        self.with_client(client, |engine, now, effects| engine.member(now, id, effects, act))
+    }
+
+    /// Finishes the records in progress, and asks for the next event.
+    pub(super) fn member_work(&mut self, client: usize) {
+        let Some(application) = self.groups.members.get_mut(&client) else { return };
+        let (group, commits) = (application.group, application.commits);
+        if let Some((place, offsets)) = application.in_progress.take() {
+            self.on_processed(group, place, offsets);
+            if commits == Commits::Manual {
+                self.with_member(client, |member| member.commit());
+            }
+        }
+        let wants_batch = self.random.chance(1, 2);
+        let event =
+            self.with_member(client, |member| match wants_batch {
+                true => Some(member.next_batch()?.map(|it| {
+                    (place_of(&it.topic, it.partition), it.first_offset.0..it.end_offset.0)
+                })),
+                false => Some(member.next_record()?.map(|it| {
+                    (place_of(it.topic(), it.partition()), it.offset().0..it.offset().0 + 1)
+                })),
+            });
+        let Some(event) = event.flatten() else { return };
+        self.line(|| format!("client {client} of {group}: {event:?}"));
+        match event {
+            GroupEvent::Data((place, offsets)) => self.on_group_read(client, group, place, offsets),
+            GroupEvent::Rebalance(Rebalance::Assigned(_)) => self.tally.one("assignments"),
+            GroupEvent::Rebalance(Rebalance::Revoked(_)) => self.tally.one("revocations"),
+            GroupEvent::Rebalance(Rebalance::Lost(_)) => self.tally.one("memberships lost"),
+            GroupEvent::Error(error) => self.on_group_error(client, group, error),
+        }
+        let stalls = !self.ending.has_begun() && self.random.chance(1, 300);
+        let pause =
+            if stalls { 1 + self.random.below(3 * SESSION) } else { self.draw_delay(4 * MILLIS) };
+        self.plan_work(client, pause);
+    }
+
+    fn on_group_read(
+        &mut self,
+        client: usize,
+        group: &str,
+        place: PartitionRef,
+        offsets: Range<u64>,
+    ) {
+        self.groups.members.entry(client).and_modify(|it| it.in_progress = Some((place, offsets)));
+        let member = self.with_member(client, |member| member.id().to_owned()).unwrap_or_default();
+        if self.groups.misled_at.get(&member).is_none_or(|at| at + SESSION < self.now) {
+            self.tally.one("checked group reads by owners");
+            self.check_group(group, place, |check, id| check.owners.on_read(&member, id));
+        }
+    }
+
+    fn on_processed(&mut self, group: &str, place: PartitionRef, offsets: Range<u64>) {
+        if !self.may_expire(place) {
+            self.tally.add("checked group records not skipped", offsets.end - offsets.start);
+            self.check_group(group, place, |check, id| check.processing.on_processed(id, offsets));
+        }
+    }
+
+    fn on_group_error(&mut self, client: usize, group: &str, error: GroupError) {
+        match (&error.partition, &error.error) {
+            (Some(at), &Error::RangeCorrupt { first, end }) => {
+                self.on_processed(group, place_of(&at.topic, at.partition), first.0..end.0);
+                self.with_member(client, |member| {
+                    member.commit_offset(&at.topic, at.partition, end, "corrupt");
+                    member.seek(&at.topic, at.partition, Position::Offset(end))
+                });
+            }
+            (_, cause) if cause.may_retry() || self.checks.disks.is_damaged => {}
+            (None, Error::Refused(it)) if it.code == corelog::ErrorCode::UnreleasedInstance => {}
+            _ => self.violated(Violation::new("groups", error.to_string())),
+        }
+    }
+
+    fn check_group(
+        &mut self,
+        group: &str,
+        place: PartitionRef,
+        check: impl FnOnce(&mut GroupCheck, PartitionId) -> Checked,
+    ) {
+        let checks = self.groups.checks.entry(group.into()).or_default();
+        let id = checks.ids[&(topic_name(place.topic), place.partition)];
+        let checked = check(checks, id);
+        self.check_unless_lost(checked);
+    }
+
+    fn check_unless_lost(&mut self, checked: Checked) {
+        if !self.checks.disks.is_damaged && !self.groups.has_lost_state {
+            self.check(checked);
+        }
+    }
+
+    pub(super) fn overhear_group_request(
+        &mut self,
+        stream: usize,
+        header: &FrameHeader,
+        frame: &[u8],
+    ) {
+        let Ok(request) =
+            GroupRequest::decode(header.kind, header.control(frame).unwrap_or_default())
+        else {
+            return;
+        };
+        if !request.is_read_only() && !self.ending.has_begun() {
+            self.groups.overheard.push(request.clone());
+        }
+        let asked =
+            self.groups.checks.entry(request.group().into()).or_default().on_request(request);
+        self.groups.asked.insert((stream, header.correlation), asked);
+    }
+
+    pub(super) fn overhear_group_answer(
+        &mut self,
+        stream: usize,
+        (broker, shard): (usize, usize),
+        header: &FrameHeader,
+        control: &[u8],
+    ) {
+        let Some(asked) = self.groups.asked.remove(&(stream, header.correlation)) else { return };
+        let Ok(reply) = GroupReply::decode(header.kind, control) else { return };
+        self.line(|| format!("broker {broker} answers {:?} with {reply:?}", asked.request));
+        let home_epoch = |shard: &Shard| {
+            let home = shard.view().topic(GROUPS_TOPIC)?.assignments[asked.request.home() as usize];
+            Some(shard.view().lane(home.lane)?.epoch)
+        };
+        let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
+        let shards = processes.flat_map(|process| &process.shards).map(|sim| &sim.shard);
+        let own = self.machines[broker]
+            .process
+            .as_ref()
+            .and_then(|it| home_epoch(&it.shards[shard].shard));
+        let is_deposed = shards.clone().any(|other| home_epoch(other) > own);
+        self.groups.has_lost_state |= self.plan.theme == Theme::Decay
+            && shards.clone().any(|it| it.counters().group_losses > 0);
+        let group = asked.request.group().to_owned();
+        let checked = self
+            .groups
+            .checks
+            .entry(group.clone())
+            .or_default()
+            .on_reply(&asked, &reply, is_deposed);
+        self.check_unless_lost(checked);
+        match (asked.request, reply) {
+            (GroupRequest::Heartbeat(it), _) if is_deposed => {
+                _ = self.groups.misled_at.insert(it.member, self.now)
+            }
+            (GroupRequest::Commit(_), _) => self.tally.one("checked I11 commits"),
+            (_, GroupReply::Offsets(reply)) => {
+                for it in &reply.partitions {
+                    // A committed offset beyond the processed ones would make a successor skip records.
+                    let offset = it.committed.as_ref().map_or(0, |committed| committed.offset.0);
+                    self.on_processed(&group, place_of(&it.topic, it.index), offset..offset);
+                }
+                self.groups.audits.insert(group, (self.now, reply.partitions));
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether audits of the last `waited` ns show every partition with a living owner and committed to its end. It is a
+    /// violation if that takes too long.
+    pub(super) fn have_groups_recovered(&mut self, waited: u64) -> bool {
+        let clients: Vec<_> = self.groups.members.keys().copied().collect();
+        let id = |client| self.with_member(client, |member| member.id().to_owned());
+        let living: Vec<_> = clients.into_iter().filter_map(id).collect();
+        let is_done = |it: &GroupPartition| {
+            let place = place_of(&it.topic, it.index);
+            let offset = it.committed.as_ref().map_or(0, |committed| committed.offset.0);
+            let is_excused = self.checks.disks.is_damaged || self.may_expire(place);
+            living.contains(&it.owner)
+                && (is_excused || offset >= self.checks.history.end_at_least(place))
+        };
+        let has_recovered = |(at, partitions): &(u64, Vec<GroupPartition>)| {
+            at + waited > self.now
+                && partitions.len() == self.places().len()
+                && partitions.iter().all(is_done)
+        };
+        let mut audits =
+            self.group_names().iter().map(|group| (group, self.groups.audits.get(*group)));
+        let Some((group, audit)) = audits.find(|(_, audit)| !audit.is_some_and(has_recovered))
+        else {
+            if self.plan.groups > 0 {
+                self.tally.add("checked groups not stuck", self.plan.groups as u64);
+            }
+            return true;
+        };
+        if waited > RECOVERY {
+            let text = format!("group {group} has not recovered: {audit:?}; living: {living:?}");
+            self.violated(Violation::new("stuck", text));
+        }
+        false
+    }
+}
+
+fn place_of(topic: &str, partition: u32) -> PartitionRef {
+    PartitionRef { topic: topic_number(topic).expect("members read the plan's topics"), partition }
+}
+
+impl Plan {
+    /// Adds consumer groups to the workload.
+    #[must_use]
+    pub fn with_groups(self) -> Self {
+        Self { groups: 1 + self.seed as usize % NAMES.len(), ..self }
+    }
+}

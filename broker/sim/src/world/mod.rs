@@ -1,0 +1,344 @@
+//! One or several brokers with their clients, from one seed: power cuts, killed and paused processes, damaged disks, a network
+//! that is cut. A single broker is a cluster of one.
+//!
+//! ```text
+//! plan ──▶ faults ──▶ machines (a disk, a process of a few shards) ◀── streams ──▶ clients (real engines)
+//!             │                      │                                   │
+//!             └─▶ network (cuts)     └──────────── check/ listens ───────┘
+//! ```
+//! Actions happen one at a time, in the order of the queue. The faults of the plan come first. In the end (`ending`) they stop,
+//! every partition must take writes, and then all records and disks are compared.
+
+mod aim;
+mod answers;
+mod bytes;
+mod churn;
+mod clients;
+mod consumers;
+pub mod coverage;
+mod damage;
+mod ending;
+mod faults;
+mod groups;
+mod hostile;
+mod machine;
+pub mod month;
+mod network;
+mod operations;
+mod peers;
+pub mod plan;
+mod power;
+mod queues;
+mod rot;
+pub mod run;
+mod sectors;
+mod shards;
+mod streams;
+mod workload;
+
+use clients::Client;
+use corelog::engine::AssignmentId;
+use corelog_base::io::connection::{Conn, DialId};
+use corelog_base::io::disk::OpId;
+use corelog_base::io::random::Random;
+use corelog_base::io::time::Monotonic;
+use corelog_protocol::ids::ShardId;
+use corelog_shard::message::ShardMessage;
+use machine::Machine;
+use network::Network;
+use plan::{Aimed, FaultKind, Plan, Theme};
+use streams::Stream;
+
+use crate::check::Checks;
+use crate::disk::Fault;
+use crate::queue::Queue;
+use crate::tally::Tally;
+use crate::threads::caught;
+use crate::trace::{Checked, Trace, Violation};
+
+/// 2026-11-01, ms since 1970.
+const WALL_START_MS: i64 = 1_793_491_200_000;
+
+/// A planned action.
+#[derive(Debug)]
+enum Action {
+    /// Valid for one life of a broker. It waits while the process is paused.
+    Broker {
+        broker: usize,
+        life: u64,
+        shard: usize,
+        what: BrokerAction,
+    },
+    /// A connection attempt arrives.
+    Dial {
+        stream: usize,
+    },
+    /// The dialer hears that the connection stands.
+    Established {
+        stream: usize,
+    },
+    /// Or that it does not.
+    DialFailed {
+        stream: usize,
+    },
+    Pump {
+        stream: usize,
+        way: usize,
+    },
+    /// Bytes that have waited for so long never arrive.
+    Break {
+        stream: usize,
+        way: usize,
+        stall: u64,
+    },
+    ClientTimer {
+        client: usize,
+        at: u64,
+    },
+    ClientWork {
+        client: usize,
+    },
+    /// A name server answers a client.
+    Resolved {
+        client: usize,
+        name: String,
+    },
+    /// A consumer continues after an error.
+    Seek {
+        client: usize,
+        assignment: AssignmentId,
+    },
+    Fault(FaultKind),
+    /// The ways that a fault cut pass again.
+    Mend {
+        ways: Vec<(usize, usize)>,
+        heals: u32,
+    },
+    Resume {
+        broker: usize,
+        until: u64,
+    },
+    Start {
+        broker: usize,
+    },
+    /// The disk has room again.
+    FreeDisk {
+        broker: usize,
+    },
+    HostileEnd {
+        stream: usize,
+    },
+    /// A power cut that waits for disk orders which do not come.
+    PowerCut {
+        broker: usize,
+        life: u64,
+    },
+    EndOfDay,
+    End,
+    Ending,
+}
+
+#[derive(Debug)]
+enum BrokerAction {
+    DiskDone { op: OpId, fault: Option<Fault> },
+    Turn,
+    DialFailed { dial: DialId, is_refused: bool },
+    Wake { at: Monotonic },
+    Told { from: ShardId, message: Box<ShardMessage> },
+    Closed { conn: Conn },
+}
+
+/// One simulated run. More than fifteen fields: this is the root of all parts, and one action may touch any of them.
+pub struct World {
+    plan: Plan,
+    now: u64,
+    queue: Queue<Action>,
+    random: Random,
+    pub trace: Trace,
+    pub tally: Tally,
+    pub checks: Checks,
+    machines: Vec<Machine>,
+    network: Network,
+    /// Power cuts that wait for their moment.
+    aimed: Vec<Aimed>,
+    streams: Vec<Stream>,
+    clients: Vec<Client>,
+    groups: groups::Groups,
+    queues: queues::Queues,
+    ending: ending::Ending,
+    curve: month::Curve,
+    violation: Option<Violation>,
+
+    /// Sum of the small jumps of wall clocks, ms: records may seem older by that.
+    wall_slack_ms: i64,
+    /// First requests of honest clients.
+    recorded: Vec<u8>,
+}
+
+/// The result of a run.
+#[derive(Debug)]
+pub struct Outcome {
+    pub violation: Option<Violation>,
+    pub hash: u64,
+    pub events: u64,
+    pub virtual_nanos: u64,
+    pub tally: Tally,
+    pub lines: Vec<String>,
+    /// Empty unless the plan is a month.
+    pub days: Vec<month::Day>,
+}
+
+impl World {
+    pub fn new(plan: Plan, keep_lines: bool) -> Self {
+        let brokers = plan.brokers;
+        let mut world = Self {
+            now: 1_000_000,
+            queue: Queue::default(),
+            random: Random::new(plan.seed),
+            trace: Trace::new(keep_lines),
+            tally: Tally::default(),
+            checks: Checks::new(brokers, plan.replicas),
+            machines: (0..brokers).map(|_| Machine::new(WALL_START_MS)).collect(),
+            network: Network::default(),
+            aimed: Vec::new(),
+            streams: Vec::new(),
+            clients: Vec::new(),
+            groups: groups::Groups::default(),
+            queues: queues::Queues::default(),
+            ending: ending::Ending::default(),
+            curve: month::Curve::default(),
+            violation: None,
+
+            wall_slack_ms: 0,
+            recorded: Vec::new(),
+            plan,
+        };
+        world.start();
+        world
+    }
+
+    fn start(&mut self) {
+        if self.plan.is_month {
+            self.plan_days();
+        }
+        for topic in &self.plan.topics {
+            self.checks.history.add_topic(topic.kept);
+        }
+        if self.plan.theme == Theme::Medium {
+            self.checks.disks.remember_records();
+        }
+        self.checks.deliveries.limits_pauses = self.plan.theme == Theme::Silence;
+        self.add_clients();
+        for (at, fault) in self.plan.faults.clone() {
+            self.queue.at(at, Action::Fault(fault));
+        }
+        self.queue.at(self.plan.end, Action::End);
+        for broker in 0..self.plan.brokers {
+            self.machines[broker].shards_next = self.plan.shards[broker];
+            let delay = match broker.checked_sub(self.plan.first()) {
+                Some(joiner) => self.plan.joins[joiner],
+                None if self.plan.brokers == 1 => 1,
+                None => self.random.below(100_000_000),
+            };
+            self.after(delay, Action::Start { broker });
+        }
+    }
+
+    /// Runs to the end, or to the first violation. A panic, which is an assertion of a broker or of a client, is a
+    /// violation too.
+    pub fn run(mut self) -> Outcome {
+        if let Err(text) = caught(|| self.go_on()) {
+            self.violated(Violation::new("panic", text));
+        }
+        self.checks.count(&mut self.tally);
+        for broker in 0..self.machines.len() {
+            self.count_broker(broker);
+        }
+        Outcome {
+            violation: self.violation,
+            hash: self.trace.hash(),
+            events: self.trace.events(),
+            virtual_nanos: self.now,
+            tally: self.tally,
+            days: self.curve.days,
+            lines: self.trace.lines().map(str::to_owned).collect(),
+        }
+    }
+
+    fn go_on(&mut self) {
+        while self.violation.is_none() && !self.ending.is_over() {
+            let Some((at, action)) = self.queue.take_next() else {
+                self.violated(Violation::new("simulator", "nothing is planned any more"));
+                break;
+            };
+            assert!(at >= self.now);
+            self.now = at;
+            self.happen(action);
+        }
+    }
+
+    fn happen(&mut self, action: Action) {
+        match action {
+            Action::Broker { broker, life, shard, what } => {
+                if self.machines[broker].life() != Some(life) {
+                    return;
+                }
+                if self.machines[broker].paused_until.is_some() {
+                    let action = Action::Broker { broker, life, shard, what };
+                    return self.machines[broker].held.push(action);
+                }
+                self.broker_action(broker, shard, what);
+            }
+            Action::Dial { stream } => self.dial_arrives(stream),
+            Action::Established { stream } => self.established(stream),
+            Action::DialFailed { stream } => self.dial_failed(stream),
+            Action::Pump { stream, way } => self.pump(stream, way),
+            Action::Break { stream, way, stall } => self.break_stalled(stream, way, stall),
+            Action::ClientTimer { client, at } => self.client_timer(client, at),
+            Action::ClientWork { client } => self.client_work(client),
+            Action::Resolved { client, name } => self.client_resolved(client, &name),
+            Action::Seek { client, assignment } => self.seek_next(client, assignment),
+            Action::Fault(fault) => self.on_fault(fault),
+            Action::Mend { ways, heals } => self.mend(&ways, heals),
+            Action::Resume { broker, until } => self.resume(broker, until),
+            Action::Start { broker } => self.start_broker(broker),
+            Action::FreeDisk { broker } => self.free_disk(broker),
+            Action::HostileEnd { stream } => self.hostile_end(stream),
+            Action::PowerCut { broker, life } => self.overdue_power_cut(broker, life),
+            Action::EndOfDay => self.end_day(),
+            Action::End => self.end(),
+            Action::Ending => self.go_on_ending(),
+        }
+    }
+
+    /// Plans an action `delay` ns from now.
+    fn after(&mut self, delay: u64, action: Action) {
+        self.queue.at(self.now + delay, action);
+    }
+
+    /// Short most of the time, now and then up to `most`.
+    fn draw_delay(&mut self, most: u64) -> u64 {
+        let most = most.max(2);
+        match self.random.below(16) {
+            0 => 1 + self.random.below(most),
+            1..=4 => 1 + self.random.below(most / 2),
+            _ => 1 + self.random.below((most / 8).max(1)),
+        }
+    }
+
+    fn check(&mut self, checked: Checked) {
+        if let Err(violation) = checked {
+            self.violated(violation);
+        }
+    }
+
+    fn line(&mut self, text: impl FnOnce() -> String) {
+        self.trace.line(self.now, text);
+    }
+
+    /// Keeps the first violation: later ones are its consequences.
+    fn violated(&mut self, violation: Violation) {
+        self.line(|| format!("VIOLATION {violation}"));
+        self.violation.get_or_insert(violation);
+    }
+}

@@ -1,0 +1,117 @@
+//! Which ways between hosts pass, and which do not.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use corelog_shard::event::Event;
+
+use super::machine::{address, number};
+use super::plan::CutWay;
+use super::streams::Owner;
+use super::{Action, World};
+
+/// Ways from one host to another. Brokers are the first hosts, clients follow.
+#[derive(Debug, Default)]
+pub struct Network {
+    /// How many faults cut each way.
+    cuts: BTreeMap<(usize, usize), u32>,
+    /// How often everything has healed at once.
+    heals: u32,
+    /// End of the time in which half of the dials to a broker fail, by broker.
+    pub dials_fail_until: BTreeMap<usize, u64>,
+    /// Current addresses of the brokers that have moved.
+    moved: BTreeMap<usize, SocketAddr>,
+}
+
+pub fn host_name(broker: usize) -> String {
+    format!("broker-{broker}:7420")
+}
+
+impl World {
+    pub(super) fn address_of(&self, broker: usize) -> SocketAddr {
+        self.network.moved.get(&broker).copied().unwrap_or(address(broker))
+    }
+
+    /// Moves a running broker. Its connections to clients go silent, and those to brokers break.
+    pub(super) fn change_address(&mut self, broker: usize) {
+        let old = self.address_of(broker);
+        let new = SocketAddr::new(old.ip(), old.port() + 1);
+        self.network.moved.insert(broker, new);
+        self.checks.deliveries.on_silent_death(self.now);
+        for stream in 0..self.streams.len() {
+            let state = &mut self.streams[stream];
+            match state.ends[0].owner {
+                _ if state.is_over() || state.ends[1].host != broker => {}
+                Owner::Client { .. } => state.faults.silence([true, true]),
+                _ => self.reset_stream(stream),
+            }
+        }
+        for other in 0..self.plan.brokers {
+            for shard in 0..self.machines[other].process.as_ref().map_or(0, |it| it.shards.len()) {
+                self.step(
+                    other,
+                    shard,
+                    Event::AddressesResolved { brokers: vec![(number(broker), new)] },
+                );
+            }
+        }
+    }
+
+    pub(super) fn host_of_client(&self, client: usize) -> usize {
+        self.plan.brokers + client
+    }
+
+    /// A machine without power is cut off, too.
+    pub(super) fn passes(&self, from: usize, to: usize) -> bool {
+        let is_on = |host: usize| self.machines.get(host).is_none_or(|machine| machine.is_on);
+        !self.network.cuts.contains_key(&(from, to)) && is_on(from) && is_on(to)
+    }
+
+    pub(super) fn cut(&mut self, ways: Vec<(usize, usize)>, length: u64) {
+        for way in &ways {
+            *self.network.cuts.entry(*way).or_default() += 1;
+        }
+        self.after(length, Action::Mend { ways, heals: self.network.heals });
+    }
+
+    pub(super) fn mend(&mut self, ways: &[(usize, usize)], heals: u32) {
+        if heals != self.network.heals {
+            // Healed before, with everything else.
+            return;
+        }
+        for way in ways {
+            let Some(count) = self.network.cuts.get_mut(way) else { continue };
+            *count -= 1;
+            if *count == 0 {
+                self.network.cuts.remove(way);
+            }
+        }
+        self.pump_everything();
+    }
+
+    pub(super) fn mend_everything(&mut self) {
+        self.network.cuts.clear();
+        self.network.heals += 1;
+        self.network.dials_fail_until.clear();
+        self.pump_everything();
+    }
+
+    /// Returns the ways between a host and some other hosts.
+    pub(super) fn ways_between(
+        host: usize,
+        others: impl Iterator<Item = usize>,
+        way: CutWay,
+        is_inward: bool,
+    ) -> Vec<(usize, usize)> {
+        let mut ways = Vec::new();
+        for other in others.filter(|other| *other != host) {
+            if way == CutWay::Both || !is_inward {
+                ways.push((host, other));
+            }
+            if way == CutWay::Both || is_inward {
+                ways.push((other, host));
+            }
+        }
+        ways
+    }
+}

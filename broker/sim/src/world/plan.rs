@@ -1,0 +1,635 @@
+//! Draws the sizes, the workload and the faults of a seed, for a single broker or a cluster. Small sizes, so that limits
+//! are reached soon.
+
+mod faults;
+mod silence;
+mod workload;
+
+use std::fmt;
+
+use corelog_base::io::random::Random;
+use corelog_base::limits;
+use corelog_base::limits::PRODUCER_IMAGE_BYTES;
+use faults::Faults;
+
+use crate::check::history::Kept;
+
+const MILLIS: u64 = 1_000_000;
+const SECOND: u64 = 1_000 * MILLIS;
+
+/// How a power cut treats bytes, names and sizes that no flush has covered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CutStyle {
+    /// All of it is lost.
+    Bare,
+    /// Each sector, name and size survives with this chance in a hundred.
+    Torn(u64),
+}
+
+/// The main subject of a seed. A single broker draws from the first group and `Mixed`, a cluster from the second.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Theme {
+    /// Every kind of fault.
+    Mixed,
+    /// Power cuts in quick succession, also during recovery.
+    Power,
+    /// Only connections that go silent and addresses that change, so that the pauses of producers can be checked.
+    Silence,
+    /// Small segments that expire soon, so that their files are reused, full of old bytes.
+    Recycling,
+    /// More requests than the memory of a shard may hold.
+    Flood,
+    /// A disk that reports writes and loses them, or writes them elsewhere, or flips bits.
+    Medium,
+
+    /// No faults.
+    Calm,
+    /// Network partitions in one or both directions, resets, pauses.
+    Network,
+    /// Kills and restarts, also during a failover.
+    Kills,
+    /// Power cuts right after a promise that must survive them.
+    Aimed,
+    /// Every kind of fault, and corruption on one of the disks.
+    Rot,
+    /// All brokers lose power in the same instant. Only on request.
+    Blackout,
+    /// Corruption on several disks, and of every copy of some batches. Only on request.
+    Decay,
+}
+
+/// A message after which the promise in it must be durable.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Moment {
+    /// A replica answers a fence: it has promised an epoch.
+    Answered,
+    /// A leader announces itself.
+    Led,
+    /// A follower has matched its log with the leader's.
+    Followed,
+    /// A follower acknowledges entries.
+    Acknowledged,
+    /// A member of the metadata group votes.
+    Voted,
+    /// A member of the metadata group acknowledges records.
+    Recorded,
+}
+
+/// The brokers that lose power after such a message.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Victim {
+    Sender,
+    Receiver,
+    Both,
+    All,
+}
+
+/// A power cut that waits for a message.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Aimed {
+    pub moment: Moment,
+    /// Messages of this kind that pass before.
+    pub skips: u32,
+    pub victim: Victim,
+    pub style: CutStyle,
+    /// Disk completions between the message and the power cut.
+    pub after: u32,
+    pub down: u64,
+}
+
+/// The directions of a network partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CutWay {
+    Both,
+    /// Only the way from the first host to the second.
+    OneWay,
+}
+
+/// A fault of a single disk order.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DiskFault {
+    RefuseWrite,
+    RefuseFlush,
+    RefuseRead,
+    /// The write reports success and reaches nothing.
+    Lose,
+    /// The write reports success and lands elsewhere in its file.
+    Misdirect,
+}
+
+/// A fault and its target. Lengths are ns.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum FaultKind {
+    /// The process ends without a stop; its machine goes on.
+    Kill {
+        broker: usize,
+        down: u64,
+        shards: u16,
+    },
+    /// The machine loses power after `after` more disk completions.
+    PowerCut {
+        broker: usize,
+        style: CutStyle,
+        after: u32,
+        down: u64,
+        shards: u16,
+        /// Another power cut hits the recovery.
+        again: bool,
+        /// The disk flips bits, or has moved sectors, when the power returns.
+        damage: bool,
+    },
+    /// Power cuts right after a message.
+    AimedCut(Aimed),
+    /// Bytes of data lanes on the broker's disk change.
+    Rot {
+        broker: usize,
+        places: u32,
+    },
+    /// Every copy of a committed batch is corrupted.
+    RotEverywhere,
+    /// Some committed batches are corrupted on each disk, different ones on each.
+    RotApart,
+    /// All machines lose power at once.
+    PowerCutAll {
+        style: CutStyle,
+        down: u64,
+    },
+    /// The process stands still, then continues.
+    Pause {
+        broker: usize,
+        length: u64,
+    },
+    /// A stop in good order, then a start.
+    Restart {
+        broker: usize,
+        shards: u16,
+    },
+    /// No disk order completes before the end of this time.
+    StallDisk {
+        broker: usize,
+        length: u64,
+    },
+    /// Every disk order takes `times` as long.
+    SlowDisk {
+        broker: usize,
+        times: u64,
+        length: u64,
+    },
+    /// Only `room` bytes are left on the disk.
+    FullDisk {
+        broker: usize,
+        room: u64,
+        length: u64,
+    },
+    /// The next disk order of this kind fails.
+    Disk {
+        broker: usize,
+        fault: DiskFault,
+    },
+    /// Between two brokers.
+    Cut {
+        from: usize,
+        to: usize,
+        way: CutWay,
+        length: u64,
+    },
+    /// Between one broker and all other brokers.
+    Isolate {
+        broker: usize,
+        way: CutWay,
+        /// The direction of a one-way cut: towards the broker, not away from it.
+        is_inward: bool,
+        with_clients: bool,
+        length: u64,
+    },
+    /// Between one broker and the clients.
+    CutClients {
+        broker: usize,
+        length: u64,
+    },
+    /// Each connection of the broker ends with this chance in a hundred.
+    Reset {
+        broker: usize,
+        share: u64,
+    },
+    /// Half of the client connections pass no bytes any more, to the broker, from it, or both. Neither end is told.
+    HalfOpen([bool; 2]),
+    /// The name of the broker leads to another address, and nothing answers at the old one.
+    NewAddress {
+        broker: usize,
+    },
+    /// One bit flips in the next bytes that half of the clients send.
+    CorruptUp,
+    /// Half of the connection attempts to the broker fail.
+    FailDials {
+        broker: usize,
+        length: u64,
+    },
+    WallJump {
+        broker: usize,
+        millis: i64,
+    },
+}
+
+impl FaultKind {
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Kill { .. } => "fault kill",
+            Self::PowerCut { .. } => "fault power cut",
+            Self::PowerCutAll { .. } => "fault power cut of all",
+            Self::AimedCut(aimed) => match aimed.moment {
+                Moment::Answered => "fault power cut at a promise",
+                Moment::Led => "fault power cut at a leader's first word",
+                Moment::Followed => "fault power cut at a follower's first word",
+                Moment::Acknowledged => "fault power cut at an acknowledgment",
+                Moment::Voted => "fault power cut at a vote",
+                Moment::Recorded => "fault power cut at a record",
+            },
+            Self::Rot { .. } => "fault rot",
+            Self::RotEverywhere => "fault rot on all disks",
+            Self::RotApart => "fault rot on each disk",
+            Self::Pause { .. } => "fault pause",
+            Self::Restart { .. } => "fault restart",
+            Self::StallDisk { .. } => "fault stalled disk",
+            Self::SlowDisk { .. } => "fault slow disk",
+            Self::FullDisk { .. } => "fault full disk",
+            Self::Disk { fault, .. } => match fault {
+                DiskFault::RefuseWrite => "fault write refused",
+                DiskFault::RefuseFlush => "fault flush refused",
+                DiskFault::RefuseRead => "fault read refused",
+                DiskFault::Lose => ".fault lost write planned",
+                DiskFault::Misdirect => ".fault misdirected write planned",
+            },
+            Self::Cut { way: CutWay::Both, .. } => "fault cut",
+            Self::Cut { way: CutWay::OneWay, .. } => "fault one-way cut",
+            Self::Isolate { way: CutWay::Both, .. } => "fault isolation",
+            Self::Isolate { way: CutWay::OneWay, .. } => "fault one-way isolation",
+            Self::CutClients { .. } => "fault clients cut off",
+            Self::Reset { .. } => "fault links reset",
+            Self::HalfOpen([true, true]) => "fault links half open",
+            Self::HalfOpen(_) => "fault links silent in one direction",
+            Self::NewAddress { .. } => "fault new address",
+            Self::CorruptUp => "fault bit flipped on the network",
+            Self::FailDials { .. } => "fault dials failing",
+            Self::WallJump { .. } => "fault wall clock jump",
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TopicPlan {
+    pub partitions: u32,
+    /// Partitions at the topic's creation; the rest is added later.
+    pub begins: u32,
+    pub kept: Kept,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ProducerPlan {
+    pub records: u32,
+    /// Maximum number of records handed over at once.
+    pub burst: u64,
+    /// Maximum time between bursts, ns.
+    pub pause: u64,
+    pub value_bytes_max: usize,
+    pub window: usize,
+    pub linger: u64,
+    pub delivery: u64,
+    pub batch_bytes: usize,
+    /// Connects to one shard only, which forwards requests.
+    pub insists_on_shard: bool,
+    /// In a hundred, the level of a record: none, leader_memory, leader_durable, quorum_memory; the rest quorum_durable.
+    pub levels: [u64; 4],
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ConsumerPlan {
+    pub ahead_bytes: usize,
+    pub wait_ms: u32,
+    pub bytes_min: u32,
+    /// Maximum time that a batch waits in the client, ns.
+    pub slowness: u64,
+    pub from_end: bool,
+    /// Reads from followers in this rack.
+    pub rack: Option<u64>,
+}
+
+/// The brokers that stay broken while the rest of the cluster must make progress.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Left {
+    Nothing,
+    Down(usize),
+    /// Cut off from all hosts.
+    CutOff(usize),
+    Paused(usize),
+    /// The disks complete nothing.
+    Hung(usize),
+}
+
+/// What a seed has decided: a plain list, hence the many fields.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Plan {
+    pub seed: u64,
+    pub theme: Theme,
+    /// Brokers of the start, and brokers that join later.
+    pub brokers: usize,
+    /// Start times of the brokers that join, which are the last ones.
+    pub joins: Vec<u64>,
+    /// Number of shards of each broker at its first start.
+    pub shards: Vec<u16>,
+    /// The rack of each broker, if it has one.
+    pub racks: Vec<Option<u64>>,
+    pub replicas: usize,
+    pub lanes_per_shard: u16,
+    pub directories: u16,
+    pub segment_bytes: u64,
+    /// Interval of retention and the cleaner, ns.
+    pub retention_every: u64,
+    /// The run measures its disk space: see [`super::month`].
+    pub is_month: bool,
+    pub gather_bytes: usize,
+    pub memory_bytes: usize,
+    pub frame_bytes: usize,
+    pub topics: Vec<TopicPlan>,
+    /// One more client creates, fills and deletes topics.
+    pub churns: bool,
+    /// Connections of a client that breaks the protocol.
+    pub hostile: u32,
+    /// Capacity of each disk until the faults end.
+    pub disk_bytes: u64,
+    pub producers: Vec<ProducerPlan>,
+    pub consumers: Vec<ConsumerPlan>,
+    /// Number of consumer groups, up to 3.
+    pub groups: usize,
+    /// Number of work queues, besides the one for their dead letters.
+    pub queues: usize,
+    /// Slowest ordinary disk order, and network hop, ns.
+    pub disk_latency: u64,
+    pub net_latency: u64,
+    /// Largest piece of a stream that arrives at once.
+    pub chunk_bytes: usize,
+    pub socket_bytes: usize,
+    pub faults: Vec<(u64, FaultKind)>,
+    pub left: Left,
+    /// The controller transfers leaders because of their load.
+    pub balances: bool,
+    /// End of the faults.
+    pub end: u64,
+}
+
+/// Capacity of a disk that never fills.
+pub const ROOMY_BYTES: u64 = 1 << 40;
+
+pub const RACKS: u64 = 3;
+
+pub fn rack_name(rack: u64) -> String {
+    format!("rack-{rack}")
+}
+
+/// Time in which a cluster forms, without faults.
+pub(super) const QUIET_START: u64 = 1_500 * MILLIS;
+
+/// Connections that each hold most of a large frame: together more than a shard may hold.
+const CROWD: u32 = 200;
+
+fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
+    choices[random.below(choices.len() as u64) as usize]
+}
+
+/// The default length of a seed's workload, virtual ns; the start and the end come on top.
+pub fn length_default(brokers: usize) -> u64 {
+    if brokers == 1 { 2 * SECOND } else { 6 * SECOND }
+}
+
+impl Plan {
+    /// Whether a broker may forget a producer: its batches get damaged, or a lane with tiny segments has more producers
+    /// than fit into a checkpoint.
+    pub fn may_forget_producers(&self) -> bool {
+        let partitions: usize = self.topics.iter().map(|topic| topic.partitions as usize).sum();
+        // The probe writes too, and so does the client that creates and deletes topics.
+        let entries = (self.producers.len() + 1) * partitions + if self.churns { 24 } else { 0 };
+        matches!(self.theme, Theme::Medium | Theme::Rot | Theme::Decay)
+            || entries * PRODUCER_IMAGE_BYTES > self.segment_bytes as usize / 8
+    }
+
+    /// Number of brokers that form the cluster.
+    pub fn first(&self) -> usize {
+        self.brokers - self.joins.len()
+    }
+
+    /// Draws the run of a seed with one broker, or with 3 or more, and a workload of `length` ns.
+    pub fn draw(seed: u64, brokers: usize, length: u64) -> Self {
+        if seed % 16 == 15 {
+            return Self::silence(seed, brokers, length);
+        }
+        let mut random = Random::new(seed ^ 0x000f_1ee7 ^ ((brokers as u64) << 56));
+        if brokers == 1 {
+            let theme = match random.below(16) {
+                0..=2 => Theme::Power,
+                3..=5 => Theme::Recycling,
+                6 => Theme::Flood,
+                7..=8 => Theme::Medium,
+                _ => Theme::Mixed,
+            };
+            return Self::draw_single(seed, length, theme, &mut random);
+        }
+        let theme = match random.below(16) {
+            0 => Theme::Calm,
+            1..=4 => Theme::Mixed,
+            5..=7 => Theme::Power,
+            8..=9 => Theme::Network,
+            10..=11 => Theme::Kills,
+            12..=13 => Theme::Rot,
+            _ => Theme::Aimed,
+        };
+        Self::draw_cluster(seed, brokers, length, theme, &mut random)
+    }
+
+    /// Draws a run in which all brokers lose power at once, one to three times.
+    pub fn blackout(seed: u64, brokers: usize, length: u64) -> Self {
+        let mut random = Random::new(seed ^ 0x0b1a_c0e7 ^ ((brokers as u64) << 56));
+        Self::draw_cluster(seed, brokers, length, Theme::Blackout, &mut random)
+    }
+
+    /// Draws a run with corruption on several disks, while brokers stop and start.
+    pub fn decay(seed: u64, brokers: usize, length: u64) -> Self {
+        let mut random = Random::new(seed ^ 0x000d_eca7 ^ ((brokers as u64) << 56));
+        Self::draw_cluster(seed, brokers, length, Theme::Decay, &mut random)
+    }
+
+    /// Draws a run without faults.
+    pub fn calm(seed: u64, brokers: usize, length: u64) -> Self {
+        Self::draw_cluster(seed, brokers, length, Theme::Calm, &mut Random::new(seed))
+    }
+
+    pub(super) fn draw_single(seed: u64, length: u64, theme: Theme, random: &mut Random) -> Self {
+        let is_small = matches!(theme, Theme::Power | Theme::Recycling);
+        let segment_bytes = match theme {
+            Theme::Flood => 1 << 20,
+            _ if is_small => pick(random, &[64 << 10, 64 << 10, 96 << 10]),
+            _ => pick(random, &[64 << 10, 96 << 10, 128 << 10, 256 << 10, 1 << 20]),
+        };
+        let frame_bytes = match theme {
+            Theme::Flood => 128 << 10,
+            _ => (segment_bytes as usize / 2).min(pick(random, &[16 << 10, 32 << 10, 128 << 10])),
+        };
+        let topics = (0..1 + random.below(3)).map(|_| TopicPlan::draw_single(random, theme));
+        let topics = topics.collect();
+        let producers = 1 + random.below(4);
+        let mut producers: Vec<_> = (0..producers)
+            .map(|_| ProducerPlan::draw_single(random, theme, frame_bytes, length))
+            .collect();
+        if theme == Theme::Flood {
+            producers.extend([ProducerPlan::flood(frame_bytes, length); 3]);
+        }
+        let consumers = (0..1 + random.below(3)).map(|_| ConsumerPlan::draw(random)).collect();
+        // Long enough for the broker's own deadlines, now and then.
+        let end = if random.chance(1, 12) { 4 * length } else { length };
+        let count = match theme {
+            Theme::Power | Theme::Medium => 4 + random.below(6),
+            Theme::Recycling => 2 + random.below(5),
+            _ => 1 + random.below(6),
+        };
+        let mut faults = Faults { random, brokers: 1, theme, rotting: 0 };
+        // In some long runs, hostile connections reach those deadlines before the first fault closes them.
+        let has_late_faults = end > length && seed.is_multiple_of(4);
+        let first_fault = if has_late_faults { end - length / 2 } else { length / 10 };
+        let faults = faults.draw_some(count, first_fault, end - first_fault);
+        Self {
+            seed,
+            theme,
+            brokers: 1,
+            joins: Vec::new(),
+            shards: vec![if is_small {
+                pick(random, &[1, 1, 2])
+            } else {
+                pick(random, &[1, 2, 2])
+            }],
+            racks: vec![None],
+            replicas: 1,
+            lanes_per_shard: if is_small { 1 } else { pick(random, &[1, 1, 2]) },
+            directories: pick(random, &[1, 1, 2]),
+            segment_bytes,
+            retention_every: SECOND >> (seed % 3 * 2),
+            is_month: false,
+            gather_bytes: pick(random, &[1, 1, 4 << 10, 128 << 10]),
+            memory_bytes: match theme {
+                Theme::Flood => 8 << 20,
+                _ => pick(random, &[8 << 20, 8 << 20, 16 << 20]),
+            },
+            frame_bytes,
+            topics,
+            churns: random.chance(1, 2),
+            hostile: match theme {
+                Theme::Flood => CROWD,
+                _ if has_late_faults => 40,
+                _ => pick(random, &[0, 0, 0, 5, 40]),
+            },
+            disk_bytes: ROOMY_BYTES,
+            producers,
+            consumers,
+            disk_latency: pick(random, &[100_000, 300_000, 2 * MILLIS, 10 * MILLIS]),
+            net_latency: pick(random, &[20_000, 100_000, MILLIS, 20 * MILLIS]),
+            chunk_bytes: pick(random, &[64 << 10, 64 << 10, 4096, 1400, 300]),
+            socket_bytes: pick(random, &[8 << 10, 64 << 10, 256 << 10]),
+            faults,
+            left: Left::Nothing,
+            balances: false,
+            groups: 0,
+            queues: 0,
+            end,
+        }
+    }
+
+    pub(super) fn draw_cluster(
+        seed: u64,
+        brokers: usize,
+        length: u64,
+        theme: Theme,
+        random: &mut Random,
+    ) -> Self {
+        let spares = if random.chance(1, 3) { 1 + random.below(2) } else { 0 };
+        let joins: Vec<u64> =
+            (0..spares).map(|_| QUIET_START + random.below(length.max(1))).collect();
+        let first = brokers;
+        let brokers = first + joins.len();
+        let replicas = if first >= 5 && random.chance(1, 2) { 5 } else { 3 };
+        let shards: Vec<u16> = (0..brokers).map(|_| 1 + random.below(2) as u16).collect();
+        // Corruption is searched for in every committed entry, and in a calm run no record may fail for lack of its topic.
+        let may_expire = !matches!(theme, Theme::Calm | Theme::Rot | Theme::Decay);
+        let bytes = (may_expire && random.chance(1, 4)).then(|| (8 << 10) << random.below(6));
+        let topics = (0..1 + random.below(2))
+            .map(|_| TopicPlan::draw(random, Kept { bytes, ..Kept::default() }))
+            .collect();
+        let producers = (0..1 + random.below(3)).map(|_| ProducerPlan::draw(length, random));
+        let producers = producers.collect();
+        let consumers = (0..1 + random.below(2)).map(|_| {
+            let rack = random.chance(3, 4).then(|| random.below(RACKS));
+            ConsumerPlan { rack, ..ConsumerPlan::draw(random) }
+        });
+        let consumers = consumers.collect();
+        let rotting = random.below(brokers as u64) as usize;
+        let faults = Faults { random, brokers, theme, rotting }.draw(length);
+        let some = 1 + random.below((replicas as u64 - 1) / 2) as usize;
+        let left = match random.below(10) {
+            _ if theme == Theme::Calm => Left::Nothing,
+            0..=3 => Left::Nothing,
+            4 | 5 => Left::Down(some),
+            6 | 7 => Left::CutOff(some),
+            8 => Left::Hung(some),
+            _ => Left::Paused(some),
+        };
+        let segment_bytes = (128 << 10) << if bytes.is_some() { 0 } else { random.below(4) };
+        let lanes_per_shard = 1 + random.below(2) as u16;
+        let lanes = u64::from(shards[..first].iter().sum::<u16>() * lanes_per_shard);
+        let disk_bytes = match bytes.is_some() && random.chance(1, 2) {
+            true => segment_bytes * (8 + lanes * (4 + random.below(6))),
+            false => ROOMY_BYTES,
+        };
+        let racks = (0..brokers as u64).map(|broker| random.chance(7, 8).then_some(broker % RACKS));
+        let racks = racks.collect();
+        Self {
+            seed,
+            theme,
+            brokers,
+            joins,
+            shards,
+            racks,
+            replicas,
+            lanes_per_shard,
+            directories: 1,
+            segment_bytes,
+            retention_every: SECOND >> (seed % 3 * 2),
+            is_month: false,
+            gather_bytes: limits::GATHER_BYTES_DEFAULT,
+            memory_bytes: 16 << 20,
+            frame_bytes: limits::FRAME_BYTES_DEFAULT,
+            topics,
+            churns: bytes.is_some(),
+            hostile: 0,
+            disk_bytes,
+            producers,
+            consumers,
+            disk_latency: pick(random, &[400_000, 4 * MILLIS]),
+            net_latency: pick(random, &[100_000, 3 * MILLIS]),
+            chunk_bytes: 1 << (8 + random.below(9)),
+            socket_bytes: 1 << (14 + random.below(5)),
+            faults,
+            left,
+            balances: random.chance(1, 2),
+            groups: 0,
+            queues: 0,
+            end: QUIET_START + length,
+        }
+    }
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{:#?}", Self { faults: Vec::new(), ..self.clone() })?;
+        for (at, fault) in &self.faults {
+            writeln!(f, "{:>8} ms  {fault:?}", at / MILLIS)?;
+        }
+        Ok(())
+    }
+}

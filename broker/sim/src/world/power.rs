@@ -1,0 +1,220 @@
+//! How brokers end and come back: killed, stopped, without power, or standing still for a while.
+
+use std::collections::BTreeSet;
+
+use corelog_base::io::disk::{DiskOrder, OpId};
+use corelog_shard::event::Event;
+
+use super::machine::DueCut;
+use super::plan::{CutStyle, Theme};
+use super::{Action, World};
+use crate::disk::{Loose, SimDisk};
+
+impl World {
+    /// Ends the process without a stop. Its machine goes on: each disk order in flight is either done or not, and unflushed
+    /// bytes can still be lost later.
+    pub(super) fn kill(&mut self, broker: usize) {
+        if self.machines[broker].process.is_none() {
+            return;
+        }
+        self.tally.one("kills");
+        self.line(|| format!("KILL broker {broker}"));
+        self.end_process(broker);
+    }
+
+    /// All shards have stopped.
+    pub(super) fn process_stopped(&mut self, broker: usize) {
+        self.line(|| format!("broker {broker} has stopped"));
+        self.end_process(broker);
+        self.ending.on_stopped(broker);
+        if !self.ending.is_stopping() {
+            let down = 1 + self.random.below(100_000_000);
+            self.after(down, Action::Start { broker });
+        }
+    }
+
+    fn end_process(&mut self, broker: usize) {
+        if self.machines[broker].trouble.has_failed {
+            // The data of a refused flush is lost, though the process could still read it.
+            return self.power_cut(broker, CutStyle::Torn(50), false);
+        }
+        self.count_broker(broker);
+        let orders: Vec<(u16, OpId, bool)> = self.machines[broker]
+            .disk
+            .in_flight()
+            .map(|(shard, op, order)| (shard, op, matches!(order, DiskOrder::Flush { .. })))
+            .collect();
+        let mut carried_out = BTreeSet::new();
+        for (shard, op, is_flush) in orders {
+            if self.random.chance(1, 2) {
+                carried_out.insert((shard, op));
+                if is_flush {
+                    self.note_flushed(broker, shard, op);
+                }
+            }
+        }
+        let machine = &mut self.machines[broker];
+        machine.process = None;
+        machine.paused_until = None;
+        machine.held.clear();
+        machine.trouble.hung.iter_mut().for_each(Vec::clear);
+        machine.disk.abandon(&carried_out);
+        let keeps = self.random.chance(1, 2);
+        self.end_streams_of(broker, keeps);
+        if self.checks.disks.is_damaged {
+            let image = self.machines[broker].disk.crash(|_| true);
+            self.void_lost_entries(&image);
+        }
+    }
+
+    fn end_streams_of(&mut self, broker: usize, keeps_socket: bool) {
+        for stream in 0..self.streams.len() {
+            for end in 0..2 {
+                let state = &self.streams[stream].ends[end];
+                if state.host == broker && !state.is_over {
+                    self.owner_died(stream, end, keeps_socket);
+                } else if state.host == broker {
+                    // A paused process may not have heard of the end yet.
+                    self.checks.answers.on_closed(stream as u64);
+                }
+            }
+        }
+    }
+
+    /// The machine has no power: everything that is not flushed is lost, but for what the style keeps.
+    pub(super) fn power_cut(&mut self, broker: usize, style: CutStyle, is_damaging: bool) {
+        if !self.machines[broker].is_on {
+            return;
+        }
+        self.tally.one("power losses");
+        self.count_broker(broker);
+        let random = &mut self.random;
+        let (mut kept, mut lost) = (0, 0);
+        let mut lost_sectors = Vec::new();
+        let mut image = self.machines[broker].disk.crash(|loose| {
+            let keep = match style {
+                CutStyle::Bare => false,
+                CutStyle::Torn(share) => random.chance(share, 100),
+            };
+            if let Loose::Sector { inode, position, .. } = loose {
+                *(if keep { &mut kept } else { &mut lost }) += 1;
+                lost_sectors.extend((!keep).then_some((*inode, *position)));
+            }
+            keep
+        });
+        let decays = self.plan.theme == Theme::Decay;
+        let has_bad = decays && self.spoil_under_head(broker, &mut image, &lost_sectors);
+        let checked = self.checks.on_power_cut(broker, image.contents());
+        self.check(checked);
+        if is_damaging {
+            self.damage(&mut image);
+        }
+        self.void_lost_entries(&image);
+        let machine = &mut self.machines[broker];
+        machine.disk = SimDisk::load(&image);
+        machine.process = None;
+        machine.trouble.has_failed = false;
+        machine.paused_until = None;
+        machine.held.clear();
+        machine.due_cut = None;
+        machine.is_on = false;
+        machine.trouble.was_torn |= kept > 0 || has_bad;
+        self.tally.add("sectors kept by power losses", kept);
+        self.tally.add("sectors lost by power losses", lost);
+        self.trace.mix(&[self.now, 50, image.digest()]);
+        self.line(|| format!("POWER CUT of broker {broker}: {kept} sectors kept, {lost} lost"));
+        self.end_streams_of(broker, false);
+        self.pump_everything();
+    }
+
+    pub(super) fn plan_power_cut(&mut self, broker: usize, due: DueCut) {
+        let Some(life) = self.machines[broker].life() else { return };
+        self.machines[broker].due_cut = Some(due);
+        // An idle disk completes nothing: the cut comes anyway.
+        self.after(30_000_000, Action::PowerCut { broker, life });
+    }
+
+    pub(super) fn overdue_power_cut(&mut self, broker: usize, life: u64) {
+        let machine = &self.machines[broker];
+        if machine.life() != Some(life) {
+            return;
+        }
+        if let Some(due) = machine.due_cut {
+            self.cut_due(broker, due);
+        } else if machine.trouble.has_failed {
+            self.power_cut(broker, CutStyle::Torn(50), false);
+            self.after(50_000_000, Action::Start { broker });
+        }
+    }
+
+    fn cut_due(&mut self, broker: usize, due: DueCut) {
+        self.power_cut(broker, due.style, due.damage);
+        if due.again {
+            self.tally.one("power cuts of a recovery planned");
+            let (left, again) = (self.random.below(25) as u32, self.random.chance(1, 3));
+            self.machines[broker].due_cut = Some(DueCut { left, again, ..due });
+        }
+        self.after(due.down, Action::Start { broker });
+    }
+
+    /// A broker does not use a disk again that has refused a write: its machine is restarted.
+    pub(super) fn give_up_disk(&mut self, broker: usize) {
+        let machine = &mut self.machines[broker];
+        if !std::mem::replace(&mut machine.trouble.has_failed, true)
+            && let Some(life) = machine.life()
+        {
+            let delay = 50_000_000 + self.random.below(300_000_000);
+            self.after(delay, Action::PowerCut { broker, life });
+        }
+    }
+
+    /// True if the power has just failed.
+    pub(super) fn count_down_to_power_cut(&mut self, broker: usize) -> bool {
+        match &mut self.machines[broker].due_cut {
+            Some(due) if due.left == 0 => {
+                let due = *due;
+                self.cut_due(broker, due);
+                true
+            }
+            Some(due) => {
+                due.left -= 1;
+                false
+            }
+            None => false,
+        }
+    }
+
+    pub(super) fn pause(&mut self, broker: usize, length: u64) {
+        let until = self.now + length;
+        let machine = &mut self.machines[broker];
+        if machine.process.is_none() || machine.paused_until.is_some() {
+            return;
+        }
+        machine.paused_until = Some(until);
+        self.tally.one("pauses");
+        self.after(length, Action::Resume { broker, until });
+    }
+
+    pub(super) fn resume(&mut self, broker: usize, until: u64) {
+        if self.machines[broker].paused_until == Some(until) {
+            self.machines[broker].paused_until = None;
+            self.line(|| format!("broker {broker} goes on"));
+            for action in std::mem::take(&mut self.machines[broker].held) {
+                self.after(0, action);
+            }
+            self.pump_everything();
+        }
+    }
+
+    pub(super) fn stop_broker(&mut self, broker: usize) {
+        if !self.machines[broker].is_ready() || self.machines[broker].paused_until.is_some() {
+            return;
+        }
+        self.tally.one("stops in good order");
+        let Some(process) = &mut self.machines[broker].process else { return };
+        process.is_stopping = true;
+        for shard in 0..process.shards.len() {
+            self.step(broker, shard, Event::Stop);
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Corruption on the disks of a cluster. Either a committed entry has an intact copy on another disk, and in the end all copies
+//! must be intact again. Or every copy is corrupted, and only this entry is lost. [`Rotten`] keeps the two apart.
+//!
+//! The metadata lane is spared, since its broker would take no further part, and so are the two header blocks of a segment,
+//! without which a broker does not start.
+//!
+//! [`Rotten`]: crate::check::rotten::Rotten
+
+use std::ops::Range;
+
+use corelog_base::io::disk::DiskPath;
+use corelog_base::limits::BLOCK_BYTES;
+use corelog_protocol::entry::{ENTRY_ALIGNMENT, ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
+use corelog_protocol::ids::PartitionId;
+
+use super::World;
+use super::clients::topic_number;
+use crate::check::entries::entries;
+use crate::check::history::PartitionRef;
+use crate::disk::InodeId;
+use crate::disk::image::folder_of;
+
+const METADATA: &str = "lanes/0";
+/// Changes several bits: readers repair a single one in a header.
+const SPOILT: u8 = 0x5a;
+const HEADER_BLOCKS: usize = 2;
+const COMMIT_HEADER_BYTES: usize = 64;
+/// Number of later entries after which the commits on every disk attest that an entry was durable. If every copy of a
+/// younger entry is corrupted, the log looks torn, and no replica can tell the difference.
+const ATTESTED: usize = 32;
+
+impl World {
+    /// Anything in a commit, headers too.
+    pub(super) fn rot(&mut self, broker: usize, places: u32) {
+        for _ in 0..places {
+            let found = self.blocks_with_entries(broker);
+            if found.is_empty() {
+                return;
+            }
+            let (inode, block) = found[self.random.below(found.len() as u64) as usize];
+            // Behind a header that cannot be read, the rest of the commit is lost as well.
+            let bytes = self.machines[broker].disk.files().durable(inode);
+            replicated(bytes, block).for_each(|header| self.checks.rotten.on_rot(broker, &header));
+            let at = block * BLOCK_BYTES + self.random.below(BLOCK_BYTES as u64) as usize;
+            self.spoil(broker, inode, at);
+        }
+    }
+
+    /// One batch, wherever there is a copy of it.
+    pub(super) fn rot_everywhere(&mut self) {
+        let Some(header) = self.draw_batch(ATTESTED) else { return };
+        let Some(place) = self.place_of(header.partition) else { return };
+        for broker in 0..self.plan.brokers {
+            self.spoil_body(broker, &header);
+        }
+        self.checks.rotten.forsake(&header, place);
+        self.tally.one("batches spoilt on all disks");
+        self.line(|| format!("FORSAKEN {place:?}: {header:?}"));
+    }
+
+    /// On every disk something else.
+    pub(super) fn rot_apart(&mut self) {
+        for broker in 0..self.plan.brokers {
+            self.spoil_recovery_data(broker);
+            for _ in 0..1 + self.random.below(3) {
+                let Some(header) = self.draw_batch(0) else { return };
+                let mut others = (0..self.plan.brokers).filter(|other| *other != broker);
+                // Where one replica lags, or has left, there may be no other copy.
+                if others.any(|other| !self.copies(other, &header).is_empty())
+                    && self.spoil_body(broker, &header)
+                {
+                    self.checks.rotten.on_rot(broker, &header);
+                    self.tally.one("batches spoilt on one disk of several");
+                }
+            }
+        }
+    }
+
+    /// A committed one that has not rotted anywhere, with so many entries behind it.
+    fn draw_batch(&mut self, behind: usize) -> Option<EntryHeader> {
+        let checks = &self.checks;
+        let mut batches = Vec::new();
+        for (lane, log) in checks.commits.lanes() {
+            let log: Vec<_> = log.collect();
+            let old = log.len().saturating_sub(behind);
+            let known = log[..old].iter().enumerate().filter_map(|(lsn, id)| {
+                checks.disks.known(lane, id.epoch, lsn as u64).map(|known| known.header)
+            });
+            batches.extend(known.filter(|header| {
+                header.kind == EntryKind::Batch && checks.rotten.is_untouched(header)
+            }));
+        }
+        let count = batches.len() as u64;
+        (count > 0).then(|| batches[self.random.below(count) as usize])
+    }
+
+    /// One byte of the body, in each copy on this disk. False: there is none.
+    fn spoil_body(&mut self, broker: usize, header: &EntryHeader) -> bool {
+        let copies = self.copies(broker, header);
+        for &(inode, at) in &copies {
+            let inside = self.random.below(u64::from(header.body_len)) as usize;
+            let body = at + ENTRY_HEADER_BYTES..at + ENTRY_HEADER_BYTES + header.body_len as usize;
+            self.spoil_inside(broker, inode, body.start + inside, body);
+        }
+        !copies.is_empty()
+    }
+
+    /// If nothing else is in the block, half of the time the device does not give it any more.
+    fn spoil_inside(&mut self, broker: usize, inode: InodeId, at: usize, body: Range<usize>) {
+        let block = at - at % BLOCK_BYTES;
+        let is_alone = body.start <= block && block + BLOCK_BYTES <= body.end;
+        if is_alone && at.is_multiple_of(2) {
+            self.machines[broker].disk.files_mut().spoil_block(inode, block as u64);
+            self.tally.one("blocks of batches that cannot be read");
+        }
+        self.spoil(broker, inode, at);
+    }
+
+    fn spoil(&mut self, broker: usize, inode: InodeId, at: usize) {
+        let machine = &mut self.machines[broker];
+        machine.disk.files_mut().damage(inode, at as u64, 1, |bytes| bytes[0] ^= SPOILT);
+        machine.trouble.has_rotted = true;
+        self.tally.one("bytes spoilt on a disk");
+        let files = self.machines[broker].disk.files();
+        self.trace.line(self.now, || {
+            let path = files.name_of(inode).map(|place| &place.path);
+            format!("ROT broker {broker}: {path:?} at {at}")
+        });
+    }
+
+    /// Where this disk has the entry, whole.
+    fn copies(&self, broker: usize, header: &EntryHeader) -> Vec<(InodeId, usize)> {
+        let (wanted, length) = (header.encode(), header.body_len as usize);
+        let files = self.machines[broker].disk.files();
+        let mut found = Vec::new();
+        for inode in self.data_files(broker) {
+            let bytes = files.durable(inode);
+            for at in (HEADER_BLOCKS * BLOCK_BYTES..bytes.len()).step_by(ENTRY_ALIGNMENT) {
+                if !bytes[at..].starts_with(&wanted) {
+                    continue;
+                }
+                let range = at..at + ENTRY_HEADER_BYTES + length;
+                let copy = bytes.get(range.clone());
+                let is_whole =
+                    copy.is_some_and(|copy| header.check_body(&copy[ENTRY_HEADER_BYTES..]).is_ok());
+                // A copy that is being overwritten does not count.
+                if is_whole && files.live(inode).get(range) == copy {
+                    found.push((inode, at));
+                }
+            }
+        }
+        found
+    }
+
+    fn data_files(&self, broker: usize) -> impl Iterator<Item = InodeId> + '_ {
+        let names = self.machines[broker].disk.files().names().iter();
+        names.filter(|(place, _)| is_data(place)).map(|(_, inode)| *inode)
+    }
+
+    /// Where commits begin of which every entry may rot here.
+    fn blocks_with_entries(&self, broker: usize) -> Vec<(InodeId, usize)> {
+        let files = self.machines[broker].disk.files();
+        let mut found = Vec::new();
+        for inode in self.data_files(broker) {
+            let bytes = files.durable(inode);
+            for block in HEADER_BLOCKS..bytes.len() / BLOCK_BYTES {
+                let inside = &bytes[block * BLOCK_BYTES + COMMIT_HEADER_BYTES..];
+                let may_rot = |header| self.checks.rotten.may_rot(broker, &header);
+                if entries(inside).next().is_some() && replicated(bytes, block).all(may_rot) {
+                    found.push((inode, block));
+                }
+            }
+        }
+        found
+    }
+
+    /// Returns the partition by the names that clients use, as any broker knows it.
+    fn place_of(&self, partition: PartitionId) -> Option<PartitionRef> {
+        let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
+        processes.flat_map(|process| &process.shards).find_map(|sim| {
+            let topic = sim.shard.view().state().topic_of(partition)?;
+            let index = topic.partitions().position(|(id, _)| id == partition)?;
+            let topic = topic_number(&topic.name)?;
+            Some(PartitionRef { topic, partition: index as u32 })
+        })
+    }
+}
+
+/// Whether a file is a segment of a data lane.
+pub(super) fn is_data(place: &DiskPath) -> bool {
+    place.path.ends_with(".seg") && *folder_of(place).path != *METADATA
+}
+
+/// The headers of a commit's entries that other replicas have, too.
+fn replicated(bytes: &[u8], block: usize) -> impl Iterator<Item = EntryHeader> + '_ {
+    let inside = &bytes[block * BLOCK_BYTES + COMMIT_HEADER_BYTES..];
+    entries(inside).map(|(header, _)| header).filter(|header| !header.is_local())
+}

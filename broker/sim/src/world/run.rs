@@ -1,0 +1,52 @@
+//! One seed, and many.
+
+use corelog_base::planted::{self, Bug};
+
+use super::plan::{Plan, length_default};
+use super::{Outcome, World};
+use crate::trace::Violation;
+
+/// Planted bugs that a cluster of three brokers shows within a few seeds.
+pub const CLUSTER_BUGS: &[Bug] = &[
+    Bug::MinorityCommits,
+    Bug::LeaderResumes,
+    Bug::AckAfterPromise,
+    Bug::FencedLeaderCounts,
+    Bug::AckBeforeLogComparison,
+    Bug::EntriesSentBeforeEpochDurable,
+    Bug::CheckpointForgetsTail,
+    Bug::UncommittedServed,
+    Bug::AckBeforeFlush,
+    Bug::LevelOverstated,
+    Bug::DuplicateAppended,
+    Bug::FollowerServesUncommitted,
+];
+
+/// Runs a plan to its end or its first violation.
+pub fn run_plan(plan: Plan, bug: Bug, keep_lines: bool) -> Outcome {
+    planted::with(bug, || World::new(plan, keep_lines).run())
+}
+
+/// Runs a seed with the default length.
+pub fn run_seed(seed: u64, brokers: usize, bug: Bug, keep_lines: bool) -> Outcome {
+    run_plan(Plan::draw(seed, brokers, length_default(brokers)), bug, keep_lines)
+}
+
+/// How many seeds from `first` on it takes until a planted bug is caught, at most `bound`.
+pub fn seeds_until_caught(
+    bug: Bug,
+    brokers: usize,
+    first: u64,
+    bound: u64,
+) -> Option<(u64, Violation)> {
+    (0..bound).find_map(|count| {
+        let plan = Plan::draw(first + count, brokers, length_default(brokers));
+        let plan = if Bug::GROUPS.contains(&bug) { plan.with_groups() } else { plan };
+        let plan = if Bug::QUEUES.contains(&bug) { plan.with_queues() } else { plan };
+        let outcome = run_plan(plan.clone(), bug, false);
+        // A violation that the seed finds without the bug is no sign of it.
+        let sign = outcome.violation?;
+        let sound = run_plan(plan, Bug::None, false);
+        sound.violation.is_none().then_some((count + 1, sign))
+    })
+}

@@ -1,0 +1,78 @@
+//! Sectors that cannot be read until they are written again: the one under the head when the power failed, a vote, a header of a
+//! segment. Every broker must still start without the help of another one.
+//!
+//! The metadata lane is spared, since its broker would take no further part.
+
+use corelog_base::io::disk::DiskPath;
+use corelog_base::io::random::Random;
+use corelog_base::limits::BLOCK_BYTES;
+
+use super::World;
+use super::rot::is_data;
+use crate::disk::InodeId;
+use crate::disk::image::Image;
+
+impl World {
+    fn draw_apart(&self, broker: usize) -> Random {
+        Random::new(self.plan.seed ^ self.now ^ (broker as u64) << 56)
+    }
+
+    /// The power has failed, and of these sectors that were being written nothing was kept: half of the time one of them
+    /// cannot be read any more. True if so.
+    pub(super) fn spoil_under_head(
+        &mut self,
+        broker: usize,
+        image: &mut Image,
+        lost: &[(InodeId, u64)],
+    ) -> bool {
+        let files = self.machines[broker].disk.files();
+        let block_of = |(inode, position): &(InodeId, u64)| {
+            let place = files.name_of(*inode)?;
+            let block = position - position % BLOCK_BYTES as u64;
+            let range = block as usize..block as usize + BLOCK_BYTES;
+            // Bytes that are repaired in place were durable before.
+            let is_new = files.durable(*inode).get(range.clone())?.iter().all(|byte| *byte == 0);
+            let is_left = image.files.get(place)?.len() >= range.end;
+            let is_it = is_left && (is_vote(place) || is_data(place) && is_new);
+            is_it.then(|| (place.clone(), block))
+        };
+        let blocks: Vec<(DiskPath, u64)> = lost.iter().filter_map(block_of).collect();
+        let mut random = self.draw_apart(broker);
+        if blocks.is_empty() || random.chance(1, 2) {
+            return false;
+        }
+        let (place, block) = &blocks[random.below(blocks.len() as u64) as usize];
+        image.spoil_block(place, *block);
+        self.tally.one("sectors lost under the head");
+        self.line(|| format!("BAD SECTOR of broker {broker}: {} at {block}", place.path));
+        true
+    }
+
+    /// Corrupts data that only recovery reads: one half of a vote, or one of a segment's two headers.
+    pub(super) fn spoil_recovery_data(&mut self, broker: usize) {
+        let mut random = self.draw_apart(broker);
+        let names = self.machines[broker].disk.files().names().iter();
+        let (votes, others): (Vec<_>, Vec<_>) = names
+            .filter(|(place, _)| is_vote(place) || is_data(place))
+            .map(|(place, inode)| (place.clone(), *inode))
+            .partition(|(place, _)| is_vote(place));
+        for (files, blocks) in [(votes, 2), (others, 1)] {
+            if files.is_empty() || random.chance(1, 2) {
+                continue;
+            }
+            let (place, inode) = &files[random.below(files.len() as u64) as usize];
+            let block = random.below(blocks) * BLOCK_BYTES as u64;
+            let files = self.machines[broker].disk.files_mut();
+            match random.chance(1, 2) {
+                true => files.spoil_block(*inode, block),
+                false => files.damage(*inode, block + random.below(50), 1, |it| it[0] ^= 0x5a),
+            }
+            self.tally.one(if is_vote(place) { "votes spoilt" } else { "headers spoilt" });
+            self.line(|| format!("SPOILT on broker {broker}: {} at {block}", place.path));
+        }
+    }
+}
+
+fn is_vote(place: &DiskPath) -> bool {
+    place.path.ends_with(".vote")
+}

@@ -1,0 +1,120 @@
+//! The listener of the admin port, with a bounded number of threads: one per connection.
+
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Weak};
+use std::{io, thread};
+
+use corelog_driver::config::{AdminListen, Config};
+use corelog_driver::fatal::FatalReason;
+use corelog_driver::monitor::Monitor;
+use corelog_driver::{SHORTAGE_PAUSE, StartError};
+use socket2::SockRef;
+
+use super::Site;
+use super::cached::Cached;
+use super::clients::Clients;
+use super::http::{HttpError, Method, Request, Response};
+
+/// A further connection closes the oldest one, so that idle sockets cannot lock out the probes.
+const CONNECTIONS_MAX: usize = 32;
+/// The thread of a closed connection may still wait for the cluster.
+const THREADS_MAX: usize = 2 * CONNECTIONS_MAX;
+const AUTO_PORT_DISTANCE: u16 = 2_000;
+
+/// Dropping it closes the port.
+#[derive(Debug)]
+pub struct AdminPort {
+    pub address: SocketAddr,
+    listener: Arc<TcpListener>,
+}
+
+impl AdminPort {
+    /// `broker`: the bound address for clients. Returns `None` if the port is switched off.
+    pub fn open(
+        config: &Config,
+        broker: SocketAddr,
+        monitor: Arc<Monitor>,
+    ) -> Result<Option<Self>, StartError> {
+        let listener = Arc::new(match config.admin.listen {
+            AdminListen::Off => return Ok(None),
+            AdminListen::Auto => bind_near(config.listen.port()).map_err(StartError::thread)?,
+            AdminListen::At(address) => TcpListener::bind(address).map_err(|error| StartError::Host {
+                reason: FatalReason::Listen,
+                sentence: format!("Cannot listen on {address} ({error}): set `admin.listen` to a free port of this host."),
+            })?,
+        });
+        let address = listener.local_addr().map_err(StartError::thread)?;
+        let site = Arc::new(Site {
+            address,
+            settings: config.admin.clone(),
+            monitor,
+            clients: Clients::new(broker),
+            topic_bytes: Cached::default(),
+            group_list: Cached::default(),
+            consumer_metrics: Cached::default(),
+        });
+        let port = Self { address, listener: Arc::clone(&listener) };
+        spawn(move || accept_loop(&listener, &site)).map_err(StartError::thread)?;
+        Ok(Some(port))
+    }
+}
+
+impl Drop for AdminPort {
+    fn drop(&mut self) {
+        // Ends the pending accept with `InvalidInput`.
+        _ = SockRef::from(&*self.listener).shutdown(Shutdown::Both);
+    }
+}
+
+fn bind_near(client_port: u16) -> io::Result<TcpListener> {
+    let port =
+        client_port.checked_add(AUTO_PORT_DISTANCE).filter(|_| client_port != 0).unwrap_or(0);
+    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).or_else(|error| {
+        tracing::warn!(port, %error, "the admin port is taken: using a free one; set `admin.listen`");
+        TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
+    })
+}
+
+pub fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<thread::JoinHandle<()>> {
+    thread::Builder::new().name("corelog-admin".into()).spawn(work)
+}
+
+fn accept_loop(listener: &TcpListener, site: &Arc<Site>) {
+    let mut threads: Vec<thread::JoinHandle<()>> = Vec::new();
+    // Oldest first. Each thread owns its socket.
+    let mut open: Vec<Weak<TcpStream>> = Vec::new();
+    loop {
+        let accepted = listener.accept();
+        threads.retain(|it| !it.is_finished());
+        match accepted {
+            Ok((stream, _)) if threads.len() >= THREADS_MAX => {
+                _ = Response::from(HttpError::Busy).write(&stream, Method::Get);
+            }
+            Ok((stream, _)) => {
+                open.retain(|it| it.strong_count() > 0);
+                if open.len() >= CONNECTIONS_MAX
+                    && let Some(oldest) = open.remove(0).upgrade()
+                {
+                    _ = oldest.shutdown(Shutdown::Both);
+                }
+                let (stream, site) = (Arc::new(stream), Arc::clone(site));
+                open.push(Arc::downgrade(&stream));
+                threads.extend(spawn(move || serve(&stream, &site)).ok());
+            }
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => return,
+            Err(_) => thread::sleep(SHORTAGE_PAUSE),
+        }
+    }
+}
+
+fn serve(stream: &TcpStream, site: &Arc<Site>) {
+    // Browsers open spare connections, and would take an early error for the answer to their next request.
+    if !Request::begins(stream) {
+        return;
+    }
+    let request = Request::read(stream);
+    let method = request.as_ref().map_or(Method::Get, |it| it.method);
+    let response = request.and_then(|it| site.answer(&it)).unwrap_or_else(Response::from);
+    // Fails if the client has left, which needs no action.
+    _ = response.write(stream, method);
+}

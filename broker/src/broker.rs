@@ -1,0 +1,62 @@
+//! [`Broker`]: the driver and the admin port, started and stopped together.
+
+use std::net::SocketAddr;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use corelog_driver::config::Config;
+use corelog_driver::monitor::Monitor;
+use corelog_driver::{Driver, StartError};
+
+use crate::admin::AdminPort;
+
+/// A broker in this process. Dropping it aborts the broker. Address and counters are those of its [`Driver`].
+#[derive(Debug)]
+pub struct Broker {
+    // Dropped first: no request of the console may reach shards that end.
+    admin_port: Option<AdminPort>,
+    driver: Driver,
+}
+
+impl Broker {
+    /// Starts a broker and returns when all its shards have recovered and accept connections.
+    ///
+    /// # Errors
+    /// When the host, the configuration or a data directory does not allow it. Nothing is left running then.
+    pub fn start(config: Config) -> Result<Self, StartError> {
+        let prepared = corelog_driver::prepare(&config)?;
+        let monitor = Monitor::new(&config);
+        // The port opens first, so that probes get answers during the recovery.
+        let admin_port = AdminPort::open(&config, prepared.address(), Arc::clone(&monitor))?;
+        let driver = Driver::start(&config, prepared, monitor)?;
+        if let Some(port) = &admin_port {
+            tracing::info!("admin port at http://{}/", port.address);
+        }
+        Ok(Self { admin_port, driver })
+    }
+
+    /// Address of the probes, the metrics and the console. `None` if the admin port is switched off.
+    pub fn admin_address(&self) -> Option<SocketAddr> {
+        self.admin_port.as_ref().map(|port| port.address)
+    }
+
+    /// Stops gracefully, as [`Driver::stop`].
+    pub fn stop(self) {
+        drop(self.admin_port);
+        self.driver.stop();
+    }
+
+    /// Stops immediately, as [`Driver::abort`].
+    pub fn abort(self) {
+        drop(self.admin_port);
+        self.driver.abort();
+    }
+}
+
+impl Deref for Broker {
+    type Target = Driver;
+
+    fn deref(&self) -> &Driver {
+        &self.driver
+    }
+}

@@ -1,0 +1,148 @@
+//! `corelogd` as systemd and containers run it: with a notification socket, JSON logs, a seccomp filter, and on tmpfs.
+
+use std::os::unix::net::UnixDatagram;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use corelog::{Client, Position, Record};
+use corelog_broker::fatal::FatalReason;
+use seccompiler::BpfProgram;
+use serde_json::{Value, json};
+
+use super::write_config;
+use crate::support::{PATIENCE, eventually, real_directory};
+
+/// A broker with JSON logs under the seccomp profile. Killed when dropped.
+struct Service {
+    child: Child,
+    notifications: UnixDatagram,
+}
+
+impl Service {
+    fn start(directory: &Path, options: &[&str], filter: BpfProgram) -> Self {
+        let socket = directory.join("notify");
+        _ = std::fs::remove_file(&socket);
+        let notifications = UnixDatagram::bind(&socket).unwrap();
+        notifications.set_read_timeout(Some(PATIENCE)).unwrap();
+        let config = write_config(directory, "log_format = 'json'\nlog.segment_bytes = 1048576");
+        let mut command = Command::new(env!("CARGO_BIN_EXE_corelogd"));
+        command.arg("--config").arg(config).args(options).env("NOTIFY_SOCKET", socket);
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        let confine =
+            move || seccompiler::apply_filter(&filter).map_err(|_| std::io::Error::last_os_error());
+        // SAFETY: the closure makes two system calls, and allocates nothing.
+        unsafe { command.pre_exec(confine) };
+        Self { child: command.spawn().unwrap(), notifications }
+    }
+
+    fn notification(&self) -> String {
+        let mut bytes = [0; 1024];
+        let len = self.notifications.recv(&mut bytes).expect("a notification");
+        String::from_utf8_lossy(&bytes[..len]).into()
+    }
+
+    /// Waits for the end. Returns the exit code, and the lines of stderr and stdout, which must all be JSON.
+    fn end(mut self) -> (Option<i32>, Vec<Value>) {
+        let mut text = std::io::read_to_string(self.child.stderr.take().unwrap()).unwrap();
+        text += &std::io::read_to_string(self.child.stdout.take().unwrap()).unwrap();
+        let lines = text.lines().map(|line| serde_json::from_str(line).expect(line)).collect();
+        (self.child.wait().unwrap().code(), lines)
+    }
+}
+
+impl Drop for Service {
+    fn drop(&mut self) {
+        _ = self.child.kill().and_then(|()| self.child.wait());
+    }
+}
+
+/// Compiles the shipped profile without these calls. Skips names of other architectures, as container runtimes do.
+fn profile_without(forbidden: &[&str]) -> BpfProgram {
+    let profile: Value =
+        serde_json::from_str(include_str!("../../../deploy/seccomp.json")).unwrap();
+    let compile = |rules: Value| {
+        let otherwise = json!({ "errno": profile["defaultErrnoRet"] });
+        let filter =
+            json!({ "mismatch_action": otherwise, "match_action": "allow", "filter": rules });
+        let (text, architecture) = (json!({ "all": filter }).to_string(), std::env::consts::ARCH);
+        seccompiler::compile_from_json(text.as_bytes(), architecture.try_into().unwrap())
+            .ok()?
+            .remove("all")
+    };
+    let mut rules = Vec::new();
+    for group in profile["syscalls"].as_array().unwrap() {
+        for name in group["names"].as_array().unwrap() {
+            let mut rule = json!({ "syscall": name });
+            if let Some(it) = group["args"].get(0) {
+                let op = json!({ "masked_eq": it["value"] });
+                rule["args"] = json!([{ "index": it["index"], "type": "qword", "op": op, "val": it["valueTwo"] }]);
+            }
+            if !forbidden.iter().any(|it| name == it) && compile(json!([rule])).is_some() {
+                rules.push(rule);
+            }
+        }
+    }
+    compile(rules.into()).unwrap()
+}
+
+/// Rolls segments, restarts, reads the records back, and has their segments removed.
+fn serves_through_a_restart(directory: &Path, options: &[&str]) {
+    let value = vec![7; 500_000];
+    for is_restart in [false, true] {
+        let service = Service::start(directory, options, profile_without(&[]));
+        let ready = service.notification();
+        assert!(ready.starts_with("READY=1\nSTATUS=corelogd listens on "), "{ready}");
+        let address = ready.split(' ').nth(3).unwrap();
+        let client = Client::builder().address(address).connect().unwrap();
+        if is_restart {
+            let mut consumer = client.consumer();
+            consumer.assign("t", 0, Position::Beginning);
+            let batch = consumer.poll(PATIENCE).unwrap().unwrap();
+            assert!(batch.records().next().unwrap().value == Some(&value[..]));
+            client.admin().delete_topic("t").unwrap();
+            eventually(PATIENCE, || {
+                let reclaimed = client.admin().status("log_").unwrap().total("log_bytes_reclaimed");
+                reclaimed.filter(|bytes| *bytes > 2 << 20).ok_or(format!("{reclaimed:?}"))
+            });
+        } else {
+            client.admin().create_topic("t", 1).unwrap();
+            for _ in 0..10 {
+                client.producer().send(&Record::to("t").value(&value)).unwrap().wait().unwrap();
+            }
+        }
+        // SAFETY: the child is ours and has not been waited for.
+        assert_eq!(unsafe { libc::kill(service.child.id() as i32, libc::SIGTERM) }, 0);
+        assert_eq!(service.notification(), "STOPPING=1\n");
+        let (code, log) = service.end();
+        assert!(code == Some(0) && log.iter().all(|line| line["level"] != "ERROR"), "{log:?}");
+        assert!(
+            log.iter().any(|line| line["message"] == "broker ready" && line["address"] == address)
+        );
+    }
+}
+
+#[test]
+fn broker_under_the_seccomp_profile_notifies_systemd_and_logs_json() {
+    let Some(directory) = real_directory() else { return };
+    serves_through_a_restart(directory.path(), &[]);
+}
+
+#[test]
+fn volatile_broker_serves_from_tmpfs() {
+    let shm = corelog_tuning::DirectoryFacts::gather(Path::new("/dev/shm"));
+    if shm.file_system != "tmpfs" || shm.free_bytes < 256 << 20 {
+        return println!("skipped: /dev/shm is no tmpfs with 256 MiB here");
+    }
+    serves_through_a_restart(tempfile::tempdir_in(shm.path).unwrap().path(), &["--volatile"]);
+}
+
+#[test]
+fn profile_without_io_uring_is_reported_to_systemd_and_as_json() {
+    let Some(directory) = real_directory() else { return };
+    let service = Service::start(directory.path(), &[], profile_without(&["io_uring_setup"]));
+    assert!(service.notification().starts_with("STATUS=io_uring is disabled"));
+    let (code, log) = service.end();
+    assert_eq!(code, Some(FatalReason::IoUring.exit_code()));
+    assert_eq!(log.last().unwrap()["exit_code"], json!(code));
+}

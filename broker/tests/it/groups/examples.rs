@@ -1,0 +1,99 @@
+//! Runs the client's example programs, each as a process of this test program.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{Receiver, channel};
+
+use super::{Host, PATIENCE, until};
+
+#[path = "../../../../client/examples/ack_latency.rs"]
+mod ack_latency;
+#[path = "../../../../client/examples/fan_out.rs"]
+mod fan_out;
+#[path = "../../../../client/examples/request_reply.rs"]
+mod request_reply;
+#[path = "../../../../client/examples/web_service.rs"]
+mod web_service;
+#[path = "../../../../client/examples/work_queue.rs"]
+mod work_queue;
+#[path = "../../../../client/examples/worker_pool.rs"]
+mod worker_pool;
+
+struct Example {
+    child: Child,
+    lines: Receiver<String>,
+}
+
+impl Example {
+    fn start(host: &Host, name: &str) -> Self {
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command.args(["examples::orders_flow", "--nocapture", "--quiet"]).env("EXAMPLE", name);
+        command.env("CORELOG_BROKER", host.config.listen.to_string());
+        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+        let mut output = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
+        let (sender, lines) = channel();
+        std::thread::spawn(move || output.try_for_each(|line| sender.send(line)));
+        Self { child, lines }
+    }
+
+    /// The next line that contains `part`.
+    fn line(&self, part: &str) -> String {
+        let mut lines = std::iter::from_fn(|| self.lines.recv_timeout(PATIENCE).ok());
+        lines.find(|line| line.contains(part)).expect(part)
+    }
+}
+
+impl Drop for Example {
+    fn drop(&mut self) {
+        let _ = (self.child.kill(), self.child.wait());
+    }
+}
+
+#[test]
+fn orders_flow_from_the_web_service_to_every_reader() {
+    match std::env::var("EXAMPLE").as_deref() {
+        Ok("ack_latency") => return ack_latency::main().unwrap(),
+        Ok("fan_out") => return fan_out::main().unwrap(),
+        Ok("request_reply") => return request_reply::main().unwrap(),
+        Ok("work_queue") => return work_queue::main().unwrap(),
+        Ok("web_service") => return web_service::main().unwrap(),
+        Ok("worker_pool") => return worker_pool::main().unwrap(),
+        _ => {}
+    }
+    let Some(host) = Host::start(1) else { return };
+    let [service, worker, readers, pings] =
+        ["web_service", "worker_pool", "fan_out", "ack_latency"]
+            .map(|it| Example::start(&host, it));
+    let address = service.line("listening on ").replace("listening on ", "");
+    let post = |order: &str| {
+        let (mut socket, mut answer) =
+            (std::net::TcpStream::connect(&address).unwrap(), String::new());
+        write!(socket, "POST /orders/{order} HTTP/1.0\r\n\r\n").unwrap();
+        socket.read_to_string(&mut answer).unwrap();
+        assert!(answer.starts_with("HTTP/1.0 201"), "{answer}");
+    };
+    post("apples");
+    assert_eq!(worker.line("packed"), "packed apples");
+    let mut seen = [(); 3].map(|()| readers.line("apples"));
+    seen.sort();
+    assert_eq!(seen, ["billing: apples", "dashboard: apples", "shipping: apples"]);
+
+    until(|| host.admin().group_lag("packers").unwrap().iter().all(|it| it.lag == 0));
+    drop(worker);
+    post("pears");
+    assert_eq!(Example::start(&host, "worker_pool").line("packed"), "packed pears");
+    pings.line("1000 acknowledged: p50");
+}
+
+#[test]
+fn queue_examples_report_dead_letters_and_replies() {
+    let Some(host) = Host::start(1) else { return };
+    let [mails, calls] = ["work_queue", "request_reply"].map(|it| Example::start(&host, it));
+    assert_eq!(
+        [(); 2].map(|()| mails.line("sent to")),
+        ["sent to ada@example.org", "sent to eve@example.org"]
+    );
+    mails.line("dead letter mails/default/0/1: the address has no domain");
+    mails.line("dead letter mails/default/0/2: delivery limit reached");
+    assert_eq!([(); 2].map(|()| calls.line("->")), ["hello -> HELLO", "goodbye -> GOODBYE"]);
+}

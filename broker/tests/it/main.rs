@@ -1,0 +1,13 @@
+//! Tests with real brokers: processes, sockets and files.
+
+mod bad_input;
+mod client_features;
+mod cluster;
+mod corelogd;
+mod end_to_end;
+mod groups;
+mod kafka_batches;
+mod nearest;
+mod replicated;
+mod space;
+mod support;

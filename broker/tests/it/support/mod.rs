@@ -1,0 +1,121 @@
+//! Shared parts of the tests that start brokers over real sockets and files.
+
+pub mod raw;
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use corelog::{Builder, Client, Durability, Producer, Record};
+use corelog_broker::config::Config;
+use corelog_protocol::frame::{FrameHeader, FrameKind};
+use corelog_protocol::ids::ShardId;
+use corelog_protocol::message::Hello;
+use corelog_protocol::preamble::Preamble;
+
+/// Time limit for anything that a test waits for, also on a busy machine.
+pub const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Returns a directory on a file system with direct I/O. Without one it prints why the test is skipped, and returns
+/// `None`.
+pub fn real_directory() -> Option<tempfile::TempDir> {
+    let directory = tempfile::tempdir().expect("a directory");
+    let facts = corelog_tuning::DirectoryFacts::gather(directory.path());
+    if let Some(reason) = facts.direct_io_error {
+        println!("skipped: {} has no direct I/O ({reason})", directory.path().display());
+        return None;
+    }
+    Some(directory)
+}
+
+/// Settings of a small broker with one shard.
+pub fn small_config(directory: &Path) -> Config {
+    let mut config = Config::embedded(directory);
+    config.shards = 1;
+    config.free_bytes_min = 0;
+    config.memory.io_bytes = 1 << 20;
+    config.log.segment_bytes = 4 << 20;
+    config
+}
+
+/// Number of shards for tests that want two, if the machine has two cores.
+pub fn shards() -> usize {
+    corelog_tuning::allowed_cores().len().min(2)
+}
+
+/// Retries until `attempt` succeeds. Right after a start the lanes have no leaders yet.
+#[track_caller]
+pub fn eventually<T, E: std::fmt::Debug>(
+    time_max: Duration,
+    mut attempt: impl FnMut() -> Result<T, E>,
+) -> T {
+    let limit = Instant::now() + time_max;
+    loop {
+        match attempt() {
+            Ok(done) => return done,
+            Err(error) if Instant::now() > limit => panic!("not in time: {error:?}"),
+            Err(_) => std::thread::sleep(Duration::from_millis(50)),
+        }
+    }
+}
+
+pub fn connect(address: SocketAddr) -> TcpStream {
+    let stream = TcpStream::connect(address).expect("it listens");
+    stream.set_nodelay(true).expect("a socket");
+    stream.set_read_timeout(Some(PATIENCE)).expect("a socket");
+    stream
+}
+
+pub fn preamble() -> Vec<u8> {
+    Preamble { shard: ShardId::ANY }.encode().to_vec()
+}
+
+/// Connects and completes the preamble and the greeting.
+pub fn greet(address: SocketAddr) -> TcpStream {
+    let mut stream = connect(address);
+    let mut bytes = preamble();
+    Hello::new("stranger").encode(1, &mut bytes);
+    stream.write_all(&bytes).expect("sent");
+    let reply = read_frame(&mut stream).expect("an answer");
+    assert_eq!(reply.0.kind, FrameKind::HelloReply);
+    stream
+}
+
+/// Reads one frame, or returns `None` if the connection has ended. A reset counts as the end.
+pub fn read_frame(stream: &mut TcpStream) -> Option<(FrameHeader, Vec<u8>)> {
+    let mut bytes = vec![0; 32];
+    stream.read_exact(&mut bytes).ok()?;
+    let header = FrameHeader::decode(&bytes, 1 << 20).expect("a sound frame");
+    bytes.resize(header.frame_bytes(), 0);
+    stream.read_exact(&mut bytes[32..]).ok()?;
+    let control = header.control(&bytes).expect("a sound frame").to_vec();
+    Some((header, control))
+}
+
+pub fn builder(addresses: &[SocketAddr], level: Durability) -> Builder {
+    addresses.iter().fold(Client::builder().durability(level), |all, one| all.address(*one))
+}
+
+/// Sends `count` more numbered records, and waits until all are acknowledged.
+pub fn send_numbered(producer: &Producer, topic: &str, sent: &mut u64, count: u64) {
+    let send = |_| {
+        *sent += 1;
+        let value = format!("record {sent}");
+        producer.send(&Record::to(topic).key(&value).value(&value)).expect("room")
+    };
+    for handle in (0..count).map(send).collect::<Vec<_>>() {
+        handle.wait().expect("acknowledged");
+    }
+}
+
+/// Produces until `is_over`. Returns the number of records, all of them acknowledged.
+pub fn produce_steadily(client: &Client, topic: &str, is_over: &AtomicBool) -> u64 {
+    let (producer, mut sent) = (client.producer(), 0);
+    while !is_over.load(Ordering::Relaxed) {
+        send_numbered(&producer, topic, &mut sent, 20);
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    sent
+}
