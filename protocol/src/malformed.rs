@@ -11,7 +11,8 @@ pub struct MalformedError {
 }
 
 impl MalformedError {
-    pub(crate) const fn new(reason: &'static str) -> Self {
+    /// An error with this reason.
+    pub const fn new(reason: &'static str) -> Self {
         Self { reason }
     }
 

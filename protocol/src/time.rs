@@ -74,6 +74,9 @@ impl Nanos {
 }
 
 impl Monotonic {
+    /// Later than any real time: a deadline that never comes.
+    pub const NEVER: Self = Self(u64::MAX);
+
     /// This time plus `nanos`. Saturates: a deadline beyond 584 years is "never".
     #[must_use]
     pub const fn after(self, nanos: u64) -> Self {

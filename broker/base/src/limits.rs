@@ -110,8 +110,15 @@ pub const SEND_BYTES_MAX: usize = 4 << 20;
 /// Replaces `SEND_BYTES_MAX` while the memory budget for clients is used up.
 pub const SEND_BYTES_MAX_LOW_MEMORY: usize = 4 * SLOT_BYTES_MIN;
 
-/// Pending requests of one connection: long polls and requests forwarded to other shards.
-pub const REQUESTS_PER_SESSION_MAX: u32 = 256;
+/// Open requests of one connection that may hold much memory: fetches, and requests about topics and the cluster.
+pub const REQUESTS_PER_SESSION_MAX: usize = 256;
+
+/// Open requests of one connection, in each of the classes that hold little: batches, watches of queues, and the other
+/// requests of groups and queues. A client has up to a few for each partition, so the limit grows with the shard's
+/// budget. At 128 bytes a request, one class of one connection takes at most a sixteenth of it.
+pub const fn small_requests_per_session_max(memory_bytes: usize) -> usize {
+    memory_bytes / (16 * 128)
+}
 
 /// Pending fetches of one shard: long polls and reads.
 pub const FETCHES_MAX: usize = 20_000;

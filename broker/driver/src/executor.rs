@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use corelog_protocol::ids::ShardId;
 use corelog_shard::event::Event;
-use corelog_shard::message::ShardMessage;
 use futures_io::AsyncRead;
 use glommio::channels::shared_channel::{SharedReceiver, SharedSender};
 use glommio::net::UnixStream;
@@ -282,9 +281,7 @@ async fn receive_loop(core: Rc<Core>, from: usize, receiver: SharedReceiver<Mail
         match mail {
             Mail::Socket { descriptor, peer } => core.open(descriptor, peer),
             Mail::Message(message) => {
-                if let ShardMessage::Produce { .. }
-                | ShardMessage::Fetch { .. }
-                | ShardMessage::Answer { .. } = *message
+                if message.is_forwarded_traffic()
                     && let Some(ring) = core.with(|inner| inner.disks.commit_ring.clone())
                 {
                     ring.on_forwarded();

@@ -350,6 +350,18 @@ impl QueueStatus {
 }
 
 impl QueueRequest {
+    /// The partition whose leader answers.
+    #[must_use]
+    pub fn partition(&self) -> PartitionId {
+        match self {
+            Self::Fetch(QueueFetch { partition, .. })
+            | Self::Watch(QueueWatch { partition, .. })
+            | Self::Configure(QueueConfigure { partition, .. })
+            | Self::Delete(QueueDelete { partition, .. })
+            | Self::Describe(QueueDescribe { partition, .. }) => *partition,
+        }
+    }
+
     /// The partition whose leader answers. Clients set it when they know the topic's metadata.
     pub fn partition_mut(&mut self) -> &mut PartitionId {
         match self {

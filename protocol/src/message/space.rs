@@ -116,6 +116,17 @@ pub struct DirectorySpace {
 }
 
 impl DirectorySpace {
+    /// Adds another part of the same directory, such as one lane or one shard.
+    pub fn add(&mut self, part: Self) {
+        self.live += part.live;
+        self.dead += part.dead;
+        self.reserved += part.reserved;
+        self.cleanable += part.cleanable;
+        self.growth_per_hour += part.growth_per_hour;
+        // All parts share one file system.
+        self.free = self.free.min(part.free);
+    }
+
     /// Seconds until `free` is used up at the present growth. `None` if the data does not grow.
     #[must_use]
     pub fn seconds_until_full(&self) -> Option<u64> {

@@ -61,6 +61,13 @@ pub trait Memory {
     /// Bytes of all slots that have a reference.
     fn used_bytes(&self) -> usize;
 
+    /// Returns a copy of `bytes` in a new slot. The caller owns its reference.
+    fn copy_in(&mut self, bytes: &[u8]) -> Piece {
+        let slot = self.allocate(bytes.len().max(1));
+        self.bytes_mut(slot)[..bytes.len()].copy_from_slice(bytes);
+        Piece::new(slot, 0, bytes.len())
+    }
+
     fn piece(&self, piece: Piece) -> &[u8] {
         &self.bytes(piece.slot)[piece.range()]
     }

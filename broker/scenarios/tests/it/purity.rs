@@ -58,8 +58,18 @@ const ALLOWED: &[(&str, &[&str], &str)] = &[
 ];
 
 /// The crates that must do no I/O.
-const PURE_CRATES: &[&str] =
-    &["base", "controller", "coordinator", "health", "log", "replica", "shard", "sim", "testkit"];
+const PURE_CRATES: &[&str] = &[
+    "api",
+    "base",
+    "controller",
+    "coordinator",
+    "health",
+    "log",
+    "replica",
+    "shard",
+    "sim",
+    "testkit",
+];
 
 fn sources(folder: &Path, into: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(folder).expect("the source is there") {

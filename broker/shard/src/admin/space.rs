@@ -1,9 +1,8 @@
 //! Space requests: the use of the disks by cause and by topic, and the operator's pause of the cleaner.
 //!
-//! Each shard reports its own lanes. The shard that got the request adds the reports up, see `fan_out`.
+//! Each shard reports its own lanes. The shard that got the request adds the reports up, see `route`.
 
-use std::ops::Range;
-
+use corelog_api::SpacePage;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::PARTITIONS_PER_TOPIC_MAX;
 use corelog_controller::Topic;
@@ -17,36 +16,28 @@ use crate::lanes::lane::LaneState;
 /// The growth is averaged over one to two such periods.
 const GROWTH_PERIOD: Nanos = Nanos::from_millis(5 * 60_000);
 
-/// One shard's part of a request. All shards get the same page of topics, although their views may differ.
-#[derive(Clone, Debug)]
-pub struct SpaceQuery {
-    pause_cleaner: Option<bool>,
-    topics: Range<TopicId>,
-}
+/// No topic has this id.
+const NO_TOPIC: TopicId = TopicId(u32::MAX);
 
-impl SpaceQuery {
-    /// No topic has this id.
-    const END: TopicId = TopicId(u32::MAX);
-
-    /// Chooses a page that fills at most half a frame, and has no more partitions than one topic may have.
-    pub(crate) fn new(cx: &Cx<'_>, request: Space) -> Self {
-        let from = request.topics_from.unwrap_or(Self::END);
-        let count_max = TOPIC_LIST_MAX.min(cx.config.frame_bytes_max / 2 / size_of::<TopicSpace>());
-        let mut partitions = 0;
-        let next =
-            cx.view.state().topics().range(from..).enumerate().find(|(count, (_, topic))| {
-                partitions += topic.settings.partitions;
-                *count == count_max || partitions > PARTITIONS_PER_TOPIC_MAX
-            });
-        let end = next.map_or(Self::END, |(_, (id, _))| *id);
-        Self { pause_cleaner: request.pause_cleaner, topics: from..end }
+/// Chooses a page of topics that fills at most half a frame, and has no more partitions than one topic may have.
+pub(crate) fn page(cx: &Cx<'_>, request: Space) -> SpacePage {
+    let from = request.topics_from.unwrap_or(NO_TOPIC);
+    let count_max = TOPIC_LIST_MAX.min(cx.config.frame_bytes_max / 2 / size_of::<TopicSpace>());
+    let (mut end, mut partitions) = (NO_TOPIC, 0);
+    for (count, (id, topic)) in cx.view.state().topics().range(from..).enumerate() {
+        partitions += topic.settings.partitions;
+        if count == count_max || partitions > PARTITIONS_PER_TOPIC_MAX {
+            end = *id;
+            break;
+        }
     }
+    SpacePage { pause_cleaner: request.pause_cleaner, topics: from..end }
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct DiskSpace {
     /// Also applies to logs that are opened later.
-    pub is_cleaner_paused: bool,
+    is_cleaner_paused: bool,
     /// Free bytes of each data directory's file system, as the driver last measured them.
     free_bytes: Vec<u64>,
     /// Use of the directories at the start of the previous and of the current period.
@@ -54,6 +45,10 @@ pub(crate) struct DiskSpace {
 }
 
 impl DiskSpace {
+    pub fn is_cleaner_paused(&self) -> bool {
+        self.is_cleaner_paused
+    }
+
     pub fn on_measured(&mut self, cx: &Cx<'_>, lanes: &Lanes, free_bytes: Vec<u64>) {
         self.free_bytes = free_bytes;
         let now = cx.now.monotonic;
@@ -67,8 +62,10 @@ impl DiskSpace {
     }
 
     /// Pauses or resumes the cleaner as requested, and returns this shard's report.
-    pub fn on_query(&mut self, cx: &Cx<'_>, lanes: &mut Lanes, query: &SpaceQuery) -> SpaceReply {
-        if let Some(is_paused) = query.pause_cleaner.filter(|it| *it != self.is_cleaner_paused) {
+    pub fn report(&mut self, cx: &Cx<'_>, lanes: &mut Lanes, page: &SpacePage) -> SpaceReply {
+        if let Some(is_paused) =
+            page.pause_cleaner.filter(|is_paused| *is_paused != self.is_cleaner_paused)
+        {
             tracing::info!(
                 shard = cx.config.shard.0,
                 is_paused,
@@ -79,13 +76,13 @@ impl DiskSpace {
                 lane.log.pause_cleaning(is_paused);
             }
         }
-        let topics = cx.view.state().topics().range(query.topics.start..);
-        let topics = topics.take_while(|(id, _)| **id < query.topics.end);
+        let topics = cx.view.state().topics().range(page.topics.start..);
+        let topics = topics.take_while(|(id, _)| **id < page.topics.end);
         SpaceReply {
             is_cleaner_paused: self.is_cleaner_paused,
             directories: self.directories(cx, lanes),
             topics: topics.filter_map(|(_, topic)| topic_space(lanes, topic)).collect(),
-            topics_next: Some(query.topics.end).filter(|end| *end != SpaceQuery::END),
+            topics_next: Some(page.topics.end).filter(|end| *end != NO_TOPIC),
         }
     }
 
@@ -97,10 +94,14 @@ impl DiskSpace {
             for log in logs.filter(|log| usize::from(log.config().directory.0) == at) {
                 let corelog_log::LogSpace { live, dead, reserved, cleanable } = log.space();
                 let free = free.saturating_sub(log.config().reserve_bytes);
-                add(
-                    &mut sum,
-                    DirectorySpace { live, dead, reserved, cleanable, free, growth_per_hour: 0 },
-                );
+                sum.add(DirectorySpace {
+                    live,
+                    dead,
+                    reserved,
+                    cleanable,
+                    free,
+                    growth_per_hour: 0,
+                });
             }
             if let Some((since, before)) = self.samples.first() {
                 let used = |space: &DirectorySpace| i128::from(space.live + space.dead);
@@ -122,29 +123,4 @@ fn topic_space(lanes: &Lanes, topic: &Topic) -> Option<TopicSpace> {
     let (live, dead) =
         here.fold((0, 0), |(live, dead), bytes| (live + bytes.live, dead + bytes.dead));
     (live + dead > 0).then_some(TopicSpace { topic: topic.id, live, dead })
-}
-
-fn add(sum: &mut DirectorySpace, part: DirectorySpace) {
-    sum.live += part.live;
-    sum.dead += part.dead;
-    sum.reserved += part.reserved;
-    sum.cleanable += part.cleanable;
-    sum.growth_per_hour += part.growth_per_hour;
-    // All parts share one file system.
-    sum.free = sum.free.min(part.free);
-}
-
-/// Adds the report of another shard.
-pub(crate) fn add_report(sum: &mut SpaceReply, part: SpaceReply) {
-    sum.is_cleaner_paused |= part.is_cleaner_paused;
-    sum.directories.iter_mut().zip(part.directories).for_each(|(sum, part)| add(sum, part));
-    for new in part.topics {
-        match sum.topics.binary_search_by_key(&new.topic, |known| known.topic) {
-            Ok(at) => {
-                sum.topics[at].live += new.live;
-                sum.topics[at].dead += new.dead;
-            }
-            Err(at) => sum.topics.insert(at, new),
-        }
-    }
 }

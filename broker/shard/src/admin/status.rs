@@ -1,30 +1,23 @@
-//! Status requests: counters of all shards, filtered by a name prefix.
+//! Status requests: the counters of this shard, filtered by a name prefix.
 
-use corelog_base::io::connection::Conn;
-use corelog_base::io::time::Monotonic;
 use corelog_log::LogCounters;
-use corelog_protocol::ids::{LaneId, ShardId};
+use corelog_protocol::ids::LaneId;
 use corelog_protocol::message::{COUNTERS_MAX, ShardCounters as WireCounters, StatusReply};
 
 use crate::Cx;
-use crate::data::fetch::{FetchHandler, Fetches};
+use crate::data::fetch::Fetches;
 use crate::hosted::groups::Groups;
 use crate::hosted::queues::Queues;
 use crate::lanes::Lanes;
 use crate::lanes::lane::Lane;
 use crate::lanes::partitions::Partitions;
 use crate::observe::recorder::Recorder;
-use crate::wire::connections::Connections;
-
-/// The counters that a request asked for, and their positions in the order of `each_counter`.
-#[derive(Debug)]
-pub(crate) struct CounterSelection {
-    pub names: Vec<String>,
-    positions: Vec<usize>,
-}
+use crate::step::lifecycle::Lifecycle;
+use crate::wire::Connections;
 
 /// Reads the counters of all parts.
 pub(crate) struct Counters<'a> {
+    pub lifecycle: &'a Lifecycle,
     pub connections: &'a Connections,
     pub lanes: &'a Lanes,
     pub partitions: &'a Partitions,
@@ -36,16 +29,11 @@ pub(crate) struct Counters<'a> {
 
 impl Counters<'_> {
     /// Visits all counters, in the same order on every shard.
-    fn each_counter(
-        &self,
-        cx: &Cx<'_>,
-        now: Monotonic,
-        memory_used_bytes: u64,
-        mut visit: impl FnMut(&str, u64),
-    ) {
-        visit("memory_used_bytes", memory_used_bytes);
+    fn each_counter(&self, cx: &Cx<'_>, mut visit: impl FnMut(&str, u64)) {
+        let now = cx.now.monotonic;
+        visit("memory_used_bytes", cx.used_bytes() as u64);
         visit("memory_budget_bytes", cx.config.memory_bytes as u64);
-        visit("connections", u64::from(self.connections.sessions.count()));
+        visit("connections", u64::from(self.connections.count()));
         visit("lanes", self.lanes.len() as u64);
         let sum = |of: fn(&Lane) -> usize| self.lanes.iter().map(of).sum::<usize>() as u64;
         visit(
@@ -58,8 +46,8 @@ impl Counters<'_> {
             sum(|lane| lane.waiting.conns.len() + lane.waiting.forwarded.len()),
         );
         visit("partitions", self.partitions.count() as u64);
-        visit("peer_links_up", self.connections.links.links_up());
-        visit("fetches_open", self.fetches.jobs.len() as u64);
+        visit("peer_links_up", self.connections.links().links_up());
+        visit("fetches_open", self.fetches.len() as u64);
         let usage = self.groups.usage();
         visit("group_topic_exists", self.groups.next_tick().is_some().into());
         visit("groups", usage.groups as u64);
@@ -83,48 +71,20 @@ impl Counters<'_> {
         self.recorder.each_counter(visit);
     }
 
-    pub(crate) fn select(&self, cx: &Cx<'_>, prefix: &str) -> CounterSelection {
-        let mut selection = CounterSelection { names: Vec::new(), positions: Vec::new() };
-        let mut at = 0;
-        self.each_counter(cx, cx.now.monotonic, 0, |name, _| {
-            if name.starts_with(prefix) && selection.names.len() < COUNTERS_MAX {
-                selection.names.push(name.to_owned());
-                selection.positions.push(at);
+    /// Returns this shard's counters whose names start with `prefix`.
+    pub fn status(&self, cx: &Cx<'_>, prefix: &str) -> StatusReply {
+        let (mut names, mut values) = (Vec::new(), Vec::new());
+        self.each_counter(cx, |name, value| {
+            if name.starts_with(prefix) && names.len() < COUNTERS_MAX {
+                names.push(name.to_owned());
+                values.push(value);
             }
-            at += 1;
         });
-        selection
-    }
-
-    pub(crate) fn values(&self, cx: &Cx<'_>) -> Vec<u64> {
-        let used = (cx.memory.used_bytes() + *cx.held_bytes) as u64;
-        let mut values = Vec::new();
-        self.each_counter(cx, cx.now.monotonic, used, |_, value| values.push(value));
-        values
-    }
-}
-
-impl FetchHandler<'_> {
-    pub(crate) fn send_status(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        correlation: u64,
-        selection: CounterSelection,
-        mut shards: Vec<(ShardId, Vec<u64>)>,
-    ) {
-        let CounterSelection { names, positions } = selection;
-        shards.sort_by_key(|(shard, _)| *shard);
-        let pick = |values: Vec<u64>| {
-            positions.iter().map(|&at| values.get(at).copied().unwrap_or(0)).collect()
-        };
-        let shards = shards
-            .into_iter()
-            .map(|(shard, values)| WireCounters { shard, values: pick(values) })
-            .collect();
-        let uptime_ms =
-            (cx.now.monotonic - self.lifecycle.started_at.unwrap_or_default()).as_millis();
-        let reply = StatusReply { uptime_ms, names, shards };
-        self.connections.send_message(cx, conn, correlation, &reply);
+        let uptime_ms = self.lifecycle.uptime(cx.now.monotonic).as_millis();
+        StatusReply {
+            uptime_ms,
+            names,
+            shards: vec![WireCounters { shard: cx.config.shard, values }],
+        }
     }
 }

@@ -1,27 +1,25 @@
 //! Handles requests to the controller, and connects it to the log of lane 0. What changes the view of the shards is
 //! left to the caller: after a method that lets the group work, it calls `Parts::process_group_work`.
 
+use corelog_api::refusal::{METADATA_LOST, OVERLOADED, RECOVERING, STOPPING};
+use corelog_api::{Caller, Refusal, Reply};
 use corelog_controller::raft::{ProposeError, Record};
 use corelog_controller::status::{ReplicationStatus, decode_request, encode_request};
-use corelog_controller::{ChangeReply, ChangeRequest, ChangeResult, Command};
+use corelog_controller::{Change, ChangeReply, ChangeRequest, ChangeResult, Command};
 use corelog_log::AppendError;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, Lsn, ShardId};
 
-use super::requests::{Decision, ForwardedRequest, RequestKind, Requester};
+use super::requests::{Decision, ForwardedRequest, LocalRequest, RequestKind, Requester, Subject};
 use super::state::{Controller, GroupWork, Proposer};
+use super::status::{cluster_status, status_reply};
 use super::{LANE, LINK_LOST, NO_LEADER};
 use crate::Cx;
-use crate::admin::cluster::cluster_status;
-use crate::admin::topics::AdminHandler;
 use crate::lanes::Lanes;
-use crate::lanes::lane::{LaneState, ReplyTarget};
-use crate::parts::lifecycle::Lifecycle;
-use crate::route::forward::{Forwards, METADATA_LOST};
-use crate::step::message::{Answer, Change, Refusal};
-use crate::wire::connections::Connections;
-use crate::wire::replies::{OVERLOADED, RECOVERING, STOPPING};
+use crate::lanes::lane::LaneState;
+use crate::step::lifecycle::Lifecycle;
+use crate::wire::Connections;
 
 /// Upper limit of an encoded change of members. Each step takes 9 bytes, and there are few.
 const MEMBER_CHANGE_BYTES_MAX: usize = 256;
@@ -30,19 +28,18 @@ pub(crate) struct ControllerHandler<'a> {
     pub lifecycle: &'a Lifecycle,
     pub connections: &'a mut Connections,
     pub lanes: &'a mut Lanes,
-    pub forwards: &'a mut Forwards,
     pub controller: &'a mut Controller,
 }
 
 /// Why a command was not proposed.
-pub(super) enum NotProposed {
+pub(crate) enum NotProposed {
     /// Possible later. The log or the group reports when.
     Later,
     Refused(Refusal),
 }
 
 /// Result of an attempt to run the next request.
-pub(super) enum Progress {
+pub(crate) enum Progress {
     /// Nothing more is possible now.
     Wait,
     /// The request was answered without a command.
@@ -54,7 +51,13 @@ pub(super) enum Progress {
 /// Requests from clients and from other brokers.
 impl ControllerHandler<'_> {
     /// Handles a request to change the metadata.
-    pub fn on_change(&mut self, cx: &mut Cx<'_>, origin: ReplyTarget, change: Change) {
+    pub fn on_change(&mut self, cx: &mut Cx<'_>, caller: Caller, change: Change) {
+        let subject = match change {
+            Change::TopicCreate { .. } => Subject::TopicCreation,
+            Change::TopicAlter { .. } => Subject::TopicAlteration,
+            _ => Subject::Other,
+        };
+        let local = self.begin_local(caller, subject);
         // While this broker stops, some shards may have stopped already. They would never confirm the new version.
         let refusal = match self.lifecycle.is_transferring() {
             true => Some(STOPPING),
@@ -62,10 +65,10 @@ impl ControllerHandler<'_> {
         };
         match refusal {
             None if cx.config.is_clustered() && !self.controller.is_leading() => {
-                self.forward_to_leader(cx, origin, change);
+                self.forward_to_leader(cx, local, change);
             }
-            None => self.controller.requests.queue.push_back((Requester::Local(origin), change)),
-            Some(refusal) => self.answer_client(cx, origin, Answer::Refused(refusal)),
+            None => self.controller.requests.queue.push_back((Requester::Local(local), change)),
+            Some(refusal) => self.answer_client(cx, local, Err(refusal)),
         }
     }
 
@@ -86,13 +89,13 @@ impl ControllerHandler<'_> {
     }
 
     /// Forwards a change to the controller leader, if it is known and reachable.
-    fn forward_to_leader(&mut self, cx: &mut Cx<'_>, origin: ReplyTarget, change: Change) {
+    fn forward_to_leader(&mut self, cx: &mut Cx<'_>, local: LocalRequest, change: Change) {
         let leader = self.controller.leader_elsewhere();
         let forwarded = &mut self.controller.requests.forwarded;
         let refusal = match leader {
             Some(_) if forwarded.is_full() => OVERLOADED,
             Some(leader) => {
-                let token = forwarded.add(leader, origin, RequestKind::Change);
+                let token = forwarded.add(leader, local, RequestKind::Change);
                 let body = ChangeRequest { token, change }.encode();
                 if self.send(cx, leader, FrameKind::PeerChange, &body) {
                     return;
@@ -102,11 +105,11 @@ impl ControllerHandler<'_> {
             }
             None => NO_LEADER,
         };
-        self.answer_client(cx, origin, Answer::Refused(refusal));
+        self.answer_client(cx, local, Err(refusal));
     }
 
     /// Handles a change that another broker has forwarded.
-    pub fn on_peer_change(&mut self, cx: &mut Cx<'_>, from: BrokerId, control: &[u8]) {
+    pub(super) fn on_peer_change(&mut self, cx: &mut Cx<'_>, from: BrokerId, control: &[u8]) {
         let Ok(ChangeRequest { token, change }) = ChangeRequest::decode(control) else {
             cx.counters.frames_malformed += 1;
             return;
@@ -128,50 +131,51 @@ impl ControllerHandler<'_> {
     }
 
     /// Handles the leader's reply to a forwarded change.
-    pub fn on_peer_change_reply(&mut self, cx: &mut Cx<'_>, from: BrokerId, control: &[u8]) {
+    pub(super) fn on_peer_change_reply(&mut self, cx: &mut Cx<'_>, from: BrokerId, control: &[u8]) {
         let Ok(ChangeReply { token, result }) = ChangeReply::decode(control) else {
             cx.counters.frames_malformed += 1;
             return;
         };
         let requests = &mut self.controller.requests;
-        let Some(origin) = requests.forwarded.close(token, from, RequestKind::Change) else {
+        let Some(local) = requests.forwarded.close(token, from, RequestKind::Change) else {
             return;
         };
         match result {
             ChangeResult::Decided { outcome, version } => {
-                requests.on_decided(Requester::Local(origin), outcome, version);
+                requests.on_decided(Requester::Local(local), outcome, version);
                 self.answer_applied_changes(cx);
             }
             ChangeResult::Refused { code, retry_after_ms } => {
                 let message = "refused by the controller leader";
                 let refusal = Refusal { code, retry_after_ms, message };
-                self.answer_client(cx, origin, Answer::Refused(refusal));
+                self.answer_client(cx, local, Err(refusal));
             }
         }
     }
 
     /// Handles a request for the cluster status: asks the leader, or answers directly.
-    pub fn on_status_request(&mut self, cx: &mut Cx<'_>, origin: ReplyTarget) {
+    pub fn on_status_request(&mut self, cx: &mut Cx<'_>, caller: Caller) {
+        let local = self.begin_local(caller, Subject::Other);
         let own = self.controller.replication_status();
         let leader = self.controller.leader_elsewhere();
         let forwarded = &mut self.controller.requests.forwarded;
         if let (None, Some(leader)) = (&own, leader)
             && !forwarded.is_full()
         {
-            let token = forwarded.add(leader, origin, RequestKind::Status);
+            let token = forwarded.add(leader, local, RequestKind::Status);
             if self.send(cx, leader, FrameKind::PeerSurvey, &encode_request(token)) {
                 return;
             }
             self.controller.requests.forwarded.close(token, leader, RequestKind::Status);
         }
-        self.answer_status(cx, origin, own.as_ref());
+        self.answer_status(cx, local, own.as_ref());
     }
 
     /// Answers a request with the view of this broker, and with the leader's status if available.
     fn answer_status(
         &mut self,
         cx: &mut Cx<'_>,
-        origin: ReplyTarget,
+        local: LocalRequest,
         status: Option<&ReplicationStatus>,
     ) {
         let leader = match self.controller.is_leading() {
@@ -179,11 +183,16 @@ impl ControllerHandler<'_> {
             false => self.controller.leader_elsewhere(),
         };
         let reply = cluster_status(cx, self.controller.members(), leader, status);
-        self.answer_client(cx, origin, Answer::ClusterStatus(Box::new(reply)));
+        self.answer_client(cx, local, status_reply(cx, reply));
     }
 
     /// Handles a status request of another broker.
-    pub fn on_peer_status_request(&mut self, cx: &mut Cx<'_>, from: BrokerId, control: &[u8]) {
+    pub(super) fn on_peer_status_request(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: BrokerId,
+        control: &[u8],
+    ) {
         let Ok(token) = decode_request(control) else {
             cx.counters.frames_malformed += 1;
             return;
@@ -194,14 +203,14 @@ impl ControllerHandler<'_> {
         }
     }
 
-    pub fn on_peer_status_reply(&mut self, cx: &mut Cx<'_>, from: BrokerId, control: &[u8]) {
+    pub(super) fn on_peer_status_reply(&mut self, cx: &mut Cx<'_>, from: BrokerId, control: &[u8]) {
         let Ok((token, status)) = ReplicationStatus::decode(control) else {
             cx.counters.frames_malformed += 1;
             return;
         };
         let forwarded = &mut self.controller.requests.forwarded;
-        if let Some(origin) = forwarded.close(token, from, RequestKind::Status) {
-            self.answer_status(cx, origin, Some(&status));
+        if let Some(local) = forwarded.close(token, from, RequestKind::Status) {
+            self.answer_status(cx, local, Some(&status));
         }
     }
 
@@ -214,10 +223,10 @@ impl ControllerHandler<'_> {
         for request in self.controller.requests.forwarded.take(is_over) {
             match request.kind {
                 RequestKind::Change => {
-                    self.answer_client(cx, request.origin, Answer::Refused(LINK_LOST));
+                    self.answer_client(cx, request.local, Err(LINK_LOST));
                 }
                 // A status request is still answered with this broker's own view.
-                RequestKind::Status => self.answer_status(cx, request.origin, None),
+                RequestKind::Status => self.answer_status(cx, request.local, None),
             }
         }
     }
@@ -229,24 +238,34 @@ impl ControllerHandler<'_> {
             true => cx.view.version(),
             false => self.controller.requests.applied_version(),
         };
-        while let Some((origin, answer)) = self.controller.requests.take_applied(everywhere) {
-            self.answer_client(cx, origin, answer);
+        while let Some((local, decision)) = self.controller.requests.take_applied(everywhere) {
+            self.answer(cx, Requester::Local(local), decision);
         }
     }
 
-    fn answer_client(&mut self, cx: &mut Cx<'_>, origin: ReplyTarget, answer: Answer) {
-        if let ReplyTarget::FanOut(id) = origin {
-            let Self { connections, lanes, forwards, .. } = self;
-            return AdminHandler { connections, lanes, forwards }.on_own_answer(cx, id, answer);
-        }
-        self.connections.answer(cx, origin, answer);
+    fn begin_local(&mut self, caller: Caller, subject: Subject) -> LocalRequest {
+        self.controller.requests.caller_count += usize::from(caller != Caller::Broker);
+        LocalRequest { caller, subject }
+    }
+
+    fn answer_client(
+        &mut self,
+        cx: &mut Cx<'_>,
+        local: LocalRequest,
+        result: Result<Reply, Refusal>,
+    ) {
+        self.controller.requests.caller_count -= usize::from(local.caller != Caller::Broker);
+        self.connections.reply(cx, local.caller, result);
     }
 
     /// Sends the result of a change to its requester. If the reply to another broker is lost, that one runs into its
     /// timeout.
     pub(super) fn answer(&mut self, cx: &mut Cx<'_>, requester: Requester, decision: Decision) {
         match requester {
-            Requester::Local(origin) => self.answer_client(cx, origin, decision.into_answer()),
+            Requester::Local(local) => {
+                let result = decision.into_reply(cx, self.lanes, local.subject);
+                self.answer_client(cx, local, result);
+            }
             Requester::Peer { token: 0, .. } => {}
             Requester::Peer { broker, token } => {
                 let reply = ChangeReply { token, result: decision.into_result() };
@@ -256,7 +275,13 @@ impl ControllerHandler<'_> {
     }
 
     /// Sends a message to the controller of another broker. False if there is no connection.
-    pub fn send(&mut self, cx: &mut Cx<'_>, to: BrokerId, kind: FrameKind, message: &[u8]) -> bool {
+    pub(super) fn send(
+        &mut self,
+        cx: &mut Cx<'_>,
+        to: BrokerId,
+        kind: FrameKind,
+        message: &[u8],
+    ) -> bool {
         self.connections.send_peer(cx, to, ShardId(0), kind, message, &[])
     }
 }
@@ -264,7 +289,7 @@ impl ControllerHandler<'_> {
 /// Proposals, and the log of lane 0.
 impl ControllerHandler<'_> {
     /// Writes the next checkpoint, or proposes the next queued change.
-    pub(super) fn run_next_request(&mut self, cx: &mut Cx<'_>) -> Progress {
+    pub fn run_next_request(&mut self, cx: &mut Cx<'_>) -> Progress {
         let Controller { metadata, group, requests, .. } = &*self.controller;
         if group.records.is_checkpoint_due() {
             // The image is complete only without proposals in flight.
@@ -295,7 +320,7 @@ impl ControllerHandler<'_> {
     }
 
     /// Proposes a command if the log has space for its record. A proposal cannot be withdrawn.
-    pub(super) fn propose(
+    pub fn propose(
         &mut self,
         cx: &mut Cx<'_>,
         proposer: Proposer,
@@ -348,7 +373,7 @@ impl ControllerHandler<'_> {
 
     /// Applies committed commands, sends messages, and writes records. Returns proposals that will not be committed,
     /// see [`GroupWork::dropped`].
-    pub(super) fn run_group(&mut self, cx: &mut Cx<'_>) -> Vec<(Proposer, bool)> {
+    pub fn run_group(&mut self, cx: &mut Cx<'_>) -> Vec<(Proposer, bool)> {
         let mut work = GroupWork::default();
         loop {
             self.controller.run_group(&mut work);
@@ -418,7 +443,7 @@ impl ControllerHandler<'_> {
     }
 
     /// Answers what the group has decided or dropped.
-    pub(super) fn answer_decided(&mut self, cx: &mut Cx<'_>, dropped: Vec<(Proposer, bool)>) {
+    pub fn answer_decided(&mut self, cx: &mut Cx<'_>, dropped: Vec<(Proposer, bool)>) {
         for (requester, decision) in std::mem::take(&mut self.controller.requests.replies) {
             self.answer(cx, requester, decision);
         }
@@ -445,13 +470,13 @@ impl ControllerHandler<'_> {
 
     /// Leaves the Raft group. Queued changes fail with `refusal`, proposed ones with `unknown`, because they may
     /// still be committed.
-    pub fn leave_group(&mut self, cx: &mut Cx<'_>, refusal: Refusal, unknown: Refusal) {
+    pub(super) fn leave_group(&mut self, cx: &mut Cx<'_>, refusal: Refusal, unknown: Refusal) {
         let Controller { metadata, group, requests, .. } = &mut *self.controller;
         let proposers = group.leave();
         let queue = std::mem::take(&mut requests.queue);
         // Committed by another leader, but never applied here.
-        for origin in requests.take_later_than(metadata.state().version()) {
-            self.answer_client(cx, origin, Answer::Refused(unknown));
+        for local in requests.take_later_than(metadata.state().version()) {
+            self.answer_client(cx, local, Err(unknown));
         }
         for (requester, _) in queue {
             self.answer(cx, requester, Decision::Refused(refusal));

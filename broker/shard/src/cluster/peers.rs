@@ -5,21 +5,53 @@ use corelog_controller::raft::{PeerBody, PeerMessage, Refused};
 use corelog_controller::{BrokerRecord, Change, ChangeRequest, Command};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::BrokerId;
+use corelog_replica::LaneReport;
 
 use super::handler::ControllerHandler;
 use super::registration::{RegistrationStep, own_record};
 use crate::Cx;
 
-/// Result of a message from another member.
-pub(super) enum Received {
+/// What is left to do after a message from the controller of another broker.
+pub(crate) enum Received {
+    Done,
     /// The group has to work.
-    Handled,
-    Ignored,
+    GroupInput,
+    /// A replica's report calls for this command.
+    Propose(Command),
     /// The disk of this member was lost or is an old copy, so it must not vote any more.
     LostLog,
 }
 
 impl ControllerHandler<'_> {
+    /// Handles a message from the controller of another broker.
+    pub fn on_peer_message(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: BrokerId,
+        kind: FrameKind,
+        control: &[u8],
+    ) -> Received {
+        match kind {
+            FrameKind::PeerChange => self.on_peer_change(cx, from, control),
+            FrameKind::PeerChangeReply => self.on_peer_change_reply(cx, from, control),
+            FrameKind::PeerSurvey => self.on_peer_status_request(cx, from, control),
+            FrameKind::PeerSurveyReply => self.on_peer_status_reply(cx, from, control),
+            FrameKind::PeerMetadata => return self.on_group_message(cx, from, control),
+            FrameKind::PeerFence => match LaneReport::decode(control) {
+                Ok(report) if self.controller.is_leading() => {
+                    return self
+                        .controller
+                        .on_lane_report(from, report)
+                        .map_or(Received::Done, Received::Propose);
+                }
+                Ok(_) => {}
+                Err(_) => cx.counters.frames_malformed += 1,
+            },
+            kind => unreachable!("{kind} is for another handler"),
+        }
+        Received::Done
+    }
+
     /// Sends a message of this broker's member. Reports to the group if that fails.
     pub(super) fn send_group_message(&mut self, cx: &mut Cx<'_>, message: &PeerMessage) {
         // Every member id is a broker id.
@@ -31,34 +63,29 @@ impl ControllerHandler<'_> {
     }
 
     /// Handles a message of another member.
-    pub(super) fn on_group_message(
-        &mut self,
-        cx: &mut Cx<'_>,
-        from: BrokerId,
-        control: &[u8],
-    ) -> Received {
+    fn on_group_message(&mut self, cx: &mut Cx<'_>, from: BrokerId, control: &[u8]) -> Received {
         self.controller.on_contact(from);
         let message = PeerMessage::decode(control).ok();
         let Some(message) = message.filter(|message| message.from == member_id(from)) else {
             cx.counters.frames_malformed += 1;
-            return Received::Ignored;
+            return Received::Done;
         };
         // Not a member: this broker is still recovering, or its metadata has failed.
         let Some(node) = self.controller.group.node_mut() else {
             cx.counters.peer_frames_dropped += 1;
-            return Received::Ignored;
+            return Received::Done;
         };
         match node.on_message(&message) {
             Ok(()) => {}
             Err(Refused::LostLog { .. }) => return Received::LostLog,
             Err(_) => cx.counters.peer_frames_dropped += 1,
         }
-        Received::Handled
+        Received::GroupInput
     }
 
     /// Registers this broker if its record in the metadata is missing or outdated. Returns a command to propose if this
     /// broker is the leader.
-    pub(super) fn register_broker(&mut self, cx: &mut Cx<'_>) -> Option<Command> {
+    pub fn register_broker(&mut self, cx: &mut Cx<'_>) -> Option<Command> {
         if !cx.config.is_clustered() || self.lifecycle.is_stopping() {
             return None;
         }
@@ -66,7 +93,7 @@ impl ControllerHandler<'_> {
         match self.controller.next_registration_step(&record)? {
             RegistrationStep::Propose(command) => return Some(command),
             RegistrationStep::Announce => {
-                for broker in self.connections.links.brokers_up() {
+                for broker in self.connections.links().brokers_up() {
                     self.announce_self(cx, broker);
                 }
             }
@@ -119,7 +146,7 @@ impl ControllerHandler<'_> {
         record: &BrokerRecord,
     ) -> bool {
         let is_leading = self.controller.is_leading();
-        let links = &mut self.connections.links;
+        let links = self.connections.links_mut();
         if record.id != from {
             if self.controller.is_joining() {
                 links.learn_address(record.id, record.address);

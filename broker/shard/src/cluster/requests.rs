@@ -3,14 +3,16 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use corelog_api::{Caller, Refusal, Reply};
 use corelog_base::limits::CHANGES_QUEUED_MAX;
 use corelog_controller::state::Outcome;
 use corelog_controller::{Change, ChangeResult};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, ShardId};
 
-use crate::lanes::lane::ReplyTarget;
-use crate::step::message::{Answer, Refusal};
+use super::topic_info::describe_topic;
+use crate::Cx;
+use crate::lanes::Lanes;
 
 const INVALID_SETTINGS: &str = "a topic setting is out of range, the maximum compaction lag is below the minimum, or \
     the policy compact has a retention (use compact,delete)";
@@ -22,13 +24,29 @@ const STATUS_TICKS_MAX: u32 = 20;
 
 /// The requester of a change. It gets the result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Requester {
-    Local(ReplyTarget),
+pub(crate) enum Requester {
+    Local(LocalRequest),
     /// Another broker, which forwarded a request. Token 0: it wants no reply.
     Peer {
         broker: BrokerId,
         token: u64,
     },
+}
+
+/// A request of this broker's own clients or shards.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct LocalRequest {
+    pub(super) caller: Caller,
+    pub(super) subject: Subject,
+}
+
+/// Decides the kind of the reply.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Subject {
+    TopicCreation,
+    TopicAlteration,
+    /// A deletion, an operation, or the status of the cluster: the result tells which.
+    Other,
 }
 
 /// Result of a change.
@@ -53,18 +71,34 @@ impl Decision {
         }
     }
 
-    /// Converts the result for a client of this broker.
-    pub fn into_answer(self) -> Answer {
+    /// Converts the result for a client of this broker. The view has the change by now.
+    pub fn into_reply(
+        self,
+        cx: &Cx<'_>,
+        lanes: &Lanes,
+        subject: Subject,
+    ) -> Result<Reply, Refusal> {
         let (outcome, version) = match self {
             Self::Decided { outcome, version } => (outcome, version),
-            Self::Refused(refusal) => return Answer::Refused(refusal),
+            Self::Refused(refusal) => return Err(refusal),
         };
-        let refused = |code, message| Answer::Refused(Refusal::new(code, message));
+        let refused = |code, message| Err(Refusal::new(code, message));
+        let describe = |id| match cx.view.state().topic_with_id(id) {
+            Some(topic) => Ok(describe_topic(cx, lanes, topic)),
+            None => Err(Refusal::new(
+                ErrorCode::UnknownTopic,
+                "the change was made, but the topic was deleted before the reply",
+            )),
+        };
         match outcome {
-            Outcome::Done(topic) => Answer::Changed(topic),
-            Outcome::Applied => Answer::Operated(Ok(version)),
-            Outcome::CheckPassed => Answer::Operated(Ok(0)),
-            Outcome::PreconditionFailed(precondition) => Answer::Operated(Err(precondition)),
+            Outcome::Done(id) => match subject {
+                Subject::TopicCreation => describe(id).map(Reply::TopicCreated),
+                Subject::TopicAlteration => describe(id).map(Reply::TopicAltered),
+                Subject::Other => Ok(Reply::TopicDeleted(id)),
+            },
+            Outcome::Applied => Ok(Reply::Operated(Ok(version))),
+            Outcome::CheckPassed => Ok(Reply::Operated(Ok(0))),
+            Outcome::PreconditionFailed(precondition) => Ok(Reply::Operated(Err(precondition))),
             Outcome::TopicExists => refused(ErrorCode::TopicExists, "a topic of this name exists"),
             Outcome::UnknownTopic => refused(ErrorCode::UnknownTopic, "unknown topic"),
             Outcome::Invalid => refused(ErrorCode::InvalidConfig, INVALID_SETTINGS),
@@ -86,9 +120,11 @@ pub(super) struct Requests {
     /// Results for other brokers that are not sent yet.
     pub replies: Vec<(Requester, Decision)>,
     /// Answers to clients that wait until every shard has this version, in its order.
-    awaiting_views: VecDeque<(u64, ReplyTarget, Answer)>,
+    awaiting_views: VecDeque<(u64, LocalRequest, Decision)>,
     /// Version that each shard has applied.
     applied_versions: Vec<u64>,
+    /// Number of local requests that have no reply yet, wherever they wait. The broker's own do not count.
+    pub caller_count: usize,
 }
 
 impl Requests {
@@ -98,6 +134,7 @@ impl Requests {
             queue: VecDeque::new(),
             forwarded: ForwardedRequests::new(life),
             replies: Vec::new(),
+            caller_count: 0,
             awaiting_views: VecDeque::new(),
             applied_versions: vec![0; usize::from(shards)],
         }
@@ -115,9 +152,9 @@ impl Requests {
     pub fn on_decided(&mut self, requester: Requester, outcome: Outcome, version: u64) {
         let decision = Decision::Decided { outcome, version };
         match requester {
-            Requester::Local(origin) => {
+            Requester::Local(local) => {
                 let at = self.awaiting_views.partition_point(|(earlier, ..)| *earlier <= version);
-                self.awaiting_views.insert(at, (version, origin, decision.into_answer()));
+                self.awaiting_views.insert(at, (version, local, decision));
             }
             Requester::Peer { .. } => self.replies.push((requester, decision)),
         }
@@ -135,15 +172,15 @@ impl Requests {
     }
 
     /// Returns the next answer that is due once every shard has applied `version`.
-    pub fn take_applied(&mut self, version: u64) -> Option<(ReplyTarget, Answer)> {
-        let (_, origin, answer) = self.awaiting_views.pop_front_if(|(due, ..)| *due <= version)?;
-        Some((origin, answer))
+    pub fn take_applied(&mut self, version: u64) -> Option<(LocalRequest, Decision)> {
+        let (_, local, answer) = self.awaiting_views.pop_front_if(|(due, ..)| *due <= version)?;
+        Some((local, answer))
     }
 
     /// Returns the clients that wait for a later version than this one.
-    pub fn take_later_than(&mut self, version: u64) -> impl Iterator<Item = ReplyTarget> + use<> {
+    pub fn take_later_than(&mut self, version: u64) -> impl Iterator<Item = LocalRequest> + use<> {
         let known = self.awaiting_views.partition_point(|(due, ..)| *due <= version);
-        self.awaiting_views.split_off(known).into_iter().map(|(_, origin, _)| origin)
+        self.awaiting_views.split_off(known).into_iter().map(|(_, local, _)| local)
     }
 }
 
@@ -165,7 +202,7 @@ pub(super) enum RequestKind {
 #[derive(Debug)]
 pub(super) struct ForwardedRequest {
     pub leader: BrokerId,
-    pub origin: ReplyTarget,
+    pub local: LocalRequest,
     pub kind: RequestKind,
     pub ticks_left: u32,
 }
@@ -181,7 +218,7 @@ impl ForwardedRequests {
         self.open.len() >= CHANGES_QUEUED_MAX
     }
 
-    pub fn add(&mut self, leader: BrokerId, origin: ReplyTarget, kind: RequestKind) -> u64 {
+    pub fn add(&mut self, leader: BrokerId, local: LocalRequest, kind: RequestKind) -> u64 {
         // Token 0 means that no reply is wanted.
         let token = self.next_token.max(1);
         self.next_token = token.wrapping_add(1);
@@ -189,22 +226,22 @@ impl ForwardedRequests {
             RequestKind::Change => CHANGE_TICKS_MAX,
             RequestKind::Status => STATUS_TICKS_MAX,
         };
-        self.open.insert(token, ForwardedRequest { leader, origin, kind, ticks_left });
+        self.open.insert(token, ForwardedRequest { leader, local, kind, ticks_left });
         token
     }
 
-    /// Removes a request that was answered or could not be sent. Returns its origin.
+    /// Removes a request that was answered or could not be sent. Returns the request of this broker behind it.
     pub fn close(
         &mut self,
         token: u64,
         leader: BrokerId,
         kind: RequestKind,
-    ) -> Option<ReplyTarget> {
+    ) -> Option<LocalRequest> {
         let request = self.open.get(&token)?;
         if request.leader != leader || request.kind != kind {
             return None;
         }
-        self.open.remove(&token).map(|request| request.origin)
+        self.open.remove(&token).map(|request| request.local)
     }
 
     pub fn on_tick(&mut self) {

@@ -29,7 +29,7 @@ const TRANSFER_RETRY_TICKS: u64 = 8;
 
 /// The origin of a proposed command.
 #[derive(Debug)]
-pub(super) enum Proposer {
+pub(crate) enum Proposer {
     /// No part waits for the result. The proposal is repeated as long as it is needed.
     Nobody,
     Requester(Requester),
@@ -83,6 +83,11 @@ impl Controller {
 
     pub fn is_idle(&self) -> bool {
         self.requests.is_idle() && !self.group.has_proposals()
+    }
+
+    /// Whether a client or another shard waits for an answer.
+    pub fn has_callers(&self) -> bool {
+        self.requests.caller_count > 0
     }
 
     pub fn is_leading(&self) -> bool {
@@ -139,7 +144,7 @@ impl Controller {
     }
 
     /// One tick of the group has passed.
-    pub(super) fn on_tick(&mut self) {
+    pub fn on_tick(&mut self) {
         self.ticks += 1;
         self.group.on_tick();
         let (now, me) = (self.time(), self.me);
@@ -152,7 +157,7 @@ impl Controller {
     }
 
     /// Replays an entry found by recovery.
-    pub(super) fn replay(&mut self, kind: u8, body: &[u8]) {
+    pub fn replay(&mut self, kind: u8, body: &[u8]) {
         if kind == EntryKind::Consensus.to_wire() {
             self.group.replay(body);
         }
@@ -268,7 +273,7 @@ impl Controller {
     }
 
     /// The process of a broker has exited.
-    pub(super) fn on_broker_exited(&mut self, broker: BrokerId) {
+    pub fn on_broker_exited(&mut self, broker: BrokerId) {
         let now = self.time();
         if let Some(supervisor) = &mut self.supervisor {
             supervisor.failover.on_exited(broker, now);
@@ -298,7 +303,7 @@ impl Controller {
     }
 
     /// The commands that are due for lanes, if this broker is the controller leader.
-    pub(super) fn due_lane_commands(&mut self) -> Vec<Command> {
+    pub fn due_lane_commands(&mut self) -> Vec<Command> {
         let now = self.time();
         match &mut self.supervisor {
             Some(supervisor) if self.group.is_leading() => {
@@ -310,7 +315,7 @@ impl Controller {
 
     /// A transfer that moves load to another broker, if one is due. None while a proposal is in flight: it may change
     /// the loads.
-    pub(super) fn next_balancing_transfer(&mut self) -> Option<Command> {
+    pub fn next_balancing_transfer(&mut self) -> Option<Command> {
         if !self.is_leading() || self.group.has_proposals() {
             return None;
         }
@@ -319,7 +324,7 @@ impl Controller {
     }
 
     /// A command of the supervision was not proposed, or will never be committed.
-    pub(super) fn on_lane_command_dropped(&mut self, command: &Command) {
+    pub fn on_lane_command_dropped(&mut self, command: &Command) {
         // Tries again with the next tick. An immediate attempt would be refused again.
         let next = self.time() + Nanos::from_millis(GROUP_TICK_MS);
         if let Some(supervisor) = &mut self.supervisor {

@@ -5,7 +5,8 @@
 use std::mem::take;
 use std::ops::Range;
 
-use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_api::{Refusal, Reply};
+use corelog_base::io::time::Monotonic;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_log::{Appended, KnownBatch};
 use corelog_protocol::entry::entry_bytes;
@@ -14,11 +15,11 @@ use corelog_protocol::message::SlowOutcome;
 use corelog_protocol::produce::{ProduceAck, StageTimes};
 use corelog_protocol::{Durability, ErrorCode};
 
-use super::produce::{KIND, ProduceHandler};
+use super::produce::ProduceHandler;
 use crate::Cx;
 use crate::lanes::batch::NewBatch;
-use crate::lanes::lane::{PendingAck, ReplyTarget};
-use crate::step::message::Refusal;
+use crate::lanes::lane::PendingAck;
+use crate::lanes::stage_clock::saturating_ns;
 
 const STORAGE_FAILED: Refusal = Refusal::new(
     ErrorCode::StorageFailed,
@@ -32,17 +33,17 @@ impl ProduceHandler<'_> {
         cx: &mut Cx<'_>,
         lane: usize,
         new: &NewBatch,
-        place: &Appended,
+        appended: &Appended,
     ) {
         let level = new.produce.durability;
         let bytes = entry_bytes(new.batch.len as usize) as u32;
-        let mut pending = new_pending_ack(new, place, bytes, cx.now.monotonic);
-        if self.lanes[lane].replica_context.is_some() {
+        let mut pending = new_pending_ack(new, appended, bytes, cx.now.monotonic);
+        if self.lanes[lane].is_replicated() {
             return self.await_ack_level(cx, lane, new, pending);
         }
         if !level.is_durable() {
-            pending.deadline = Monotonic(u64::MAX);
-            pending.origin = ReplyTarget::None;
+            pending.deadline = Monotonic::NEVER;
+            pending.caller = None;
             // A single replica is its own quorum. Levels below durable only need its memory.
             self.acknowledge_now(cx, lane, new, &pending, Durability::QuorumMemory);
         }
@@ -64,7 +65,7 @@ impl ProduceHandler<'_> {
         if level.is_durable() && !is_durable {
             log.flush_now();
         }
-        let place = Appended {
+        let appended = Appended {
             // The duplicate waits for the last entry in the log: its own may have left the queue already.
             lsn: Lsn(log.next_lsn().0 - 1),
             partition_at: 0,
@@ -72,14 +73,14 @@ impl ProduceHandler<'_> {
             epoch: known.epoch,
             append_time: known.append_time,
         };
-        let pending = new_pending_ack(new, &place, 0, cx.now.monotonic);
-        if self.lanes[lane].replica_context.is_some() && !is_durable {
+        let pending = new_pending_ack(new, &appended, 0, cx.now.monotonic);
+        if self.lanes[lane].is_replicated() && !is_durable {
             return self.await_ack_level(cx, lane, new, pending);
         }
         let log = &mut self.lanes[lane].log;
         if level.is_durable() && !is_durable && !is_planted(Bug::DuplicateAckedEarly) {
             if log.failure().is_some() {
-                return self.connections.refuse(cx, new.origin, KIND, STORAGE_FAILED);
+                return self.connections.refuse(cx, new.caller, STORAGE_FAILED);
             }
 
             return self.lanes[lane].push_pending(pending);
@@ -101,7 +102,9 @@ impl ProduceHandler<'_> {
     ) {
         if new.produce.durability.is_acknowledged() {
             let stages = self.record(cx, lane, pending, SlowOutcome::Acknowledged);
-            self.connections.ack(cx, new.origin, &ack_of(pending, reached, stages));
+            self.connections.reply(cx, new.caller, Ok(ack_of(pending, reached, stages)));
+        } else {
+            self.connections.reply(cx, new.caller, Ok(Reply::ProducedWithoutAck));
         }
     }
 
@@ -118,7 +121,7 @@ impl ProduceHandler<'_> {
             return StageTimes::default();
         }
         let lane = &mut self.lanes[lane];
-        let is_replicated = lane.replica_context.is_some();
+        let is_replicated = lane.is_replicated();
         let mut stages = lane.times.stages(pending, is_replicated, cx.now.monotonic);
         if pending.level == Durability::QuorumMemory {
             // This level waits for the followers, and not for the leader's disk.
@@ -141,12 +144,10 @@ impl ProduceHandler<'_> {
             target.pending.pop_front();
             self.fetches.wake_waiters(self.partitions, pending.partition, pending.bytes);
             self.queues.wake(pending.partition, now);
-            if pending.origin == ReplyTarget::None {
-                continue;
-            }
+            let Some(caller) = pending.caller else { continue };
             let stages = self.record(cx, lane, &pending, SlowOutcome::Acknowledged);
             let ack = ack_of(&pending, Durability::QuorumDurable, stages);
-            self.connections.ack(cx, pending.origin, &ack);
+            self.connections.reply(cx, caller, Ok(ack));
         }
         let target = &mut self.lanes[lane];
         if target.pending.is_empty() {
@@ -175,8 +176,8 @@ impl ProduceHandler<'_> {
             Durability::QuorumDurable => false,
         };
         if is_reached {
-            pending.deadline = Monotonic(u64::MAX);
-            pending.origin = ReplyTarget::None;
+            pending.deadline = Monotonic::NEVER;
+            pending.caller = None;
             self.acknowledge_now(cx, lane, new, &pending, pending.level);
         }
         self.lanes[lane].push_pending(pending);
@@ -191,9 +192,9 @@ impl ProduceHandler<'_> {
             return;
         }
         let reached = (self.lanes[lane].log.durable_end(), self.lanes[lane].quorum_memory_end());
-        let told = std::mem::replace(&mut self.lanes[lane].early_acked, reached);
-        self.acknowledge_early(cx, lane, Durability::LeaderDurable, told.0..reached.0);
-        self.acknowledge_early(cx, lane, Durability::QuorumMemory, told.1..reached.1);
+        let acked = std::mem::replace(&mut self.lanes[lane].early_acked, reached);
+        self.acknowledge_early(cx, lane, Durability::LeaderDurable, acked.0..reached.0);
+        self.acknowledge_early(cx, lane, Durability::QuorumMemory, acked.1..reached.1);
     }
 
     /// Acknowledges the batches in this range that asked for exactly this level, which is below a commit. Looks at no
@@ -205,18 +206,16 @@ impl ProduceHandler<'_> {
         level: Durability,
         entries: Range<Lsn>,
     ) {
-        let first = self.lanes[lane].pending.partition_point(|it| it.lsn < entries.start);
+        let first = self.lanes[lane].pending.partition_point(|pending| pending.lsn < entries.start);
         for at in first.. {
             let pending = self.lanes[lane].pending.get_mut(at);
-            let Some(pending) = pending.filter(|it| it.lsn < entries.end) else { break };
-            if pending.level != level || pending.origin == ReplyTarget::None {
-                continue;
-            }
+            let Some(pending) = pending.filter(|pending| pending.lsn < entries.end) else { break };
+            let is_reached = pending.level == level;
+            let Some(caller) = pending.caller.take_if(|_| is_reached) else { continue };
             let reached = *pending;
-            pending.origin = ReplyTarget::None;
-            pending.deadline = Monotonic(u64::MAX);
+            pending.deadline = Monotonic::NEVER;
             let stages = self.record(cx, lane, &reached, SlowOutcome::Acknowledged);
-            self.connections.ack(cx, reached.origin, &ack_of(&reached, level, stages));
+            self.connections.reply(cx, caller, Ok(ack_of(&reached, level, stages)));
         }
     }
 
@@ -227,10 +226,10 @@ impl ProduceHandler<'_> {
 
     pub(crate) fn fail_pending_with(&mut self, cx: &mut Cx<'_>, lane: usize, refusal: Refusal) {
         while let Some(pending) = self.lanes[lane].pending.pop_front() {
-            if pending.origin != ReplyTarget::None {
+            if let Some(caller) = pending.caller {
                 self.record(cx, lane, &pending, SlowOutcome::Failed);
+                self.connections.refuse(cx, caller, refusal);
             }
-            self.connections.refuse(cx, pending.origin, KIND, refusal);
         }
         self.lanes[lane].on_no_pending_acks();
     }
@@ -241,38 +240,33 @@ impl ProduceHandler<'_> {
         if self.lanes[lane].deadline_min > now {
             return;
         }
-        let mut next = Monotonic(u64::MAX);
+        let mut next = Monotonic::NEVER;
         for at in 0..self.lanes[lane].pending.len() {
             let pending = &mut self.lanes[lane].pending[at];
             if pending.deadline > now {
                 next = next.min(pending.deadline);
                 continue;
             }
-            let origin = std::mem::replace(&mut pending.origin, ReplyTarget::None);
-            pending.deadline = Monotonic(u64::MAX);
+            let caller = pending.caller.take().expect("only a batch with a caller has a deadline");
+            pending.deadline = Monotonic::NEVER;
             let expired = *pending;
             self.record(cx, lane, &expired, SlowOutcome::Failed);
             cx.counters.requests_expired += 1;
             let late = "the deadline passed before the batch was durable";
-            self.connections.refuse(
-                cx,
-                origin,
-                KIND,
-                Refusal::new(ErrorCode::DeadlineExceeded, late),
-            );
+            self.connections.refuse(cx, caller, Refusal::new(ErrorCode::DeadlineExceeded, late));
         }
         self.lanes[lane].deadline_min = next;
     }
 }
 
 /// `bytes`: size of the stored entry. 0 for a duplicate, which added none.
-fn new_pending_ack(new: &NewBatch, place: &Appended, bytes: u32, now: Monotonic) -> PendingAck {
+fn new_pending_ack(new: &NewBatch, appended: &Appended, bytes: u32, now: Monotonic) -> PendingAck {
     PendingAck {
-        lsn: place.lsn,
-        origin: new.origin,
-        base_offset: place.base_offset,
-        epoch: place.epoch,
-        append_time: place.append_time,
+        lsn: appended.lsn,
+        caller: Some(new.caller),
+        base_offset: appended.base_offset,
+        epoch: appended.epoch,
+        append_time: appended.append_time,
         partition: new.produce.partition,
         level: new.produce.durability,
         record_count: new.checked.record_count,
@@ -285,8 +279,9 @@ fn new_pending_ack(new: &NewBatch, place: &Appended, bytes: u32, now: Monotonic)
     }
 }
 
-fn ack_of(pending: &PendingAck, level: Durability, stages: StageTimes) -> ProduceAck {
-    ProduceAck {
+#[inline]
+fn ack_of(pending: &PendingAck, level: Durability, stages: StageTimes) -> Reply {
+    Reply::Produced(ProduceAck {
         base_offset: pending.base_offset,
         epoch: pending.epoch,
         append_time: pending.append_time,
@@ -294,10 +289,5 @@ fn ack_of(pending: &PendingAck, level: Durability, stages: StageTimes) -> Produc
         record_count: pending.record_count,
         level: if is_planted(Bug::LevelOverstated) { Durability::QuorumDurable } else { level },
         stages: pending.want_stages.then_some(stages),
-    }
-}
-
-/// Nanoseconds as stage times store them: longer durations become the maximum, 4.3 s.
-pub(crate) fn saturating_ns(length: Nanos) -> u32 {
-    u32::try_from(length.0).unwrap_or(u32::MAX)
+    })
 }

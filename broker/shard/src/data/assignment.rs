@@ -7,9 +7,8 @@ use corelog_protocol::ids::LaneId;
 
 use super::fetch::Fetches;
 use crate::Cx;
-use crate::admin::topics::open_in_log;
 use crate::lanes::Lanes;
-use crate::lanes::partitions::Partitions;
+use crate::lanes::partitions::{Partitions, open_in_log};
 
 /// Borrows what changes when partitions come and go.
 pub(crate) struct Assignment<'a> {

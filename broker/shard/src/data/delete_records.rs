@@ -1,39 +1,35 @@
 //! Requests to delete the records of a partition below an offset. The leader's log moves the log start; a request waits
 //! here until that is committed.
 
-use corelog_base::io::connection::Conn;
+use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION};
+use corelog_api::{Caller, Refusal, Reply};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Epoch, Offset};
-use corelog_protocol::message::{DeleteRecords, DeleteRecordsReply};
+use corelog_protocol::message::DeleteRecords;
 
-use super::produce::append_refusal;
 use crate::Cx;
-use crate::hosted::groups::{Groups, INTERNAL_TOPIC};
+use crate::hosted::groups::Groups;
 use crate::lanes::Lanes;
-use crate::lanes::lane::{LaneState, ReplyTarget};
+use crate::lanes::lane::LaneState;
+use crate::lanes::own_batch::append_refusal;
 use crate::lanes::partitions::Partitions;
-use crate::route::forward::{Forward, ForwardKind, Forwards, NOT_LEADER};
-use crate::step::message::{Answer, Refusal, ShardMessage};
-use crate::wire::connections::Connections;
-use crate::wire::replies::OVERLOADED;
+use crate::route::unknown_partition;
+use crate::wire::Connections;
 
 /// Requests that may wait on one shard. Each step looks at all of them.
 const WAITING_MAX: usize = 64;
 const WAIT_MS_MAX: u32 = 60_000;
 
-const NO_PARTITION: Refusal = Refusal::new(ErrorCode::UnknownPartition, "no such partition");
-
 /// A request whose log start is not committed yet.
 #[derive(Debug)]
 pub(crate) struct Deletion {
-    origin: ReplyTarget,
+    caller: Caller,
     request: DeleteRecords,
     lane: usize,
     /// The log forgets the request when this epoch ends.
     epoch: Epoch,
-    pub deadline: Monotonic,
+    deadline: Monotonic,
 }
 
 /// Handles requests to delete records.
@@ -42,42 +38,14 @@ pub(crate) struct DeletionHandler<'a> {
     pub lanes: &'a mut Lanes,
     pub partitions: &'a Partitions,
     pub groups: &'a Groups,
-    pub forwards: &'a mut Forwards,
     pub waiting: &'a mut Vec<Deletion>,
 }
 
 impl DeletionHandler<'_> {
-    /// Starts a client's request here, or forwards it to the shard that leads the partition.
-    pub fn on_request(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        correlation: u64,
-        request: DeleteRecords,
-    ) {
-        if let Some(session) = self.connections.sessions.answerable(conn) {
-            session.requests += 1;
-        }
-        let origin = ReplyTarget::Conn { conn, correlation };
-        if self.partitions.get(request.partition).is_some() {
-            return self.start(cx, origin, request);
-        }
-        let sent = cx.forward_target(request.partition).and_then(|shard| {
-            let forward =
-                Forward { shard, kind: ForwardKind::DeleteRecords(origin), held_bytes: 512 };
-            let message = |token| ShardMessage::DeleteRecords { token, request };
-            self.forwards.send(cx, forward, message).ok_or(OVERLOADED)
-        });
-        match sent {
-            Ok(_) => cx.counters.requests_forwarded += 1,
-            Err(refusal) => self.connections.answer_deletion(cx, origin, Err(refusal)),
-        }
-    }
-
-    pub fn start(&mut self, cx: &mut Cx<'_>, origin: ReplyTarget, request: DeleteRecords) {
+    pub fn start(&mut self, cx: &mut Cx<'_>, caller: Caller, request: DeleteRecords) {
         let lane = match self.check(cx, request) {
             Ok(lane) => lane,
-            Err(refusal) => return self.connections.answer_deletion(cx, origin, Err(refusal)),
+            Err(refusal) => return self.connections.refuse(cx, caller, refusal),
         };
         let log = &mut self.lanes[lane].log;
         log.delete_before(request.partition, request.before);
@@ -87,7 +55,7 @@ impl DeletionHandler<'_> {
             ms => ms.min(WAIT_MS_MAX),
         };
         let deadline = cx.now.monotonic + Nanos::from_millis(u64::from(wait_ms));
-        self.waiting.push(Deletion { origin, request, lane, epoch: log.epoch(), deadline });
+        self.waiting.push(Deletion { caller, request, lane, epoch: log.epoch(), deadline });
     }
 
     /// Returns the index of the partition's lane, if its log can take the request.
@@ -96,13 +64,14 @@ impl DeletionHandler<'_> {
             return Err(INTERNAL_TOPIC);
         }
         let found = self.partitions.get(request.partition);
-        let at = usize::from(found.ok_or_else(|| cx.unknown_partition(request.partition))?.lane);
+        let at = usize::from(found.ok_or_else(|| unknown_partition(cx, request.partition))?.lane);
         let lane = &self.lanes[at];
         if lane.is_led_elsewhere() || lane.is_refusing_batches() {
             return Err(NOT_LEADER);
         }
         lane.log.check_open().map_err(append_refusal)?;
-        if request.before > lane.log.partition(request.partition).ok_or(NO_PARTITION)?.committed_end
+        if request.before
+            > lane.log.partition(request.partition).ok_or(UNKNOWN_PARTITION)?.committed_end
         {
             let message = "the offset is beyond the end of the partition; nothing was deleted";
             return Err(Refusal::new(ErrorCode::OffsetOutOfRange, message));
@@ -114,13 +83,17 @@ impl DeletionHandler<'_> {
     pub fn answer_finished(&mut self, cx: &mut Cx<'_>) {
         self.waiting.retain(|deletion| {
             let Some(outcome) = deletion.outcome(self.lanes, cx.now.monotonic) else { return true };
-            self.connections.answer_deletion(cx, deletion.origin, outcome);
+            self.connections.reply(cx, deletion.caller, outcome.map(Reply::RecordsDeleted));
             false
         });
     }
 }
 
 impl Deletion {
+    pub fn deadline(&self) -> Monotonic {
+        self.deadline
+    }
+
     /// The new log start, or why the wait ends without it. `None` while the request has to wait.
     fn outcome(&self, lanes: &Lanes, now: Monotonic) -> Option<Result<Offset, Refusal>> {
         let lane = &lanes[self.lane];
@@ -133,29 +106,9 @@ impl Deletion {
         }
         let late = Refusal::new(ErrorCode::DeadlineExceeded, "the deletion is not committed yet");
         match lane.log.partition(self.request.partition) {
-            None => Some(Err(NO_PARTITION)),
+            None => Some(Err(UNKNOWN_PARTITION)),
             Some(bounds) if bounds.log_start >= self.request.before => Some(Ok(bounds.log_start)),
             Some(_) => (now >= self.deadline).then_some(Err(late)),
-        }
-    }
-}
-
-impl Connections {
-    pub(crate) fn answer_deletion(
-        &mut self,
-        cx: &mut Cx<'_>,
-        origin: ReplyTarget,
-        outcome: Result<Offset, Refusal>,
-    ) {
-        let ReplyTarget::Conn { conn, correlation } = origin else {
-            return self.answer(cx, origin, Answer::RecordsDeleted(outcome));
-        };
-        self.end_request(conn);
-        match outcome {
-            Ok(log_start) => {
-                self.send_message(cx, conn, correlation, &DeleteRecordsReply { log_start })
-            }
-            Err(refusal) => self.refuse(cx, origin, FrameKind::DeleteRecords.to_wire(), refusal),
         }
     }
 }

@@ -3,28 +3,27 @@
 
 use std::collections::VecDeque;
 
-use corelog_base::io::connection::Conn;
+use corelog_api::{Caller, Reply};
 use corelog_base::io::jobs::{JobId, Jobs};
 use corelog_base::limits::FETCHES_MAX;
 use corelog_log::Lookup;
 use corelog_protocol::ErrorCode;
-use corelog_protocol::frame::FrameHeader;
-use corelog_protocol::message::{OffsetsAnswer, OffsetsQuery, OffsetsReply};
+use corelog_protocol::message::{OffsetsAnswer, OffsetsQuery};
 
-use super::fetch::FetchHandler;
 use crate::Cx;
-use crate::lanes::lane::{ReadOwner, ReplyTarget};
-use crate::route::fan_out::refused_offsets;
-use crate::step::message::Answer;
-use crate::wire::replies::{OVERLOADED, STOPPING};
+use crate::lanes::Lanes;
+use crate::lanes::lane::ReadOwner;
+use crate::lanes::partitions::Partitions;
+use crate::route::{refused_offsets, unknown_partition};
+use crate::wire::Connections;
 
 /// Lookups by timestamp that one step does for a request. Each walks the list of the lane's segments, which may be
 /// thousands.
 const TIMES_PER_STEP: usize = 32;
 
 #[derive(Debug)]
-pub(crate) struct OffsetsJob {
-    origin: ReplyTarget,
+struct OffsetsJob {
+    caller: Caller,
     queries: Vec<OffsetsQuery>,
     answers: Vec<OffsetsAnswer>,
     held_bytes: usize,
@@ -33,75 +32,70 @@ pub(crate) struct OffsetsJob {
 /// Offsets requests in flight on this shard.
 #[derive(Debug, Default)]
 pub(crate) struct OffsetsJobs {
-    pub jobs: Jobs<OffsetsJob>,
+    jobs: Jobs<OffsetsJob>,
     /// Requests that continue in the next turn.
-    pub ready: VecDeque<JobId>,
+    ready: VecDeque<JobId>,
 }
 
-impl FetchHandler<'_> {
-    pub(crate) fn on_offsets_request(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        header: &FrameHeader,
-        queries: Vec<OffsetsQuery>,
-    ) {
-        if let Some(session) = self.connections.sessions.answerable(conn) {
-            session.requests += 1;
-        }
-        let elsewhere = queries.iter().any(|query| self.partitions.get(query.partition).is_none());
-        if elsewhere {
-            self.fan_out_offsets(cx, conn, header.correlation, queries);
-        } else {
-            let origin = ReplyTarget::Conn { conn, correlation: header.correlation };
-            self.start_offsets(cx, origin, queries);
-        }
+impl OffsetsJobs {
+    pub fn is_empty(&self) -> bool {
+        self.jobs.is_empty()
     }
 
-    pub(crate) fn start_offsets(
-        &mut self,
-        cx: &mut Cx<'_>,
-        origin: ReplyTarget,
-        queries: Vec<OffsetsQuery>,
-    ) {
-        let refusal = if self.lifecycle.is_stopping() {
-            Some(STOPPING)
-        } else if self.offsets.jobs.len() >= FETCHES_MAX || !cx.can_hold(0) {
-            Some(OVERLOADED)
-        } else {
-            None
-        };
-        let held_bytes = 256 + queries.len() * 64;
-        *cx.held_bytes += held_bytes;
-        let answers = Vec::with_capacity(queries.len());
-        let mut job = OffsetsJob { origin, queries, answers, held_bytes };
-        if let Some(refusal) = refusal {
-            let refused = job.queries.iter().map(|&query| refused_offsets(query, refusal.code));
-            job.answers = refused.collect();
+    #[inline]
+    pub fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// Takes the request that continues next.
+    #[inline]
+    pub fn pop_ready(&mut self) -> Option<JobId> {
+        self.ready.pop_front()
+    }
+}
+
+/// Runs offsets requests.
+pub(crate) struct OffsetsHandler<'a> {
+    pub connections: &'a mut Connections,
+    pub lanes: &'a mut Lanes,
+    pub partitions: &'a Partitions,
+    pub offsets: &'a mut OffsetsJobs,
+}
+
+impl OffsetsHandler<'_> {
+    pub(crate) fn start(&mut self, cx: &mut Cx<'_>, caller: Caller, queries: Vec<OffsetsQuery>) {
+        if self.offsets.jobs.len() >= FETCHES_MAX || !cx.can_hold(0) {
+            let refused =
+                queries.iter().map(|query| refused_offsets(query.partition, ErrorCode::Overloaded));
+            return self.connections.reply(cx, caller, Ok(Reply::Offsets(refused.collect())));
         }
+        let held_bytes = 256 + queries.len() * 64;
+        cx.hold(held_bytes);
+        let job =
+            OffsetsJob { caller, answers: Vec::with_capacity(queries.len()), queries, held_bytes };
         let id = self.offsets.jobs.insert(job);
-        self.run_offsets(cx, id);
+        self.run(cx, id);
     }
 
     /// Continues with the first unanswered query.
-    pub(crate) fn run_offsets(&mut self, cx: &mut Cx<'_>, id: JobId) {
+    pub(crate) fn run(&mut self, cx: &mut Cx<'_>, id: JobId) {
         let mut left = TIMES_PER_STEP;
         loop {
             let Some(job) = self.offsets.jobs.get_mut(id) else { return };
             let Some(&query) = job.queries.get(job.answers.len()) else { break };
             let local = self.partitions.get(query.partition).map(|found| usize::from(found.lane));
             let Some(lane) = local else {
-                let code = cx.unknown_partition(query.partition).code;
-                self.add_answer(id, refused_offsets(query, code));
+                let code = unknown_partition(cx, query.partition).code;
+                self.add_answer(id, refused_offsets(query.partition, code));
                 continue;
             };
             let target = &mut self.lanes[lane];
             if let Some(code) = target.read_error() {
-                self.add_answer(id, refused_offsets(query, code));
+                self.add_answer(id, refused_offsets(query.partition, code));
                 continue;
             }
             let Some(bounds) = target.log.partition(query.partition) else {
-                self.add_answer(id, refused_offsets(query, ErrorCode::UnknownPartition));
+                self.add_answer(id, refused_offsets(query.partition, ErrorCode::UnknownPartition));
                 continue;
             };
             let mut answer = OffsetsAnswer {
@@ -143,14 +137,14 @@ impl FetchHandler<'_> {
     }
 
     /// A lookup that read the disk is complete.
-    pub(crate) fn on_offsets_lookup(&mut self, cx: &mut Cx<'_>, id: JobId, lookup: Lookup) {
+    pub(crate) fn on_lookup(&mut self, cx: &mut Cx<'_>, id: JobId, lookup: Lookup) {
         let Some(job) = self.offsets.jobs.get_mut(id) else { return };
         let query = job.queries[job.answers.len()];
         let lane = self.partitions.get(query.partition).map(|local| usize::from(local.lane));
         let bounds = lane.and_then(|lane| self.lanes[lane].log.partition(query.partition));
         let answer = match (bounds, lookup) {
             (None, _) | (_, Lookup::UnknownPartition) => {
-                refused_offsets(query, ErrorCode::UnknownPartition)
+                refused_offsets(query.partition, ErrorCode::UnknownPartition)
             }
             (Some(bounds), lookup) => OffsetsAnswer {
                 partition: query.partition,
@@ -162,20 +156,12 @@ impl FetchHandler<'_> {
             },
         };
         self.add_answer(id, answer);
-        self.run_offsets(cx, id);
+        self.run(cx, id);
     }
 
     fn finish_offsets(&mut self, cx: &mut Cx<'_>, id: JobId) {
         let Some(job) = self.offsets.jobs.remove(id) else { return };
-        *cx.held_bytes -= job.held_bytes;
-        match job.origin {
-            ReplyTarget::Conn { conn, correlation } => {
-                self.connections.end_request(conn);
-                let reply = OffsetsReply { partitions: job.answers };
-                self.connections.send_message(cx, conn, correlation, &reply);
-            }
-            ReplyTarget::FanOut(gather) => self.on_own_offsets_part(cx, gather, job.answers),
-            origin => self.connections.answer(cx, origin, Answer::Offsets(job.answers)),
-        }
+        cx.release(job.held_bytes);
+        self.connections.reply(cx, job.caller, Ok(Reply::Offsets(job.answers)));
     }
 }

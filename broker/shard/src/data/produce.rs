@@ -2,37 +2,30 @@
 //!
 //! Every refusal in this file is definite: the batch was not appended.
 
-use corelog_base::io::connection::Conn;
+use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED};
+use corelog_api::{Batch, Caller, ProduceRequest, Refusal};
 use corelog_base::io::memory::Piece;
+use corelog_base::io::time::Monotonic;
 use corelog_base::limits::{RETRY_AFTER_MS, SESSION_QUANTUM_BYTES};
 use corelog_log::{AppendError, Body, DedupResult, NewEntry};
+use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::BatchError;
 use corelog_protocol::entry::EntryKind;
-use corelog_protocol::frame::{FrameHeader, FrameKind};
-use corelog_protocol::ids::ShardId;
 use corelog_protocol::produce::Produce;
-use corelog_protocol::{Durability, ErrorCode};
 use corelog_replica::Leader;
 
-use super::acks::saturating_ns;
 use super::fetch::Fetches;
 use crate::Cx;
-use crate::hosted::groups::{Groups, INTERNAL_TOPIC};
+use crate::hosted::groups::Groups;
 use crate::hosted::queues::Queues;
 use crate::lanes::Lanes;
 use crate::lanes::batch::{CheckedBatch, KeyCheck, NewBatch, deadline_of};
-use crate::lanes::lane::ReplyTarget;
+use crate::lanes::own_batch::append_refusal;
 use crate::lanes::partitions::Partitions;
+use crate::lanes::stage_clock::saturating_ns;
 use crate::observe::recorder::Recorder;
-use crate::parts::lifecycle::Lifecycle;
-use crate::parts::receive::Flow;
-use crate::route::forward::{Forward, ForwardKind, Forwards, NOT_LEADER};
-use crate::step::message::{Answer, Refusal, ShardMessage};
-use crate::wire::connections::Connections;
-use crate::wire::replies::{OVERLOADED, RECOVERING, STOPPING};
-use crate::wire::session::Wait;
-
-pub(crate) const KIND: u8 = FrameKind::Produce.to_wire();
+use crate::route::unknown_partition;
+use crate::wire::{Connections, Flow, Wait};
 
 /// Why a batch was not appended.
 enum NotAppended {
@@ -42,191 +35,150 @@ enum NotAppended {
 
 /// Handles produce requests and their acknowledgments.
 pub(crate) struct ProduceHandler<'a> {
-    pub lifecycle: &'a Lifecycle,
     pub groups: &'a Groups,
     pub queues: &'a mut Queues,
     pub connections: &'a mut Connections,
     pub lanes: &'a mut Lanes,
     pub partitions: &'a mut Partitions,
     pub fetches: &'a mut Fetches,
-    pub forwards: &'a mut Forwards,
     pub keys: &'a mut KeyCheck,
     pub recorder: &'a mut Recorder,
 }
 
 impl ProduceHandler<'_> {
-    pub(crate) fn on_produce(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        header: &FrameHeader,
-        produce: Produce,
-        frame: Piece,
-    ) -> Flow {
-        let origin = ReplyTarget::Conn { conn, correlation: header.correlation };
-        let range = header.payload_range();
-        let batch = Piece::new(frame.slot, frame.start as usize + range.start, range.len());
-        if self.lifecycle.is_stopping() {
-            self.connections.refuse(cx, origin, KIND, STOPPING);
+    /// Appends a batch, lets it wait for space in its lane, or refuses it.
+    #[inline]
+    pub fn on_request(&mut self, cx: &mut Cx<'_>, caller: Caller, request: ProduceRequest) -> Flow {
+        let ProduceRequest { header: produce, is_query, batch } = request;
+        let Some(lane) =
+            self.partitions.get(produce.partition).map(|found| usize::from(found.lane))
+        else {
+            self.connections.refuse(cx, caller, unknown_partition(cx, produce.partition));
             return Flow::Done;
-        }
-        let Some(lane) = self.partitions.get(produce.partition).map(|found| found.lane) else {
-            return self.route_produce(cx, conn, header, produce, batch);
         };
-        if self.lanes[usize::from(lane)].is_led_elsewhere() {
-            self.connections.refuse(cx, origin, KIND, NOT_LEADER);
-            return Flow::Done;
-        }
-        let session =
-            self.connections.sessions.get(conn).expect("a frame of this session is being taken");
-        let received_at = session.incoming.last_byte_at;
-        let socket_ns = saturating_ns(received_at - session.incoming.first_byte_at);
-        if self.lanes[usize::from(lane)].is_busy {
-            if cx.now.monotonic > deadline_of(&produce, received_at) {
-                cx.counters.requests_expired += 1;
-                self.connections.refuse(cx, origin, KIND, EXPIRED);
-                return Flow::Done;
-            }
-            // The frame stays in the session's buffer until the log has space.
-            if cx.can_hold(2 * frame.len as usize) {
-                cx.counters.lane_busy += 1;
-                return Flow::Wait(Wait::Lane(lane));
-            }
-            self.refuse_for_memory(cx, origin, &produce, batch.len);
-            return Flow::Done;
-        }
-        // A commit holds a copy of the batch until it is durable, and the tail cache holds it a while longer.
-        if !cx.can_hold(batch.len as usize) {
-            self.refuse_for_memory(cx, origin, &produce, batch.len);
-            return Flow::Done;
-        }
-        let checked =
-            match CheckedBatch::of_frame(header.kind, produce.partition, cx.memory.piece(batch)) {
-                Ok(checked) => checked,
-                Err(error) => {
-                    self.refuse_batch(cx, origin, error);
-                    return Flow::Done;
-                }
-            };
-        let new = NewBatch { origin, produce, checked, batch, socket_ns, received_at };
-        match self.append_batch(cx, usize::from(lane), &new) {
-            Ok(()) => Flow::Done,
+        let outcome = match batch {
+            Batch::Received { piece: batch, first_byte_at, last_byte_at: received_at } => self
+                .check_received(cx, lane, &produce, is_query, batch, received_at)
+                .and_then(|checked| {
+                    let socket_ns = saturating_ns(received_at - first_byte_at);
+                    self.append_batch(
+                        cx,
+                        lane,
+                        &NewBatch { caller, produce, checked, batch, socket_ns, received_at },
+                    )
+                }),
+            Batch::Forwarded(bytes) => self
+                .queue_forwarded(cx, lane, caller, produce, is_query, &bytes)
+                .map_err(NotAppended::Refused),
+        };
+        match outcome {
+            Ok(()) => {}
+            Err(NotAppended::Refused(refusal)) => self.connections.refuse(cx, caller, refusal),
             Err(NotAppended::Wait) => {
+                // The frame stays in the session's buffer until the log has space.
                 cx.counters.lane_busy += 1;
-                Flow::Wait(Wait::Lane(lane))
+                return Flow::Wait(Wait::Lane(lane as u16));
             }
-            Err(NotAppended::Refused(refusal)) => {
-                self.connections.refuse(cx, origin, KIND, refusal);
-                Flow::Done
-            }
-        }
-    }
-
-    fn refuse_for_memory(
-        &mut self,
-        cx: &mut Cx<'_>,
-        origin: ReplyTarget,
-        produce: &Produce,
-        bytes: u32,
-    ) {
-        self.recorder.on_memory_refusal(cx, Some(produce.partition), bytes);
-        self.connections.refuse(cx, origin, KIND, OVERLOADED);
-    }
-
-    fn refuse_batch(&mut self, cx: &mut Cx<'_>, origin: ReplyTarget, error: BatchError) {
-        cx.counters.batches_invalid += 1;
-        let refusal = Refusal::new(error.code(), "the batch is invalid; nothing was appended");
-        self.connections.refuse(cx, origin, KIND, refusal);
-    }
-
-    /// The partition belongs to another shard or broker, or does not exist: forwards the batch or refuses it.
-    fn route_produce(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        header: &FrameHeader,
-        produce: Produce,
-        batch: Piece,
-    ) -> Flow {
-        let origin = ReplyTarget::Conn { conn, correlation: header.correlation };
-        let shard = match cx.forward_target(produce.partition) {
-            Ok(shard) => shard,
-            Err(refusal) => {
-                self.connections.refuse(cx, origin, KIND, refusal);
-                return Flow::Done;
-            }
-        };
-        match CheckedBatch::of_frame(header.kind, produce.partition, cx.memory.piece(batch)) {
-            Ok(checked) => {
-                self.forward_produce(cx, shard, conn, header, produce, checked, batch);
-            }
-            Err(error) => self.refuse_batch(cx, origin, error),
         }
         Flow::Done
     }
 
-    /// A batch that another shard forwarded. Appended now, or when the log has space, in order of arrival.
-    pub(crate) fn on_forwarded_produce(
+    /// Checks a client's batch, if the lane and the budget can take it now.
+    #[inline]
+    fn check_received(
         &mut self,
         cx: &mut Cx<'_>,
-        origin: ReplyTarget,
-        produce: Produce,
-        checked: CheckedBatch,
-        bytes: &[u8],
-    ) {
-        cx.counters.requests_adopted += 1;
-        if self.lifecycle.is_stopping() {
-            return self.connections.refuse(cx, origin, KIND, STOPPING);
+        lane: usize,
+        produce: &Produce,
+        is_query: bool,
+        batch: Piece,
+        received_at: Monotonic,
+    ) -> Result<CheckedBatch, NotAppended> {
+        if self.lanes[lane].is_led_elsewhere() {
+            return Err(NotAppended::Refused(NOT_LEADER));
         }
-        let Some(lane) = self.partitions.get(produce.partition).map(|found| found.lane) else {
-            let refusal = cx.unknown_partition(produce.partition);
-            return self.connections.refuse(cx, origin, KIND, refusal);
-        };
-        if !cx.can_hold(2 * bytes.len()) {
-            return self.refuse_for_memory(cx, origin, &produce, bytes.len() as u32);
+        let is_busy = self.lanes[lane].is_busy;
+        if is_busy && cx.now.monotonic > deadline_of(produce, received_at) {
+            cx.counters.requests_expired += 1;
+            return Err(NotAppended::Refused(EXPIRED));
         }
-        let slot = cx.memory.allocate(bytes.len());
-        cx.memory.bytes_mut(slot)[..bytes.len()].copy_from_slice(bytes);
-        let batch = Piece::new(slot, 0, bytes.len());
-        let received_at = cx.now.monotonic;
-        let adopted = NewBatch { origin, produce, checked, batch, socket_ns: 0, received_at };
-        self.lanes[usize::from(lane)].waiting.forwarded.push_back(adopted);
-        self.append_forwarded_batches(cx, usize::from(lane));
+        // A commit holds a copy of the batch until it is durable, and the tail cache holds it a while longer. A batch that
+        // waits needs a buffer of its session besides.
+        let copies = if is_busy { 2 } else { 1 };
+        self.require_memory(cx, produce, batch.len, copies).map_err(NotAppended::Refused)?;
+        if is_busy {
+            return Err(NotAppended::Wait);
+        }
+        CheckedBatch::of_request(is_query, produce.partition, cx.memory.piece(batch))
+            .map_err(|error| NotAppended::Refused(batch_refusal(cx, error)))
     }
 
-    fn append_forwarded_batches(&mut self, cx: &mut Cx<'_>, lane: usize) {
-        let mut left = SESSION_QUANTUM_BYTES as i64;
-        while left > 0
+    #[inline]
+    fn require_memory(
+        &mut self,
+        cx: &Cx<'_>,
+        produce: &Produce,
+        bytes: u32,
+        copies: usize,
+    ) -> Result<(), Refusal> {
+        if cx.can_hold(copies * bytes as usize) {
+            return Ok(());
+        }
+        self.recorder.on_memory_refusal(cx, Some(produce.partition), bytes);
+        Err(OVERLOADED)
+    }
+
+    /// Takes a batch that another shard forwarded. It is appended now, or when the log has space, in order of arrival.
+    fn queue_forwarded(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: usize,
+        caller: Caller,
+        produce: Produce,
+        is_query: bool,
+        bytes: &[u8],
+    ) -> Result<(), Refusal> {
+        self.require_memory(cx, &produce, bytes.len() as u32, 2)?;
+        let checked = CheckedBatch::of_forwarded(is_query, produce.partition, bytes)
+            .map_err(|error| batch_refusal(cx, error))?;
+        let (batch, received_at) = (cx.memory.copy_in(bytes), cx.now.monotonic);
+        self.lanes[lane].waiting.forwarded.push_back(NewBatch {
+            caller,
+            produce,
+            checked,
+            batch,
+            socket_ns: 0,
+            received_at,
+        });
+        let mut bytes_left = SESSION_QUANTUM_BYTES as i64;
+        while bytes_left > 0
             && !self.lanes[lane].is_busy
             && !self.lanes[lane].waiting.forwarded.is_empty()
         {
-            left -= self.append_next_forwarded(cx, lane);
+            bytes_left -= self.append_next_forwarded(cx, lane);
         }
+        Ok(())
     }
 
     /// Appends the oldest forwarded batch. Returns the bytes touched.
-    pub(crate) fn append_next_forwarded(&mut self, cx: &mut Cx<'_>, lane: usize) -> i64 {
-        let Some(&adopted) = self.lanes[lane].waiting.forwarded.front() else { return 0 };
-        let NewBatch { origin, batch, .. } = adopted;
-        let inflated_before = self.keys.inflated_bytes;
-        let outcome = self.append_batch(cx, lane, &adopted);
-        let inflated = self.keys.inflated_bytes - inflated_before;
+    pub fn append_next_forwarded(&mut self, cx: &mut Cx<'_>, lane: usize) -> i64 {
+        let Some(&forwarded) = self.lanes[lane].waiting.forwarded.front() else { return 0 };
+        let inflated_before = self.keys.inflated_bytes();
+        let outcome = self.append_batch(cx, lane, &forwarded);
+        let inflated = self.keys.inflated_bytes() - inflated_before;
         match outcome {
-            Err(NotAppended::Wait) => return inflated,
-            // The producer gets no acknowledgment at level `none`, but the forwarding shard waits for an answer.
-            Ok(()) if adopted.produce.durability == Durability::None => {
-                self.connections.answer(cx, origin, Answer::AppendedWithoutAck);
-            }
             Ok(()) => {}
+            Err(NotAppended::Wait) => return inflated,
             Err(NotAppended::Refused(refusal)) => {
-                self.connections.refuse(cx, origin, KIND, refusal)
+                self.connections.refuse(cx, forwarded.caller, refusal)
             }
         }
         self.lanes[lane].waiting.forwarded.pop_front();
-        cx.memory.release(batch.slot);
-        i64::from(batch.len) + inflated
+        cx.memory.release(forwarded.batch.slot);
+        i64::from(forwarded.batch.len) + inflated
     }
 
+    /// Appends a checked batch, or finds that it is stored already. Either way `acks` takes over its caller.
     fn append_batch(
         &mut self,
         cx: &mut Cx<'_>,
@@ -263,11 +215,11 @@ impl ProduceHandler<'_> {
         }
         if let Some(producer) = &producer {
             let log = &self.lanes[lane].log;
-            let verdict = match produce.former {
-                Some(former) => log.deduplicate_resequenced(producer, former),
+            let result = match produce.former {
+                Some(previous) => log.deduplicate_resequenced(producer, previous),
                 None => log.deduplicate(producer, produce.sent_before),
             };
-            match verdict {
+            match result {
                 DedupResult::New => {}
                 DedupResult::Duplicate(known) => {
                     cx.counters.batches_duplicate += 1;
@@ -327,34 +279,37 @@ impl ProduceHandler<'_> {
         Ok(())
     }
 
-    #[expect(clippy::too_many_arguments, reason = "the request, in its parts")]
-    pub(crate) fn forward_produce(
-        &mut self,
-        cx: &mut Cx<'_>,
-        shard: ShardId,
-        conn: Conn,
-        header: &FrameHeader,
-        produce: Produce,
-        checked: CheckedBatch,
-        batch: Piece,
-    ) {
-        let correlation = header.correlation;
-        let held_bytes = batch.len as usize;
-        if cx.can_hold(held_bytes) {
-            let bytes = cx.memory.piece(batch).to_vec();
-            let kind = ForwardKind::Produce { conn, correlation };
-            let forward = Forward { shard, kind, held_bytes };
-            let message = |token| ShardMessage::Produce { token, produce, checked, batch: bytes };
-            if self.forwards.send(cx, forward, message).is_some() {
-                cx.counters.requests_forwarded += 1;
-                return;
+    /// Refuses the forwarded batches of a busy lane whose deadline has passed.
+    pub fn expire_forwarded(&mut self, cx: &mut Cx<'_>, lane: usize) {
+        self.lanes[lane].waiting.forwarded.retain(|forwarded| {
+            let is_expired = cx.now.monotonic > forwarded.deadline();
+            if is_expired {
+                cx.counters.requests_expired += 1;
+                cx.memory.release(forwarded.batch.slot);
+                self.connections.refuse(cx, forwarded.caller, EXPIRED);
             }
-        }
-        self.connections.refuse_conn(cx, conn, correlation, header.kind.to_wire(), OVERLOADED);
+            !is_expired
+        });
     }
 }
 
-pub(crate) const EXPIRED: Refusal =
+/// Checks a received batch for another shard, and copies it out of the receive buffer.
+pub(crate) fn copy_for_forwarding(
+    cx: &mut Cx<'_>,
+    request: ProduceRequest,
+) -> Result<ProduceRequest, Refusal> {
+    let Batch::Received { piece, .. } = request.batch else { return Ok(request) };
+    CheckedBatch::of_request(request.is_query, request.header.partition, cx.memory.piece(piece))
+        .map_err(|error| batch_refusal(cx, error))?;
+    Ok(ProduceRequest { batch: Batch::Forwarded(cx.memory.piece(piece).to_vec()), ..request })
+}
+
+fn batch_refusal(cx: &mut Cx<'_>, error: BatchError) -> Refusal {
+    cx.counters.batches_invalid += 1;
+    Refusal::new(error.code(), "the batch is invalid; nothing was appended")
+}
+
+const EXPIRED: Refusal =
     Refusal::new(ErrorCode::Expired, "the deadline passed before the batch was appended");
 
 const BATCH_MISSING: Refusal = Refusal::new(ErrorCode::BatchMissing, "the batch has not arrived");
@@ -374,35 +329,9 @@ const FOLLOWER_DISKS_FULL: Refusal = Refusal {
     )
 };
 
-pub(crate) fn append_refusal(error: AppendError) -> Refusal {
+fn sequence_refusal(result: DedupResult) -> Refusal {
     let refusal = Refusal::new;
-    match error {
-        AppendError::Busy => OVERLOADED,
-        AppendError::Full => Refusal {
-            retry_after_ms: 20 * RETRY_AFTER_MS,
-            ..refusal(ErrorCode::StorageFull, "the disk is full; nothing was appended")
-        },
-        AppendError::Failed => {
-            refusal(ErrorCode::StorageUnavailable, "the data directory has failed")
-        }
-        AppendError::Recovering => RECOVERING,
-        AppendError::Stopping => STOPPING,
-        AppendError::UnknownPartition => refusal(ErrorCode::UnknownPartition, "no such partition"),
-        AppendError::TooLarge { .. } => {
-            refusal(ErrorCode::InvalidBatch, "the batch is too large for `log.segment_bytes`")
-        }
-        AppendError::TooManyRecords { .. } => {
-            refusal(ErrorCode::InvalidBatch, "the batch has too many records")
-        }
-        AppendError::CorruptBody => {
-            refusal(ErrorCode::CorruptBatch, "the checksum of the batch does not match")
-        }
-    }
-}
-
-fn sequence_refusal(verdict: DedupResult) -> Refusal {
-    let refusal = Refusal::new;
-    match verdict {
+    match result {
         DedupResult::Gap => refusal(
             ErrorCode::OutOfOrder,
             "sequence gap: an earlier batch of this producer is missing; nothing was appended",

@@ -1,8 +1,8 @@
 //! A batch on its way into a lane. The shard that receives it checks it once.
 //!
-//! The result of the check travels with the batch. So no later step reads the batch header again, even if the batch
-//! waits for space or is forwarded.
+//! The result of the check travels with the batch. A shard to which the batch is forwarded reads only its header again.
 
+use corelog_api::{Caller, Refusal};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
@@ -11,12 +11,8 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchError, BatchView, Compression};
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::compression::{Codec, PackFault, UNPACKED_BYTES_MAX};
-use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::produce::Produce;
-
-use super::lane::ReplyTarget;
-use crate::step::message::Refusal;
 
 /// Values from a batch that passed all checks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,7 +20,7 @@ pub struct CheckedBatch {
     pub record_count: u32,
     /// Producer id, epoch and sequence. `None` for a batch without a producer id.
     pub producer: Option<ProducerInfo>,
-    /// Only the header has come, with a `ProduceQuery`: the batch may be acknowledged, but never appended.
+    /// Only the header has come, as a query: the batch may be acknowledged, but never appended.
     pub is_query: bool,
 }
 
@@ -33,37 +29,60 @@ impl CheckedBatch {
     ///
     /// # Errors
     /// The first rule that the batch violates.
-    pub fn check(partition: PartitionId, bytes: &[u8]) -> Result<Self, BatchError> {
+    fn check(partition: PartitionId, bytes: &[u8]) -> Result<Self, BatchError> {
         let batch = BatchView::check_header(bytes)?;
         if !is_planted(Bug::BodyChecksumNotChecked) {
             batch.check_crc()?;
         }
         batch.check_produced()?;
-        let header = batch.header();
-        let producer = ProducerInfo::of(partition, header, batch.stored_crc());
-        Ok(Self { record_count: header.record_count, producer, is_query: false })
+        Ok(Self::of_view(partition, &batch))
     }
 
-    /// Checks the payload of a `Produce` or `ProduceQuery`. A query with an invalid header finds no batch.
+    /// Checks the payload of a produce request. A query with an invalid header finds no batch.
     ///
     /// # Errors
-    /// As [`Self::check`].
-    pub fn of_frame(
-        kind: FrameKind,
+    /// The first rule that the batch violates.
+    pub fn of_request(
+        is_query: bool,
         partition: PartitionId,
         payload: &[u8],
     ) -> Result<Self, BatchError> {
-        if kind != FrameKind::ProduceQuery {
+        if !is_query {
             // Damage in transit may also break the header. The producer must then retry, as after any wrong checksum.
             return Self::check(partition, payload)
                 .map_err(|error| wrong_checksum(payload).unwrap_or(error));
         }
-        let producer = ProducerInfo::read(partition, payload);
-        Ok(Self {
-            record_count: producer.map_or(0, |it| it.record_count),
+        Ok(Self::of_query(partition, payload))
+    }
+
+    /// Reads the header of a payload that another shard has checked.
+    ///
+    /// # Errors
+    /// The header is invalid, which that shard would have found.
+    pub fn of_forwarded(
+        is_query: bool,
+        partition: PartitionId,
+        payload: &[u8],
+    ) -> Result<Self, BatchError> {
+        match is_query {
+            true => Ok(Self::of_query(partition, payload)),
+            false => Ok(Self::of_view(partition, &BatchView::check_header(payload)?)),
+        }
+    }
+
+    fn of_view(partition: PartitionId, batch: &BatchView<'_>) -> Self {
+        let header = batch.header();
+        let producer = ProducerInfo::of(partition, header, batch.stored_crc());
+        Self { record_count: header.record_count, producer, is_query: false }
+    }
+
+    fn of_query(partition: PartitionId, header: &[u8]) -> Self {
+        let producer = ProducerInfo::read(partition, header);
+        Self {
+            record_count: producer.map_or(0, |producer| producer.record_count),
             producer,
             is_query: true,
-        })
+        }
     }
 }
 
@@ -78,10 +97,15 @@ fn wrong_checksum(batch: &[u8]) -> Option<BatchError> {
 pub struct KeyCheck {
     codec: Codec,
     /// Bytes decompressed so far. Sessions and steps are charged for them as for received bytes.
-    pub inflated_bytes: i64,
+    inflated_bytes: i64,
 }
 
 impl KeyCheck {
+    #[inline]
+    pub fn inflated_bytes(&self) -> i64 {
+        self.inflated_bytes
+    }
+
     fn has_keys(&mut self, batch: &[u8]) -> Result<bool, PackFault> {
         let view = BatchView::check_header(batch).map_err(PackFault::Records)?;
         let mut plain = None;
@@ -92,7 +116,8 @@ impl KeyCheck {
             plain = Some(unpacked?);
         }
         let mut has_keys = true;
-        self.codec.visit(plain.as_deref().unwrap_or(batch), |it| has_keys &= it.key.is_some())?;
+        self.codec
+            .visit(plain.as_deref().unwrap_or(batch), |record| has_keys &= record.key.is_some())?;
         Ok(has_keys)
     }
 
@@ -115,7 +140,7 @@ impl KeyCheck {
 /// A batch for a lane of this shard, about to be appended or waiting for space.
 #[derive(Clone, Copy, Debug)]
 pub struct NewBatch {
-    pub origin: ReplyTarget,
+    pub caller: Caller,
     pub produce: Produce,
     pub checked: CheckedBatch,
     pub batch: Piece,
@@ -129,10 +154,10 @@ impl NewBatch {
     }
 }
 
-/// Deadline of a produce request that was received at this time. `Monotonic(u64::MAX)`: none.
+/// Deadline of a produce request that was received at this time. `Monotonic::NEVER`: none.
 pub fn deadline_of(produce: &Produce, received_at: Monotonic) -> Monotonic {
     match produce.timeout_ms {
-        0 => Monotonic(u64::MAX),
+        0 => Monotonic::NEVER,
         timeout_ms => received_at + Nanos::from_millis(u64::from(timeout_ms)),
     }
 }

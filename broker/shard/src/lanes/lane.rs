@@ -4,12 +4,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use corelog_api::Caller;
 use corelog_base::io::connection::Conn;
 use corelog_base::io::jobs::JobId;
 use corelog_base::io::time::Monotonic;
 use corelog_controller::view::View;
 use corelog_log::{Log, ReadId};
-use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn, Offset, PartitionId, ShardId};
+use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn, Offset, PartitionId};
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_replica::{Leader, Meter, Replica, Traffic};
 
@@ -17,8 +18,7 @@ use super::batch::NewBatch;
 use super::lost_ranges::LostRanges;
 use super::replication::ReplicaContext;
 use super::stage_clock::StageClock;
-use crate::observe::recorder::Leaderless;
-use crate::step::message::Token;
+use crate::lanes::leaderless::Leaderless;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LaneState {
@@ -38,28 +38,12 @@ pub enum ReadRole {
     Follower,
 }
 
-/// Where the reply to a request goes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ReplyTarget {
-    None,
-    Conn {
-        conn: Conn,
-        correlation: u64,
-    },
-    Shard {
-        shard: ShardId,
-        token: Token,
-    },
-    /// A request of this shard with parts on several shards.
-    FanOut(JobId),
-}
-
 /// A batch in the log that is not committed yet.
 #[derive(Clone, Copy, Debug)]
 pub struct PendingAck {
     pub lsn: Lsn,
     /// `None` if the producer was acknowledged already, or wants no acknowledgment.
-    pub origin: ReplyTarget,
+    pub caller: Option<Caller>,
     pub base_offset: Offset,
     pub epoch: Epoch,
     pub append_time: i64,
@@ -72,7 +56,7 @@ pub struct PendingAck {
     pub queue_ns: u32,
     pub want_stages: bool,
     pub appended_at: Monotonic,
-    /// `Monotonic(u64::MAX)` if there is no deadline, or if the producer has been told that it passed.
+    /// `Monotonic::NEVER` if there is no deadline, or if the producer has been told that it passed.
     pub deadline: Monotonic,
 }
 
@@ -122,12 +106,27 @@ pub struct WaitingBatches {
     /// Batches from other shards that wait for space.
     pub forwarded: VecDeque<NewBatch>,
     /// Whether the last batch that got space came from another shard. Local and forwarded batches take turns.
-    pub last_was_forwarded: bool,
+    last_was_forwarded: bool,
 }
 
 impl WaitingBatches {
     pub fn is_empty(&self) -> bool {
         self.conns.is_empty() && self.forwarded.is_empty()
+    }
+
+    /// Takes the connection that is next. `None` if a forwarded batch is next. The two kinds alternate: otherwise a busy
+    /// client at the wrong shard would block all local ones.
+    pub fn next_connection(&mut self) -> Option<Conn> {
+        let is_turn_of_forwarded = self.conns.is_empty() || !self.last_was_forwarded;
+        self.last_was_forwarded = is_turn_of_forwarded && !self.forwarded.is_empty();
+        if self.last_was_forwarded { None } else { self.conns.pop_front() }
+    }
+
+    /// A connection was served without progress, and has queued up again: it stays first.
+    pub fn keep_first(&mut self, conn: Conn) {
+        if self.conns.back() == Some(&conn) {
+            self.conns.rotate_right(1);
+        }
     }
 }
 
@@ -144,7 +143,7 @@ impl Lane {
             waiting: WaitingBatches::default(),
             reads: BTreeMap::new(),
             reads_to_retry: VecDeque::new(),
-            deadline_min: Monotonic(u64::MAX),
+            deadline_min: Monotonic::NEVER,
             early_acked: (Lsn(0), Lsn(0)),
             traffic: Traffic::default(),
             meter: None,
@@ -155,7 +154,8 @@ impl Lane {
 
     /// Whether the log's files and the vote file are closed.
     pub fn is_closed(&self) -> bool {
-        let is_vote_closed = self.replica_context.as_ref().is_none_or(|seat| seat.is_closed());
+        let is_vote_closed =
+            self.replica_context.as_ref().is_none_or(|context| context.is_closed());
         matches!(self.state, LaneState::Stopped | LaneState::Failed) && is_vote_closed
     }
 
@@ -173,7 +173,7 @@ impl Lane {
     /// Whether a read can be served now, and in which role. `any_replica`: the reader accepts a follower.
     pub fn read_role(&self, any_replica: bool, now: Monotonic) -> Result<ReadRole, ErrorCode> {
         let follows =
-            || self.replica_context.as_ref().is_some_and(|seat| seat.serves_as_follower(now));
+            || self.replica_context.as_ref().is_some_and(|context| context.serves_as_follower(now));
         match self.read_error() {
             None => Ok(ReadRole::Leader),
             Some(ErrorCode::NotLeader) if any_replica && self.is_recovered && follows() => {
@@ -181,6 +181,12 @@ impl Lane {
             }
             Some(code) => Err(code),
         }
+    }
+
+    /// Whether the lane has several replicas.
+    #[inline]
+    pub fn is_replicated(&self) -> bool {
+        self.replica_context.is_some()
     }
 
     /// Leader state, if this replica leads.
@@ -217,13 +223,13 @@ impl Lane {
 
     /// Whether this is one of several replicas and does not serve as leader.
     pub fn is_led_elsewhere(&self) -> bool {
-        self.replica_context.as_ref().is_some_and(|seat| !seat.is_serving())
+        self.replica_context.as_ref().is_some_and(|context| !context.is_serving())
     }
 
     /// Whether this is one of several replicas and takes no batches: it does not lead, or it is transferring
     /// leadership.
     pub fn is_refusing_batches(&self) -> bool {
-        self.replica_context.as_ref().is_some_and(|seat| !seat.accepts_batches())
+        self.replica_context.as_ref().is_some_and(|context| !context.accepts_batches())
     }
 
     /// Whether the number of uncommitted batches has reached its limit. New batches are refused until some are
@@ -237,9 +243,9 @@ impl Lane {
         let commit_begins = self.log.open_commit_first_lsn();
         if let Some(last) = self.pending.back_mut() {
             assert!(pending.lsn >= last.lsn);
-            // Entries without a reply target only wake consumers of the partition: once per commit is enough.
-            if last.origin == ReplyTarget::None
-                && pending.origin == ReplyTarget::None
+            // Entries without a caller only wake consumers of the partition: once per commit is enough.
+            if last.caller.is_none()
+                && pending.caller.is_none()
                 && last.partition == pending.partition
                 && commit_begins.is_some_and(|first| last.lsn >= first)
             {
@@ -289,7 +295,7 @@ impl Lane {
         self.times.forget_below(Lsn(u64::MAX));
         // After a truncation, new entries may have lower LSNs.
         self.early_acked = (Lsn(0), Lsn(0));
-        self.deadline_min = Monotonic(u64::MAX);
+        self.deadline_min = Monotonic::NEVER;
     }
 
     /// Drops partitions of deleted topics that a recovered log still contains.

@@ -3,6 +3,7 @@
 pub mod batch;
 pub mod lane;
 pub mod latency;
+pub mod leaderless;
 pub mod lost_ranges;
 pub mod own_batch;
 pub mod partitions;
@@ -74,11 +75,27 @@ impl Lanes {
     pub fn close_votes_of_removed(&mut self, cx: &mut Cx<'_>) {
         for lane in 0..self.list.len() {
             if self.is_removed(lane)
-                && let Some(seat) = &mut self.list[lane].replica_context
+                && let Some(context) = &mut self.list[lane].replica_context
             {
-                seat.close(cx);
+                context.close(cx);
             }
         }
+    }
+
+    /// Closes all vote files. True when none is open.
+    pub fn close_votes(&mut self, cx: &mut Cx<'_>) -> bool {
+        let mut are_closed = true;
+        for lane in &mut self.list {
+            are_closed &= lane.close_vote(cx);
+        }
+        are_closed
+    }
+
+    /// Whether the disk of this directory is stalled, as seen by a leader here whose followers keep flushing.
+    pub fn is_directory_stalled(&self, directory: DirectoryId) -> bool {
+        self.iter()
+            .filter(|lane| lane.log.config().directory == directory)
+            .any(Lane::is_disk_stalled)
     }
 
     /// The disk failed: fails the logs of all lanes in this data directory.

@@ -1,6 +1,10 @@
 //! Appends batches that the broker has built itself, such as those of a journal.
 
+use corelog_api::Refusal;
+use corelog_api::refusal::{OVERLOADED, RECOVERING, STOPPING, UNKNOWN_PARTITION};
+use corelog_base::limits::RETRY_AFTER_MS;
 use corelog_log::{AppendError, Appended, Body, NewEntry};
+use corelog_protocol::ErrorCode;
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::ids::PartitionId;
 use corelog_replica::Leader;
@@ -40,5 +44,32 @@ pub(crate) fn append(
             Ok(None)
         }
         outcome => outcome.map(Some),
+    }
+}
+
+/// Why a batch was not appended, for its producer.
+pub(crate) fn append_refusal(error: AppendError) -> Refusal {
+    let refusal = Refusal::new;
+    match error {
+        AppendError::Busy => OVERLOADED,
+        AppendError::Full => Refusal {
+            retry_after_ms: 20 * RETRY_AFTER_MS,
+            ..refusal(ErrorCode::StorageFull, "the disk is full; nothing was appended")
+        },
+        AppendError::Failed => {
+            refusal(ErrorCode::StorageUnavailable, "the data directory has failed")
+        }
+        AppendError::Recovering => RECOVERING,
+        AppendError::Stopping => STOPPING,
+        AppendError::UnknownPartition => UNKNOWN_PARTITION,
+        AppendError::TooLarge { .. } => {
+            refusal(ErrorCode::InvalidBatch, "the batch is too large for `log.segment_bytes`")
+        }
+        AppendError::TooManyRecords { .. } => {
+            refusal(ErrorCode::InvalidBatch, "the batch has too many records")
+        }
+        AppendError::CorruptBody => {
+            refusal(ErrorCode::CorruptBatch, "the checksum of the batch does not match")
+        }
     }
 }

@@ -4,8 +4,10 @@
 //! the page.
 
 use corelog_base::io::jobs::JobId;
+use corelog_controller::{Topic, TopicSettings};
+use corelog_log::{Compaction, Log, Retention};
 use corelog_protocol::ids::PartitionId;
-use corelog_protocol::message::CleanupPolicy;
+use corelog_protocol::message::{Cleanup, CleanupPolicy};
 use corelog_replica::Traffic;
 
 const PAGE: usize = 256;
@@ -165,6 +167,15 @@ impl Partitions {
         self.free.push(slot);
         self.slots[slot as usize].take()
     }
+}
+
+/// Adds a partition to a log, or applies the changed settings of its topic.
+pub(crate) fn open_in_log(log: &mut Log, partition: PartitionId, topic: &Topic) {
+    let TopicSettings { retention_ms, retention_bytes, cleanup, .. } = topic.settings;
+    log.open_partition(partition, Retention { age_ms: retention_ms, bytes: retention_bytes });
+    let Cleanup { policy, lag_ms_min, lag_ms_max, tombstone_ms } = cleanup;
+    let compaction = Compaction { lag_ms_min, lag_ms_max, tombstone_ms };
+    log.set_compaction(partition, policy.compacts().then_some(compaction));
 }
 
 #[cfg(test)]

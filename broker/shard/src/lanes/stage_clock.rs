@@ -2,13 +2,12 @@
 
 use std::collections::VecDeque;
 
-use corelog_base::io::time::Monotonic;
+use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::Lsn;
 use corelog_protocol::produce::StageTimes;
 
 use super::lane::PendingAck;
-use crate::data::acks::saturating_ns;
-use crate::observe::recorder::Leaderless;
+use crate::lanes::leaderless::Leaderless;
 
 #[derive(Debug, Default)]
 pub struct StageClock {
@@ -79,4 +78,9 @@ impl<T: Copy> Milestones<T> {
             self.0.pop_front();
         }
     }
+}
+
+/// Nanoseconds as stage times store them: longer durations become the maximum, 4.3 s.
+pub(crate) fn saturating_ns(length: Nanos) -> u32 {
+    u32::try_from(length.0).unwrap_or(u32::MAX)
 }

@@ -3,18 +3,15 @@
 
 use std::collections::BTreeMap;
 
-use corelog_base::io::connection::Conn;
+use corelog_api::refusal::RECOVERING;
+use corelog_api::{Refusal, Reply};
 use corelog_base::io::time::{Monotonic, Nanos, Wall};
 use corelog_controller::BROKERS_MAX;
 use corelog_health::report::REPORT_BYTES_MAX;
-use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::{BrokerId, ShardId};
+use corelog_protocol::ids::BrokerId;
 use corelog_protocol::message::HealthReply;
 
 use crate::Cx;
-use crate::step::message::Refusal;
-use crate::wire::connections::Connections;
-use crate::wire::replies::RECOVERING;
 
 /// The evaluation runs every second, unless a shard does not answer.
 const REPLY_AGE_MAX: Nanos = Nanos::from_secs(5);
@@ -26,9 +23,9 @@ const OUTDATED: Refusal = Refusal {
 #[derive(Debug, Default)]
 pub(crate) struct HealthExchange {
     /// The latest result and its arrival time. `None` until the first evaluation.
-    pub reply: Option<(Monotonic, HealthReply)>,
+    reply: Option<(Monotonic, HealthReply)>,
     /// The newest report of each other broker and its arrival time, until the next observation takes it.
-    pub inbox: BTreeMap<BrokerId, (Wall, Vec<u8>)>,
+    inbox: BTreeMap<BrokerId, (Wall, Vec<u8>)>,
 }
 
 impl HealthExchange {
@@ -40,24 +37,21 @@ impl HealthExchange {
         }
     }
 
-    pub fn on_request(
-        &self,
-        cx: &mut Cx<'_>,
-        connections: &mut Connections,
-        conn: Conn,
-        correlation: u64,
-    ) {
-        let reply = match &self.reply {
-            None => Err(RECOVERING),
-            Some((at, _)) if cx.now.monotonic > *at + REPLY_AGE_MAX => Err(OUTDATED),
-            Some((_, reply)) => Ok(reply.clone()),
-        };
-        connections.reply(cx, conn, correlation, FrameKind::Health, reply);
+    /// Takes the reports that have arrived since the last call.
+    pub fn take_reports(&mut self) -> impl Iterator<Item = (BrokerId, (Wall, Vec<u8>))> + use<> {
+        std::mem::take(&mut self.inbox).into_iter()
     }
-}
 
-pub(crate) fn broadcast(cx: &mut Cx<'_>, connections: &mut Connections, report: &[u8]) {
-    for broker in connections.links.brokers_up() {
-        connections.send_peer(cx, broker, ShardId(0), FrameKind::PeerHealth, report, &[]);
+    pub fn on_evaluated(&mut self, now: Monotonic, reply: HealthReply) {
+        self.reply = Some((now, reply));
+    }
+
+    /// Returns the latest result, unless it is too old.
+    pub fn latest(&self, now: Monotonic) -> Result<Reply, Refusal> {
+        match &self.reply {
+            None => Err(RECOVERING),
+            Some((at, _)) if now > *at + REPLY_AGE_MAX => Err(OUTDATED),
+            Some((_, reply)) => Ok(Reply::Health(Box::new(reply.clone()))),
+        }
     }
 }

@@ -7,23 +7,24 @@ use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::jobs::JobId;
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_base::limits::{GROUP_TICK_MS, LANE_WAKE_MS_MIN, PARTITIONS_PER_REQUEST_MAX, TICK_MS};
+use corelog_base::limits::{LANE_WAKE_MS_MIN, PARTITIONS_PER_REQUEST_MAX};
 use corelog_log::{LogEvent, LogFailure, Read};
-use corelog_protocol::ids::{LaneId, ShardId};
+use corelog_protocol::ids::LaneId;
 
-use super::lifecycle::Shutdown;
+use super::Parts;
+use crate::Cx;
+use crate::cluster::Controller;
 use crate::data::fetch::DamagedRead;
-use crate::lanes::lane::{LaneState, ReadOwner, ReadRole, ReplyTarget};
-use crate::step::effect::Effect;
+use crate::lanes::lane::{Lane, LaneState, ReadOwner, ReadRole};
 use crate::step::message::ShardMessage;
-use crate::{Cx, Parts};
+use crate::step::timers::Tick;
 
 /// Limits for one step: fetches run, and partitions read by them. The rest continues in the next turn.
 const FETCHES_PER_STEP: usize = 256;
 const PARTITIONS_PER_STEP: usize = 8 * PARTITIONS_PER_REQUEST_MAX;
 
 impl Parts {
-    pub(crate) fn finish_step(&mut self, cx: &mut Cx<'_>) {
+    pub(super) fn finish_step(&mut self, cx: &mut Cx<'_>) {
         // A log event can make a fetch ready, and a fetch can cause a log event. The loop ends because fetches beyond a
         // limit wait for the next turn.
         loop {
@@ -39,8 +40,8 @@ impl Parts {
             }
         }
         let mut has_read = self.run_ready_fetches(cx);
-        if let Some(id) = self.offsets.ready.pop_front() {
-            self.reads().run_offsets(cx, id);
+        if let Some(id) = self.offsets.pop_ready() {
+            self.offsets().run(cx, id);
             has_read = true;
         }
         if self.groups().finish_step(cx) {
@@ -61,6 +62,7 @@ impl Parts {
             self.handle_log_events(cx);
         }
         self.deletions().answer_finished(cx);
+        self.merge_parts(cx);
         self.progress_stop(cx);
         self.connections.flush_dirty(cx);
         self.recorder.on_step_end(cx, &self.lanes);
@@ -69,18 +71,13 @@ impl Parts {
     }
 
     /// Runs the queues that are due. One run serves all requests since the last turn, with one batch of the journal.
-    pub(crate) fn run_queues(&mut self, cx: &mut Cx<'_>) {
+    pub(super) fn run_queues(&mut self, cx: &mut Cx<'_>) {
         let follow_up = self.queues().run_due(cx);
         for lane in follow_up.damaged_lanes {
             self.steps_down_for_damage(cx, lane);
         }
         for change in follow_up.changes {
-            if cx.config.shard == ShardId(0) {
-                self.on_change(cx, ReplyTarget::None, change);
-            } else {
-                let message = Box::new(ShardMessage::Propose(change));
-                cx.effects.push(Effect::SendToShard { to: ShardId(0), message });
-            }
+            self.propose_change(cx, change);
         }
     }
 
@@ -103,7 +100,7 @@ impl Parts {
                 self.lanes[lane].on_flushed(through, write_done_at, flush_done_at);
                 if is_metadata {
                     self.on_metadata_durable(cx, through);
-                } else if self.lanes[lane].replica_context.is_some() {
+                } else if self.lanes[lane].is_replicated() {
                     self.on_replica_durable(cx, lane);
                 } else {
                     self.produce().on_committed(cx, lane, through);
@@ -134,7 +131,7 @@ impl Parts {
             }
             LogEvent::LookupDone { read, answer } => {
                 if let Some(ReadOwner::Offsets(id)) = self.lanes[lane].reads.remove(&read) {
-                    self.reads().on_offsets_lookup(cx, id, answer);
+                    self.offsets().on_lookup(cx, id, answer);
                 }
             }
             LogEvent::ReadRoom => {
@@ -182,7 +179,7 @@ impl Parts {
             }
             LogEvent::Failed(failure) => self.on_lane_failed(cx, lane, failure),
             LogEvent::Stopped if self.reopen_log(cx, lane) => {
-                self.lanes[lane].log.pause_cleaning(self.space.is_cleaner_paused);
+                self.lanes[lane].log.pause_cleaning(self.space.is_cleaner_paused());
             }
             LogEvent::Stopped => {
                 self.lanes[lane].state = LaneState::Stopped;
@@ -199,18 +196,19 @@ impl Parts {
             if left == 0 {
                 break;
             }
-            let Some(id) = self.fetches.ready.pop_front() else { break };
+            let Some(id) = self.fetches.pop_ready() else { break };
             ran = true;
             left = left.saturating_sub(self.fetches.partitions_of(id));
             while let Some(damaged) = self.reads().run_fetch(cx, id) {
                 self.on_damaged_read(cx, damaged);
             }
+            self.merge_parts(cx);
         }
         ran
     }
 
     /// A read from the disk is complete.
-    pub(crate) fn on_fetch_read(
+    pub(super) fn on_fetch_read(
         &mut self,
         cx: &mut Cx<'_>,
         id: JobId,
@@ -219,7 +217,7 @@ impl Parts {
     ) {
         if let Some(damaged) = self.reads().on_fetch_read(cx, id, read, pieces) {
             self.on_damaged_read(cx, damaged);
-            self.fetches.ready.push_back(id);
+            self.fetches.push_ready(id);
         }
     }
 
@@ -259,13 +257,10 @@ impl Parts {
     }
 
     /// A write or flush in this directory failed: no shard writes to it any more.
-    pub(crate) fn fail_directory_everywhere(&mut self, cx: &mut Cx<'_>, directory: DirectoryId) {
+    pub(super) fn fail_directory_everywhere(&mut self, cx: &mut Cx<'_>, directory: DirectoryId) {
         self.lanes.fail_directory(directory);
-        for to in (0..cx.config.shards).map(ShardId) {
-            if to != cx.config.shard {
-                let message = Box::new(ShardMessage::DirectoryFailed { directory });
-                cx.effects.push(Effect::SendToShard { to, message });
-            }
+        for shard in cx.other_shards() {
+            cx.send_to_shard(shard, ShardMessage::DirectoryFailed { directory });
         }
     }
 
@@ -275,75 +270,58 @@ impl Parts {
         for reader in put_off {
             match reader {
                 ReadOwner::Fetch(id) => self.fetches.retry_fetch(id),
-                ReadOwner::Offsets(id) => self.reads().run_offsets(cx, id),
+                ReadOwner::Offsets(id) => self.offsets().run(cx, id),
                 ReadOwner::Groups | ReadOwner::Queues(_) => {}
             }
         }
     }
 
     fn order_turn(&mut self, cx: &mut Cx<'_>) {
-        if self.timers.is_turn_requested {
-            return;
-        }
-        let is_wanted = !self.connections.ready.is_empty()
-            || !self.fetches.ready.is_empty()
-            || !self.offsets.ready.is_empty()
-            || self.queues.is_due(cx.now.monotonic)
-            || self.lanes.iter().any(|lane| lane.log.wants_turn() || lane.can_serve_waiting());
-        if is_wanted {
-            self.timers.is_turn_requested = true;
-            cx.effects.push(Effect::Turn);
-        }
+        let now = cx.now.monotonic;
+        self.timers.order_turn(cx, || {
+            self.connections.ready_count() > 0
+                || self.fetches.has_ready()
+                || self.offsets.has_ready()
+                || self.queues.is_due(now)
+                || self.lanes.iter().any(|lane| lane.log.wants_turn() || lane.can_serve_waiting())
+        });
     }
 
-    /// Reports the next deadline to the driver, if it is earlier than the one that the driver knows.
-    pub(crate) fn order_wake(&mut self, cx: &mut Cx<'_>) {
-        let never = Monotonic(u64::MAX);
-        let is_waited_for = self.lanes.iter().any(|lane| !lane.waiting.is_empty());
-        if self.timers.tick_at == never && (is_waited_for || !self.connections.watched.is_empty()) {
-            self.timers.tick_at = cx.now.monotonic + Nanos::from_millis(TICK_MS);
-        }
-        let wants_ticks = self.controller.as_ref().is_some_and(|keeper| keeper.wants_ticks());
-        if self.timers.metadata_tick_at == never && wants_ticks {
-            self.timers.metadata_tick_at = cx.now.monotonic + Nanos::from_millis(GROUP_TICK_MS);
-        }
-        if self.timers.replica_tick_at == never
-            && !self.lifecycle.is_stopping()
-            && self.has_replicated_lanes()
-        {
-            self.timers.replica_tick_at = self.next_replica_tick(cx.now.monotonic);
-        }
-        let fetch = self.fetches.deadlines.first().map_or(never, |&(deadline, _)| deadline);
-        let mut next = self.timers.tick_at.min(fetch).min(self.timers.metadata_tick_at);
+    /// Schedules the ticks that are wanted, and tells the driver the earliest deadline of all owners.
+    fn order_wake(&mut self, cx: &mut Cx<'_>) {
+        let (now, is_stopping) = (cx.now.monotonic, self.lifecycle.is_stopping());
+        self.timers.schedule(Tick::Connections, now, || {
+            self.connections.wants_ticks() || self.lanes.iter().any(|lane| !lane.waiting.is_empty())
+        });
+        self.timers.schedule(Tick::Metadata, now, || {
+            self.controller.as_ref().is_some_and(Controller::wants_ticks)
+        });
+        self.timers.schedule(Tick::Replicas, now, || {
+            !is_stopping && self.lanes.iter().any(Lane::is_replicated)
+        });
+
+        let mut earliest = Monotonic::NEVER;
+        let mut include = |deadline: Option<Monotonic>| {
+            earliest = earliest.min(deadline.unwrap_or(Monotonic::NEVER))
+        };
+        include(self.fetches.next_deadline());
+        include(self.lifecycle.next_deadline(now));
         // A stopping broker dials no other brokers.
-        if !self.lifecycle.is_stopping() {
-            next = next.min(self.connections.links.due_at);
-            next = next.min(self.groups.next_tick().unwrap_or(never));
+        if !is_stopping {
+            include(Some(self.connections.links().next_dial_at()));
+            include(self.groups.next_tick());
             // Queues that are due get a turn instead.
-            next = next
-                .min(self.queues.next_run().filter(|at| *at > cx.now.monotonic).unwrap_or(never));
+            include(self.queues.next_run().filter(|at| *at > now));
         }
-        next = next.min(self.timers.replica_tick_at);
-        next = self.deletions.iter().fold(next, |next, deletion| next.min(deletion.deadline));
-        // A log with a past deadline waits for the disk. Waking it at once would change nothing.
-        let soon = cx.now.monotonic + Nanos::from_millis(LANE_WAKE_MS_MIN);
+        for deletion in &self.deletions {
+            include(Some(deletion.deadline()));
+        }
         for lane in self.lanes.iter() {
-            let due = lane.log.next_deadline().unwrap_or(never);
-            let is_past = due <= cx.now.monotonic;
-            next = next.min(if is_past { soon } else { due }).min(lane.deadline_min);
+            // A log with a past deadline waits for the disk. Waking it at once would change nothing.
+            let soon = now + Nanos::from_millis(LANE_WAKE_MS_MIN);
+            include(lane.log.next_deadline().map(|due| if due <= now { soon } else { due }));
+            include(Some(lane.deadline_min));
         }
-        match &self.lifecycle.shutdown {
-            Shutdown::No => {}
-            Shutdown::Transferring { until } => next = next.min(*until),
-            Shutdown::Stopping(stopping) => {
-                let due = [stopping.group_exit_at, stopping.deadline];
-                let due = due.into_iter().find(|due| cx.now.monotonic < *due);
-                next = next.min(due.unwrap_or(never));
-            }
-        }
-        if next < self.timers.wake_at {
-            self.timers.wake_at = next;
-            cx.effects.push(Effect::Wake { at: next });
-        }
+        self.timers.order_wake(cx, earliest);
     }
 }

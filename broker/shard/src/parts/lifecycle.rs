@@ -19,99 +19,24 @@
 
 use std::sync::Arc;
 
-use corelog_base::io::connection::Conn;
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::random::Random;
-use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_base::limits::{STOP_DRAIN_MS, STOP_GRACE_MS, STOP_METADATA_GROUP_MS};
 use corelog_controller::view::View;
 use corelog_log::Log;
 use corelog_protocol::ids::{LaneId, ShardId};
 
+use super::Parts;
+use crate::Cx;
 use crate::cluster::Controller;
 use crate::lanes::lane::{Lane, LaneState};
 use crate::step::effect::Effect;
+use crate::step::lifecycle::{StopStage, leads_lanes};
 use crate::step::log_config::log_config;
 use crate::step::message::ShardMessage;
-use crate::{Cx, Parts};
-
-#[derive(Debug, Default)]
-pub(crate) struct Lifecycle {
-    /// Time of `Event::Start`.
-    pub started_at: Option<Monotonic>,
-    /// A view was applied. It may be empty if the metadata could not be read.
-    pub has_view: bool,
-    pub are_lanes_created: bool,
-    /// `Effect::Ready` was ordered.
-    pub is_ready: bool,
-    pub shutdown: Shutdown,
-}
-
-#[derive(Debug, Default)]
-pub(crate) enum Shutdown {
-    #[default]
-    No,
-    /// Controlled shutdown: other brokers take over the leaderships, for at most this long.
-    Transferring {
-        until: Monotonic,
-    },
-    Stopping(Stopping),
-}
-
-#[derive(Debug)]
-pub(crate) struct Stopping {
-    /// When waiting for requests and clients ends.
-    pub deadline: Monotonic,
-    /// When this broker leaves the metadata's Raft group at the latest, even if its disk hangs. Until then a leader would
-    /// keep the other members from electing a new one.
-    pub group_exit_at: Monotonic,
-    pub stage: StopStage,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum StopStage {
-    /// Requests in flight are answered, and the logs stop.
-    Answering,
-    /// The connections are being closed.
-    Disconnecting,
-    /// `Effect::Stopped` was ordered.
-    Stopped,
-}
-
-impl Lifecycle {
-    pub fn is_stopping(&self) -> bool {
-        matches!(self.shutdown, Shutdown::Stopping(_))
-    }
-
-    /// Whether this broker transfers its leaderships before it stops.
-    pub fn is_transferring(&self) -> bool {
-        matches!(self.shutdown, Shutdown::Transferring { .. })
-    }
-
-    pub fn stopping(&self) -> Option<&Stopping> {
-        match &self.shutdown {
-            Shutdown::Stopping(stopping) => Some(stopping),
-            _ => None,
-        }
-    }
-
-    pub fn stopping_mut(&mut self) -> Option<&mut Stopping> {
-        match &mut self.shutdown {
-            Shutdown::Stopping(stopping) => Some(stopping),
-            _ => None,
-        }
-    }
-
-    /// Whether this broker must lead nothing: it is shutting down, draining or removed.
-    pub fn must_not_lead(&self, cx: &Cx<'_>) -> bool {
-        let (state, me) = (cx.view.state(), cx.config.broker);
-        self.is_transferring() || state.is_draining(me) || state.is_removed(me)
-    }
-}
 
 impl Parts {
-    pub(crate) fn on_start(&mut self, cx: &mut Cx<'_>) {
-        self.lifecycle.started_at = Some(cx.now.monotonic);
+    pub(super) fn on_start(&mut self, cx: &mut Cx<'_>) {
+        self.lifecycle.on_start(cx.now.monotonic);
         if cx.config.shard == ShardId(0) {
             self.controller = Some(Controller::new(cx.config));
             self.make_lane(cx, LaneId::METADATA, DirectoryId(0), false);
@@ -119,46 +44,48 @@ impl Parts {
             // The metadata arrived before `Event::Start`.
             self.make_lanes(cx);
             let view = std::mem::take(cx.view);
-            self.lifecycle.has_view = false;
+            self.lifecycle.set_has_view(false);
             self.on_view(cx, view);
         }
     }
 
     /// Reports once that connections are welcome, when recovery has ended on all lanes.
-    pub(crate) fn check_ready(&mut self, cx: &mut Cx<'_>) {
-        if self.lifecycle.is_ready || self.lifecycle.started_at.is_none() {
+    pub(super) fn check_ready(&mut self, cx: &mut Cx<'_>) {
+        if self.lifecycle.is_ready() || !self.lifecycle.is_started() {
             return;
         }
         if cx.config.is_clustered() {
             // In a cluster, brokers must be able to connect before a leader exists, and thus before there is a view.
             let is_recovered = |lane: &Lane| lane.state != LaneState::Recovering;
             if self.controller.is_none() || self.lanes.iter().next().is_some_and(is_recovered) {
-                self.lifecycle.is_ready = true;
+                self.lifecycle.on_ready();
                 cx.effects.push(Effect::Ready);
             }
             return;
         }
-        if !self.lifecycle.has_view {
+        if !self.lifecycle.has_view() {
             return;
         }
-        let is_known = self.lifecycle.are_lanes_created || cx.view.is_incomplete();
+        let is_known = self.lifecycle.are_lanes_created() || cx.view.is_incomplete();
         let is_recovered = self.lanes.iter().all(|lane| lane.state != LaneState::Recovering);
         if is_known && is_recovered {
-            self.lifecycle.is_ready = true;
+            self.lifecycle.on_ready();
             cx.effects.push(Effect::Ready);
         }
     }
 
     /// Applies new metadata: adds and removes lanes and partitions, and reports the version to shard 0.
-    pub(crate) fn on_view(&mut self, cx: &mut Cx<'_>, view: Arc<View>) {
+    pub(super) fn on_view(&mut self, cx: &mut Cx<'_>, view: Arc<View>) {
         let version = view.version();
-        let is_first = !self.lifecycle.has_view;
-        let is_news = view.is_incomplete() || view.is_self_removed() && !cx.view.is_self_removed();
-        if !is_first && version <= cx.view.version() && !is_news {
+        let is_first = !self.lifecycle.has_view();
+        // These two kinds of view carry no new version.
+        let is_change_of_state =
+            view.is_incomplete() || view.is_self_removed() && !cx.view.is_self_removed();
+        if !is_first && version <= cx.view.version() && !is_change_of_state {
             return;
         }
         cx.counters.views_applied += 1;
-        self.lifecycle.has_view = true;
+        self.lifecycle.set_has_view(true);
         let old = std::mem::replace(cx.view, view);
         if cx.config.shard == ShardId(0)
             && let Some(own) = cx.view.broker(cx.config.broker)
@@ -185,28 +112,27 @@ impl Parts {
         self.apply_view_to_lanes(cx, &lanes);
         self.groups.on_view(&new, cx.now.monotonic);
         if new.is_self_removed() && !old.is_self_removed() {
-            self.connections.must_disconnect_clients = true;
+            self.connections.dismiss_clients();
         }
         if cx.config.shard != ShardId(0) {
-            let message = Box::new(ShardMessage::ViewApplied { version });
-            cx.effects.push(Effect::SendToShard { to: ShardId(0), message });
+            cx.send_to_shard(ShardId(0), ShardMessage::ViewApplied { version });
         }
     }
 
     /// Whether the lanes still have to be created.
-    pub(crate) fn lanes_are_due(&self) -> bool {
+    pub(super) fn lanes_are_due(&self) -> bool {
         let own = usize::from(self.controller.is_some());
-        self.lifecycle.started_at.is_some()
+        self.lifecycle.is_started()
             && self.lanes.len() == own
-            && !self.lifecycle.are_lanes_created
+            && !self.lifecycle.are_lanes_created()
     }
 
     /// Creates the lanes with a replica on this shard, and starts their recovery.
-    pub(crate) fn make_lanes(&mut self, cx: &mut Cx<'_>) {
+    pub(super) fn make_lanes(&mut self, cx: &mut Cx<'_>) {
         if cx.view.state().lanes().is_empty() {
             return;
         }
-        self.lifecycle.are_lanes_created = true;
+        self.lifecycle.on_lanes_created();
         let view = std::sync::Arc::clone(cx.view);
         for record in view.lanes_of(cx.config.shard, cx.config.shards) {
             let Some(replica) = record.replica_in_any_set(view.me()) else { continue };
@@ -215,7 +141,7 @@ impl Parts {
         }
     }
 
-    pub(crate) fn make_lane(
+    pub(super) fn make_lane(
         &mut self,
         cx: &mut Cx<'_>,
         id: LaneId,
@@ -226,7 +152,7 @@ impl Parts {
         let mut config = log_config(cx.config, id, directory, owner);
         config.replicated = is_replicated;
         let mut log = Log::new(config, Random::new(cx.random.next_u64()));
-        log.pause_cleaning(self.space.is_cleaner_paused);
+        log.pause_cleaning(self.space.is_cleaner_paused());
         if directory.0 < cx.config.directories {
             log.start(&mut cx.io());
         } else {
@@ -235,14 +161,14 @@ impl Parts {
         }
         self.lanes.push(Lane::new(id, log));
         if is_replicated {
-            self.open_replica(cx, usize::from(owner));
+            self.lanes[usize::from(owner)].open_replica(cx, usize::from(owner));
         }
     }
 
     /// Compares the lanes here with the replica sets in the view.
-    pub(crate) fn apply_lane_assignment(&mut self, cx: &mut Cx<'_>) {
+    pub(super) fn apply_lane_assignment(&mut self, cx: &mut Cx<'_>) {
         // Metadata that is not completely readable may be outdated.
-        if !self.lifecycle.are_lanes_created
+        if !self.lifecycle.are_lanes_created()
             || self.lifecycle.is_stopping()
             || cx.view.is_incomplete()
         {
@@ -261,12 +187,12 @@ impl Parts {
         for record in view.lanes_of(cx.config.shard, cx.config.shards) {
             let Some(replica) = record.replica_in_any_set(me) else { continue };
             // A lane can only return after its old files are closed.
-            let is_open = |it: &crate::lanes::lane::Lane| it.id == record.id && !it.is_closed();
+            let is_open = |lane: &Lane| lane.id == record.id && !lane.is_closed();
             // Nothing is written to a directory after a failure.
-            let has_failed = |it: &crate::lanes::lane::Lane| {
-                it.log.config().directory == replica.directory && it.state == LaneState::Failed
+            let has_failed = |lane: &Lane| {
+                lane.log.config().directory == replica.directory && lane.state == LaneState::Failed
             };
-            let is_free = !self.lanes.iter().any(|it| is_open(it) || has_failed(it));
+            let is_free = !self.lanes.iter().any(|lane| is_open(lane) || has_failed(lane));
             if self.lanes.index_of(record.id).is_none() && is_free {
                 cx.counters.lanes_adopted += 1;
                 self.make_lane(cx, record.id, replica.directory, record.is_replicated());
@@ -291,8 +217,8 @@ impl Parts {
         }
         let target = &mut self.lanes[lane];
         target.is_busy = false;
-        if let Some(seat) = &mut target.replica_context {
-            seat.discard_pending(cx.memory);
+        if let Some(context) = &mut target.replica_context {
+            context.discard_pending(cx.memory);
         }
         if !matches!(target.state, LaneState::Failed | LaneState::Stopped) {
             target.log.stop(&mut cx.io());
@@ -300,24 +226,22 @@ impl Parts {
         self.lanes.close_votes_of_removed(cx);
     }
 
-    pub(crate) fn on_stop(&mut self, cx: &mut Cx<'_>) {
-        if !matches!(self.lifecycle.shutdown, Shutdown::No) {
+    pub(super) fn on_stop(&mut self, cx: &mut Cx<'_>) {
+        if !self.lifecycle.begin_transfers(cx.now.monotonic) {
             return;
         }
-        let until = cx.now.monotonic + Nanos::from_millis(STOP_DRAIN_MS);
-        self.lifecycle.shutdown = Shutdown::Transferring { until };
         self.offer_transfers(cx);
         self.progress_controlled_shutdown(cx);
     }
 
     /// Stops the broker once it leads nothing any more, or when the time is up. Returns whether that happened now.
-    pub(crate) fn progress_controlled_shutdown(&mut self, cx: &mut Cx<'_>) -> bool {
-        let Shutdown::Transferring { until } = self.lifecycle.shutdown else { return false };
-        let has_others = self.connections.links.links_up() > 0;
+    pub(super) fn progress_controlled_shutdown(&mut self, cx: &mut Cx<'_>) -> bool {
+        let Some(until) = self.lifecycle.transfers_until() else { return false };
+        let has_others = self.connections.links().links_up() > 0;
         let leads = leads_lanes(cx) || cx.config.is_clustered() && self.is_leading_metadata();
-        // All shards stop together, when shard 0 says so.
-        let is_told = cx.config.is_clustered() && cx.config.shard != ShardId(0);
-        if cx.now.monotonic < until && (is_told || has_others && leads) {
+        // All shards stop together, on a message of shard 0.
+        let follows_shard_zero = cx.config.is_clustered() && cx.config.shard != ShardId(0);
+        if cx.now.monotonic < until && (follows_shard_zero || has_others && leads) {
             return false;
         }
         self.stop_now(cx);
@@ -325,13 +249,13 @@ impl Parts {
     }
 
     /// Ends the controlled shutdown, and begins to stop.
-    pub(crate) fn stop_now(&mut self, cx: &mut Cx<'_>) {
+    pub(super) fn stop_now(&mut self, cx: &mut Cx<'_>) {
         if self.lifecycle.is_stopping() {
             return;
         }
         if cx.config.shard == ShardId(0) {
-            for to in (1..cx.config.shards).map(ShardId) {
-                cx.effects.push(Effect::SendToShard { to, message: Box::new(ShardMessage::Stop) });
+            for shard in cx.other_shards() {
+                cx.send_to_shard(shard, ShardMessage::Stop);
             }
         }
         self.begin_stop(cx);
@@ -340,19 +264,11 @@ impl Parts {
     fn begin_stop(&mut self, cx: &mut Cx<'_>) {
         // Acceptances since the last turn still reach the log.
         self.run_queues(cx);
-        let deadline = cx.now.monotonic + Nanos::from_millis(STOP_GRACE_MS);
-        let group_exit_at = match cx.config.is_clustered() {
-            true => cx.now.monotonic + Nanos::from_millis(STOP_METADATA_GROUP_MS),
-            false => deadline,
-        };
-        self.lifecycle.shutdown =
-            Shutdown::Stopping(Stopping { deadline, group_exit_at, stage: StopStage::Answering });
+        self.lifecycle.begin_stop(cx);
         if let Some(mut controller) = self.controller() {
             controller.answer_applied_changes(cx);
         }
-        for id in self.fetches.jobs.ids().collect::<Vec<_>>() {
-            self.fetches.force_complete_fetch(id);
-        }
+        self.fetches.force_complete_all();
         for lane in self.lanes.iter_mut() {
             // Producers that wait for space are refused now.
             lane.is_busy = false;
@@ -361,7 +277,7 @@ impl Parts {
     }
 
     /// Advances the stop as far as possible in this step.
-    pub(crate) fn progress_stop(&mut self, cx: &mut Cx<'_>) {
+    pub(super) fn progress_stop(&mut self, cx: &mut Cx<'_>) {
         let Some(stopping) = self.lifecycle.stopping() else { return };
         let is_late = cx.now.monotonic >= stopping.deadline;
         let must_exit_group = cx.now.monotonic >= stopping.group_exit_at;
@@ -369,38 +285,39 @@ impl Parts {
         if stage == StopStage::Stopped {
             return;
         }
-        self.stop_controller(cx, must_exit_group);
-        let are_logs_stopped =
-            self.lanes.iter().all(|lane| lane.state == LaneState::Stopped) && self.close_votes(cx);
+        if let Some(mut handler) = self.controller() {
+            handler.stop(cx, must_exit_group);
+        }
+        let are_logs_stopped = self.lanes.iter().all(|lane| lane.state == LaneState::Stopped)
+            && self.lanes.close_votes(cx);
         let is_answered = self.forwards.is_empty()
-            && self.fetches.jobs.is_empty()
+            && self.fetches.is_empty()
             && self.lanes.iter().all(|lane| lane.waiting.is_empty())
-            && self.controller.as_ref().is_none_or(|keeper| keeper.is_idle());
+            && self.controller.as_ref().is_none_or(|controller| controller.is_idle());
         // A hanging disk never completes its operations. Clients are disconnected at the deadline, so that they turn to
         // other brokers.
         if stage == StopStage::Answering && (are_logs_stopped && is_answered || is_late) {
             stage = StopStage::Disconnecting;
-            for conn in self.connections.sessions.conns().collect::<Vec<Conn>>() {
-                self.connections.close(cx, conn, true);
-            }
+            self.connections.close_all(cx);
         }
-        let is_alone = self.connections.sessions.count() == 0 || is_late;
+        let is_alone = self.connections.count() == 0 || is_late;
         if stage == StopStage::Disconnecting && are_logs_stopped && is_alone {
             stage = StopStage::Stopped;
             cx.effects.push(Effect::Stopped);
         }
-        if let Some(stopping) = self.lifecycle.stopping_mut() {
-            stopping.stage = stage;
-        }
+        self.lifecycle.set_stop_stage(stage);
     }
 
     /// Disconnects clients after the removal of this broker, so that they reconnect to other brokers. Requests in
     /// progress are answered first, and no new ones are accepted.
-    pub(crate) fn disconnect_clients(&mut self, cx: &mut Cx<'_>) {
-        if !self.connections.must_disconnect_clients || !self.forwards.is_empty() {
+    pub(super) fn disconnect_clients(&mut self, cx: &mut Cx<'_>) {
+        let is_answered = || {
+            self.forwards.is_empty()
+                && self.controller.as_ref().is_none_or(|controller| !controller.has_callers())
+        };
+        if !self.connections.are_clients_dismissed() || !is_answered() {
             return;
         }
-        self.connections.must_disconnect_clients = false;
         if self.controller.is_some() {
             let broker = cx.config.broker;
             tracing::error!(
@@ -408,18 +325,6 @@ impl Parts {
                 "this broker was removed from the cluster: disconnecting clients; its broker id cannot be reused"
             );
         }
-        for conn in self.connections.sessions.conns().collect::<Vec<_>>() {
-            let session = self.connections.sessions.get(conn);
-            if session.is_some_and(|it| it.role == crate::wire::session::Role::Client) {
-                self.connections.close(cx, conn, true);
-            }
-        }
+        self.connections.close_clients(cx);
     }
-}
-
-/// Whether this broker leads any lane with followers, according to the view.
-pub(crate) fn leads_lanes(cx: &Cx<'_>) -> bool {
-    let me = Some(cx.config.broker);
-    let lanes = cx.view.state().lanes();
-    lanes.iter().any(|lane| lane.is_replicated() && lane.leader_id() == me)
 }

@@ -1,7 +1,305 @@
-//! The wiring: passes each event to the owners that it concerns.
+//! The wiring: [`Parts`] has all owners of a shard's state, and passes each event to those that it concerns.
+//!
+//! Only this folder sees all owners. It decides little by itself: it calls them in the right order.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `receive` | the loop over the frames of a connection |
+//! | `dispatch` | the one way in for requests |
+//! | `finish_step` | the end of each step: events of the logs, fetches, sends, the next deadline |
+//! | `replication`, `damage` | inputs and orders of the lanes' replicas |
+//! | `controller`, `links` | the metadata, and other brokers |
+//! | `lifecycle` | start, new views, stop |
+//! | `observe`, `test_access` | what health and tests see of a shard |
 
-pub mod finish_step;
-pub mod lifecycle;
-pub mod observe;
-pub mod receive;
+mod controller;
+mod damage;
+mod dispatch;
+mod finish_step;
+mod lifecycle;
+mod links;
+mod observe;
+mod receive;
+mod replication;
 pub mod test_access;
+
+use corelog_api::{Caller, Request};
+use corelog_base::io::disk::{DiskDone, OpId};
+use corelog_log::OpIds;
+use corelog_protocol::ids::ShardId;
+
+use crate::Cx;
+use crate::admin::space::DiskSpace;
+use crate::admin::status::Counters;
+use crate::cluster::{Controller, ControllerHandler};
+use crate::data::assignment::Assignment;
+use crate::data::delete_records::{Deletion, DeletionHandler};
+use crate::data::fetch::{FetchHandler, Fetches};
+use crate::data::offsets::{OffsetsHandler, OffsetsJobs};
+use crate::data::produce::ProduceHandler;
+use crate::hosted::groups::{Groups, GroupsHandler};
+use crate::hosted::queues::{Queues, QueuesHandler};
+use crate::lanes::Lanes;
+use crate::lanes::batch::KeyCheck;
+use crate::lanes::partitions::Partitions;
+use crate::lanes::replication::lane_of_vote;
+use crate::observe::health::HealthExchange;
+use crate::observe::recorder::Recorder;
+use crate::route::{FanOuts, Forwards};
+use crate::step::event::Event;
+use crate::step::lifecycle::Lifecycle;
+use crate::step::message::ShardMessage;
+use crate::step::timers::{Tick, Timers};
+use crate::wire::Connections;
+
+/// The owners of a shard's state. Passes each event to its handler.
+#[derive(Default)]
+pub(crate) struct Parts {
+    lifecycle: Lifecycle,
+    connections: Connections,
+    lanes: Lanes,
+    partitions: Partitions,
+    fetches: Fetches,
+    offsets: OffsetsJobs,
+    deletions: Vec<Deletion>,
+    space: DiskSpace,
+    health: HealthExchange,
+    keys: KeyCheck,
+    recorder: Recorder,
+    groups: Groups,
+    queues: Queues,
+    /// Requests with parts on several shards.
+    fan_outs: FanOuts,
+    /// Requests to other shards that are not answered yet.
+    forwards: Forwards,
+    /// Takes part in the metadata's Raft group. Only on shard 0.
+    controller: Option<Controller>,
+    timers: Timers,
+}
+
+impl Parts {
+    /// Borrows what produce requests may change.
+    fn produce(&mut self) -> ProduceHandler<'_> {
+        ProduceHandler {
+            keys: &mut self.keys,
+            recorder: &mut self.recorder,
+            queues: &mut self.queues,
+            groups: &self.groups,
+            connections: &mut self.connections,
+            lanes: &mut self.lanes,
+            partitions: &mut self.partitions,
+            fetches: &mut self.fetches,
+        }
+    }
+
+    /// Borrows what fetches may change.
+    fn reads(&mut self) -> FetchHandler<'_> {
+        FetchHandler {
+            lifecycle: &self.lifecycle,
+            connections: &mut self.connections,
+            lanes: &mut self.lanes,
+            partitions: &mut self.partitions,
+            fetches: &mut self.fetches,
+        }
+    }
+
+    fn offsets(&mut self) -> OffsetsHandler<'_> {
+        OffsetsHandler {
+            connections: &mut self.connections,
+            lanes: &mut self.lanes,
+            partitions: &self.partitions,
+            offsets: &mut self.offsets,
+        }
+    }
+
+    fn deletions(&mut self) -> DeletionHandler<'_> {
+        DeletionHandler {
+            connections: &mut self.connections,
+            lanes: &mut self.lanes,
+            partitions: &self.partitions,
+            groups: &self.groups,
+            waiting: &mut self.deletions,
+        }
+    }
+
+    /// Borrows what group requests may change.
+    fn groups(&mut self) -> GroupsHandler<'_> {
+        GroupsHandler {
+            groups: &mut self.groups,
+            connections: &mut self.connections,
+            lanes: &mut self.lanes,
+            partitions: &self.partitions,
+        }
+    }
+
+    /// Borrows what queue requests may change.
+    fn queues(&mut self) -> QueuesHandler<'_> {
+        QueuesHandler {
+            queues: &mut self.queues,
+            connections: &mut self.connections,
+            lanes: &mut self.lanes,
+            partitions: &self.partitions,
+            groups: &self.groups,
+        }
+    }
+
+    /// Borrows what changes when partitions come and go.
+    fn assignment(&mut self) -> Assignment<'_> {
+        Assignment {
+            lanes: &mut self.lanes,
+            partitions: &mut self.partitions,
+            fetches: &mut self.fetches,
+        }
+    }
+
+    fn counters(&self) -> Counters<'_> {
+        Counters {
+            lifecycle: &self.lifecycle,
+            connections: &self.connections,
+            queues: &self.queues,
+            groups: &self.groups,
+            lanes: &self.lanes,
+            partitions: &self.partitions,
+            fetches: &self.fetches,
+            recorder: &self.recorder,
+        }
+    }
+
+    /// Borrows what requests to the controller may change. `None` on all shards but 0.
+    fn controller(&mut self) -> Option<ControllerHandler<'_>> {
+        Some(ControllerHandler {
+            lifecycle: &self.lifecycle,
+            connections: &mut self.connections,
+            lanes: &mut self.lanes,
+            controller: self.controller.as_mut()?,
+        })
+    }
+
+    /// Handles one event, and everything that follows from it.
+    #[inline]
+    pub(crate) fn step(&mut self, cx: &mut Cx<'_>, event: Event) {
+        self.on_event(cx, event);
+        self.finish_step(cx);
+    }
+
+    fn on_event(&mut self, cx: &mut Cx<'_>, event: Event) {
+        match event {
+            Event::Start => self.on_start(cx),
+            Event::Opened { conn, peer } => self.on_opened(cx, conn, peer),
+            Event::Dialed { dial, conn } => {
+                self.connections.on_dialed(cx, dial, conn, self.lifecycle.is_stopping())
+            }
+            Event::DialRefused { dial } => self.on_dial_refused(cx, dial),
+            Event::Received { conn, piece } => self.on_received(cx, conn, piece),
+            Event::Sent { conn } => self.connections.on_sent(conn),
+            Event::Closed { conn } => self.on_closed(cx, conn),
+            Event::Disk { op, done } => self.on_disk(cx, op, done),
+            Event::FromShard { from, message } => self.on_shard_message(cx, from, *message),
+            Event::AddressesResolved { brokers } => self.on_addresses_resolved(cx, &brokers),
+            Event::DirectoriesAged { age } => cx.config.age = age,
+            Event::HealthReported { report } => self.connections.broadcast_health(cx, &report),
+            Event::HealthEvaluated { reply } => self.health.on_evaluated(cx.now.monotonic, reply),
+            Event::SpaceMeasured { free_bytes } => {
+                self.space.on_measured(cx, &self.lanes, free_bytes)
+            }
+            Event::CoreSampled(sample) => self.recorder.on_core_sampled(cx.now.monotonic, sample),
+            Event::Turn => self.on_turn(cx),
+            Event::Woken => self.on_woken(cx),
+            Event::Stop => self.on_stop(cx),
+        }
+    }
+
+    fn on_disk(&mut self, cx: &mut Cx<'_>, op: OpId, done: DiskDone) {
+        // The number of an order names the lane whose log or vote file gave it.
+        if let Some(lane) = lane_of_vote(OpIds::owner(op)) {
+            return self.on_vote_disk(cx, lane, done);
+        }
+        let owner = usize::from(OpIds::owner(op));
+        let lane = &mut self.lanes[owner];
+        lane.log.on_disk(&mut cx.io(), op, done);
+    }
+
+    /// Handles `Event::Turn`: the driver has delivered all I/O that was ready. Queues run, connections that had used up
+    /// their share continue, and each log writes the batches that it has gathered.
+    fn on_turn(&mut self, cx: &mut Cx<'_>) {
+        cx.counters.turns += 1;
+        self.timers.on_turn();
+        // The queues go first, so that waiting producers cannot keep a busy log from their journal.
+        self.run_queues(cx);
+        self.resume_waiting(cx);
+        for lane in self.lanes.iter_mut() {
+            lane.on_turn(cx.now.monotonic);
+            lane.log.on_turn(&mut cx.io());
+        }
+    }
+
+    fn on_woken(&mut self, cx: &mut Cx<'_>) {
+        let now = cx.now.monotonic;
+        self.timers.on_woken();
+        self.fetches.expire(now);
+        for lane in 0..self.lanes.len() {
+            self.lanes[lane].log.on_wake(&mut cx.io());
+            self.produce().expire_pending(cx, lane);
+        }
+        if self.timers.take_due(Tick::Metadata, now) {
+            self.tick_controller(cx);
+        }
+        if self.timers.take_due(Tick::Replicas, now) {
+            self.tick_replicas(cx);
+        }
+        if self.timers.take_due(Tick::Connections, now) {
+            for lane in 0..self.lanes.len() {
+                self.expire_waiting(cx, lane);
+            }
+            self.connections.on_tick(cx);
+        }
+    }
+
+    fn on_shard_message(&mut self, cx: &mut Cx<'_>, from: ShardId, message: ShardMessage) {
+        match message {
+            ShardMessage::Request { token, request } => {
+                cx.counters.requests_adopted += u64::from(!matches!(request, Request::Admin(_)));
+                // A forwarded batch waits in its lane, so the flow is always `Done`.
+                self.dispatch(cx, Caller::Shard { shard: from, token }, request);
+            }
+            ShardMessage::Reply { token, result } => {
+                self.forwards.on_reply(cx, &mut self.connections, from, token, result);
+                self.merge_parts(cx);
+            }
+            ShardMessage::Finish { token } => {
+                self.finish_early(cx, Caller::Shard { shard: from, token })
+            }
+            ShardMessage::PayloadTaken { bytes } => cx.release(bytes),
+            ShardMessage::Propose(change) => self.on_change(cx, Caller::Broker, change),
+            ShardMessage::View(view) => self.on_view(cx, view),
+            ShardMessage::ViewApplied { version } => self.on_view_applied(cx, from, version),
+            ShardMessage::LaneReport(report) => self.report_lane(cx, report),
+            ShardMessage::Stop => self.stop_now(cx),
+            ShardMessage::DirectoryFailed { directory } => self.lanes.fail_directory(directory),
+        }
+    }
+
+    pub(crate) fn is_leading_metadata(&self) -> bool {
+        self.controller.as_ref().is_some_and(Controller::is_leading)
+    }
+
+    pub(crate) fn lanes(&self) -> &Lanes {
+        &self.lanes
+    }
+
+    pub(crate) fn connections(&self) -> &Connections {
+        &self.connections
+    }
+
+    /// Whether no request is in flight.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.fetches.is_empty()
+            && self.offsets.is_empty()
+            && self.deletions.is_empty()
+            && self.fan_outs.is_empty()
+            && self.forwards.is_empty()
+            && self.connections.open_request_count() == 0
+            && self.controller.as_ref().is_none_or(|controller| !controller.has_callers())
+            && self.lanes.iter().all(|lane| lane.pending.is_empty())
+    }
+}

@@ -11,9 +11,10 @@ use corelog_health::observation::{ClusterFacts, Depth, Follower, Inventory, Obse
 use corelog_health::report::{Fault, Membership};
 use corelog_protocol::ids::{BrokerId, LaneId};
 
+use super::Parts;
 use crate::lanes::lane::{Lane, LaneState};
 use crate::step::effect::Effects;
-use crate::{Cx, Parts, Shard};
+use crate::{Cx, Shard};
 
 /// A follower answers several heartbeats in this time.
 const FOLLOWER_SILENCE: Nanos = Nanos::from_secs(2);
@@ -45,7 +46,8 @@ impl Shard {
                 partitions.extend(parts.lanes[at].log.live_partitions());
             }
         }
-        if parts.controller.as_ref().is_some_and(|it| it.has_failed()) && !cx.view.is_self_removed()
+        if parts.controller.as_ref().is_some_and(|controller| controller.has_failed())
+            && !cx.view.is_self_removed()
         {
             observation.faults.push(Fault::LogFailed { lane: LaneId::METADATA, directory: 0 });
         }
@@ -61,8 +63,12 @@ impl Shard {
     pub fn status(&mut self, now: Now, memory: &mut dyn Memory) -> Vec<(String, u64)> {
         let mut effects = Effects::default();
         let (parts, cx) = &self.split(now, memory, &mut effects);
-        let counters = parts.counters();
-        counters.select(cx, "").names.into_iter().zip(counters.values(cx)).collect()
+        let status = parts.counters().status(cx, "");
+        status
+            .names
+            .into_iter()
+            .zip(status.shards.into_iter().flat_map(|shard| shard.values))
+            .collect()
     }
 }
 
@@ -72,9 +78,9 @@ impl Parts {
         let is_forming = state.lanes().is_empty();
         let configured = cx.config.cluster_brokers.iter().copied().filter(|_| is_forming);
         let mut brokers: BTreeMap<_, _> = configured.collect();
-        brokers.extend(state.brokers().map(|it| (it.id, Some(it.address))));
+        brokers.extend(state.brokers().map(|broker| (broker.id, Some(broker.address))));
         brokers.insert(cx.config.broker, Some(cx.config.advertise));
-        let voters = controller.members().into_iter().flat_map(|it| it.voters.iter());
+        let voters = controller.members().into_iter().flat_map(|members| members.voters.iter());
         Some(ClusterFacts {
             now: cx.now,
             me: cx.config.broker,
@@ -87,8 +93,8 @@ impl Parts {
             brokers: brokers.into_iter().collect(),
             voters: voters.copied().filter_map(broker_of).collect(),
             knows_controller: controller.knows_leader(),
-            linked: self.connections.links.brokers_up(),
-            reports: std::mem::take(&mut self.health.inbox).into_iter().collect(),
+            linked: self.connections.links().brokers_up(),
+            reports: self.health.take_reports().collect(),
         })
     }
 }
@@ -116,8 +122,8 @@ fn observe_lane(lane: &mut Lane, me: BrokerId, now: Monotonic, into: &mut Observ
             durable_end: Some(lane.log.durable_end()),
         });
     }
-    let leader = lane.leader().filter(|it| it.is_serving());
-    for follower in leader.into_iter().flat_map(|it| it.voting_followers()) {
+    let leader = lane.leader().filter(|leader| leader.is_serving());
+    for follower in leader.into_iter().flat_map(|leader| leader.voting_followers()) {
         let is_in_contact =
             !follower.is_probing() && now < follower.last_contact + FOLLOWER_SILENCE;
         into.followers.push(Follower {

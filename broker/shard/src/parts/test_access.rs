@@ -51,18 +51,17 @@ impl Shard {
                 return true;
             }
             Intervention::SendLaneMessage { to, control, payload } => {
-                let slot = copy_to_pool(cx.memory, payload).slot;
+                let slot = cx.memory.copy_in(payload).slot;
                 let half = payload.len() / 2;
                 let pieces =
                     [Piece::new(slot, 0, half), Piece::new(slot, half, payload.len() - half)];
                 let pieces = if payload.is_empty() { &[] } else { &pieces[..] };
-                let kind = corelog_protocol::frame::FrameKind::PeerLane;
-                is_sent = parts.connections.send_peer(cx, to, ShardId(0), kind, control, pieces);
+                is_sent = parts.connections.send_lane_message(cx, to, ShardId(0), control, pieces);
                 cx.memory.release(slot);
             }
             Intervention::ReceiveLaneMessage { from, control, payload } => {
-                let piece = copy_to_pool(cx.memory, payload);
-                _ = parts.on_lane_message(cx, from, ShardId(0), control, piece);
+                let piece = cx.memory.copy_in(payload);
+                parts.on_lane_message(cx, from, ShardId(0), control, piece);
                 cx.memory.release(piece.slot);
             }
         }
@@ -98,16 +97,10 @@ impl Shard {
 
     /// Whether a link to this broker is established.
     pub fn is_linked_to(&self, broker: BrokerId) -> bool {
-        self.parts.connections.links.brokers_up().contains(&broker)
+        self.parts.connections.links().brokers_up().contains(&broker)
     }
 
     fn lane_of(&self, partition: PartitionId) -> &Lane {
         &self.parts.lanes[usize::from(self.parts.partitions.get(partition).expect("served").lane)]
     }
-}
-
-fn copy_to_pool(memory: &mut dyn Memory, bytes: &[u8]) -> Piece {
-    let slot = memory.allocate(bytes.len().max(1));
-    memory.bytes_mut(slot)[..bytes.len()].copy_from_slice(bytes);
-    Piece::new(slot, 0, bytes.len())
 }

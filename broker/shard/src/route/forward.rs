@@ -1,185 +1,149 @@
-//! Requests for another shard of this broker: forwarded as a message, counted, and answered when the other shard has
-//! answered. Clients that know the cluster connect to the right shard and never need this.
+//! Forwards a request of any kind to another shard of this broker, and passes that shard's result on to the caller.
 //!
-//! Also dispatches all messages from other shards.
+//! The other shard dispatches the request with `Caller::Shard`, and replies exactly once.
 
-use corelog_base::io::connection::Conn;
+use corelog_api::refusal::OVERLOADED;
+use corelog_api::{
+    Batch, Caller, Callers, Payload, ProduceRequest, Refusal, Reply, Request, Token,
+};
 use corelog_base::io::jobs::{JobId, Jobs};
 use corelog_base::limits::FORWARDS_MAX;
 use corelog_protocol::ErrorCode;
-use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::{PartitionId, ShardId};
+use corelog_protocol::ids::ShardId;
+use corelog_protocol::message::{GroupRequest, QueueRequest};
 
+use super::CallerIndex;
+use super::fan_out::{REPORT_BYTES, is_report};
 use crate::Cx;
-use crate::admin::topics::AdminHandler;
-use crate::step::effect::Effect;
-use crate::step::message::{Answer, Refusal, ShardMessage, Token};
-use crate::wire::replies::RECOVERING;
+use crate::step::message::ShardMessage;
+use crate::wire::Connections;
 
-/// A request to another shard that is not answered yet.
-#[derive(Debug)]
-pub(crate) struct Forward {
-    pub shard: ShardId,
-    pub kind: ForwardKind,
-    /// Heap bytes of the message in flight.
-    pub held_bytes: usize,
-}
+/// Estimate of a forwarded request without its lists, in bytes.
+const REQUEST_BYTES: usize = 512;
 
-#[derive(Debug)]
-pub(crate) enum ForwardKind {
-    Produce {
-        conn: Conn,
-        correlation: u64,
-    },
-    Create {
-        conn: Conn,
-        correlation: u64,
-        name: Box<str>,
-    },
-    Alter {
-        conn: Conn,
-        correlation: u64,
-        name: Box<str>,
-    },
-    Delete {
-        conn: Conn,
-        correlation: u64,
-    },
-    Operate {
-        conn: Conn,
-        correlation: u64,
-    },
-    ClusterStatus {
-        conn: Conn,
-        correlation: u64,
-    },
-    DeleteRecords(crate::lanes::lane::ReplyTarget),
-    /// Part of a fan-out. `places`: indexes of its items in the client's request.
-    Part {
-        gather: JobId,
-        places: Vec<u16>,
-    },
-}
-
-impl Cx<'_> {
-    /// The shard of this broker that serves a partition which is not served here.
-    pub(crate) fn forward_target(&self, partition: PartitionId) -> Result<ShardId, Refusal> {
-        match self.view.locate(partition, self.config.shards) {
-            Some(home) if home.broker != Some(self.view.me()) => Err(NOT_LEADER),
-            Some(home) if home.shard != self.config.shard => Ok(home.shard),
-            _ => Err(self.unknown_partition(partition)),
-        }
-    }
-
-    /// Why a partition that is not in this shard's table cannot be served.
-    pub(crate) fn unknown_partition(&self, partition: PartitionId) -> Refusal {
-        if self.view.is_incomplete() {
-            return METADATA_LOST;
-        }
-        // The metadata knows the partition, but this shard has not created its lanes yet.
-        if self.view.version() == 0 || self.view.locate(partition, self.config.shards).is_some() {
-            return RECOVERING;
-        }
-        Refusal::new(ErrorCode::UnknownPartition, "no such partition")
-    }
-
-    /// Whether the view contains everything decided before this broker started. That is so once the view contains the
-    /// registration of this process; until then, a topic missing here may exist.
-    pub(crate) fn is_view_caught_up(&self) -> bool {
-        if !self.config.is_clustered() {
-            return self.view.version() > 0;
-        }
-        let own = self.view.broker(self.config.broker);
-        own.is_some_and(|record| record.life == self.config.life)
-    }
-}
-
-/// Requests to other shards that are not answered yet.
+/// The requests to other shards that are not answered yet.
 #[derive(Debug, Default)]
-pub(crate) struct Forwards(Jobs<Forward>);
+pub(crate) struct Forwards {
+    jobs: Jobs<Forward>,
+    /// The requests that may wait on the other shard, and have not been told to finish.
+    waiting: CallerIndex,
+}
+
+#[derive(Debug)]
+struct Forward {
+    caller: Caller,
+    shard: ShardId,
+    /// Heap bytes of the request and of its reply, as far as they count against this shard's budget.
+    held_bytes: usize,
+}
 
 impl Forwards {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    pub fn is_empty(&self) -> bool {
+        self.jobs.is_empty()
     }
 
-    pub(crate) fn insert(&mut self, forward: Forward) -> JobId {
-        self.0.insert(forward)
-    }
-
-    pub(crate) fn remove(&mut self, id: JobId) -> Option<Forward> {
-        self.0.remove(id)
-    }
-
-    /// Sends a request to another shard. `None`: too many are in flight.
-    pub(crate) fn send(
+    /// Sends a request to another shard, or refuses it if too many are in flight.
+    pub fn send(
         &mut self,
         cx: &mut Cx<'_>,
-        forward: Forward,
-        message: impl FnOnce(Token) -> ShardMessage,
-    ) -> Option<Token> {
-        if self.0.len() >= FORWARDS_MAX {
-            return None;
+        connections: &mut Connections,
+        caller: Caller,
+        shard: ShardId,
+        request: Request,
+    ) {
+        assert!(shard != cx.config.shard, "a shard asks itself nothing");
+        let held_bytes = held_bytes(&request);
+        // The reply to a request that can be large is not waited for without room in the budget.
+        let needs_room =
+            matches!(request, Request::Produce(_) | Request::Group(_) | Request::Queue(_));
+        if self.jobs.len() >= FORWARDS_MAX || needs_room && !cx.can_hold(held_bytes) {
+            return connections.refuse(cx, caller, OVERLOADED);
         }
-        *cx.held_bytes += forward.held_bytes;
-        let to = forward.shard;
-        assert!(to != cx.config.shard, "a shard asks itself nothing");
-        let token = Token(self.insert(forward).pack());
-        cx.effects.push(Effect::SendToShard { to, message: Box::new(message(token)) });
-        Some(token)
+        cx.hold(held_bytes);
+        cx.counters.requests_forwarded += u64::from(!matches!(request, Request::Admin(_)));
+        let id = self.jobs.insert(Forward { caller, shard, held_bytes });
+        if matches!(request, Request::Fetch(_) | Request::Group(_) | Request::Queue(_)) {
+            self.waiting.insert(caller, id);
+        }
+        cx.send_to_shard(shard, ShardMessage::Request { token: Token(id.pack()), request });
+    }
+
+    /// Tells the other shards to stop waiting for these callers. They still reply.
+    pub fn finish_early(&mut self, cx: &mut Cx<'_>, callers: Callers) {
+        for id in self.waiting.jobs_of(callers) {
+            let Some(forward) = self.jobs.get(id) else { continue };
+            self.waiting.remove(forward.caller, id);
+            cx.send_to_shard(forward.shard, ShardMessage::Finish { token: Token(id.pack()) });
+        }
+    }
+
+    /// Another shard has answered.
+    pub fn on_reply(
+        &mut self,
+        cx: &mut Cx<'_>,
+        connections: &mut Connections,
+        from: ShardId,
+        token: Token,
+        mut result: Result<Reply, Refusal>,
+    ) {
+        let id = JobId::unpack(token.0);
+        let Some(forward) = self.jobs.remove(id) else { return };
+        self.waiting.remove(forward.caller, id);
+        cx.release(forward.held_bytes);
+        if let Ok(Reply::Fetched { partitions, payload: Payload::Copied(bytes) }) = &mut result
+            && !bytes.is_empty()
+        {
+            cx.send_to_shard(from, ShardMessage::PayloadTaken { bytes: bytes.len() });
+            // One commit can complete many forwarded fetches at once and exhaust the memory budget.
+            if !cx.can_hold(bytes.len()) {
+                *bytes = Vec::new();
+                for fetched in partitions.iter_mut().filter(|fetched| fetched.bytes > 0) {
+                    fetched.bytes = 0;
+                    fetched.error = Some(ErrorCode::Overloaded);
+                }
+            }
+        }
+        connections.reply(cx, forward.caller, result);
     }
 }
 
-pub(crate) const METADATA_LOST: Refusal =
-    Refusal::new(ErrorCode::StorageUnavailable, "the metadata of this broker cannot be read");
-
-/// Definite: the batch was not appended. Another broker leads the partition, or soon will.
-pub(crate) const NOT_LEADER: Refusal = Refusal {
-    code: ErrorCode::NotLeader,
-    retry_after_ms: corelog_base::limits::RETRY_AFTER_MS,
-    message: "this broker does not lead the partition",
-};
-
-impl AdminHandler<'_> {
-    /// Handles the controller's answer to a request that was recorded on shard 0 itself.
-    pub(crate) fn on_own_answer(&mut self, cx: &mut Cx<'_>, id: JobId, answer: Answer) {
-        let Some(forward) = self.forwards.remove(id) else { return };
-        *cx.held_bytes -= forward.held_bytes;
-        self.on_answer(cx, forward.kind, answer);
+/// Estimate of the heap bytes that a request needs while another shard has it.
+fn held_bytes(request: &Request) -> usize {
+    match request {
+        Request::Produce(ProduceRequest { batch: Batch::Forwarded(bytes), .. }) => bytes.len(),
+        Request::Produce(_) => unreachable!("a batch is copied before it is forwarded"),
+        Request::Fetch(fetch) => REQUEST_BYTES + fetch.partitions.len() * 96,
+        Request::Offsets(queries) => REQUEST_BYTES + queries.len() * 64,
+        Request::Group(request) => REQUEST_BYTES + group_list_bytes(request),
+        Request::Queue(request) => match &**request {
+            QueueRequest::Fetch(fetch) => {
+                REQUEST_BYTES
+                    + fetch
+                        .acks
+                        .iter()
+                        .map(|ack| size_of_val(ack) + ack.reason.len())
+                        .sum::<usize>()
+            }
+            _ => REQUEST_BYTES,
+        },
+        Request::Admin(request) if is_report(request) => REPORT_BYTES,
+        Request::Admin(_) | Request::DeleteRecords(_) => REQUEST_BYTES,
     }
+}
 
-    /// Answers a client after the controller has answered.
-    pub(crate) fn on_answer(&mut self, cx: &mut Cx<'_>, kind: ForwardKind, answer: Answer) {
-        match (kind, answer) {
-            (ForwardKind::Create { conn, correlation, name }, answer) => {
-                self.connections.end_request(conn);
-                self.on_created(cx, conn, correlation, &name, answer);
-            }
-            (ForwardKind::Alter { conn, correlation, name }, answer) => {
-                self.connections.end_request(conn);
-                self.on_altered(cx, conn, correlation, &name, answer);
-            }
-            (ForwardKind::Delete { conn, correlation }, Answer::Changed(id)) => {
-                self.connections.end_request(conn);
-                self.on_deleted(cx, conn, correlation, id);
-            }
-            (ForwardKind::Delete { conn, correlation }, Answer::Refused(refusal)) => {
-                self.connections.end_request(conn);
-                let kind = FrameKind::TopicDelete.to_wire();
-                self.connections.refuse_conn(cx, conn, correlation, kind, refusal);
-            }
-            (ForwardKind::Operate { conn, correlation }, answer) => {
-                self.connections.end_request(conn);
-                self.on_operated(cx, conn, correlation, answer);
-            }
-            (ForwardKind::ClusterStatus { conn, correlation }, answer) => {
-                self.connections.end_request(conn);
-                self.on_cluster_status_answer(cx, conn, correlation, answer);
-            }
-            (ForwardKind::DeleteRecords(origin), Answer::RecordsDeleted(outcome)) => {
-                self.connections.answer_deletion(cx, origin, outcome);
-            }
-            (kind, answer) => unreachable!("{kind:?} answered with {answer:?}"),
+fn group_list_bytes(request: &GroupRequest) -> usize {
+    let offsets = match request {
+        GroupRequest::Commit(commit) => &commit.offsets,
+        GroupRequest::Reset(reset) => &reset.offsets,
+        GroupRequest::Heartbeat(heartbeat) => {
+            let owned = heartbeat.owned.as_deref().map_or(0, size_of_val);
+            let subscription = heartbeat.subscription.iter();
+            return owned
+                + subscription
+                    .map(|topics| topics.bytes() + size_of_val(&topics.topics[..]))
+                    .sum::<usize>();
         }
-    }
+        _ => return 0,
+    };
+    offsets.iter().map(|offset| size_of_val(offset) + offset.text.len()).sum()
 }

@@ -1,4 +1,20 @@
-//! Takes a request to the shards that own its subject, and brings the replies back.
+//! Takes a request to the shards that own its subject, and brings the replies back. Clients that know the cluster
+//! connect to the right shard, and need this only for changes of the metadata and for reports.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `owner` | which shard serves a partition |
+//! | `forward` | one request to one other shard |
+//! | `fan_out` | a request with parts on several shards; `merge` joins their replies |
 
-pub mod fan_out;
-pub mod forward;
+mod caller_index;
+mod fan_out;
+mod forward;
+mod merge;
+mod owner;
+
+pub(crate) use caller_index::CallerIndex;
+pub(crate) use fan_out::{FanOuts, Merged, Part};
+pub(crate) use forward::Forwards;
+pub(crate) use merge::refused_offsets;
+pub(crate) use owner::{partition_owner, unknown_partition};

@@ -14,18 +14,31 @@ impl Cx<'_> {
     /// Whether the budget admits this many more bytes for a client.
     #[inline]
     pub fn can_hold(&self, bytes: usize) -> bool {
-        let held = self.memory.used_bytes() + *self.held_bytes;
-        if is_planted(Bug::BudgetIgnored) {
-            return true;
-        }
-        held.saturating_add(bytes) <= admitted_bytes(self.config.memory_bytes)
+        self.used_bytes().saturating_add(bytes) <= admitted_bytes(self.config.memory_bytes)
+            || is_planted(Bug::BudgetIgnored)
+    }
+
+    /// Counts heap bytes of a request against the budget, until [`Self::release`].
+    #[inline]
+    pub fn hold(&mut self, bytes: usize) {
+        *self.held_bytes += bytes;
+    }
+
+    #[inline]
+    pub fn release(&mut self, bytes: usize) {
+        *self.held_bytes -= bytes;
+    }
+
+    /// Bytes that count against the budget now.
+    #[inline]
+    pub fn used_bytes(&self) -> usize {
+        self.memory.used_bytes() + *self.held_bytes
     }
 
     /// Number of bytes that the budget still admits for clients.
     #[inline]
     pub fn room(&self) -> usize {
-        let held = self.memory.used_bytes() + *self.held_bytes;
-        admitted_bytes(self.config.memory_bytes).saturating_sub(held)
+        admitted_bytes(self.config.memory_bytes).saturating_sub(self.used_bytes())
     }
 }
 

@@ -7,10 +7,12 @@ use corelog_base::io::random::Random;
 use corelog_base::io::time::Now;
 use corelog_controller::view::View;
 use corelog_log::{Io, OpIds};
+use corelog_protocol::ids::ShardId;
 
 use super::config::ShardConfig;
 use super::counters::ShardCounters;
-use super::effect::Effects;
+use super::effect::{Effect, Effects};
+use super::message::ShardMessage;
 
 /// Everything that a handler may use without owning it: the arguments of `Shard::step`, and what all parts have in common.
 pub(crate) struct Cx<'a> {
@@ -33,5 +35,25 @@ impl Cx<'_> {
     /// The part that a log needs.
     pub fn io(&mut self) -> Io<'_> {
         Io { now: self.now, memory: self.memory, disk_queue: self.effects, ops: self.ops }
+    }
+
+    pub fn send_to_shard(&mut self, to: ShardId, message: ShardMessage) {
+        self.effects.push(Effect::SendToShard { to, message: Box::new(message) });
+    }
+
+    /// All shards of this broker but this one.
+    pub fn other_shards(&self) -> impl Iterator<Item = ShardId> + use<> {
+        let own = self.config.shard;
+        (0..self.config.shards).map(ShardId).filter(move |shard| *shard != own)
+    }
+
+    /// Whether the view contains everything decided before this broker started. That is so once the view contains the
+    /// registration of this process; until then, a topic missing here may exist.
+    pub fn is_view_caught_up(&self) -> bool {
+        if !self.config.is_clustered() {
+            return self.view.version() > 0;
+        }
+        let own = self.view.broker(self.config.broker);
+        own.is_some_and(|record| record.life == self.config.life)
     }
 }

@@ -4,30 +4,87 @@
 //! frame, a client that does not read) are counted in ticks of 1 s, only for the connections concerned. So an idle
 //! connection costs nothing, and a process that was paused does not time out its clients.
 
-use corelog_base::io::time::Monotonic;
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::limits::{GROUP_TICK_MS, REPLICA_TICK_MS, TICK_MS};
+
+use super::effect::Effect;
+use crate::Cx;
+
+/// Something that is done at intervals, for as long as there is a need.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Tick {
+    /// The timeouts of connections, and of batches that wait for space.
+    Connections,
+    /// The metadata's Raft group.
+    Metadata,
+    /// The replicas, which repeat messages that may have been lost.
+    Replicas,
+}
 
 #[derive(Debug)]
 pub(crate) struct Timers {
-    pub tick_at: Monotonic,
-    /// Next tick of the metadata's Raft group.
-    pub metadata_tick_at: Monotonic,
-    /// Next tick of the replicas, which repeat messages that may have been lost.
-    pub replica_tick_at: Monotonic,
+    /// When each kind of tick is due next, or `Monotonic::NEVER`.
+    ticks: [Monotonic; 3],
     /// Deadline that the driver knows.
-    pub wake_at: Monotonic,
+    wake_at: Monotonic,
     /// `Effect::Turn` was ordered, and its event has not come yet.
-    pub is_turn_requested: bool,
+    is_turn_requested: bool,
 }
 
 impl Default for Timers {
     fn default() -> Self {
-        let never = Monotonic(u64::MAX);
-        Self {
-            tick_at: never,
-            metadata_tick_at: never,
-            replica_tick_at: never,
-            wake_at: never,
-            is_turn_requested: false,
+        Self { ticks: [Monotonic::NEVER; 3], wake_at: Monotonic::NEVER, is_turn_requested: false }
+    }
+}
+
+impl Timers {
+    /// Schedules a tick one interval from now, unless it is scheduled already or not wanted.
+    #[inline]
+    pub fn schedule(&mut self, tick: Tick, now: Monotonic, is_wanted: impl FnOnce() -> bool) {
+        if self.ticks[tick as usize] == Monotonic::NEVER && is_wanted() {
+            let interval_ms = match tick {
+                Tick::Connections => TICK_MS,
+                Tick::Metadata => GROUP_TICK_MS,
+                Tick::Replicas => REPLICA_TICK_MS,
+            };
+            self.ticks[tick as usize] = now + Nanos::from_millis(interval_ms);
         }
+    }
+
+    /// Whether a tick is due. It counts once, however late it is: a process that was paused must not count the ticks
+    /// that it missed, and take other brokers for dead.
+    pub fn take_due(&mut self, tick: Tick, now: Monotonic) -> bool {
+        let is_due = now >= self.ticks[tick as usize];
+        if is_due {
+            self.ticks[tick as usize] = Monotonic::NEVER;
+        }
+        is_due
+    }
+
+    /// Reports the earliest of `deadline` and the ticks to the driver, if it is earlier than the one that the driver knows.
+    #[inline]
+    pub fn order_wake(&mut self, cx: &mut Cx<'_>, deadline: Monotonic) {
+        let at = self.ticks.into_iter().fold(deadline, Monotonic::min);
+        if at < self.wake_at {
+            self.wake_at = at;
+            cx.effects.push(Effect::Wake { at });
+        }
+    }
+
+    pub fn on_woken(&mut self) {
+        self.wake_at = Monotonic::NEVER;
+    }
+
+    /// Asks the driver for a turn, unless one is on its way or not wanted.
+    #[inline]
+    pub fn order_turn(&mut self, cx: &mut Cx<'_>, is_wanted: impl FnOnce() -> bool) {
+        if !self.is_turn_requested && is_wanted() {
+            self.is_turn_requested = true;
+            cx.effects.push(Effect::Turn);
+        }
+    }
+
+    pub fn on_turn(&mut self) {
+        self.is_turn_requested = false;
     }
 }

@@ -1,54 +1,180 @@
-//! Connections of a shard, and who of them has to be looked at: those with frames to send, with timeouts running, or
-//! waiting for their turn.
+//! [`Connections`]: opens and closes the connections of a shard, counts their timeouts, and sends what is queued on them.
 
 use std::collections::VecDeque;
 
 use corelog_base::io::connection::{Conn, RemoteAddr};
 use corelog_base::io::memory::Piece;
 use corelog_base::limits::{
-    FRAME_BYTES_PER_TICK_MIN, FRAME_TICKS_MAX, FRAMES_MALFORMED_MAX, FRAMES_UNSUPPORTED_MAX,
-    HELLO_TICKS_MAX, SEND_BYTES_MAX, SEND_TICKS_MAX,
+    FRAME_BYTES_PER_TICK_MIN, FRAME_TICKS_MAX, HELLO_TICKS_MAX, PEER_CONNECTIONS_RESERVED,
+    SEND_BYTES_MAX, SEND_TICKS_MAX,
 };
-use corelog_protocol::ErrorCode;
-use corelog_protocol::frame::{FrameError, FrameHeader, UnsupportedFrame};
+use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::message::Encoder;
 
 use super::links::Links;
+use super::session::outgoing::Outgoing;
+use super::session::{Role, Session};
 use super::warnings::Warnings;
+use super::{PartResult, PeerShard};
 use crate::Cx;
-use crate::parts::receive::Flow;
 use crate::step::effect::Effect;
-use crate::step::message::Refusal;
 use crate::wire::session::table::Sessions;
 use crate::wire::session::{Phase, Reading, Wait};
 
+/// All connections of a shard. Its methods are in the files of this folder, by subject.
 #[derive(Debug, Default)]
 pub(crate) struct Connections {
-    pub sessions: Sessions,
+    pub(super) sessions: Sessions,
     /// Connections that used up their share of a step, in the order in which they continue.
-    pub ready: VecDeque<Conn>,
+    pub(super) ready: VecDeque<Conn>,
     /// Connections with frames to send at the end of the step.
-    pub dirty: Vec<Conn>,
+    dirty: Vec<Conn>,
     /// Connections with a tick count to advance.
-    pub watched: Vec<Conn>,
+    watched: Vec<Conn>,
     /// This broker was removed from the cluster. Clients are disconnected once forwarded requests are answered.
-    pub must_disconnect_clients: bool,
-    pub encoder: Encoder,
+    are_clients_dismissed: bool,
+    /// Results of parts, until the step merges them into their fan-outs.
+    pub(super) part_results: VecDeque<PartResult>,
+    pub(super) encoder: Encoder,
     /// Links to the other brokers of the cluster.
-    pub links: Links,
-    pub warnings: Warnings,
+    pub(super) links: Links,
+    pub(super) warnings: Warnings,
+}
+
+/// What the rest of the shard has to do about a closed connection.
+pub(crate) enum Closed {
+    Quietly,
+    /// A client has left requests behind.
+    WithOpenRequests,
+    /// An established link to another broker is lost.
+    LinkLost(PeerShard),
 }
 
 impl Connections {
-    /// One of the connection's long-running requests is answered.
-    pub(crate) fn end_request(&mut self, conn: Conn) {
-        if let Some(session) = self.sessions.answerable(conn) {
-            session.requests -= 1;
+    /// Accepts a new connection, or closes it at once.
+    pub fn on_opened(&mut self, cx: &mut Cx<'_>, conn: Conn, peer: RemoteAddr, is_stopping: bool) {
+        // Clients must not use up the connections that other brokers need. Hosts of brokers get a few more, until the
+        // hello identifies the sender.
+        let reserved = match self.links.is_host_of_broker(cx, peer) {
+            true => PEER_CONNECTIONS_RESERVED,
+            false => 0,
+        };
+        // A few connections above the limit stay until their hello, whose answer tells the client the reason.
+        let spare = (cx.config.connections_max / 16).clamp(2, 64);
+        let is_full = self.is_at_connection_limit(cx, peer, reserved + spare);
+        if is_full {
+            self.report_connection_limit(cx, peer);
+        }
+        if is_full || is_stopping {
+            cx.counters.connections_refused += 1;
+            cx.effects.push(Effect::Close { conn, after_sends: false });
+            return;
+        }
+        cx.counters.connections_opened += 1;
+        self.sessions.insert(Session::new(conn, peer));
+        self.order_receive(cx, conn, None);
+        self.watch(conn);
+    }
+
+    /// Releases the buffers of a connection that the driver has closed.
+    pub fn on_closed(&mut self, cx: &mut Cx<'_>, conn: Conn) -> Closed {
+        let Some(mut session) = self.sessions.remove(conn) else { return Closed::Quietly };
+        cx.counters.connections_closed += 1;
+        if !is_planted(Bug::SlotLeaked) {
+            session.incoming.release(cx.memory);
+        }
+        session.outgoing.release(cx.memory);
+        match self.links.on_closed(cx, conn, session.role) {
+            Some(peer) => Closed::LinkLost(peer),
+            None if session.open_requests.total() > 0 => Closed::WithOpenRequests,
+            None => Closed::Quietly,
         }
     }
 
+    /// Number of connections, with those of other brokers.
+    pub fn count(&self) -> u32 {
+        self.sessions.count()
+    }
+
+    #[inline]
+    pub fn links(&self) -> &Links {
+        &self.links
+    }
+
+    #[inline]
+    pub fn links_mut(&mut self) -> &mut Links {
+        &mut self.links
+    }
+
+    /// Returns the send queue of a connection for one more frame, which leaves at the end of the step. `None` if the
+    /// connection is closing.
+    #[inline]
+    pub(super) fn outgoing(&mut self, cx: &mut Cx<'_>, conn: Conn) -> Option<&mut Outgoing> {
+        let session = self.sessions.answerable(conn)?;
+        if !std::mem::replace(&mut session.is_dirty, true) {
+            self.dirty.push(conn);
+        }
+        cx.counters.frames_out += 1;
+        Some(&mut session.outgoing)
+    }
+
+    /// Sends a complete frame.
+    pub(super) fn send_bytes(&mut self, cx: &mut Cx<'_>, conn: Conn, frame: &[u8]) {
+        if let Some(outgoing) = self.outgoing(cx, conn) {
+            outgoing.frame(cx.memory, frame.len()).copy_from_slice(frame);
+        }
+    }
+
+    /// Closes all connections, each after its sends.
+    pub fn close_all(&mut self, cx: &mut Cx<'_>) {
+        self.close_where(cx, |_| true);
+    }
+
+    /// Notes that the clients must go, for a later [`Self::close_clients`].
+    pub fn dismiss_clients(&mut self) {
+        self.are_clients_dismissed = true;
+    }
+
+    #[inline]
+    pub fn are_clients_dismissed(&self) -> bool {
+        self.are_clients_dismissed
+    }
+
+    pub fn close_clients(&mut self, cx: &mut Cx<'_>) {
+        self.are_clients_dismissed = false;
+        self.close_where(cx, |role| role == Role::Client);
+    }
+
+    fn close_where(&mut self, cx: &mut Cx<'_>, is_chosen: impl Fn(Role) -> bool) {
+        let chosen = self.sessions.iter().filter(|session| is_chosen(session.role));
+        for conn in chosen.map(|session| session.conn).collect::<Vec<_>>() {
+            self.close(cx, conn, true);
+        }
+    }
+
+    /// Whether a timeout of some connection is running.
+    #[inline]
+    pub fn wants_ticks(&self) -> bool {
+        !self.watched.is_empty()
+    }
+
+    /// Advances the timeouts of all connections that have one running.
+    pub fn on_tick(&mut self, cx: &mut Cx<'_>) {
+        let mut watched = std::mem::take(&mut self.watched);
+        watched.retain(|&conn| {
+            let stays = self.tick_session(cx, conn);
+            if !stays && let Some(session) = self.sessions.get_mut(conn) {
+                session.timeouts.is_watched = false;
+            }
+            stays
+        });
+        // Closing a connection may have watched new ones.
+        watched.append(&mut self.watched);
+        self.watched = watched;
+    }
+
     /// Whether the client limits are reached, for the shard or for this address. `reserved` raises both.
-    pub(crate) fn is_at_connection_limit(
+    pub(super) fn is_at_connection_limit(
         &self,
         cx: &Cx<'_>,
         peer: RemoteAddr,
@@ -60,7 +186,7 @@ impl Connections {
             || from >= config.connections_per_address_max.saturating_add(reserved)
     }
 
-    pub(crate) fn on_sent(&mut self, _cx: &mut Cx<'_>, conn: Conn) {
+    pub(crate) fn on_sent(&mut self, conn: Conn) {
         let Some(session) = self.sessions.get_mut(conn) else { return };
         session.outgoing.sent();
         session.timeouts.ticks_send = 0;
@@ -70,7 +196,7 @@ impl Connections {
         }
     }
 
-    pub(crate) fn order_receive(&mut self, cx: &mut Cx<'_>, conn: Conn, target: Option<Piece>) {
+    pub(super) fn order_receive(&mut self, cx: &mut Cx<'_>, conn: Conn, target: Option<Piece>) {
         let Some(session) = self.sessions.answerable(conn) else { return };
         let reading = if target.is_some() { Reading::Own } else { Reading::Shared };
         if reading == Reading::Shared && session.reading == Reading::Shared {
@@ -97,7 +223,7 @@ impl Connections {
     }
 
     /// Counts ticks for this connection until none of its timeouts is running.
-    pub(crate) fn watch(&mut self, conn: Conn) {
+    pub(super) fn watch(&mut self, conn: Conn) {
         if let Some(session) = self.sessions.get_mut(conn)
             && !session.timeouts.is_watched
         {
@@ -107,7 +233,7 @@ impl Connections {
     }
 
     /// Advances the timeouts of a connection. Returns whether any is still running.
-    pub(crate) fn tick_session(&mut self, cx: &mut Cx<'_>, conn: Conn) -> bool {
+    fn tick_session(&mut self, cx: &mut Cx<'_>, conn: Conn) -> bool {
         let Some(session) = self.sessions.get_mut(conn) else { return false };
         let is_sending = session.outgoing.has_sends();
         if is_sending {
@@ -162,85 +288,5 @@ impl Connections {
         }
         dirty.clear();
         self.dirty = dirty;
-    }
-
-    /// Replies to an invalid frame if its header allows that, and closes the connection unless the frame can be
-    /// skipped. Returns the number of bytes consumed, out of `rest`.
-    pub(crate) fn on_bad_frame(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        error: FrameError,
-        rest: usize,
-    ) -> usize {
-        match error {
-            FrameError::Unsupported(frame) => return self.on_unsupported(cx, conn, frame, rest),
-            FrameError::TooLarge { kind, correlation, .. } => {
-                cx.counters.frames_too_large += 1;
-                let refusal = Refusal::new(
-                    ErrorCode::FrameTooLarge,
-                    "the frame exceeds `network.frame_bytes_max`",
-                );
-                self.refuse_conn(cx, conn, correlation, kind, refusal);
-            }
-            FrameError::ControlCrc { correlation } => {
-                cx.counters.frames_malformed += 1;
-                let refusal = Refusal::new(
-                    ErrorCode::Malformed,
-                    "the checksum of the control part does not match",
-                );
-                self.refuse_conn(cx, conn, correlation, 0, refusal);
-            }
-            FrameError::Incomplete { .. } | FrameError::HeaderCrc | FrameError::Magic => {
-                cx.counters.frames_garbled += 1;
-            }
-        }
-        self.close(cx, conn, true);
-        rest
-    }
-
-    pub(crate) fn on_unsupported(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        frame: UnsupportedFrame,
-        rest: usize,
-    ) -> usize {
-        cx.counters.frames_unsupported += 1;
-        self.refuse_unsupported(cx, conn, frame.correlation, frame.kind);
-        let Some(session) = self.sessions.answerable(conn) else { return rest };
-        session.bad_frames.unsupported += 1;
-        let whole = corelog_protocol::frame::FRAME_HEADER_BYTES as u64 + frame.skip_bytes;
-        if session.phase == Phase::BeforeHello
-            && session.bad_frames.unsupported >= FRAMES_UNSUPPORTED_MAX
-        {
-            self.close(cx, conn, true);
-            return rest;
-        }
-        let used = whole.min(rest as u64);
-        session.incoming.skip = whole - used;
-        session.credit -= used as i64;
-        used as usize
-    }
-
-    /// A frame whose control part violates a rule of its kind.
-    pub(crate) fn on_malformed(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        header: &FrameHeader,
-        reason: &'static str,
-    ) -> Flow {
-        cx.counters.frames_malformed += 1;
-        let refusal = Refusal::new(ErrorCode::Malformed, reason);
-        self.refuse_conn(cx, conn, header.correlation, header.kind.to_wire(), refusal);
-        let Some(session) = self.sessions.answerable(conn) else { return Flow::Done };
-        session.bad_frames.malformed += 1;
-        if session.phase == Phase::BeforeHello
-            || session.bad_frames.malformed >= FRAMES_MALFORMED_MAX
-        {
-            self.close(cx, conn, true);
-        }
-        Flow::Done
     }
 }

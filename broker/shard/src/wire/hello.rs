@@ -4,21 +4,19 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::Ipv6Addr;
 
+use corelog_api::refusal::REMOVED;
+use corelog_api::{Refusal, Ticket};
 use corelog_base::io::connection::{Conn, RemoteAddr};
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::RETRY_AFTER_MS;
 use corelog_protocol::ErrorCode;
-use corelog_protocol::frame::FrameHeader;
 use corelog_protocol::message::{ErrorReply, Hello, HelloReply};
 use corelog_protocol::produce::Produce;
 
 use super::connections::Connections;
 use crate::Cx;
-use crate::cluster::REMOVED;
-use crate::parts::receive::Flow;
 use crate::step::config::ShardConfig;
 use crate::step::log_config::entry_body_bytes_max;
-use crate::step::message::Refusal;
 use crate::wire::session::{Phase, Role, Session, Wait};
 
 const SOFTWARE: &str = concat!("corelogd ", env!("CARGO_PKG_VERSION"));
@@ -51,24 +49,14 @@ fn is_only_slow(cx: &Cx<'_>, session: &Session) -> bool {
 }
 
 impl Connections {
-    pub(crate) fn on_hello(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        header: &FrameHeader,
-        hello: &Hello,
-    ) -> Flow {
-        let kind = header.kind.to_wire();
+    pub(super) fn on_hello(&mut self, cx: &mut Cx<'_>, conn: Conn, ticket: Ticket, hello: &Hello) {
         let Some(version) = hello.common_version() else {
-            cx.counters.frames_unsupported += 1;
-            self.refuse_unsupported(cx, conn, header.correlation, kind);
+            self.refuse_unsupported(cx, conn, ticket);
             self.close(cx, conn, true);
-            return Flow::Done;
+            return;
         };
         if cx.view.is_self_removed() {
-            self.refuse_conn(cx, conn, header.correlation, kind, REMOVED);
-            self.close(cx, conn, true);
-            return Flow::Done;
+            return self.refuse_and_close(cx, conn, ticket, REMOVED);
         }
         // A client that knew another incarnation of this broker may hold offsets that never existed here. It must look
         // up its topics again.
@@ -79,31 +67,27 @@ impl Connections {
                 ErrorCode::WrongCluster,
                 "the cluster id or the incarnation differs: look up the topics again",
             );
-            self.refuse_conn(cx, conn, header.correlation, kind, refusal);
-            self.close(cx, conn, true);
-            return Flow::Done;
+            return self.refuse_and_close(cx, conn, ticket, refusal);
         }
         let Some(peer) = self.sessions.answerable(conn).map(|session| session.peer) else {
-            return Flow::Done;
+            return;
         };
         let replaced = self.named(cx.config, hello.replaces);
-        if replaced.is_some_and(|it| is_only_slow(cx, it)) {
-            self.refuse_conn(cx, conn, header.correlation, kind, ONLY_SLOW);
-            self.close(cx, conn, true);
-            return Flow::Done;
+        if replaced.is_some_and(|session| is_only_slow(cx, session)) {
+            return self.refuse_and_close(cx, conn, ticket, ONLY_SLOW);
         }
         // The counts include this connection and the replaced one. A replacement from the same address raises neither.
-        let is_exchange = replaced.is_some_and(|it| it.peer.address == peer.address);
-        let replaced = replaced.map(|it| it.conn);
+        let is_exchange = replaced.is_some_and(|session| session.peer.address == peer.address);
+        let replaced = replaced.map(|session| session.conn);
         if !is_exchange && self.is_at_connection_limit(cx, peer, 1 + u32::from(replaced.is_some()))
         {
             cx.counters.connections_refused += 1;
             let reason = self.report_connection_limit(cx, peer);
-            let mut error = ErrorReply::new(ErrorCode::Overloaded, kind, &reason);
+            let mut error = ErrorReply::new(ErrorCode::Overloaded, ticket.tag, &reason);
             error.retry_after_ms = RETRY_AFTER_MS;
-            self.send_error(cx, conn, header.correlation, &error);
+            self.send_error(cx, conn, ticket.number, &error);
             self.close(cx, conn, true);
-            return Flow::Done;
+            return;
         }
         if let Some(replaced) = replaced {
             // Late bytes of the old connection would put batches of level `none` behind newer ones.
@@ -124,8 +108,7 @@ impl Connections {
             software: SOFTWARE.to_owned(),
             connection: name_of(cx.config, conn),
         };
-        self.send_message(cx, conn, header.correlation, &reply);
-        Flow::Done
+        self.send_message(cx, conn, ticket.number, &reply);
     }
 
     /// The open client session with this name.
@@ -136,7 +119,7 @@ impl Connections {
     }
 
     /// Returns the limit that keeps this client out, as a sentence, and logs it once a minute.
-    pub(crate) fn report_connection_limit(&mut self, cx: &Cx<'_>, peer: RemoteAddr) -> String {
+    pub(super) fn report_connection_limit(&mut self, cx: &Cx<'_>, peer: RemoteAddr) -> String {
         let address = Ipv6Addr::from(peer.address).to_canonical();
         let (all, each) = (cx.config.connections_max, cx.config.connections_per_address_max);
         let reason = match self.sessions.count_from(peer) > each {

@@ -1,8 +1,32 @@
-//! Connections, and the frames on them.
+//! Connections, and the frames on them: to clients, and to other brokers.
+//!
+//! ```text
+//! bytes ─ receive ─ frame ─ native::decode ─▶ Input ─▶ (dispatch, handler) ─▶ reply ─ native::encode ─ session ─ bytes
+//! ```
+//! [`Connections`] owns all of it. No other folder sees a session. Only this folder and `cluster` name a kind of frame.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `session/` | the state and the buffers of one connection |
+//! | `connections` | opening, closing, timeouts |
+//! | `receive` | cuts bytes into frames, and shares a step fairly between connections |
+//! | `native` | the native protocol: frames to requests, and replies to frames |
+//! | `hello` | the first request of a client |
+//! | `replies` | the count of open requests, and [`Connections::reply`], the one way out for every result |
+//! | `links/` | connections to other brokers |
 
-pub mod connections;
-pub mod hello;
-pub mod links;
-pub mod replies;
-pub mod session;
-pub mod warnings;
+mod connections;
+mod hello;
+mod links;
+mod native;
+mod receive;
+mod replies;
+mod session;
+mod warnings;
+
+pub(crate) use connections::{Closed, Connections};
+pub(crate) use links::{LinkInput, PeerMessage, PeerShard};
+pub(crate) use native::Input;
+pub(crate) use receive::{Flow, Frame, NextFrame, Unparsed};
+pub(crate) use replies::PartResult;
+pub(crate) use session::Wait;

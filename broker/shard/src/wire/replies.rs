@@ -1,213 +1,125 @@
-//! Replies to a connection, or answers to another shard.
+//! The one way out: every result of a request goes through [`Connections::reply`]. `dispatch` has counted the request
+//! against its connection, and the reply ends that count.
 
-use corelog_base::io::connection::Conn;
-use corelog_base::io::memory::Piece;
-use corelog_base::limits::RETRY_AFTER_MS;
-use corelog_base::planted::{Bug, is_planted};
+use corelog_api::refusal::OVERLOADED;
+use corelog_api::{Caller, Payload, Refusal, Reply, RequestClass, Token};
+use corelog_base::io::jobs::JobId;
+use corelog_base::limits::{REQUESTS_PER_SESSION_MAX, small_requests_per_session_max};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::frame::{FrameHeader, FrameKind};
-use corelog_protocol::message::{ErrorReply, Message, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN};
-use corelog_protocol::produce::ProduceAck;
+use corelog_protocol::ids::ShardId;
 
-use super::connections::Connections;
+use super::Connections;
 use crate::Cx;
-use crate::lanes::lane::ReplyTarget;
-use crate::step::effect::Effect;
-use crate::step::message::{Answer, Refusal, ShardMessage};
+use crate::step::message::ShardMessage;
 
-pub(crate) const OVERLOADED: Refusal = Refusal {
-    code: ErrorCode::Overloaded,
-    retry_after_ms: RETRY_AFTER_MS,
-    message: "the shard's memory budget is used up",
+const TOO_MANY_REQUESTS: Refusal = Refusal {
+    message: "the connection has too many open requests: wait for their replies",
+    ..OVERLOADED
 };
 
-pub(crate) const STOPPING: Refusal =
-    Refusal { code: ErrorCode::Stopping, retry_after_ms: 1_000, message: "the broker is stopping" };
-
-pub(crate) const RECOVERING: Refusal = Refusal {
-    code: ErrorCode::Recovering,
-    retry_after_ms: RETRY_AFTER_MS,
-    message: "the lane is being recovered",
-};
-
-/// Where the answer to a waiting request goes.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Requester {
-    pub conn: Conn,
-    pub correlation: u64,
-    pub kind: FrameKind,
-}
-
-impl Requester {
-    pub(crate) fn refuse(self, cx: &mut Cx<'_>, connections: &mut Connections, refusal: Refusal) {
-        connections.refuse_conn(cx, self.conn, self.correlation, self.kind.to_wire(), refusal);
-    }
+/// The result of one part of a fan-out.
+#[derive(Debug)]
+pub(crate) struct PartResult {
+    pub fan_out: JobId,
+    pub part: u16,
+    pub result: Result<Reply, Refusal>,
 }
 
 impl Connections {
-    /// Sends the acknowledgment of a batch.
+    /// Counts a request against its connection, until its reply.
+    ///
+    /// # Errors
+    /// The connection has too many open requests of this class. The request is counted all the same, and needs a reply.
     #[inline]
-    pub(crate) fn ack(&mut self, cx: &mut Cx<'_>, origin: ReplyTarget, ack: &ProduceAck) {
-        match origin {
-            ReplyTarget::None => {}
-            ReplyTarget::Conn { conn, correlation } => {
-                let Some(session) = self.sessions.answerable(conn) else { return };
-                let frame = session.outgoing.frame(cx.memory, ProduceAck::FRAME_BYTES);
-                frame.copy_from_slice(&ack.encode_frame(correlation));
-                if !session.is_dirty {
-                    session.is_dirty = true;
-                    self.dirty.push(conn);
-                }
-                cx.counters.acks_out += 1;
-                cx.counters.frames_out += 1;
+    pub fn begin_request(&mut self, cx: &Cx<'_>, caller: Caller) -> Result<(), Refusal> {
+        let Caller::Client(client) = caller else { return Ok(()) };
+        let Some(session) = self.sessions.get_mut(client.conn()) else { return Ok(()) };
+        let count_max = match client.class() {
+            RequestClass::General => REQUESTS_PER_SESSION_MAX,
+            RequestClass::Batch | RequestClass::Watch | RequestClass::Coordination => {
+                small_requests_per_session_max(cx.config.memory_bytes)
             }
-            ReplyTarget::Shard { .. } => self.answer(cx, origin, Answer::Produced(*ack)),
-            ReplyTarget::FanOut(_) => unreachable!("a batch has one partition"),
-        }
-    }
-
-    pub(crate) fn pong(&mut self, cx: &mut Cx<'_>, conn: Conn, correlation: u64) {
-        let Some(session) = self.sessions.answerable(conn) else { return };
-        let pong = FrameHeader::new(FrameKind::Pong, correlation, &[], 0).encode();
-        session.outgoing.frame(cx.memory, pong.len()).copy_from_slice(&pong);
-        if !std::mem::replace(&mut session.is_dirty, true) {
-            self.dirty.push(conn);
-        }
-        cx.counters.frames_out += 1;
-    }
-
-    /// Answers a request with an error.
-    pub(crate) fn refuse(
-        &mut self,
-        cx: &mut Cx<'_>,
-        origin: ReplyTarget,
-        kind: u8,
-        refusal: Refusal,
-    ) {
-        match origin {
-            ReplyTarget::Conn { conn, correlation } => {
-                self.refuse_conn(cx, conn, correlation, kind, refusal);
-            }
-            ReplyTarget::None => {}
-            ReplyTarget::Shard { .. } | ReplyTarget::FanOut(_) => {
-                self.answer(cx, origin, Answer::Refused(refusal));
-            }
-        }
-    }
-
-    /// Answers another shard. Does nothing for other reply targets.
-    pub(crate) fn answer(&mut self, cx: &mut Cx<'_>, origin: ReplyTarget, answer: Answer) {
-        if let ReplyTarget::Shard { shard, token } = origin {
-            let message = Box::new(ShardMessage::Answer { token, answer });
-            cx.effects.push(Effect::SendToShard { to: shard, message });
-        }
-    }
-
-    pub(crate) fn refuse_conn(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        correlation: u64,
-        kind: u8,
-        refusal: Refusal,
-    ) {
-        if refusal.code == ErrorCode::Overloaded {
-            cx.counters.requests_overloaded += 1;
-            if is_planted(Bug::RefusalDropped) {
-                return;
-            }
-        }
-        if refusal.code == ErrorCode::StorageFull
-            && self.warnings.full_disk.is_due(cx.now.monotonic)
-        {
-            tracing::warn!("refusing writes: {}", refusal.message);
-        }
-        let mut error = ErrorReply::new(refusal.code, kind, refusal.message);
-        error.retry_after_ms = refusal.retry_after_ms;
-        self.send_error(cx, conn, correlation, &error);
-    }
-
-    pub(crate) fn refuse_overloaded(&mut self, cx: &mut Cx<'_>, conn: Conn, header: &FrameHeader) {
-        self.refuse_conn(cx, conn, header.correlation, header.kind.to_wire(), OVERLOADED);
-    }
-
-    pub(crate) fn refuse_unsupported(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        correlation: u64,
-        kind: u8,
-    ) {
-        let mut error = ErrorReply::new(
-            ErrorCode::Unsupported,
-            kind,
-            "this broker does not support this request",
-        );
-        error.versions = (PROTOCOL_VERSION_MIN, PROTOCOL_VERSION_MAX);
-        self.send_error(cx, conn, correlation, &error);
-    }
-
-    pub(crate) fn send_error(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        correlation: u64,
-        error: &ErrorReply,
-    ) {
-        cx.counters.errors_out += 1;
-        self.send_message(cx, conn, correlation, error);
-    }
-
-    /// Answers a request of this kind with its reply or its refusal.
-    pub(crate) fn reply(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        correlation: u64,
-        kind: FrameKind,
-        result: Result<impl Message, Refusal>,
-    ) {
-        match result {
-            Ok(reply) => self.send_message(cx, conn, correlation, &reply),
-            Err(refusal) => self.refuse_conn(cx, conn, correlation, kind.to_wire(), refusal),
-        }
-    }
-
-    /// Sends a message without a payload.
-    pub(crate) fn send_message(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        correlation: u64,
-        message: &impl Message,
-    ) {
-        self.send_with_payload(cx, conn, correlation, message, &mut Vec::new());
-    }
-
-    /// Sends a message with its payload. Takes over the references of the payload's pieces.
-    pub(crate) fn send_with_payload(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        correlation: u64,
-        message: &impl Message,
-        pieces: &mut Vec<Piece>,
-    ) {
-        let Some(session) = self.sessions.answerable(conn) else {
-            for piece in pieces.drain(..) {
-                cx.memory.release(piece.slot);
-            }
-            return;
         };
-        let bytes = self.encoder.encode(message, correlation);
-        session.outgoing.frame(cx.memory, bytes.len()).copy_from_slice(bytes);
-        for piece in pieces.drain(..) {
-            session.outgoing.payload(cx.memory, piece);
+        if session.open_requests.add(client.class()) > count_max {
+            Err(TOO_MANY_REQUESTS)
+        } else {
+            Ok(())
         }
-        if !session.is_dirty {
-            session.is_dirty = true;
-            self.dirty.push(conn);
-        }
-        cx.counters.frames_out += 1;
     }
+
+    /// Ends the count of a request. Besides a reply, only a frame that will be dispatched again needs this.
+    #[inline]
+    pub fn end_request(&mut self, caller: Caller) {
+        if let Caller::Client(client) = caller
+            && let Some(session) = self.sessions.get_mut(client.conn())
+        {
+            session.open_requests.remove(client.class());
+        }
+    }
+
+    /// Sends the result of a request to its caller. Each request gets exactly one. If the caller is gone, the result is
+    /// dropped.
+    #[inline]
+    pub fn reply(&mut self, cx: &mut Cx<'_>, caller: Caller, result: Result<Reply, Refusal>) {
+        match caller {
+            Caller::Client(client) => {
+                self.end_request(caller);
+                self.send_result(cx, client.conn(), client.ticket(), result);
+            }
+            Caller::Shard { shard, token } => reply_to_shard(cx, shard, token, result),
+            Caller::FanOut { id, part } => {
+                self.part_results.push_back(PartResult { fan_out: id, part, result })
+            }
+            Caller::Broker => result.into_iter().for_each(|reply| reply.release(cx.memory)),
+        }
+    }
+
+    /// Short for a [`reply`](Self::reply) with a refusal.
+    pub fn refuse(&mut self, cx: &mut Cx<'_>, caller: Caller, refusal: Refusal) {
+        self.reply(cx, caller, Err(refusal));
+    }
+
+    /// Refuses a request that no correct client sends. A connection is closed after a few of them.
+    pub fn refuse_malformed(&mut self, cx: &mut Cx<'_>, caller: Caller, reason: &'static str) {
+        let Caller::Client(client) = caller else {
+            return self.refuse(cx, caller, Refusal::new(ErrorCode::Malformed, reason));
+        };
+        self.end_request(caller);
+        self.on_malformed(cx, client.conn(), client.ticket(), reason);
+    }
+
+    /// Whether a reply can still reach this caller, as far as this shard knows.
+    pub fn is_reachable(&self, caller: Caller) -> bool {
+        match caller {
+            Caller::Client(client) => {
+                self.sessions.get(client.conn()).is_some_and(|session| !session.is_closing())
+            }
+            Caller::Shard { .. } | Caller::FanOut { .. } | Caller::Broker => true,
+        }
+    }
+
+    /// Takes the oldest result that waits to be merged into its fan-out.
+    #[inline]
+    pub fn take_part_result(&mut self) -> Option<PartResult> {
+        self.part_results.pop_front()
+    }
+
+    /// Number of requests of all connections that have no reply yet.
+    pub fn open_request_count(&self) -> u64 {
+        self.sessions.iter().map(|session| u64::from(session.open_requests.total())).sum()
+    }
+}
+
+fn reply_to_shard(cx: &mut Cx<'_>, to: ShardId, token: Token, result: Result<Reply, Refusal>) {
+    let result = match result {
+        // Each shard has a pool of its own, so the entries must be copied.
+        Ok(Reply::Fetched { partitions, payload }) => {
+            let bytes = payload.into_bytes(cx.memory);
+            // Released by `PayloadTaken`, when the other shard has the bytes.
+            cx.hold(bytes.len());
+            Ok(Reply::Fetched { partitions, payload: Payload::Copied(bytes) })
+        }
+        result => result,
+    };
+    cx.send_to_shard(to, ShardMessage::Reply { token, result });
 }

@@ -1,6 +1,8 @@
 //! Ends the waits of fetches: when a partition grows, at a deadline, or when the log can take another read.
 
+use corelog_api::Callers;
 use corelog_base::io::jobs::JobId;
+use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::PartitionId;
 
 use super::{FetchWait, Fetches};
@@ -47,11 +49,40 @@ impl Fetches {
     }
 
     /// Makes a fetch answer with the records found so far.
-    pub(crate) fn force_complete_fetch(&mut self, id: JobId) {
+    fn force_complete_fetch(&mut self, id: JobId) {
         let Some(job) = self.jobs.get_mut(id) else { return };
         job.is_forced = true;
         if job.waiting == FetchWait::Commit {
             self.ready.push_back(id);
+        }
+    }
+
+    /// Makes the fetches of these callers answer now. Returns whether they have any.
+    pub fn force_complete_for(&mut self, callers: Callers) -> bool {
+        let ids = self.by_caller.jobs_of(callers);
+        ids.iter().for_each(|&id| self.force_complete_fetch(id));
+        !ids.is_empty()
+    }
+
+    pub fn force_complete_all(&mut self) {
+        for id in self.jobs.ids().collect::<Vec<_>>() {
+            self.force_complete_fetch(id);
+        }
+    }
+
+    /// Earliest deadline of a long poll.
+    #[inline]
+    pub fn next_deadline(&self) -> Option<Monotonic> {
+        self.deadlines.first().map(|&(deadline, _)| deadline)
+    }
+
+    /// Makes the long polls answer whose deadline has passed.
+    pub fn expire(&mut self, now: Monotonic) {
+        while let Some(&(deadline, id)) = self.deadlines.first()
+            && deadline <= now
+        {
+            self.deadlines.pop_first();
+            self.force_complete_fetch(id);
         }
     }
 

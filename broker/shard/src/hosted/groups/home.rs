@@ -4,6 +4,8 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use corelog_api::refusal::{OVERLOADED, RECOVERING};
+use corelog_api::{Caller, Callers, Refusal};
 use corelog_base::codec::DecodeError;
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::time::{Monotonic, Nanos};
@@ -18,12 +20,10 @@ use corelog_protocol::ids::{Epoch, Offset, PartitionId};
 use corelog_protocol::message::{GroupHeartbeat, GroupPartition, GroupReply, GroupRequest};
 
 use crate::Cx;
-use crate::data::produce::append_refusal;
 use crate::lanes::lane::{Lane, ReadOwner};
 use crate::lanes::own_batch;
-use crate::step::message::Refusal;
-use crate::wire::connections::Connections;
-use crate::wire::replies::{OVERLOADED, RECOVERING, Requester};
+use crate::lanes::own_batch::append_refusal;
+use crate::wire::Connections;
 
 /// Maximum time that an answer waits for a commit.
 const COMMIT_WAIT_MAX: Nanos = Nanos::from_secs(3);
@@ -75,7 +75,7 @@ enum LoadStep {
 
 #[derive(Debug)]
 struct Waiting {
-    to: Requester,
+    to: Caller,
     answer: Result<GroupReply, GroupError>,
     /// High watermark from which on the answer is true.
     end: Offset,
@@ -140,7 +140,8 @@ impl Home {
         let now = cx.now.monotonic;
         while let Some(waiting) = self.waiting.pop_front_if(|it| is_true(it) || it.deadline <= now)
         {
-            waiting.finish(cx, connections, is_true(&waiting));
+            let is_committed = is_true(&waiting);
+            waiting.finish(cx, connections, is_committed);
         }
         if self.blocked.is_some() {
             self.fail_waiting(cx, connections);
@@ -226,7 +227,7 @@ impl Home {
         cx: &mut Cx<'_>,
         connections: &mut Connections,
         context: &Context<'_>,
-        from: Requester,
+        from: Caller,
         request: GroupRequest,
     ) {
         // Members keep their sessions on a full disk, and while memory is short.
@@ -242,7 +243,7 @@ impl Home {
         let refusal = self.blocked.or(is_overloaded.then_some(OVERLOADED));
         let refusal = refusal.filter(|_| member_epoch.is_none());
         if let Some(refusal) = self.load.as_ref().map(|_| LOADING).or(refusal) {
-            return from.refuse(cx, connections, refusal);
+            return connections.refuse(cx, from, refusal);
         }
         // A new epoch that cannot be committed would end the member's session.
         // Without new partitions, the heartbeats that pass add only a bounded number of records.
@@ -252,11 +253,11 @@ impl Home {
         if let Ok(reply @ GroupReply::Heartbeat(it)) = &answer
             && (it.epoch > 0 && Some(it.epoch) == member_epoch && it.assignment.is_none())
         {
-            return from.reply(cx, connections, reply);
+            return connections.reply(cx, from, Ok(reply.clone().into()));
         }
         let held_bytes = size_of::<Waiting>() + answer.as_ref().map_or(0, reply_bytes);
         if !cx.can_hold(held_bytes) {
-            return from.refuse(cx, connections, NOT_COMMITTED);
+            return connections.refuse(cx, from, NOT_COMMITTED);
         }
         *cx.held_bytes += held_bytes;
         let (end, deadline) = (self.coordinator.journal.end(), cx.now.monotonic + COMMIT_WAIT_MAX);
@@ -277,6 +278,13 @@ impl Home {
             journal.on_appended(&batch, appended.base_offset);
         }
         Ok(())
+    }
+
+    pub fn cancel(&mut self, cx: &mut Cx<'_>, connections: &mut Connections, callers: Callers) {
+        let (canceled, kept): (VecDeque<_>, _) =
+            self.waiting.drain(..).partition(|waiting| callers.contains(waiting.to));
+        self.waiting = kept;
+        canceled.into_iter().for_each(|waiting| waiting.finish(cx, connections, false));
     }
 
     pub fn fail_waiting(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
@@ -310,25 +318,12 @@ impl Load {
 }
 
 impl Waiting {
-    fn finish(&self, cx: &mut Cx<'_>, connections: &mut Connections, is_committed: bool) {
+    fn finish(self, cx: &mut Cx<'_>, connections: &mut Connections, is_committed: bool) {
         *cx.held_bytes -= self.held_bytes;
-        match &self.answer {
-            _ if !is_committed => self.to.refuse(cx, connections, NOT_COMMITTED),
-            Ok(reply) => self.to.reply(cx, connections, reply),
-            Err((code, message)) => self.to.refuse(cx, connections, Refusal::new(*code, message)),
-        }
-    }
-}
-
-impl Requester {
-    fn reply(self, cx: &mut Cx<'_>, connections: &mut Connections, reply: &GroupReply) {
-        let Self { conn, correlation, .. } = self;
-        match reply {
-            GroupReply::Heartbeat(it) => connections.send_message(cx, conn, correlation, it),
-            GroupReply::Changed(it) => connections.send_message(cx, conn, correlation, it),
-            GroupReply::Offsets(it) => connections.send_message(cx, conn, correlation, it),
-            GroupReply::Describe(it) => connections.send_message(cx, conn, correlation, it),
-            GroupReply::List(it) => connections.send_message(cx, conn, correlation, it),
+        match self.answer {
+            _ if !is_committed => connections.refuse(cx, self.to, NOT_COMMITTED),
+            Ok(reply) => connections.reply(cx, self.to, Ok(reply.into())),
+            Err((code, message)) => connections.refuse(cx, self.to, Refusal::new(code, message)),
         }
     }
 }

@@ -5,44 +5,25 @@ mod home;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use corelog_api::refusal::NOT_LEADER;
+use corelog_api::{Caller, Callers};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::time::{Monotonic, Nanos, Now};
-use corelog_controller::TopicSettings;
 use corelog_controller::view::View;
 use corelog_coordinator::group::{Context, Room, Usage, WallWatch};
 use corelog_log::{Read, ReadId};
-use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::PartitionId;
-use corelog_protocol::message::{
-    GROUP_HOMES, GROUPS_TOPIC, GroupRequest, GroupState, GroupSummary,
-};
+use corelog_protocol::message::{GROUPS_TOPIC, GroupRequest, GroupState, GroupSummary};
 use home::Home;
 
 use crate::Cx;
-use crate::admin::topics::LocalChange;
 use crate::lanes::Lanes;
-use crate::lanes::lane::{Lane, LaneState, ReplyTarget};
+use crate::lanes::lane::{Lane, LaneState};
 use crate::lanes::partitions::Partitions;
-use crate::route::forward::NOT_LEADER;
-use crate::step::message::{Change, Refusal};
-use crate::wire::connections::Connections;
-use crate::wire::replies::Requester;
+use crate::wire::Connections;
 
 /// Interval at which new homes are loaded, idle groups are swept, and refused reads and appends are repeated.
 const TICK: Nanos = Nanos::from_millis(200);
-
-pub(crate) const INTERNAL_TOPIC: Refusal =
-    Refusal::new(ErrorCode::InvalidTopic, "the topic __groups is internal: only brokers change it");
-
-pub(crate) const TOPIC_PENDING: Refusal =
-    Refusal { message: "the topic __groups is being created", ..NOT_LEADER };
-
-/// Returns the change that creates the internal topic, if a client has asked for it and it does not exist.
-pub(crate) fn topic_on_demand(view: &View, name: &str) -> Option<LocalChange> {
-    let settings = TopicSettings::unlimited(GROUP_HOMES);
-    let is_missing = name == GROUPS_TOPIC && view.topic(name).is_none();
-    is_missing.then(|| (ReplyTarget::None, Change::TopicCreate { name: name.into(), settings }))
-}
 
 /// The coordinators of this shard.
 #[derive(Debug, Default)]
@@ -68,6 +49,11 @@ impl Groups {
             self.partitions = topic.partitions().map(|(id, _)| id).collect();
             self.tick_at = now;
         }
+    }
+
+    /// The partition that stores the group of a request. `None` until the internal topic exists.
+    pub fn home_of(&self, request: &GroupRequest) -> Option<PartitionId> {
+        self.partitions.get(request.home() as usize).copied()
     }
 
     /// Whether a partition belongs to the internal topic, whose ids are consecutive.
@@ -153,20 +139,25 @@ pub(crate) struct GroupsHandler<'a> {
 }
 
 impl GroupsHandler<'_> {
-    pub fn on_request(&mut self, cx: &mut Cx<'_>, from: Requester, request: GroupRequest) {
+    pub fn on_request(&mut self, cx: &mut Cx<'_>, caller: Caller, request: GroupRequest) {
         cx.counters.group_heartbeats += u64::from(matches!(request, GroupRequest::Heartbeat(_)));
         cx.counters.group_commits += u64::from(matches!(request, GroupRequest::Commit(_)));
-        let Some(&partition) = self.groups.partitions.get(request.home() as usize) else {
-            return from.refuse(cx, self.connections, NOT_LEADER);
+        let Some(partition) = self.groups.home_of(&request) else {
+            return self.connections.refuse(cx, caller, NOT_LEADER);
         };
         self.follow_leadership(cx, partition);
         let view = Arc::clone(cx.view);
         let context = self.groups.context(cx, &view);
         let Some(home) = self.groups.homes.get_mut(&partition) else {
-            return from.refuse(cx, self.connections, NOT_LEADER);
+            return self.connections.refuse(cx, caller, NOT_LEADER);
         };
-        home.on_request(cx, self.connections, &context, from, request);
+        home.on_request(cx, self.connections, &context, caller, request);
         self.groups.is_busy |= home.is_busy();
+    }
+
+    /// Ends the waiting requests of these callers. Their changes stay in the journal.
+    pub fn cancel(&mut self, cx: &mut Cx<'_>, callers: Callers) {
+        self.groups.homes.values_mut().for_each(|home| home.cancel(cx, self.connections, callers));
     }
 
     /// At the end of a step: loads homes, appends journals, and sends the answers that are committed. Returns whether

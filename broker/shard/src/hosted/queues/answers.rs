@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use corelog_api::Refusal;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_coordinator::queue::{Context, record_bytes};
@@ -10,8 +11,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::QueueReply;
 
-use crate::step::message::Refusal;
-use crate::wire::replies::Requester;
+use super::Requester;
 
 /// Maximum time that an answer waits for a commit.
 const COMMIT_WAIT_MAX: Nanos = Nanos::from_secs(3);

@@ -16,9 +16,12 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, RECOVERING};
+use corelog_api::{Caller, Callers, Refusal};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::BODY_BYTES_HARD;
+use corelog_controller::Change;
 use corelog_coordinator::queue::{Budget, Context, Journal, Progress};
 use corelog_log::{Read, ReadId, Retention};
 use corelog_protocol::ids::{Epoch, Offset, PartitionId};
@@ -27,15 +30,12 @@ use load::Load;
 use reader::Reader;
 use served::Served;
 
-use super::groups::{Groups, INTERNAL_TOPIC};
+use super::groups::Groups;
 use crate::Cx;
 use crate::lanes::Lanes;
 use crate::lanes::lane::{Lane, LaneState};
 use crate::lanes::partitions::Partitions;
-use crate::route::forward::NOT_LEADER;
-use crate::step::message::{Change, Refusal};
-use crate::wire::connections::Connections;
-use crate::wire::replies::{OVERLOADED, RECOVERING, Requester};
+use crate::wire::Connections;
 
 /// A host runs at least this often: for retention, sweeps, overdue answers and the end of its leadership.
 const TICK: Nanos = Nanos::from_millis(200);
@@ -49,6 +49,20 @@ const LOADING: Refusal =
     Refusal { message: "the leader is loading the partition's queues", ..RECOVERING };
 const NO_ROOM: Refusal =
     Refusal { message: "the shard's memory for queues is used up", ..OVERLOADED };
+
+/// The caller of a request that may have to wait.
+#[derive(Clone, Copy, Debug)]
+struct Requester {
+    caller: Caller,
+    /// The request changes nothing, so its outcome is never unknown.
+    is_read_only: bool,
+}
+
+impl Requester {
+    fn refuse(self, cx: &mut Cx<'_>, connections: &mut Connections, refusal: Refusal) {
+        connections.refuse(cx, self.caller, refusal);
+    }
+}
 
 /// The hosts of this shard.
 #[derive(Debug, Default)]
@@ -223,7 +237,8 @@ pub(crate) struct QueuesHandler<'a> {
 }
 
 impl QueuesHandler<'_> {
-    pub fn on_request(&mut self, cx: &mut Cx<'_>, from: Requester, request: QueueRequest) {
+    pub fn on_request(&mut self, cx: &mut Cx<'_>, caller: Caller, request: QueueRequest) {
+        let from = Requester { caller, is_read_only: request.is_read_only() };
         if let Err(refusal) = self.execute(cx, from, request) {
             from.refuse(cx, self.connections, refusal);
         }
@@ -233,9 +248,9 @@ impl QueuesHandler<'_> {
         &mut self,
         cx: &mut Cx<'_>,
         from: Requester,
-        mut request: QueueRequest,
+        request: QueueRequest,
     ) -> Result<(), Refusal> {
-        let (partition, now) = (*request.partition_mut(), cx.now.monotonic);
+        let (partition, now) = (request.partition(), cx.now.monotonic);
         if self.groups.is_home(partition) {
             return Err(INTERNAL_TOPIC);
         }
@@ -253,7 +268,7 @@ impl QueuesHandler<'_> {
         let host = hosts.entry(partition).or_insert_with(|| {
             lane.log
                 .open_partition(partition.queue_state(), Retention { age_ms: None, bytes: None });
-            let (phase, runs_at) = (Phase::Loading(Load::default()), Monotonic(u64::MAX));
+            let (phase, runs_at) = (Phase::Loading(Load::default()), Monotonic::NEVER);
             Host {
                 led,
                 phase,
@@ -276,6 +291,17 @@ impl QueuesHandler<'_> {
         usage.update(cx.held_bytes, &mut host.usage, measured);
         self.queues.wake(partition, now);
         Ok(())
+    }
+
+    /// Ends the watches of these callers. Their other requests wait for one read or one commit at most.
+    pub fn cancel(&mut self, cx: &mut Cx<'_>, callers: Callers) {
+        for host in self.queues.hosts.values_mut() {
+            if let Phase::Serving(served, _) = &mut host.phase {
+                served.cancel_watches(cx, self.connections, callers);
+                let measured = host.measure();
+                self.queues.usage.update(cx.held_bytes, &mut host.usage, measured);
+            }
+        }
     }
 
     /// Runs some of the hosts that are due, each once. The rest waits for the next turn.

@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use corelog_api::Callers;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_coordinator::queue::{Context, Queue, Supply};
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::QueueFetchReply;
 
+use super::Requester;
 use super::prepared::{Grant, LOAD_WAIT, Pipelining, PreparedLeases};
-use crate::wire::replies::Requester;
 
 const WATCH_MS_MAX: u32 = 5_000;
 /// A fetch is answered without records if the log takes longer. Clients suspect a broker after 500 ms.
@@ -79,6 +80,12 @@ impl Polls {
             (now + Nanos::from_millis(wait_ms.min(WATCH_MS_MAX).into()), self.watch_count),
             from,
         );
+    }
+
+    pub fn take_watches(&mut self, callers: Callers) -> impl Iterator<Item = Requester> {
+        self.watches
+            .extract_if(.., move |_, watch| callers.contains(watch.caller))
+            .map(|(_, watch)| watch)
     }
 
     /// Prepares a lease for the next fetch, if the limits allow it.

@@ -92,7 +92,7 @@ impl Reader {
                 Self::Done(Found::Entries { from, bytes })
             }
             Read::Waiting(id) => Self::Reading { from, id },
-            Read::Corrupt { .. } if lane.replica_context.is_some() => Self::Damaged,
+            Read::Corrupt { .. } if lane.is_replicated() => Self::Damaged,
             Read::Corrupt { to, .. } | Read::MarkedLost { to, .. } => {
                 Self::Done(Found::Lost(from..to.max(from.next())))
             }

@@ -4,31 +4,29 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use corelog_api::refusal::{CANCELED, NOT_LEADER};
+use corelog_api::{Callers, Refusal};
 use corelog_base::io::time::{Monotonic, Now, Wall};
 use corelog_coordinator::queue::{Context, Queue, Replay};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::{BatchView, Compression};
 use corelog_protocol::compression::unpack_batch;
 use corelog_protocol::entry::Entries;
-use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{
     QUEUES_PER_TOPIC_MAX, QueueConfigure, QueueDescribeReply, QueueFetchReply, QueueReply,
     QueueRequest, QueueStatus,
 };
 
-use super::Usage;
 use super::answers::{Answers, NOT_COMMITTED};
 use super::polls::Polls;
 use super::prepared::Pipelining;
 use super::reader::{Found, READ_BYTES_MAX, Reader};
 use super::store::Store;
+use super::{Requester, Usage};
 use crate::Cx;
 use crate::lanes::lane::Lane;
-use crate::route::forward::NOT_LEADER;
-use crate::step::message::Refusal;
-use crate::wire::connections::Connections;
-use crate::wire::replies::Requester;
+use crate::wire::Connections;
 
 const UNKNOWN_QUEUE: Refusal =
     Refusal::new(ErrorCode::UnknownQueue, "the partition has no queue of this name");
@@ -211,7 +209,7 @@ impl Served {
                 self.answers.push(context, end, to, Arc::clone(name), Ok(QueueReply::Fetch(reply)));
             }
             polls.serve_watches(context, queue, |to, reply| {
-                connections.send_message(cx, to.conn, to.correlation, reply)
+                connections.reply(cx, to.caller, Ok(QueueReply::Fetch(reply.clone()).into()))
             });
         }
         if is_writable && reader.is_free(cx.now.monotonic) {
@@ -265,7 +263,7 @@ impl Served {
             if let (Ok(QueueReply::Fetch(reply)), Some((queue, _))) =
                 (&mut answer.reply, self.queues.get_mut(&answer.queue))
             {
-                if is_true && connections.sessions.answerable(to.conn).is_some() {
+                if is_true && connections.is_reachable(to.caller) {
                     reply.lease_ms =
                         queue.on_delivered(cx.now.monotonic, reply.lease, &reply.records);
                     cx.counters.queue_deliveries += reply.records.len() as u64;
@@ -283,13 +281,24 @@ impl Served {
                     }
                     it.committed_end = committed_end.0;
                     cx.counters.queue_early_replies += u64::from(it.acks_end > it.committed_end);
-                    connections.send_message(cx, to.conn, to.correlation, &it)
+                    connections.reply(cx, to.caller, Ok(QueueReply::Fetch(it).into()))
                 }
                 Ok(QueueReply::Describe(it)) => {
-                    connections.send_message(cx, to.conn, to.correlation, &it)
+                    connections.reply(cx, to.caller, Ok(QueueReply::Describe(it).into()))
                 }
                 Err(refusal) => to.refuse(cx, connections, refusal),
             }
+        }
+    }
+
+    pub fn cancel_watches(
+        &mut self,
+        cx: &mut Cx<'_>,
+        connections: &mut Connections,
+        callers: Callers,
+    ) {
+        for (_, polls) in self.queues.values_mut() {
+            polls.take_watches(callers).for_each(|watch| watch.refuse(cx, connections, CANCELED));
         }
     }
 
@@ -331,11 +340,7 @@ impl Served {
 
 /// The error for a request whose answer was not committed. Clients repeat a request that only reads.
 fn unanswered(to: Requester) -> Refusal {
-    if matches!(to.kind, FrameKind::QueueWatch | FrameKind::QueueDescribe) {
-        NOT_LEADER
-    } else {
-        NOT_COMMITTED
-    }
+    if to.is_read_only { NOT_LEADER } else { NOT_COMMITTED }
 }
 
 /// Passes the entries of a read to a queue. Stops at a batch that cannot be decoded, and returns its offsets.

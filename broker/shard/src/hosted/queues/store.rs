@@ -3,8 +3,11 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use corelog_api::Refusal;
+use corelog_api::refusal::OVERLOADED;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::RECEIVE_BYTES;
+use corelog_controller::Change;
 use corelog_coordinator::queue::{Context, Journal, Queue};
 use corelog_log::Appended;
 use corelog_protocol::Durability;
@@ -12,11 +15,9 @@ use corelog_protocol::entry::entry_bytes;
 use corelog_protocol::ids::{Offset, PartitionId};
 
 use crate::Cx;
-use crate::data::produce::append_refusal;
-use crate::lanes::lane::{Lane, PendingAck, ReplyTarget};
+use crate::lanes::lane::{Lane, PendingAck};
 use crate::lanes::own_batch;
-use crate::step::message::{Change, Refusal};
-use crate::wire::replies::OVERLOADED;
+use crate::lanes::own_batch::append_refusal;
 
 /// Requests are refused while so many records wait for the log.
 const BACKLOG_MAX: usize = 1_024;
@@ -137,7 +138,7 @@ impl Store {
         let Appended { lsn, base_offset, epoch, append_time, .. } = appended.ok()??;
         lane.push_pending(PendingAck {
             lsn,
-            origin: ReplyTarget::None,
+            caller: None,
             base_offset,
             epoch,
             append_time,
@@ -149,7 +150,7 @@ impl Store {
             queue_ns: 0,
             want_stages: false,
             appended_at: cx.now.monotonic,
-            deadline: Monotonic(u64::MAX),
+            deadline: Monotonic::NEVER,
         });
         Some(base_offset)
     }

@@ -1,16 +1,14 @@
 //! Prepared leases, at the level of one queue and its waiting fetches.
 
-use corelog_base::io::connection::Conn;
 use corelog_base::io::time::{Nanos, Now};
 use corelog_coordinator::queue::{Budget, Context, Journal, Queue};
 use corelog_protocol::batch::{BatchBuilder, BatchView, NewRecord};
-use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::QueueSettings;
 
+use super::Requester;
 use super::polls::Polls;
 use super::prepared::{LOAD_WAIT, Pipelining};
-use crate::wire::replies::Requester;
 
 const RECORDS: u64 = 10;
 
@@ -52,8 +50,7 @@ fn fetch(
     records_max: u32,
     pipelining: Pipelining,
 ) -> Option<Served> {
-    let conn = Conn { index: 0, generation: 0 };
-    let from = Requester { conn, correlation: 1, kind: FrameKind::QueueFetch };
+    let from = Requester { caller: corelog_api::Caller::Broker, is_read_only: false };
     polls.add_fetch(context.now.monotonic, from, Vec::new(), records_max, pipelining);
     serve(context, queue, polls)
 }

@@ -46,7 +46,7 @@ pub(super) enum Member {
 
 /// Why the last promise is unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum LostVote {
+pub(crate) enum LostVote {
     /// There is no vote file. If the log is empty, too, the lane is new here and nothing was promised.
     Missing,
     /// The vote file exists, and cannot be read.
@@ -54,7 +54,7 @@ pub(super) enum LostVote {
 }
 
 /// How the log is opened again.
-pub(super) enum Reopen {
+pub(crate) enum Reopen {
     /// Truncated, from the given position on.
     Truncated(Resume),
     /// Replaced by the leader's snapshot.
@@ -132,7 +132,7 @@ impl ReplicaContext {
 }
 
 /// Reduces a lane's metadata to the part that its replica needs.
-pub(super) fn view_of(record: &LaneRecord) -> LaneView {
+pub fn view_of(record: &LaneRecord) -> LaneView {
     let target_replicas = record.target_replicas.as_deref().unwrap_or_default();
     LaneView {
         epoch: record.epoch,

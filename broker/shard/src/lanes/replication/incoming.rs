@@ -13,7 +13,7 @@ use corelog_replica::{Append, LaneMessage, Replica};
 
 use crate::Cx;
 use crate::lanes::lane::Lane;
-use crate::wire::connections::Connections;
+use crate::wire::Connections;
 
 /// Entries that wait for room in the log.
 #[derive(Default)]
@@ -27,7 +27,7 @@ pub(super) struct Inbox {
 
 /// An `Append` message of a leader, whose entries are not in the log yet.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ReceivedEntries {
+pub(crate) struct ReceivedEntries {
     pub from: BrokerId,
     pub epoch: Epoch,
     pub append: Append,
@@ -37,7 +37,7 @@ pub(super) struct ReceivedEntries {
 
 /// Result of an attempt to append a leader's entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum AppendOutcome {
+pub(crate) enum AppendOutcome {
     All,
     /// This many bytes were appended. The rest waits for room.
     Part(u32),
@@ -76,7 +76,7 @@ impl ReceivedEntries {
 impl Lane {
     /// Notes whether the leader allows the use of reserved disk space. True if it does now and did not before, so that
     /// entries which wait for room may be tried again.
-    pub(super) fn update_reserve_permission(&mut self, entries: &ReceivedEntries) -> bool {
+    pub fn update_reserve_permission(&mut self, entries: &ReceivedEntries) -> bool {
         let Some(context) = &mut self.replica_context else { return false };
         let follower = context.replica().and_then(Replica::follower);
         let is_from_leader =
@@ -90,11 +90,7 @@ impl Lane {
     }
 
     /// Appends entries of the leader, as far as the log has room.
-    pub(super) fn append_received(
-        &mut self,
-        cx: &mut Cx<'_>,
-        entries: &ReceivedEntries,
-    ) -> AppendOutcome {
+    pub fn append_received(&mut self, cx: &mut Cx<'_>, entries: &ReceivedEntries) -> AppendOutcome {
         let ReceivedEntries { from, epoch, append, piece } = *entries;
         let Some(context) = &mut self.replica_context else { return AppendOutcome::Rejected };
         let may_use_reserve = context.inbox.may_use_reserve;
@@ -143,7 +139,7 @@ impl Lane {
 
     /// Holds a copy of the entries after the first `used` bytes, for which the log has no room, up to a limit. With a
     /// full disk the limit is one message, since the wait may take days.
-    pub(super) fn hold_received(&mut self, cx: &mut Cx<'_>, entries: ReceivedEntries, used: u32) {
+    pub fn hold_received(&mut self, cx: &mut Cx<'_>, entries: ReceivedEntries, used: u32) {
         if let Some(replica) = self.replica_mut() {
             replica.on_entries_held(entries.from, entries.epoch, entries.append.committed);
         }
@@ -165,7 +161,7 @@ impl Lane {
     }
 
     /// Appends the entries that have waited longest. `None` if none wait.
-    pub(super) fn append_held(&mut self, cx: &mut Cx<'_>) -> Option<AppendOutcome> {
+    pub fn append_held(&mut self, cx: &mut Cx<'_>) -> Option<AppendOutcome> {
         let entries = self.replica_context.as_mut()?.inbox.held.pop_front()?;
         let outcome = self.append_received(cx, &entries);
         let AppendOutcome::Part(used) = outcome else {
@@ -184,7 +180,7 @@ impl Lane {
     }
 
     /// Sends the acknowledgment that this follower owes its leader, if one is due.
-    pub(super) fn send_due_ack(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
+    pub fn send_due_ack(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
         let Some(context) = &mut self.replica_context else { return };
         let ack = context.replica_mut().and_then(|replica| replica.poll_ack(&self.log));
         if let Some((to, epoch, message)) = ack {
@@ -193,13 +189,7 @@ impl Lane {
     }
 
     /// The leader has sent its log starts, since this follower's disk is full.
-    pub(super) fn on_log_starts(
-        &mut self,
-        from: BrokerId,
-        epoch: Epoch,
-        cleanable_end: Lsn,
-        body: &[u8],
-    ) {
+    pub fn on_log_starts(&mut self, from: BrokerId, epoch: Epoch, cleanable_end: Lsn, body: &[u8]) {
         let Some(replica) = self.replica_context.as_ref().and_then(|it| it.replica()) else {
             return;
         };
@@ -210,7 +200,7 @@ impl Lane {
     }
 
     /// While tombstones wait for it, a follower reports how far it has compacted, and the leader collects the reports.
-    pub(super) fn exchange_purged_round(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
+    pub fn exchange_purged_round(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
         let Some(round) = self.log.purged_round() else { return };
         if let Some(leader) = self.leader() {
             let lowest = leader.followers.iter().map(|it| it.purged_round).min();
@@ -223,7 +213,7 @@ impl Lane {
 
     /// The leader's log starts above this log's end: accepts the leader's snapshot in place of this log, if it fits.
     /// `payload`: the checkpoint at the start of the leader's log. `end`: the end of that log.
-    pub(super) fn accept_snapshot(
+    pub fn accept_snapshot(
         &mut self,
         cx: &mut Cx<'_>,
         from: BrokerId,

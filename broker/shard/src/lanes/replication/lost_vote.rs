@@ -17,7 +17,7 @@ use crate::lanes::lane::{Lane, LaneState};
 
 impl Lane {
     /// Replaces a lost vote, if its upper bound is known. Called again whenever that may have changed.
-    pub(super) fn replace_lost_vote(&mut self, cx: &mut Cx<'_>) {
+    pub fn replace_lost_vote(&mut self, cx: &mut Cx<'_>) {
         let Some(context) = &mut self.replica_context else { return };
         let Member::AwaitingVote { is_log_open: true, lost_vote } = &mut context.member else {
             return;

@@ -6,12 +6,12 @@ use corelog_log::Log;
 
 use super::context::{Member, Reopen};
 use crate::Cx;
-use crate::admin::topics::open_in_log;
 use crate::lanes::lane::{Lane, LaneState, ReadOwner};
+use crate::lanes::partitions::open_in_log;
 
 impl Lane {
     /// Stops the log in order to open it again.
-    pub(super) fn stop_to_reopen(&mut self, cx: &mut Cx<'_>, reopen: Reopen) {
+    pub fn stop_to_reopen(&mut self, cx: &mut Cx<'_>, reopen: Reopen) {
         let Some(context) = &mut self.replica_context else { return };
         match reopen {
             Reopen::Truncated(_) | Reopen::FromSnapshot(..) => context.reopen = Some(reopen),
@@ -33,7 +33,7 @@ impl Lane {
     }
 
     /// The log has stopped. Opens it again if that was the purpose, and returns the requests whose reads are lost.
-    pub(super) fn reopen(&mut self, cx: &mut Cx<'_>) -> Option<Vec<ReadOwner>> {
+    pub fn reopen(&mut self, cx: &mut Cx<'_>) -> Option<Vec<ReadOwner>> {
         let context = self.replica_context.as_mut()?;
         let reopen = context.reopen.take()?;
         if self.log.failure().is_some() {

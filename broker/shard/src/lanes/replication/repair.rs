@@ -18,7 +18,7 @@ use corelog_replica::LaneMessage;
 
 use crate::Cx;
 use crate::lanes::lane::Lane;
-use crate::wire::connections::Connections;
+use crate::wire::Connections;
 
 /// The repair of this replica's log, and the repair requests of other replicas that wait for a disk read.
 #[derive(Debug, Default)]
@@ -114,7 +114,7 @@ impl Lane {
 
     /// Requests the missing entry from the replicas that have not answered. Repeated with each tick, since messages may
     /// be lost. Gives the entry up after the second round of misses.
-    pub(super) fn request_missing_entry(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
+    pub fn request_missing_entry(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
         if self.repair().is_none_or(|repair| repair.missing.is_none()) {
             return;
         }
@@ -211,7 +211,7 @@ impl Lane {
     }
 
     /// Another replica has sent a copy of the missing entry.
-    pub(super) fn on_repair_data(
+    pub fn on_repair_data(
         &mut self,
         cx: &mut Cx<'_>,
         connections: &mut Connections,
@@ -243,7 +243,7 @@ impl Lane {
     }
 
     /// Another replica does not have the missing entry either. `header`: the entry's header, if it is left there.
-    pub(super) fn on_repair_miss(
+    pub fn on_repair_miss(
         &mut self,
         cx: &mut Cx<'_>,
         connections: &mut Connections,
@@ -266,7 +266,7 @@ impl Lane {
 
     /// Another replica requests this entry. If it is not known yet whether the entry is here, there is no answer, and
     /// the other replica asks again.
-    pub(super) fn on_repair_request(
+    pub fn on_repair_request(
         &mut self,
         cx: &mut Cx<'_>,
         connections: &mut Connections,
@@ -304,7 +304,7 @@ impl Lane {
     }
 
     /// A disk read is complete. Returns its pieces if it was not for a repair request.
-    pub(super) fn on_repair_read(
+    pub fn on_repair_read(
         &mut self,
         cx: &mut Cx<'_>,
         connections: &mut Connections,

@@ -10,14 +10,13 @@ use corelog_base::io::memory::Piece;
 use corelog_base::limits::{FRAME_BYTES_HARD, REPLICATION_FRAME_BYTES};
 use corelog_controller::view::lane_shard;
 use corelog_log::{LaneRead, ReadId};
-use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn, ShardId};
 use corelog_replica::{Append, ExpectedRead, LaneMessage, Progress};
 
 use crate::Cx;
 use crate::lanes::Lanes;
 use crate::lanes::lane::Lane;
-use crate::wire::connections::Connections;
+use crate::wire::Connections;
 
 /// A disk read for a follower that is behind.
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +29,7 @@ pub(super) struct FollowerRead {
 /// Whether a leader can go on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
-pub(super) enum LeaderState {
+pub(crate) enum LeaderState {
     Fit,
     /// The leader cannot read its whole log, so it has to step down.
     MustStepDown,
@@ -52,7 +51,7 @@ pub(super) fn peer_shard(cx: &Cx<'_>, broker: BrokerId, lane: LaneId) -> Option<
 
 impl Lane {
     /// Sends a message to the lane's shard on broker `to`. False if it could not be sent.
-    pub(super) fn send_message(
+    pub fn send_message(
         &self,
         cx: &mut Cx<'_>,
         connections: &mut Connections,
@@ -63,22 +62,18 @@ impl Lane {
     ) -> bool {
         let Some(shard) = peer_shard(cx, to, self.id) else { return false };
         let control = message.encode(self.id, epoch);
-        connections.send_peer(cx, to, shard, FrameKind::PeerLane, &control, payload)
+        connections.send_lane_message(cx, to, shard, &control, payload)
     }
 
     /// Whether a follower may be sent entries that it lacks.
-    pub(super) fn has_entries_to_send(&self) -> bool {
+    pub fn has_entries_to_send(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
         let end = self.log.sendable_end();
         leader.followers.iter().any(|it| it.sent < end && it.sendable_bytes() > 0)
     }
 
     /// Sends missing entries to the lane's followers, as far as their windows allow.
-    pub(super) fn replicate(
-        &mut self,
-        cx: &mut Cx<'_>,
-        connections: &mut Connections,
-    ) -> LeaderState {
+    pub fn replicate(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) -> LeaderState {
         let leader = self.leader().filter(|leader| leader.epoch_start.is_some());
         for at in 0..leader.map_or(0, |leader| leader.followers.len()) {
             loop {
@@ -174,7 +169,7 @@ impl Lane {
     }
 
     /// A disk read for a follower is complete: sends the entries or the snapshot. `first`: LSN of the first entry read.
-    pub(super) fn on_follower_read(
+    pub fn on_follower_read(
         &mut self,
         cx: &mut Cx<'_>,
         connections: &mut Connections,
@@ -272,7 +267,7 @@ impl Lane {
     }
 
     /// Tells a follower with a full disk which of its records have expired.
-    pub(super) fn send_log_starts(
+    pub fn send_log_starts(
         &mut self,
         cx: &mut Cx<'_>,
         connections: &mut Connections,
@@ -286,7 +281,7 @@ impl Lane {
     }
 
     /// Sends the committed LSN to followers that are due it.
-    pub(super) fn send_commit_updates(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
+    pub fn send_commit_updates(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
         let now = cx.now.monotonic;
         let Some(leader) = self.leader() else { return };
         for (to, next) in leader.due_commit_updates(self.log.is_disk_full(), now) {
@@ -302,7 +297,7 @@ impl Lane {
 }
 
 /// Tells every shard that shares a lane with this one that this broker is alive.
-pub(super) fn send_heartbeats(cx: &mut Cx<'_>, lanes: &Lanes, connections: &mut Connections) {
+pub fn send_heartbeats(cx: &mut Cx<'_>, lanes: &Lanes, connections: &mut Connections) {
     let mut peers = BTreeSet::new();
     for lane in lanes.iter().filter(|lane| lane.replica_context.is_some()) {
         let Some(record) = cx.view.lane(lane.id) else { continue };
@@ -312,6 +307,6 @@ pub(super) fn send_heartbeats(cx: &mut Cx<'_>, lanes: &Lanes, connections: &mut 
     }
     let heartbeat = LaneMessage::Heartbeat.encode(LaneId::METADATA, Epoch(0));
     for (broker, shard) in peers {
-        connections.send_peer(cx, broker, shard, FrameKind::PeerLane, &heartbeat, &[]);
+        connections.send_lane_message(cx, broker, shard, &heartbeat, &[]);
     }
 }

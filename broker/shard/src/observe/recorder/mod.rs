@@ -10,7 +10,6 @@
 
 mod core_use;
 mod histograms;
-mod leaderless;
 mod slow_log;
 mod spans;
 
@@ -22,19 +21,16 @@ use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{Disturbance, SlowOutcome, SlowRequests, SlowRequestsReply};
 use corelog_protocol::produce::StageTimes;
 use histograms::StageHistograms;
-pub(crate) use leaderless::Leaderless;
-pub(crate) use slow_log::merge_slowest;
 use slow_log::{SlowEntry, SlowLog};
 use spans::Spans;
 
 use crate::Cx;
 use crate::lanes::Lanes;
 use crate::lanes::lane::{Lane, PendingAck};
+use crate::lanes::leaderless::RETRY_WITHIN;
 
 /// After a pause, the shard reads a waiting request within this time.
 const READ_WITHIN: Nanos = Nanos::from_millis(10);
-/// A refused producer sends again within this time.
-const RETRY_WITHIN: Nanos = Nanos::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(crate) struct Recorder {

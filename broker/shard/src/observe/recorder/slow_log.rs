@@ -6,9 +6,7 @@ use std::collections::VecDeque;
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::PartitionId;
-use corelog_protocol::message::{
-    Disturbance, SLOW_REQUESTS_MAX, SlowOutcome, SlowRequest, SlowRequestsReply,
-};
+use corelog_protocol::message::{Disturbance, SLOW_REQUESTS_MAX, SlowOutcome, SlowRequest};
 use corelog_protocol::produce::StageTimes;
 
 use crate::Cx;
@@ -112,13 +110,6 @@ impl SlowEntry {
             coincided_us: self.coincided_us.to_vec(),
         }
     }
-}
-
-/// Adds the answer of another shard.
-pub fn merge_slowest(all: &mut SlowRequestsReply, part: SlowRequestsReply) {
-    all.requests.extend(part.requests);
-    all.requests.sort_by_key(|request| Reverse(request.total_us));
-    all.requests.truncate(SLOW_REQUESTS_MAX);
 }
 
 fn saturating_us(time: Nanos) -> u32 {

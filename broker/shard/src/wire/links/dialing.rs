@@ -10,7 +10,7 @@ use corelog_protocol::ids::BrokerId;
 use super::{LinkState, Links, PeerShard};
 use crate::Cx;
 use crate::step::effect::Effect;
-use crate::wire::connections::Connections;
+use crate::wire::Connections;
 use crate::wire::session::{Role, Session};
 
 impl Links {
@@ -19,7 +19,7 @@ impl Links {
         if cx.now.monotonic < self.due_at {
             return;
         }
-        let mut due_at = Monotonic(u64::MAX);
+        let mut due_at = Monotonic::NEVER;
         for (&(_, shard), link) in &mut self.links {
             let LinkState::Waiting { until } = link.state else { continue };
             if cx.now.monotonic < until {
@@ -108,7 +108,7 @@ impl Links {
 
 impl Connections {
     /// Result of a connection attempt.
-    pub(super) fn on_dialed(
+    pub fn on_dialed(
         &mut self,
         cx: &mut Cx<'_>,
         dial: DialId,
@@ -139,7 +139,7 @@ impl Connections {
     }
 
     /// Removes a link that is no longer needed. Returns whether it was established.
-    pub(super) fn remove_link(&mut self, cx: &mut Cx<'_>, place: PeerShard) -> bool {
+    pub fn remove_link(&mut self, cx: &mut Cx<'_>, place: PeerShard) -> bool {
         let Some(link) = self.links.links.remove(&place) else { return false };
         match link.state {
             LinkState::Handshake { conn } => self.close(cx, conn, true),

@@ -3,20 +3,21 @@
 //! It keeps out brokers of other clusters, removed brokers, and brokers with a replaced or outdated disk. Such a disk
 //! may have lost votes, so the broker could vote twice.
 
+use corelog_api::refusal::REMOVED;
+use corelog_api::{Refusal, Ticket};
 use corelog_base::io::connection::Conn;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::{KNOWN_PEERS_MAX, REDIAL_MS_MAX, REDIAL_MS_MIN};
 use corelog_controller::view::View;
 use corelog_protocol::ErrorCode;
-use corelog_protocol::frame::FrameHeader;
 use corelog_protocol::ids::{BrokerId, Incarnation};
 use corelog_protocol::message::ErrorReply;
-use corelog_protocol::peer::{PEER_VERSION, PeerHello, PeerHelloReply, PeerIdentity, PeerRelation};
+use corelog_protocol::peer::{
+    PEER_VERSION, PeerHello, PeerHelloReply, PeerIdentity, PeerRelation, common_peer_version,
+};
 
 use super::{LinkState, Links, PeerShard};
-use crate::cluster::REMOVED;
-use crate::step::message::Refusal;
-use crate::wire::connections::Connections;
+use crate::wire::Connections;
 use crate::wire::session::{Phase, Role};
 use crate::{Cx, ShardConfig};
 
@@ -44,7 +45,7 @@ pub(super) fn has_stale_disks(view: &View, from: &PeerIdentity) -> bool {
 impl Links {
     /// Checks the identity of a broker against the metadata and earlier handshakes, and remembers it. Returns whether
     /// this is a new process of the broker.
-    pub fn check_identity(
+    fn check_identity(
         &mut self,
         cx: &Cx<'_>,
         from: &PeerIdentity,
@@ -102,7 +103,7 @@ impl Links {
 
     /// Whether both brokers can belong to the same cluster, by their metadata. If not, this broker sends nothing: a
     /// newly founded cluster could overwrite the data of an existing one. Both sides notice, since both dial.
-    pub fn shares_metadata(&mut self, relation: PeerRelation, reply: &PeerHelloReply) -> bool {
+    fn shares_metadata(&mut self, relation: PeerRelation, reply: &PeerHelloReply) -> bool {
         let broker = reply.from.broker;
         let can_share = relation.agrees_with(reply.relation);
         if !can_share && self.refusals.insert(format!("metadata of {broker}")) {
@@ -137,7 +138,7 @@ impl Connections {
         &mut self,
         cx: &mut Cx<'_>,
         conn: Conn,
-        header: &FrameHeader,
+        ticket: Ticket,
         hello: &PeerHello,
     ) {
         cx.counters.peer_hellos_refused += 1;
@@ -149,14 +150,63 @@ impl Connections {
             cx.config.broker,
             env!("CARGO_PKG_VERSION"),
         );
-        let mut error = ErrorReply::new(ErrorCode::Unsupported, header.kind.to_wire(), &reason);
+        let mut error = ErrorReply::new(ErrorCode::Unsupported, ticket.tag, &reason);
         error.versions = (PEER_VERSION - 1, PEER_VERSION);
-        self.send_error(cx, conn, header.correlation, &error);
+        self.send_error(cx, conn, ticket.number, &error);
         self.close(cx, conn, true);
     }
 
+    /// An inbound connection claims to be from a broker of this cluster: accepts or refuses it. Returns whether it is
+    /// from a new process of that broker. `is_gone`: the broker was removed, and its vote is not needed.
+    pub fn on_peer_hello(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        ticket: Ticket,
+        hello: &PeerHello,
+        is_gone: bool,
+        relation: PeerRelation,
+    ) -> bool {
+        match self.links.check_identity(cx, &hello.from, is_gone) {
+            Ok(is_new_process) => {
+                self.accept_link(cx, conn, hello, relation);
+                is_new_process
+            }
+            Err(refusal) => {
+                cx.counters.peer_hellos_refused += 1;
+                self.refuse_and_close(cx, conn, ticket, refusal);
+                false
+            }
+        }
+    }
+
+    /// The dialed broker has answered with its identity. If that establishes the link, returns whether the broker runs
+    /// in a new process.
+    pub fn on_peer_hello_reply(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        dialed: PeerShard,
+        reply: &PeerHelloReply,
+        is_gone: bool,
+        relation: PeerRelation,
+    ) -> Option<bool> {
+        let from = reply.from;
+        let is_wanted = (from.broker, from.shard) == dialed
+            && common_peer_version(reply.version) == Some(reply.version);
+        let checked =
+            if is_wanted { self.links.check_identity(cx, &from, is_gone).ok() } else { None };
+        let Some(is_new_process) = checked.filter(|_| self.links.shares_metadata(relation, reply))
+        else {
+            cx.counters.peer_hellos_refused += 1;
+            self.close_refused(cx, conn, dialed);
+            return None;
+        };
+        self.establish_link(conn, dialed, from).then_some(is_new_process)
+    }
+
     /// Accepts an inbound link whose handshake was correct.
-    pub(super) fn accept_link(
+    fn accept_link(
         &mut self,
         cx: &mut Cx<'_>,
         conn: Conn,
@@ -182,12 +232,7 @@ impl Connections {
     }
 
     /// An outbound link is established, unless it was replaced meanwhile. Returns whether it is.
-    pub(super) fn establish_link(
-        &mut self,
-        conn: Conn,
-        place: PeerShard,
-        other: PeerIdentity,
-    ) -> bool {
+    fn establish_link(&mut self, conn: Conn, place: PeerShard, other: PeerIdentity) -> bool {
         let Some(link) = self.links.links.get_mut(&place) else { return false };
         if link.state != (LinkState::Handshake { conn }) {
             return false;
@@ -202,7 +247,7 @@ impl Connections {
     }
 
     /// The handshake failed: closes the connection, and waits long before the next attempt.
-    pub(super) fn close_refused(&mut self, cx: &mut Cx<'_>, conn: Conn, place: super::PeerShard) {
+    pub fn close_refused(&mut self, cx: &mut Cx<'_>, conn: Conn, place: super::PeerShard) {
         if let Some(link) = self.links.links.get_mut(&place) {
             link.backoff = Nanos::from_millis(REDIAL_MS_MAX);
         }

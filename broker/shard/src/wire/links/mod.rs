@@ -7,11 +7,11 @@
 //! direction. For the other direction the remote broker dials a link of its own ([`handshake`]).
 //!
 //! Messages may be lost: together with their link, or because there is none ([`send`]). Messages of one link arrive in
-//! order, and never after messages of a later link from the same shard. Received messages go to their handlers by kind
-//! ([`events`]).
+//! order, and never after messages of a later link from the same shard. [`frames`] decodes the
+//! received ones.
 
 mod dialing;
-mod events;
+mod frames;
 mod handshake;
 mod send;
 mod wanted;
@@ -24,9 +24,10 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_controller::BROKERS_MAX;
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::peer::PeerIdentity;
+pub(crate) use frames::{LinkInput, PeerMessage};
 
 /// A shard of another broker.
-type PeerShard = (BrokerId, ShardId);
+pub(crate) type PeerShard = (BrokerId, ShardId);
 
 #[derive(Debug)]
 pub(crate) struct Links {
@@ -39,7 +40,7 @@ pub(crate) struct Links {
     /// Version of the view from which `links` was computed. `None`: compute them again.
     view_version: Option<u64>,
     /// When the next link is to be dialed.
-    pub due_at: Monotonic,
+    due_at: Monotonic,
     next_dial: u64,
     /// Buffer for the control part of the frame being handled.
     control: Vec<u8>,
@@ -88,7 +89,7 @@ impl Default for Links {
             incoming: BTreeMap::new(),
             known_identities: BTreeMap::new(),
             view_version: None,
-            due_at: Monotonic(u64::MAX),
+            due_at: Monotonic::NEVER,
             next_dial: 0,
             control: Vec::new(),
             announced_addresses: BTreeMap::new(),
@@ -111,6 +112,18 @@ impl Links {
     /// Makes the next step compute the links again, even if the view has not changed.
     pub fn invalidate_links(&mut self) {
         self.view_version = None;
+    }
+
+    /// Whether the links must be computed again for the view with this version. True only once.
+    #[inline]
+    pub fn take_refresh(&mut self, view_version: u64) -> bool {
+        self.view_version.replace(view_version) != Some(view_version)
+    }
+
+    /// When the next link is to be dialed, or `Monotonic::NEVER`.
+    #[inline]
+    pub fn next_dial_at(&self) -> Monotonic {
+        self.due_at
     }
 
     /// Stores a broker's address that is not in the view yet.
@@ -136,7 +149,7 @@ impl Links {
     }
 
     /// Whether any connection to or from the broker is open.
-    fn is_connected(&self, broker: BrokerId) -> bool {
+    pub fn is_connected(&self, broker: BrokerId) -> bool {
         let is_up = |place: &PeerShard| place.0 == broker && self.conn_to(*place).is_some();
         self.incoming.keys().any(|(from, _)| *from == broker) || self.links.keys().any(is_up)
     }

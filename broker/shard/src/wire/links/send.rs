@@ -7,7 +7,7 @@ use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind};
 use corelog_protocol::ids::{BrokerId, ShardId};
 
 use crate::Cx;
-use crate::wire::connections::Connections;
+use crate::wire::Connections;
 
 /// Incomplete sends at which a link takes no more entries. Small ones hold 8 KiB of slots each.
 const PEER_SENDS_MAX: usize = 64;
@@ -30,16 +30,17 @@ impl Connections {
         let payload_bytes: usize = payload.iter().map(|piece| piece.len as usize).sum();
         assert!(control.len() + payload_bytes <= FRAME_BYTES_HARD, "{kind} is too long");
         let conn = self.links.conn_to((to, shard));
-        let Some(session) = conn.and_then(|conn| self.sessions.answerable(conn)) else {
+        let has_room = |conn: &Conn| {
+            self.sessions
+                .get(*conn)
+                .is_some_and(|session| session.outgoing.pending_bytes() <= PEER_SEND_BYTES_MAX)
+        };
+        let Some(outgoing) = conn.filter(has_room).and_then(|conn| self.outgoing(cx, conn)) else {
             cx.counters.peer_frames_lost += 1;
             return false;
         };
-        if session.outgoing.pending_bytes() > PEER_SEND_BYTES_MAX {
-            cx.counters.peer_frames_lost += 1;
-            return false;
-        }
         let header = FrameHeader::new(kind, 0, control, payload_bytes);
-        let head = session.outgoing.frame(cx.memory, header.payload_range().start);
+        let head = outgoing.frame(cx.memory, header.payload_range().start);
         let (first, rest) = head.split_at_mut(FRAME_HEADER_BYTES);
         first.copy_from_slice(&header.encode());
         let (filled, padding) = rest.split_at_mut(control.len());
@@ -47,14 +48,9 @@ impl Connections {
         padding.fill(0);
         for &piece in payload {
             cx.memory.retain(piece.slot);
-            session.outgoing.payload(cx.memory, piece);
-        }
-        if !session.is_dirty {
-            session.is_dirty = true;
-            self.dirty.extend(conn);
+            outgoing.payload(cx.memory, piece);
         }
         cx.counters.peer_frames_out += 1;
-        cx.counters.frames_out += 1;
         true
     }
 
@@ -66,16 +62,5 @@ impl Connections {
             session.outgoing.pending_bytes() + REPLICATION_FRAME_BYTES <= PEER_SEND_BYTES_MAX
                 && session.outgoing.send_count() < PEER_SENDS_MAX
         })
-    }
-
-    /// Sends a complete frame.
-    pub(super) fn send_bytes(&mut self, cx: &mut Cx<'_>, conn: Conn, frame: &[u8]) {
-        let Some(session) = self.sessions.answerable(conn) else { return };
-        session.outgoing.frame(cx.memory, frame.len()).copy_from_slice(frame);
-        if !session.is_dirty {
-            session.is_dirty = true;
-            self.dirty.push(conn);
-        }
-        cx.counters.frames_out += 1;
     }
 }

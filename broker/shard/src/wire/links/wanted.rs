@@ -14,7 +14,7 @@ use super::{Link, LinkState, Links, PeerShard};
 use crate::Cx;
 
 /// Required links with the addresses to try, at least one each.
-pub(super) type WantedLinks = BTreeMap<PeerShard, Vec<SocketAddr>>;
+pub(crate) type WantedLinks = BTreeMap<PeerShard, Vec<SocketAddr>>;
 
 fn want(wanted: &mut WantedLinks, place: PeerShard, address: SocketAddr) {
     let addresses = wanted.entry(place).or_default();

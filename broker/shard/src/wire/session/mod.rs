@@ -7,8 +7,8 @@ pub mod incoming;
 pub mod outgoing;
 pub mod table;
 
+use corelog_api::RequestClass;
 use corelog_base::io::connection::{Conn, RemoteAddr};
-use corelog_base::io::jobs::JobId;
 use corelog_protocol::ids::{BrokerId, ShardId};
 use incoming::Incoming;
 use outgoing::Outgoing;
@@ -71,15 +71,33 @@ pub struct Session {
     /// Bytes that the session may consume before other sessions have their turn. Negative after a large frame.
     pub credit: i64,
     pub bad_frames: BadFrames,
-    /// Number of long-running requests in flight: fetches, and requests to other shards.
-    pub requests: u32,
-    /// Fetches that run on this shard only.
-    pub fetches: Vec<JobId>,
-    /// Requests with parts on several shards.
-    pub fan_outs: Vec<JobId>,
+    pub open_requests: OpenRequests,
     pub timeouts: Timeouts,
     /// Whether the session is in the list of those with frames to send at the end of the step.
     pub is_dirty: bool,
+}
+
+/// Numbers of the requests that were dispatched and have no reply yet, by class.
+#[derive(Debug, Default)]
+pub struct OpenRequests([u32; RequestClass::ALL.len()]);
+
+impl OpenRequests {
+    /// Returns the new number of this class.
+    #[inline]
+    pub fn add(&mut self, class: RequestClass) -> usize {
+        self.0[class as usize] += 1;
+        self.0[class as usize] as usize
+    }
+
+    #[inline]
+    pub fn remove(&mut self, class: RequestClass) {
+        let count = &mut self.0[class as usize];
+        *count = count.checked_sub(1).expect("a request gets only one reply");
+    }
+
+    pub fn total(&self) -> u32 {
+        self.0.iter().sum()
+    }
 }
 
 /// Numbers of refused frames. Too many close the connection.
@@ -116,11 +134,14 @@ impl Session {
             outgoing: Outgoing::default(),
             credit: 0,
             bad_frames: BadFrames::default(),
-            requests: 0,
-            fetches: Vec::new(),
-            fan_outs: Vec::new(),
+            open_requests: OpenRequests::default(),
             timeouts: Timeouts::default(),
             is_dirty: false,
         }
+    }
+
+    #[inline]
+    pub fn is_closing(&self) -> bool {
+        self.phase == Phase::Closing
     }
 }

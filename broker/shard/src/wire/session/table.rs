@@ -97,7 +97,7 @@ impl Sessions {
         self.get_mut(conn).filter(|session| session.phase != Phase::Closing)
     }
 
-    pub fn conns(&self) -> impl Iterator<Item = Conn> + '_ {
-        self.slots.iter().flatten().map(|session| session.conn)
+    pub fn iter(&self) -> impl Iterator<Item = &Session> {
+        self.slots.iter().flatten().map(|session| &**session)
     }
 }

@@ -2,12 +2,13 @@
 
 use corelog_protocol::ids::Lsn;
 
-use super::context::Reopen;
-use crate::{Cx, Parts};
+use super::Parts;
+use crate::Cx;
+use crate::lanes::replication::Reopen;
 
 impl Parts {
     /// An entry that was durable cannot be read any more.
-    pub(crate) fn on_damaged(&mut self, cx: &mut Cx<'_>, lane: usize, lsn: Lsn, sequence: u64) {
+    pub(super) fn on_damaged(&mut self, cx: &mut Cx<'_>, lane: usize, lsn: Lsn, sequence: u64) {
         tracing::error!(
             lane = self.lanes[lane].id.0,
             lsn = lsn.0,
@@ -18,7 +19,7 @@ impl Parts {
     }
 
     /// The log has repaired a range with `filled` copies of entries and `marked_lost` marks that one is lost.
-    pub(crate) fn on_repaired(
+    pub(super) fn on_repaired(
         &mut self,
         cx: &mut Cx<'_>,
         lane: usize,
@@ -46,7 +47,7 @@ impl Parts {
     }
 
     /// An entry cannot be repaired in place.
-    pub(crate) fn on_unrepairable(
+    pub(super) fn on_unrepairable(
         &mut self,
         cx: &mut Cx<'_>,
         lane: usize,
@@ -64,7 +65,7 @@ impl Parts {
 
     /// Handles damage that is located and cannot be repaired in place: a leader steps down, a follower truncates its
     /// log.
-    pub(crate) fn resolve_damage(&mut self, cx: &mut Cx<'_>, lane: usize) {
+    pub(super) fn resolve_damage(&mut self, cx: &mut Cx<'_>, lane: usize) {
         let mut is_resolved = false;
         self.with_replica(cx, lane, |replica, log, now| {
             is_resolved = log.is_damaged() && !log.is_repairing() && replica.on_damaged(log, now);
@@ -74,11 +75,10 @@ impl Parts {
 
     /// A consumer has met an unreadable entry on this leader. True if the consumer should try again instead of getting
     /// an error: the entry may soon be repaired, or another replica that has it will lead.
-    pub(crate) fn steps_down_for_damage(&mut self, cx: &mut Cx<'_>, lane: usize) -> bool {
+    pub(super) fn steps_down_for_damage(&mut self, cx: &mut Cx<'_>, lane: usize) -> bool {
         let target = &self.lanes[lane];
         if target.log.is_repairing() || target.log.is_locating_damage() {
-            let context = target.replica_context.as_ref();
-            return context.is_some_and(|it| it.repair.may_succeed_soon(cx.now.monotonic));
+            return target.may_be_repaired_soon(cx.now.monotonic);
         }
         let mut steps_down = false;
         self.with_replica(cx, lane, |replica, log, now| {

@@ -5,7 +5,7 @@
 //! list of each partition, and costs nothing until one of them grows or the deadline passes.
 //!
 //! ```text
-//! start_fetch ─▶ run_fetch ─▶ end_pass ─▶ finish_fetch
+//!       start ─▶ run_fetch ─▶ end_pass ─▶ finish_fetch
 //!                  ▲  │ disk     │ too little
 //!                  │  ▼          ▼
 //!              on_fetch_read   wake_waiters / force_complete_fetch ─▶ run_fetch
@@ -13,10 +13,11 @@
 
 mod waking;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
-use corelog_base::io::connection::Conn;
+use corelog_api::refusal::OVERLOADED;
+use corelog_api::{Caller, Callers, Payload, Refusal, Reply};
 use corelog_base::io::jobs::{JobId, Jobs};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos};
@@ -24,21 +25,16 @@ use corelog_base::limits::{FETCH_BYTES_MAX, FETCH_WAIT_MS_MAX, FETCHES_MAX};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_log::{PartitionBounds, Read, ReadId};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::frame::{FrameHeader, FrameKind};
-use corelog_protocol::ids::{Offset, PartitionId, ShardId};
-use corelog_protocol::message::{Fetch, FetchReply, FetchedPartition};
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{Fetch, FetchPartition, FetchedPartition};
 
-use super::offsets::OffsetsJobs;
 use crate::Cx;
 use crate::lanes::Lanes;
-use crate::lanes::lane::{ReadOwner, ReadRole, ReplyTarget};
+use crate::lanes::lane::{ReadOwner, ReadRole};
 use crate::lanes::partitions::{Partitions, Waiter};
-use crate::parts::lifecycle::Lifecycle;
-use crate::route::fan_out::FanOut;
-use crate::route::forward::Forwards;
-use crate::step::message::{Answer, Token};
-use crate::wire::connections::Connections;
-use crate::wire::replies::{OVERLOADED, STOPPING};
+use crate::route::{CallerIndex, unknown_partition};
+use crate::step::lifecycle::Lifecycle;
+use crate::wire::Connections;
 
 /// Smallest amount that a read from the disk takes, in bytes.
 const READ_BYTES_MIN: usize = 256 << 10;
@@ -58,8 +54,8 @@ enum FetchWait {
 }
 
 #[derive(Debug)]
-pub(crate) struct FetchJob {
-    pub origin: ReplyTarget,
+struct FetchJob {
+    caller: Caller,
     fetch: Fetch,
     deadline: Monotonic,
     waiting: FetchWait,
@@ -85,13 +81,12 @@ pub(crate) struct FetchJob {
 /// Fetches in flight on this shard.
 #[derive(Debug, Default)]
 pub(crate) struct Fetches {
-    pub jobs: Jobs<FetchJob>,
+    jobs: Jobs<FetchJob>,
     /// Fetches to run in this step or the next.
-    pub ready: VecDeque<JobId>,
-    /// Fetches that other shards forwarded to this one, by shard number and token.
-    pub forwarded: BTreeMap<(u16, Token), JobId>,
+    ready: VecDeque<JobId>,
+    by_caller: CallerIndex,
     /// Long polls by deadline.
-    pub deadlines: BTreeSet<(Monotonic, JobId)>,
+    deadlines: BTreeSet<(Monotonic, JobId)>,
 }
 
 impl FetchJob {
@@ -101,22 +96,36 @@ impl FetchJob {
 }
 
 /// Error code for a reader. Where only the leader can know the truth, a follower answers `NotLeader`.
-fn code_for(voice: ReadRole, code: ErrorCode) -> ErrorCode {
-    match voice {
+fn code_for(role: ReadRole, code: ErrorCode) -> ErrorCode {
+    match role {
         ReadRole::Leader => code,
         ReadRole::Follower => ErrorCode::NotLeader,
     }
 }
 
-/// Whether a fetch names a partition more than once.
-pub(crate) fn has_duplicates(fetch: &Fetch) -> bool {
-    let ids = || fetch.partitions.iter().map(|wanted| wanted.partition);
-    if ids().is_sorted_by(|a, b| a < b) {
-        return false;
-    }
-    let mut sorted: Vec<PartitionId> = ids().collect();
-    sorted.sort_unstable();
-    sorted.windows(2).any(|pair| pair[0] == pair[1])
+/// What to do about the current partition of a fetch.
+enum ReadPlan {
+    /// Report these bounds or this error, and read nothing.
+    Skip(Result<PartitionBounds, ErrorCode>),
+    Read(PlannedRead),
+}
+
+struct PlannedRead {
+    lane: usize,
+    /// Index of the partition in the log's own table.
+    log_index: u32,
+    bounds: PartitionBounds,
+    bytes_max: u32,
+    /// Upper bound of the memory that a read from the disk takes.
+    buffer_bytes: usize,
+}
+
+enum ReadStep {
+    /// The partition has its result, and the pass goes on.
+    Done,
+    /// The pass goes on when the disk has answered.
+    Waiting,
+    Damaged(DamagedRead),
 }
 
 /// A read that met a corrupt entry. The caller decides whether another replica can serve it, and repairs this one.
@@ -128,110 +137,16 @@ pub(crate) struct DamagedRead {
     range: Range<Offset>,
 }
 
-/// Handles fetch and offsets requests, and requests with parts on several shards.
+/// Runs fetches.
 pub(crate) struct FetchHandler<'a> {
     pub lifecycle: &'a Lifecycle,
     pub connections: &'a mut Connections,
     pub lanes: &'a mut Lanes,
     pub partitions: &'a mut Partitions,
     pub fetches: &'a mut Fetches,
-    pub offsets: &'a mut OffsetsJobs,
-    pub fan_outs: &'a mut Jobs<FanOut>,
-    pub forwards: &'a mut Forwards,
 }
 
 impl FetchHandler<'_> {
-    pub(crate) fn on_fetch_request(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        header: &FrameHeader,
-        fetch: Fetch,
-    ) {
-        cx.counters.fetches += 1;
-        let origin = ReplyTarget::Conn { conn, correlation: header.correlation };
-        if !self.can_admit_fetch(cx, &fetch) {
-            return self.connections.refuse(cx, origin, FrameKind::Fetch.to_wire(), OVERLOADED);
-        }
-        let is_elsewhere = |id: PartitionId| self.partitions.get(id).is_none();
-        let elsewhere = fetch.partitions.iter().any(|wanted| is_elsewhere(wanted.partition));
-        if let Some(session) = self.connections.sessions.answerable(conn) {
-            session.requests += 1;
-        }
-        if elsewhere {
-            self.fan_out_fetch(cx, conn, header.correlation, fetch);
-        } else {
-            self.start_fetch(cx, origin, fetch);
-        }
-    }
-
-    fn can_admit_fetch(&self, cx: &Cx<'_>, fetch: &Fetch) -> bool {
-        let bytes = fetch.bytes_max.min(FETCH_BYTES_MAX) as usize;
-        self.fetches.jobs.len() < FETCHES_MAX
-            && cx.can_hold(bytes.min(cx.config.frame_bytes_max) / 4)
-    }
-
-    pub(crate) fn on_forwarded_fetch(
-        &mut self,
-        cx: &mut Cx<'_>,
-        shard: ShardId,
-        token: Token,
-        fetch: Fetch,
-    ) {
-        cx.counters.requests_adopted += 1;
-        let origin = ReplyTarget::Shard { shard, token };
-        let kind = FrameKind::Fetch.to_wire();
-        if self.lifecycle.is_stopping() {
-            return self.connections.refuse(cx, origin, kind, STOPPING);
-        }
-        if !self.can_admit_fetch(cx, &fetch) {
-            return self.connections.refuse(cx, origin, kind, OVERLOADED);
-        }
-        let id = self.start_fetch(cx, origin, fetch);
-        self.fetches.forwarded.insert((shard.0, token), id);
-    }
-
-    /// Queues a fetch to run. Clamps its limits to those of the broker.
-    pub(crate) fn start_fetch(
-        &mut self,
-        cx: &mut Cx<'_>,
-        origin: ReplyTarget,
-        mut fetch: Fetch,
-    ) -> JobId {
-        fetch.wait_max_ms = fetch.wait_max_ms.min(FETCH_WAIT_MS_MAX);
-        fetch.bytes_max = fetch.bytes_max.clamp(1, FETCH_BYTES_MAX);
-        // Batches rarely fill a reply to the last byte. Rounded up, since a fetch of 0 bytes would never wait.
-        fetch.bytes_min = fetch.bytes_min.min(fetch.bytes_max.div_ceil(2));
-        let wait = Nanos::from_millis(u64::from(fetch.wait_max_ms));
-        let held_bytes = 512 + fetch.partitions.len() * 96;
-        *cx.held_bytes += held_bytes;
-        let job = FetchJob {
-            origin,
-            deadline: cx.now.monotonic + wait,
-            waiting: FetchWait::No,
-            wait_number: 0,
-            read_role: ReadRole::Leader,
-            found: Vec::with_capacity(fetch.partitions.len()),
-            pieces: Vec::new(),
-            bytes: 0,
-            has_error: false,
-            is_stale: false,
-            missing_bytes: 0,
-            is_forced: wait == Nanos(0),
-            held_bytes,
-            read_bytes: 0,
-            fetch,
-        };
-        let id = self.fetches.jobs.insert(job);
-        if let ReplyTarget::Conn { conn, .. } = origin
-            && let Some(session) = self.connections.sessions.answerable(conn)
-        {
-            session.fetches.push(id);
-        }
-        self.fetches.ready.push_back(id);
-        id
-    }
-
     /// Runs a fetch until it has to wait, is answered, or meets damage. In the last case the caller passes the damage to
     /// `add_damaged` and calls again.
     pub(crate) fn run_fetch(&mut self, cx: &mut Cx<'_>, id: JobId) -> Option<DamagedRead> {
@@ -241,94 +156,110 @@ impl FetchHandler<'_> {
             FetchWait::Commit => self.fetches.unpark(id),
             FetchWait::No => {}
         }
-        let frame_bytes_max = cx.config.frame_bytes_max;
         loop {
-            // Reserve memory for the read: its buffer lives until the slowest client has read the reply.
-            let free = cx.room();
-            let job = self.fetches.jobs.get_mut(id)?;
+            let job = self.fetches.jobs.get(id)?;
             let Some(&wanted) = job.fetch.partitions.get(job.found.len()) else { break };
-            let Some(local) = self.partitions.get_mut(wanted.partition) else {
-                let code = cx.unknown_partition(wanted.partition).code;
-                self.add_result(id, wanted.partition, Err(code), 0, None);
-                continue;
-            };
-            let lane = usize::from(local.lane);
-            let target = &mut self.lanes[lane];
-            match target.read_role(job.fetch.any_replica, cx.now.monotonic) {
-                Ok(voice) => job.read_role = voice,
-                Err(code) => {
-                    self.add_result(id, wanted.partition, Err(code), 0, None);
-                    continue;
-                }
-            }
-            let found = target.log.partition_at(wanted.partition, local.log_index);
-            let Some((log_at, bounds)) = found else {
-                let code = code_for(job.read_role, ErrorCode::UnknownPartition);
-                self.add_result(id, wanted.partition, Err(code), 0, None);
-                continue;
-            };
-            local.log_index = log_at;
-            if job.read_role == ReadRole::Follower && wanted.offset > bounds.committed_end {
-                // This follower may lag behind the leader, from which the client may have read further.
-                self.add_result(id, wanted.partition, Ok(bounds), 0, None);
-                continue;
-            }
-            let control = CONTROL_BYTES + job.fetch.partitions.len() * CONTROL_BYTES_PER_PARTITION;
-            let room = (job.fetch.bytes_max as usize)
-                .min(frame_bytes_max.saturating_sub(control))
-                .saturating_sub(job.bytes);
-            if room == 0 && job.bytes > 0 {
-                self.add_result(id, wanted.partition, Ok(bounds), 0, None);
-                continue;
-            }
-            let bytes_max = wanted.bytes_max.clamp(1, room.max(1) as u32);
-            let read_bytes = (bytes_max as usize).max(READ_BYTES_MIN);
-            if read_bytes > free && wanted.offset < bounds.committed_end {
-                if job.bytes > 0 {
-                    // Answer with the records found so far. That frees memory for the rest.
-                    job.is_forced = true;
-                    self.add_result(id, wanted.partition, Ok(bounds), 0, None);
-                } else {
-                    self.add_result(id, wanted.partition, Err(ErrorCode::Overloaded), 0, None);
-                }
-                continue;
-            }
-            let before = job.pieces.len();
-            let io = &mut cx.io();
-            let place = (wanted.partition, log_at);
-            let (offset, pieces, spare) =
-                (wanted.offset, &mut job.pieces, free.saturating_sub(read_bytes) / 4);
-            let ahead = target.log.read_ahead(io, place, offset, bytes_max, spare, pieces);
-            // A client that reads from the disk is behind, so it does not wait for new records.
-            job.is_forced |= matches!(ahead, Some(Read::Ready { .. }));
-            let read =
-                ahead.unwrap_or_else(|| target.log.read(io, place, offset, bytes_max, pieces));
-            match read {
-                Read::Waiting(read) => {
-                    target.reads.insert(read, ReadOwner::Fetch(id));
-                    job.waiting = FetchWait::Disk(lane as u16, Some(read));
-                    job.is_stale = true;
-                    job.read_bytes = read_bytes;
-                    job.held_bytes += read_bytes;
-                    *cx.held_bytes += read_bytes;
-                    return None;
-                }
-                Read::Busy => {
-                    target.reads_to_retry.push_back(ReadOwner::Fetch(id));
-                    job.waiting = FetchWait::Disk(lane as u16, None);
-                    job.is_stale = true;
-                    return None;
-                }
-                read => {
-                    let damaged = self.take_read(cx, id, read, before, bounds);
-                    if damaged.is_some() {
-                        return damaged;
-                    }
-                }
+            match self.plan_read(cx, id, wanted)? {
+                ReadPlan::Skip(bounds) => self.add_result(id, wanted.partition, bounds, 0, None),
+                ReadPlan::Read(planned) => match self.start_read(cx, id, wanted, &planned)? {
+                    ReadStep::Done => {}
+                    ReadStep::Waiting => return None,
+                    ReadStep::Damaged(damaged) => return Some(damaged),
+                },
             }
         }
         self.end_pass(cx, id);
         None
+    }
+
+    /// Decides whether and how much to read of the current partition. `None` if the fetch has ended.
+    fn plan_read(&mut self, cx: &Cx<'_>, id: JobId, wanted: FetchPartition) -> Option<ReadPlan> {
+        let job = self.fetches.jobs.get_mut(id)?;
+        let Some(local) = self.partitions.get_mut(wanted.partition) else {
+            return Some(ReadPlan::Skip(Err(unknown_partition(cx, wanted.partition).code)));
+        };
+        let lane = usize::from(local.lane);
+        job.read_role = match self.lanes[lane].read_role(job.fetch.any_replica, cx.now.monotonic) {
+            Ok(role) => role,
+            Err(code) => return Some(ReadPlan::Skip(Err(code))),
+        };
+        let Some((log_index, bounds)) =
+            self.lanes[lane].log.partition_at(wanted.partition, local.log_index)
+        else {
+            return Some(ReadPlan::Skip(Err(code_for(job.read_role, ErrorCode::UnknownPartition))));
+        };
+        local.log_index = log_index;
+        // A follower may lag behind the leader, from which the client may have read further.
+        let is_beyond_follower =
+            job.read_role == ReadRole::Follower && wanted.offset > bounds.committed_end;
+        let control = CONTROL_BYTES + job.fetch.partitions.len() * CONTROL_BYTES_PER_PARTITION;
+        let reply_bytes_max =
+            (job.fetch.bytes_max as usize).min(cx.config.frame_bytes_max.saturating_sub(control));
+        let room_in_reply = reply_bytes_max.saturating_sub(job.bytes);
+        if is_beyond_follower || room_in_reply == 0 && job.bytes > 0 {
+            return Some(ReadPlan::Skip(Ok(bounds)));
+        }
+        let bytes_max = wanted.bytes_max.clamp(1, room_in_reply.max(1) as u32);
+        // The buffer of a read lives until the slowest client has read the reply, so it needs room in the budget.
+        let buffer_bytes = (bytes_max as usize).max(READ_BYTES_MIN);
+        if buffer_bytes > cx.room() && wanted.offset < bounds.committed_end {
+            if job.bytes == 0 {
+                return Some(ReadPlan::Skip(Err(ErrorCode::Overloaded)));
+            }
+            // Answers with the records found so far. That frees memory for the rest.
+            job.is_forced = true;
+            return Some(ReadPlan::Skip(Ok(bounds)));
+        }
+        Some(ReadPlan::Read(PlannedRead { lane, log_index, bounds, bytes_max, buffer_bytes }))
+    }
+
+    /// Reads the current partition from the log's memory, or orders a read from the disk. `None` if the fetch has ended.
+    fn start_read(
+        &mut self,
+        cx: &mut Cx<'_>,
+        id: JobId,
+        wanted: FetchPartition,
+        planned: &PlannedRead,
+    ) -> Option<ReadStep> {
+        let &PlannedRead { lane, log_index, bounds, bytes_max, buffer_bytes } = planned;
+        let (job, target) = (self.fetches.jobs.get_mut(id)?, &mut self.lanes[lane]);
+        let read_ahead_bytes = cx.room().saturating_sub(buffer_bytes) / 4;
+        let first_piece = job.pieces.len();
+        let (io, partition) = (&mut cx.io(), (wanted.partition, log_index));
+        let ahead = target.log.read_ahead(
+            io,
+            partition,
+            wanted.offset,
+            bytes_max,
+            read_ahead_bytes,
+            &mut job.pieces,
+        );
+        // A client that reads from the disk is behind, so it does not wait for new records.
+        job.is_forced |= matches!(ahead, Some(Read::Ready { .. }));
+        let read = ahead.unwrap_or_else(|| {
+            target.log.read(io, partition, wanted.offset, bytes_max, &mut job.pieces)
+        });
+        match read {
+            Read::Waiting(read) => {
+                target.reads.insert(read, ReadOwner::Fetch(id));
+                job.waiting = FetchWait::Disk(lane as u16, Some(read));
+                job.read_bytes = buffer_bytes;
+                job.held_bytes += buffer_bytes;
+                cx.hold(buffer_bytes);
+            }
+            Read::Busy => {
+                target.reads_to_retry.push_back(ReadOwner::Fetch(id));
+                job.waiting = FetchWait::Disk(lane as u16, None);
+            }
+            read => {
+                return Some(
+                    self.take_read(cx, id, read, first_piece, bounds)
+                        .map_or(ReadStep::Done, ReadStep::Damaged),
+                );
+            }
+        }
+        job.is_stale = true;
+        Some(ReadStep::Waiting)
     }
 
     /// Adds a completed read to the result of the current partition. Its pieces start at index `before`.
@@ -341,7 +272,7 @@ impl FetchHandler<'_> {
         bounds: PartitionBounds,
     ) -> Option<DamagedRead> {
         let job = self.fetches.jobs.get_mut(id)?;
-        let (partition, voice) = (job.fetch.partitions[job.found.len()].partition, job.read_role);
+        let (partition, role) = (job.fetch.partitions[job.found.len()].partition, job.read_role);
         match read {
             Read::Ready { bytes } => {
                 let listed: usize =
@@ -359,12 +290,12 @@ impl FetchHandler<'_> {
                     return None;
                 }
                 job.bytes += bytes as usize;
-                cx.counters.follower_reads += u64::from(voice == ReadRole::Follower);
+                cx.counters.follower_reads += u64::from(role == ReadRole::Follower);
                 self.add_result(id, partition, Ok(bounds), bytes, None);
             }
             Read::AtEnd => self.add_result(id, partition, Ok(bounds), 0, None),
             Read::OutOfRange { .. } => {
-                let code = code_for(voice, ErrorCode::OffsetOutOfRange);
+                let code = code_for(role, ErrorCode::OffsetOutOfRange);
                 self.add_error(id, partition, code, bounds, None);
             }
             Read::Corrupt { .. } if is_planted(Bug::CorruptRangeNotReported) => {
@@ -375,10 +306,10 @@ impl FetchHandler<'_> {
                 if self.lanes[lane].replica_context.is_none() {
                     self.lanes[lane].lost.add(partition, from..to);
                 }
-                return Some(DamagedRead { fetch: id, lane, role: voice, bounds, range: from..to });
+                return Some(DamagedRead { fetch: id, lane, role: role, bounds, range: from..to });
             }
             // Only the leader reports lost ranges.
-            Read::MarkedLost { .. } if voice == ReadRole::Follower => {
+            Read::MarkedLost { .. } if role == ReadRole::Follower => {
                 self.add_error(id, partition, ErrorCode::NotLeader, bounds, None);
             }
             Read::MarkedLost { from, to } => {
@@ -388,11 +319,11 @@ impl FetchHandler<'_> {
                 self.add_lost_range(id, bounds, from..to);
             }
             Read::UnknownPartition => {
-                let code = code_for(voice, ErrorCode::UnknownPartition);
+                let code = code_for(role, ErrorCode::UnknownPartition);
                 self.add_result(id, partition, Err(code), 0, None);
             }
             Read::Failed => {
-                let code = code_for(voice, ErrorCode::StorageUnavailable);
+                let code = code_for(role, ErrorCode::StorageUnavailable);
                 self.add_error(id, partition, code, bounds, None);
             }
             Read::Waiting(_) | Read::Busy => unreachable!("handled where the lane is known"),
@@ -529,7 +460,7 @@ impl FetchHandler<'_> {
         // The buffer pool counts these bytes from now on.
         let read_bytes = std::mem::take(&mut job.read_bytes);
         job.held_bytes -= read_bytes;
-        *cx.held_bytes -= read_bytes;
+        cx.release(read_bytes);
         let before = job.pieces.len();
         job.pieces.extend(pieces);
         let partition = job.fetch.partitions[job.found.len()].partition;
@@ -562,8 +493,7 @@ impl FetchHandler<'_> {
     }
 
     fn finish_fetch(&mut self, cx: &mut Cx<'_>, id: JobId) {
-        let Some(mut job) = self.fetches.jobs.remove(id) else { return };
-        *cx.held_bytes -= job.held_bytes;
+        let Some(job) = self.fetches.remove(cx, id) else { return };
         cx.counters.fetch_bytes_out += job.bytes as u64;
         for found in job.found.iter().filter(|found| found.bytes > 0) {
             if let Some(local) = self.partitions.get_active(found.partition) {
@@ -572,36 +502,19 @@ impl FetchHandler<'_> {
                 traffic.on_served(u64::from(found.bytes));
             }
         }
-        match job.origin {
-            ReplyTarget::Conn { conn, correlation } => {
-                if let Some(session) = self.connections.sessions.answerable(conn) {
-                    session.requests -= 1;
-                    session.fetches.retain(|&known| known != id);
-                }
-                let reply = FetchReply { partitions: job.found };
-                self.connections.send_with_payload(cx, conn, correlation, &reply, &mut job.pieces);
-            }
-            ReplyTarget::Shard { shard, token } => {
-                self.fetches.forwarded.remove(&(shard.0, token));
-                let mut payload = Vec::with_capacity(job.bytes);
-                for piece in job.pieces {
-                    payload.extend_from_slice(cx.memory.piece(piece));
-                    cx.memory.release(piece.slot);
-                }
-                // Released by `PayloadTaken`, when the other shard has the bytes.
-                *cx.held_bytes += payload.len();
-                let answer = Answer::Fetched { partitions: job.found, payload };
-                self.connections.answer(cx, job.origin, answer);
-            }
-            ReplyTarget::FanOut(gather) => {
-                self.on_own_fetch_part(cx, gather, job.found, job.pieces);
-            }
-            ReplyTarget::None => unreachable!("somebody asked"),
+        let reply = Reply::Fetched { partitions: job.found, payload: Payload::Pooled(job.pieces) };
+        self.connections.reply(cx, job.caller, Ok(reply));
+    }
+
+    /// The client's connection is closed: ends the fetches of these callers without a reply.
+    pub fn abandon(&mut self, cx: &mut Cx<'_>, callers: Callers) {
+        for id in self.fetches.by_caller.jobs_of(callers) {
+            self.abandon_fetch(cx, id);
         }
     }
 
-    /// The client's connection is closed: releases everything that the fetch holds.
-    pub(crate) fn abandon_fetch(&mut self, cx: &mut Cx<'_>, id: JobId) {
+    /// Releases everything that the fetch holds.
+    fn abandon_fetch(&mut self, cx: &mut Cx<'_>, id: JobId) {
         let Some(job) = self.fetches.jobs.get_mut(id) else { return };
         match job.waiting {
             FetchWait::Commit => self.fetches.unpark(id),
@@ -612,32 +525,87 @@ impl FetchHandler<'_> {
             }
             FetchWait::Disk(_, None) | FetchWait::No => {}
         }
-        let Some(job) = self.fetches.jobs.remove(id) else { return };
-        *cx.held_bytes -= job.held_bytes;
+        let Some(job) = self.fetches.remove(cx, id) else { return };
         for piece in job.pieces {
             cx.memory.release(piece.slot);
-        }
-    }
-
-    /// The connection is closed: ends its long polls and drops its fan-outs.
-    pub(crate) fn abandon_requests(
-        &mut self,
-        cx: &mut Cx<'_>,
-        fetches: Vec<JobId>,
-        gathers: Vec<JobId>,
-    ) {
-        for id in fetches {
-            self.abandon_fetch(cx, id);
-        }
-        for id in gathers {
-            self.abandon_fan_out(cx, id);
         }
     }
 }
 
 impl Fetches {
+    /// Checks that the shard can take one more fetch.
+    pub fn admit(&self, cx: &Cx<'_>, fetch: &Fetch) -> Result<(), Refusal> {
+        let reply_bytes =
+            (fetch.bytes_max.min(FETCH_BYTES_MAX) as usize).min(cx.config.frame_bytes_max);
+        match self.jobs.len() < FETCHES_MAX && cx.can_hold(reply_bytes / 4) {
+            true => Ok(()),
+            false => Err(OVERLOADED),
+        }
+    }
+
+    /// Queues a fetch to run. Clamps its limits to those of the broker.
+    pub fn start(&mut self, cx: &mut Cx<'_>, caller: Caller, mut fetch: Fetch) {
+        fetch.wait_max_ms = fetch.wait_max_ms.min(FETCH_WAIT_MS_MAX);
+        fetch.bytes_max = fetch.bytes_max.clamp(1, FETCH_BYTES_MAX);
+        // Batches rarely fill a reply to the last byte. Rounded up, since a fetch of 0 bytes would never wait.
+        fetch.bytes_min = fetch.bytes_min.min(fetch.bytes_max.div_ceil(2));
+        let wait = Nanos::from_millis(u64::from(fetch.wait_max_ms));
+        let held_bytes = 512 + fetch.partitions.len() * 96;
+        cx.hold(held_bytes);
+        let job = FetchJob {
+            caller,
+            deadline: cx.now.monotonic + wait,
+            waiting: FetchWait::No,
+            wait_number: 0,
+            read_role: ReadRole::Leader,
+            found: Vec::with_capacity(fetch.partitions.len()),
+            pieces: Vec::new(),
+            bytes: 0,
+            has_error: false,
+            is_stale: false,
+            missing_bytes: 0,
+            is_forced: wait == Nanos(0),
+            held_bytes,
+            read_bytes: 0,
+            fetch,
+        };
+        let id = self.jobs.insert(job);
+        self.by_caller.insert(caller, id);
+        self.ready.push_back(id);
+    }
+
+    pub fn len(&self) -> usize {
+        self.jobs.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.jobs.is_empty()
+    }
+
+    #[inline]
+    pub fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// Takes the fetch that runs next.
+    #[inline]
+    pub fn pop_ready(&mut self) -> Option<JobId> {
+        self.ready.pop_front()
+    }
+
+    pub fn push_ready(&mut self, id: JobId) {
+        self.ready.push_back(id);
+    }
+
     /// Number of partitions of a fetch.
     pub fn partitions_of(&self, id: JobId) -> usize {
         self.jobs.get(id).map_or(0, |job| job.fetch.partitions.len())
+    }
+
+    fn remove(&mut self, cx: &mut Cx<'_>, id: JobId) -> Option<FetchJob> {
+        let job = self.jobs.remove(id)?;
+        self.by_caller.remove(job.caller, id);
+        cx.release(job.held_bytes);
+        Some(job)
     }
 }

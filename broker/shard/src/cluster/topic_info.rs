@@ -11,6 +11,9 @@ use corelog_protocol::message::{
     ReplicaPlace, TopicInfo, TopicSettings as WireSettings,
 };
 
+use crate::Cx;
+use crate::lanes::Lanes;
+
 /// Upper bound for a topic in a reply, without its partitions, in bytes.
 pub(crate) const TOPIC_BYTES: usize = 320;
 
@@ -46,7 +49,7 @@ pub(crate) fn topic_info_bytes_max(view: &View, topic: &Topic) -> usize {
 }
 
 /// Describes a topic. `shards`: number of shards of this broker. `epoch_here`: epoch of a lane led by a single broker.
-pub(crate) fn topic_info(
+fn topic_info(
     view: &View,
     topic: &Topic,
     shards: u16,
@@ -89,6 +92,12 @@ pub(crate) fn topic_info(
         brokers: if has_peers { brokers(view) } else { Brokers::default() },
         replica_places: if has_peers { replica_places(view, topic) } else { Vec::new() },
     }
+}
+
+/// Describes a topic as this shard knows it.
+pub(crate) fn describe_topic(cx: &Cx<'_>, lanes: &Lanes, topic: &Topic) -> Box<TopicInfo> {
+    let epoch_here = |lane| lanes.index_of(lane).map(|index| lanes[usize::from(index)].log.epoch());
+    Box::new(topic_info(cx.view, topic, cx.config.shards, epoch_here))
 }
 
 fn brokers(view: &View) -> Brokers {
@@ -135,7 +144,7 @@ mod tests {
         state.apply(&command);
     }
 
-    fn told(state: &State, me: u32) -> TopicInfo {
+    fn described(state: &State, me: u32) -> TopicInfo {
         let view = View::new(BrokerId(me), state.clone(), 0, vec![]);
         let topic = view.topic("a").unwrap();
         let told = topic_info(&view, topic, 2, |lane| (lane == LaneId(1)).then_some(Epoch(9)));
@@ -149,7 +158,7 @@ mod tests {
         let replica = LaneReplica { broker: BrokerId(1), directory: DirectoryId(0) };
         state.apply(&Command::Boot { lanes: vec![[replica].into(); 4] });
         topic_of(&mut state, 4);
-        let told = told(&state, 1);
+        let told = described(&state, 1);
         assert_eq!((told.brokers.clone(), told.replica_places.len()), (Brokers::default(), 0));
         assert_eq!(told.settings.replicas, 1);
         let mut places: Vec<_> = told
@@ -180,7 +189,7 @@ mod tests {
         let boot = boot_command(&state.brokers().collect::<Vec<_>>(), 1, 3);
         state.apply(&boot);
         topic_of(&mut state, 6);
-        let before = told(&state, 2);
+        let before = described(&state, 2);
         assert_eq!(before.brokers.me, BrokerId(2));
         let addresses: Vec<String> =
             before.brokers.places.iter().map(|at| at.address.to_string()).collect();
@@ -194,7 +203,7 @@ mod tests {
         let (lane, epoch, position) = (LaneId(6), Epoch(2), Position::default());
         state.apply(&Command::LaneFence { lane, epoch });
         state.apply(&Command::LaneLeader { lane, epoch, broker: BrokerId(2), position });
-        let after = told(&state, 3);
+        let after = described(&state, 3);
         let place = after.places.iter().find(|place| place.lane == lane).unwrap();
         // The leader has two shards, and lane 6 is on the second one.
         assert_eq!((place.broker, place.shard, place.epoch), (BrokerId(2), ShardId(1), epoch));

@@ -3,7 +3,8 @@
 
 use corelog_base::io::time::{Monotonic, Nanos};
 
-use super::RETRY_WITHIN;
+/// A refused producer sends again within this time.
+pub const RETRY_WITHIN: Nanos = Nanos::from_secs(2);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub enum Leaderless {

@@ -1,0 +1,126 @@
+//! [`Caller`]: where the result of a request goes.
+
+use std::ops::RangeInclusive;
+
+use corelog_base::io::connection::Conn;
+use corelog_base::io::jobs::JobId;
+use corelog_protocol::ids::ShardId;
+
+use crate::{Request, RequestClass};
+
+/// Where the result of a request goes. A handler keeps the caller while it works, and never looks inside.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Caller {
+    /// A client that is connected to this shard.
+    Client(ClientCaller),
+    /// Another shard of this broker, which has forwarded the request.
+    Shard { shard: ShardId, token: Token },
+    /// A request on this shard that was split by shard. `part` is the index of one of its parts.
+    FanOut { id: JobId, part: u16 },
+    /// The broker itself. It needs no result.
+    Broker,
+}
+
+/// One request on a client's connection.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct ClientCaller {
+    conn: Conn,
+    // The fields of the ticket lie here one by one, which keeps a caller at 24 bytes. Every pending batch has one.
+    number: u64,
+    tag: u8,
+    class: RequestClass,
+}
+
+/// What a protocol must remember of a request to encode its result. Only that protocol's encoder reads it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Ticket {
+    /// Native protocol: the correlation id.
+    pub number: u64,
+    /// Native protocol: the kind of the request, which an error reply repeats.
+    pub tag: u8,
+}
+
+/// Identifies a forwarded request to the shard that sent it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Token(pub u64);
+
+/// The callers whose waiting requests must end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Callers {
+    /// All requests of a client's connection.
+    OfConnection(Conn),
+    One(Caller),
+}
+
+impl Caller {
+    /// The caller of a request that a decoder has read from a connection.
+    #[inline]
+    pub fn client(conn: Conn, ticket: Ticket, request: &Request) -> Self {
+        let Ticket { number, tag } = ticket;
+        Self::Client(ClientCaller { conn, number, tag, class: request.class() })
+    }
+
+    #[inline]
+    pub fn is_client(self) -> bool {
+        matches!(self, Self::Client(_))
+    }
+}
+
+impl ClientCaller {
+    #[inline]
+    pub fn conn(self) -> Conn {
+        self.conn
+    }
+
+    #[inline]
+    pub fn ticket(self) -> Ticket {
+        Ticket { number: self.number, tag: self.tag }
+    }
+
+    /// The count of its connection that the request is in.
+    #[inline]
+    pub fn class(self) -> RequestClass {
+        self.class
+    }
+}
+
+impl Callers {
+    pub fn contains(self, caller: Caller) -> bool {
+        self.range().contains(&caller)
+    }
+
+    /// These callers as a range, for a search in a sorted collection.
+    pub fn range(self) -> RangeInclusive<Caller> {
+        match self {
+            Self::One(caller) => caller..=caller,
+            Self::OfConnection(conn) => {
+                let [lowest, .., highest] = RequestClass::ALL;
+                let first = ClientCaller { conn, number: 0, tag: 0, class: lowest };
+                let last = ClientCaller { conn, number: u64::MAX, tag: u8::MAX, class: highest };
+                Caller::Client(first)..=Caller::Client(last)
+            }
+        }
+    }
+}
+
+const _: () = assert!(size_of::<Option<Caller>>() == 24);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn callers_of_a_connection_are_all_its_requests_and_no_others() {
+        let conn = Conn { index: 3, generation: 1 };
+        let callers = Callers::OfConnection(conn);
+        for class in RequestClass::ALL {
+            for (number, tag) in [(0, 0), (7, 3), (u64::MAX, u8::MAX)] {
+                let on = |conn| Caller::Client(ClientCaller { conn, number, tag, class });
+                assert!(callers.contains(on(conn)));
+                assert!(!callers.contains(on(Conn { generation: 2, ..conn })));
+                assert!(!callers.contains(on(Conn { index: 2, ..conn })));
+            }
+        }
+        assert!(!callers.contains(Caller::Shard { shard: ShardId(0), token: Token(3) }));
+    }
+}

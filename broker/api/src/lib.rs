@@ -1,0 +1,25 @@
+//! What a broker can be asked, and what it answers, whatever the protocol on the wire.
+//!
+//! ```text
+//! socket ─ decoder ─ Request ─▶ dispatch ─▶ handler ─▶ reply ─ Reply or Refusal ─ encoder ─ socket
+//!                    Caller ──────────────────────────▶
+//! ```
+//! A [`Request`] says what is wanted, and a [`Caller`] where the result goes. Each request gets exactly one result: a
+//! [`Reply`] or a [`Refusal`]. The same types travel between the shards of a broker.
+//!
+//! This crate owns these types and the rules that a request must obey by itself ([`Request::validate`]). It knows no
+//! frames, no protocol versions and no state of a shard.
+
+#![forbid(unsafe_code)]
+
+mod caller;
+pub mod refusal;
+mod reply;
+mod request;
+mod validate;
+
+pub use caller::{Caller, Callers, ClientCaller, Ticket, Token};
+pub use refusal::Refusal;
+pub use reply::{Payload, Reply};
+pub use request::{AdminRequest, Batch, ProduceRequest, Request, RequestClass, SpacePage};
+pub use validate::{Invalid, topic_settings};

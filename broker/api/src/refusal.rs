@@ -1,0 +1,54 @@
+//! [`Refusal`]: why a request failed. The refusals that several handlers give are here; the others are with their handler.
+
+use corelog_base::limits::RETRY_AFTER_MS;
+use corelog_protocol::ErrorCode;
+
+/// Why a request failed. The code says whether the request may have taken effect all the same.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Refusal {
+    pub code: ErrorCode,
+    /// When the client should try again. 0: no hint.
+    pub retry_after_ms: u32,
+    /// The reason, for people.
+    pub message: &'static str,
+}
+
+impl Refusal {
+    pub const fn new(code: ErrorCode, message: &'static str) -> Self {
+        Self { code, retry_after_ms: 0, message }
+    }
+
+    /// A refusal whose cause will probably be gone after a short pause.
+    pub const fn retry_soon(code: ErrorCode, message: &'static str) -> Self {
+        Self { code, retry_after_ms: RETRY_AFTER_MS, message }
+    }
+}
+
+pub const OVERLOADED: Refusal =
+    Refusal::retry_soon(ErrorCode::Overloaded, "the shard's memory budget is used up");
+
+pub const RECOVERING: Refusal =
+    Refusal::retry_soon(ErrorCode::Recovering, "the lane is being recovered");
+
+/// Definite: nothing was changed. Another broker leads the partition, or soon will.
+pub const NOT_LEADER: Refusal =
+    Refusal::retry_soon(ErrorCode::NotLeader, "this broker does not lead the partition");
+
+pub const STOPPING: Refusal =
+    Refusal { code: ErrorCode::Stopping, retry_after_ms: 1_000, message: "the broker is stopping" };
+
+pub const REMOVED: Refusal =
+    Refusal::new(ErrorCode::BrokerRemoved, "this broker was removed from the cluster");
+
+pub const METADATA_LOST: Refusal =
+    Refusal::new(ErrorCode::StorageUnavailable, "the metadata of this broker cannot be read");
+
+pub const UNKNOWN_PARTITION: Refusal =
+    Refusal::new(ErrorCode::UnknownPartition, "no such partition");
+
+pub const INTERNAL_TOPIC: Refusal =
+    Refusal::new(ErrorCode::InvalidTopic, "the topic __groups is internal: only brokers change it");
+
+/// Ends a waiting request whose client has gone. Only the shard that forwarded the request sees it.
+pub const CANCELED: Refusal =
+    Refusal::new(ErrorCode::OutcomeUnknown, "the client's connection is closed");

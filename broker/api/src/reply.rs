@@ -1,0 +1,104 @@
+//! [`Reply`]: the result of a request that was not refused.
+
+use corelog_base::io::memory::{Memory, Piece};
+use corelog_protocol::ids::{Offset, TopicId};
+use corelog_protocol::message::{
+    ClusterStatusReply, FailedPrecondition, FetchedPartition, GroupReply, HealthReply,
+    OffsetsAnswer, QueueReply, SlowRequestsReply, SpaceReply, StatusReply, TopicInfo,
+    TopicListReply,
+};
+use corelog_protocol::produce::ProduceAck;
+
+/// The result of a request that was not refused. Large and rare kinds are boxed.
+#[derive(Debug)]
+pub enum Reply {
+    Produced(ProduceAck),
+    /// The batch was appended, and the producer wants no acknowledgment. Nothing is sent to a client.
+    ProducedWithoutAck,
+    /// `payload` has the stored entries of all partitions, in their order.
+    Fetched {
+        partitions: Vec<FetchedPartition>,
+        payload: Payload,
+    },
+    /// In the order of the queries.
+    Offsets(Vec<OffsetsAnswer>),
+    /// The committed log start.
+    RecordsDeleted(Offset),
+    Group(Box<GroupReply>),
+    Queue(Box<QueueReply>),
+    TopicList(TopicListReply),
+    TopicDescribed(Box<TopicInfo>),
+    /// Like all replies to changes, sent when the change is in force on every shard.
+    TopicCreated(Box<TopicInfo>),
+    TopicAltered(Box<TopicInfo>),
+    TopicDeleted(TopicId),
+    /// The version of the metadata with which the operation started, or the precondition that failed.
+    Operated(Result<u64, FailedPrecondition>),
+    ClusterStatus(Box<ClusterStatusReply>),
+    Health(Box<HealthReply>),
+    Status(Box<StatusReply>),
+    SlowRequests(SlowRequestsReply),
+    Space(Box<SpaceReply>),
+}
+
+/// The stored entries of a fetch.
+#[derive(Debug)]
+pub enum Payload {
+    /// In the pool of this shard. The reply owns one reference of each piece.
+    Pooled(Vec<Piece>),
+    /// A copy, on its way between two shards.
+    Copied(Vec<u8>),
+}
+
+impl Payload {
+    /// Returns the entries as pieces of this shard's pool. The caller owns their references.
+    pub fn into_pieces(self, memory: &mut dyn Memory) -> Vec<Piece> {
+        match self {
+            Self::Pooled(pieces) => pieces,
+            Self::Copied(bytes) if bytes.is_empty() => Vec::new(),
+            Self::Copied(bytes) => vec![memory.copy_in(&bytes)],
+        }
+    }
+
+    /// Copies the entries out of the pool, and releases their pieces.
+    pub fn into_bytes(self, memory: &mut dyn Memory) -> Vec<u8> {
+        let pieces = match self {
+            Self::Pooled(pieces) => pieces,
+            Self::Copied(bytes) => return bytes,
+        };
+        let mut bytes = Vec::with_capacity(pieces.iter().map(|piece| piece.len as usize).sum());
+        for piece in pieces {
+            bytes.extend_from_slice(memory.piece(piece));
+            memory.release(piece.slot);
+        }
+        bytes
+    }
+
+    /// Drops the entries, and releases their pieces.
+    pub fn release(self, memory: &mut dyn Memory) {
+        if let Self::Pooled(pieces) = self {
+            pieces.into_iter().for_each(|piece| memory.release(piece.slot));
+        }
+    }
+}
+
+impl Reply {
+    /// Drops a reply whose caller is gone, and releases its pieces.
+    pub fn release(self, memory: &mut dyn Memory) {
+        if let Self::Fetched { payload, .. } = self {
+            payload.release(memory);
+        }
+    }
+}
+
+impl From<GroupReply> for Reply {
+    fn from(reply: GroupReply) -> Self {
+        Self::Group(Box::new(reply))
+    }
+}
+
+impl From<QueueReply> for Reply {
+    fn from(reply: QueueReply) -> Self {
+        Self::Queue(Box::new(reply))
+    }
+}

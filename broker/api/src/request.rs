@@ -1,0 +1,109 @@
+//! [`Request`]: everything that a broker can be asked.
+
+use std::ops::Range;
+
+use corelog_base::io::memory::Piece;
+use corelog_base::io::time::Monotonic;
+use corelog_protocol::ids::TopicId;
+use corelog_protocol::message::{
+    DeleteRecords, Fetch, GroupRequest, OffsetsQuery, Operate, QueueRequest, SlowRequests, Space,
+    Status, TopicAlter, TopicCreate, TopicDelete, TopicDescribe, TopicList,
+};
+use corelog_protocol::produce::Produce;
+
+/// A request to a broker. Large and rare kinds are boxed, so that a produce request moves few bytes.
+#[derive(Debug)]
+pub enum Request {
+    Produce(ProduceRequest),
+    Fetch(Fetch),
+    Offsets(Vec<OffsetsQuery>),
+    DeleteRecords(DeleteRecords),
+    Group(Box<GroupRequest>),
+    Queue(Box<QueueRequest>),
+    Admin(Box<AdminRequest>),
+}
+
+/// One batch for one partition.
+#[derive(Debug)]
+pub struct ProduceRequest {
+    pub header: Produce,
+    /// Only the batch's header has come. The producer asks whether the batch is stored already; nothing is appended.
+    pub is_query: bool,
+    pub batch: Batch,
+}
+
+/// The bytes of a produce request.
+#[derive(Debug)]
+pub enum Batch {
+    /// Unchecked, in the receive buffer of a connection. Valid only until `dispatch` returns.
+    Received { piece: Piece, first_byte_at: Monotonic, last_byte_at: Monotonic },
+    /// A copy from another shard, which has checked it.
+    Forwarded(Vec<u8>),
+}
+
+/// A request about topics, the cluster or this broker.
+#[derive(Clone, Debug)]
+pub enum AdminRequest {
+    TopicList(TopicList),
+    TopicDescribe(TopicDescribe),
+    TopicCreate(TopicCreate),
+    TopicAlter(TopicAlter),
+    TopicDelete(TopicDelete),
+    Operate(Operate),
+    ClusterStatus,
+    Health,
+    Status(Status),
+    SlowRequests(SlowRequests),
+    Space(Space),
+    /// One shard's part of `Space`. No client sends this.
+    SpacePage(SpacePage),
+}
+
+/// All shards report on the same page of topics, although their views may differ.
+#[derive(Clone, Debug)]
+pub struct SpacePage {
+    /// Pauses or resumes the cleaner first. `None`: no change.
+    pub pause_cleaner: Option<bool>,
+    pub topics: Range<TopicId>,
+}
+
+/// A connection counts its open requests by class, and each class has its own limit. So a client that waits in one way
+/// can still make progress in another: its watches never keep out the request that accepts a job.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum RequestClass {
+    /// Produce requests.
+    Batch,
+    /// Watches of queues. A worker keeps one open for each partition.
+    Watch,
+    /// Other requests of groups and queues. They wait for one commit at most.
+    Coordination,
+    /// Fetches and all other requests. Each may hold much memory.
+    General,
+}
+
+impl RequestClass {
+    /// All classes, ascending.
+    pub const ALL: [Self; 4] = [Self::Batch, Self::Watch, Self::Coordination, Self::General];
+}
+
+impl Request {
+    #[inline]
+    pub fn class(&self) -> RequestClass {
+        match self {
+            Self::Produce(_) => RequestClass::Batch,
+            Self::Queue(request) if matches!(**request, QueueRequest::Watch(_)) => {
+                RequestClass::Watch
+            }
+            Self::Group(_) | Self::Queue(_) => RequestClass::Coordination,
+            Self::Fetch(_) | Self::Offsets(_) | Self::DeleteRecords(_) | Self::Admin(_) => {
+                RequestClass::General
+            }
+        }
+    }
+}
+
+impl From<AdminRequest> for Request {
+    fn from(request: AdminRequest) -> Self {
+        Self::Admin(Box::new(request))
+    }
+}

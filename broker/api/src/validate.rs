@@ -1,0 +1,216 @@
+//! The rules that a request must obey by itself, whatever the state of the broker. `dispatch` checks them for every
+//! request, so no handler depends on what a decoder has checked.
+
+use corelog_controller::TopicSettings;
+use corelog_controller::topic::is_valid_name;
+use corelog_protocol::ids::PartitionId;
+use corelog_protocol::message::{
+    FETCH_PARTITIONS_MAX, Fetch, GROUPS_TOPIC, GroupRequest, LANE_REPLICAS_MAX, Operation,
+    QueueRequest, TopicCreate,
+};
+use corelog_protocol::{ErrorCode, MalformedError};
+
+use crate::refusal::INTERNAL_TOPIC;
+use crate::{AdminRequest, Refusal, Request};
+
+/// A rule that a request violates.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Invalid {
+    /// No correct client sends this. A connection is closed after a few such requests.
+    Malformed(&'static str),
+    /// A mistake that a user can make.
+    Refused(Refusal),
+}
+
+impl From<MalformedError> for Invalid {
+    fn from(error: MalformedError) -> Self {
+        Self::Malformed(error.reason)
+    }
+}
+
+impl Request {
+    /// # Errors
+    /// The first rule that the request violates.
+    #[inline]
+    pub fn validate(&self) -> Result<(), Invalid> {
+        match self {
+            // The handler checks the batch, and only when it can take it: a batch that waits is dispatched many times.
+            Self::Produce(_) | Self::DeleteRecords(_) => Ok(()),
+            Self::Fetch(fetch) => validate_fetch(fetch),
+            Self::Offsets(queries) => validate_partition_count(queries.len()),
+            Self::Group(request) => Ok(validate_group(request)?),
+            Self::Queue(request) => Ok(validate_queue(request)?),
+            Self::Admin(request) => validate_admin(request),
+        }
+    }
+}
+
+/// The settings of a new topic, as the metadata stores them.
+pub fn topic_settings(create: &TopicCreate) -> TopicSettings {
+    TopicSettings {
+        partitions: create.settings.partitions,
+        retention_ms: create.settings.retention_ms,
+        retention_bytes: create.settings.retention_bytes,
+        cleanup: create.settings.cleanup,
+    }
+}
+
+fn validate_partition_count(count: usize) -> Result<(), Invalid> {
+    match count {
+        1..=FETCH_PARTITIONS_MAX => Ok(()),
+        _ => Err(Invalid::Malformed("a request names 1 to 1,024 partitions")),
+    }
+}
+
+fn validate_fetch(fetch: &Fetch) -> Result<(), Invalid> {
+    validate_partition_count(fetch.partitions.len())?;
+    let ids = || fetch.partitions.iter().map(|wanted| wanted.partition);
+    // Most clients send the partitions in order, which needs no copy.
+    if ids().is_sorted_by(|one, next| one < next) {
+        return Ok(());
+    }
+    let mut sorted: Vec<PartitionId> = ids().collect();
+    sorted.sort_unstable();
+    match sorted.windows(2).any(|pair| pair[0] == pair[1]) {
+        true => Err(Invalid::Malformed("duplicate partition")),
+        false => Ok(()),
+    }
+}
+
+fn validate_group(request: &GroupRequest) -> Result<(), MalformedError> {
+    match request {
+        GroupRequest::Heartbeat(heartbeat) => {
+            heartbeat.check()?;
+            heartbeat.subscription.iter().try_for_each(|subscription| subscription.check())
+        }
+        GroupRequest::Commit(commit) => {
+            commit.check()?;
+            commit.offsets.iter().try_for_each(|offset| offset.check())
+        }
+        GroupRequest::Reset(reset) => {
+            reset.check()?;
+            reset.offsets.iter().try_for_each(|offset| offset.check())
+        }
+        GroupRequest::Delete(delete) => delete.check(),
+        GroupRequest::Offsets(offsets) => offsets.check(),
+        GroupRequest::Describe(describe) => describe.check(),
+        GroupRequest::List(list) => list.check(),
+    }
+}
+
+fn validate_queue(request: &QueueRequest) -> Result<(), MalformedError> {
+    match request {
+        QueueRequest::Fetch(fetch) => {
+            fetch.check()?;
+            fetch.acks.iter().try_for_each(|ack| ack.check())
+        }
+        QueueRequest::Configure(configure) => {
+            configure.check()?;
+            configure.settings.iter().try_for_each(|settings| settings.check())
+        }
+        QueueRequest::Watch(watch) => watch.check(),
+        QueueRequest::Delete(delete) => delete.check(),
+        QueueRequest::Describe(describe) => describe.check(),
+    }
+}
+
+fn validate_admin(request: &AdminRequest) -> Result<(), Invalid> {
+    let refuse = |code, message| Err(Invalid::Refused(Refusal::new(code, message)));
+    let changed_topic = match request {
+        AdminRequest::TopicCreate(create) => {
+            if !is_valid_name(&create.name) {
+                return refuse(
+                    ErrorCode::InvalidTopic,
+                    "a topic name has 1 to 249 characters of [a-zA-Z0-9._-]",
+                );
+            }
+            if let Some(rule) = topic_settings(create).broken_rule() {
+                return refuse(ErrorCode::InvalidConfig, rule);
+            }
+            &create.name
+        }
+        AdminRequest::TopicAlter(alter) => &alter.name,
+        AdminRequest::TopicDelete(delete) => &delete.name,
+        AdminRequest::Operate(operate) => {
+            return match &operate.operation {
+                Operation::Replace { replicas, .. } if replicas.len() > LANE_REPLICAS_MAX => {
+                    Err(Invalid::Malformed("operate: too many replicas"))
+                }
+                _ => Ok(()),
+            };
+        }
+        AdminRequest::TopicList(_)
+        | AdminRequest::TopicDescribe(_)
+        | AdminRequest::ClusterStatus
+        | AdminRequest::Health
+        | AdminRequest::Status(_)
+        | AdminRequest::SlowRequests(_)
+        | AdminRequest::Space(_)
+        | AdminRequest::SpacePage(_) => return Ok(()),
+    };
+    if changed_topic == GROUPS_TOPIC {
+        return Err(Invalid::Refused(INTERNAL_TOPIC));
+    }
+    match is_valid_name(changed_topic) {
+        true => Ok(()),
+        // The encoding of a change has no room for a long name.
+        false => refuse(ErrorCode::UnknownTopic, "unknown topic"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_protocol::message::{
+        CommittedOffset, GroupCommit, QueueConfigure, QueueSettings, TopicDelete,
+    };
+
+    use super::*;
+
+    fn is_malformed(request: Request) -> bool {
+        matches!(request.validate(), Err(Invalid::Malformed(_)))
+    }
+
+    #[test]
+    fn rules_of_nested_tables_hold_without_the_native_decoder() {
+        let configure = |dead_letter_topic: &str| {
+            let settings =
+                QueueSettings { dead_letter_topic: dead_letter_topic.into(), ..Default::default() };
+            let configure = QueueConfigure {
+                queue: "jobs".into(),
+                settings: Some(settings),
+                ..Default::default()
+            };
+            Request::Queue(Box::new(QueueRequest::Configure(configure)))
+        };
+        assert_eq!(configure("failed").validate(), Ok(()));
+        assert!(is_malformed(configure(GROUPS_TOPIC)));
+
+        let commit = |text_bytes| {
+            let offsets =
+                vec![CommittedOffset { text: "x".repeat(text_bytes), ..Default::default() }];
+            let commit = GroupCommit { group: "shop".into(), offsets, ..Default::default() };
+            Request::Group(Box::new(GroupRequest::Commit(commit)))
+        };
+        assert_eq!(commit(10).validate(), Ok(()));
+        assert!(is_malformed(commit(5_000)));
+    }
+
+    #[test]
+    fn request_without_partitions_is_malformed() {
+        assert!(is_malformed(Request::Offsets(Vec::new())));
+    }
+
+    #[test]
+    fn internal_topic_and_impossible_names_are_refused_before_the_controller() {
+        let code = |name: &str| {
+            let delete = TopicDelete { name: name.into(), timeout_ms: 0 };
+            match Request::from(AdminRequest::TopicDelete(delete)).validate() {
+                Err(Invalid::Refused(refusal)) => Some(refusal.code),
+                _ => None,
+            }
+        };
+        assert_eq!(code("orders"), None);
+        assert_eq!(code(GROUPS_TOPIC), Some(ErrorCode::InvalidTopic));
+        assert_eq!(code(&"x".repeat(70_000)), Some(ErrorCode::UnknownTopic));
+    }
+}

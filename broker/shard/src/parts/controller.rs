@@ -1,0 +1,260 @@
+//! Passes events to the controller on shard 0, and its new views to all shards. On other shards nearly all of this does
+//! nothing.
+
+use std::sync::Arc;
+
+use corelog_api::{Caller, Refusal};
+use corelog_base::io::random::Random;
+use corelog_controller::{Change, Command};
+use corelog_log::Replayed;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::{BrokerId, LaneId, Lsn, ShardId};
+use corelog_replica::LaneReport;
+
+use super::Parts;
+use crate::Cx;
+use crate::cluster::{Controller, ControllerHandler, NotProposed, Progress, Proposer, Received};
+use crate::step::message::ShardMessage;
+
+const NOT_SHARD_ZERO: Refusal =
+    Refusal::new(ErrorCode::NotLeader, "only shard 0 has the controller");
+
+impl Parts {
+    /// Handles a request to change the metadata.
+    pub(super) fn on_change(&mut self, cx: &mut Cx<'_>, caller: Caller, change: Change) {
+        match self.controller() {
+            Some(mut handler) => handler.on_change(cx, caller, change),
+            None => self.connections.refuse(cx, caller, NOT_SHARD_ZERO),
+        }
+    }
+
+    /// Asks for a change that the broker itself wants, from any shard. It gets no answer, and asks again if need be.
+    pub(super) fn propose_change(&mut self, cx: &mut Cx<'_>, change: Change) {
+        match self.controller() {
+            Some(mut handler) => handler.on_change(cx, Caller::Broker, change),
+            None => cx.send_to_shard(ShardId(0), ShardMessage::Propose(change)),
+        }
+    }
+
+    /// Handles a request for the status of the cluster.
+    pub(super) fn on_cluster_status_request(&mut self, cx: &mut Cx<'_>, caller: Caller) {
+        match self.controller() {
+            Some(mut handler) => handler.on_status_request(cx, caller),
+            None => self.connections.refuse(cx, caller, NOT_SHARD_ZERO),
+        }
+    }
+
+    /// Does what a message from the controller of another broker calls for. `None`: this shard has no controller.
+    pub(super) fn after_controller_message(&mut self, cx: &mut Cx<'_>, received: Option<Received>) {
+        match received {
+            None => cx.counters.peer_frames_dropped += 1,
+            Some(Received::Done) => {}
+            Some(Received::GroupInput) => self.process_group_work(cx),
+            // If this fails, the leader of the lane reports again.
+            Some(Received::Propose(command)) => _ = self.propose(cx, Proposer::Nobody, &command),
+            Some(Received::LostLog) => {
+                self.fail_controller(cx);
+                self.publish_view(cx);
+            }
+        }
+    }
+
+    /// Proposes queued changes and the leader's own commands, as far as the log has space.
+    pub(super) fn run_controller(&mut self, cx: &mut Cx<'_>) {
+        let Some(mut handler) = self.controller().filter(ControllerHandler::is_open) else {
+            return;
+        };
+        if !handler.append_records(cx) {
+            return handler.refuse_queued_changes(cx);
+        }
+        match handler.propose_first_lanes(cx) {
+            Some(Ok(())) => return self.process_group_work(cx),
+            Some(Err(_)) => return,
+            None => {}
+        }
+        self.supervise_lanes(cx);
+        self.balance_leaders(cx);
+        while let Some(mut handler) = self.controller() {
+            match handler.run_next_request(cx) {
+                Progress::Wait => break,
+                Progress::Answered => {}
+                Progress::Proposed => self.process_group_work(cx),
+            }
+        }
+    }
+
+    fn propose(
+        &mut self,
+        cx: &mut Cx<'_>,
+        proposer: Proposer,
+        command: &Command,
+    ) -> Result<(), NotProposed> {
+        let Some(mut handler) = self.controller() else { return Err(NotProposed::Later) };
+        handler.propose(cx, proposer, command)?;
+        self.process_group_work(cx);
+        Ok(())
+    }
+
+    /// Handles everything that the group has produced: sends messages, writes records, publishes a changed view, and
+    /// answers requests. The answers come last, since they wait for the view.
+    fn process_group_work(&mut self, cx: &mut Cx<'_>) {
+        let Some(mut handler) = self.controller() else { return };
+        let dropped = handler.run_group(cx);
+        handler.append_records(cx);
+        if handler.take_state_changed() {
+            self.publish_view(cx);
+        }
+        if self.controller().is_some_and(|mut handler| handler.follow_members()) {
+            self.leave_cluster(cx);
+        }
+        if let Some(mut handler) = self.controller() {
+            handler.answer_decided(cx, dropped);
+        }
+    }
+
+    /// Sends a view of the current state to all shards.
+    pub(super) fn publish_view(&mut self, cx: &mut Cx<'_>) {
+        let Some(mut handler) = self.controller() else { return };
+        let view = Arc::new(handler.next_view());
+        for shard in cx.other_shards() {
+            cx.send_to_shard(shard, ShardMessage::View(Arc::clone(&view)));
+        }
+        let version = view.version();
+        self.on_view(cx, view);
+        self.on_view_applied(cx, cx.config.shard, version);
+    }
+
+    pub(super) fn on_view_applied(&mut self, cx: &mut Cx<'_>, shard: ShardId, version: u64) {
+        if let Some(mut handler) = self.controller() {
+            handler.on_view_applied(cx, shard, version);
+        }
+    }
+
+    /// Recovery has found an entry that is not a record batch.
+    pub(super) fn on_replayed(&mut self, cx: &mut Cx<'_>, lane: usize, entry: &Replayed) {
+        let is_metadata = self.lanes[lane].id == LaneId::METADATA;
+        if let Some(controller) = self.controller.as_mut().filter(|_| is_metadata) {
+            controller.replay(entry.kind, cx.memory.piece(entry.body));
+        }
+        cx.memory.release(entry.body.slot);
+    }
+
+    /// Recovery has replayed all of lane 0.
+    pub(super) fn on_metadata_recovered(&mut self, cx: &mut Cx<'_>, is_corrupt: bool) {
+        let random = Random::new(cx.random.next_u64());
+        if self.controller().is_some_and(|mut handler| handler.on_recovered(cx, is_corrupt, random))
+        {
+            self.publish_view(cx);
+        }
+    }
+
+    /// All entries of lane 0 through this LSN are durable.
+    pub(super) fn on_metadata_durable(&mut self, cx: &mut Cx<'_>, through: Lsn) {
+        if self.controller().is_some_and(|mut handler| handler.on_durable(through)) {
+            self.process_group_work(cx);
+        }
+    }
+
+    /// One tick of the group has passed.
+    pub(super) fn tick_controller(&mut self, cx: &mut Cx<'_>) {
+        let Some(controller) = &mut self.controller else { return };
+        controller.on_tick();
+        self.process_group_work(cx);
+        let command = self.controller().and_then(|mut handler| handler.register_broker(cx));
+        if let Some(command) = command {
+            _ = self.propose(cx, Proposer::Nobody, &command);
+        }
+        if self.controller().is_some_and(|mut handler| handler.propose_members(cx)) {
+            self.process_group_work(cx);
+        }
+        if self.controller().is_some_and(|mut handler| handler.transfer_group_leadership(cx)) {
+            self.process_group_work(cx);
+        }
+        if let Some(mut handler) = self.controller() {
+            handler.expire_forwarded(cx);
+        }
+    }
+
+    /// Takes the report of a replica on this shard to the controller leader.
+    pub(super) fn report_lane(&mut self, cx: &mut Cx<'_>, report: LaneReport) {
+        let Some(mut handler) = self.controller() else {
+            return cx.send_to_shard(ShardId(0), ShardMessage::LaneReport(report));
+        };
+        if let Some(command) = handler.on_own_lane_report(cx, report) {
+            // If this fails, the leader of the lane reports again.
+            _ = self.propose(cx, Proposer::Nobody, &command);
+        }
+    }
+
+    /// Proposes the commands that are due for lanes.
+    fn supervise_lanes(&mut self, cx: &mut Cx<'_>) {
+        let commands = self.controller.as_mut().map(Controller::due_lane_commands);
+        let mut are_refused = false;
+        for command in commands.into_iter().flatten() {
+            tracing::debug!(?command, "proposing a lane command");
+            let proposer = Proposer::Supervisor(command.clone());
+            are_refused = are_refused || self.propose(cx, proposer, &command).is_err();
+            if let Some(controller) = self.controller.as_mut().filter(|_| are_refused) {
+                controller.on_lane_command_dropped(&command);
+            }
+        }
+    }
+
+    /// Transfers a lane to a less loaded broker, if that is due.
+    fn balance_leaders(&mut self, cx: &mut Cx<'_>) {
+        if self.lifecycle.must_not_lead(cx) {
+            return;
+        }
+        let command = self.controller.as_mut().and_then(Controller::next_balancing_transfer);
+        let Some(command) = command else { return };
+        // If this fails, the next check proposes it again.
+        if self.propose(cx, Proposer::Nobody, &command).is_ok() {
+            cx.counters.leaders_balanced += 1;
+            tracing::info!(?command, "transferring a lane to balance load");
+        }
+    }
+
+    /// The process of a broker has exited. Its lanes get other leaders without waiting for `detect`. If it was the
+    /// controller leader, an election starts at once.
+    pub(super) fn on_broker_exited(&mut self, cx: &mut Cx<'_>, broker: BrokerId) {
+        let Some(controller) = &mut self.controller else { return };
+        tracing::debug!(%broker, "broker process exited");
+        controller.on_broker_exited(broker);
+        self.process_group_work(cx);
+    }
+
+    /// A broker has restarted. For its lanes, the new process itself reports that it does not lead them.
+    pub(super) fn on_former_process_ended(&mut self, cx: &mut Cx<'_>, broker: BrokerId) {
+        if self.controller().is_some_and(|mut handler| handler.on_former_process_ended(broker)) {
+            self.process_group_work(cx);
+        }
+    }
+
+    /// The connection to shard 0 of a broker is lost, and messages in flight with it.
+    pub(super) fn on_metadata_peer_down(&mut self, cx: &mut Cx<'_>, broker: BrokerId) {
+        let Some(mut handler) = self.controller() else { return };
+        handler.on_link_lost(broker);
+        self.process_group_work(cx);
+        if let Some(mut handler) = self.controller() {
+            handler.fail_forwarded_to(cx, broker);
+        }
+    }
+
+    /// The directory of the metadata has failed, or the metadata cannot be read.
+    pub(super) fn fail_controller(&mut self, cx: &mut Cx<'_>) {
+        if let Some(mut handler) = self.controller() {
+            handler.fail(cx);
+        }
+    }
+
+    /// This broker was removed from the cluster. It has seen that in its own state, or other brokers have reported it.
+    pub(super) fn leave_cluster(&mut self, cx: &mut Cx<'_>) {
+        if !self.controller().is_some_and(|mut handler| handler.leave_cluster(cx)) {
+            return;
+        }
+        self.publish_view(cx);
+        self.connections.links_mut().invalidate_links();
+        let broker = cx.config.broker;
+        tracing::warn!(%broker, "this broker was removed from the cluster and can be stopped");
+    }
+}

@@ -1,0 +1,292 @@
+//! The one way in: every request passes [`Parts::dispatch`], whether a client sent it or another shard forwarded it.
+//!
+//! ```text
+//! dispatch ─▶ admit ─▶ route ─┬─▶ execute ─▶ handler ─▶ Connections::reply
+//!  count      validate        ├─▶ forward to the shard that owns the subject
+//!             limits, state   └─▶ fan out to several shards
+//! ```
+//! A new kind of request needs an arm in `route` and in `execute`. The compiler asks for both.
+
+use corelog_api::refusal::{NOT_LEADER, REMOVED, STOPPING};
+use corelog_api::{AdminRequest, Caller, Callers, Invalid, Refusal, Reply, Request};
+use corelog_protocol::ids::{PartitionId, ShardId};
+
+use super::Parts;
+use crate::Cx;
+use crate::admin::{freshness, space, topics};
+use crate::route::{Merged, Part, partition_owner};
+use crate::wire::Flow;
+
+/// Where a client's request runs.
+enum Route {
+    Here,
+    Shard(ShardId),
+    /// Its partitions belong to several shards, or every shard has a part in it.
+    Split,
+}
+
+impl Parts {
+    /// Handles a request. Unless the result is `Flow::Wait`, the caller gets exactly one reply, now or later.
+    #[inline]
+    pub(super) fn dispatch(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Request) -> Flow {
+        let within_limit = self.connections.begin_request(cx, caller);
+        let admitted = match request.validate() {
+            Ok(()) => self.admit(cx, caller, &request, within_limit),
+            Err(Invalid::Refused(refusal)) => Err(refusal),
+            Err(Invalid::Malformed(reason)) => {
+                self.connections.refuse_malformed(cx, caller, reason);
+                return Flow::Done;
+            }
+        };
+        match admitted.and_then(|()| self.route(cx, caller, &request)) {
+            Ok(Route::Here) => return self.execute(cx, caller, request),
+            Ok(Route::Shard(shard)) => self.forward(cx, caller, shard, request),
+            Ok(Route::Split) => self.fan_out(cx, caller, request),
+            Err(refusal) => self.connections.refuse(cx, caller, refusal),
+        }
+        Flow::Done
+    }
+
+    /// Checks whether this shard takes the request in its present state.
+    #[inline]
+    fn admit(
+        &self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        request: &Request,
+        within_limit: Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
+        if let Request::Admin(request) = request {
+            if !caller.is_client() && is_part_of_report(request) {
+                // The shard that has the client has admitted the report.
+                return Ok(());
+            }
+            freshness::check(cx, self.controller.as_ref(), request)?;
+            if is_answered_at_once(request) {
+                // Clients need these answers most when this broker turns them away.
+                return Ok(());
+            }
+        }
+        if self.lifecycle.is_stopping() {
+            return Err(STOPPING);
+        }
+        // A producer is told `NotLeader` instead, and so looks for the new leader.
+        if !matches!(request, Request::Produce(_))
+            && caller.is_client()
+            && cx.view.is_self_removed()
+        {
+            return Err(REMOVED);
+        }
+        within_limit?;
+        if let Request::Fetch(fetch) = request {
+            cx.counters.fetches += u64::from(caller.is_client());
+            self.fetches.admit(cx, fetch)?;
+        }
+        Ok(())
+    }
+
+    /// Finds the shards that own the subject of a request. A request is forwarded only once.
+    #[inline]
+    fn route(&self, cx: &Cx<'_>, caller: Caller, request: &Request) -> Result<Route, Refusal> {
+        if !caller.is_client() {
+            return Ok(Route::Here);
+        }
+        let is_here = |partition| self.partitions.get(partition).is_some();
+        let owner = |partition: PartitionId| match is_here(partition) {
+            true => Ok(Route::Here),
+            false => partition_owner(cx, partition).map(Route::Shard),
+        };
+        let split_unless = |are_all_here| if are_all_here { Route::Here } else { Route::Split };
+        match request {
+            Request::Produce(produce) => owner(produce.header.partition),
+            Request::DeleteRecords(deletion) => owner(deletion.partition),
+            Request::Fetch(fetch) => {
+                Ok(split_unless(fetch.partitions.iter().all(|wanted| is_here(wanted.partition))))
+            }
+            Request::Offsets(queries) => {
+                Ok(split_unless(queries.iter().all(|query| is_here(query.partition))))
+            }
+            // Members and workers look up the metadata again after `NotLeader`, whatever the reason was.
+            Request::Group(request) => {
+                owner(self.groups.home_of(request).ok_or(NOT_LEADER)?).or(Err(NOT_LEADER))
+            }
+            Request::Queue(request) => owner(request.partition()).or(Err(NOT_LEADER)),
+            Request::Admin(request) => Ok(match **request {
+                AdminRequest::TopicList(_)
+                | AdminRequest::TopicDescribe(_)
+                | AdminRequest::Health => Route::Here,
+                AdminRequest::Status(_)
+                | AdminRequest::SlowRequests(_)
+                | AdminRequest::Space(_)
+                | AdminRequest::SpacePage(_) => Route::Split,
+                // The controller runs on shard 0.
+                AdminRequest::TopicCreate(_)
+                | AdminRequest::TopicAlter(_)
+                | AdminRequest::TopicDelete(_)
+                | AdminRequest::Operate(_)
+                | AdminRequest::ClusterStatus => match cx.config.shard {
+                    ShardId(0) => Route::Here,
+                    _ => Route::Shard(ShardId(0)),
+                },
+            }),
+        }
+    }
+
+    /// Passes a request to its handler on this shard.
+    #[inline]
+    fn execute(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Request) -> Flow {
+        match request {
+            Request::Produce(produce) => {
+                let flow = self.produce().on_request(cx, caller, produce);
+                if flow != Flow::Done {
+                    self.connections.end_request(caller);
+                }
+                return flow;
+            }
+            Request::Fetch(fetch) => self.fetches.start(cx, caller, fetch),
+            Request::Offsets(queries) => self.offsets().start(cx, caller, queries),
+            Request::DeleteRecords(deletion) => self.deletions().start(cx, caller, deletion),
+            Request::Group(request) => self.groups().on_request(cx, caller, *request),
+            Request::Queue(request) => self.queues().on_request(cx, caller, *request),
+            Request::Admin(request) => self.execute_admin(cx, caller, *request),
+        }
+        Flow::Done
+    }
+
+    fn execute_admin(&mut self, cx: &mut Cx<'_>, caller: Caller, request: AdminRequest) {
+        let result = match request {
+            AdminRequest::TopicList(list) => topics::list(cx, &list),
+            AdminRequest::TopicDescribe(describe) => {
+                let result =
+                    topics::describe(cx, &self.lanes, &describe.name, self.is_leading_metadata());
+                if let Some(change) = topics::internal_topic_on_demand(cx.view, &describe.name) {
+                    self.propose_change(cx, change);
+                }
+                result
+            }
+            AdminRequest::TopicCreate(create) => match topics::creation(cx, create) {
+                Ok(change) => return self.on_change(cx, caller, change),
+                Err(refusal) => Err(refusal),
+            },
+            AdminRequest::TopicAlter(alter) => {
+                return self.on_change(cx, caller, topics::alteration(alter));
+            }
+            AdminRequest::TopicDelete(delete) => {
+                return self.on_change(cx, caller, topics::deletion(delete));
+            }
+            AdminRequest::Operate(operate) => {
+                return self.on_change(cx, caller, topics::operation(operate));
+            }
+            AdminRequest::ClusterStatus => return self.on_cluster_status_request(cx, caller),
+            AdminRequest::Health => self.health.latest(cx.now.monotonic),
+            AdminRequest::Status(status) => {
+                Ok(Reply::Status(Box::new(self.counters().status(cx, &status.prefix))))
+            }
+            AdminRequest::SlowRequests(query) => {
+                Ok(Reply::SlowRequests(self.recorder.slowest(cx, &query)))
+            }
+            AdminRequest::Space(request) => {
+                return self.execute_admin(
+                    cx,
+                    caller,
+                    AdminRequest::SpacePage(space::page(cx, request)),
+                );
+            }
+            AdminRequest::SpacePage(page) => {
+                Ok(Reply::Space(Box::new(self.space.report(cx, &mut self.lanes, &page))))
+            }
+        };
+        self.connections.reply(cx, caller, result);
+    }
+
+    fn forward(&mut self, cx: &mut Cx<'_>, caller: Caller, shard: ShardId, request: Request) {
+        let request = match request {
+            Request::Produce(produce) => {
+                crate::data::produce::copy_for_forwarding(cx, produce).map(Request::Produce)
+            }
+            request => Ok(request),
+        };
+        match request {
+            Ok(request) => self.forwards.send(cx, &mut self.connections, caller, shard, request),
+            Err(refusal) => self.connections.refuse(cx, caller, refusal),
+        }
+    }
+
+    fn fan_out(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Request) {
+        let parts = match request {
+            Request::Fetch(fetch) => Ok(self.fan_outs.split_fetch(cx, caller, fetch)),
+            Request::Offsets(queries) => Ok(self.fan_outs.split_offsets(cx, caller, queries)),
+            Request::Admin(request) => match *request {
+                AdminRequest::Space(request) => self.fan_outs.split_report(
+                    cx,
+                    caller,
+                    AdminRequest::SpacePage(space::page(cx, request)),
+                ),
+                request => self.fan_outs.split_report(cx, caller, request),
+            },
+            request => unreachable!("{request:?} has one subject"),
+        };
+        let parts = match parts {
+            Ok(parts) => parts,
+            Err(refusal) => return self.connections.refuse(cx, caller, refusal),
+        };
+        for Part { shard, caller, request } in parts {
+            if shard == cx.config.shard {
+                self.execute(cx, caller, request);
+            } else {
+                self.forward(cx, caller, shard, request);
+            }
+        }
+        self.merge_parts(cx);
+    }
+
+    /// Adds the results of parts to their fan-outs.
+    #[inline]
+    pub(super) fn merge_parts(&mut self, cx: &mut Cx<'_>) {
+        while let Some(part) = self.connections.take_part_result() {
+            if let Merged::FinishParts(callers) =
+                self.fan_outs.on_part(cx, &mut self.connections, part)
+            {
+                callers.into_iter().for_each(|caller| self.finish_early(cx, caller));
+            }
+        }
+    }
+
+    /// Ends the wait of a request. A fetch answers with the records that it has found.
+    pub(super) fn finish_early(&mut self, cx: &mut Cx<'_>, caller: Caller) {
+        let callers = Callers::One(caller);
+        self.forwards.finish_early(cx, callers);
+        if !self.fetches.force_complete_for(callers) && matches!(caller, Caller::Shard { .. }) {
+            self.groups().cancel(cx, callers);
+            self.queues().cancel(cx, callers);
+        }
+    }
+
+    /// A connection is closed: releases what its waiting requests hold. Batches stay in the log, and changes of the
+    /// metadata go on.
+    pub(super) fn cancel_requests(&mut self, cx: &mut Cx<'_>, callers: Callers) {
+        self.reads().abandon(cx, callers);
+        for part in self.fan_outs.abandon(cx, callers) {
+            self.reads().abandon(cx, Callers::One(part));
+            self.forwards.finish_early(cx, Callers::One(part));
+        }
+        self.forwards.finish_early(cx, callers);
+        self.groups().cancel(cx, callers);
+        self.queues().cancel(cx, callers);
+    }
+}
+
+/// Whether a request never waits, and so holds nothing.
+fn is_answered_at_once(request: &AdminRequest) -> bool {
+    matches!(
+        request,
+        AdminRequest::Health | AdminRequest::TopicList(_) | AdminRequest::TopicDescribe(_)
+    )
+}
+
+fn is_part_of_report(request: &AdminRequest) -> bool {
+    matches!(
+        request,
+        AdminRequest::Status(_) | AdminRequest::SlowRequests(_) | AdminRequest::SpacePage(_)
+    )
+}

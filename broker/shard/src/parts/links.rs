@@ -1,0 +1,167 @@
+//! Connects the links to other brokers with the rest of the shard: when links change, and when frames arrive on them.
+
+use std::net::SocketAddr;
+
+use corelog_base::io::connection::DialId;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::{BrokerId, ShardId};
+use corelog_protocol::message::ErrorReply;
+use corelog_protocol::peer::PeerRelation;
+
+use super::Parts;
+use crate::wire::{LinkInput, PeerMessage, PeerShard};
+use crate::{Cx, cluster};
+
+impl Parts {
+    /// Computes the links again if the view has changed, and dials those that are due. A single broker has none.
+    pub(super) fn dial_due_links(&mut self, cx: &mut Cx<'_>) {
+        if !cx.config.is_clustered() || !self.lifecycle.is_ready() || self.lifecycle.is_stopping() {
+            return;
+        }
+        if self.connections.links_mut().take_refresh(cx.view.version()) {
+            self.refresh_links(cx);
+        }
+        self.connections.links_mut().dial(cx);
+    }
+
+    /// Closes links that are no longer needed, and adds new ones.
+    fn refresh_links(&mut self, cx: &mut Cx<'_>) {
+        let has_left = cluster::has_left(cx, self.controller.as_ref());
+        let wanted = self.connections.links().wanted(cx, |id| has_left || self.is_gone(cx, id));
+        for (broker, shard) in self.connections.links().unwanted(&wanted) {
+            if self.connections.remove_link(cx, (broker, shard)) {
+                self.on_peer_down(cx, broker, shard);
+            }
+        }
+        for conn in self.connections.links().outdated(cx, |id| self.is_gone(cx, id)) {
+            self.connections.close(cx, conn, false);
+        }
+        self.connections.links_mut().add_wanted(cx, wanted);
+    }
+
+    fn is_gone(&self, cx: &Cx<'_>, broker: BrokerId) -> bool {
+        cluster::is_gone(cx, self.controller.as_ref(), broker)
+    }
+
+    /// Host names in the configuration resolve to new addresses.
+    pub(super) fn on_addresses_resolved(
+        &mut self,
+        cx: &mut Cx<'_>,
+        brokers: &[(BrokerId, SocketAddr)],
+    ) {
+        if let Some((_, own)) = brokers.iter().find(|(id, _)| *id == cx.config.broker) {
+            // The controller registers the changed record, and clients find it in the metadata.
+            cx.config.advertise = *own;
+        }
+        for (id, address) in &mut cx.config.cluster_brokers {
+            let found = brokers.iter().find(|(resolved, _)| resolved == id);
+            *address = found.map(|(_, resolved)| *resolved).or(*address);
+        }
+        self.connections.links_mut().invalidate_links();
+        self.dial_due_links(cx);
+    }
+
+    /// No process listens at the broker's address. If all connections with the broker have just ended as well, its
+    /// process has exited. Then it can be replaced at once, without waiting for a timeout.
+    pub(super) fn on_dial_refused(&mut self, cx: &mut Cx<'_>, dial: DialId) {
+        let lost = self.connections.links().lost_destination(dial);
+        self.connections.on_dialed(cx, dial, None, self.lifecycle.is_stopping());
+        if let Some((broker, ShardId(0))) = lost
+            && !self.connections.links().is_connected(broker)
+        {
+            self.on_broker_exited(cx, broker);
+        }
+    }
+
+    pub(super) fn on_link_input(&mut self, cx: &mut Cx<'_>, input: LinkInput) {
+        match input {
+            LinkInput::Hello { conn, ticket, hello } => {
+                let broker = hello.from.broker;
+                let (is_gone, relation) = (self.is_gone(cx, broker), self.relation_to(broker));
+                if self.connections.on_peer_hello(cx, conn, ticket, &hello, is_gone, relation) {
+                    self.on_broker_started(cx, broker);
+                }
+            }
+            LinkInput::HelloReply { conn, dialed, reply } => {
+                let broker = reply.from.broker;
+                let (is_gone, relation) = (self.is_gone(cx, broker), self.relation_to(broker));
+                let established = self
+                    .connections
+                    .on_peer_hello_reply(cx, conn, dialed, &reply, is_gone, relation);
+                let Some(is_new_process) = established else { return };
+                self.on_peer_up(cx, dialed);
+                if is_new_process {
+                    self.on_broker_started(cx, broker);
+                }
+            }
+            LinkInput::HelloFailed { conn, dialed, error } => {
+                if let Some(error) = error {
+                    self.on_hello_refused(cx, dialed, &error);
+                }
+                self.connections.close_refused(cx, conn, dialed);
+            }
+            LinkInput::Message { from: (broker, shard), message, control } => {
+                match message {
+                    PeerMessage::Lane { payload } => {
+                        self.on_lane_message(cx, broker, shard, &control, payload)
+                    }
+                    PeerMessage::Health => self.health.on_peer_report(cx, broker, &control),
+                    PeerMessage::Controller(kind) => {
+                        let received = self
+                            .controller()
+                            .map(|mut handler| handler.on_peer_message(cx, broker, kind, &control));
+                        self.after_controller_message(cx, received);
+                    }
+                }
+                self.connections.recycle(control);
+            }
+        }
+    }
+
+    /// A new process of this broker is running: dials its links at once. Only once per process, since two brokers that
+    /// reject each other would otherwise dial without pause.
+    fn on_broker_started(&mut self, cx: &mut Cx<'_>, broker: BrokerId) {
+        self.connections.links_mut().redial_now(cx, broker);
+        self.on_former_process_ended(cx, broker);
+    }
+
+    /// A link is established. Messages sent over the previous one may be lost.
+    fn on_peer_up(&mut self, cx: &mut Cx<'_>, (broker, shard): PeerShard) {
+        cx.counters.peer_links_made += 1;
+        self.on_lanes_peer_up(cx, broker, shard);
+        if shard == ShardId(0)
+            && let Some(mut controller) = self.controller()
+        {
+            controller.announce_self(cx, broker);
+        }
+    }
+
+    /// An established link is lost. It is dialed again soon.
+    pub(super) fn on_peer_down(&mut self, cx: &mut Cx<'_>, broker: BrokerId, shard: ShardId) {
+        cx.counters.peer_links_lost += 1;
+        self.on_lanes_peer_down(cx, broker, shard);
+        if shard == ShardId(0) {
+            self.on_metadata_peer_down(cx, broker);
+        }
+    }
+
+    /// Shards other than 0 only have links to brokers in the view.
+    fn relation_to(&self, broker: BrokerId) -> PeerRelation {
+        self.controller
+            .as_ref()
+            .map_or(PeerRelation::Known, |controller| controller.relation_to(broker))
+    }
+
+    /// The dialed broker rejected this one.
+    fn on_hello_refused(&mut self, cx: &mut Cx<'_>, (by, shard): PeerShard, error: &ErrorReply) {
+        // Only the answer of shard 0 to shard 0 counts: the other shards do not know whether a removed broker still has
+        // to vote.
+        if self.controller.is_none() || shard != ShardId(0) {
+            return;
+        }
+        if error.code == ErrorCode::BrokerRemoved {
+            return self.leave_cluster(cx);
+        }
+        self.connections.links_mut().log_refusal(by, error);
+    }
+}

@@ -1,0 +1,460 @@
+//! Connects the replicated lanes with the rest of the shard. Gives every input to the lane's replica
+//! ([`Parts::with_replica`]), and executes the replica's orders at once. Orders concern acknowledgments to producers, long
+//! polls of consumers, and reports to the controller.
+
+use corelog_api::Refusal;
+use corelog_base::io::disk::DiskDone;
+use corelog_base::io::memory::Piece;
+use corelog_base::io::time::Monotonic;
+use corelog_log::{LaneRead, Log, Read, ReadId};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::entry::EntryHeader;
+use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn, ShardId};
+use corelog_replica::{LaneMessage, LaneReport, Order, Replica, Vote};
+
+use super::Parts;
+use crate::Cx;
+use crate::lanes::lane::ReadOwner;
+use crate::lanes::replication::{
+    AppendOutcome, EpochStart, LeaderState, LostVote, ReceivedEntries, Reopen, VoteEvent,
+    send_heartbeats, view_of,
+};
+
+/// The outcome of the batch is open: the next leader may have it or not.
+const LEADER_CHANGED: Refusal = Refusal {
+    code: ErrorCode::OutcomeUnknown,
+    retry_after_ms: 0,
+    message: "leadership changed before the batch was committed: it may or may not be stored",
+};
+
+/// Inputs for the replicas.
+impl Parts {
+    /// A disk order for a vote file is complete.
+    pub(super) fn on_vote_disk(&mut self, cx: &mut Cx<'_>, lane: usize, done: DiskDone) {
+        match self.lanes[lane].on_vote_disk(cx, done) {
+            VoteEvent::None => {}
+            VoteEvent::Loaded { vote } => self.on_vote_known(cx, lane, vote),
+            VoteEvent::Stored { vote } => {
+                self.lanes[lane].log.accept(vote.accepted);
+                self.with_replica(cx, lane, |replica, log, now| replica.on_stored(log, now));
+            }
+            VoteEvent::Missing => self.on_vote_lost(cx, lane, LostVote::Missing),
+            VoteEvent::Unreadable => self.on_vote_lost(cx, lane, LostVote::Unreadable),
+            VoteEvent::Failed => {
+                let directory = self.lanes[lane].log.config().directory;
+                self.fail_directory_everywhere(cx, directory);
+            }
+        }
+    }
+
+    fn on_vote_known(&mut self, cx: &mut Cx<'_>, lane: usize, vote: Vote) {
+        if self.lanes.is_removed(lane) {
+            // The lane left this broker before its vote was read.
+            return;
+        }
+        let is_log_open = self.lanes[lane].create_replica(cx.config.broker, vote);
+        self.apply_view_to_lane(cx, lane);
+        if is_log_open {
+            self.with_replica(cx, lane, |replica, log, now| replica.on_log_open(log, now));
+        }
+    }
+
+    fn on_vote_lost(&mut self, cx: &mut Cx<'_>, lane: usize, reason: LostVote) {
+        self.lanes[lane].on_vote_lost(reason);
+        self.replace_lost_vote(cx, lane);
+    }
+
+    fn replace_lost_vote(&mut self, cx: &mut Cx<'_>, lane: usize) {
+        if !self.lifecycle.is_stopping() && !self.lanes.is_removed(lane) {
+            self.lanes[lane].replace_lost_vote(cx);
+        }
+    }
+
+    /// Gives a lane's replica an input, then executes its orders.
+    pub(super) fn with_replica(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: usize,
+        act: impl FnOnce(&mut Replica, &Log, Monotonic),
+    ) {
+        let Some((replica, log)) = self.lanes[lane].replica_with_log() else { return };
+        act(replica, log, cx.now.monotonic);
+        self.execute_orders(cx, lane);
+    }
+
+    /// Gives a lane's replica the latest metadata.
+    fn apply_view_to_lane(&mut self, cx: &mut Cx<'_>, lane: usize) {
+        if self.lanes[lane].replica_context.is_none() {
+            return;
+        }
+        let Some(record) = cx.view.lane(self.lanes[lane].id) else { return };
+        let view = view_of(record);
+        self.with_replica(cx, lane, |replica, log, now| replica.on_view(view, log, now));
+    }
+
+    /// The same for all lanes that a new view has changed.
+    pub(super) fn apply_view_to_lanes(&mut self, cx: &mut Cx<'_>, changed: &[LaneId]) {
+        for id in changed {
+            if let Some(lane) = self.lanes.index_of(*id) {
+                self.apply_view_to_lane(cx, usize::from(lane));
+            }
+        }
+    }
+
+    /// The log is recovered, or was reopened as ordered.
+    pub(super) fn on_log_open(&mut self, cx: &mut Cx<'_>, lane: usize) {
+        if self.lanes[lane].on_log_open(cx) {
+            return self.replace_lost_vote(cx, lane);
+        }
+        self.with_replica(cx, lane, |replica, log, now| replica.on_log_open(log, now));
+    }
+
+    /// The log has stopped. True if it is being opened again.
+    pub(super) fn reopen_log(&mut self, cx: &mut Cx<'_>, lane: usize) -> bool {
+        if self.lifecycle.is_stopping() {
+            return false;
+        }
+        let Some(reads) = self.lanes[lane].reopen(cx) else { return false };
+        for read in reads {
+            match read {
+                ReadOwner::Fetch(id) => self.on_fetch_read(cx, id, Read::Failed, Vec::new()),
+                ReadOwner::Offsets(id) => self.offsets().run(cx, id),
+                // Coordinators and queues end with their leadership.
+                ReadOwner::Groups | ReadOwner::Queues(_) => {}
+            }
+        }
+        true
+    }
+
+    /// A flush of the lane's log has completed.
+    pub(super) fn on_replica_durable(&mut self, cx: &mut Cx<'_>, lane: usize) {
+        self.with_replica(cx, lane, |replica, log, now| replica.on_durable(log, now));
+        self.produce().on_replication_progress(cx, lane);
+        self.on_more_committed(lane);
+    }
+
+    /// The log has room for entries again.
+    pub(super) fn on_log_room(&mut self, cx: &mut Cx<'_>, lane: usize) {
+        if self.lanes[lane].is_replicated() {
+            if let Some(epoch) = self.lanes[lane].pending_epoch_start() {
+                self.begin_epoch(cx, lane, epoch);
+            }
+            self.append_held(cx, lane);
+        }
+    }
+
+    /// The data directory failed, or the lane left this broker: its replica takes no part any more.
+    pub(super) fn on_replica_failed(&mut self, cx: &mut Cx<'_>, lane: usize) {
+        self.with_replica(cx, lane, |replica, _, _| replica.fail());
+    }
+
+    pub(super) fn on_lanes_peer_up(&mut self, cx: &mut Cx<'_>, broker: BrokerId, shard: ShardId) {
+        for lane in 0..self.lanes.len() {
+            if self.lanes[lane].is_shared_with(cx, broker, shard) {
+                self.with_replica(cx, lane, |replica, log, now| {
+                    replica.on_contact(broker, now);
+                    replica.on_peer_up(broker, log, now);
+                });
+            }
+        }
+    }
+
+    pub(super) fn on_lanes_peer_down(&mut self, cx: &mut Cx<'_>, broker: BrokerId, shard: ShardId) {
+        for lane in 0..self.lanes.len() {
+            if self.lanes[lane].is_shared_with(cx, broker, shard) {
+                self.with_replica(cx, lane, |replica, _, _| replica.on_peer_down(broker));
+            }
+        }
+    }
+
+    /// Handles a replication message from the shard of another broker.
+    pub(super) fn on_lane_message(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: BrokerId,
+        shard: ShardId,
+        control: &[u8],
+        payload: Piece,
+    ) {
+        let Ok((id, epoch, message)) = LaneMessage::decode(control) else {
+            cx.counters.peer_frames_dropped += 1;
+            return;
+        };
+        if message == LaneMessage::Heartbeat {
+            for lane in 0..self.lanes.len() {
+                if self.lanes[lane].is_shared_with(cx, from, shard)
+                    && let Some(replica) = self.lanes[lane].replica_mut()
+                {
+                    replica.on_contact(from, cx.now.monotonic);
+                    self.lanes[lane].record_leader_contact(from, cx.now.monotonic);
+                }
+            }
+            return;
+        }
+        let lane = self.lanes.index_of(id).map(usize::from);
+        let Some(lane) = lane.filter(|lane| self.lanes[*lane].is_replicated()) else {
+            cx.counters.peer_frames_dropped += 1;
+            return;
+        };
+        let (target, connections) = (&mut self.lanes[lane], &mut self.connections);
+        if let LaneMessage::ReplicateFrom { is_disk_full: true, .. } = message {
+            target.send_log_starts(cx, connections, from);
+        }
+        match message {
+            LaneMessage::LogStarts { cleanable_end } => {
+                target.on_log_starts(from, epoch, cleanable_end, cx.memory.piece(payload))
+            }
+            LaneMessage::Append(append) => {
+                target.record_leader_contact(from, cx.now.monotonic);
+                let entries = ReceivedEntries { from, epoch, append, piece: payload };
+                self.on_entries(cx, lane, entries);
+            }
+            LaneMessage::InstallSnapshot { first, end } => {
+                if target.accept_snapshot(cx, from, epoch, first, end, payload) {
+                    self.execute_orders(cx, lane);
+                }
+            }
+            LaneMessage::RepairRequest { lsn } => {
+                target.on_repair_request(cx, connections, from, lsn);
+            }
+            LaneMessage::RepairData { lsn } => {
+                target.on_repair_data(cx, connections, from, lsn, payload);
+            }
+            LaneMessage::RepairMiss { lsn, had_it } => {
+                let header = EntryHeader::decode(cx.memory.piece(payload)).ok();
+                target.on_repair_miss(cx, connections, from, lsn, had_it, header);
+            }
+            message => self.with_replica(cx, lane, |replica, log, now| {
+                replica.on_contact(from, now);
+                replica.on_message(from, epoch, message, log, now);
+            }),
+        }
+    }
+
+    /// Entries of the leader have arrived. They are appended, unless earlier ones still wait for room.
+    fn on_entries(&mut self, cx: &mut Cx<'_>, lane: usize, entries: ReceivedEntries) {
+        if self.lanes[lane].update_reserve_permission(&entries) {
+            self.append_held(cx, lane);
+        }
+        let target = &mut self.lanes[lane];
+        let outcome = match target.has_held_entries() {
+            false => target.append_received(cx, &entries),
+            true => AppendOutcome::Part(0),
+        };
+        match outcome {
+            AppendOutcome::All => self.on_more_committed(lane),
+            AppendOutcome::Part(used) => target.hold_received(cx, entries, used),
+            AppendOutcome::Rejected => {}
+        }
+        self.execute_orders(cx, lane);
+    }
+
+    /// The log may have room again: appends the entries that wait for it. If any were dropped, requests them from the
+    /// leader.
+    fn append_held(&mut self, cx: &mut Cx<'_>, lane: usize) {
+        while let Some(outcome) = self.lanes[lane].append_held(cx) {
+            match outcome {
+                AppendOutcome::All => self.on_more_committed(lane),
+                AppendOutcome::Rejected => {}
+                AppendOutcome::Part(_) => break,
+            }
+        }
+        if self.lanes[lane].take_entries_dropped() {
+            return self.with_replica(cx, lane, |replica, log, _| replica.on_disk_room(log));
+        }
+        self.execute_orders(cx, lane);
+    }
+
+    /// More committed entries are readable on this follower: wakes the long polls that wait for them.
+    fn on_more_committed(&mut self, lane: usize) {
+        let target = &mut self.lanes[lane];
+        let committed_end = target.log.committed_end();
+        let Some(replica) = target.replica_mut() else { return };
+        replica.on_readable(committed_end);
+        for (partition, bytes) in target.log.take_newly_committed() {
+            self.fetches.wake_waiters(&mut self.partitions, partition, bytes);
+        }
+    }
+
+    /// A disk read for a follower, or for a repair, is complete.
+    pub(super) fn on_follower_read(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: usize,
+        read: ReadId,
+        first: Lsn,
+        answer: LaneRead,
+        pieces: Vec<Piece>,
+    ) {
+        let (target, connections) = (&mut self.lanes[lane], &mut self.connections);
+        let pieces = target.on_repair_read(cx, connections, read, answer, pieces);
+        let Some(pieces) = pieces else { return };
+        let state = target.on_follower_read(cx, connections, read, first, answer, pieces);
+        if state == LeaderState::MustStepDown {
+            self.with_replica(cx, lane, |replica, _, _| replica.step_down("unreadable entry"));
+        }
+        self.replicate_lane(cx, lane);
+    }
+
+    /// At the end of a step: sends new entries to followers at the latest when they go to the disk.
+    pub(super) fn replicate_lanes(&mut self, cx: &mut Cx<'_>) {
+        for lane in 0..self.lanes.len() {
+            if self.lanes[lane].has_entries_to_send() {
+                self.replicate_lane(cx, lane);
+            }
+        }
+    }
+
+    /// Sends missing entries to the lane's followers.
+    pub(super) fn replicate_lane(&mut self, cx: &mut Cx<'_>, lane: usize) {
+        let state = self.lanes[lane].replicate(cx, &mut self.connections);
+        if state == LeaderState::MustStepDown {
+            self.with_replica(cx, lane, |replica, _, _| replica.step_down("unreadable entry"));
+        }
+    }
+
+    /// Runs every `REPLICA_TICK_MS`: heartbeats, repeated messages, timeouts.
+    pub(super) fn tick_replicas(&mut self, cx: &mut Cx<'_>) {
+        if self.lanes.has_removed() {
+            self.lanes.close_votes_of_removed(cx);
+            // A removed lane may have been assigned to this broker again.
+            self.apply_lane_assignment(cx);
+        }
+        for lane in self.lanes.iter_mut() {
+            lane.send_commit_updates(cx, &mut self.connections);
+            lane.exchange_purged_round(cx, &mut self.connections);
+        }
+        send_heartbeats(cx, &self.lanes, &mut self.connections);
+        self.offer_transfers(cx);
+        for lane in 0..self.lanes.len() {
+            self.replace_lost_vote(cx, lane);
+            // Also checks whether a follower may still serve consumers.
+            self.with_replica(cx, lane, |replica, log, now| replica.on_tick(log, now));
+            self.lanes[lane].request_missing_entry(cx, &mut self.connections);
+            if self.lanes[lane].log.is_damaged() {
+                // This damage may have been found beyond repair while another entry was being repaired.
+                self.resolve_damage(cx, lane);
+            }
+        }
+        self.step_down_on_stalled_disks(cx);
+    }
+
+    /// Tells all replicas whether this broker is draining. If it is, they offer their leaderships to followers.
+    pub(super) fn offer_transfers(&mut self, cx: &mut Cx<'_>) {
+        let is_draining = self.lifecycle.must_not_lead(cx);
+        for lane in 0..self.lanes.len() {
+            self.with_replica(cx, lane, |replica, _, _| replica.set_draining(is_draining));
+        }
+    }
+
+    /// A disk that stalls for one lane stalls for all lanes in the same directory, including those without writes now.
+    /// Steps down for all of them.
+    fn step_down_on_stalled_disks(&mut self, cx: &mut Cx<'_>) {
+        if self.lanes.iter().all(|lane| !lane.is_disk_stalled()) {
+            return;
+        }
+        for lane in 0..self.lanes.len() {
+            if self.lanes.is_directory_stalled(self.lanes[lane].log.config().directory) {
+                self.with_replica(cx, lane, |replica, _, _| replica.on_disk_stalled());
+            }
+        }
+    }
+}
+
+/// Orders of the replicas.
+impl Parts {
+    /// Executes the replica's orders. Then sends a due acknowledgment and entries for followers, and completes the long
+    /// polls of a lane that this follower no longer serves. Their consumers go to the leader.
+    fn execute_orders(&mut self, cx: &mut Cx<'_>, lane: usize) {
+        loop {
+            let Some(replica) = self.lanes[lane].replica_mut() else { return };
+            let Some(order) = replica.poll() else { break };
+            self.execute_order(cx, lane, order);
+        }
+        let is_refusing = self.lanes[lane].is_refusing_batches();
+        self.lanes[lane].log.hold_own_appends(is_refusing);
+        self.lanes[lane].send_due_ack(cx, &mut self.connections);
+        self.replicate_lane(cx, lane);
+        if self.lanes[lane].take_end_of_service(cx.now.monotonic) {
+            let waiters = self.partitions.take_waiters_of(lane as u16);
+            self.fetches.force_complete_waiters(waiters);
+        }
+    }
+
+    fn execute_order(&mut self, cx: &mut Cx<'_>, lane: usize, order: Order) {
+        let target = &mut self.lanes[lane];
+        let id = target.id;
+        match order {
+            Order::StoreVote(vote) => target.store_vote(cx, vote),
+            Order::ResumeLog(resume) => {
+                cx.counters.lane_resumes += 1;
+                target.log.resume(&mut cx.io(), resume);
+            }
+            Order::TruncateLog(resume) => self.stop_to_reopen(cx, lane, Reopen::Truncated(resume)),
+            Order::InstallSnapshot(resume) => {
+                let reopen = target.take_accepted_snapshot(resume);
+                cx.counters.lane_rebuilds += 1;
+                tracing::warn!(
+                    lane = id.0,
+                    at = resume.at.0,
+                    "replacing the log by the leader's snapshot: the leader's log starts above the end of this one"
+                );
+                self.stop_to_reopen(cx, lane, reopen);
+            }
+            Order::AppendEpochStart(epoch) => self.begin_epoch(cx, lane, epoch),
+            Order::Send { to, epoch, message } => {
+                target.send_message(cx, &mut self.connections, to, epoch, &message, &[]);
+            }
+            Order::Report(report) => {
+                let progress_in = match &report {
+                    LaneReport::Progress(progress) => Some(progress.epoch),
+                    _ => None,
+                };
+                self.report_lane(cx, report);
+                let load = progress_in
+                    .and_then(|epoch| self.lanes[lane].measure_load(cx.now.monotonic, epoch));
+                if let Some(load) = load {
+                    self.report_lane(cx, LaneReport::Load(load));
+                }
+            }
+            Order::Commit(end) => {
+                target.log.set_committed(end);
+                self.produce().on_replication_progress(cx, lane);
+            }
+            Order::QuorumMemoryAdvanced => self.produce().on_replication_progress(cx, lane),
+            Order::StartServing(epoch) => {
+                cx.counters.lanes_begun += 1;
+                target.on_start_serving(cx, epoch);
+            }
+            Order::StopServing { epoch, reason } => self.stop_serving_lane(cx, lane, epoch, reason),
+        }
+    }
+
+    fn stop_to_reopen(&mut self, cx: &mut Cx<'_>, lane: usize, reopen: Reopen) {
+        // If the broker is stopping, the log will not report a second time that it has stopped.
+        if !self.lifecycle.is_stopping() {
+            cx.counters.lane_truncations += 1;
+            self.lanes[lane].stop_to_reopen(cx, reopen);
+        }
+    }
+
+    /// Appends the epoch-start entry. If the log has no room, tries again as soon as it has.
+    fn begin_epoch(&mut self, cx: &mut Cx<'_>, lane: usize, epoch: Epoch) {
+        match self.lanes[lane].begin_epoch(cx, epoch) {
+            EpochStart::Appended(lsn) => self.with_replica(cx, lane, |replica, log, now| {
+                replica.on_epoch_started(lsn, log, now)
+            }),
+            EpochStart::NotNow => {}
+            EpochStart::Failed => self.on_replica_failed(cx, lane),
+        }
+    }
+
+    /// Ends this broker's leadership of the lane. Pending appends fail with `OutcomeUnknown`.
+    fn stop_serving_lane(&mut self, cx: &mut Cx<'_>, lane: usize, epoch: Epoch, reason: &str) {
+        cx.counters.lanes_yielded += 1;
+        self.lanes[lane].on_stop_serving(cx.now.monotonic, epoch, reason);
+        self.produce().fail_pending_with(cx, lane, LEADER_CHANGED);
+        self.fetches.force_complete_waiters(self.partitions.take_waiters_of(lane as u16));
+        self.lanes[lane].is_busy = false; // Waiting batches are tried again, and rejected.
+    }
+}

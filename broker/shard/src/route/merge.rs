@@ -1,0 +1,170 @@
+//! Joins the results of a fan-out's parts into one reply.
+
+use std::cmp::Reverse;
+
+use corelog_api::{Payload, Refusal, Reply};
+use corelog_base::io::memory::{Memory, Piece};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{
+    FetchPartition, FetchedPartition, OffsetsAnswer, OffsetsQuery, SLOW_REQUESTS_MAX, SpaceReply,
+};
+
+use crate::Cx;
+
+/// The results so far.
+#[derive(Debug)]
+pub(super) enum Merge {
+    Fetch(FetchMerge),
+    /// In the order of the queries. An answer is an error until its part replaces it.
+    Offsets(Vec<OffsetsAnswer>),
+    /// The sum of the shards' reports. `None` until the first, which is that of this shard.
+    Report(Option<Result<Reply, Refusal>>),
+}
+
+#[derive(Debug)]
+pub(super) struct FetchMerge {
+    wanted: Vec<FetchPartition>,
+    found: Vec<FetchedPartition>,
+    pieces: Vec<Piece>,
+    bytes: usize,
+}
+
+impl Merge {
+    pub fn fetch(wanted: Vec<FetchPartition>) -> Self {
+        Self::Fetch(FetchMerge { wanted, found: Vec::new(), pieces: Vec::new(), bytes: 0 })
+    }
+
+    pub fn offsets(queries: &[OffsetsQuery]) -> Self {
+        let unknown =
+            |query: &OffsetsQuery| refused_offsets(query.partition, ErrorCode::UnknownPartition);
+        Self::Offsets(queries.iter().map(unknown).collect())
+    }
+
+    /// Adds the result of the part with the partitions at these positions. Returns whether a fetch now has records or
+    /// errors, so that its other parts should wait no longer.
+    pub fn add(
+        &mut self,
+        cx: &mut Cx<'_>,
+        positions: &[u16],
+        result: Result<Reply, Refusal>,
+    ) -> bool {
+        let positions = positions.iter().map(|&position| usize::from(position));
+        match (self, result) {
+            (Self::Fetch(merge), Ok(Reply::Fetched { partitions, payload })) => {
+                return merge.add(cx, partitions, payload);
+            }
+            (Self::Fetch(merge), Err(refusal)) => {
+                let refused = positions
+                    .map(|position| refused_fetch(merge.wanted[position].partition, refusal.code));
+                return merge.add(cx, refused.collect(), Payload::Pooled(Vec::new()));
+            }
+            (Self::Offsets(answers), Ok(Reply::Offsets(part))) => {
+                for (position, answer) in positions.zip(part) {
+                    assert!(answers[position].partition == answer.partition);
+                    answers[position] = answer;
+                }
+            }
+            (Self::Offsets(answers), Err(refusal)) => {
+                positions.for_each(|position| answers[position].error = Some(refusal.code));
+            }
+            (Self::Report(Some(sum)), part) => add_report(sum, part),
+            (Self::Report(first), part) => *first = Some(part),
+            (_, Ok(reply)) => unreachable!("a part was answered with {reply:?}"),
+        }
+        false
+    }
+
+    pub fn finish(self) -> Result<Reply, Refusal> {
+        match self {
+            Self::Fetch(merge) => Ok(Reply::Fetched {
+                partitions: merge.found,
+                payload: Payload::Pooled(merge.pieces),
+            }),
+            Self::Offsets(answers) => Ok(Reply::Offsets(answers)),
+            Self::Report(sum) => sum.expect("a report has a part of this shard"),
+        }
+    }
+
+    pub fn release(self, memory: &mut dyn Memory) {
+        if let Self::Fetch(merge) = self {
+            Payload::Pooled(merge.pieces).release(memory);
+        }
+    }
+}
+
+impl FetchMerge {
+    fn add(
+        &mut self,
+        cx: &mut Cx<'_>,
+        mut partitions: Vec<FetchedPartition>,
+        payload: Payload,
+    ) -> bool {
+        let bytes: usize = partitions.iter().map(|fetched| fetched.bytes as usize).sum();
+        let ends_wait = bytes > 0 || partitions.iter().any(|fetched| fetched.error.is_some());
+        if self.bytes > 0 && self.bytes + bytes > cx.config.frame_bytes_max {
+            // The reply would exceed the frame limit. The client gets these records with its next fetch.
+            partitions.iter_mut().for_each(|fetched| fetched.bytes = 0);
+            payload.release(cx.memory);
+        } else {
+            self.bytes += bytes;
+            self.pieces.extend(payload.into_pieces(cx.memory));
+        }
+        self.found.append(&mut partitions);
+        ends_wait
+    }
+}
+
+fn add_report(sum: &mut Result<Reply, Refusal>, part: Result<Reply, Refusal>) {
+    match (&mut *sum, part) {
+        (Ok(Reply::Status(sum)), Ok(Reply::Status(part))) => {
+            sum.shards.extend(part.shards);
+            sum.shards.sort_by_key(|counters| counters.shard);
+        }
+        (Ok(Reply::SlowRequests(sum)), Ok(Reply::SlowRequests(part))) => {
+            sum.requests.extend(part.requests);
+            sum.requests.sort_by_key(|request| Reverse(request.total_us));
+            sum.requests.truncate(SLOW_REQUESTS_MAX);
+        }
+        (Ok(Reply::Space(sum)), Ok(Reply::Space(part))) => add_space(sum, *part),
+        // A sum of bytes without one shard would be wrong. The other reports omit a shard that could not be asked.
+        (Ok(Reply::Space(_)), Err(refusal)) => *sum = Err(refusal),
+        (Err(_), _) | (_, Err(_)) => {}
+        (_, Ok(part)) => unreachable!("a part of a report was answered with {part:?}"),
+    }
+}
+
+fn add_space(sum: &mut SpaceReply, part: SpaceReply) {
+    sum.is_cleaner_paused |= part.is_cleaner_paused;
+    sum.directories.iter_mut().zip(part.directories).for_each(|(sum, part)| sum.add(part));
+    for new in part.topics {
+        match sum.topics.binary_search_by_key(&new.topic, |known| known.topic) {
+            Ok(at) => {
+                sum.topics[at].live += new.live;
+                sum.topics[at].dead += new.dead;
+            }
+            Err(at) => sum.topics.insert(at, new),
+        }
+    }
+}
+
+fn refused_fetch(partition: PartitionId, code: ErrorCode) -> FetchedPartition {
+    FetchedPartition {
+        partition,
+        error: Some(code),
+        log_start: Offset(0),
+        committed_end: Offset(0),
+        bytes: 0,
+        corrupt: None,
+    }
+}
+
+pub(crate) fn refused_offsets(partition: PartitionId, code: ErrorCode) -> OffsetsAnswer {
+    OffsetsAnswer {
+        partition,
+        error: Some(code),
+        log_start: Offset(0),
+        committed_end: Offset(0),
+        offset_at: None,
+    }
+}

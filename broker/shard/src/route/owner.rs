@@ -1,0 +1,31 @@
+//! Finds the shard that serves a partition, from the metadata.
+
+use corelog_api::Refusal;
+use corelog_api::refusal::{METADATA_LOST, NOT_LEADER, RECOVERING, UNKNOWN_PARTITION};
+use corelog_protocol::ids::{PartitionId, ShardId};
+
+use crate::Cx;
+
+/// The other shard of this broker that leads a partition which is not served here.
+///
+/// # Errors
+/// Another broker leads the partition, or no shard can serve it.
+pub(crate) fn partition_owner(cx: &Cx<'_>, partition: PartitionId) -> Result<ShardId, Refusal> {
+    match cx.view.locate(partition, cx.config.shards) {
+        Some(home) if home.broker != Some(cx.view.me()) => Err(NOT_LEADER),
+        Some(home) if home.shard != cx.config.shard => Ok(home.shard),
+        _ => Err(unknown_partition(cx, partition)),
+    }
+}
+
+/// Why a partition that is not in this shard's table cannot be served.
+pub(crate) fn unknown_partition(cx: &Cx<'_>, partition: PartitionId) -> Refusal {
+    if cx.view.is_incomplete() {
+        return METADATA_LOST;
+    }
+    // The metadata knows the partition, but this shard has not created its lanes yet.
+    if cx.view.version() == 0 || cx.view.locate(partition, cx.config.shards).is_some() {
+        return RECOVERING;
+    }
+    UNKNOWN_PARTITION
+}

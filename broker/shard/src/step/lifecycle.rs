@@ -1,0 +1,164 @@
+//! [`Lifecycle`]: how far a shard has come between its start and its end. `parts/lifecycle.rs` takes the steps.
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::limits::{STOP_DRAIN_MS, STOP_GRACE_MS, STOP_METADATA_GROUP_MS};
+
+use crate::Cx;
+
+#[derive(Debug, Default)]
+pub(crate) struct Lifecycle {
+    /// Time of `Event::Start`.
+    started_at: Option<Monotonic>,
+    /// A view was applied. It may be empty if the metadata could not be read.
+    has_view: bool,
+    are_lanes_created: bool,
+    /// `Effect::Ready` was ordered.
+    is_ready: bool,
+    shutdown: Shutdown,
+}
+
+#[derive(Debug, Default)]
+enum Shutdown {
+    #[default]
+    No,
+    /// Controlled shutdown: other brokers take over the leaderships, for at most this long.
+    Transferring {
+        until: Monotonic,
+    },
+    Stopping(Stopping),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stopping {
+    /// When waiting for requests and clients ends.
+    pub deadline: Monotonic,
+    /// When this broker leaves the metadata's Raft group at the latest, even if its disk hangs. Until then a leader would
+    /// keep the other members from electing a new one.
+    pub group_exit_at: Monotonic,
+    pub stage: StopStage,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum StopStage {
+    /// Requests in flight are answered, and the logs stop.
+    Answering,
+    /// The connections are being closed.
+    Disconnecting,
+    /// `Effect::Stopped` was ordered.
+    Stopped,
+}
+
+impl Lifecycle {
+    pub fn on_start(&mut self, now: Monotonic) {
+        self.started_at = Some(now);
+    }
+
+    pub fn is_started(&self) -> bool {
+        self.started_at.is_some()
+    }
+
+    pub fn uptime(&self, now: Monotonic) -> Nanos {
+        now - self.started_at.unwrap_or_default()
+    }
+
+    pub fn has_view(&self) -> bool {
+        self.has_view
+    }
+
+    pub fn set_has_view(&mut self, has_view: bool) {
+        self.has_view = has_view;
+    }
+
+    pub fn are_lanes_created(&self) -> bool {
+        self.are_lanes_created
+    }
+
+    pub fn on_lanes_created(&mut self) {
+        self.are_lanes_created = true;
+    }
+
+    pub fn is_ready(&self) -> bool {
+        self.is_ready
+    }
+
+    pub fn on_ready(&mut self) {
+        self.is_ready = true;
+    }
+
+    /// Begins the controlled shutdown. Returns false if the shutdown has begun before.
+    pub fn begin_transfers(&mut self, now: Monotonic) -> bool {
+        let is_first = matches!(self.shutdown, Shutdown::No);
+        if is_first {
+            self.shutdown =
+                Shutdown::Transferring { until: now + Nanos::from_millis(STOP_DRAIN_MS) };
+        }
+        is_first
+    }
+
+    /// End of the controlled shutdown, while this broker transfers its leaderships.
+    pub fn transfers_until(&self) -> Option<Monotonic> {
+        match self.shutdown {
+            Shutdown::Transferring { until } => Some(until),
+            _ => None,
+        }
+    }
+
+    /// Whether this broker transfers its leaderships before it stops.
+    pub fn is_transferring(&self) -> bool {
+        self.transfers_until().is_some()
+    }
+
+    pub fn begin_stop(&mut self, cx: &Cx<'_>) {
+        let deadline = cx.now.monotonic + Nanos::from_millis(STOP_GRACE_MS);
+        let group_exit_at = match cx.config.is_clustered() {
+            true => cx.now.monotonic + Nanos::from_millis(STOP_METADATA_GROUP_MS),
+            false => deadline,
+        };
+        self.shutdown =
+            Shutdown::Stopping(Stopping { deadline, group_exit_at, stage: StopStage::Answering });
+    }
+
+    #[inline]
+    pub fn is_stopping(&self) -> bool {
+        matches!(self.shutdown, Shutdown::Stopping(_))
+    }
+
+    #[inline]
+    pub fn stopping(&self) -> Option<Stopping> {
+        match self.shutdown {
+            Shutdown::Stopping(stopping) => Some(stopping),
+            _ => None,
+        }
+    }
+
+    pub fn set_stop_stage(&mut self, stage: StopStage) {
+        if let Shutdown::Stopping(stopping) = &mut self.shutdown {
+            stopping.stage = stage;
+        }
+    }
+
+    /// The next time at which the shutdown goes on without any other event.
+    #[inline]
+    pub fn next_deadline(&self, now: Monotonic) -> Option<Monotonic> {
+        match &self.shutdown {
+            Shutdown::No => None,
+            Shutdown::Transferring { until } => Some(*until),
+            Shutdown::Stopping(stopping) => {
+                [stopping.group_exit_at, stopping.deadline].into_iter().find(|due| now < *due)
+            }
+        }
+    }
+
+    /// Whether this broker must lead nothing: it is shutting down, draining or removed.
+    pub fn must_not_lead(&self, cx: &Cx<'_>) -> bool {
+        let (state, me) = (cx.view.state(), cx.config.broker);
+        self.is_transferring() || state.is_draining(me) || state.is_removed(me)
+    }
+}
+
+/// Whether this broker leads any lane with followers, according to the view.
+pub(crate) fn leads_lanes(cx: &Cx<'_>) -> bool {
+    let me = Some(cx.config.broker);
+    let lanes = cx.view.state().lanes();
+    lanes.iter().any(|lane| lane.is_replicated() && lane.leader_id() == me)
+}

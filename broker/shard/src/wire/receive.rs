@@ -1,0 +1,392 @@
+//! From received bytes to frames, for client and broker connections.
+//!
+//! Complete frames are handled in place, in the shared receive buffer. An incomplete frame moves to a buffer of the
+//! session. A session that must wait is not read from, so the remote side feels TCP back-pressure.
+//!
+//! The caller drives the loop, since it handles each frame with the whole shard:
+//!
+//! ```text
+//! on_received or resume ─▶ Unparsed ─▶ next_frame ─▶ (decode, dispatch) ─▶ consume ─┐
+//!                                        ▲    └─▶ Stop ─▶ end_parse                  │
+//!                                        └───────────────────────────────────────────┘
+//! ```
+
+use corelog_api::refusal::OVERLOADED;
+use corelog_api::{Refusal, Ticket};
+use corelog_base::io::connection::Conn;
+use corelog_base::io::memory::{Memory, Piece};
+use corelog_base::limits::{
+    FRAME_BYTES_HARD, FRAME_BYTES_PRE_HELLO, FRAMES_MALFORMED_MAX, FRAMES_UNSUPPORTED_MAX,
+    RECEIVE_BYTES, SEND_BYTES_MAX, SEND_BYTES_MAX_LOW_MEMORY, SESSION_QUANTUM_BYTES,
+};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::frame::{
+    FRAME_HEADER_BYTES, FrameError, FrameHeader, FrameKind, UnsupportedFrame,
+};
+
+use super::Connections;
+use super::native::ticket_of;
+use super::session::{Phase, Reading, Role, Wait};
+use crate::Cx;
+use crate::step::effect::Effect;
+
+/// Result of handling a frame.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Flow {
+    /// The frame is consumed: the request is answered or in flight.
+    Done,
+    /// The frame was not touched. It is handled again when the wait is over.
+    Wait(Wait),
+}
+
+/// A complete frame whose header and control part match their checksums.
+pub(crate) struct Frame {
+    pub(super) header: FrameHeader,
+    piece: Piece,
+}
+
+impl Frame {
+    #[inline]
+    pub(super) fn control<'m>(&self, memory: &'m dyn Memory) -> &'m [u8] {
+        &memory.piece(self.piece)[self.header.control_range()]
+    }
+
+    #[inline]
+    pub(super) fn payload(&self) -> Piece {
+        let range = self.header.payload_range();
+        Piece::new(self.piece.slot, self.piece.start as usize + range.start, range.len())
+    }
+}
+
+/// Bytes of one connection that are being cut into frames.
+pub(crate) struct Unparsed {
+    conn: Conn,
+    /// `None`: the connection has no bytes.
+    piece: Option<Piece>,
+    /// The bytes are in the session's own buffer. Otherwise they are in the shared one, and a rest must be copied.
+    is_held: bool,
+    used: usize,
+    end: ParseEnd,
+}
+
+/// Why parsing stopped.
+#[derive(Clone, Copy)]
+enum ParseEnd {
+    /// All bytes are consumed.
+    Empty,
+    /// An incomplete frame is left. The number is its full size in bytes, as far as known.
+    Partial(usize),
+    Waiting(Wait),
+    Closed,
+}
+
+pub(crate) enum NextFrame {
+    Frame(Frame),
+    /// A batch of this size was refused for lack of memory, before all of it had arrived.
+    BatchRefused {
+        bytes: u32,
+    },
+    /// No more frames can be handled now. The caller calls [`Connections::end_parse`].
+    Stop,
+}
+
+impl Unparsed {
+    fn new(conn: Conn, piece: Option<Piece>, is_held: bool) -> Self {
+        Self { conn, piece, is_held, used: 0, end: ParseEnd::Empty }
+    }
+
+    pub fn conn(&self) -> Conn {
+        self.conn
+    }
+
+    /// Leaves the current frame where it is, until the wait is over.
+    pub fn wait(&mut self, wait: Wait) {
+        self.end = ParseEnd::Waiting(wait);
+    }
+
+    fn stop(&mut self, end: ParseEnd) -> NextFrame {
+        self.end = end;
+        NextFrame::Stop
+    }
+}
+
+impl Connections {
+    /// Takes bytes from the driver. Returns what can be parsed now.
+    #[inline]
+    pub fn on_received(&mut self, cx: &mut Cx<'_>, conn: Conn, piece: Piece) -> Option<Unparsed> {
+        let session = self.sessions.get_mut(conn)?;
+        cx.counters.bytes_in += u64::from(piece.len);
+        let now = cx.now.monotonic;
+        let incoming = &mut session.incoming;
+        if incoming.held_bytes() == 0 && incoming.skip == 0 {
+            incoming.first_byte_at = now;
+        }
+        incoming.last_byte_at = now;
+        incoming.last_bytes = piece.len as usize;
+        session.timeouts.bytes_since_tick += u64::from(piece.len);
+        let is_own = incoming.is_own(piece);
+        if is_own {
+            incoming.received_own(piece);
+            session.reading = Reading::Paused;
+        }
+        if session.phase == Phase::Closing {
+            return None;
+        }
+        // A waiting session gets bytes that the driver had read before it got the order to pause.
+        let is_waiting = session.wait != Wait::No;
+        let is_held = is_own || is_waiting || incoming.held_bytes() > 0;
+        if is_held && !is_own {
+            incoming.hold(cx.memory, piece);
+        }
+        if is_waiting {
+            return None;
+        }
+        session.credit = RECEIVE_BYTES as i64;
+        Some(Unparsed::new(conn, if is_held { incoming.held() } else { Some(piece) }, is_held))
+    }
+
+    /// Whether a connection still waits for this reason.
+    pub fn is_waiting(&self, conn: Conn, wait: Wait) -> bool {
+        self.sessions.get(conn).is_some_and(|session| !session.is_closing() && session.wait == wait)
+    }
+
+    /// Gives a waiting connection its share of a step. Returns its bytes, unless it has to wait for another turn.
+    pub fn resume(&mut self, conn: Conn) -> Option<Unparsed> {
+        let session = self.sessions.answerable(conn)?;
+        // Deficit round robin: a frame larger than the share is paid back in later rounds.
+        session.credit = session.credit.min(0) + SESSION_QUANTUM_BYTES as i64;
+        if session.credit <= 0 {
+            self.ready.push_back(conn);
+            session.wait = Wait::Turn;
+            return None;
+        }
+        session.wait = Wait::No;
+        Some(Unparsed::new(conn, session.incoming.held(), true))
+    }
+
+    /// Number of connections that wait for their turn.
+    #[inline]
+    pub fn ready_count(&self) -> usize {
+        self.ready.len()
+    }
+
+    /// Takes the connection that has waited longest for its turn.
+    pub fn pop_ready(&mut self) -> Option<Conn> {
+        self.ready.pop_front()
+    }
+
+    /// Returns the next complete frame. Answers invalid frames on the way.
+    #[inline]
+    pub fn next_frame(&mut self, cx: &mut Cx<'_>, unparsed: &mut Unparsed) -> NextFrame {
+        let Some(piece) = unparsed.piece else { return unparsed.stop(ParseEnd::Empty) };
+        let (conn, len) = (unparsed.conn, piece.len as usize);
+        loop {
+            let Some(session) = self.sessions.answerable(conn) else {
+                return unparsed.stop(ParseEnd::Closed);
+            };
+            if session.incoming.skip > 0 {
+                let skipped = session.incoming.skip.min((len - unparsed.used) as u64);
+                session.incoming.skip -= skipped;
+                unparsed.used += skipped as usize;
+            }
+            let rest = len - unparsed.used;
+            if rest == 0 {
+                return unparsed.stop(ParseEnd::Empty);
+            }
+            if session.credit <= 0 {
+                return unparsed.stop(ParseEnd::Waiting(Wait::Turn));
+            }
+            // When memory is short, a client that does not read its replies gets no more of them.
+            let unsent = session.outgoing.pending_bytes();
+            if unsent > SEND_BYTES_MAX || unsent > SEND_BYTES_MAX_LOW_MEMORY && !cx.can_hold(0) {
+                return unparsed.stop(ParseEnd::Waiting(Wait::Sends));
+            }
+            let frame_bytes_max = match (session.phase, session.role) {
+                (Phase::BeforeHello, _) | (_, Role::Dialed { .. }) => FRAME_BYTES_PRE_HELLO,
+                (_, Role::Client) => cx.config.frame_bytes_max,
+                (_, Role::Peer { .. }) => FRAME_BYTES_HARD,
+            };
+            let piece = Piece::new(piece.slot, piece.start as usize + unparsed.used, rest);
+            let bytes = cx.memory.piece(piece);
+            let header = match FrameHeader::decode(bytes, frame_bytes_max as u32) {
+                Ok(header) => header,
+                Err(FrameError::Incomplete { need, .. }) => {
+                    return unparsed.stop(ParseEnd::Partial(need as usize));
+                }
+                Err(error) => {
+                    unparsed.used += self.on_bad_frame(cx, conn, error, rest);
+                    continue;
+                }
+            };
+            let frame_bytes = header.frame_bytes();
+            if frame_bytes > rest {
+                // Brokers are exempt: there are few of them, and their messages may be the ones that free memory.
+                if session.role != Role::Client
+                    || cx.can_hold(session.incoming.grant(rest, frame_bytes))
+                {
+                    return unparsed.stop(ParseEnd::Partial(frame_bytes));
+                }
+                // There is no memory for the whole frame: refuses the request now and drops the rest of the frame.
+                session.incoming.skip = (frame_bytes - rest) as u64;
+                unparsed.used = len;
+                self.send_refusal(cx, conn, ticket_of(&header), OVERLOADED);
+                if header.kind == FrameKind::Produce {
+                    return NextFrame::BatchRefused { bytes: header.payload_len };
+                }
+                continue;
+            }
+            if let Err(error) = header.control(bytes) {
+                unparsed.used += self.on_bad_frame(cx, conn, error, rest);
+                continue;
+            }
+            session.incoming.frame_is_whole(frame_bytes);
+            return NextFrame::Frame(Frame {
+                header,
+                piece: Piece { len: frame_bytes as u32, ..piece },
+            });
+        }
+    }
+
+    /// A frame is handled. `inflated_bytes` were decompressed for it, and count against the connection's share too.
+    #[inline]
+    pub fn consume(
+        &mut self,
+        cx: &mut Cx<'_>,
+        unparsed: &mut Unparsed,
+        frame: &Frame,
+        inflated_bytes: i64,
+    ) {
+        cx.counters.frames_in += 1;
+        unparsed.used += frame.piece.len as usize;
+        if let Some(session) = self.sessions.get_mut(unparsed.conn) {
+            session.credit -= i64::from(frame.piece.len) + inflated_bytes;
+            session.timeouts.ticks_frame = 0;
+            session.incoming.first_byte_at = session.incoming.last_byte_at;
+        }
+    }
+
+    /// Keeps the bytes that are left, then orders the next read or pauses the connection. Returns the number of bytes
+    /// that were consumed.
+    #[inline]
+    pub fn end_parse(&mut self, cx: &mut Cx<'_>, unparsed: Unparsed) -> usize {
+        let Unparsed { conn, piece, is_held, used, end } = unparsed;
+        let Some(session) = self.sessions.get_mut(conn) else { return used };
+        match piece {
+            Some(_) if is_held => session.incoming.use_up(cx.memory, used),
+            Some(piece) if used < piece.len as usize && !session.is_closing() => {
+                let rest =
+                    Piece::new(piece.slot, piece.start as usize + used, piece.len as usize - used);
+                session.incoming.hold(cx.memory, rest);
+            }
+            _ => {}
+        }
+        match end {
+            _ if session.is_closing() => {}
+            ParseEnd::Closed => {}
+            ParseEnd::Empty => {
+                session.wait = Wait::No;
+                let is_skipping = session.incoming.skip > 0;
+                self.order_receive(cx, conn, None);
+                if is_skipping {
+                    self.watch(conn);
+                }
+            }
+            ParseEnd::Partial(frame_bytes) => {
+                session.wait = Wait::No;
+                let is_roomy = cx.can_hold(cx.config.memory_bytes / 4);
+                let target = session.incoming.target(cx.memory, frame_bytes, is_roomy);
+                self.order_receive(cx, conn, Some(target));
+                self.watch(conn);
+            }
+            ParseEnd::Waiting(wait) => {
+                session.wait = wait;
+                session.timeouts.ticks_frame = 0;
+                if session.reading == Reading::Shared {
+                    session.reading = Reading::Paused;
+                    cx.effects.push(Effect::Pause { conn });
+                }
+                if wait == Wait::Turn {
+                    self.ready.push_back(conn);
+                }
+            }
+        }
+        used
+    }
+
+    /// Replies to an invalid frame if its header allows that, and closes the connection unless the frame can be
+    /// skipped. Returns the number of bytes consumed, out of `rest`.
+    fn on_bad_frame(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        error: FrameError,
+        rest: usize,
+    ) -> usize {
+        match error {
+            FrameError::Unsupported(frame) => return self.on_unsupported(cx, conn, frame, rest),
+            FrameError::TooLarge { kind, correlation, .. } => {
+                cx.counters.frames_too_large += 1;
+                let refusal = Refusal::new(
+                    ErrorCode::FrameTooLarge,
+                    "the frame exceeds `network.frame_bytes_max`",
+                );
+                self.send_refusal(cx, conn, Ticket { number: correlation, tag: kind }, refusal);
+            }
+            FrameError::ControlCrc { correlation } => {
+                cx.counters.frames_malformed += 1;
+                let refusal = Refusal::new(
+                    ErrorCode::Malformed,
+                    "the checksum of the control part does not match",
+                );
+                self.send_refusal(cx, conn, Ticket { number: correlation, tag: 0 }, refusal);
+            }
+            FrameError::Incomplete { .. } | FrameError::HeaderCrc | FrameError::Magic => {
+                cx.counters.frames_garbled += 1;
+            }
+        }
+        self.close(cx, conn, true);
+        rest
+    }
+
+    fn on_unsupported(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        frame: UnsupportedFrame,
+        rest: usize,
+    ) -> usize {
+        self.refuse_unsupported(cx, conn, Ticket { number: frame.correlation, tag: frame.kind });
+        let Some(session) = self.sessions.answerable(conn) else { return rest };
+        session.bad_frames.unsupported += 1;
+        if session.phase == Phase::BeforeHello
+            && session.bad_frames.unsupported >= FRAMES_UNSUPPORTED_MAX
+        {
+            self.close(cx, conn, true);
+            return rest;
+        }
+        let whole = FRAME_HEADER_BYTES as u64 + frame.skip_bytes;
+        let used = whole.min(rest as u64);
+        session.incoming.skip = whole - used;
+        session.credit -= used as i64;
+        used as usize
+    }
+
+    /// Refuses a frame whose control part violates a rule of its kind.
+    pub(super) fn on_malformed(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        ticket: Ticket,
+        reason: &'static str,
+    ) {
+        cx.counters.frames_malformed += 1;
+        self.send_refusal(cx, conn, ticket, Refusal::new(ErrorCode::Malformed, reason));
+        let Some(session) = self.sessions.answerable(conn) else { return };
+        session.bad_frames.malformed += 1;
+        if session.phase == Phase::BeforeHello
+            || session.bad_frames.malformed >= FRAMES_MALFORMED_MAX
+        {
+            self.close(cx, conn, true);
+        }
+    }
+}
