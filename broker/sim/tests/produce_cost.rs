@@ -1,4 +1,4 @@
-//! Measures the cost of a small batch in `Shard::step`, without sockets and disks. In steady state a batch needs no
+//! Measures the cost of a batch in `Shard::step`, without sockets and disks. In steady state a batch needs no
 //! heap allocation, which is asserted. The time is only printed. For meaningful times: `cargo test --release
 //! --no-default-features -p corelog-broker --test produce_cost -- --nocapture`
 
@@ -105,6 +105,8 @@ struct Rig {
     pool: Pool,
     effects: Effects,
     receive: Slot,
+    /// Target of the last `Effect::Receive`. Only meaningful with one connection.
+    target: Option<Piece>,
     now: Now,
     events: VecDeque<Event>,
     wants_turn: bool,
@@ -128,6 +130,7 @@ impl Rig {
             pool,
             effects: Effects::default(),
             receive,
+            target: None,
             now: Now { monotonic: Monotonic(1), wall: Wall(1_700_000_000_000) },
             events: VecDeque::from([Event::Start]),
             wants_turn: false,
@@ -182,6 +185,7 @@ impl Rig {
                     };
                     self.events.push_back(Event::Disk { op, done });
                 }
+                Effect::Receive { target, .. } => self.target = target,
                 Effect::Turn => self.wants_turn = true,
                 Effect::Ready => self.is_ready = true,
                 _ => {}
@@ -194,6 +198,20 @@ impl Rig {
         self.pool.bytes_mut(self.receive)[..bytes.len()].copy_from_slice(bytes);
         let piece = Piece::new(self.receive, 0, bytes.len());
         self.step(Event::Received { conn, piece });
+    }
+
+    /// Delivers a large frame as the driver does: in pieces, each into the target that the shard has named, if any.
+    fn receive_in_pieces(&mut self, conn: Conn, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            let shared = Piece::new(self.receive, 0, self.pool.capacity(self.receive));
+            let room = self.target.take().unwrap_or(shared);
+            let (first, rest) = bytes.split_at(bytes.len().min(room.len as usize));
+            let piece = Piece { len: first.len() as u32, ..room };
+            self.pool.bytes_mut(piece.slot)[piece.range()].copy_from_slice(first);
+            self.step(Event::Received { conn, piece });
+            self.run();
+            bytes = rest;
+        }
     }
 
     fn connect(&mut self, index: u32) -> Conn {
@@ -264,4 +282,27 @@ fn produce_does_not_allocate_in_steady_state() {
         measure(level, 16, 16, 200, 200);
         measure(level, 200, 4, 60, 60);
     }
+}
+
+#[test]
+fn batch_larger_than_the_receive_buffer_does_not_allocate_in_steady_state() {
+    const BATCHES: u64 = 1_000;
+    let mut rig = Rig::new();
+    let conn = rig.connect(0);
+    let create = Encoder::new().encode(&topic_create("cost", 1), 2).to_vec();
+    rig.receive_in_pieces(conn, &create);
+    let head = produce_head(PartitionId(1), Durability::LeaderDurable);
+    let frame = produce_with(head, 3, &batch(&"x".repeat(1024), 64));
+    // Warm-up: the tail cache fills, and segments reach their full size.
+    for _ in 0..2 * BATCHES {
+        rig.receive_in_pieces(conn, &frame);
+    }
+    rig.allocated_in_step = 0;
+    for _ in 0..BATCHES {
+        rig.receive_in_pieces(conn, &frame);
+    }
+    assert_eq!(rig.shard.counters().acks_out, 3 * BATCHES);
+    // These batches fill one segment, and a roll allocates some twenty times.
+    let allocated = rig.allocated_in_step;
+    assert!(allocated * 20 < BATCHES, "{allocated} allocations for {BATCHES} batches");
 }
