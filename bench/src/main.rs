@@ -2,7 +2,6 @@
 
 mod brokers;
 mod conditions;
-mod cost;
 mod demo;
 mod faults;
 mod floor;
@@ -35,9 +34,6 @@ use clap::{Parser, Subcommand};
 
 use crate::place::OnDisk;
 
-#[global_allocator]
-static ALLOCATOR: cost::counting::Counting = cost::counting::Counting;
-
 #[derive(Parser)]
 #[command(name = "corelog-bench", about, version)]
 struct Arguments {
@@ -57,8 +53,6 @@ enum Command {
     Speed(OnDisk<speed::Arguments>),
     /// Measure one durable record at a time: the floor, the default client, and a spinning client
     Latency(OnDisk<lone_record::Arguments>),
-    /// Count allocations per batch and system calls per commit
-    Cost(OnDisk<()>),
     /// Kill a broker under load, again and again, and check everything that it had acknowledged
     KillCycles(OnDisk<faults::kill::Arguments>),
     /// Kill, freeze and cut off the brokers of a cluster under load, one after another, and check the whole history
@@ -114,7 +108,6 @@ fn run(command: Command) -> Result<bool> {
         Command::Floor(command) => command.run(floor::report).map(|()| true),
         Command::Speed(command) => command.run(speed::run),
         Command::Latency(command) => command.run(lone_record::run),
-        Command::Cost(command) => command.run(|(), folder| cost::run(folder)),
         Command::KillCycles(command) => command.run(faults::kill::run),
         Command::ClusterFaults(arguments) => faults::cluster::run(&arguments),
         Command::Hostile(command) => command.run(hostile::run),

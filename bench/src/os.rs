@@ -1,7 +1,7 @@
 //! System calls that the standard library does not have: affinity, priorities and limits, facts about file systems and
 //! processes, signals, mounts, and epoll with timeouts in nanoseconds.
 //!
-//! This file and the counting allocator have all the `unsafe` of this crate.
+//! This file has all the `unsafe` of this crate.
 
 use std::io;
 use std::mem::MaybeUninit;
