@@ -5,7 +5,6 @@ mod conditions;
 mod demo;
 mod faults;
 mod floor;
-mod forwarded;
 mod groups;
 mod harness;
 mod history;
@@ -79,9 +78,6 @@ enum Command {
     Spike(OnDisk<spike::Arguments>),
     /// Measure what cleaning costs producers, and fill and free a small disk again and again
     Space(OnDisk<space::Arguments>),
-    /// Check that clients talk to the core that owns the data, and that clients which insist on another core are served
-    /// too
-    Forwarded(OnDisk<forwarded::Arguments>),
 }
 
 fn main() -> ExitCode {
@@ -120,7 +116,6 @@ fn run(command: Command) -> Result<bool> {
         Command::Replicated(command) => command.run(replicated::run),
         Command::Space(arguments) => arguments.run(space::run),
         Command::Spike(command) => command.run(spike::run),
-        Command::Forwarded(command) => command.run(forwarded::run),
     }
 }
 

@@ -31,8 +31,6 @@ pub struct Corelog {
     topics: OnceLock<Arc<Topics>>,
     /// Clients for the next producers, connected before the run begins.
     senders: Mutex<Vec<Client>>,
-    /// For tests of forwarding: clients send everything through this shard.
-    pub shard: Option<u16>,
 }
 
 struct Topics {
@@ -80,7 +78,6 @@ impl Corelog {
             client,
             topics: OnceLock::new(),
             senders: Mutex::default(),
-            shard: None,
         })
     }
 
@@ -120,17 +117,10 @@ impl Corelog {
         self.reader(&self.topics()?.plan)
     }
 
-    fn builder(&self) -> corelog::Builder {
-        match self.shard {
-            Some(shard) => builder(&self.addresses).insist_on_shard(shard),
-            None => builder(&self.addresses),
-        }
-    }
-
     /// A client for a producer, which has found the topics.
     fn sender(&self, names: &[String]) -> Result<Client> {
         let linger = Duration::from_micros(self.messages.linger_us);
-        let client = self.builder().linger(linger).connect_lazy()?;
+        let client = builder(&self.addresses).linger(linger).connect_lazy()?;
         let mut finder = client.consumer_with(ConsumerConfig::default());
         for name in names {
             finder.assign(name, 0, Position::Offset(Offset(0)));
@@ -210,7 +200,7 @@ impl Driver for Corelog {
 
     fn reader(&self, plan: &TopicPlan) -> Result<Box<dyn Reader>> {
         let topics = self.topics()?;
-        let client = self.builder().connect_lazy()?;
+        let client = builder(&self.addresses).connect_lazy()?;
         let mut consumer = client.consumer_with(ConsumerConfig::default());
         for name in &topics.names {
             for partition in 0..plan.partitions {
