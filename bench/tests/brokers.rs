@@ -135,6 +135,22 @@ fn after_a_failover_the_stages_are_those_of_the_new_leader() {
 }
 
 #[test]
+fn frozen_follower_does_not_stop_acknowledgments() {
+    let folder = tempfile::tempdir().unwrap();
+    let fault = "[[faults]]\nwhat = 'freeze_follower'\nat_seconds = 0.5\nfor_seconds = 3\n";
+    let out = folder.path().join("out");
+    fails(run(&[&scenario(folder.path(), fault)], &out), "a single broker has none");
+
+    let scenario = scenario(folder.path(), &format!("{fault}[broker]\ncount = 3\n"));
+    let result = verified(&[&scenario], &out);
+    // Five sixths of the messages are due during the freeze. If they waited for its end, the p50 would be 1.5 s.
+    let p50_ns = result["figures"]["response"]["p50"].as_f64().unwrap();
+    assert!(p50_ns < 0.5e9, "p50 {p50_ns} ns");
+    let page = std::fs::read_to_string(out.join("report.html")).unwrap();
+    assert!(page.contains(">follower frozen<"));
+}
+
+#[test]
 fn an_unsupported_driver_is_an_error_with_advice() {
     for driver in ["nats", "redis"] {
         let compare = || bench(&["compare", "own", "own", "--driver", driver]);

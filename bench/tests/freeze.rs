@@ -11,9 +11,6 @@ use support::{bench, result, succeeds};
 
 const SECOND: f64 = 1e9;
 
-/// Messages in flight in the shipped closed loop.
-const IN_FLIGHT: f64 = 64.0;
-
 /// Runs a shipped scenario for three seconds, and freezes the brokers for the second one. Returns the result and the
 /// output.
 fn frozen(name: &str, folder: &Path) -> (Value, String) {
@@ -61,8 +58,9 @@ fn a_freeze_shows_in_every_open_loop_and_in_no_closed_loop() {
             // too high.
             let (count, slow) = slow(&figures["service"]);
             println!("{name}: {slow:.0} of {count:.0} messages took half a second");
+            let in_flight = result["scenario"]["schedule"]["in_flight"].as_f64().unwrap();
             assert!(
-                slow <= 2.0 * IN_FLIGHT,
+                slow <= 2.0 * in_flight,
                 "{name}: {slow} of {count} messages took half a second"
             );
             assert!(

@@ -11,7 +11,7 @@ use super::host::Host;
 use super::outcome::is_disturbed;
 use super::ratio::Ratio;
 use super::run::{Measured, Progress};
-use super::scenario::{self, Scenario};
+use super::scenario::{self, Scenario, shipped};
 use super::target::{Kind, Session, Target};
 use super::{folder, page, results_folder, stem, unix_seconds};
 use crate::conditions::Watch;
@@ -20,7 +20,7 @@ use crate::report::{Table, thousands};
 
 #[derive(Args, Debug)]
 pub struct Arguments {
-    /// `own` (the broker linked into the bench), the path of a corelogd, or of a scenario that ends in .toml
+    /// `own` (the broker linked into the bench), the path of a corelogd, a shipped scenario, or a file that ends in .toml
     a: String,
     /// The same for the other side
     b: String,
@@ -193,7 +193,7 @@ fn side(arguments: &Arguments, given: &str, variables: &[String]) -> Result<Side
     let variables = variables.context("--b-env: write NAME=VALUE")?;
     let (binary, name) = match given {
         "own" => (None, &*arguments.scenario),
-        path if path.ends_with(".toml") => (None, path),
+        name if name.ends_with(".toml") || shipped::text(name).is_some() => (None, name),
         path => (Some(PathBuf::from(path)), &*arguments.scenario),
     };
     let target = Target { dir: arguments.dir.clone(), binary, variables, ..Target::default() };

@@ -123,6 +123,7 @@ fn faults(outcome: &Outcome) -> Vec<Band> {
     let bands = outcome.scenario.faults.iter().map(|fault| Band {
         name: match fault.what {
             FaultKind::Freeze => "frozen",
+            FaultKind::FreezeFollower => "follower frozen",
             FaultKind::Kill => "leader killed",
         },
         from: interval(fault.at_seconds),

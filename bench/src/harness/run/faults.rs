@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
 use super::Run;
 use super::work::WorkMeter;
@@ -21,15 +21,14 @@ pub fn inflict(
     for fault in run.scenario.faults.iter().take_while(|fault| run.lasts_until(fault.at_seconds)) {
         let length = Duration::from_secs_f64(fault.for_seconds);
         match fault.what {
-            FaultKind::Freeze => {
-                let all = brokers.members();
-                all.iter().try_for_each(|at| brokers.freeze(*at, true))?;
-                std::thread::sleep(length);
-                all.iter().try_for_each(|at| brokers.freeze(*at, false))?;
+            FaultKind::Freeze => freeze(brokers, &brokers.members(), length)?,
+            FaultKind::FreezeFollower => {
+                let leader = leader(driver, brokers)?;
+                let follower = brokers.members().into_iter().find(|at| *at != leader);
+                freeze(brokers, &[follower.context("the cluster has no follower")?], length)?;
             }
             FaultKind::Kill => {
-                let leader = driver.leader()?.and_then(|leader| brokers.index_of(leader));
-                let victim = leader.unwrap_or(0);
+                let victim = leader(driver, brokers)?;
                 work.add(driver.shards()?);
                 brokers.kill(victim)?;
                 work.add(driver.shards()?);
@@ -39,4 +38,15 @@ pub fn inflict(
         }
     }
     Ok(())
+}
+
+/// Index of the broker that leads the first partition, or of the first broker if there is no leader.
+fn leader(driver: &dyn Driver, brokers: &Brokers) -> Result<usize> {
+    Ok(driver.leader()?.and_then(|leader| brokers.index_of(leader)).unwrap_or(0))
+}
+
+fn freeze(brokers: &Brokers, victims: &[usize], length: Duration) -> Result<()> {
+    victims.iter().try_for_each(|at| brokers.freeze(*at, true))?;
+    std::thread::sleep(length);
+    victims.iter().try_for_each(|at| brokers.freeze(*at, false))
 }

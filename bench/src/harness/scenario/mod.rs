@@ -123,6 +123,8 @@ pub struct Fault {
 pub enum FaultKind {
     /// SIGSTOP of all brokers, then SIGCONT.
     Freeze,
+    /// SIGSTOP of a broker that does not lead the first partition, then SIGCONT.
+    FreezeFollower,
     /// SIGKILL of the leader of the first partition, then a start.
     Kill,
 }
@@ -268,6 +270,10 @@ impl Scenario {
         for fault in &self.faults {
             within("faults.at_seconds", fault.at_seconds, 0.0, self.seconds)?;
             within("faults.for_seconds", fault.for_seconds, 0.01, self.seconds)?;
+            ensure!(
+                fault.what != FaultKind::FreezeFollower || self.broker.count > 1,
+                "`faults` freeze a follower, and a single broker has none: set `broker.count` to 3"
+            );
         }
         let kills = self.faults.iter().any(|fault| fault.what == FaultKind::Kill);
         let survives = self.messages.level == Durability::QuorumDurable

@@ -16,16 +16,22 @@ macro_rules! shipped {
 shipped! {
     "single-durable",
     "fifty-keyed-producers",
+    "one-topic",
     "ten-thousand-topics",
     "large-messages",
     "spike",
     "retention-for-hours",
     "catch-up-beside-live",
     "end-to-end",
+    "three-brokers",
     "replicated-with-a-kill",
+    "paused-follower",
     "saturation",
     "replayed-trace",
     "closed-loop",
+    "one-at-a-time",
+    "fifty-callers",
+    "durable-batches",
 }
 
 const TRACES: &[(&str, &str)] =
