@@ -75,29 +75,3 @@ pub fn machine() -> String {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     format!("{processors} x {model}, Linux {kernel}")
 }
-
-/// Bytes that were ever written to the device (partition) of a path, by any program.
-pub fn device_written_bytes(path: &std::path::Path) -> Option<u64> {
-    let (major, minor) = os::device_of(path).ok()?;
-    os::fact("/proc/diskstats").lines().find_map(|line| written_bytes(line, major, minor))
-}
-
-// major minor name reads merged sectors ms writes merged SECTORS …
-fn written_bytes(line: &str, major: u32, minor: u32) -> Option<u64> {
-    let words: Vec<&str> = line.split_whitespace().collect();
-    let number = |index: usize| words.get(index).and_then(|word| word.parse::<u64>().ok());
-    let is_device = number(0)? == u64::from(major) && number(1)? == u64::from(minor);
-    number(9).filter(|_| is_device).map(|sectors| sectors * 512)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_line_of_diskstats_has_the_written_bytes_of_its_device() {
-        let line = " 254       0 vda 10 1 80 5 200 3 4096 9 0 10 11 1 2 3 4 77 8";
-        assert_eq!(written_bytes(line, 254, 0), Some(4096 * 512));
-        assert_eq!(written_bytes(line, 254, 1), None);
-    }
-}

@@ -11,19 +11,13 @@ mod history;
 mod hostile;
 mod latency;
 mod load;
-mod lone_record;
 mod os;
 mod place;
 mod queues;
-mod replicated;
 mod report;
 mod rounds;
 mod schedule;
-mod slow_follower;
 mod space;
-mod speed;
-mod spike;
-mod topics;
 
 use std::io;
 use std::process::ExitCode;
@@ -48,18 +42,12 @@ enum Command {
     Demo(OnDisk<demo::Arguments>),
     /// Measure the least that such a broker could cost on this machine
     Floor(OnDisk<floor::Arguments>),
-    /// Measure the broker beside the floor, in turns, and print the ratios
-    Speed(OnDisk<speed::Arguments>),
-    /// Measure one durable record at a time: the floor, the default client, and a spinning client
-    Latency(OnDisk<lone_record::Arguments>),
     /// Kill a broker under load, again and again, and check everything that it had acknowledged
     KillCycles(OnDisk<faults::kill::Arguments>),
     /// Kill, freeze and cut off the brokers of a cluster under load, one after another, and check the whole history
     ClusterFaults(faults::cluster::Arguments),
     /// Measure a healthy client beside malformed frames, then beside idle and very slow connections
     Hostile(OnDisk<hostile::Arguments>),
-    /// Compare brokers with 1, 100, 1,000 and 10,000 topics: throughput, latency, memory, boot
-    Topics(OnDisk<topics::Arguments>),
     /// Disturb the members of a consumer group, then measure 10,000 idle groups and their failover
     Groups(OnDisk<groups::Arguments>),
     /// Run one member for `groups`
@@ -70,12 +58,6 @@ enum Command {
     /// Run one worker for `queues`
     #[command(hide = true)]
     QueueWorker { brokers: Vec<std::net::SocketAddr> },
-    /// Measure what a paused or slow follower costs the leader and its producers
-    SlowFollower(OnDisk<slow_follower::Arguments>),
-    /// Compare one broker and a local cluster of three: what three copies cost
-    Replicated(OnDisk<replicated::Arguments>),
-    /// Measure a broker before, during and after a load far above its capacity
-    Spike(OnDisk<spike::Arguments>),
     /// Measure what cleaning costs producers, and fill and free a small disk again and again
     Space(OnDisk<space::Arguments>),
 }
@@ -102,20 +84,14 @@ fn run(command: Command) -> Result<bool> {
         Command::Harness(command) => harness::run(command),
         Command::Demo(command) => command.run(demo::run),
         Command::Floor(command) => command.run(floor::report).map(|()| true),
-        Command::Speed(command) => command.run(speed::run),
-        Command::Latency(command) => command.run(lone_record::run),
         Command::KillCycles(command) => command.run(faults::kill::run),
         Command::ClusterFaults(arguments) => faults::cluster::run(&arguments),
         Command::Hostile(command) => command.run(hostile::run),
-        Command::Topics(command) => command.run(topics::run),
         Command::Groups(command) => command.run(groups::run),
         Command::GroupMember { brokers } => groups::member::run(&brokers),
         Command::Queues(command) => command.run(queues::run),
         Command::QueueWorker { brokers } => queues::faults::work(&brokers),
-        Command::SlowFollower(command) => command.run(slow_follower::run),
-        Command::Replicated(command) => command.run(replicated::run),
         Command::Space(arguments) => arguments.run(space::run),
-        Command::Spike(command) => command.run(spike::run),
     }
 }
 

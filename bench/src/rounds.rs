@@ -9,7 +9,6 @@ use anyhow::{Context, Result};
 use corelog_protocol::Durability;
 
 use crate::brokers::Brokers;
-use crate::conditions::{Watch, device_written_bytes};
 use crate::floor::Options;
 use crate::latency::{median, show};
 use crate::load::admin::Admin;
@@ -26,25 +25,19 @@ pub struct Subject {
 }
 
 /// One measurement.
-#[derive(Default)]
 pub struct Sample {
     pub outcome: Outcome,
-    pub steal_percent: f64,
-    /// Processor time of the brokers and the load.
-    pub cpu_seconds: f64,
-    /// Bytes that the whole disk has written.
-    pub device_bytes: u64,
     /// Growth of the brokers' counters, by name.
     pub counters: BTreeMap<String, u64>,
 }
 
 impl Sample {
-    /// Sum of the growth of these counters.
+    /// Growth of a counter.
     ///
     /// # Panics
-    /// A counter does not exist.
-    pub fn grown(&self, counters: &[&str]) -> u64 {
-        counters.iter().map(|name| self.counters[*name]).sum()
+    /// The counter does not exist.
+    pub fn grown(&self, counter: &str) -> u64 {
+        self.counters[counter]
     }
 }
 
@@ -78,27 +71,22 @@ pub fn time(nanos: f64) -> String {
 }
 
 impl Subject {
-    /// Creates the topic on brokers that run. `retention_bytes`: of each partition.
-    pub fn new(brokers: Brokers, partitions: u32, retention_bytes: Option<u64>) -> Result<Self> {
+    /// Creates the topic on brokers that run.
+    pub fn new(brokers: Brokers, partitions: u32) -> Result<Self> {
         let (addresses, level) = (brokers.addresses(), Durability::QuorumDurable);
-        let target = Target::create(&addresses, TOPIC, partitions, retention_bytes, level)?;
+        let target = Target::create(&addresses, TOPIC, partitions, level)?;
         Ok(Self { brokers, target })
     }
 
     pub fn measure(&self, shape: &Shape, options: &Options) -> Result<Sample> {
         let addresses = self.brokers.addresses();
-        let written = || device_written_bytes(&self.brokers.folder).unwrap_or_default();
-        let (before, written_before) = (counters(&addresses)?, written());
-        let cpu = || os::cpu_seconds() + self.brokers.cpu_seconds();
-        let (watch, cpu_before) = (Watch::start(), cpu());
+        let before = counters(&addresses)?;
         let outcome = load::run_beside(shape, &self.target, options.span, options.cores.load)?;
-        let (steal_percent, cpu_seconds) = (watch.stop().steal_percent, cpu() - cpu_before);
-        let device_bytes = written().saturating_sub(written_before);
         let mut counters = counters(&addresses)?;
         for (name, value) in &mut counters {
             *value = value.saturating_sub(before.get(name).copied().unwrap_or(0));
         }
-        Ok(Sample { outcome, steal_percent, cpu_seconds, device_bytes, counters })
+        Ok(Sample { outcome, counters })
     }
 
     /// A counter, summed over all brokers and shards.

@@ -21,7 +21,7 @@ const GIB: f64 = (1_u64 << 30) as f64;
 pub fn run(arguments: &Arguments, folder: &Path, gib: f64) -> Result<bool> {
     let config = base_config(1);
     let program = Program::corelogd(arguments.broker.as_deref());
-    let mut subject = Subject::new(Brokers::running(program, folder, 1, &config)?, 16, None)?;
+    let mut subject = Subject::new(Brokers::running(program, folder, 1, &config)?, 16)?;
     subject.target.level = Durability::LeaderDurable;
     let core = Cores::choose().load;
     let begin = Instant::now();

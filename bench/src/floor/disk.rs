@@ -60,21 +60,6 @@ pub async fn open(folder: &Path) -> io::Result<Rc<DmaFile>> {
     Ok(Rc::new(OpenOptions::new().read(true).write(true).dma_open(file_in(folder)).await?))
 }
 
-/// Creates a file with reserved space.
-pub async fn reserve(folder: &Path, bytes: u64) -> io::Result<Rc<DmaFile>> {
-    probe(folder).await?;
-    let path = folder.join("floor.reserved");
-    match fs::remove_file(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let file = OpenOptions::new().read(true).write(true).create_new(true).dma_open(path).await?;
-    file.pre_allocate(bytes, false).await?;
-    file.fdatasync().await?;
-    fs::File::open(folder)?.sync_all()?;
-    Ok(Rc::new(file))
-}
-
 /// Writes and opens a file of one block. An executor must do so before it opens any other file on its device: the first
 /// one decides whether the executor polls for completions, and an empty file gives the wrong answer.
 async fn probe(folder: &Path) -> io::Result<()> {

@@ -41,23 +41,10 @@ impl Cores {
 /// Size of the zero-filled file: that of a full-grown segment.
 pub const FILE_BYTES: u64 = 256 << 20;
 
-/// The loop writes less.
-const RESERVED_BYTES_PER_SECOND: f64 = 3e9;
-
-/// The state of the file's blocks, which determines the file system's work.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Space {
-    /// Written before, as in a zero-filled or recycled segment.
-    Written,
-    /// Only reserved: each write converts an extent, and each flush writes the file system's journal.
-    Reserved,
-}
-
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Length of each measurement.
     pub span: Span,
-    pub space: Space,
     /// Size of the log file. At its end, the loop continues at its start.
     pub file_bytes: u64,
     pub cores: Cores,
@@ -68,14 +55,7 @@ impl Options {
         let measured = Duration::from_secs_f64(seconds);
         let warm_up = (measured / 4).min(Duration::from_millis(500));
         let span = Span { warm_up, measured };
-        Self { span, space: Space::Written, file_bytes: FILE_BYTES, cores: Cores::choose() }
-    }
-
-    /// The same in reserved space. There is enough to write no block twice.
-    pub fn reserved(&self) -> Self {
-        let seconds = (self.span.warm_up + self.span.measured).as_secs_f64();
-        let file_bytes = ((seconds * RESERVED_BYTES_PER_SECOND) as u64).next_multiple_of(1 << 20);
-        Self { space: Space::Reserved, file_bytes, ..self.clone() }
+        Self { span, file_bytes: FILE_BYTES, cores: Cores::choose() }
     }
 }
 

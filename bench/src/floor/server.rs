@@ -18,8 +18,8 @@ use glommio::net::{TcpListener, TcpStream as GlommioStream};
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement, PoolPlacement};
 
 use super::commit::{Commits, Request};
-use super::{Mode, Options, Space, disk};
-use crate::load::{Spread, Target, wire};
+use super::{Mode, Options, disk};
+use crate::load::{Target, wire};
 use crate::os;
 
 /// Several frames of the largest shape; fits into the second-level cache.
@@ -46,7 +46,6 @@ impl Server {
             address: self.address,
             shard: ShardId(0),
             partitions: vec![PartitionId(1)],
-            spread: Spread::One,
             level: LEVEL,
         }
     }
@@ -64,17 +63,12 @@ pub fn start(
     connections: usize,
     options: &Options,
 ) -> io::Result<Server> {
-    if options.space == Space::Written {
-        disk::prepare(folder, options.file_bytes)?;
-    }
+    disk::prepare(folder, options.file_bytes)?;
     let folder = folder.to_owned();
-    let (space, file_bytes) = (options.space, options.file_bytes);
+    let file_bytes = options.file_bytes;
     let (sender, address) = mpsc::channel();
     let thread = executor(options.cores.broker).spawn(move || async move {
-        let file = match space {
-            Space::Written => disk::open(&folder).await?,
-            Space::Reserved => disk::reserve(&folder, file_bytes).await?,
-        };
+        let file = disk::open(&folder).await?;
         let commits = Rc::new(Commits::new(mode, file.clone(), file_bytes));
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let _ = sender.send(listener.local_addr()?);

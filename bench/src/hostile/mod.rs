@@ -88,7 +88,7 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     config.network.connections_max = config.network.connections_max.max(connections as u32 + 1_000);
     let brokers = Brokers::running(Program::Linked, folder, 1, &config)?;
     let mut test = HostileTest {
-        subject: Subject::new(brokers, 16, None)?,
+        subject: Subject::new(brokers, 16)?,
         options: Options::seconds(arguments.seconds),
         bounds: Bounds::new(),
     };

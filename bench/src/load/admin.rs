@@ -5,10 +5,10 @@ use std::net::{SocketAddr, TcpStream};
 
 use anyhow::{Context, Result};
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::{PartitionId, ShardId};
+use corelog_protocol::ids::ShardId;
 use corelog_protocol::message::{
-    Encoder, Message, Offsets, OffsetsQuery, OffsetsReply, PartitionPlace, Status, StatusReply,
-    TopicCreate, TopicCreateReply, TopicDescribe, TopicDescribeReply, TopicInfo, TopicSettings,
+    Encoder, Message, Status, StatusReply, TopicCreate, TopicDescribe, TopicDescribeReply,
+    TopicInfo, TopicSettings,
 };
 
 use super::wire;
@@ -24,18 +24,11 @@ impl Admin {
         Ok(Self { socket: wire::greet(socket, ShardId::ANY)?, correlation: 0 })
     }
 
-    /// `retention_bytes`: of each partition; `None`: unlimited.
-    pub fn create_topic(
-        &mut self,
-        name: &str,
-        partitions: u32,
-        retention_bytes: Option<u64>,
-    ) -> Result<Vec<PartitionPlace>> {
-        let settings = TopicSettings { retention_bytes, ..TopicSettings::unlimited(partitions) };
+    /// Creates a topic with unlimited retention.
+    pub fn create_topic(&mut self, name: &str, partitions: u32) -> Result<()> {
+        let settings = TopicSettings::unlimited(partitions);
         let request = TopicCreate { name: name.to_owned(), settings, timeout_ms: 10_000 };
-        let control = self.ask(&request, FrameKind::TopicCreateReply)?;
-        let reply = TopicCreateReply::decode(&control)?;
-        Ok(reply.topic.places)
+        self.ask(&request, FrameKind::TopicCreateReply).map(drop)
     }
 
     /// A topic's partitions with their leaders, and the brokers.
@@ -54,16 +47,6 @@ impl Admin {
     pub fn status(&mut self, prefix: &str) -> Result<StatusReply> {
         let control = self.ask(&Status { prefix: prefix.to_owned() }, FrameKind::StatusReply)?;
         Ok(StatusReply::decode(&control)?)
-    }
-
-    /// Sum of the partitions' high watermarks.
-    pub fn committed_end(&mut self, partitions: &[PartitionId]) -> Result<u64> {
-        let partitions =
-            partitions.iter().map(|&partition| OffsetsQuery { partition, timestamp: None });
-        let request = Offsets { partitions: partitions.collect() };
-        let control = self.ask(&request, FrameKind::OffsetsReply)?;
-        let reply = OffsetsReply::decode(&control)?;
-        Ok(reply.partitions.iter().map(|answer| answer.committed_end.0).sum())
     }
 
     fn ask(&mut self, request: &impl Message, expected: FrameKind) -> Result<Vec<u8>> {

@@ -5,12 +5,12 @@ use std::io::{IoSlice, Read, Write};
 use std::net::TcpStream;
 use std::time::Instant;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail, ensure};
+use corelog_protocol::Durability;
 use corelog_protocol::ids::PartitionId;
-use corelog_protocol::{Durability, ErrorCode};
 
 use super::Target;
-use super::wire::{self, Reply};
+use super::wire::{self, Ack};
 use crate::os::{Epoll, unless_blocked};
 
 /// Frames up to this size are copied into one buffer, so that one system call sends many. Larger ones are sent without
@@ -19,18 +19,17 @@ const GATHER_BYTES_MAX: usize = 4096;
 
 pub struct Connection {
     pub socket: TcpStream,
-    /// The frames to send, one per partition in turn. Only their correlation changes.
-    frames: Vec<Vec<u8>>,
-    turn: usize,
+    /// The frame to send. Only its correlation changes.
+    frame: Vec<u8>,
     level: Durability,
     /// Small frames to send, from `sent` on.
     gathered: Vec<u8>,
     sent: usize,
-    /// Large frames to send: correlation and index in `frames`; and the bytes of the first one that are sent.
-    large: VecDeque<(u64, usize)>,
+    /// Correlations of the large frames to send, and the bytes of the first one that are sent.
+    large: VecDeque<u64>,
     large_sent: usize,
     /// When each unanswered request was due. The first one has the correlation `oldest`.
-    waiting: VecDeque<Option<Instant>>,
+    waiting: VecDeque<Instant>,
     oldest: u64,
     received: Vec<u8>,
     filled: usize,
@@ -40,12 +39,10 @@ pub struct Connection {
 
 impl Connection {
     /// Connects, and exchanges hellos. The socket is blocking.
-    pub fn open(target: &Target, partitions: &[PartitionId], batch: &[u8]) -> Result<Self> {
-        let frame = |&partition| wire::produce(partition, target.level, batch);
+    pub fn open(target: &Target, partition: PartitionId, batch: &[u8]) -> Result<Self> {
         Ok(Self {
             socket: wire::greet(TcpStream::connect(target.address)?, target.shard)?,
-            frames: partitions.iter().map(frame).collect(),
-            turn: 0,
+            frame: wire::produce(partition, target.level, batch),
             level: target.level,
             gathered: Vec::new(),
             sent: 0,
@@ -66,15 +63,12 @@ impl Connection {
     /// Queues one request. Its latency counts from `due`.
     pub fn ask(&mut self, due: Instant) {
         let correlation = self.oldest + self.waiting.len() as u64;
-        self.waiting.push_back(Some(due));
-        let turn = self.turn;
-        self.turn = if turn + 1 == self.frames.len() { 0 } else { turn + 1 };
-        let frame = &mut self.frames[turn];
-        if frame.len() <= GATHER_BYTES_MAX {
-            wire::set_correlation(frame, correlation);
-            self.gathered.extend_from_slice(frame);
+        self.waiting.push_back(due);
+        if self.frame.len() <= GATHER_BYTES_MAX {
+            wire::set_correlation(&mut self.frame, correlation);
+            self.gathered.extend_from_slice(&self.frame);
         } else {
-            self.large.push_back((correlation, turn));
+            self.large.push_back(correlation);
         }
     }
 
@@ -103,8 +97,8 @@ impl Connection {
         }
         self.gathered.clear();
         self.sent = 0;
-        while let Some(&(correlation, at)) = self.large.front() {
-            let frame = &mut self.frames[at];
+        while let Some(&correlation) = self.large.front() {
+            let frame = &mut self.frame;
             if self.large_sent == 0 {
                 wire::set_correlation(frame, correlation);
             }
@@ -121,11 +115,8 @@ impl Connection {
         Ok(false)
     }
 
-    /// Reads once. `answered` gets for each answer when its request was due, or why it was refused.
-    pub fn receive(
-        &mut self,
-        mut answered: impl FnMut(Result<Instant, (ErrorCode, String)>) -> Result<()>,
-    ) -> Result<()> {
+    /// Reads once. `acknowledged` gets for each answer when its request was due. A refusal is an error.
+    pub fn receive(&mut self, mut acknowledged: impl FnMut(Instant)) -> Result<()> {
         let count = match unless_blocked(|| self.socket.read(&mut self.received[self.filled..]))? {
             Some(0) => bail!("the broker closed the connection"),
             Some(count) => count,
@@ -133,42 +124,26 @@ impl Connection {
         };
         self.filled += count;
         let mut at = 0;
-        while let Some((reply, len)) = wire::reply(&self.received[at..self.filled])? {
+        while let Some((ack, len)) = wire::reply(&self.received[at..self.filled])? {
             at += len;
-            let answer = self.settle(reply)?;
-            answered(answer)?;
+            acknowledged(self.on_ack(ack)?);
         }
         self.received.copy_within(at..self.filled, 0);
         self.filled -= at;
         Ok(())
     }
 
-    fn settle(&mut self, reply: Reply) -> Result<Result<Instant, (ErrorCode, String)>> {
-        let (correlation, refused) = match reply {
-            Reply::Ack { correlation, level } => {
-                if level.to_wire() < self.level.to_wire() {
-                    let asked = self.level;
-                    bail!("asked for level {asked}, acknowledged {level}");
-                }
-                (correlation, None)
-            }
-            // Refusals are sent at once, acknowledgments in order: a refusal may overtake them.
-            Reply::Refused { correlation, code, text } => (correlation, Some((code, text))),
-        };
-        let at = correlation.wrapping_sub(self.oldest);
-        let is_next = at == 0;
-        let due = usize::try_from(at).ok().and_then(|at| self.waiting.get_mut(at)?.take());
-        let Some(due) = due else {
-            bail!("an answer to {correlation}, which is not in flight");
-        };
-        if refused.is_none() && !is_next {
-            let expected = self.oldest;
-            bail!("ack of {correlation} instead of {expected}");
-        }
-        while self.waiting.front().is_some_and(Option::is_none) {
-            self.waiting.pop_front();
-            self.oldest += 1;
-        }
-        Ok(refused.map_or(Ok(due), Err))
+    /// Returns when the acknowledged request was due.
+    fn on_ack(&mut self, Ack { correlation, level }: Ack) -> Result<Instant> {
+        let (asked, expected) = (self.level, self.oldest);
+        ensure!(
+            level.to_wire() >= asked.to_wire(),
+            "asked for level {asked}, acknowledged {level}"
+        );
+        ensure!(correlation == expected, "ack of {correlation} instead of {expected}");
+        self.oldest += 1;
+        self.waiting
+            .pop_front()
+            .with_context(|| format!("ack of {correlation}, which is not in flight"))
     }
 }

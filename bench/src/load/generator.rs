@@ -2,11 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
-use corelog_protocol::ErrorCode;
+use anyhow::{Result, ensure};
 
 use super::connection::Connection;
-use super::{Outcome, Pace, Second, Shape, Span, Target, wire};
+use super::{Outcome, Pace, Shape, Span, Target, wire};
 use crate::os::{self, Epoll, Ready};
 use crate::schedule::{Plan, Schedule};
 
@@ -20,48 +19,14 @@ const BURST_MAX: usize = 4096;
 /// How long the last answers may take.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 
-/// How batches are sent that do not wait for answers.
-pub struct OpenLoop {
-    pub schedule: Schedule,
-    /// Unanswered batches that a connection has room for.
-    pub room: usize,
-    /// Whether a batch is dropped if its connection has no room. Refusals of an overloaded broker are counted then.
-    pub drops: bool,
-    /// Time between two bursts of batches.
-    pub tick: Duration,
-}
-
 /// Runs the load on the calling thread, after pinning it to `cpu`.
 pub fn run(shape: &Shape, target: &Target, span: Span, cpu: Option<usize>) -> Result<Outcome> {
-    let Pace::PerSecond(per_second) = shape.pace else {
-        return run_open(shape, target, span, cpu, None);
-    };
-    let seconds = (span.warm_up + span.measured).as_secs_f64();
-    let schedule = Plan::Constant { per_second }.schedule(seconds, 0, &[]);
-    let open = schedule.map(|schedule| OpenLoop {
-        schedule,
-        room: OPEN_IN_FLIGHT_MAX,
-        drops: false,
-        tick: Duration::ZERO,
-    });
-    run_open(shape, target, span, cpu, open)
-}
-
-/// The same, with a schedule instead of the shape's pace.
-pub fn run_open(
-    shape: &Shape,
-    target: &Target,
-    span: Span,
-    cpu: Option<usize>,
-    open: Option<OpenLoop>,
-) -> Result<Outcome> {
     cpu.map_or(Ok(()), os::pin_to)?;
     os::precise_timers();
     let batch = wire::batch(shape.records_per_batch, shape.record_bytes);
-    let connect =
-        |index| Connection::open(target, &target.of_connection(index, shape.connections), &batch);
-    let connections = (0..shape.connections).map(connect).collect::<Result<_>>()?;
-    Generator::new(shape, span, connections, open)?.run()
+    let partitions = target.partitions.iter().cycle().take(shape.connections);
+    let connections = partitions.map(|&partition| Connection::open(target, partition, &batch));
+    Generator::new(shape, span, connections.collect::<Result<_>>()?)?.run()
 }
 
 struct Generator<'a> {
@@ -73,22 +38,22 @@ struct Generator<'a> {
     start: Instant,
     measure_from: Instant,
     measure_to: Instant,
-    open: Option<OpenLoop>,
-    /// In an open loop: when the next batch is due, its connection, and the earliest time of the next burst.
+    /// `None` in a closed loop.
+    schedule: Option<Schedule>,
+    /// In an open loop: when the next batch is due, and its connection.
     due: Option<Instant>,
     turn: usize,
-    next_burst: Instant,
     outcome: Outcome,
 }
 
 impl<'a> Generator<'a> {
-    fn new(
-        shape: &'a Shape,
-        span: Span,
-        connections: Vec<Connection>,
-        open: Option<OpenLoop>,
-    ) -> Result<Self> {
-        let is_blocking = connections.len() == 1 && open.is_none();
+    fn new(shape: &'a Shape, span: Span, connections: Vec<Connection>) -> Result<Self> {
+        let seconds = (span.warm_up + span.measured).as_secs_f64();
+        let schedule = match shape.pace {
+            Pace::PerSecond(per_second) => Plan::Constant { per_second }.schedule(seconds, 0, &[]),
+            Pace::InFlight(_) => None,
+        };
+        let is_blocking = connections.len() == 1 && schedule.is_none();
         let epoll = Epoll::new()?;
         for (token, connection) in connections.iter().enumerate() {
             connection.socket.set_nonblocking(!is_blocking)?;
@@ -97,10 +62,7 @@ impl<'a> Generator<'a> {
         }
         let start = Instant::now();
         let measure_from = start + span.warm_up;
-        let mut outcome = Outcome { seconds: span.measured.as_secs_f64(), ..Outcome::default() };
-        if open.as_ref().is_some_and(|open| open.drops) {
-            outcome.by_second.resize_with(outcome.seconds as usize, Second::default);
-        }
+        let outcome = Outcome { seconds: span.measured.as_secs_f64(), ..Outcome::default() };
         let mut generator = Self {
             shape,
             connections,
@@ -109,10 +71,9 @@ impl<'a> Generator<'a> {
             start,
             measure_from,
             measure_to: measure_from + span.measured,
-            open,
+            schedule,
             due: None,
             turn: 0,
-            next_burst: start,
             outcome,
         };
         generator.advance();
@@ -121,7 +82,7 @@ impl<'a> Generator<'a> {
 
     fn run(mut self) -> Result<Outcome> {
         let mut ready: Vec<Ready> = Vec::with_capacity(self.connections.len());
-        if let (None, Pace::InFlight(depth)) = (&self.open, self.shape.pace) {
+        if let Pace::InFlight(depth) = self.shape.pace {
             for token in 0..self.connections.len() {
                 (0..depth).for_each(|_| self.connections[token].ask(Instant::now()));
                 self.connections[token].flush(&self.epoll, token)?;
@@ -155,39 +116,23 @@ impl<'a> Generator<'a> {
 
     /// Reads answers. In a closed loop each one makes room for the next request.
     fn receive(&mut self, token: usize) -> Result<()> {
-        let Self { shape, connections, outcome, measure_from, measure_to, open, start, .. } = self;
+        let Self { shape, connections, outcome, measure_from, measure_to, schedule, .. } = self;
         let connection = &mut connections[token];
         let mut count = 0;
         let mut now = None;
-        connection.receive(|answer| {
+        connection.receive(|due| {
             // Answers of one read have one time: they arrived together.
             let now = *now.get_or_insert_with(Instant::now);
             count += 1;
-            let last = outcome.by_second.len().saturating_sub(1);
-            let at = (now.duration_since(*start).as_secs() as usize).min(last);
-            let second = outcome.by_second.get_mut(at);
-            match (answer, second) {
-                (Ok(due), second) => {
-                    let latency = now.saturating_duration_since(due);
-                    outcome.batches_in_all += 1;
-                    if let Some(second) = second {
-                        second.acknowledged += 1;
-                        second.latencies.record(latency);
-                    }
-                    if (*measure_from..*measure_to).contains(&now) {
-                        outcome.batches += 1;
-                        outcome.records += shape.records_per_batch as u64;
-                        outcome.value_bytes +=
-                            (shape.records_per_batch * shape.record_bytes) as u64;
-                        outcome.latencies.record(latency);
-                    }
-                }
-                (Err((ErrorCode::Overloaded, _)), Some(second)) => second.refused += 1,
-                (Err((_, text)), _) => bail!(text),
+            outcome.batches_in_all += 1;
+            if (*measure_from..*measure_to).contains(&now) {
+                outcome.batches += 1;
+                outcome.records += shape.records_per_batch as u64;
+                outcome.value_bytes += (shape.records_per_batch * shape.record_bytes) as u64;
+                outcome.latencies.record(now.saturating_duration_since(due));
             }
-            Ok(())
         })?;
-        if let (None, Some(now)) = (open, now)
+        if let (None, Some(now)) = (schedule, now)
             && now < *measure_to
         {
             (0..count).for_each(|_| connection.ask(now));
@@ -197,37 +142,26 @@ impl<'a> Generator<'a> {
 
     /// Takes the next batch from the schedule.
     fn advance(&mut self) {
-        let next = self.open.as_mut().and_then(|open| open.schedule.next());
+        let next = self.schedule.as_mut().and_then(Iterator::next);
         self.due = next.map(|nanos| self.start + Duration::from_nanos(nanos));
     }
 
     /// Sends all batches that are due. Returns the time until the next one.
     fn send_due(&mut self) -> Result<Duration> {
-        let Some(&OpenLoop { room, drops, tick, .. }) = self.open.as_ref() else {
+        if self.schedule.is_none() {
             return Ok(DRAIN_MAX);
-        };
-        let now = Instant::now();
-        if now < self.next_burst {
-            return Ok(self.next_burst - now);
         }
-        self.next_burst = now + tick;
+        let now = Instant::now();
         let first = self.turn;
         let mut count = 0;
         let mut is_held_up = false;
         while let Some(due) = self.due.filter(|due| *due <= now && count < BURST_MAX) {
             let connection = &mut self.connections[self.turn];
-            let has_room = connection.in_flight() < room;
-            if has_room {
-                connection.ask(due);
-            } else if !drops {
+            if connection.in_flight() >= OPEN_IN_FLIGHT_MAX {
                 is_held_up = true;
                 break;
             }
-            let at = due.duration_since(self.start).as_secs() as usize;
-            if let Some(second) = self.outcome.by_second.get_mut(at) {
-                second.offered += 1;
-                second.dropped += u64::from(!has_room);
-            }
+            connection.ask(due);
             self.turn = (self.turn + 1) % self.connections.len();
             count += 1;
             self.advance();
@@ -239,7 +173,7 @@ impl<'a> Generator<'a> {
                 self.connections[token].flush(&self.epoll, token)?;
             }
         }
-        let next = self.due.unwrap_or(self.measure_to).max(self.next_burst);
+        let next = self.due.unwrap_or(self.measure_to);
         let wait = next.saturating_duration_since(Instant::now());
         Ok(if is_held_up { Duration::from_millis(1) } else { wait })
     }

@@ -1,11 +1,10 @@
-//! The bare loop: one thread that sends prepared frames over raw sockets, and only counts the answers. The floor and
-//! the broker get the same load from the same code, so their ratio is the broker's own cost.
+//! The bare loop: one thread that sends prepared frames over raw sockets, and only counts the answers. It loads the
+//! floor, and brokers in checks that need a cheap load beside their faults.
 //!
 //! Start at [`run`], which sends a [`Shape`] of load to a [`Target`]. To verify every record, use the
 //! [harness](crate::harness).
 
 pub mod admin;
-pub mod client;
 mod connection;
 mod generator;
 pub mod wire;
@@ -19,7 +18,7 @@ use corelog_protocol::ids::{PartitionId, ShardId};
 
 use crate::latency::Latencies;
 use admin::Admin;
-pub use generator::{OpenLoop, run, run_open};
+pub use generator::run;
 
 /// How long a new topic may take until it has a leader.
 const LEADER_TIME_MAX: Duration = Duration::from_secs(20);
@@ -74,19 +73,10 @@ pub struct Target {
     pub address: SocketAddr,
     /// The shard that the preamble names.
     pub shard: ShardId,
+    /// Connection `n` writes to partition `n` modulo their number.
     pub partitions: Vec<PartitionId>,
-    pub spread: Spread,
     /// Not `none`, which has no answers.
     pub level: Durability,
-}
-
-/// Which partitions a connection writes to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Spread {
-    /// Connection `n` writes to partition `n` modulo their number.
-    One,
-    /// The partitions are divided among the connections, and each connection writes to its own in turn.
-    All,
 }
 
 impl Target {
@@ -95,7 +85,6 @@ impl Target {
         addresses: &[SocketAddr],
         topic: &str,
         partitions: u32,
-        retention_bytes: Option<u64>,
         level: Durability,
     ) -> Result<Self> {
         let limit = Instant::now() + LEADER_TIME_MAX;
@@ -104,7 +93,7 @@ impl Target {
             for &address in addresses {
                 let mut admin = Admin::connect(address)?;
                 // Refused until the brokers have formed a cluster, and once the topic exists.
-                refused = admin.create_topic(topic, partitions, retention_bytes).err().or(refused);
+                refused = admin.create_topic(topic, partitions).err().or(refused);
                 let Ok(info) = admin.describe_topic(topic) else { continue };
                 let Some(first) = info.places.first() else { continue };
                 let leader = info.brokers.get(first.broker).map(|broker| broker.address);
@@ -112,8 +101,7 @@ impl Target {
                 let leader = leader.or(info.brokers.places.is_empty().then_some(address));
                 if let Some(address) = leader {
                     let partitions = info.places.iter().map(|place| place.partition).collect();
-                    let (shard, spread) = (first.shard, Spread::One);
-                    return Ok(Self { address, shard, partitions, spread, level });
+                    return Ok(Self { address, shard: first.shard, partitions, level });
                 }
             }
             if Instant::now() > limit {
@@ -121,16 +109,6 @@ impl Target {
                 bail!("the topic {topic} has no leader{refused}");
             }
             std::thread::sleep(Duration::from_millis(50));
-        }
-    }
-
-    fn of_connection(&self, index: usize, connections: usize) -> Vec<PartitionId> {
-        let count = self.partitions.len();
-        match self.spread {
-            Spread::All if count > connections => {
-                self.partitions.iter().skip(index).step_by(connections).copied().collect()
-            }
-            _ => vec![self.partitions[index % count]],
         }
     }
 }
@@ -154,20 +132,6 @@ pub struct Outcome {
     pub latencies: Latencies,
     /// Acknowledged batches, including those of the warm-up and after the end.
     pub batches_in_all: u64,
-    /// Only for open loops that drop batches.
-    pub by_second: Vec<Second>,
-}
-
-/// One second of an open loop that drops batches.
-#[derive(Clone, Default)]
-pub struct Second {
-    pub offered: u64,
-    pub acknowledged: u64,
-    /// Batches that the client had no room for and never sent.
-    pub dropped: u64,
-    /// Batches that the overloaded broker refused.
-    pub refused: u64,
-    pub latencies: Latencies,
 }
 
 impl Outcome {
@@ -181,12 +145,7 @@ impl Outcome {
     }
 }
 
-/// [`run`] on a new thread that is pinned to `cpu`. Waits until it is over.
+/// [`run`] on a new thread that is pinned to `cpu`, so that the calling thread keeps its cores. Waits until it is over.
 pub fn run_beside(shape: &Shape, target: &Target, span: Span, cpu: usize) -> Result<Outcome> {
-    beside(|| run(shape, target, span, Some(cpu)))
-}
-
-/// Runs a load on a new thread, so that the calling thread keeps its cores.
-pub fn beside<T: Send>(load: impl FnOnce() -> Result<T> + Send) -> Result<T> {
-    std::thread::scope(|scope| crate::os::join(scope.spawn(load)))
+    std::thread::scope(|scope| crate::os::join(scope.spawn(|| run(shape, target, span, Some(cpu)))))
 }

@@ -21,11 +21,11 @@ pub const FRAME_BYTES_MAX: u32 = 1 << 20;
 /// How long a blocking connection waits for an answer.
 pub const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// The broker's answer to a request.
+/// The acknowledgment of a batch.
 #[derive(Debug)]
-pub enum Reply {
-    Ack { correlation: u64, level: Durability },
-    Refused { correlation: u64, code: ErrorCode, text: String },
+pub struct Ack {
+    pub correlation: u64,
+    pub level: Durability,
 }
 
 /// A complete frame. The checksums of header and control part are valid.
@@ -118,22 +118,15 @@ pub fn frame(bytes: &[u8]) -> Result<Option<Frame<'_>>, FrameError> {
     }))
 }
 
-/// The reply at the start of `bytes`, and its length; `None`: it is not complete.
-pub fn reply(bytes: &[u8]) -> Result<Option<(Reply, usize)>> {
+/// The acknowledgment at the start of `bytes`, and its length; `None`: it is not complete. A refusal is an error.
+pub fn reply(bytes: &[u8]) -> Result<Option<(Ack, usize)>> {
     let Some(frame) = frame(bytes)? else { return Ok(None) };
-    let reply = match frame.kind {
-        FrameKind::ProduceAck => {
-            let ack = ProduceAck::decode(frame.control)?;
-            Reply::Ack { correlation: frame.correlation, level: ack.level }
-        }
-        FrameKind::Error => {
-            let error = ErrorReply::decode(frame.control)?;
-            let (code, text) = (error.code, Refusal::from(&error).to_string());
-            Reply::Refused { correlation: frame.correlation, code, text }
-        }
+    let level = match frame.kind {
+        FrameKind::ProduceAck => ProduceAck::decode(frame.control)?.level,
+        FrameKind::Error => bail!(Refusal::from(&ErrorReply::decode(frame.control)?)),
         kind => bail!("ack expected, got {kind}"),
     };
-    Ok(Some((reply, frame.bytes)))
+    Ok(Some((Ack { correlation: frame.correlation, level }, frame.bytes)))
 }
 
 /// An error that a broker has sent.
@@ -217,7 +210,7 @@ mod tests {
     fn an_incomplete_frame_is_no_error_and_a_flipped_bit_is() {
         let mut bytes = Vec::new();
         ack(&mut bytes, 5, Durability::LeaderDurable, 8);
-        assert!(matches!(reply(&bytes), Ok(Some((Reply::Ack { correlation: 5, .. }, 104)))));
+        assert!(matches!(reply(&bytes), Ok(Some((Ack { correlation: 5, .. }, 104)))));
         assert!(reply(&bytes[..103]).unwrap().is_none());
         bytes[40] ^= 1;
         assert!(reply(&bytes).is_err());

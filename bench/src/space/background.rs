@@ -70,7 +70,7 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     let [_, (_, paced, saturated)] = &sides;
     for (name, samples) in [("latency", paced), ("throughput", saturated)] {
         for counter in WORK {
-            let grown = samples.median(|it| it.grown(&[counter]) as f64);
+            let grown = samples.median(|it| it.grown(counter) as f64);
             bounds.at_least(&format!("{counter} during {name}"), grown, 1.0, thousands);
         }
     }
@@ -89,7 +89,7 @@ fn measure(background: Background, folder: &Path, options: &Options) -> Result<(
             keyed.cleanup.lag_ms_max = Some(AGE_MS);
         }
     }
-    let subject = Subject::new(Brokers::running(Program::Linked, folder, 1, &config)?, 4, None)?;
+    let subject = Subject::new(Brokers::running(Program::Linked, folder, 1, &config)?, 4)?;
     let client = client_of(&subject.brokers).connect()?;
     let changes = TopicChanges { retention_ms: expiring.retention_ms, ..TopicChanges::default() };
     client.admin().alter_topic(TOPIC, changes)?;

@@ -11,7 +11,7 @@ use crate::text::{bytes, count, time};
 
 /// The broker's limit for a cluster.
 const PARTITIONS_MAX: u64 = 200_000;
-/// Bound on the memory of an idle partition, which `corelog-bench topics` checks.
+/// Bound on the memory of an idle partition, which a test of the bench checks.
 const PARTITION_BYTES: u64 = 2 << 10;
 /// Entry header and batch header.
 const BATCH_OVERHEAD_BYTES: u64 = 64 + 44;
