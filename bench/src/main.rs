@@ -20,6 +20,7 @@ mod schedule;
 mod space;
 
 use std::io;
+use std::net::SocketAddr;
 use std::process::ExitCode;
 
 use anyhow::Result;
@@ -42,24 +43,37 @@ enum Command {
     Demo(OnDisk<demo::Arguments>),
     /// Measure the least that such a broker could cost on this machine
     Floor(OnDisk<floor::Arguments>),
+    /// Run a test with faults or overload on real brokers. Exits with 0 only if all its bounds are met
+    #[command(subcommand, subcommand_value_name = "NAME", subcommand_help_heading = "Checks")]
+    Check(Check),
+    /// Run one member for `check groups`
+    #[command(hide = true)]
+    GroupMember { brokers: Vec<SocketAddr> },
+    /// Run one worker for `check queues`
+    #[command(hide = true)]
+    QueueWorker { brokers: Vec<SocketAddr> },
+}
+
+#[derive(Subcommand)]
+enum Check {
     /// Kill a broker under load, again and again, and check everything that it had acknowledged
     KillCycles(OnDisk<faults::kill::Arguments>),
     /// Kill, freeze and cut off the brokers of a cluster under load, one after another, and check the whole history
     ClusterFaults(faults::cluster::Arguments),
     /// Measure a healthy client beside malformed frames, then beside idle and very slow connections
     Hostile(OnDisk<hostile::Arguments>),
-    /// Disturb the members of a consumer group, then measure 10,000 idle groups and their failover
-    Groups(OnDisk<groups::Arguments>),
-    /// Run one member for `groups`
-    #[command(hide = true)]
-    GroupMember { brokers: Vec<std::net::SocketAddr> },
-    /// Kill the workers and leaders of a queue, then measure its rate and a million delayed records
-    Queues(OnDisk<queues::Arguments>),
-    /// Run one worker for `queues`
-    #[command(hide = true)]
-    QueueWorker { brokers: Vec<std::net::SocketAddr> },
     /// Measure what cleaning costs producers, and fill and free a small disk again and again
     Space(OnDisk<space::Arguments>),
+    /// Disturb the members of a consumer group, then measure 10,000 idle groups and their failover
+    Groups(OnDisk<groups::Arguments>),
+    /// Kill the workers and leaders of a queue, then measure its rate and a million delayed records
+    Queues(OnDisk<queues::Arguments>),
+    /// Measure the harness itself, against a server that only echoes
+    Harness {
+        /// Length of each measurement
+        #[arg(long, default_value_t = 2.0)]
+        seconds: f64,
+    },
 }
 
 fn main() -> ExitCode {
@@ -84,14 +98,22 @@ fn run(command: Command) -> Result<bool> {
         Command::Harness(command) => harness::run(command),
         Command::Demo(command) => command.run(demo::run),
         Command::Floor(command) => command.run(floor::report).map(|()| true),
-        Command::KillCycles(command) => command.run(faults::kill::run),
-        Command::ClusterFaults(arguments) => faults::cluster::run(&arguments),
-        Command::Hostile(command) => command.run(hostile::run),
-        Command::Groups(command) => command.run(groups::run),
+        Command::Check(check) => run_check(check),
         Command::GroupMember { brokers } => groups::member::run(&brokers),
-        Command::Queues(command) => command.run(queues::run),
         Command::QueueWorker { brokers } => queues::faults::work(&brokers),
-        Command::Space(arguments) => arguments.run(space::run),
+    }
+}
+
+/// Returns whether all bounds of the check are met.
+fn run_check(check: Check) -> Result<bool> {
+    match check {
+        Check::KillCycles(command) => command.run(faults::kill::run),
+        Check::ClusterFaults(arguments) => faults::cluster::run(&arguments),
+        Check::Hostile(command) => command.run(hostile::run),
+        Check::Space(command) => command.run(space::run),
+        Check::Groups(command) => command.run(groups::run),
+        Check::Queues(command) => command.run(queues::run),
+        Check::Harness { seconds } => harness::null::run(seconds),
     }
 }
 

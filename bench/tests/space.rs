@@ -4,7 +4,7 @@ use std::process::Command;
 
 /// Frees the disks once in each way: by a shorter retention, a deleted topic, and deleted records.
 fn fill_and_free(brokers: &str) {
-    let arguments = ["space", "--rounds", "0", "--cycles", "3", "--brokers", brokers];
+    let arguments = ["check", "space", "--rounds", "0", "--cycles", "3", "--brokers", brokers];
     let output = Command::new(env!("CARGO_BIN_EXE_corelog-bench"))
         .args(arguments)
         .output()

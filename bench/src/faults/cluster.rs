@@ -1,4 +1,4 @@
-//! `cluster-faults`: the brokers of a cluster suffer one fault after another. First come planned operations, then
+//! `check cluster-faults`: the brokers of a cluster suffer one fault after another. First come planned operations, then
 //! kills, frozen processes, cut networks and full disks in random order.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! `kill-cycles --fill-gib`: how long recovery takes after much was written.
+//! `check kill-cycles --fill-gib`: how long recovery takes after much was written.
 
 use std::io;
 use std::path::Path;

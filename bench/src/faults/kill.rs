@@ -1,4 +1,4 @@
-//! `kill-cycles`: `kill -9` of one broker under load, again and again. It starts with one shard and with two in turn,
+//! `check kill-cycles`: `kill -9` of one broker under load, again and again. It starts with one shard and with two in turn,
 //! on the same data. This proves recovery from any instruction that the process had reached.
 
 use std::path::{Path, PathBuf};

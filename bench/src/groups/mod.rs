@@ -1,4 +1,4 @@
-//! `groups`: consumer groups on a cluster of three brokers. `churn` disturbs the members of one group, `many` measures
+//! `check groups`: consumer groups on a cluster of three brokers. `churn` disturbs the members of one group, `many` measures
 //! what thousands of idle groups cost.
 
 mod churn;

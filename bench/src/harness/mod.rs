@@ -15,7 +15,7 @@ mod hlog;
 mod host;
 mod jitter;
 mod mailbox;
-mod null;
+pub mod null;
 mod outcome;
 mod page;
 mod ratio;
@@ -47,6 +47,7 @@ pub enum Command {
     /// Run a scenario, verify every message, and write a report
     Run(RunArguments),
     /// Run scenarios briefly, without floor and report, and print their figures as JSON
+    #[command(hide = true)]
     Trial(trial::Arguments),
     /// Find the highest rate that meets an objective
     Sweep(sweep::Arguments),
@@ -64,12 +65,6 @@ pub enum Command {
         /// File for the page (default: report.html in that folder)
         #[arg(long)]
         out: Option<PathBuf>,
-    },
-    /// Measure the harness itself, against a server that only echoes
-    Null {
-        /// Length of each measurement
-        #[arg(long, default_value_t = 2.0)]
-        seconds: f64,
     },
     /// List the shipped scenarios
     Scenarios {
@@ -112,7 +107,6 @@ pub fn run(command: Command) -> Result<bool> {
         Command::Sweep(arguments) => sweep::run(&arguments),
         Command::Compare(arguments) => compare::run(&arguments),
         Command::Verify(arguments) => verify::run(&arguments),
-        Command::Null { seconds } => null::run(seconds),
         Command::Page { result, out } => {
             let out = out.unwrap_or_else(|| result.join("report.html"));
             std::fs::write(&out, page::render(&Outcome::read(&result)?))?;

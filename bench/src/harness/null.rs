@@ -1,5 +1,5 @@
-//! Measures the harness against a server that only echoes: how many messages it can send and verify, and how much time
-//! it adds to a single one.
+//! `check harness`: measures the harness against a server that only echoes: how many messages it can send and verify,
+//! and how much time it adds to a single one.
 
 use std::net::SocketAddr;
 use std::time::Duration;

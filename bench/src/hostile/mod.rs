@@ -1,4 +1,4 @@
-//! `hostile`: a healthy client beside a million malformed frames, then beside ten thousand idle connections and a
+//! `check hostile`: a healthy client beside a million malformed frames, then beside ten thousand idle connections and a
 //! thousand that send a byte per second. The broker must keep its memory bounds, and the client its latency and
 //! throughput.
 //!

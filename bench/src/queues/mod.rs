@@ -1,4 +1,4 @@
-//! `queues`: work queues on real brokers. `faults` kills workers and leaders, `rate` measures leasing and accepting, and
+//! `check queues`: work queues on real brokers. `faults` kills workers and leaders, `rate` measures leasing and accepting, and
 //! `delays` the order and lateness of delayed records.
 
 #[cfg(any(feature = "nats", feature = "rabbitmq"))]

@@ -1,4 +1,4 @@
-//! `space`: giving disk space back. [`background`] measures the cost for producers, and [`full_disk`] checks that a full
+//! `check space`: giving disk space back. [`background`] measures the cost for producers, and [`full_disk`] checks that a full
 //! disk frees itself.
 
 mod background;
