@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use clap::Args;
-use corelog_base::io::random::Random;
 use corelog_protocol::Durability;
 use corelog_protocol::ids::BrokerId;
+use corelog_protocol::random::Random;
 
 use super::fault::{Fault, Kind, inflict, sleep_between};
 use super::{examine, load, outage, report, wait_for_service};

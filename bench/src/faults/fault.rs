@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow, ensure};
 use corelog::BrokerId;
 use corelog::cluster::{ClusterStatusReply, Operation, plan_removal};
-use corelog_base::io::random::Random;
+use corelog_protocol::random::Random;
 
 use crate::brokers::Brokers;
 use crate::harness::drivers::corelog::Corelog;

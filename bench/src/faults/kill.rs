@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
-use corelog_base::io::random::Random;
 use corelog_protocol::Durability;
+use corelog_protocol::random::Random;
 
 use super::{examine, fill, load, report, wait_for_service};
 use crate::brokers::{Brokers, Program, base_config};

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use clap::Args;
 use corelog::Client;
-use corelog_broker::config::GroupSettings;
+use corelog_broker::config::Config;
 
 use crate::brokers::{Brokers, Program, base_config};
 use crate::conditions;
@@ -46,9 +46,8 @@ pub struct Arguments {
 /// Returns whether every bound is met.
 pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     println!("{}", conditions::machine());
-    let start = |name: &str, groups, partitions| -> Result<(Brokers, Client)> {
-        let mut config = base_config(1);
-        (config.groups, config.cluster.balance_leaders) = (groups, false);
+    let start = |name: &str, mut config: Config, partitions| -> Result<(Brokers, Client)> {
+        config.cluster.balance_leaders = false;
         config.network.connections_per_address_max = config.network.connections_max;
         let program = Program::corelogd(arguments.broker.as_deref());
         let brokers = Brokers::running(program, &folder.join(name), 3, &config)?;
@@ -59,13 +58,13 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     };
     let mut bounds = Bounds::new();
     if arguments.seconds > 0 {
-        let settings =
-            GroupSettings { session_timeout_ms: arguments.session_ms, ..Default::default() };
-        let (brokers, client) = start("churn", settings, arguments.partitions)?;
+        let mut config = base_config(1);
+        config.groups.session_timeout_ms = arguments.session_ms;
+        let (brokers, client) = start("churn", config, arguments.partitions)?;
         churn::run(arguments, &brokers, &client, &mut bounds)?;
     }
     if arguments.groups > 0 {
-        let (mut brokers, client) = start("many", GroupSettings::default(), 1)?;
+        let (mut brokers, client) = start("many", base_config(1), 1)?;
         many::run(arguments.groups, &mut brokers, &client, &mut bounds)?;
     }
     Ok(bounds.report())

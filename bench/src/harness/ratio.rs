@@ -3,7 +3,7 @@
 //! The two values of a pair were measured one after the other, so that disturbances affect both. The logarithms of the
 //! ratios are resampled many times with replacement. The interval contains 99 % of the resampled means.
 
-use corelog_base::io::random::Random;
+use corelog_protocol::random::Random;
 use serde::{Deserialize, Serialize};
 
 /// The ratio of B to A.

@@ -1,13 +1,13 @@
 //! Malformed frames, drawn from a seed. After some defects the broker cannot find the next frame, and must close the
 //! connection. For all other defects it sends an error, and reads the next frame.
 
-use corelog_base::io::random::Random;
 use corelog_protocol::Durability;
 use corelog_protocol::batch::BATCH_HEADER_BYTES;
 use corelog_protocol::checksum::{crc32c, seal_body};
 use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind};
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{Encoder, Fetch, FetchPartition, TopicDescribe};
+use corelog_protocol::random::Random;
 
 use crate::load::wire;
 

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use corelog::{Producer, Record, TopicChanges, TopicSettings};
-use corelog_base::limits::SCRUB_BYTES_DEFAULT;
 
 use super::{Arguments, client_of, config};
 use crate::brokers::{Brokers, Program};
@@ -80,6 +79,7 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
 /// Measures a new broker at a fixed rate, then at its limit.
 fn measure(background: Background, folder: &Path, options: &Options) -> Result<(Sample, Sample)> {
     let mut config = config(32 << 20);
+    let scrub_bytes_per_second = config.log.scrub_bytes_per_second;
     let [kept, mut expiring, mut keyed] = [TopicSettings::unlimited(1); 3];
     match background {
         Background::Idle => config.log.scrub_bytes_per_second = 0,
@@ -99,7 +99,7 @@ fn measure(background: Background, folder: &Path, options: &Options) -> Result<(
     // The scrub rests for a minute when it has read everything. These old records keep it busy throughout.
     let (producer, old) = (client.producer(), vec![7; 256 << 10]);
     let scrub_seconds = 2 * (LEAD_TIME + options.span.measured).as_secs();
-    for _ in 0..scrub_seconds * SCRUB_BYTES_DEFAULT / old.len() as u64 {
+    for _ in 0..scrub_seconds * scrub_bytes_per_second / old.len() as u64 {
         producer.send_and_forget(&Record::to("kept").value(&old))?;
     }
     producer.flush();
