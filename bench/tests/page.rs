@@ -1,5 +1,5 @@
 //! The report in a browser: headless Chromium opens the file without a network, with the widths of a desktop and of a
-//! phone. The page comes from a stored result, so its curves are the same on every machine. `report.rs` tests that a
+//! phone. The page comes from a stored result, so its curves are the same on every machine. `it/report.rs` tests that a
 //! run fills its page. Needs the program `chromium` (Debian: `apt-get install chromium`).
 
 mod support;

@@ -1,7 +1,7 @@
 //! Disk space is given back, on real files: retention, compaction, deleted records, and clocks that were wrong.
 //!
 //! The tests mostly wait for records to age, so each runs with one broker and with three at the same time. Full disks need
-//! a file system of their own: see `bench/tests/space.rs`.
+//! a file system of their own: see `bench/tests/it/space.rs`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,10 +1,8 @@
 //! Delays the writes or the flushes of a broker. The report must name the delayed stage as the longest one.
 
-mod support;
-
 use std::path::Path;
 
-use support::{measuring, result, succeeds};
+use crate::support::{measuring, result, succeeds};
 
 /// The report of a run with a delay.
 struct Reported {

@@ -1,8 +1,6 @@
 //! Runs against other brokers than the linked one: another program that the bench starts, a broker and a cluster that
 //! already run. And a failover: the report must name the new leader.
 
-mod support;
-
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -14,7 +12,7 @@ use corelog_broker::config::Config;
 use corelog_broker::{Broker, LocalCluster};
 use serde_json::Value;
 
-use support::{BENCH, bench, fails, measuring, result, succeeds};
+use crate::support::{BENCH, bench, fails, measuring, result, succeeds};
 
 /// Settings of brokers that are not started by the run under test.
 fn config(folder: &Path) -> Config {

@@ -1,14 +1,12 @@
 //! The command `verify`: repeats a stored run with its own settings, and reports on each figure. Whether the figures
 //! are the same depends on the machine. That the sentences, the conclusion and the exit code agree does not.
 
-mod support;
-
 use std::path::Path;
 use std::process::{Command, Output};
 
 use serde_json::Value;
 
-use support::{fails, measuring, result, succeeds};
+use crate::support::{fails, measuring, result, succeeds};
 
 fn verify(stored: &Path, out: &Path) -> Command {
     measuring(&["verify", stored.to_str().unwrap()], out)

@@ -1,13 +1,11 @@
 //! The brokers are frozen for a second. Every open-loop scenario must show that second in its p99.9 and its maximum. A
 //! closed loop does not show it, and its report must say that it has no latency.
 
-mod support;
-
 use std::path::Path;
 
 use serde_json::Value;
 
-use support::{bench, result, succeeds};
+use crate::support::{bench, result, succeeds};
 
 const SECOND: f64 = 1e9;
 

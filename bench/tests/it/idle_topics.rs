@@ -1,14 +1,12 @@
 //! Memory of topics without records. `corelog-tune plan` sizes a broker by this bound.
 
-mod support;
-
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Stdio};
 
 use corelog::Client;
 use corelog_broker::config::Config;
 
-use support::bench;
+use crate::support::bench;
 
 const TOPICS: u64 = 5_000;
 const TOPIC_BYTES_MAX: u64 = 2 << 10;

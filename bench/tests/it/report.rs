@@ -1,8 +1,6 @@
 //! A run fills its report: every curve has points, and every core has stages. `page.rs` tests the look of the page.
 
-mod support;
-
-use support::{bench, measuring, succeeds};
+use crate::support::{bench, measuring, succeeds};
 
 /// Number of points of each line of a chart.
 fn points(page: &str, title: &str) -> Vec<usize> {
@@ -50,7 +48,7 @@ fn run_with_a_kill_marks_the_fault_and_counts_the_work_of_the_killed_broker() {
     succeeds(&mut measuring(&["run", "replicated-with-a-kill", "--scale", "0.2"], folder.path()));
     let page = std::fs::read_to_string(folder.path().join("report.html")).unwrap();
     assert_eq!(page.matches(">leader killed<").count(), 2);
-    let result = support::result(folder.path());
+    let result = crate::support::result(folder.path());
     let cores = result["shards"].as_array().unwrap();
     let rates: Vec<f64> =
         cores.iter().map(|core| core["records_per_second"].as_f64().unwrap()).collect();

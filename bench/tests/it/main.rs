@@ -1,0 +1,12 @@
+//! Tests that run the bench as a program. `page.rs` and `slow_down.rs` beside this folder are programs of their own,
+//! since one needs chromium and the other a quiet machine.
+
+mod brokers;
+mod freeze;
+mod idle_topics;
+mod report;
+mod space;
+mod stages;
+#[path = "../support/mod.rs"]
+mod support;
+mod verify;
