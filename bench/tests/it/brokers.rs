@@ -12,6 +12,7 @@ use corelog_broker::config::Config;
 use corelog_broker::{Broker, LocalCluster};
 use serde_json::Value;
 
+use crate::machine;
 use crate::support::{BENCH, bench, fails, measuring, result, succeeds};
 
 /// Settings of brokers that are not started by the run under test.
@@ -58,6 +59,7 @@ fn cores(result: &Value) -> BTreeSet<String> {
 
 #[test]
 fn another_program_is_started_and_named_with_its_checksum() {
+    let _machine = machine::shared();
     let folder = tempfile::tempdir().unwrap();
     let binary = folder.path().join("corelogd");
     std::fs::write(&binary, format!("#!/bin/sh\nexec {BENCH} broker \"$@\"\n")).unwrap();
@@ -76,6 +78,7 @@ fn another_program_is_started_and_named_with_its_checksum() {
 
 #[test]
 fn a_running_broker_is_measured_and_keeps_running() {
+    let _machine = machine::shared();
     let folder = tempfile::tempdir().unwrap();
     let broker = Broker::start(config(folder.path())).unwrap();
     let address = broker.address().to_string();
@@ -97,6 +100,7 @@ fn a_running_broker_is_measured_and_keeps_running() {
 
 #[test]
 fn one_address_is_enough_for_a_running_cluster() {
+    let _machine = machine::shared();
     let folder = tempfile::tempdir().unwrap();
     let cluster = LocalCluster::start(folder.path(), 3, &config(folder.path())).unwrap();
     let known: Vec<String> = cluster.addresses().iter().map(ToString::to_string).collect();
@@ -119,6 +123,7 @@ fn one_address_is_enough_for_a_running_cluster() {
 
 #[test]
 fn after_a_failover_the_stages_are_those_of_the_new_leader() {
+    let _machine = machine::shared();
     let folder = tempfile::tempdir().unwrap();
     let more = "[broker]\ncount = 3\n[[faults]]\nwhat = 'kill'\nat_seconds = 1\nfor_seconds = 3\n";
     let scenario = scenario(folder.path(), more);
@@ -134,6 +139,7 @@ fn after_a_failover_the_stages_are_those_of_the_new_leader() {
 
 #[test]
 fn frozen_follower_does_not_stop_acknowledgments() {
+    let _machine = machine::alone();
     let folder = tempfile::tempdir().unwrap();
     let fault = "[[faults]]\nwhat = 'freeze_follower'\nat_seconds = 0.5\nfor_seconds = 3\n";
     let out = folder.path().join("out");

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
+use crate::machine;
 use crate::support::{bench, result, succeeds};
 
 const SECOND: f64 = 1e9;
@@ -34,6 +35,7 @@ fn slow(spread: &Value) -> (f64, f64) {
 
 #[test]
 fn a_freeze_shows_in_every_open_loop_and_in_no_closed_loop() {
+    let _machine = machine::alone();
     let folder = tempfile::tempdir().unwrap();
     let names = succeeds(&mut bench(&["scenarios"]));
     let (mut open, mut closed) = (0, 0);

@@ -6,6 +6,7 @@ use std::process::{Child, Stdio};
 use corelog::Client;
 use corelog_broker::config::Config;
 
+use crate::machine;
 use crate::support::bench;
 
 const TOPICS: u64 = 5_000;
@@ -32,6 +33,7 @@ impl Drop for Process {
 
 #[test]
 fn idle_topic_takes_at_most_2_kib() {
+    let _machine = machine::shared();
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
     let config = Config { shards: 1, free_bytes_min: 0, ..Config::embedded(data) };

@@ -4,6 +4,7 @@
 mod brokers;
 mod freeze;
 mod idle_topics;
+mod machine;
 mod report;
 mod space;
 mod stages;

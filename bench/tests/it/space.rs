@@ -2,6 +2,8 @@
 
 use std::process::Command;
 
+use crate::machine;
+
 /// Frees the disks once in each way: by a shorter retention, a deleted topic, and deleted records.
 fn fill_and_free(brokers: &str) {
     let arguments = ["check", "space", "--rounds", "0", "--cycles", "3", "--brokers", brokers];
@@ -18,10 +20,12 @@ fn fill_and_free(brokers: &str) {
 
 #[test]
 fn full_disk_of_one_broker_frees_itself() {
+    let _machine = machine::shared();
     fill_and_free("1");
 }
 
 #[test]
 fn full_disks_of_three_brokers_free_themselves() {
+    let _machine = machine::shared();
     fill_and_free("3");
 }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use crate::machine;
 use crate::support::{measuring, result, succeeds};
 
 /// The report of a run with a delay.
@@ -35,6 +36,7 @@ fn run(folder: &Path, stage: &str, delay_ms: u32) -> Reported {
 
 #[test]
 fn a_delayed_stage_is_reported_as_the_longest() {
+    let _machine = machine::alone();
     let folder = tempfile::tempdir().unwrap();
     for stage in ["write", "flush"] {
         // A slow disk can hide a delay of a millisecond, and so a longer one follows.
