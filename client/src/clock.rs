@@ -1,4 +1,4 @@
-//! The time of each step of the engine, for both drivers.
+//! The time of each step of the engine.
 
 use corelog_protocol::time::{Monotonic, Now, WallCache};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};

@@ -1,10 +1,9 @@
 //! Consumer groups: the members of a group share the partitions of their topics, and the cluster remembers how far the
 //! group has come. Each group gets every record, so several groups on one topic are a fan-out.
 //!
-//! Start with `Client::join`, which returns a `GroupConsumer`.
+//! Start with [`Client::join`](crate::Client::join), which returns a [`GroupConsumer`].
 
 pub use crate::engine::{Commits, GroupConfig, GroupError, Rebalance, TopicPartition};
-#[cfg(feature = "thread")]
 pub use crate::thread::{Completion, GroupConsumer, Membership, PartitionLag, Reset, ResetTo};
 pub use corelog_protocol::message::{
     CommittedOffset, GroupDescribeReply, GroupMember, GroupPartition, GroupState, GroupSummary,

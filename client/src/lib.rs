@@ -1,4 +1,4 @@
-#![cfg_attr(feature = "thread", doc = include_str!("../README.md"))]
+#![doc = include_str!("../README.md")]
 //!
 //! # How it works
 //!
@@ -15,23 +15,17 @@
 
 #![warn(missing_docs)]
 
-#[cfg(any(feature = "thread", feature = "glommio"))]
 mod clock;
 pub mod cluster;
 pub mod engine;
 mod error;
-#[cfg(feature = "glommio")]
-pub mod glommio;
 pub mod group;
 mod leader;
-#[cfg(any(feature = "thread", feature = "glommio"))]
 mod net;
 mod partition;
 pub mod queue;
 mod record;
-#[cfg(any(feature = "thread", feature = "glommio"))]
 mod seed;
-#[cfg(feature = "thread")]
 mod thread;
 mod unreachable;
 
@@ -55,7 +49,6 @@ pub use error::{Error, Refusal};
 pub use leader::Leader;
 pub use partition::{Partitioner, murmur2, partition_of_key};
 pub use record::Record;
-#[cfg(feature = "thread")]
 pub use thread::{
     Admin, AsyncAdmin, AsyncClient, AsyncProducer, Batches, Builder, CallbackProducer, Client,
     ConsumeError, Consumer, Deliveries, Delivery, Producer, Records, Report, SendAllError,
@@ -63,6 +56,6 @@ pub use thread::{
 pub use unreachable::{FailedAttempt, Unreachable};
 
 /// Compiles the program in the project's README.
-#[cfg(all(doctest, feature = "thread"))]
+#[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
 struct ProjectReadme;

@@ -1,4 +1,4 @@
-//! Socket options and name lookups, for both drivers.
+//! Socket options and name lookups.
 
 use socket2::{SockRef, TcpKeepalive};
 use std::net::{SocketAddr, ToSocketAddrs};

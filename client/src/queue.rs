@@ -1,10 +1,10 @@
 //! Work queues: any number of workers share the records of a topic, and answer each one by itself.
 //!
 //! A worker *leases* a record, then accepts, releases or rejects it. Without an answer the lease expires, and the record is
-//! delivered again. Start with `Client::queue`, which returns a `QueueWorker`. Any producer sends the records.
+//! delivered again. Start with [`Client::queue`](crate::Client::queue), which returns a [`QueueWorker`].
+//! Any producer sends the records.
 
 pub use crate::engine::{Ack, QueueConfig, QueueError, Receipt};
-#[cfg(feature = "thread")]
 pub use crate::thread::{Completion, Job, QueueStart, QueueWorker};
 pub use corelog_protocol::message::{
     PendingState, QueueHeader, QueuePending, QueueRecord, QueueSettings, QueueStatus,

@@ -1,5 +1,4 @@
 //! A `tracing` subscriber that sends all log lines through the client, including the client's own lines.
-#![cfg(feature = "thread")]
 
 mod peer;
 

@@ -1,5 +1,4 @@
 //! The threaded driver, against a small in-memory broker on real sockets.
-#![cfg(feature = "thread")]
 
 mod peer;
 

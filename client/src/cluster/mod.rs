@@ -7,7 +7,6 @@
 mod operation;
 mod plan;
 
-#[cfg(feature = "thread")]
 pub use crate::thread::PlanProgress;
 pub use corelog_protocol::message::{
     BrokerStatus, ClusterStatusReply, FailedPrecondition, Finding, HealthReply, LaneLoad,

@@ -1,5 +1,5 @@
 //! The client as a deterministic state machine: routing, batching, windows, retries, deadlines, consumer positions. The
-//! engine has no sockets, clock or threads, and random numbers only from a seed. So production drivers and the simulator
+//! engine has no sockets, clock or threads, and random numbers only from a seed. So the real client and the simulator
 //! run the same code.
 //!
 //! # How to drive it

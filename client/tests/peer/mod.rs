@@ -209,7 +209,6 @@ fn topic() -> TopicInfo {
 }
 
 /// Makes all clients that this thread creates afterwards share one IO thread.
-#[cfg(feature = "thread")]
 #[allow(dead_code, reason = "not every test program uses the pool")]
 pub fn pin_to_current_core() {
     let mut cores = rustix::thread::CpuSet::new();
