@@ -54,7 +54,6 @@ impl Subscriber for Shipper {
 fn log_lines_of_clients_do_not_deadlock() {
     tracing::subscriber::set_global_default(Shipper).unwrap();
     let (_peer, address) = Peer::start();
-    peer::pin_to_current_core();
     let client = Client::builder().address(address).connect().unwrap();
     assert!(PRODUCER.set(client.producer()).is_ok());
     tracing::info!("a line of another library");
@@ -66,7 +65,7 @@ fn log_lines_of_clients_do_not_deadlock() {
     );
     assert_eq!(client.counters().records_failed, 0);
 
-    // Both clients share an IO thread, and the second one logs from inside its engine.
+    // A second client logs from inside its engine, and the subscriber waits for the first client.
     WAITS.store(true, Ordering::Relaxed);
     let other = Client::builder().address(address).connect().unwrap();
     other.producer().send(&Record::to("t").value("v")).unwrap().wait().unwrap();

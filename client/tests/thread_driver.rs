@@ -190,9 +190,7 @@ fn run_on_io_thread(producer: &Producer, act: impl Fn() + Send + Sync + 'static)
     while !is_pending() {}
 }
 
-/// The producers of three clients. The calling thread is limited to one core, so they share one IO thread.
-fn pooled_producers(address: SocketAddr) -> Vec<Producer> {
-    peer::pin_to_current_core();
+fn producers_of_three_clients(address: SocketAddr) -> Vec<Producer> {
     (0..3).map(|_| Client::builder().address(address).connect().unwrap().producer()).collect()
 }
 
@@ -207,15 +205,15 @@ fn io_threads(producers: &[Producer]) -> HashSet<ThreadId> {
 }
 
 #[test]
-fn clients_share_one_io_thread_per_core() {
+fn each_client_has_its_own_io_thread() {
     let (_peer, address) = Peer::start();
-    assert_eq!(io_threads(&pooled_producers(address)).len(), 1);
+    assert_eq!(io_threads(&producers_of_three_clients(address)).len(), 3);
 }
 
 #[test]
 fn slow_callback_holds_up_no_other_client() {
     let (_peer, address) = Peer::start();
-    let mut others = pooled_producers(address);
+    let mut others = producers_of_three_clients(address);
     let slow = others.pop().unwrap();
     let (gate, (entered, has_entered)) = (Arc::new(Mutex::new(())), std::sync::mpsc::channel());
     let (shared, closed) = (Arc::clone(&gate), gate.lock().unwrap());
@@ -230,9 +228,9 @@ fn slow_callback_holds_up_no_other_client() {
 }
 
 #[test]
-fn code_inside_one_client_may_wait_for_another_client_of_the_same_thread() {
+fn code_inside_one_client_may_wait_for_another_client() {
     let (_peer, address) = Peer::start();
-    let mut others = pooled_producers(address);
+    let mut others = producers_of_three_clients(address);
     let (first, (sender, results)) = (others.pop().unwrap(), std::sync::mpsc::channel());
     run_on_io_thread(&first, move || {
         let is_delivered = |it: &Producer| it.send_all(&[record(0, "v")]).wait().is_ok();
@@ -244,7 +242,7 @@ fn code_inside_one_client_may_wait_for_another_client_of_the_same_thread() {
 #[test]
 fn code_inside_one_client_may_wait_for_records_that_were_sent_outside_of_it() {
     let (_peer, address) = Peer::start();
-    let first = pooled_producers(address).remove(0);
+    let first = producers_of_three_clients(address).remove(0);
     let linger = Duration::from_secs(3_600);
     let second = Client::builder().address(address).linger(linger).connect().unwrap().producer();
     let deliveries = Mutex::new(Some(second.send_all(&[record(0, "v")])));
@@ -261,9 +259,9 @@ fn code_inside_one_client_may_wait_for_records_that_were_sent_outside_of_it() {
 }
 
 #[test]
-fn panic_on_a_shared_thread_closes_only_its_own_client() {
+fn panic_on_an_io_thread_closes_only_its_own_client() {
     let (_peer, address) = Peer::start();
-    let mut others = pooled_producers(address);
+    let mut others = producers_of_three_clients(address);
     let (victim, (sender, has_run)) = (others.pop().unwrap(), std::sync::mpsc::channel());
     run_on_io_thread(&victim, move || {
         sender.send(()).unwrap();

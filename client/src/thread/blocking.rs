@@ -1,11 +1,11 @@
 //! Waits for a future of the client on a plain thread, which reads the sockets meanwhile if it can: see `poller`.
 
-use super::core::{Shared, thread_marker};
+use super::core::Shared;
+use super::mark::ThreadMark;
 use super::poller::Reader;
 use super::signal::Signal;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
@@ -15,9 +15,9 @@ const RESOLUTION: Duration = Duration::from_millis(1);
 /// The waker of a blocked thread.
 struct Blocked {
     woken: Signal<()>,
-    /// Marker of the thread while it has the sockets, else 0. The thread stores it before it locks `woken`, and a waker
-    /// loads it afterwards. So either the thread sees the signal, or the waker sees the marker.
-    reading_thread: AtomicUsize,
+    /// Marks the thread while it has the sockets. The thread sets it before it locks `woken`, and a waker reads it
+    /// afterwards. So either the thread sees the signal, or the waker sees the mark.
+    reading_thread: ThreadMark,
     socket_waker: Arc<mio::Waker>,
 }
 
@@ -31,10 +31,9 @@ impl Shared {
         until: Option<Instant>,
         future: impl Future<Output = R>,
     ) -> Option<R> {
-        self.leave_pool_if_nested();
         let blocked = Arc::new(Blocked {
             woken: Signal::default(),
-            reading_thread: AtomicUsize::new(0),
+            reading_thread: ThreadMark::default(),
             socket_waker: Arc::clone(&self.poller.waker),
         });
         let (waker, mut future) = (Waker::from(Arc::clone(&blocked)), pin!(future));
@@ -53,7 +52,7 @@ impl Shared {
 
 impl Blocked {
     fn read_until_woken(&self, shared: &Shared, reader: &mut Reader, until: Option<Instant>) {
-        self.reading_thread.store(thread_marker(), Ordering::Relaxed);
+        self.reading_thread.set_to_this_thread();
         let guard = StopOnPanic(shared);
         while !self.woken.is_set() && shared.poller.may_lend() {
             let left = socket_timeout(until);
@@ -64,7 +63,7 @@ impl Blocked {
             reader.handle_events(shared, |step, _| step.finish());
         }
         std::mem::forget(guard);
-        self.reading_thread.store(0, Ordering::Relaxed);
+        self.reading_thread.clear();
     }
 }
 
@@ -83,9 +82,9 @@ impl Drop for StopOnPanic<'_> {
 impl Wake for Blocked {
     fn wake(self: Arc<Self>) {
         self.woken.set(());
-        let reader = self.reading_thread.load(Ordering::Relaxed);
-        let reads_on_another_thread = reader != 0 && reader != thread_marker();
-        if reads_on_another_thread && let Err(error) = self.socket_waker.wake() {
+        if self.reading_thread.is_another_thread()
+            && let Err(error) = self.socket_waker.wake()
+        {
             tracing::error!(%error, "a thread that waits for the client cannot be woken");
         }
     }

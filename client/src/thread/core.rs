@@ -1,20 +1,50 @@
-//! The engine and its sockets, behind one lock. The thread that steps the engine also carries out its effects. So a
-//! sender's thread writes its batch to the socket itself, without a hop to the IO thread. Handles and waiting threads
-//! are notified after the lock is released. Callbacks run only on the IO thread.
+//! The engine and its sockets behind one lock, and the rules for the threads that share them.
+//!
+//! Each client has one *IO thread*, from `connect` until its last handle is dropped. All other threads are *callers*.
+//!
+//! | work | thread |
+//! | --- | --- |
+//! | step the engine, and write to the sockets | any thread, under the lock |
+//! | complete handles and futures | the thread that made the step, after it has released the lock |
+//! | read the sockets | the IO thread, or one blocked caller that has borrowed them; outside the lock |
+//! | fire timers, and start name lookups | the IO thread |
+//! | run delivery callbacks and the objective's callback | the IO thread, outside the lock |
+//! | block for a result | callers, outside the lock |
+//!
+//! # A step
+//!
+//! 1. [`Shared::step`] takes the lock and reads the clock.
+//! 2. The thread calls the engine, which appends effects.
+//! 3. [`Step::finish`] carries the effects out. So a sender writes its batch itself, without a hop to the IO thread.
+//! 4. It then releases the lock and delivers the results. If one of them has a callback, the IO thread delivers them.
+//!
+//! The IO thread ends its own steps with [`Step::collect_results`], and then delivers all results.
+//!
+//! # The loan of the sockets
+//!
+//! On Linux, a caller that blocks for a result reads the sockets itself, while the IO thread sleeps. The answer then wakes
+//! one thread instead of two. Further callers wait for a signal. Delivery callbacks, `spin` and `io_core` end all loans.
+//!
+//! # Calls from inside the client
+//!
+//! The application's code runs inside the client in two places, and may call the client from there:
+//!
+//! - A callback or a waker runs on the IO thread. It may send, but must not wait for a result that this thread delivers.
+//! - A `tracing` subscriber runs inside a step. Its thread holds the lock, and must not take it again.
+//!
+//! Read on in `io.rs` for the loop of the IO thread, `blocking.rs` for a blocked caller, and `poller.rs` for the reads.
 
 use super::cell::CellAllocator;
 use super::delivery::Token;
+use super::mark::ThreadMark;
 use super::notifications::{Notifications, PendingNotifications, Ticket};
 use super::poller::Poller;
-use super::pool::PoolSlot;
 use super::signal::Signal;
 use super::socket::Sockets;
 use super::standby::Standby;
 use crate::clock::Clock;
 use crate::engine::{Accepted, Effect, Effects, Engine, Event, LinkId, Monotonic, Now};
 use mio::net::TcpStream;
-use std::cell::Cell;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -26,17 +56,18 @@ const TIMER_SOON_NANOS: u64 = 400_000;
 #[derive(Debug)]
 pub(super) struct Shared {
     core: Mutex<Core>,
-    /// The thread that is stepping the engine, identified by the address of a thread-local; 0 if none. Detects
-    /// reentrant calls.
-    stepping_thread: AtomicUsize,
+    /// The thread that holds the lock for a step, if any. Detects calls from inside the engine.
+    stepping_thread: ThreadMark,
+    /// Set by the IO thread when it starts. Detects calls from callbacks.
+    pub io_thread: ThreadMark,
     /// Signaled when records leave the producer's memory budget.
     room: Condvar,
     pub poller: Poller,
-    pub pool_slot: PoolSlot,
     /// Set when the IO thread has closed the client and delivered its last results.
     pub stopped: Arc<Signal<()>>,
 }
 
+/// The state under the lock.
 #[derive(Debug)]
 pub(super) struct Core {
     pub engine: Engine<Token>,
@@ -50,6 +81,7 @@ pub(super) struct Core {
     pub io: IoState,
     /// Number of threads that wait for memory budget.
     waiting_for_room: usize,
+    /// The IO thread is to close the client, or has done so.
     pub is_stopping: bool,
 }
 
@@ -92,50 +124,19 @@ pub(super) struct Step<'a> {
 }
 
 /// Marks this thread as the one that steps the engine, until dropped.
-struct SteppingGuard<'a> {
-    holder: &'a AtomicUsize,
-    _inside: RoleGuard,
-}
+struct SteppingGuard<'a>(&'a ThreadMark);
 
 impl<'a> SteppingGuard<'a> {
     fn new(shared: &'a Shared) -> Self {
-        shared.stepping_thread.store(thread_marker(), Ordering::Relaxed);
-        Self { holder: &shared.stepping_thread, _inside: shared.enter() }
+        shared.stepping_thread.set_to_this_thread();
+        Self(&shared.stepping_thread)
     }
 }
 
 impl Drop for SteppingGuard<'_> {
     fn drop(&mut self) {
-        self.holder.store(0, Ordering::Relaxed);
+        self.0.clear();
     }
-}
-
-thread_local! {
-    static ROLE: Cell<Role> = const { Cell::new(Role { inside: 0, serving: 0 }) };
-}
-
-/// The work that the current thread does for clients. Each client is given by its address, and 0 is none.
-#[derive(Clone, Copy)]
-struct Role {
-    /// The client whose engine the thread steps, or whose turn in the pool it runs.
-    inside: usize,
-    /// The client whose IO thread this is at the moment.
-    serving: usize,
-}
-
-/// Restores the thread's previous role when dropped.
-pub(super) struct RoleGuard(Role);
-
-impl Drop for RoleGuard {
-    fn drop(&mut self) {
-        ROLE.set(self.0);
-    }
-}
-
-/// Identifies the current thread. Unique among living threads.
-pub(super) fn thread_marker() -> usize {
-    thread_local!(static HERE: u8 = const { 0 });
-    HERE.with(|own| std::ptr::from_ref(own).addr())
 }
 
 impl Shared {
@@ -154,31 +155,17 @@ impl Shared {
         };
         Self {
             core: Mutex::new(core),
-            stepping_thread: AtomicUsize::new(0),
+            stepping_thread: ThreadMark::default(),
+            io_thread: ThreadMark::default(),
             room: Condvar::new(),
             poller,
-            pool_slot: PoolSlot::default(),
             stopped: Arc::default(),
         }
     }
 
-    fn address(&self) -> usize {
-        std::ptr::from_ref(self).addr()
-    }
-
-    /// Marks this thread as working inside this client, until the result is dropped.
-    pub(super) fn enter(&self) -> RoleGuard {
-        RoleGuard(ROLE.replace(Role { inside: self.address(), ..ROLE.get() }))
-    }
-
-    /// Marks this thread as the client's IO thread, until the result is dropped.
-    pub(super) fn serve(&self) -> RoleGuard {
-        RoleGuard(ROLE.replace(Role { serving: self.address(), ..ROLE.get() }))
-    }
-
     /// Whether this is the IO thread. A callback runs on it and must not wait for its own client.
     pub(super) fn is_io_thread(&self) -> bool {
-        ROLE.get().serving == self.address()
+        self.io_thread.is_this_thread()
     }
 
     /// Whether this thread may wait for results.
@@ -186,18 +173,12 @@ impl Shared {
         !self.lock().is_stopping && !self.is_io_thread()
     }
 
-    /// Takes this client out of the pool if the call comes from inside another client: see `pool`.
-    pub(super) fn leave_pool_if_nested(&self) {
-        if ![0, self.address()].contains(&ROLE.get().inside) {
-            self.pool_slot.leave();
-        }
-    }
-
+    /// Takes the lock, for work that causes no effects.
     pub(super) fn lock(&self) -> MutexGuard<'_, Core> {
-        self.leave_pool_if_nested();
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Takes the lock for a call of the engine.
     pub(super) fn step(&self) -> Step<'_> {
         // Read under the lock, so that the time never goes back between two steps.
         let mut core = self.lock();
@@ -208,7 +189,7 @@ impl Shared {
     /// Whether this thread is stepping the engine already. That happens if a `tracing` subscriber, called from inside
     /// the engine, uses the client. It must not lock the engine again.
     pub(super) fn is_stepping_here(&self) -> bool {
-        self.stepping_thread.load(Ordering::Relaxed) == thread_marker()
+        self.stepping_thread.is_this_thread()
     }
 
     /// Marks the results with these tickets as delivered, and completes flushes that waited for them.
@@ -217,6 +198,7 @@ impl Shared {
         flushes.into_iter().for_each(|flush| flush.set(()));
     }
 
+    /// Wakes the IO thread.
     pub(super) fn wake(&self) {
         if let Err(error) = self.poller.wake_io_thread() {
             tracing::error!(%error, "the client's IO thread cannot be woken");
@@ -232,6 +214,7 @@ impl<'a> Step<'a> {
         let core = &mut *self.core;
         let (results, has_callback) = core.notifications.take();
         let mut must_wake = has_callback;
+        // The step may have set a timer that is earlier than the end of the IO thread's sleep.
         if core.io.is_asleep {
             let next = core.engine.next_wake();
             match &self.shared.poller.standby {
@@ -354,7 +337,7 @@ impl Core {
         let senders = &mut self.notifications.senders;
         if senders.len() == senders.capacity() {
             // Forgets canceled sends. The spare room keeps this rare.
-            senders.retain(|it| it.strong_count() > 0);
+            senders.retain(|sender| sender.strong_count() > 0);
             senders.reserve(senders.len());
         }
         senders.push(Arc::downgrade(&signal));

@@ -1,32 +1,28 @@
-//! The work of an IO thread for one client: waits for sockets and timers, reads, steps the engine and delivers results.
-//! Only the IO thread runs callbacks, so they run one at a time and in order. `pool` has the threads that clients share.
+//! The IO thread of a client: waits for sockets and timers, reads, steps the engine and delivers results.
+//! Only the IO thread runs callbacks, so they run one at a time and in order.
 
 use super::core::Shared;
 use super::delivery::{Outcome, Token};
 use super::notifications::{Answer, PendingNotifications};
 use super::signal::Signal;
-use super::standby::Selector;
 use crate::engine::Event;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub(super) const THREAD_NAME: &str = "corelog-io";
-
-/// One client on its IO thread. Dropping it closes the client, even in a panic, and wakes every waiting thread.
-pub(super) struct IoTask {
+/// State of the IO thread. Dropping it closes the client, even in a panic, and wakes every waiting thread.
+pub(super) struct IoThread {
     shared: Arc<Shared>,
-    mode: Mode,
     pending: PendingNotifications,
     /// Emptied token vectors, on their way back to the engine.
     used: Vec<Vec<Token>>,
-    /// Last, so that the task has released the client by then.
+    /// Last, so that the thread has released the client by then.
     _stopped: SetOnDrop,
 }
 
 struct SetOnDrop(Arc<Signal<()>>);
 
-/// The IO thread's next action for a client.
+/// The IO thread's next action.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Next {
     /// Goes on without sleeping.
@@ -36,43 +32,20 @@ enum Next {
     Stop,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Mode {
-    /// The thread may serve other clients too, so it runs no callbacks.
-    Pooled,
-    /// The client has a thread of its own.
-    Dedicated,
-    /// The client has ended, or its IO has failed. Its last results are delivered on the current thread.
-    Stopped,
-}
-
-impl IoTask {
-    fn new(shared: &Arc<Shared>, mode: Mode) -> Self {
-        Self {
-            shared: Arc::clone(shared),
-            mode,
-            pending: PendingNotifications::default(),
-            used: Vec::new(),
-            _stopped: SetOnDrop(Arc::clone(&shared.stopped)),
-        }
-    }
-
-    /// Serves a client on a thread of the pool. Outside Linux there is no pool, and the client gets its own thread.
-    pub(super) fn start_pooled(shared: &Arc<Shared>) -> io::Result<()> {
-        match &shared.poller.standby {
-            Some(standby) => shared.pool_slot.join(Self::new(shared, Mode::Pooled), standby),
-            None => Self::start_dedicated(shared, Duration::ZERO, None),
-        }
-    }
-
-    /// Serves a client on a new thread, pinned to `core` if one is given. `spin`: time to poll for work without sleeping.
-    pub(super) fn start_dedicated(
+impl IoThread {
+    /// Starts the thread, pinned to `core` if one is given. `spin`: time to poll for work without sleeping.
+    pub(super) fn start(
         shared: &Arc<Shared>,
         spin: Duration,
         core: Option<usize>,
     ) -> io::Result<()> {
-        let task = Self::new(shared, Mode::Dedicated);
-        let Some(core) = core else { return task.spawn(spin) };
+        let thread = Self {
+            shared: Arc::clone(shared),
+            pending: PendingNotifications::default(),
+            used: Vec::new(),
+            _stopped: SetOnDrop(Arc::clone(&shared.stopped)),
+        };
+        let Some(core) = core else { return thread.spawn(spin) };
         // A thread inherits the cores of its parent, and the caller's thread must keep its own.
         let parent = std::thread::Builder::new().spawn(move || {
             let named = |error: io::Error| {
@@ -81,34 +54,31 @@ impl IoTask {
                     format!("cannot pin the IO thread to core {core}: {error}"),
                 )
             };
-            pin(core).map_err(named).and_then(|()| task.spawn(spin))
+            pin(core).map_err(named).and_then(|()| thread.spawn(spin))
         })?;
         parent.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
     fn spawn(self, spin: Duration) -> io::Result<()> {
-        let mut selector = None;
-        if let Some(standby) = &self.shared.poller.standby {
-            standby.attach(selector.insert(Selector::new()?))?;
-        }
         std::thread::Builder::new()
-            .name(THREAD_NAME.into())
-            .spawn(move || self.run(spin, selector.as_deref()))
+            .name("corelog-io".into())
+            .spawn(move || self.run(spin))
             .map(drop)
     }
 
-    /// The loop of a dedicated thread. Without a selector, the thread sleeps on the sockets.
-    fn run(mut self, spin: Duration, selector: Option<&Selector>) {
-        let _serving = self.shared.serve();
+    fn run(mut self, spin: Duration) {
+        self.shared.io_thread.set_to_this_thread();
         let mut busy_until = Instant::now();
         loop {
             let next = self.prepare(!spin.is_zero() && Instant::now() < busy_until);
             self.deliver();
             let mut timeout = Some(Duration::ZERO);
-            match (next, selector) {
+            match (next, &self.shared.poller.standby) {
                 (Next::Stop, _) => return,
                 (Next::Continue, _) => {}
-                (Next::Sleep(_), Some(selector)) => selector.sleep(drop),
+                // `prepare` has set the timer of the standby.
+                (Next::Sleep(_), Some(standby)) => standby.sleep(),
+                // Without a standby, the thread sleeps on the sockets.
                 (Next::Sleep(time), None) => timeout = time,
             }
             match self.poll(timeout) {
@@ -118,39 +88,6 @@ impl IoTask {
                 false => std::thread::yield_now(),
             }
             self.deliver();
-        }
-    }
-
-    /// Handles the client's events on a thread of the pool.
-    pub(super) fn run_turn(&mut self) {
-        let _serving = self.shared.serve();
-        let _inside = self.shared.enter();
-        self.poll(Some(Duration::ZERO));
-        self.deliver();
-        match self.prepare(false) {
-            Next::Continue => {
-                self.deliver();
-                // The other clients of the thread go first.
-                self.shared.wake();
-            }
-            Next::Sleep(_) => {}
-            Next::Stop => self.mode = Mode::Stopped,
-        }
-    }
-
-    pub(super) fn stays_in_pool(&self) -> bool {
-        self.mode == Mode::Pooled && !self.shared.pool_slot.needs_own_thread()
-    }
-
-    /// Moves the client to a thread of its own if it needs one, and otherwise closes it. A client that has stopped moves
-    /// too, since closing it may run callbacks.
-    pub(super) fn leave_pool(mut self) {
-        if self.shared.pool_slot.needs_own_thread() {
-            self.mode = Mode::Dedicated;
-            self.shared.poller.standby.iter().for_each(|it| it.detach());
-            if let Err(error) = self.spawn(Duration::ZERO) {
-                tracing::error!(%error, "cannot start an IO thread: the client stops");
-            }
         }
     }
 
@@ -189,7 +126,7 @@ impl IoTask {
 
     /// Waits for the sockets for at most `timeout`, then handles their events. Returns whether there were any.
     fn poll(&mut self, timeout: Option<Duration>) -> bool {
-        let Self { shared, mode, pending, used, .. } = self;
+        let Self { shared, pending, used, .. } = self;
         let Some(mut reader) = shared.poller.reader() else { return false };
         let has_events = match reader.wait(timeout) {
             Ok(has_events) => has_events,
@@ -206,27 +143,18 @@ impl IoTask {
             drop(step);
             // The last results wait until the sockets are free, so that a thread that they wake can borrow them.
             if has_next {
-                deliver(shared, *mode, pending, used);
+                deliver(shared, pending, used);
             }
         });
         has_events
     }
 
     fn deliver(&mut self) {
-        deliver(&self.shared, self.mode, &mut self.pending, &mut self.used);
+        deliver(&self.shared, &mut self.pending, &mut self.used);
     }
 }
 
-fn deliver(
-    shared: &Shared,
-    mode: Mode,
-    pending: &mut PendingNotifications,
-    used: &mut Vec<Vec<Token>>,
-) {
-    // The client may have got a callback during this turn. Its results then wait for its own thread.
-    if mode == Mode::Pooled && shared.pool_slot.needs_own_thread() {
-        return;
-    }
+fn deliver(shared: &Shared, pending: &mut PendingNotifications, used: &mut Vec<Vec<Token>>) {
     pending.answers.drain(..).for_each(Answer::send);
     used.extend(pending.outcomes.drain(..).map(Outcome::report));
     pending.flushes.drain(..).for_each(|flush| flush.set(()));
@@ -235,12 +163,8 @@ fn deliver(
     }
 }
 
-impl Drop for IoTask {
+impl Drop for IoThread {
     fn drop(&mut self) {
-        let _serving = self.shared.serve();
-        let _inside = self.shared.enter();
-        self.shared.poller.standby.iter().for_each(|it| it.detach());
-        self.mode = Mode::Stopped;
         let mut step = self.shared.step();
         let (now, core) = (step.now, &mut *step.core);
         core.is_stopping = true;

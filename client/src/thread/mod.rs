@@ -15,9 +15,9 @@ mod group;
 mod group_admin;
 mod io;
 mod lookup;
+mod mark;
 mod notifications;
 mod poller;
-mod pool;
 mod producer;
 mod queue_admin;
 mod signal;
@@ -56,6 +56,9 @@ use std::time::{Duration, Instant};
 /// A client of a cluster. Cheap to clone. When the last clone, producer, consumer or admin is dropped, it waits up to 3
 /// s for records in flight, fails the rest, and closes its connections. To wait without that limit, call
 /// [flush](Producer::flush) first.
+///
+/// Create **one client per process**, and clone it for threads and tasks. Each client has its own IO thread, connections
+/// and batches, so many clients are slower than one that is shared. A child of `fork` must create its own client.
 ///
 /// ```no_run
 /// use corelog::{Client, Record};
@@ -398,7 +401,6 @@ impl Builder {
         let Self { config, spin, io_core, listener, .. } = self;
         let delivery_max = Duration::from_nanos(config.producer.delivery_nanos_max);
         let may_lend = spin.is_zero() && io_core.is_none();
-        let is_pooled = may_lend && listener.is_none();
         let poller = poller::Poller::new(may_lend)?;
         let engine = Engine::new(config, crate::seed::fresh());
         let shared = Arc::new(Shared::new(engine, poller));
@@ -407,10 +409,7 @@ impl Builder {
             lookup::report(&shared, &name, Ok(vec![address]));
             shared.lock().engine.prefer_address(address);
         }
-        match is_pooled {
-            true => io::IoTask::start_pooled(&shared)?,
-            false => io::IoTask::start_dedicated(&shared, spin, io_core)?,
-        }
+        io::IoThread::start(&shared, spin, io_core)?;
         Ok(Client { inner: Arc::new(Inner { shared, delivery_max, is_async: false.into() }) })
     }
 }

@@ -24,7 +24,7 @@ pub(super) struct Poller {
     pub registry: Arc<Registry>,
     /// Ends a [`Reader::wait`].
     pub waker: Arc<Waker>,
-    /// Wakes the IO thread for this client. None outside Linux.
+    /// The place where the IO thread sleeps. None outside Linux.
     pub standby: Option<Standby>,
     /// False once all reads belong on the IO thread.
     may_lend: AtomicBool,

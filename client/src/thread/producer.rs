@@ -128,7 +128,6 @@ impl Producer {
     ) -> CallbackProducer {
         // Slow callbacks must slow down the reads, or their results would pile up without limit.
         self.inner.shared.poller.stop_lending();
-        self.inner.shared.pool_slot.leave();
         CallbackProducer { producer: self.clone(), callback: Arc::new(callback) }
     }
 

@@ -207,11 +207,3 @@ fn topic() -> TopicInfo {
         replica_places: Vec::new(),
     }
 }
-
-/// Makes all clients that this thread creates afterwards share one IO thread.
-#[allow(dead_code, reason = "not every test program uses the pool")]
-pub fn pin_to_current_core() {
-    let mut cores = rustix::thread::CpuSet::new();
-    cores.set(rustix::thread::sched_getcpu());
-    rustix::thread::sched_setaffinity(None, &cores).unwrap();
-}
