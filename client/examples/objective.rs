@@ -17,7 +17,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::builder()
         .address(&address)
         .objective(goal)
-        // Report it when the objective cannot be met.
+        // Called when the objective is missed, and when it is met again.
         .on_objective(|report| eprintln!("{:?}: p99 {:?}", report.state, report.p99))
         .connect()?;
     let producer = client.producer();

@@ -422,7 +422,7 @@ fn fetch_ahead_stays_within_its_budget() {
 }
 
 #[test]
-fn latency_objective_is_reported_as_met_or_infeasible() {
+fn latency_objective_is_reported_as_met_or_missed() {
     let Some(host) = Host::start(1) else { return };
     let (told, tellings) = std::sync::mpsc::channel();
     let send = |client: &Client| {
@@ -451,7 +451,7 @@ fn latency_objective_is_reported_as_met_or_infeasible() {
             break report;
         }
     };
-    assert_eq!((report.state, report.goal), (ObjectiveState::Infeasible, goal));
+    assert_eq!((report.state, report.goal), (ObjectiveState::Missed, goal));
     assert!(report.p99 > goal);
     assert!(host.client().objective().is_none(), "who states none has none");
 }

@@ -330,8 +330,7 @@ pub struct Produce {
     /// Compression of record batches: none, gzip, snappy, lz4 or zstd.
     #[arg(long, default_value_t = Compression::None, value_name = "CODEC")]
     pub compression: Compression,
-    /// Latency goal for 99 of 100 records, as in 5ms. The client adapts linger and batch size, and reports on stderr if
-    /// the goal cannot be met.
+    /// Latency goal for 99 of 100 records, as in 5ms. A miss is reported on stderr.
     #[arg(long, value_name = "TIME", value_parser = objective)]
     pub objective: Option<Duration>,
     /// Print the partition and offset of each line.

@@ -75,7 +75,7 @@ fn settings(context: &Context, command: &Produce, builder: Builder) -> Builder {
     };
     let Some(goal) = command.objective else { return builder };
     builder.objective(goal).on_objective(|report| match report.state {
-        ObjectiveState::Infeasible => eprintln!(
+        ObjectiveState::Missed => eprintln!(
             "corelog: latency objective missed: p99 is {:?} at {} records per second, the goal is {:?}",
             report.p99, report.records_per_second, report.goal
         ),

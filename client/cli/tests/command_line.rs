@@ -155,7 +155,7 @@ fn compressed_records_are_consumed_like_uncompressed_ones() {
         all += &lines(codec);
     }
     assert_eq!(host.ok(&["consume", "t"], ""), all);
-    // An infeasible latency goal is reported, and the records are stored all the same.
+    // A missed latency goal is reported, and the records are stored all the same.
     let many = lines("x").repeat(40);
     let ran = host.feed(&["produce", "t", "--objective", "1ns"], many.as_bytes());
     assert_eq!(ran.code, Some(0), "{}", ran.stderr);

@@ -17,14 +17,13 @@ pub(super) struct Batch<T> {
     pub tokens: Vec<T>,
     pub record_count: u32,
     pub body: Body,
-    pub filling: Filling,
+    /// The batch takes no more records: it is full, was flushed, or the next record is of another kind.
+    pub is_closed: bool,
     /// Bytes counted in the memory budget.
     pub bytes: usize,
     pub linger_until: Monotonic,
     /// End of the wait for the answers to earlier batches.
     pub gather_until: Monotonic,
-    /// Time of the last send.
-    pub sent_at: Monotonic,
     pub deadline: Monotonic,
     pub state: BatchState,
     /// Error of the last refused attempt.
@@ -53,16 +52,6 @@ pub(super) enum Body {
     Built(Arc<Vec<u8>>),
 }
 
-/// Whether a batch takes more records.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Filling {
-    Open,
-    /// Closed early: by a flush, or by a record of another kind.
-    Closed,
-    /// Closed because the next record did not fit.
-    Full,
-}
-
 /// State of a batch. `Waiting` is the only state outside `in_flight`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum BatchState {
@@ -82,14 +71,12 @@ pub(super) enum BatchState {
 
 impl<T> Batch<T> {
     pub(super) fn is_open(&self) -> bool {
-        self.filling == Filling::Open
+        !self.is_closed
     }
 
     /// Takes no more records.
     pub(super) fn close(&mut self) {
-        if self.is_open() {
-            self.filling = Filling::Closed;
-        }
+        self.is_closed = true;
     }
 
     /// `is_behind`: an earlier batch of the partition is unanswered.

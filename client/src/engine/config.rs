@@ -51,11 +51,10 @@ pub struct ProducerConfig {
     pub linger_nanos: u64,
     /// Maximum time that a batch below 64 KiB gathers records while an earlier batch of its partition is unanswered, ns.
     /// So batches grow with the load, and a lone record never waits: Nagle's algorithm (RFC 896) with a time limit.
-    /// Default 1 ms, and at most a quarter of the objective. 0: a batch leaves as soon as the window has room.
+    /// Default 1 ms. 0: a batch leaves as soon as the window has room.
     pub gather_nanos: u64,
-    /// Latency objective, ns: 99 of 100 records are to be delivered within this time. Replaces `linger_nanos`: linger
-    /// and batch size are then derived from measurements, see [`ObjectiveReport`](super::ObjectiveReport). At least 1.
-    /// Default none.
+    /// Latency objective, ns: 99 of 100 records are to be delivered within this time. The engine reports whether that is
+    /// so, and changes no setting: see [`ObjectiveReport`](super::ObjectiveReport). At least 1. Default none.
     pub objective_nanos: Option<u64>,
     /// Maximum bytes of a batch. Default 256 KiB. A single larger record travels alone.
     pub batch_bytes_max: usize,

@@ -77,7 +77,7 @@ pub enum Effect<T> {
     Flushed { flush: FlushId },
     /// An admin request has ended.
     Answered { request: RequestId, answer: Result<AdminReply, Error> },
-    /// The producer's latency objective has become infeasible, or is met again.
+    /// The producer's latency objective is now missed, or met again.
     Objective(ObjectiveReport),
     /// [`Engine::take`](super::Engine::take) has something for this consumer again.
     Readable { consumer: ConsumerId },

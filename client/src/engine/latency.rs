@@ -1,26 +1,17 @@
-//! Connects the producer with its latency objective: feeds it measurements, and applies the settings that it chooses.
+//! Connects the producer with its latency objective: feeds it measurements, and reports when its state changes.
 
 use super::context::Context;
 use super::deadlines::Due;
-use super::objective::Sample;
 use super::produce::Producer;
 use super::time::Monotonic;
-use super::{Effect, Effects, ObjectiveState};
+use super::{Effect, Effects, ObjectiveReport, ObjectiveState};
 use std::collections::VecDeque;
 
 impl<T> Producer<T> {
     /// Records the latency of a delivered batch.
-    pub(super) fn note_latency(
-        &mut self,
-        cx: &Context,
-        records: u64,
-        deadline: Monotonic,
-        sent_at: Monotonic,
-        is_full: bool,
-    ) {
+    pub(super) fn note_latency(&mut self, cx: &Context, records: u64, deadline: Monotonic) {
         if let Some(objective) = &mut self.objective {
-            let (age, service) = (age(cx, deadline), cx.now.since(sent_at));
-            objective.on_delivered(Sample { records, age, service, is_full });
+            objective.on_delivered(records, age(cx, deadline));
         }
     }
 
@@ -44,28 +35,22 @@ impl<T> Producer<T> {
         }
         let oldest = self.oldest_age(cx);
         let Some(objective) = &mut self.objective else { return };
-        let before = objective.linger();
-        let is_changed = objective.evaluate(cx.now, oldest);
-        let (linger, report) = (objective.linger(), objective.report());
-        if linger < before {
-            // Batches that linger already must not linger longer than new ones.
-            let latest = cx.now.after(linger);
-            for (at, ..) in &mut self.lingering {
-                *at = (*at).min(latest);
-            }
+        if !objective.evaluate(cx.now, oldest) {
+            return;
         }
-        if is_changed {
-            match report.state {
-                ObjectiveState::Infeasible => tracing::warn!(
-                    goal = ?report.goal, p99 = ?report.p99, rate = report.records_per_second,
-                    "the latency objective cannot be met at this load"
-                ),
-                _ => {
-                    tracing::info!(goal = ?report.goal, p99 = ?report.p99, "the latency objective is met again")
-                }
-            }
-            effects.push(Effect::Objective(report));
+        let report = objective.report();
+        let ObjectiveReport { state, goal, p99, records_per_second } = report;
+        if state == ObjectiveState::Missed {
+            tracing::warn!(
+                ?goal,
+                ?p99,
+                rate = records_per_second,
+                "the latency objective is missed"
+            );
+        } else {
+            tracing::info!(?goal, ?p99, "the latency objective is met again");
         }
+        effects.push(Effect::Objective(report));
     }
 }
 

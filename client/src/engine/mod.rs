@@ -444,8 +444,7 @@ impl<T> Engine<T> {
         &self.context.counters
     }
 
-    /// Measured latency of sends, and the linger and batch size chosen for it. `None`: the producer has no latency
-    /// objective.
+    /// Measured latency of sends, and whether it meets the objective. `None`: the producer has no latency objective.
     #[must_use]
     pub fn objective(&self) -> Option<ObjectiveReport> {
         self.producer.objective.as_ref().map(Objective::report)

@@ -1,7 +1,7 @@
 //! Outcomes of sent batches: acknowledged, refused, connection lost, deadline passed. Each record ends in exactly one
 //! effect, `Delivered` or `Failed`.
 
-use super::batch::{Batch, BatchState, Filling};
+use super::batch::{Batch, BatchState};
 use super::context::{Context, RETRY_NANOS};
 use super::produce::Producer;
 use super::request_table::ProduceRequest;
@@ -323,7 +323,7 @@ impl<T> Producer<T> {
             // The failure was reported at the deadline.
             return;
         }
-        let Batch { tokens, kind, deadline, sent_at, filling, .. } = batch;
+        let Batch { tokens, kind, deadline, .. } = batch;
         let acked = match outcome {
             Ok(acked) => acked,
             // An earlier attempt without an answer may have been appended, whatever the error of this attempt.
@@ -333,7 +333,7 @@ impl<T> Producer<T> {
             Err(error) => return self.fail(cx, at, tokens, kind.flush, error, effects),
         };
         let records = tokens.len() as u64;
-        self.note_latency(cx, records, deadline, sent_at, filling == Filling::Full);
+        self.note_latency(cx, records, deadline);
         cx.counters.records_delivered += records;
         let ack = acked.map(|acked| acked.ack);
         let leader = acked.map(|acked| {

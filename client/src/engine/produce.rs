@@ -1,7 +1,7 @@
 //! Sending records: acceptance, partitioning, batching, and the produce request. `outcomes.rs` handles the answers to
 //! sent batches, `pending.rs` the records of topics without metadata.
 
-use super::batch::{Batch, BatchKind, BatchState, Body, Filling};
+use super::batch::{Batch, BatchKind, BatchState, Body};
 use super::context::{Context, Retry};
 use super::deadlines::{Deadlines, Due};
 use super::flushes::Flushes;
@@ -41,8 +41,7 @@ pub(super) struct Producer<T> {
     /// Bytes counted against `memory_bytes_max`.
     pub memory_used: usize,
     next_batch: u64,
-    /// End of linger, partition and batch id, in the order of time, because all batches linger equally long. When the
-    /// objective shortens the linger, all entries are brought forward.
+    /// End of linger, partition and batch id, in the order of time, because all batches linger equally long.
     pub lingering: VecDeque<(Monotonic, usize, u64)>,
     pub deadlines: Deadlines,
     pub flushes: Flushes,
@@ -82,7 +81,7 @@ impl<T> Producer<T> {
             flushes: Flushes::default(),
             pool: BatchPool::new(batch_bytes_max),
             codec: Codec::default(),
-            objective: objective_nanos.map(|goal| Objective::new(goal, batch_bytes_max)),
+            objective: objective_nanos.map(Objective::new),
         }
     }
 
@@ -210,11 +209,7 @@ impl<T> Producer<T> {
             // new batch.
             let age_max = cx.config.producer.delivery_nanos_max / 8;
             let is_alike = deadline.since(batch.deadline) <= age_max && batch.kind == kind;
-            // The latency objective may want smaller batches than the configured maximum.
-            let objective = self.objective.as_ref();
-            let has_room =
-                objective.is_none_or(|it| before + record_bytes_max(record) <= it.batch_bytes());
-            if is_alike && has_room && builder.batch.push(record).is_ok() {
+            if is_alike && builder.batch.push(record).is_ok() {
                 let added = builder.batch.len_bytes() - before + size_of::<T>();
                 batch.bytes += added;
                 batch.tokens.push(token);
@@ -222,7 +217,7 @@ impl<T> Producer<T> {
                 self.memory_used += added;
                 return Ok(Appended::ToOpenBatch);
             }
-            batch.filling = if is_alike { Filling::Full } else { Filling::Closed };
+            batch.close();
         }
         match self.builder_with(record) {
             Ok(builder) => {
@@ -265,13 +260,9 @@ impl<T> Producer<T> {
         let id = self.next_batch;
         // Leaves an id for each record, in case the batch must be split.
         self.next_batch += u64::from(RECORDS_PER_BATCH);
-        let linger_nanos = match &self.objective {
-            Some(objective) => objective.linger(),
-            None => cx.config.producer.linger_nanos,
-        };
+        let ProducerConfig { linger_nanos, gather_nanos, .. } = cx.config.producer;
         let linger_until = cx.now.after(linger_nanos);
-        let ProducerConfig { gather_nanos, objective_nanos, .. } = cx.config.producer;
-        let gather_until = cx.now.after(gather_nanos.min(objective_nanos.unwrap_or(u64::MAX) / 4));
+        let gather_until = cx.now.after(gather_nanos);
         if gather_until > linger_until && !self.queues[at].is_empty() {
             cx.retries.insert((gather_until, Retry::Partition(at)));
         }
@@ -285,11 +276,10 @@ impl<T> Producer<T> {
             tokens,
             record_count: 1,
             body: Body::Open(builder),
-            filling: Filling::Open,
+            is_closed: false,
             bytes,
             linger_until,
             gather_until,
-            sent_at: cx.now,
             deadline,
             state: BatchState::Waiting,
             refusal: None,
@@ -459,7 +449,6 @@ impl<T> Producer<T> {
         cx.counters.batches_retried += u64::from(batch.refusal.is_some());
         cx.counters.bytes_sent += frame_bytes as u64;
         batch.state = BatchState::Sent { end };
-        batch.sent_at = cx.now;
         queue.in_flight.push_back(batch);
         effects.push(Effect::Send { link: link.id, bytes });
     }

@@ -1,7 +1,7 @@
 //! Splits a batch that is too large for its leader. It was filled before the client knew the limit of that broker.
 
 use super::Effects;
-use super::batch::{Batch, BatchState, Body, Filling};
+use super::batch::{Batch, BatchState, Body};
 use super::context::Context;
 use super::deadlines::Due;
 use super::pool::{Builder, RECORDS_PER_BATCH};
@@ -41,7 +41,7 @@ impl<T> Producer<T> {
                 bytes,
                 record_count: builder.batch.record_count(),
                 body: Body::Open(builder),
-                filling: Filling::Full,
+                is_closed: true,
                 state: BatchState::Waiting,
                 refusal: None,
                 sequence: None,

@@ -75,12 +75,6 @@ impl<T> Producer<T> {
             }
             self.lingering.pop_front();
             if !is_gone {
-                if let Some(last) = self.queues[partition].waiting.back_mut()
-                    && last.id == batch
-                {
-                    // The objective may have brought this time forward.
-                    last.linger_until = last.linger_until.min(at);
-                }
                 self.wake_queue(cx, partition);
             }
         }

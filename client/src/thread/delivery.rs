@@ -124,7 +124,7 @@ pub(super) enum Outcome {
     Objective(ObjectiveReport, Listener),
 }
 
-/// Callback for the objective becoming infeasible or feasible.
+/// Callback for an objective that is missed, or met again.
 #[derive(Clone)]
 pub(super) struct Listener(pub Arc<dyn Fn(&ObjectiveReport) + Send + Sync>);
 

@@ -143,7 +143,7 @@ impl Client {
         Admin::new(Arc::clone(&self.inner))
     }
 
-    /// Measured latency and current settings of the latency [objective](Builder::objective). None: no objective is set.
+    /// Measured latency, and whether it meets the [objective](Builder::objective). None: no objective is set.
     #[must_use]
     pub fn objective(&self) -> Option<ObjectiveReport> {
         self.inner.shared.lock().engine.objective()
@@ -273,9 +273,8 @@ impl Builder {
         self
     }
 
-    /// Latency objective: 99 of 100 records are to be delivered within this time. Replaces [`linger`](Self::linger):
-    /// linger and batch size are derived from measurements. [`Client::objective`] returns the current state, and
-    /// [`on_objective`](Self::on_objective) is called when the objective cannot be met.
+    /// Latency objective: 99 of 100 records are to be delivered within this time. The client measures that, and changes
+    /// no setting. [`Client::objective`] returns the figures, and [`on_objective`](Self::on_objective) reports a miss.
     ///
     /// # Panics
     /// [`connect`](Self::connect) does, if it is zero.
@@ -285,8 +284,8 @@ impl Builder {
         self
     }
 
-    /// Sets a callback for the times when the objective becomes infeasible at the current load, and when it is met
-    /// again. It runs on the client's IO thread, so it must be quick.
+    /// Sets a callback for the times when the objective is missed, and when it is met again.
+    /// It runs on the client's IO thread, so it must be quick.
     #[must_use]
     pub fn on_objective(
         mut self,
