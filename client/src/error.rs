@@ -6,22 +6,27 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::compression::PackFault;
 use corelog_protocol::ids::{LaneId, Offset};
 use corelog_protocol::message::FailedPrecondition;
-use std::fmt;
 use std::sync::Arc;
 
 /// An error of the client, or a refusal by the broker.
 ///
 /// Each error answers the two questions that matter to a caller. Is it certain that nothing happened
 /// ([`is_definite`](Error::is_definite))? May the same call succeed later ([`may_retry`](Error::may_retry))?
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum Error {
     /// The memory budget is used up. Try again after some deliveries have completed.
+    #[error("the producer's memory budget is used up: wait for deliveries")]
     Full,
     /// The record can never be sent: too large, or a field out of bounds.
+    #[error("the record cannot be sent: {0}")]
     InvalidRecord(&'static str),
     /// The record exceeds a limit of the broker.
+    #[error(
+        "the record is too large: it takes {bytes} bytes and the broker accepts {bytes_max}; see its setting \
+         `network.frame_bytes_max`, and `log.segment_bytes` if that is smaller"
+    )]
     RecordTooLarge {
         /// Size of a batch with this record alone, after compression.
         bytes: usize,
@@ -29,36 +34,56 @@ pub enum Error {
         bytes_max: usize,
     },
     /// The caller has passed an invalid name or number.
+    #[error("{0}")]
     InvalidArgument(&'static str),
     /// No topic has this name.
+    #[error("topic {0:?} does not exist")]
     UnknownTopic(Arc<str>),
     /// The topic has fewer partitions.
+    #[error("topic {topic:?} has no partition {partition}")]
     UnknownPartition { topic: Arc<str>, partition: u32 },
     /// The member of a group does not own this partition, or no longer.
+    #[error("partition {partition} of topic {topic:?} is not assigned to this member")]
     NotAssigned { topic: Arc<str>, partition: u32 },
     /// The answer to a job changed nothing: its lease had expired, was answered before, or ended with a change of leaders.
+    #[error(
+        "the lease on offset {offset} in partition {partition} of topic {topic:?} has ended: the job is finished, or will be delivered again"
+    )]
     LeaseEnded { topic: Arc<str>, partition: u32, offset: Offset },
     /// The topic was deleted and recreated while it was read, so the position belongs to the old topic. Seek to
     /// continue.
+    #[error("topic {0:?} was deleted and recreated: its old offsets are invalid, seek to continue")]
     TopicRecreated(Arc<str>),
     /// The deadline passed. `sent`: the request had been sent, so it may still be executed.
+    #[error("the deadline passed {}", match sent {
+        true => "without an answer; the outcome is unknown",
+        false => "before the request was sent",
+    })]
     DeadlineExceeded { sent: bool },
     /// The connection was lost after the request had been sent and before its answer.
+    #[error("the connection was lost before the answer; the outcome is unknown")]
     ConnectionLost,
     /// No broker could be reached within the deadline. A consumer keeps trying, and continues by itself.
+    #[error("{0}")]
     Unreachable(Unreachable),
     /// The broker answered with an error.
+    #[error("the broker refused: {}: {}", .0.code, .0.message)]
     Refused(Refusal),
     /// A precondition of the operation is not met. Nothing was changed.
+    #[error("{0}")]
     FailedPrecondition(FailedPrecondition),
     /// No sequence of operations achieves the goal. This call changed nothing, though earlier steps of the plan may
     /// have been executed.
+    #[error("{0}")]
     NoPlan(NoPlan),
     /// The operation has begun but did not finish in time. `lanes` are unfinished. It may still finish.
+    #[error("the operation has begun, but did not finish in time{}", unfinished_lanes(.lanes))]
     Unfinished { lanes: Vec<LaneId> },
     /// The broker violated the protocol. The connection was closed.
+    #[error("the broker violated the protocol: {0}")]
     Protocol(&'static str),
     /// The position is outside the offsets of the partition.
+    #[error("offset {offset} is out of range: the partition has {log_start}..{committed_end}")]
     OffsetOutOfRange {
         /// The requested offset.
         offset: Offset,
@@ -68,15 +93,20 @@ pub enum Error {
         committed_end: Offset,
     },
     /// The broker's copy of this range (end excluded) is corrupt. Reads may continue at `end`.
+    #[error("offsets {first}..{end} are corrupt on the broker")]
     RangeCorrupt { first: Offset, end: Offset },
     /// A fetched entry has a wrong checksum or an invalid structure.
+    #[error("the entry at offset {expected} is corrupt: {reason}")]
     CorruptEntry { expected: Offset, reason: &'static str },
     /// A fetched batch has the right checksum, but cannot be decompressed: its producer built it that way. Reads may
     /// continue at `end`.
+    #[error("the batch with offsets {first}..{end} cannot be decompressed: {fault}")]
     Unpack { first: Offset, end: Offset, fault: PackFault },
     /// A fetched entry repeats offsets that were read before. Gaps are no error: compaction leaves them.
+    #[error("the fetched data repeats offsets: expected offset {expected}, found {found}")]
     NotDense { expected: Offset, found: Offset },
     /// The client is closed.
+    #[error("the client is closed")]
     Closed,
 }
 
@@ -134,87 +164,11 @@ impl Error {
     }
 }
 
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Full => {
-                f.write_str("the producer's memory budget is used up: wait for deliveries")
-            }
-            Self::InvalidRecord(why) => write!(f, "the record cannot be sent: {why}"),
-            Self::RecordTooLarge { bytes, bytes_max } => write!(
-                f,
-                "the record is too large: it takes {bytes} bytes and the broker accepts {bytes_max}; see its setting \
-                 `network.frame_bytes_max`, and `log.segment_bytes` if that is smaller"
-            ),
-            Self::InvalidArgument(why) => f.write_str(why),
-            Self::UnknownTopic(topic) => write!(f, "topic {topic:?} does not exist"),
-            Self::UnknownPartition { topic, partition } => {
-                write!(f, "topic {topic:?} has no partition {partition}")
-            }
-            Self::NotAssigned { topic, partition } => {
-                write!(f, "partition {partition} of topic {topic:?} is not assigned to this member")
-            }
-            Self::LeaseEnded { topic, partition, offset } => write!(
-                f,
-                "the lease on offset {offset} in partition {partition} of topic {topic:?} has ended: the job is finished, or will be delivered again"
-            ),
-            Self::TopicRecreated(topic) => {
-                write!(
-                    f,
-                    "topic {topic:?} was deleted and recreated: its old offsets are invalid, seek to continue"
-                )
-            }
-            Self::DeadlineExceeded { sent: false } => {
-                f.write_str("the deadline passed before the request was sent")
-            }
-            Self::DeadlineExceeded { sent: true } => {
-                f.write_str("the deadline passed without an answer; the outcome is unknown")
-            }
-            Self::ConnectionLost => {
-                f.write_str("the connection was lost before the answer; the outcome is unknown")
-            }
-            Self::Unreachable(tried) => write!(f, "{tried}"),
-            Self::Refused(refusal) => {
-                write!(f, "the broker refused: {}: {}", refusal.code, refusal.message)
-            }
-            Self::FailedPrecondition(reason) => write!(f, "{reason}"),
-            Self::NoPlan(why) => write!(f, "{why}"),
-            Self::Unfinished { lanes } if lanes.is_empty() => {
-                f.write_str("the operation has begun, but did not finish in time")
-            }
-            Self::Unfinished { lanes } => {
-                let lanes: Vec<String> = lanes.iter().map(ToString::to_string).collect();
-                let lanes = lanes.join(", ");
-                write!(
-                    f,
-                    "the operation has begun, but did not finish in time; unfinished lanes: {lanes}"
-                )
-            }
-            Self::Protocol(what) => write!(f, "the broker violated the protocol: {what}"),
-            Self::OffsetOutOfRange { offset, log_start, committed_end } => {
-                write!(
-                    f,
-                    "offset {offset} is out of range: the partition has {log_start}..{committed_end}"
-                )
-            }
-            Self::RangeCorrupt { first, end } => {
-                write!(f, "offsets {first}..{end} are corrupt on the broker")
-            }
-            Self::CorruptEntry { expected, reason } => {
-                write!(f, "the entry at offset {expected} is corrupt: {reason}")
-            }
-            Self::Unpack { first, end, fault } => {
-                write!(f, "the batch with offsets {first}..{end} cannot be decompressed: {fault}")
-            }
-            Self::NotDense { expected, found } => {
-                write!(
-                    f,
-                    "the fetched data repeats offsets: expected offset {expected}, found {found}"
-                )
-            }
-            Self::Closed => f.write_str("the client is closed"),
-        }
+/// The end of the text of [`Error::Unfinished`].
+fn unfinished_lanes(lanes: &[LaneId]) -> String {
+    if lanes.is_empty() {
+        return String::new();
     }
+    let lanes: Vec<String> = lanes.iter().map(ToString::to_string).collect();
+    format!("; unfinished lanes: {}", lanes.join(", "))
 }
-
-impl std::error::Error for Error {}
