@@ -83,18 +83,36 @@ impl<T> Queue<T> {
     /// Whether the next batch may be sent, as far as this partition is concerned. The connection has a window of its
     /// own.
     pub(super) fn may_send(&self, partition: &Partition, now: Monotonic, window: usize) -> bool {
-        let window = if self.one_at_a_time { 1 } else { window };
+        let Some(next) = self.waiting.front() else { return false };
+        self.is_due(next, now)
+            && self.has_route(partition)
+            && self.has_room_in_window(window)
+            && !self.awaits_retry(now)
+            && self.keeps_order(next)
+    }
+
+    /// Whether the next batch has finished lingering and gathering, or another batch waits behind it.
+    fn is_due(&self, next: &Batch<T>, now: Monotonic) -> bool {
         let is_behind = !self.in_flight.is_empty();
-        self.waiting
-            .front()
-            .is_some_and(|batch| batch.is_due(now, is_behind) || self.waiting.len() > 1)
-            && partition.leader().is_some()
-            && self.not_before <= now
-            && self.in_flight.len() < window
+        next.is_due(now, is_behind) || self.waiting.len() > 1
+    }
+
+    /// Whether the partition has a leader, and the queue's connection is the right one for the next batch.
+    fn has_route(&self, partition: &Partition) -> bool {
+        partition.leader().is_some()
             && (!self.is_moving(partition) || self.needs_confirmation(partition))
-            && !self.has_refused()
-            && self.in_flight.iter().all(|batch| self.is_current(batch))
-            && self.waiting.front().is_some_and(|batch| self.keeps_order(batch))
+    }
+
+    fn has_room_in_window(&self, window: usize) -> bool {
+        let window = if self.one_at_a_time { 1 } else { window };
+        self.in_flight.len() < window
+    }
+
+    /// Whether the delay after a refusal still runs, or batches in flight must return to `waiting` first.
+    fn awaits_retry(&self, now: Monotonic) -> bool {
+        now < self.not_before
+            || self.has_refused()
+            || self.in_flight.iter().any(|batch| !self.is_current(batch))
     }
 
     /// Whether sending the batch now keeps the order: no unanswered batch can end up behind it, and the broker still
