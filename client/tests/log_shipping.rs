@@ -1,5 +1,7 @@
 //! A `tracing` subscriber that sends all log lines through the client, including the client's own lines.
+//! The subscriber is global, so this test is a program of its own.
 
+#[path = "it/peer.rs"]
 mod peer;
 
 use corelog::{Client, Error, Producer, Record};

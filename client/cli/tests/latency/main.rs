@@ -1,6 +1,6 @@
 //! `corelog top` and `corelog why-slow` as real binaries, against real brokers under load.
 
-#[path = "../support/mod.rs"]
+#[path = "../it/support.rs"]
 mod support;
 mod top;
 mod why_slow;

@@ -2,7 +2,6 @@
 
 mod lossless;
 mod networks;
-mod support;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -12,7 +11,7 @@ use std::time::{Duration, Instant};
 use corelog_broker::Broker;
 use serde_json::{Value, json};
 
-use support::{PATIENCE, Ran, command, feed, small_broker};
+use crate::support::{PATIENCE, Ran, command, feed, small_broker};
 
 /// A broker with one shard and its own data directory.
 struct Host {
@@ -484,7 +483,7 @@ fn completion_scripts_work_and_help_lists_the_exit_codes() {
     }
     let help = feed(command(&["--help"]), b"").stdout;
     assert!(help.contains("Exit codes:"), "{help}");
-    let readme = include_str!("../README.md");
+    let readme = include_str!("../../../README.md");
     let codes = help.lines().skip_while(|line| !line.starts_with("Exit codes:")).skip(1);
     let mut seen = 0;
     for (code, line) in codes.take_while(|line| !line.is_empty()).enumerate() {

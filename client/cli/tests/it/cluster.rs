@@ -1,14 +1,12 @@
 //! `corelog cluster` as a real binary, against three real brokers.
 
-mod support;
-
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use corelog_broker::LocalCluster;
 use serde_json::Value;
 
-use support::{PATIENCE, Ran, command, feed, small_broker};
+use crate::support::{PATIENCE, Ran, command, feed, small_broker};
 
 struct Host {
     cluster: LocalCluster,

@@ -1,10 +1,8 @@
 //! The threaded driver, against a small in-memory broker on real sockets.
 
-mod peer;
-
+use crate::peer::Peer;
 use corelog::{Client, Durability, Error, Offset, Position, Producer, Record};
 use futures_lite::future::block_on;
-use peer::Peer;
 use std::collections::HashSet;
 use std::net::{SocketAddr, TcpListener};
 use std::pin::pin;

@@ -1,0 +1,6 @@
+//! The integration tests of the command line, as one program, since each program links the broker.
+//! Only `latency/` stands apart: its tests need a quiet machine.
+
+mod cluster;
+mod command_line;
+mod support;
