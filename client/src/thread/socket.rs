@@ -5,12 +5,19 @@ use mio::net::TcpStream;
 use mio::{Interest, Registry};
 use socket2::SockRef;
 use std::collections::VecDeque;
-use std::io::{self, ErrorKind, IoSlice, Write};
+use std::io::{self, ErrorKind, IoSlice};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// Maximum slices per vectored write. The kernel takes 1,024, but more than a few dozen gain nothing.
 const PIECES_MAX: usize = 64;
+
+/// A send on a broken connection must not raise SIGPIPE, which kills a process that does not ignore it.
+#[cfg(all(unix, not(target_vendor = "apple")))]
+const SEND_FLAGS: libc::c_int = libc::MSG_NOSIGNAL;
+/// On Apple's systems mio sets `SO_NOSIGPIPE` on the socket instead. Windows has no such signal.
+#[cfg(not(all(unix, not(target_vendor = "apple"))))]
+const SEND_FLAGS: libc::c_int = 0;
 
 /// The sockets of all links.
 #[derive(Debug)]
@@ -136,11 +143,12 @@ impl Socket {
                 count += 1;
             }
         }
+        let socket = SockRef::from(&*self.stream);
         let written = loop {
             // `send` and `sendmsg` skip the file layer that `writev` passes through.
             let sent = match &slices[..count] {
-                [only] => (&*self.stream).write(only),
-                several => SockRef::from(&*self.stream).send_vectored(several),
+                [only] => socket.send_with_flags(only, SEND_FLAGS),
+                several => socket.send_vectored_with_flags(several, SEND_FLAGS),
             };
             match sent {
                 Ok(written) => break written,
@@ -158,5 +166,29 @@ impl Socket {
             self.outgoing.pop_front();
         }
         Ok(written)
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+    use std::net::{Shutdown, TcpListener};
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    /// The handler stays installed. That does not disturb other tests: a handled SIGPIPE acts like an ignored one.
+    #[test]
+    fn write_to_a_broken_connection_raises_no_sigpipe() {
+        let is_raised = Arc::new(AtomicBool::new(false));
+        signal_hook::flag::register(libc::SIGPIPE, Arc::clone(&is_raised)).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let stream = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        stream.shutdown(Shutdown::Write).unwrap();
+        let mut socket = Socket::new(LinkId(1), TcpStream::from_std(stream));
+        // One slice goes through `send`, and two go through `sendmsg`.
+        for slices in 1..=2 {
+            socket.push(Outgoing::frames(vec![0; 8]));
+            assert_eq!(socket.write().unwrap_err().kind(), ErrorKind::BrokenPipe);
+            assert!(!is_raised.load(Ordering::SeqCst), "SIGPIPE with {slices} slices");
+        }
     }
 }
