@@ -105,6 +105,10 @@ pub enum Error {
     /// A fetched entry repeats offsets that were read before. Gaps are no error: compaction leaves them.
     #[error("the fetched data repeats offsets: expected offset {expected}, found {found}")]
     NotDense { expected: Offset, found: Offset },
+    /// A callback or a `tracing` subscriber has tried to wait for its own client, which needs that thread to go on.
+    /// Records and requests in flight are not canceled, so their outcome is unknown.
+    #[error("a callback or log subscriber cannot wait for its own client: wait on another thread")]
+    WouldDeadlock,
     /// The client is closed.
     #[error("the client is closed")]
     Closed,
@@ -138,7 +142,10 @@ impl Error {
     #[must_use]
     pub fn is_definite(&self) -> bool {
         match self {
-            Self::ConnectionLost | Self::Protocol(_) | Self::Unfinished { .. } => false,
+            Self::ConnectionLost
+            | Self::Protocol(_)
+            | Self::Unfinished { .. }
+            | Self::WouldDeadlock => false,
             Self::DeadlineExceeded { sent } => !sent,
             Self::Refused(refusal) => refusal.code.is_definite(),
             _ => true,

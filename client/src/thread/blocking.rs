@@ -4,6 +4,7 @@ use super::core::Shared;
 use super::mark::ThreadMark;
 use super::poller::Reader;
 use super::signal::Signal;
+use crate::Error;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
@@ -26,11 +27,18 @@ struct StopOnPanic<'a>(&'a Shared);
 
 impl Shared {
     /// Runs a future on this thread. None: it was not ready by `until`.
+    ///
+    /// # Errors
+    /// [`Error::WouldDeadlock`] if this thread would have to wait, and must not.
     pub(super) fn block_until<R>(
         &self,
         until: Option<Instant>,
         future: impl Future<Output = R>,
-    ) -> Option<R> {
+    ) -> Result<Option<R>, Error> {
+        // Polling may take the lock, which this thread holds.
+        if self.is_stepping_here() {
+            return Err(Error::WouldDeadlock);
+        }
         let blocked = Arc::new(Blocked {
             woken: Signal::default(),
             reading_thread: ThreadMark::default(),
@@ -39,13 +47,18 @@ impl Shared {
         let (waker, mut future) = (Waker::from(Arc::clone(&blocked)), pin!(future));
         loop {
             if let Poll::Ready(result) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
-                return Some(result);
+                return Ok(Some(result));
             }
-            // A `tracing` subscriber may block inside a step, and must not lock the engine again.
-            if !self.is_stepping_here() && socket_timeout(until) != Some(Duration::ZERO) {
+            let has_time_left = until.is_none_or(|until| Instant::now() < until);
+            if has_time_left {
+                self.check_may_block()?;
+            }
+            if socket_timeout(until) != Some(Duration::ZERO) {
                 self.poller.lend(|reader| blocked.read_until_woken(self, reader, until));
             }
-            blocked.woken.wait_until(until)?;
+            if blocked.woken.wait_until(until).is_none() {
+                return Ok(None);
+            }
         }
     }
 }

@@ -50,7 +50,7 @@ impl Completion {
     /// # Errors
     /// [`Error::NotAssigned`] or a refusal with `UnknownMember` if the partitions belong to another member by now, or the
     /// reason for which the coordinator could not be asked. For a job: [`Error::LeaseEnded`], or an error that is not
-    /// [definite](Error::is_definite) if the answer may have taken effect.
+    /// [definite](Error::is_definite) if the answer may have taken effect. [`Error::WouldDeadlock`] inside a callback.
     pub fn wait(self) -> Result<(), Error> {
         Arc::clone(&self.inner).block_on(self)
     }
@@ -74,11 +74,8 @@ impl Inner {
         &self,
         requests: impl Future<Output = Result<R, Error>>,
     ) -> Result<R, Error> {
-        if self.shared.is_io_thread() {
-            return Err(Error::InvalidArgument(
-                "a callback cannot make blocking requests with its own client",
-            ));
-        }
-        self.shared.block_until(None, requests).unwrap_or(Err(Error::Closed))
+        // Checked before the first poll, so that a refused call sends no request.
+        self.shared.check_may_block()?;
+        self.shared.block_until(None, requests)?.unwrap_or(Err(Error::Closed))
     }
 }

@@ -18,7 +18,8 @@ use std::time::{Duration, Instant};
 
 /// Reads its assigned partitions, each in the order of offsets. Fetches ahead.
 ///
-/// It returns single records or whole batches, in any mixture: no record is lost or repeated.
+/// It returns single records or whole batches, in any mixture: no record is lost or repeated. Inside a callback of the
+/// same client, the blocking calls do not wait: they return only records that are already fetched.
 ///
 /// | | records | batches |
 /// | --- | --- | --- |

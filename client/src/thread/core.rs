@@ -32,6 +32,8 @@
 //! - A callback or a waker runs on the IO thread. It may send, but must not wait for a result that this thread delivers.
 //! - A `tracing` subscriber runs inside a step. Its thread holds the lock, and must not take it again.
 //!
+//! In both places a call that would block returns [`Error::WouldDeadlock`]: see [`Shared::check_may_block`].
+//!
 //! Read on in `io.rs` for the loop of the IO thread, `blocking.rs` for a blocked caller, and `poller.rs` for the reads.
 
 use super::cell::CellAllocator;
@@ -42,6 +44,7 @@ use super::poller::Poller;
 use super::signal::Signal;
 use super::socket::Sockets;
 use super::standby::Standby;
+use crate::Error;
 use crate::clock::Clock;
 use crate::engine::{Accepted, Effect, Effects, Engine, Event, LinkId, Monotonic, Now};
 use mio::net::TcpStream;
@@ -168,7 +171,15 @@ impl Shared {
         self.io_thread.is_this_thread()
     }
 
-    /// Whether this thread may wait for results.
+    /// Fails if the client needs this thread to make progress, so that a wait for a result would never end.
+    pub(super) fn check_may_block(&self) -> Result<(), Error> {
+        if self.is_io_thread() || self.is_stepping_here() {
+            return Err(Error::WouldDeadlock);
+        }
+        Ok(())
+    }
+
+    /// Whether results may still come while this thread waits.
     pub(super) fn may_wait(&self) -> bool {
         !self.lock().is_stopping && !self.is_io_thread()
     }

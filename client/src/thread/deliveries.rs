@@ -6,7 +6,7 @@ use super::signal::Signal;
 use crate::Error;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll};
 
 /// Handle of the records of one [`send_all`](super::Producer::send_all). Dropping it does not cancel them.
@@ -37,13 +37,14 @@ pub(super) struct Results {
 
 #[derive(Debug)]
 struct Collected {
-    results: Vec<Result<Report, Error>>,
+    /// None: the record is in flight.
+    results: Vec<Option<Result<Report, Error>>>,
     missing: usize,
 }
 
 impl Deliveries {
     pub(super) fn new(client: &Arc<Shared>, count: usize) -> Self {
-        let collected = Collected { results: vec![Err(Error::Closed); count], missing: count };
+        let collected = Collected { results: vec![None; count], missing: count };
         let complete = Signal::default();
         if count == 0 {
             complete.set(());
@@ -55,24 +56,41 @@ impl Deliveries {
     /// Blocks until every record is delivered or failed, at most for the delivery timeout.
     ///
     /// # Errors
-    /// If any record was not accepted, or has failed.
+    /// If any record was not accepted, or has failed. Inside a callback of the same client, records that are still in
+    /// flight have [`Error::WouldDeadlock`].
     pub fn wait(self) -> Result<Vec<Report>, SendAllError> {
         // A client reports all its records before it ends.
         if !self.results.complete.is_set()
             && let Some(client) = self.client.upgrade()
         {
-            client.block_until(None, poll_fn(|context| self.results.complete.poll(context)));
+            let complete = poll_fn(|context| self.results.complete.poll(context));
+            if let Err(error) = client.block_until(None, complete) {
+                // A copy, since the records in flight will still store their results.
+                let results = self.results.lock().results.clone();
+                return summarize(results, &error);
+            }
         }
         self.take()
     }
 
     fn take(&self) -> Result<Vec<Report>, SendAllError> {
-        let mut collected = self.results.collected.lock().unwrap_or_else(PoisonError::into_inner);
-        let results = std::mem::take(&mut collected.results);
-        match results.iter().find_map(|it| it.as_ref().err()).cloned() {
-            Some(first) => Err(SendAllError { results, first: Box::new(first) }),
-            None => Ok(results.into_iter().filter_map(Result::ok).collect()),
-        }
+        let results = std::mem::take(&mut self.results.lock().results);
+        summarize(results, &Error::Closed)
+    }
+}
+
+/// Returns all reports, or all results if one is an error. Records without a result get the error `unfinished`.
+fn summarize(
+    results: Vec<Option<Result<Report, Error>>>,
+    unfinished: &Error,
+) -> Result<Vec<Report>, SendAllError> {
+    let results: Vec<_> = results
+        .into_iter()
+        .map(|result| result.unwrap_or_else(|| Err(unfinished.clone())))
+        .collect();
+    match results.iter().find_map(|result| result.as_ref().err()).cloned() {
+        Some(first) => Err(SendAllError { results, first: Box::new(first) }),
+        None => Ok(results.into_iter().filter_map(Result::ok).collect()),
     }
 }
 
@@ -85,9 +103,13 @@ impl Future for Deliveries {
 }
 
 impl Results {
+    fn lock(&self) -> MutexGuard<'_, Collected> {
+        self.collected.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn complete(&self, at: usize, result: Result<Report, Error>) {
-        let mut collected = self.collected.lock().unwrap_or_else(PoisonError::into_inner);
-        collected.results[at] = result;
+        let mut collected = self.lock();
+        collected.results[at] = Some(result);
         collected.missing -= 1;
         if collected.missing == 0 {
             drop(collected);

@@ -72,7 +72,8 @@ impl Delivery {
     /// Blocks until the record is delivered or failed, at most for the delivery timeout.
     ///
     /// # Errors
-    /// The reason of the failure: see [`Error::is_definite`].
+    /// The reason of the failure: see [`Error::is_definite`]. Inside a callback of the same client,
+    /// [`Error::WouldDeadlock`] if the record is still in flight.
     pub fn wait(mut self) -> Result<Report, Error> {
         self.wait_until(None).unwrap_or(Err(Error::Closed))
     }
@@ -90,7 +91,7 @@ impl Delivery {
         if !self.is_done()
             && let Some(client) = self.cell.client()
         {
-            return client.block_until(until, self);
+            return client.block_until(until, self).unwrap_or_else(|error| Some(Err(error)));
         }
         Some(self.cell.take())
     }

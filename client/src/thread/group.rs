@@ -113,9 +113,9 @@ impl GroupConsumer {
         &mut self,
         timeout: Duration,
     ) -> Result<Option<ConsumedRecord>, GroupError> {
-        Arc::clone(&self.membership.inner.shared)
-            .block_until(Instant::now().checked_add(timeout), self.recv())
-            .transpose()
+        let shared = Arc::clone(&self.membership.inner.shared);
+        let waited = shared.block_until(Instant::now().checked_add(timeout), self.recv());
+        waited.map_err(|error| self.error(error))?.transpose()
     }
 
     /// Blocks for [`recv_batch`](Self::recv_batch). None if there was no batch within `timeout`.
@@ -126,16 +126,14 @@ impl GroupConsumer {
         &mut self,
         timeout: Duration,
     ) -> Result<Option<FetchedBatch>, GroupError> {
-        Arc::clone(&self.membership.inner.shared)
-            .block_until(Instant::now().checked_add(timeout), self.recv_batch())
-            .transpose()
+        let shared = Arc::clone(&self.membership.inner.shared);
+        let waited = shared.block_until(Instant::now().checked_add(timeout), self.recv_batch());
+        waited.map_err(|error| self.error(error))?.transpose()
     }
 
     /// An endless iterator that blocks for each record.
     pub fn iter_blocking(&mut self) -> impl Iterator<Item = Result<ConsumedRecord, GroupError>> {
-        std::iter::from_fn(|| {
-            Arc::clone(&self.membership.inner.shared).block_until(None, self.recv())
-        })
+        std::iter::from_fn(|| self.recv_blocking(Duration::MAX).transpose())
     }
 
     /// Counts the last record as processed, completes the commits, and leaves the group. The callback is not called.
@@ -159,16 +157,13 @@ impl GroupConsumer {
                     (self.listener)(&self.membership, &change)
                 }
                 Some(None) => ready!(self.readable.poll(context)),
-                None => {
-                    let group = Arc::clone(&self.group);
-                    return Poll::Ready(Err(GroupError {
-                        group,
-                        partition: None,
-                        error: Error::Closed,
-                    }));
-                }
+                None => return Poll::Ready(Err(self.error(Error::Closed))),
             }
         }
+    }
+
+    fn error(&self, error: Error) -> GroupError {
+        GroupError { group: Arc::clone(&self.group), partition: None, error }
     }
 }
 

@@ -120,7 +120,8 @@ impl Producer {
     /// and wakes no thread.
     ///
     /// The callback runs on the client's IO thread and gets the tag that the record was sent with. It must be quick and
-    /// must not block. Sends from inside it never block either, but return [`Error::Full`].
+    /// must not block. Sends from inside it never block either, but return [`Error::Full`]. A call that would
+    /// wait for a result of this client returns [`Error::WouldDeadlock`].
     #[must_use]
     pub fn on_delivery(
         &self,

@@ -110,7 +110,8 @@ impl QueueWorker {
     /// # Errors
     /// As for [`recv`](Self::recv).
     pub fn recv_blocking(&mut self, timeout: Duration) -> Result<Option<Job>, QueueError> {
-        self.shared().block_until(Instant::now().checked_add(timeout), self.recv()).transpose()
+        let waited = self.shared().block_until(Instant::now().checked_add(timeout), self.recv());
+        waited.map_err(|error| self.config.error(None, error))?.transpose()
     }
 
     /// Blocks for [`recv_batch`](Self::recv_batch). Empty if there was no job within `timeout`.
@@ -124,12 +125,13 @@ impl QueueWorker {
     ) -> Result<Vec<Job>, QueueError> {
         self.shared()
             .block_until(Instant::now().checked_add(timeout), self.recv_batch(count))
+            .map_err(|error| self.config.error(None, error))?
             .unwrap_or(Ok(Vec::new()))
     }
 
     /// An endless iterator that blocks for each job.
     pub fn iter_blocking(&mut self) -> impl Iterator<Item = Result<Job, QueueError>> {
-        std::iter::from_fn(|| self.shared().block_until(None, self.recv()))
+        std::iter::from_fn(|| self.recv_blocking(Duration::MAX).transpose())
     }
 
     /// Gives one answer to many records of this queue: see [`Job::detach`]. Each succeeds or fails by itself, and the

@@ -4,3 +4,4 @@
 mod kafka_partitions;
 mod peer;
 mod thread_driver;
+mod waits_in_callbacks;

@@ -87,6 +87,13 @@ impl Peer {
             FrameKind::Ping => {
                 FrameHeader::new(FrameKind::Pong, correlation, &[], 0).encode().to_vec()
             }
+            // Groups and queues get no answer.
+            FrameKind::QueueFetch | FrameKind::QueueWatch => Vec::new(),
+            FrameKind::TopicDescribe
+                if TopicDescribe::decode(control).unwrap().name == GROUPS_TOPIC =>
+            {
+                Vec::new()
+            }
             FrameKind::TopicDescribe => {
                 encoder.encode(&TopicDescribeReply { topic: topic() }, correlation).to_vec()
             }

@@ -12,14 +12,14 @@ use std::task::{Context, Wake, Waker};
 use std::thread::ThreadId;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+pub const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A local address without a listener.
 fn nobody() -> SocketAddr {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
 }
 
-fn record(partition: u32, value: &str) -> Record<'_> {
+pub fn record(partition: u32, value: &str) -> Record<'_> {
     Record::to("t").partition(partition).value(value).level(Durability::LeaderDurable)
 }
 
@@ -355,20 +355,6 @@ fn unreachable_brokers_are_an_error_and_not_the_end_of_the_data() {
     let mut consumer = client.consumer();
     consumer.assign("t", 0, Position::Offset(Offset(0)));
     assert!(consumer.records().until_idle(Duration::from_millis(10)).next().is_none());
-}
-
-#[test]
-fn callback_that_waits_for_its_own_client_gets_an_error() {
-    let (_peer, address) = Peer::start();
-    let client = Client::builder().address(address).connect().unwrap();
-    let (sender, results) = std::sync::mpsc::channel();
-    let admin = client.admin();
-    let producer = client.producer().on_delivery(move |_, _| {
-        sender.send(admin.list_topics()).unwrap();
-    });
-    producer.send(&record(0, "v"), 0).unwrap();
-    let answer = results.recv_timeout(PATIENCE).unwrap();
-    assert!(matches!(answer, Err(Error::InvalidArgument(_))), "{answer:?}");
 }
 
 #[test]
