@@ -24,7 +24,7 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
         std::thread::sleep(due(number).saturating_duration_since(Instant::now()));
         producer.send(&Record::to("pings").value("ping"), number)?;
     }
-    producer.flush();
+    producer.flush()?;
     let mut latencies = outcomes.try_iter().collect::<Result<Vec<_>, _>>()?;
     latencies.sort();
     let [p50, p99, max] = [499, 989, 999].map(|rank| latencies[rank]);

@@ -31,6 +31,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let next = begin + Duration::from_millis(1) * (number + 1);
         std::thread::sleep(next.saturating_duration_since(Instant::now()));
     }
-    producer.flush();
+    producer.flush()?;
     Ok(())
 }

@@ -59,7 +59,7 @@ fn log_lines_of_clients_do_not_deadlock() {
     let client = Client::builder().address(address).connect().unwrap();
     assert!(PRODUCER.set(client.producer()).is_ok());
     tracing::info!("a line of another library");
-    client.producer().flush();
+    client.producer().flush().unwrap();
     assert_eq!(SENT.load(Ordering::Relaxed), 1);
     assert!(
         REFUSED.load(Ordering::Relaxed) > 0,

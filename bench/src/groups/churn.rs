@@ -118,7 +118,7 @@ pub fn run(
             )?;
             sent += 1;
         }
-        producer.flush();
+        producer.flush()?;
         anyhow::Ok(sent as usize)
     });
     let session = Duration::from_millis(arguments.session_ms.into());

@@ -118,7 +118,7 @@ fn fill(
             &Record::to(topic).value(&[7; VALUE_BYTES]).headers(header.as_slice()),
         )?;
     }
-    producer.flush();
+    producer.flush()?;
     ensure!(client.counters().records_failed == 0, "jobs for topic {topic} were not stored");
     Ok(())
 }

@@ -102,7 +102,7 @@ fn measure(background: Background, folder: &Path, options: &Options) -> Result<(
     for _ in 0..scrub_seconds * scrub_bytes_per_second / old.len() as u64 {
         producer.send_and_forget(&Record::to("kept").value(&old))?;
     }
-    producer.flush();
+    producer.flush()?;
     let (begin, mut ticks) = (Instant::now(), 0);
     let neighbors = move || {
         while TICK * ticks < begin.elapsed() {

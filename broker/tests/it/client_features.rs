@@ -94,7 +94,7 @@ fn compressed_batches_round_trip() {
             producer.send_and_forget(&record).expect("accepted");
             sent.push(value);
         }
-        producer.flush();
+        producer.flush().expect("flushed");
         let counters = client.counters();
         assert_eq!((counters.records_failed, counters.records_delivered), (0, 2000));
         saved.push(counters.bytes_saved * 100 / (counters.bytes_saved + counters.bytes_sent));
@@ -178,7 +178,7 @@ fn send_numbered(client: &Client, numbers: std::ops::Range<u64>, partitions: u64
         let record = Record::to("t").partition(partition).value(&value).timestamp_ms(number as i64);
         producer.send_and_forget(&record).expect("accepted");
     }
-    producer.flush();
+    producer.flush().expect("flushed");
 }
 
 /// Blocks on a future with the standard library alone: the client needs no async runtime.
@@ -394,7 +394,7 @@ fn fetch_ahead_stays_within_its_budget() {
     for _ in 0..100 {
         producer.send_and_forget(&Record::to("t").value(&value)).expect("accepted");
     }
-    producer.flush();
+    producer.flush().expect("flushed");
     let config = ConsumerConfig {
         ahead_bytes_max: 1 << 20,
         partition_bytes_max: 300_000,
@@ -475,7 +475,7 @@ fn delivery_reports_level_and_error_of_each_record() {
     });
     calling.send(&durable, 77).expect("accepted");
     assert_eq!(tellings.recv_timeout(PATIENCE), Ok((77, Ok(Some(Offset(2))))));
-    calling.flush();
+    calling.flush().expect("flushed");
     // A record that can never be stored fails with a definite error that is not retryable.
     let missing = producer.send(&record.partition(9)).expect("accepted");
     let error = missing.wait().expect_err("there is no partition 9");
@@ -505,7 +505,7 @@ fn flush_waits_for_all_records_and_keys_keep_their_partition() {
         sent.push((key.clone(), producer.send(&record).expect("accepted")));
     }
     // Without the flush the records would linger for ten minutes.
-    producer.flush();
+    producer.flush().expect("flushed");
     for (key, delivery) in sent {
         assert!(delivery.is_done());
         let report = delivery.wait().expect("stored");
@@ -517,11 +517,11 @@ fn flush_waits_for_all_records_and_keys_keep_their_partition() {
     let calling = producer.on_delivery(move |_, outcome| {
         outcome.expect("stored");
         std::thread::sleep(Duration::from_millis(10));
-        inside.flush();
+        assert_eq!(inside.flush(), Err(Error::WouldDeadlock));
         counter.fetch_add(1, Ordering::Relaxed);
     });
     (0..8).for_each(|tag| calling.send(&Record::to("t").value("v"), tag).expect("accepted"));
-    calling.flush();
+    calling.flush().expect("flushed");
     assert_eq!(called.load(Ordering::Relaxed), 8);
 }
 

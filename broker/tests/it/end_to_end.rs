@@ -92,7 +92,7 @@ fn records_of_every_durability_level_are_acked_and_read_in_order() {
         }
         values.push(value);
     }
-    producer.flush();
+    producer.flush().expect("flushed");
     let read = read_all(&client, "orders", 4, 1000);
     for (partition, values) in sent {
         assert_eq!(read[partition as usize], values);
@@ -127,7 +127,7 @@ fn client_bound_to_one_shard_is_served_by_forwarding() {
                 assert_eq!(report.offset, Some(Offset(u64::from(number / 8))));
             }
         }
-        producer.flush();
+        producer.flush().expect("flushed");
         let read = read_all(&client, &name, 8, 400);
         assert!(read.iter().all(|values| values.len() == 50));
     }

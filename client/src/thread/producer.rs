@@ -21,7 +21,7 @@ const RECORDS_PER_STEP: usize = 1024;
 ///     // Returns as soon as the record is accepted. Many records are in flight at once.
 ///     producer.send_and_forget(&Record::to("orders").key("customer 7").value(order))?;
 /// }
-/// producer.flush();
+/// producer.flush()?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
@@ -133,10 +133,13 @@ impl Producer {
     }
 
     /// Sends lingering batches, and waits until all records sent before are delivered or failed and reported: every
-    /// handle is done and every callback has run. Does not wait if called from inside a callback, which it would be
-    /// waiting for.
-    pub fn flush(&self) {
+    /// handle is done and every callback has run. The results of the records do not matter here.
+    ///
+    /// # Errors
+    /// Only [`Error::WouldDeadlock`], inside a callback of the same client. Lingering batches are still sent.
+    pub fn flush(&self) -> Result<(), Error> {
         self.inner.flush(None);
+        self.inner.shared.check_may_block()
     }
 
     fn accept_with_handle(&self, record: &Record<'_>, may_block: bool) -> Result<Delivery, Error> {
@@ -203,7 +206,7 @@ impl Producer {
 ///     }
 /// });
 /// producer.send(&Record::to("fruit").value("apple"), 1)?;
-/// producer.flush();
+/// producer.flush()?;
 /// # Ok(())
 /// # }
 /// ```
@@ -231,8 +234,11 @@ impl CallbackProducer {
     }
 
     /// Like [`Producer::flush`]: returns after the callbacks of all records sent before.
-    pub fn flush(&self) {
-        self.producer.flush();
+    ///
+    /// # Errors
+    /// As for [`Producer::flush`].
+    pub fn flush(&self) -> Result<(), Error> {
+        self.producer.flush()
     }
 }
 

@@ -93,7 +93,7 @@ fn callbacks_run_in_order_within_a_level_and_flush_waits_for_all() {
         let level = if tag < 500 { Durability::LeaderMemory } else { Durability::None };
         producer.send(&record(0, "v").level(level), tag).unwrap();
     }
-    producer.flush();
+    producer.flush().unwrap();
     // Records of level `none` complete when they are written, so they may be reported before earlier records of another
     // level. Within a level the reports keep the order of the sends.
     let mut next = [0, 500];
@@ -302,7 +302,7 @@ fn full_memory_budget_blocks_send_and_refuses_try_send() {
         }
     }
     assert!(refused > 0);
-    producer.flush();
+    producer.flush().unwrap();
     // These records may get the cell of a refused one.
     deliveries.extend((0..2).map(|_| producer.send(&record(0, &value)).unwrap()));
     for (offset, delivery) in (200..).zip(deliveries) {

@@ -60,6 +60,11 @@ fn wait_for_many_deliveries_keeps_the_results_that_are_known() {
 }
 
 #[test]
+fn flush_reports_that_it_could_not_wait() {
+    assert_eq!(in_callback(|client| client.producer().flush()), Err(Error::WouldDeadlock));
+}
+
+#[test]
 fn member_of_a_group_does_not_wait_for_records() {
     let errors = in_callback(|client| {
         let mut member = client.join(GroupConfig::new("g", ["t"])).unwrap();

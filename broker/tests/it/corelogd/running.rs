@@ -233,7 +233,7 @@ fn records_are_stored_once_while_the_broker_is_throttled_suspended_stopped_and_k
         broker = Process::start(&config, |it| {
             it.args(["--listen", &address]).env("CORELOG_ADMIN_LISTEN", "off")
         });
-        client.producer().flush();
+        client.producer().flush().expect("flushed");
     }
     for (number, delivery) in deliveries.into_iter().enumerate() {
         let (report, record) =

@@ -31,7 +31,7 @@ fn json_pipe_copies_ten_thousand_odd_records_field_by_field() {
         client.admin().create_topic(topic, 3).unwrap();
     }
     (0..10_000).for_each(|at| client.producer().send_and_forget(&record(at)).unwrap());
-    client.producer().flush();
+    client.producer().flush().unwrap();
 
     let mut export = host.command(&["consume", "a", "--format", "json"]).spawn().unwrap();
     let mut import = host.command(&["produce", "b", "--format", "json", "--keep-partition"]);
