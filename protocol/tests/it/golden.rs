@@ -4,8 +4,7 @@
 //!
 //! A new version gets a new folder. `CORELOG_GOLDEN=write` writes missing files; existing files are never overwritten.
 
-mod support;
-
+use crate::{for_each_message, support};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;

@@ -1,7 +1,6 @@
 //! Tests that `WIRE.md` matches the code: its tables of frame kinds and error codes, and its example.
 
-mod support;
-
+use crate::support;
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::frame::FrameKind;
@@ -9,7 +8,7 @@ use corelog_protocol::ids::PartitionId;
 use corelog_protocol::produce::Produce;
 use corelog_protocol::{Durability, ErrorCode};
 
-const PAGE: &str = include_str!("../WIRE.md");
+const PAGE: &str = include_str!("../../WIRE.md");
 
 fn section(title: &str) -> &'static str {
     let start = PAGE.find(&format!("\n## {title}")).unwrap_or_else(|| panic!("no section {title}"));

@@ -1,0 +1,7 @@
+//! Tests of the bytes on the wire. `limits.rs` is a program of its own, since it replaces the allocator.
+
+mod golden;
+mod hostile;
+#[path = "../support/mod.rs"]
+mod support;
+mod wire_page;
