@@ -9,11 +9,12 @@
 //! Arbitrary bytes rarely pass a checksum or reach a deep state. Such targets read their input as a [`tape`] of
 //! actions.
 //!
-//! `broker/fuzz/corpus/<target>/` contains a minimal set of inputs with the coverage reached so far, and every input
+//! The [`corpus`] of a target contains a minimal set of inputs with the coverage reached so far, and every input
 //! that once revealed a bug. A plain `cargo test` replays them. `.ci/fuzz` searches for new ones.
 
 pub mod client;
 pub mod consensus;
+pub mod corpus;
 pub mod images;
 pub mod metadata;
 pub mod protocol;
@@ -25,7 +26,7 @@ pub mod unpack;
 /// A fuzz target.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
-    /// Name of the target, and of its folder in the corpus.
+    /// Name of the target, and of its file in the corpus.
     pub name: &'static str,
     /// Runs one input. Panics if it reveals a bug.
     pub run: fn(&[u8]),

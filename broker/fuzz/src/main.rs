@@ -1,12 +1,14 @@
 //! The fuzzer: `CORELOG_FUZZ_TARGET=shard fuzz <options of libFuzzer>`, built by `.ci/fuzz`.
-//! `CORELOG_FUZZ_SEEDS=<folder>` first writes the target's seeds to this folder.
+//!
+//! - `CORELOG_FUZZ_UNPACK=<folder>` first writes the target's seeds and corpus to this folder, one file for each input.
+//! - `CORELOG_FUZZ_PACK=<folder>` only replaces the target's corpus by the files in this folder.
 
 #![no_main]
 
 use std::path::Path;
 use std::sync::OnceLock;
 
-use corelog_fuzz::{TARGETS, Target, target};
+use corelog_fuzz::{TARGETS, Target, corpus, target};
 
 static CHOSEN: OnceLock<Target> = OnceLock::new();
 
@@ -17,11 +19,17 @@ fn choose() {
         eprintln!("CORELOG_FUZZ_TARGET is {name:?}: must be one of {}", names.join(", "));
         std::process::exit(2);
     };
-    if let Ok(folder) = std::env::var("CORELOG_FUZZ_SEEDS") {
+    if let Ok(folder) = std::env::var("CORELOG_FUZZ_PACK") {
+        corpus::pack(chosen.name, Path::new(&folder)).expect("the corpus is written");
+        std::process::exit(0);
+    }
+    if let Ok(folder) = std::env::var("CORELOG_FUZZ_UNPACK") {
         let folder = Path::new(&folder);
-        std::fs::create_dir_all(folder).expect("a folder for the seeds");
-        for (number, seed) in (chosen.seeds)().iter().enumerate() {
-            std::fs::write(folder.join(format!("seed-{number:02}")), seed).expect("a seed");
+        std::fs::create_dir_all(folder).expect("a folder for the inputs");
+        let inputs =
+            (chosen.seeds)().into_iter().chain(corpus::read(chosen.name).expect("a corpus"));
+        for (number, input) in inputs.enumerate() {
+            std::fs::write(folder.join(format!("input-{number:04}")), input).expect("an input");
         }
     }
     CHOSEN.set(chosen).expect("chosen once");

@@ -2,13 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
 
-use corelog_fuzz::{TARGETS, Target, target};
-
-fn corpora() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus")
-}
+use corelog_fuzz::{TARGETS, Target, corpus, target};
 
 /// Runs all inputs of a target and returns their number. Prints each one first, so that a panic can be traced to its
 /// input.
@@ -17,16 +12,12 @@ fn replay(target: &Target) -> usize {
         println!("{}: seed {number}", target.name);
         (target.run)(seed);
     }
-    let folder = corpora().join(target.name);
-    // A target that was never fuzzed has no folder, only its seeds.
-    let entries = fs::read_dir(&folder).into_iter().flatten();
-    let mut files: Vec<PathBuf> = entries.map(|entry| entry.expect("an entry").path()).collect();
-    files.sort();
-    for file in &files {
-        println!("{}", file.display());
-        (target.run)(&fs::read(file).expect("an input"));
+    let inputs = corpus::read(target.name).expect("a corpus");
+    for (number, input) in inputs.iter().enumerate() {
+        println!("{}: input {number}", target.name);
+        (target.run)(input);
     }
-    (target.seeds)().len() + files.len()
+    (target.seeds)().len() + inputs.len()
 }
 
 macro_rules! replays {
@@ -43,12 +34,11 @@ macro_rules! replays {
             let targets: BTreeSet<&str> = TARGETS.iter().map(|target| target.name).collect();
             assert_eq!(tested, targets);
             let mut bytes = 0;
-            for folder in fs::read_dir(corpora()).into_iter().flatten().map(|entry| entry.expect("an entry").path()) {
-                let name = folder.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-                assert!(targets.contains(name), "{} has no target", folder.display());
-                for file in fs::read_dir(&folder).expect("a corpus") {
-                    bytes += file.and_then(|file| file.metadata()).expect("a file").len();
-                }
+            for entry in fs::read_dir(corpus::folder()).expect("the corpora") {
+                let path = entry.expect("an entry").path();
+                let name = path.file_stem().and_then(|name| name.to_str()).unwrap_or_default();
+                assert!(targets.contains(name), "{} has no target", path.display());
+                bytes += corpus::read(name).expect("a corpus").iter().map(Vec::len).sum::<usize>();
             }
             assert!(bytes < 1 << 20, "the corpora have {bytes} bytes: minimise them");
         }
