@@ -149,9 +149,6 @@ fn code_outside_the_driver_does_no_io() {
     let mut looked_at = BTreeSet::new();
     for file in &files {
         let path = file.strip_prefix(&root).expect("below it").to_str().expect("plain names");
-        if path.starts_with("sim/src/bin/") {
-            continue;
-        }
         found.extend(offences(path, &fs::read_to_string(file).expect("readable")));
         looked_at.insert(path.to_owned());
     }
