@@ -49,11 +49,8 @@ pub fn queue_name() -> String {
 pub fn run(arguments: &Arguments, brokers: &Brokers) -> Result<()> {
     let client = create(brokers, &QueueConfig::new(TOPIC), 1)?;
     fill(&client, TOPIC, arguments.backlog, || None)?;
-    let corelog = |awaits_each| -> Box<dyn Backlog> {
-        let (client, jobs) = (client.clone(), arguments.backlog);
-        Box::new(Corelog { brokers, client, jobs, awaits_each, queues_used: 0 })
-    };
-    let mut backlogs = vec![corelog(false), corelog(true)];
+    let corelog = Corelog { brokers, client, jobs: arguments.backlog, queues_used: 0 };
+    let mut backlogs: Vec<Box<dyn Backlog>> = vec![Box::new(corelog)];
     #[cfg(feature = "redis")]
     if let Some(address) = arguments.redis {
         backlogs.push(Box::new(super::redis::Stream::fill(address, arguments.backlog)?));
@@ -130,15 +127,13 @@ struct Corelog<'a> {
     brokers: &'a Brokers,
     client: Client,
     jobs: u64,
-    /// Workers wait until an acceptance is durable, before they ask for further jobs.
-    awaits_each: bool,
     /// Each measurement has a new queue on the same topic.
     queues_used: u32,
 }
 
 impl Backlog for Corelog<'_> {
     fn name(&self) -> &'static str {
-        if self.awaits_each { "Corelog, awaiting" } else { "Corelog" }
+        "Corelog"
     }
 
     fn measure(&mut self, load: Load) -> Result<f64> {
@@ -147,7 +142,7 @@ impl Backlog for Corelog<'_> {
         config.settings.leases_max = LEASES_MAX;
         let workers = (0..load.workers).map(|_| {
             let worker = create(self.brokers, &config, 1)?.queue(config.clone())?;
-            Ok(CorelogWorker { worker, awaits_each: self.awaits_each, acceptance: None })
+            Ok(CorelogWorker { worker, acceptance: None })
         });
         let (jobs, rate) = load.run(workers.collect::<Result<_>>()?, self.jobs)?;
         ensure!(
@@ -161,7 +156,6 @@ impl Backlog for Corelog<'_> {
 
 struct CorelogWorker {
     worker: QueueWorker,
-    awaits_each: bool,
     /// The latest acceptance.
     acceptance: Option<Completion>,
 }
@@ -173,9 +167,6 @@ impl Worker for CorelogWorker {
         if count > 0 {
             self.acceptance =
                 Some(self.worker.ack(jobs.into_iter().map(Job::detach), &Ack::Accept));
-        }
-        if self.awaits_each {
-            self.finish()?;
         }
         Ok(count)
     }

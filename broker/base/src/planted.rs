@@ -136,12 +136,6 @@ pub enum Bug {
     DeadLetterDropped,
     /// Records that do not fit a queue's window are never read again.
     SpilledRecordsForgotten,
-    /// A worker gets a prepared lease that is not committed.
-    PreparedLeaseSentBeforeCommit,
-    /// A prepared lease that no worker has asked for keeps its record.
-    ExpiredPreparedLeaseKept,
-    /// The reply to a pipelined fetch confirms acknowledgments that are not committed.
-    PipelinedAckConfirmedEarly,
     /// A member of the metadata group sends its vote before it is durable.
     VoteBeforeDurable,
     /// A follower of the metadata group acknowledges entries before they are durable.
@@ -255,9 +249,6 @@ impl Bug {
         Bug::DeliveryLimitIgnored,
         Bug::DeadLetterDropped,
         Bug::SpilledRecordsForgotten,
-        Bug::PreparedLeaseSentBeforeCommit,
-        Bug::ExpiredPreparedLeaseKept,
-        Bug::PipelinedAckConfirmedEarly,
     ];
 
     /// Bugs of the metadata group. Its own random test must catch them, since the simulator of one broker has no

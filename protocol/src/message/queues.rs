@@ -200,7 +200,7 @@ tables! {
         it.settings.is_some() => "queue: no settings",
     };
 
-    /// Acknowledges records, then leases records that are available now.
+    /// Acknowledges records, then leases records that are available now. One commit covers both.
     QueueFetch, QueueFetchArgs {
         /// The partition.
         partition: PartitionId,
@@ -210,7 +210,7 @@ tables! {
         acks: Vec<QueueAck>,
         /// 0: the request only acknowledges.
         records_max: u32,
-        /// The worker will ask again at once. The leader may prepare leases, and send one before `acks` are committed.
+        /// Reserved. Clients send false, and brokers ignore it.
         pipelined: bool,
     } where it {
         is_name(&it.queue) => "queue: invalid name",
@@ -243,12 +243,11 @@ tables! {
         records: Vec<QueueRecord>,
         /// Another fetch would probably get records.
         more: bool,
-        /// Identifies the journal in which this leader records the partition's queues. 0 before its first commit.
+        /// Reserved. Brokers send 0.
         journal_id: u64,
-        /// Position up to which the journal is committed.
+        /// Position up to which the state of the partition's queues is committed. Only for diagnosis.
         committed_end: u64,
-        /// The acknowledgments are durable once a reply with the same `journal_id` has a `committed_end` of at least this.
-        /// Only the reply to a pipelined fetch may leave that to a later reply. 0: they are durable.
+        /// Reserved. Brokers send 0.
         acks_end: u64,
     };
 

@@ -71,10 +71,10 @@ pub struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Names a lease or a journal after its first record. No worker learns the id before that record is committed, so no
-    /// two leaders give out the same one. The partition's id keeps those of a recreated topic apart.
-    pub fn id_of(&self, record: Offset) -> u64 {
-        (u64::from(self.partition.0) << 32) + record.0
+    /// Names a lease after its first record in the journal. No worker learns the id before that record is committed, so
+    /// no two leaders give out the same one. The partition's id keeps the leases of a recreated topic apart.
+    pub fn next_lease_id(&self) -> u64 {
+        (u64::from(self.partition.0) << 32) + self.journal.end().0
     }
 
     /// Makes the next answer wait for a commit, so that a deposed leader cannot give it.
@@ -283,15 +283,10 @@ impl Queue {
     }
 
     /// The record that a lease would get now.
-    pub fn peek(&self, cx: &Context<'_>) -> Option<&QueueRecord> {
+    fn peek(&self, cx: &Context<'_>) -> Option<&QueueRecord> {
         let offset =
             self.available(cx.now.wall).next().filter(|_| self.supply(cx) == Supply::Ready)?;
         self.failed.get(offset).or(self.window.get(offset))
-    }
-
-    /// Whether the next delivery of this record is the last one that the queue allows.
-    pub fn has_one_delivery_left(&self, offset: Offset) -> bool {
-        self.is_last_delivery(self.progress.deliveries(offset).saturating_add(1))
     }
 
     /// `number` counts from 1. A limit of 0 allows any number.
@@ -344,14 +339,9 @@ impl Queue {
         lease_ms
     }
 
-    /// Whether the lease with this id still has the record. Retention may have ended it.
-    pub fn is_held(&self, id: u64, record: &QueueRecord) -> bool {
-        self.leases.is_held(record.offset, id)
-    }
-
     /// Ends a lease whose records no worker has seen. This delivery does not count.
     pub fn give_back(&mut self, cx: &mut Context<'_>, id: u64, mut records: Vec<QueueRecord>) {
-        records.retain(|it| self.is_held(id, it));
+        records.retain(|it| self.leases.is_held(it.offset, id));
         let ack =
             QueueAck { lease: id, count: 1, action: AckAction::Return, ..QueueAck::default() };
         let acks: Vec<_> =
@@ -570,11 +560,6 @@ impl Queue {
 
     pub fn has_leases(&self) -> bool {
         self.leases.count() > 0
-    }
-
-    /// Whether an unfinished record was leased, by this leader or an earlier one.
-    pub fn has_attempts(&self) -> bool {
-        !self.progress.attempts.is_empty()
     }
 
     pub fn is_rejecting(&self) -> bool {

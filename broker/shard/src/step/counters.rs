@@ -59,8 +59,6 @@ counters! {
     /// Records that queues have sent to workers, and those among them that were delivered before.
     queue_deliveries,
     queue_redeliveries,
-    /// Replies with a prepared lease that did not wait for the latest records of the journal.
-    queue_early_replies,
     /// Answers of workers whose lease had ended.
     queue_acks_refused,
     queue_dead_letters,

@@ -38,19 +38,7 @@ pub struct QueueCheck {
     deliveries: BTreeMap<Offset, BTreeMap<u64, Delivery>>,
     /// Lease and offset of each key's deliveries.
     keys: BTreeMap<Vec<u8>, BTreeSet<(u64, Offset)>>,
-    /// Acknowledgments that a leader has applied, and that no reply has confirmed yet.
-    unconfirmed: Vec<Applied>,
     pub dead_letters: BTreeSet<Offset>,
-}
-
-#[derive(Debug)]
-struct Applied {
-    ack: QueueAck,
-    offset: Offset,
-    asked_at: u64,
-    /// The journal, and the position up to which it must be committed.
-    journal_id: u64,
-    end: u64,
 }
 
 #[derive(Debug)]
@@ -104,13 +92,7 @@ impl QueueCheck {
         for (_, (ack, offset)) in
             (0..).zip(each(acks)).filter(|(at, _)| !reply.refused.contains(at))
         {
-            let (ack, journal_id, end) = (ack.clone(), reply.journal_id, reply.acks_end);
-            self.unconfirmed.push(Applied { ack, offset, asked_at: asked.now, journal_id, end });
-        }
-        let is_confirmed =
-            |it: &mut Applied| it.journal_id == reply.journal_id && it.end <= reply.committed_end;
-        for it in self.unconfirmed.extract_if(.., is_confirmed).collect::<Vec<_>>() {
-            self.on_confirmed(&it.ack, it.offset, it.asked_at, sent.now)?;
+            self.on_confirmed(ack, offset, asked.now, sent.now)?;
         }
         for record in &reply.records {
             // The lower half of a lease's id is the position of its record in the journal.
@@ -177,7 +159,7 @@ impl QueueCheck {
         for (first, next) in all.clone().zip(all.skip(1)) {
             let text = || format!("{offset:?} had {first:?}, and then {next:?}");
             demand(first.finished_at().is_none(), "I17", text)?;
-            // A deposed leader must not answer a later fetch with a lease that it has prepared.
+            // A deposed leader must not deliver the record to a fetch that arrives after it was finished.
             demand(finished_at.is_none_or(|at| first.asked.now <= at), "I17", text)?;
             demand(!first.is_held_at(next), "one holder", text)?;
             let counts = !first.requested.contains(&AckAction::Return);

@@ -199,7 +199,6 @@ pub const QUEUES: &[&str] = &[
     "workers crashed",
     "workers left",
     "queue_acks_refused",
-    "queue_early_replies",
     "queue_redeliveries",
     "queue_snapshots",
 ];

@@ -187,11 +187,7 @@ impl World {
         let Some(application) = self.queues.workers.get_mut(&client) else { return };
         let (queue, mut held) = (application.queue, std::mem::take(&mut application.held));
         let is_calm = self.ending.has_begun() || queue == self.plan.queues;
-        // The workers of every third queue take single records at once, so their fetches are pipelined.
-        let is_quick = !is_calm && (self.plan.seed / 4 + queue as u64).is_multiple_of(3);
-        let (renewal_odds, stall_odds, pause_max) =
-            if is_quick { (64, 48, 2 * MILLIS) } else { (8, 12, 8 * MILLIS) };
-        let renews = !is_calm && !held.is_empty() && self.random.chance(1, renewal_odds);
+        let renews = !is_calm && !held.is_empty() && self.random.chance(1, 8);
         if renews {
             self.tally.one("leases renewed");
             self.with_worker(client, |worker| worker.ack(&held, &Ack::Renew(None)));
@@ -211,11 +207,7 @@ impl World {
             if self.random.chance(1, 16) {
                 self.with_worker(client, |worker| worker.flush());
             }
-            let count = match is_quick {
-                _ if is_calm => 500,
-                true => 1 + usize::from(self.random.chance(1, 64)),
-                false => 1 << self.random.below(6),
-            };
+            let count = if is_calm { 500 } else { 1 << self.random.below(6) };
             match self.with_worker(client, |worker| worker.take(count)).flatten() {
                 Some(Ok(leased)) => {
                     leased
@@ -228,9 +220,9 @@ impl World {
             }
         }
         self.queues.workers.entry(client).and_modify(|it| it.held = held);
-        let stalls = !is_calm && self.random.chance(1, if renews { 2 } else { stall_odds });
+        let stalls = !is_calm && self.random.chance(1, if renews { 2 } else { 12 });
         let pause =
-            if stalls { 1 + self.random.below(LEASE * 3 / 2) } else { self.draw_delay(pause_max) };
+            if stalls { 1 + self.random.below(LEASE * 3 / 2) } else { self.draw_delay(8 * MILLIS) };
         self.plan_work(client, pause);
     }
 

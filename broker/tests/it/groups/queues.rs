@@ -148,7 +148,7 @@ fn new_partition_takes_the_altered_settings_and_a_deleted_queue_stays_deleted() 
 }
 
 #[test]
-fn quick_worker_has_every_acceptance_confirmed_and_leaves_no_record_behind() {
+fn acceptances_that_travel_with_fetches_survive_a_restart() {
     let Some(mut host) = Host::start(1) else { return };
     host.send("t", 0, 300);
     let mut worker = host.client.queue(config(|_| {})).unwrap();
@@ -159,7 +159,6 @@ fn quick_worker_has_every_acceptance_confirmed_and_leaves_no_record_behind() {
     };
     let acceptances: Vec<_> = (0..200).map(|offset| take(&mut worker, offset)).collect();
     acceptances.into_iter().for_each(|it| it.wait().unwrap());
-    // The leases that were prepared for the worker end without counting as deliveries.
     until(|| total(&host, |it| it.leased) == 0);
     host.restart();
     assert_eq!(total(&host, |it| it.accepted), 200);

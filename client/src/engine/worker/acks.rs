@@ -1,15 +1,11 @@
 //! The answers of a worker, from the application's call to their outcome.
 
-use super::unconfirmed::{Unconfirmed, outcome_unknown};
 use super::{Ack, Receipt};
 use crate::engine::{AdminReply, Effect, Effects, Monotonic, RequestId};
 use crate::{Error, Offset};
-use corelog_protocol::message::{
-    AckAction, QUEUE_RECORDS_MAX, QueueAck, QueueFetchReply, REASON_BYTES_MAX,
-};
+use corelog_protocol::message::{AckAction, QUEUE_RECORDS_MAX, QueueAck, REASON_BYTES_MAX};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt::Display;
 use std::time::Duration;
 
 /// The answers in one request have about this size at most, which every broker takes.
@@ -20,14 +16,10 @@ const ACK_BYTES: usize = 64;
 pub(super) struct Acks {
     /// Answers by partition. No list is empty.
     unsent: BTreeMap<u32, VecDeque<PendingAck>>,
-    /// Answers that a leader has applied, by partition. No list is empty.
-    unconfirmed: BTreeMap<u32, Unconfirmed>,
     /// The calls that have not ended: the number of their open answers, and their first error.
     calls: BTreeMap<RequestId, (usize, Option<Error>)>,
     /// Unsent answers wait until then for a fetch that can carry them.
     pub linger_until: Monotonic,
-    /// The application waits for this call, or for an earlier one.
-    awaited_through: Option<RequestId>,
 }
 
 /// The answer to one record.
@@ -68,10 +60,9 @@ impl Acks {
         self.unsent.entry(partition).or_default().push_back(pending);
     }
 
-    /// The first partition from this one on that has unsent or unconfirmed answers.
-    pub fn first_open_partition(&self, from: u32) -> Option<u32> {
-        let unsent = self.unsent.range(from..).next().map(|it| *it.0);
-        unsent.into_iter().chain(self.unconfirmed.range(from..).next().map(|it| *it.0)).min()
+    /// The first partition from this one on that has unsent answers.
+    pub fn first_unsent_partition(&self, from: u32) -> Option<u32> {
+        self.unsent.range(from..).next().map(|(partition, _)| *partition)
     }
 
     pub fn has_any_unsent(&self) -> bool {
@@ -107,65 +98,6 @@ impl Acks {
         (ranges, taken)
     }
 
-    /// Keeps an answer that the reply has not confirmed. The worker asks for a confirmation at `ask_at`.
-    pub fn push_unconfirmed(
-        &mut self,
-        partition: u32,
-        pending: PendingAck,
-        reply: &QueueFetchReply,
-        ask_at: Monotonic,
-    ) {
-        self.unconfirmed.entry(partition).or_default().push(pending, reply, ask_at);
-    }
-
-    /// Ends the unconfirmed answers that a reply decides.
-    pub fn confirm<T>(
-        &mut self,
-        partition: u32,
-        reply: &QueueFetchReply,
-        effects: &mut Effects<T>,
-    ) {
-        while let Entry::Occupied(mut unconfirmed) = self.unconfirmed.entry(partition)
-            && let Some((pending, error)) = unconfirmed.get_mut().pop_decided(reply)
-        {
-            if unconfirmed.get().is_empty() {
-                unconfirmed.remove();
-            }
-            self.finish(pending, error, effects);
-        }
-    }
-
-    /// When to ask for a confirmation. None: the partition has no unconfirmed answer.
-    pub fn confirmation_due(&self, partition: u32) -> Option<Monotonic> {
-        self.unconfirmed.get(&partition)?.ask_at(self.awaited_through)
-    }
-
-    /// Gives up the unconfirmed answers of a partition if the oldest is past its deadline.
-    pub fn expire_unconfirmed<T>(
-        &mut self,
-        partition: u32,
-        now: Monotonic,
-        effects: &mut Effects<T>,
-    ) {
-        if self.unconfirmed.get(&partition).is_some_and(|it| it.is_overdue(now)) {
-            self.give_up_unconfirmed(partition, "timed out", effects);
-        }
-    }
-
-    /// Ends the unconfirmed answers of a partition with an unknown outcome.
-    pub fn give_up_unconfirmed<T>(
-        &mut self,
-        partition: u32,
-        cause: impl Display,
-        effects: &mut Effects<T>,
-    ) {
-        for pending in
-            self.unconfirmed.remove(&partition).into_iter().flat_map(Unconfirmed::into_acks)
-        {
-            self.finish(pending, Some(outcome_unknown(&cause)), effects);
-        }
-    }
-
     /// Ends one answer, and its call if it was the last one.
     pub fn finish<T>(
         &mut self,
@@ -181,12 +113,6 @@ impl Acks {
             let answer = call.remove().1.map_or(Ok(AdminReply::Done), Err);
             effects.push(Effect::Answered { request: pending.call, answer });
         }
-    }
-
-    /// Lets no answer so far linger.
-    pub fn flush(&mut self, now: Monotonic) {
-        self.linger_until = now;
-        self.awaited_through = self.calls.keys().next_back().copied();
     }
 
     pub fn open_calls(&self) -> impl Iterator<Item = RequestId> {

@@ -4,13 +4,10 @@
 //! the application waits, so no record sits at a busy worker while another worker is idle.
 //!
 //! `state` has the application's side, `requests` the brokers' side, `acks` the answers that are not sent yet.
-//! A quick application (`pace`) gets its next record before its last answer is durable (`unconfirmed`).
 
 mod acks;
-mod pace;
 mod requests;
 mod state;
-mod unconfirmed;
 
 pub use state::Worker;
 

@@ -71,13 +71,12 @@ impl<T> Worker<'_, T> {
             wake(self.fetch(count));
             wake(self.watch());
         }
-        let mut open = self.state.acks.first_open_partition(0);
+        let mut open = self.state.acks.first_unsent_partition(0);
         while let Some(partition) = open {
             wake(self.send_acks(partition));
-            wake(self.ask_for_confirmation(partition));
             open = partition
                 .checked_add(1)
-                .and_then(|next| self.state.acks.first_open_partition(next));
+                .and_then(|next| self.state.acks.first_unsent_partition(next));
         }
         if !self.state.drains.is_empty() && self.state.is_drained() {
             let done = |request| Effect::Answered { request, answer: Ok(AdminReply::Done) };
@@ -93,28 +92,16 @@ impl<T> Worker<'_, T> {
 
     /// Sends the answers for a partition, unless they linger. Returns the time at which they are due.
     fn send_acks(&mut self, partition: u32) -> Option<Monotonic> {
-        let at = self.due_at(partition, self.state.acks.linger_until);
+        let at = self.acks_due_at(partition);
         while at <= self.cx.now && self.state.acks.has_unsent(partition) {
             self.send_fetch(partition, 0, Sent::Acks);
         }
         self.state.acks.has_unsent(partition).then_some(at)
     }
 
-    /// Sends an empty fetch if the partition's unconfirmed answers have lingered enough. Returns the time at which it is due.
-    fn ask_for_confirmation(&mut self, partition: u32) -> Option<Monotonic> {
-        self.state.acks.expire_unconfirmed(partition, self.cx.now, self.effects);
-        let at = self.due_at(partition, self.state.acks.confirmation_due(partition)?);
-        let is_fetch = |(to, sent): &(u32, Sent)| {
-            *to == partition && matches!(sent, Sent::Fetch(_) | Sent::Acks(_))
-        };
-        if at <= self.cx.now && !self.state.in_flight.values().any(is_fetch) {
-            self.send_fetch(partition, 0, Sent::Acks);
-        }
-        Some(at)
-    }
-
     /// When a request about answers may leave. It lingers only while the application is busy, and may soon fetch anyway.
-    fn due_at(&self, partition: u32, linger_until: Monotonic) -> Monotonic {
+    fn acks_due_at(&self, partition: u32) -> Monotonic {
+        let linger_until = self.state.acks.linger_until;
         let at = if self.state.demand == Demand::None { linger_until } else { self.cx.now };
         self.state.sources.get(partition as usize).map_or(at, |it| it.not_before.max(at))
     }
@@ -179,12 +166,10 @@ impl<T> Worker<'_, T> {
 
     fn send_fetch(&mut self, partition: u32, records_max: u32, sent: fn(Vec<PendingAck>) -> Sent) {
         let (acks, pending) = self.state.acks.take(partition);
-        let asks_again = matches!(self.state.demand, Demand::None | Demand::Records(1));
         let fetch = QueueFetch {
             queue: self.state.config.queue.clone(),
             acks,
             records_max,
-            pipelined: asks_again && self.state.pace.is_quick(self.cx.now),
             ..QueueFetch::default()
         };
         self.send(partition, QueueRequest::Fetch(fetch), sent(pending));
@@ -277,18 +262,13 @@ impl<T> Worker<'_, T> {
     }
 
     fn on_acknowledged(&mut self, partition: u32, acks: Vec<PendingAck>, reply: &QueueFetchReply) {
-        let ask_at = self.cx.now.after(self.state.linger_nanos());
-        self.state.acks.confirm(partition, reply, self.effects);
         for (position, pending) in (0..).zip(acks) {
-            if reply.refused.binary_search(&position).is_ok() {
-                let topic = self.state.config.topic.as_str().into();
-                let error = Error::LeaseEnded { topic, partition, offset: pending.ack.first };
-                self.state.acks.finish(pending, Some(error), self.effects);
-            } else if reply.acks_end <= reply.committed_end {
-                self.state.acks.finish(pending, None, self.effects);
-            } else {
-                self.state.acks.push_unconfirmed(partition, pending, reply, ask_at);
-            }
+            let error = reply.refused.binary_search(&position).is_ok().then(|| Error::LeaseEnded {
+                topic: self.state.config.topic.as_str().into(),
+                partition,
+                offset: pending.ack.first,
+            });
+            self.state.acks.finish(pending, error, self.effects);
         }
     }
 
@@ -297,9 +277,6 @@ impl<T> Worker<'_, T> {
         let is_damaged = matches!(&error, Error::Refused(it) if it.code == ErrorCode::Malformed);
         let (now, is_temporary) =
             (self.cx.now, error.may_retry() || !error.is_definite() || is_damaged);
-        if !is_temporary {
-            self.state.acks.give_up_unconfirmed(partition, &error, self.effects);
-        }
         if let Some(source) = self.state.sources.get_mut(partition as usize) {
             source.not_before = now.after(PAUSE_NANOS);
             if !matches!(sent, Sent::Acks(_)) {

@@ -1,7 +1,6 @@
 //! The state of a worker, and the calls of its application.
 
 use super::acks::Acks;
-use super::pace::Pace;
 use super::requests::{Sent, Source};
 use super::{Ack, Leased, QueueConfig, QueueError, Receipt};
 use crate::Error;
@@ -38,7 +37,6 @@ pub(in crate::engine) struct WorkerState {
     pub(super) acks: Acks,
     /// Length of the latest lease in ms.
     pub(super) lease_ms: u32,
-    pub(super) pace: Pace,
     /// Calls of `drain` that have not ended.
     pub(super) drains: Vec<RequestId>,
     /// The partition that is fetched first, and until when.
@@ -76,7 +74,6 @@ impl WorkerState {
             error,
             acks,
             lease_ms: 0,
-            pace: Pace::default(),
             drains,
             turn,
             has_seen_queue: false,
@@ -115,14 +112,10 @@ impl<T> Worker<'_, T> {
     pub fn take(&mut self, count: usize) -> Option<Result<Vec<Leased>, QueueError>> {
         let count = count.clamp(1, QUEUE_RECORDS_MAX as usize);
         self.return_unclaimed();
-        let WorkerState { fetched, error, demand, pace, .. } = &mut *self.state;
-        pace.on_asked(self.cx.now, count);
+        let WorkerState { fetched, error, demand, .. } = &mut *self.state;
         let outcome = match fetched.len().min(count) {
             0 => error.take().map(Err),
-            count => {
-                pace.on_served(self.cx.now);
-                Some(Ok(fetched.drain(..count).map(|it| it.1).collect()))
-            }
+            count => Some(Ok(fetched.drain(..count).map(|it| it.1).collect())),
         };
         *demand = if outcome.is_some() { Demand::None } else { Demand::Records(count as u32) };
         outcome
@@ -150,7 +143,7 @@ impl<T> Worker<'_, T> {
 
     /// Sends the answers that linger.
     pub fn flush(&mut self) {
-        self.state.acks.flush(self.cx.now);
+        self.state.acks.linger_until = self.cx.now;
     }
 
     /// Returns the records that the application has not taken. [`Effect::Answered`] follows when no answer is open.

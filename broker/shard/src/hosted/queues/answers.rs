@@ -23,7 +23,7 @@ pub const NOT_COMMITTED: Refusal = Refusal::new(
 
 #[derive(Debug, Default)]
 pub struct Answers {
-    /// Ordered by the offset that each answer waits for.
+    /// Oldest first.
     waiting: VecDeque<Answer>,
     bytes: usize,
 }
@@ -46,11 +46,10 @@ impl Answer {
 }
 
 impl Answers {
-    /// Adds an answer that waits until the state partition is committed up to `end`.
+    /// Adds an answer that waits until the journal is committed as far as it reaches now.
     pub fn push(
         &mut self,
         context: &Context<'_>,
-        end: Offset,
         to: Requester,
         queue: Arc<str>,
         reply: Result<QueueReply, Refusal>,
@@ -67,8 +66,8 @@ impl Answers {
         let bytes = size_of::<Answer>() + queue.len() + contents;
         self.bytes += bytes;
         let deadline = context.now.monotonic + COMMIT_WAIT_MAX;
-        let position = self.waiting.partition_point(|it| it.end <= end);
-        self.waiting.insert(position, Answer { to, queue, reply, end, deadline, bytes });
+        let end = context.journal.end();
+        self.waiting.push_back(Answer { to, queue, reply, end, deadline, bytes });
     }
 
     /// Removes the first answer, if it is true or has waited too long.

@@ -7,12 +7,9 @@
 mod answers;
 mod load;
 mod polls;
-mod prepared;
 mod reader;
 mod served;
 mod store;
-#[cfg(test)]
-mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -20,7 +20,6 @@ use corelog_protocol::message::{
 
 use super::answers::{Answers, NOT_COMMITTED};
 use super::polls::Polls;
-use super::prepared::Pipelining;
 use super::reader::{Found, READ_BYTES_MAX, Reader};
 use super::store::Store;
 use super::{Requester, Usage};
@@ -36,8 +35,6 @@ const OWN_TOPIC: Refusal =
 
 #[derive(Debug, Default)]
 pub struct Served {
-    /// Offset of the first record that this host writes to the state partition.
-    journal_start: Offset,
     queues: BTreeMap<Arc<str>, (Queue, Polls)>,
     /// The creation of every queue is durable once the state partition is committed up to here.
     created_end: Offset,
@@ -49,14 +46,12 @@ pub struct Served {
 
 impl Served {
     pub fn new(context: &mut Context<'_>, replay: Replay) -> Self {
-        let journal_start = context.journal.end();
         let resume = |(name, progress)| {
             let queue = Queue::resume(context, Arc::clone(&name), progress);
-            let polls = Polls::after_load(context.now.monotonic, &queue);
-            (name, (queue, polls))
+            (name, (queue, Polls::default()))
         };
         let queues = replay.queues.into_iter().map(resume).collect();
-        Self { journal_start, queues, ..Self::default() }
+        Self { queues, ..Self::default() }
     }
 
     pub fn on_request(
@@ -78,12 +73,8 @@ impl Served {
                 Some((queue, polls)) => {
                     let refused = queue.acknowledge(context, &fetch.acks);
                     cx.counters.queue_acks_refused += refused.len() as u64;
-                    let pipelining = Pipelining::of(&fetch, &refused);
                     if fetch.records_max > 0 {
-                        return polls.add_fetch(now, from, refused, fetch.records_max, pipelining);
-                    }
-                    if pipelining == Pipelining::Preparing {
-                        polls.prepare_lease(context, queue);
+                        return polls.add_fetch(now, from, refused, fetch.records_max);
                     }
                     Ok(QueueReply::Fetch(QueueFetchReply { refused, ..QueueFetchReply::default() }))
                 }
@@ -105,13 +96,7 @@ impl Served {
                     let status = queue.status(end, 0);
                     queue.delete(context.journal);
                     polls.requesters().for_each(|to| {
-                        self.answers.push(
-                            context,
-                            context.journal.end(),
-                            to,
-                            Arc::default(),
-                            Err(UNKNOWN_QUEUE),
-                        )
+                        self.answers.push(context, to, Arc::default(), Err(UNKNOWN_QUEUE))
                     });
                     status
                 });
@@ -132,7 +117,7 @@ impl Served {
         {
             context.write_barrier();
         }
-        self.answers.push(context, context.journal.end(), from, Arc::default(), reply);
+        self.answers.push(context, from, Arc::default(), reply);
     }
 
     fn configure(
@@ -151,9 +136,8 @@ impl Served {
         {
             return Err(OWN_TOPIC);
         }
-        if let Some((queue, polls)) = self.queues.get_mut(&*request.queue) {
+        if let Some((queue, _)) = self.queues.get_mut(&*request.queue) {
             if request.replace {
-                polls.give_back_prepared(context, queue);
                 queue.configure(context, settings);
             }
             return Ok(queue.status(end, 0));
@@ -205,8 +189,10 @@ impl Served {
             }
             // Ends a complete sweep, whose records are available from then on.
             queue.next_read(cx.now.wall, may_grow);
-            while let Some((to, reply, end)) = polls.serve_fetch(context, queue, is_writable) {
-                self.answers.push(context, end, to, Arc::clone(name), Ok(QueueReply::Fetch(reply)));
+            while let Some((to, reply)) =
+                polls.serve_fetch(context, queue, is_writable.then(|| context.next_lease_id()))
+            {
+                self.answers.push(context, to, Arc::clone(name), Ok(QueueReply::Fetch(reply)));
             }
             polls.serve_watches(context, queue, |to, reply| {
                 connections.reply(cx, to.caller, Ok(QueueReply::Fetch(reply.clone()).into()))
@@ -276,11 +262,7 @@ impl Served {
             match answer.reply {
                 _ if !is_true => to.refuse(cx, connections, unanswered(to)),
                 Ok(QueueReply::Fetch(mut it)) => {
-                    if committed_end > self.journal_start {
-                        it.journal_id = context.id_of(self.journal_start);
-                    }
                     it.committed_end = committed_end.0;
-                    cx.counters.queue_early_replies += u64::from(it.acks_end > it.committed_end);
                     connections.reply(cx, to.caller, Ok(QueueReply::Fetch(it).into()))
                 }
                 Ok(QueueReply::Describe(it)) => {
