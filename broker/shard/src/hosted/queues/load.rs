@@ -6,8 +6,8 @@ use corelog_protocol::batch::BatchView;
 use corelog_protocol::entry::Entries;
 use corelog_protocol::ids::{Offset, PartitionId};
 
-use super::reader::{Found, READ_BYTES_MAX, Reader};
 use crate::Cx;
+use crate::hosted::reader::{Found, READ_BYTES_MAX, Reader};
 use crate::lanes::lane::Lane;
 
 #[derive(Debug, Default)]

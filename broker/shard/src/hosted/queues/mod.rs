@@ -1,15 +1,14 @@
 //! Runs the work queues of the partitions that this shard leads.
 //!
 //! The first request about a partition creates its *host*, which replays the state partition (`load`) and then serves
-//! (`served`). A host runs after a request, a commit in its partition, a read, or a deadline. It ends with the
+//! (`partition`). A host runs after a request, a commit in its partition, a read, or a deadline. It ends with the
 //! leadership, or when it has been unused for a while.
 
 mod answers;
 mod load;
-mod polls;
-mod reader;
-mod served;
+mod partition;
 mod store;
+mod waiters;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,10 +23,10 @@ use corelog_log::{Read, ReadId, Retention};
 use corelog_protocol::ids::{Epoch, Offset, PartitionId};
 use corelog_protocol::message::QueueRequest;
 use load::Load;
-use reader::Reader;
-use served::Served;
+use partition::Served;
 
 use super::groups::Groups;
+use super::reader::Reader;
 use crate::Cx;
 use crate::lanes::Lanes;
 use crate::lanes::lane::{Lane, LaneState};

@@ -19,11 +19,11 @@ use corelog_protocol::message::{
 };
 
 use super::answers::{Answers, NOT_COMMITTED};
-use super::polls::Polls;
-use super::reader::{Found, READ_BYTES_MAX, Reader};
 use super::store::Store;
+use super::waiters::Polls;
 use super::{Requester, Usage};
 use crate::Cx;
+use crate::hosted::reader::{Found, READ_BYTES_MAX, Reader};
 use crate::lanes::lane::Lane;
 use crate::wire::Connections;
 
