@@ -3,16 +3,30 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use corelog_base::codec::DecodeError;
 use corelog_base::io::time::Wall;
-use corelog_protocol::batch::{BatchBuilder, NewRecord};
+use corelog_protocol::batch::{BatchBuilder, BatchView, NewRecord};
 use corelog_protocol::ids::Offset;
 
 const RECORDS_PER_BATCH: u32 = 1024;
 
 /// A change of state. Its key in the log is the name of the changed object.
-pub trait JournalRecord {
+pub trait JournalRecord: Sized {
     /// The value in the log, less than 14 KiB.
     fn encode(&self) -> Vec<u8>;
+
+    fn decode(bytes: &[u8]) -> Result<Self, DecodeError>;
+}
+
+/// Reads the records of a batch that a journal has written, each with the name of its object.
+pub fn decode_batch<'a, R: JournalRecord>(
+    batch: &BatchView<'a>,
+) -> impl Iterator<Item = Result<(&'a str, R), DecodeError>> {
+    batch.records().map(|stored| {
+        let stored = stored.map_err(|_| DecodeError)?;
+        let name = stored.key.and_then(|key| str::from_utf8(key).ok()).ok_or(DecodeError)?;
+        Ok((name, R::decode(stored.value.ok_or(DecodeError)?)?))
+    })
 }
 
 /// A journal is the only writer of its partition. So it knows the offset of each record before it is appended.
@@ -21,21 +35,21 @@ pub struct Journal<R> {
     /// Offset of the first queued record.
     start: Offset,
     queue: VecDeque<(Arc<str>, R)>,
-    /// Bytes appended or replayed since the last snapshot.
-    pub log_bytes: usize,
 }
 
 impl<R> Default for Journal<R> {
     fn default() -> Self {
-        Self { start: Offset(0), queue: VecDeque::new(), log_bytes: 0 }
+        Self { start: Offset(0), queue: VecDeque::new() }
     }
 }
 
 impl<R: JournalRecord> Journal<R> {
+    /// Continues a partition whose replay has ended at this offset.
     pub fn start_at(&mut self, offset: Offset) {
         self.start = offset;
     }
 
+    /// Queues a record that the state machine has applied to the object with this name.
     pub fn push(&mut self, name: &Arc<str>, record: R) {
         self.queue.push_back((Arc::clone(name), record));
     }
@@ -68,7 +82,6 @@ impl<R: JournalRecord> Journal<R> {
         assert_eq!(base_offset, self.start, "only the journal writes to its partition");
         self.start = base_offset.advance(batch.record_count().into());
         self.queue.drain(..batch.record_count() as usize);
-        self.log_bytes += batch.len_bytes();
         if self.queue.is_empty() {
             self.queue.shrink_to(64);
         }

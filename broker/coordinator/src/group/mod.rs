@@ -1,7 +1,7 @@
 //! Consumer groups: members, their partitions, and committed offsets.
 //!
 //! A group lives in one partition of an internal topic, its *home*. The leader of that partition runs a [`Coordinator`],
-//! whose state is a fold over the partition's records. The coordinator knows neither log nor connection: `shard/groups`
+//! whose state is a fold over the partition's records. The coordinator knows neither log nor connection: the shard
 //! replays the partition, appends the [`Journal`], and holds each answer back until the journal is committed.
 //!
 //! | To read about | see |
@@ -26,21 +26,18 @@ mod topics;
 mod wall_watch;
 
 use std::collections::BTreeMap;
-use std::ops::{Bound, Range};
+use std::ops::Bound;
 use std::sync::Arc;
 
-use corelog_base::codec::DecodeError;
 use corelog_base::io::time::{Nanos, Now};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::State;
 use corelog_protocol::ErrorCode;
-use corelog_protocol::batch::BatchView;
-use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{
     GroupChanged, GroupListReply, GroupReply, GroupRequest, GroupState, GroupSummary,
 };
 use handler::{GroupHandler, UNKNOWN_GROUP};
-use record::Record;
+pub use record::Record;
 pub use settings::GroupSettings;
 use state::Group;
 pub use wall_watch::WallWatch;
@@ -92,33 +89,25 @@ pub struct Usage {
 #[derive(Debug, Default)]
 pub struct Coordinator {
     groups: BTreeMap<Arc<str>, Group>,
-    pub journal: Journal,
     usage: Usage,
     /// Name of the last group that the sweep has looked at.
     swept: Arc<str>,
-    /// The snapshot in progress: its first offset, and the last group that it has written.
-    snapshot: Option<(Offset, Arc<str>)>,
+    /// Name of the last group that the snapshot in progress has written. Empty between snapshots.
+    snapshot_at: Arc<str>,
 }
 
 impl Coordinator {
-    /// Applies a committed batch of the home partition.
-    pub fn replay(&mut self, batch: &BatchView<'_>) -> Result<(), DecodeError> {
-        self.journal.log_bytes += batch.bytes().len();
-        for stored in batch.records() {
-            let stored = stored.map_err(|_| DecodeError)?;
-            let name = stored.key.and_then(|key| str::from_utf8(key).ok()).ok_or(DecodeError)?;
-            match Record::decode(stored.value.ok_or(DecodeError)?)? {
-                Record::Ownership(..) if is_planted(Bug::OwnersNotReplayed) => {}
-                Record::Offset(_) if is_planted(Bug::OffsetsNotReplayed) => {}
-                record => self.change(name, |group, _| group.apply(&record)),
-            }
+    /// Applies a record of the group with this name during the replay.
+    pub fn apply_committed(&mut self, name: &str, record: &Record) {
+        match record {
+            Record::Ownership(..) if is_planted(Bug::OwnersNotReplayed) => {}
+            Record::Offset(_) if is_planted(Bug::OffsetsNotReplayed) => {}
+            _ => self.change(name, |group| group.apply(record)),
         }
-        Ok(())
     }
 
-    /// Ends the replay at this offset. Every member gets a whole session and `grace` to find its new coordinator.
-    pub fn start(&mut self, cx: &Context<'_>, end: Offset, grace: Nanos) {
-        self.journal.start_at(end);
+    /// Ends the replay. Every member gets a whole session and `grace` to find its new coordinator.
+    pub fn start(&mut self, cx: &Context<'_>, grace: Nanos) {
         for member in self.groups.values_mut().flat_map(|group| group.members.values_mut()) {
             member.session_deadline = cx.now.monotonic + cx.settings.session_timeout() + grace;
             member.late_at = Some(cx.now.monotonic + cx.interval + grace);
@@ -126,22 +115,22 @@ impl Coordinator {
     }
 
     /// The replay has skipped lost records, so two members may seem to own one partition. All members must join again.
-    pub fn recover_from_loss(&mut self, cx: &Context<'_>) {
+    pub fn recover_from_loss(&mut self, cx: &Context<'_>, journal: &mut Journal) {
         for name in self.names_after("", usize::MAX) {
-            self.change(&name, |group, journal| {
+            self.change(&name, |group| {
                 let members: Vec<_> = group.members.keys().cloned().collect();
                 let mut handler = GroupHandler { group, journal, cx };
                 handler.mark_used();
                 members.into_iter().for_each(|id| handler.remove_member(id));
             });
         }
-        self.snapshot = Some((self.journal.end(), Arc::default()));
     }
 
     /// Executes a request. The answer is true only once the journal is committed, even if it is an error.
     pub fn handle(
         &mut self,
         cx: &Context<'_>,
+        journal: &mut Journal,
         request: GroupRequest,
     ) -> Result<GroupReply, GroupError> {
         if let GroupRequest::List(list) = &request {
@@ -150,7 +139,7 @@ impl Coordinator {
             return Ok(GroupReply::List(GroupListReply { groups, more: names.len() > PAGE }));
         }
         let name = request.group().to_owned();
-        self.change(&name, |group, journal| {
+        self.change(&name, |group| {
             let mut handler = GroupHandler { group, journal, cx };
             handler.refresh();
             let changed = GroupReply::Changed(GroupChanged { epoch: handler.group.header.epoch });
@@ -170,35 +159,26 @@ impl Coordinator {
     }
 
     /// Expires members and offsets of the next few groups. Groups that get requests need no sweep.
-    pub fn sweep(&mut self, cx: &Context<'_>) {
+    pub fn sweep(&mut self, cx: &Context<'_>, journal: &mut Journal) {
         let names = self.names_after(&self.swept, SWEPT_GROUPS);
         self.swept = names.get(SWEPT_GROUPS - 1).cloned().unwrap_or_default();
         for name in names {
-            self.change(&name, |group, journal| GroupHandler { group, journal, cx }.refresh());
+            self.change(&name, |group| GroupHandler { group, journal, cx }.refresh());
         }
     }
 
-    /// Begins a snapshot if one is due, and continues it. Returns its offsets when its last record is in the journal.
-    pub fn advance_snapshot(&mut self, settings: &GroupSettings) -> Option<Range<Offset>> {
-        if self.journal.log_bytes > self.usage.bytes.max(settings.snapshot_bytes as usize) {
-            self.snapshot.get_or_insert_with(|| (self.journal.end(), Arc::default()));
-        }
-        let (start, last) = self.snapshot.as_mut()?;
-        let after = Arc::clone(last);
+    /// Adds the next groups of a snapshot to the journal. Returns true when the last group is written.
+    pub fn continue_snapshot(&mut self, journal: &mut Journal) -> bool {
+        let after = Arc::clone(&self.snapshot_at);
         for (name, group) in self.groups.range((Bound::Excluded(after), Bound::Unbounded)) {
-            if self.journal.backlog() >= SNAPSHOT_BACKLOG {
-                return None;
+            if journal.backlog() >= SNAPSHOT_BACKLOG {
+                return false;
             }
-            group.snapshot().for_each(|record| self.journal.push(name, record));
-            *last = Arc::clone(name);
+            group.snapshot().for_each(|record| journal.push(name, record));
+            self.snapshot_at = Arc::clone(name);
         }
-        // The snapshot's own bytes must not make the next one due.
-        if self.journal.backlog() > 0 {
-            return None;
-        }
-        let offsets = *start..self.journal.end();
-        (self.snapshot, self.journal.log_bytes) = (None, 0);
-        Some(offsets)
+        self.snapshot_at = Arc::default();
+        true
     }
 
     /// The groups in the wanted states, by name.
@@ -220,7 +200,7 @@ impl Coordinator {
     }
 
     /// Changes a group, which is void if it does not exist, and keeps the usage up to date.
-    fn change<R>(&mut self, name: &str, change: impl FnOnce(&mut Group, &mut Journal) -> R) -> R {
+    fn change<R>(&mut self, name: &str, change: impl FnOnce(&mut Group) -> R) -> R {
         let group = match self.groups.get_mut(name) {
             Some(group) => {
                 self.usage.members -= group.members.len();
@@ -229,7 +209,7 @@ impl Coordinator {
             }
             None => self.groups.entry(name.into()).or_insert_with_key(|it| Group::new(it.clone())),
         };
-        let result = change(group, &mut self.journal);
+        let result = change(group);
         if group.is_void() {
             self.groups.remove(name);
         } else {

@@ -109,22 +109,8 @@ impl JournalRecord for Record {
         }
         out.finish()
     }
-}
 
-impl Record {
-    fn tag(&self) -> u8 {
-        match self {
-            Self::Header(_) => 1,
-            Self::Deleted => 2,
-            Self::Member(..) => 3,
-            Self::MemberRemoved(_) => 4,
-            Self::Ownership(..) => 5,
-            Self::Offset(_) => 6,
-            Self::OffsetRemoved(_) => 7,
-        }
-    }
-
-    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+    fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (tag, mut fields) = Reader::new(bytes, FORMAT)?;
         let record = match tag {
             1 => Self::Header(Header {
@@ -169,5 +155,19 @@ impl Record {
             _ => return Err(DecodeError),
         };
         fields.finish().map(|()| record)
+    }
+}
+
+impl Record {
+    fn tag(&self) -> u8 {
+        match self {
+            Self::Header(_) => 1,
+            Self::Deleted => 2,
+            Self::Member(..) => 3,
+            Self::MemberRemoved(_) => 4,
+            Self::Ownership(..) => 5,
+            Self::Offset(_) => 6,
+            Self::OffsetRemoved(_) => 7,
+        }
     }
 }

@@ -4,7 +4,7 @@ use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::{Monotonic, Wall};
 use corelog_controller::command::Command;
 use corelog_controller::{LaneReplica, TopicSettings};
-use corelog_protocol::ids::{BrokerId, PartitionId};
+use corelog_protocol::ids::{BrokerId, Offset, PartitionId};
 use corelog_protocol::message::{
     CommittedOffset, GroupCommit, GroupDelete, GroupHeartbeat, GroupHeartbeatReply, Subscription,
 };
@@ -45,7 +45,7 @@ impl Scene {
             room,
             is_wall_trusted: true,
         };
-        self.coordinator.handle(&cx, request).map_err(|(code, _)| code)
+        self.coordinator.handle(&cx, &mut Journal::default(), request).map_err(|(code, _)| code)
     }
 
     /// Sends a heartbeat, and adopts the answer for the next one.

@@ -7,7 +7,7 @@
 //!                   retrying
 //! ```
 //!
-//! A [`Queue`] knows neither log nor connection. `shard/queues` reads the batches that it asks for, appends its
+//! A [`Queue`] knows neither log nor connection. The shard reads the batches that it asks for, appends its
 //! [`Journal`], and holds each answer back until the records behind it are committed.
 //!
 //! | To read about | see |
@@ -46,7 +46,8 @@ use due::{Clock, Rank};
 use failed::Failed;
 use leases::Leases;
 pub use progress::{Progress, Replay};
-use record::{ATTEMPTS_MAX, Attempt, Outcome, RANGES_MAX, Record, Stage, Totals, push_range};
+pub use record::Record;
+use record::{ATTEMPTS_MAX, Attempt, Outcome, RANGES_MAX, Stage, Totals, push_range};
 use window::Window;
 
 /// Each queue is charged at least this much state, and may use it even when the shard has no room for more.
@@ -135,12 +136,12 @@ impl Queue {
         let leased = queue.progress.attempts.iter().filter(|(_, it)| it.stage == Stage::Leased);
         let ended: Vec<_> =
             leased.map(|(offset, _)| queue.failure(cx, *offset, 0, "the leader changed")).collect();
-        queue.record_failures(cx, &ended);
+        queue.record_failures(cx.journal, &ended);
         queue
     }
 
     pub fn configure(&mut self, cx: &mut Context<'_>, settings: QueueSettings) {
-        self.write(cx, Record::Settings(settings));
+        self.write(cx.journal, Record::Settings(settings));
         self.reschedule();
     }
 
@@ -164,7 +165,7 @@ impl Queue {
             self.leases.end(offset..offset.next());
             expired.push(self.failure(cx, offset, 0, "the lease expired"));
         }
-        self.record_failures(cx, &expired);
+        self.record_failures(cx.journal, &expired);
         let end = if self.has_room(cx) { cx.readable.end } else { Offset(0) };
         let bytes = cx.budget.window_bytes.min(self.settings().window_bytes as usize);
         let is_needed = has_workers || self.is_rejecting();
@@ -176,6 +177,11 @@ impl Queue {
 
     fn has_room(&self, cx: &Context<'_>) -> bool {
         self.state_bytes() <= cx.budget.state_bytes.max(STATE_BYTES_MIN)
+    }
+
+    /// Ends a sweep that has read all its zones. The swept records are available only from then on.
+    pub fn advance_window(&mut self, now: Wall) {
+        self.window.next_read(now, &self.progress.finished);
     }
 
     /// The offset from which the queue wants batches, and about how many bytes it could keep. Without `may_grow`, only the
@@ -326,7 +332,7 @@ impl Queue {
         }
         ranges
             .chunks(RANGES_MAX)
-            .for_each(|it| self.write(cx, Record::Leased { ranges: it.into() }));
+            .for_each(|it| self.write(cx.journal, Record::Leased { ranges: it.into() }));
         records
     }
 
@@ -340,16 +346,29 @@ impl Queue {
     }
 
     /// Ends a lease whose records no worker has seen. This delivery does not count.
-    pub fn give_back(&mut self, cx: &mut Context<'_>, id: u64, mut records: Vec<QueueRecord>) {
-        records.retain(|it| self.leases.is_held(it.offset, id));
-        let ack =
-            QueueAck { lease: id, count: 1, action: AckAction::Return, ..QueueAck::default() };
-        let acks: Vec<_> =
-            records.iter().map(|it| QueueAck { first: it.offset, ..ack.clone() }).collect();
-        self.acknowledge(cx, &acks);
+    pub fn give_back(
+        &mut self,
+        now: Wall,
+        journal: &mut Journal,
+        id: u64,
+        records: Vec<QueueRecord>,
+    ) {
+        let mut returned = Vec::new();
         for record in records {
-            self.keep_failed(record.offset, || record);
+            let offset = record.offset;
+            if self.leases.is_held(offset, id) {
+                self.leases.end(offset..offset.next());
+                returned.push((offset, self.uncounted_attempt(now, offset)));
+                self.keep_failed(offset, || record);
+            }
         }
+        self.record_failures(journal, &returned);
+    }
+
+    /// The state of a record that comes back untouched: due at once, and with one delivery less.
+    fn uncounted_attempt(&self, now: Wall, offset: Offset) -> Attempt {
+        let deliveries = self.progress.deliveries(offset).saturating_sub(1);
+        Attempt { deliveries, stage: Stage::Released { at: now, delay_ms: 0 } }
     }
 
     /// Applies a worker's answers. Returns the positions of the offsets whose lease had ended.
@@ -391,11 +410,7 @@ impl Queue {
                     );
                 }
                 AckAction::Return => {
-                    let stage = Stage::Released { at: cx.now.wall, delay_ms: 0 };
-                    failures.push((
-                        offset,
-                        Attempt { deliveries: deliveries.saturating_sub(1), stage },
-                    ));
+                    failures.push((offset, self.uncounted_attempt(cx.now.wall, offset)))
                 }
             }
         }
@@ -403,7 +418,7 @@ impl Queue {
             cx.write_barrier();
         }
         self.finish(cx, Outcome::Accepted, &accepted);
-        self.record_failures(cx, &failures);
+        self.record_failures(cx.journal, &failures);
         refused
     }
 
@@ -433,13 +448,13 @@ impl Queue {
         (offset, Attempt { deliveries, stage })
     }
 
-    fn record_failures(&mut self, cx: &mut Context<'_>, failures: &[(Offset, Attempt)]) {
+    fn record_failures(&mut self, journal: &mut Journal, failures: &[(Offset, Attempt)]) {
         for (offset, attempt) in failures {
             schedule(&mut self.failed, &self.clock, *offset, &attempt.stage);
         }
         failures
             .chunks(ATTEMPTS_MAX)
-            .for_each(|it| self.write(cx, Record::Attempts { attempts: it.into() }));
+            .for_each(|it| self.write(journal, Record::Attempts { attempts: it.into() }));
     }
 
     /// Finishes rejected records, as long as `append` takes their dead letters. The journal follows these in the lane, so no
@@ -483,7 +498,7 @@ impl Queue {
         let attempts = self.progress.attempts.len();
         ranges
             .chunks(RANGES_MAX)
-            .for_each(|it| self.write(cx, Record::Finished { outcome, ranges: it.into() }));
+            .for_each(|it| self.write(cx.journal, Record::Finished { outcome, ranges: it.into() }));
         ranges.iter().for_each(|it| self.window.remove(it.clone()));
         if !matches!(outcome, Outcome::Accepted | Outcome::Rejected)
             && self.progress.attempts.len() < attempts
@@ -493,9 +508,9 @@ impl Queue {
         }
     }
 
-    fn write(&mut self, cx: &mut Context<'_>, record: Record) {
+    fn write(&mut self, journal: &mut Journal, record: Record) {
         self.progress.apply(&record);
-        cx.journal.push(&self.name, record);
+        journal.push(&self.name, record);
     }
 
     pub fn write_snapshot(&self, journal: &mut Journal) {

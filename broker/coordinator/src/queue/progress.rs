@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use corelog_base::codec::DecodeError;
 use corelog_base::planted::{Bug, is_planted};
-use corelog_protocol::batch::BatchView;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{QueueSettings, REASON_BYTES_MAX};
 
@@ -105,23 +103,20 @@ impl Progress {
 }
 
 impl Replay {
-    /// Applies a committed batch. Its first `skipped` records lie below the log start.
-    pub fn apply(&mut self, batch: &BatchView<'_>, skipped: usize) -> Result<(), DecodeError> {
-        for stored in batch.records().skip(skipped) {
-            let stored = stored.map_err(|_| DecodeError)?;
-            let name = stored.key.and_then(|key| str::from_utf8(key).ok()).ok_or(DecodeError)?;
-            match Record::decode(stored.value.ok_or(DecodeError)?)? {
-                Record::Finished { outcome: Outcome::Accepted, .. }
-                    if is_planted(Bug::AcceptanceNotReplayed) => {}
-                Record::Leased { .. } if is_planted(Bug::DeliveriesNotReplayed) => {}
-                Record::Deleted => _ = self.queues.remove(name),
-                record @ Record::Settings(_) => {
-                    self.queues.entry(name.into()).or_default().apply(&record)
+    /// Applies a committed record of the queue with this name.
+    pub fn apply(&mut self, name: &str, record: Record) {
+        match record {
+            Record::Finished { outcome: Outcome::Accepted, .. }
+                if is_planted(Bug::AcceptanceNotReplayed) => {}
+            Record::Leased { .. } if is_planted(Bug::DeliveriesNotReplayed) => {}
+            Record::Deleted => _ = self.queues.remove(name),
+            Record::Settings(_) => self.queues.entry(name.into()).or_default().apply(&record),
+            // The queue is missing only if its settings were lost.
+            _ => {
+                if let Some(progress) = self.queues.get_mut(name) {
+                    progress.apply(&record);
                 }
-                // The queue is missing only if its settings were lost.
-                record => self.queues.get_mut(name).into_iter().for_each(|it| it.apply(&record)),
             }
         }
-        Ok(())
     }
 }

@@ -88,10 +88,8 @@ impl JournalRecord for Record {
     fn encode(&self) -> Vec<u8> {
         codec::encode(FORMAT, &(), self)
     }
-}
 
-impl Record {
-    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+    fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(FORMAT, bytes).map(|((), record)| record)
     }
 }

@@ -7,6 +7,7 @@ use corelog_protocol::batch::{BatchBuilder, Header, NewRecord};
 use corelog_protocol::message::queue_headers::DELAY_MS;
 
 use super::*;
+use crate::journal::{JournalRecord, decode_batch};
 
 /// A queue with its two partitions in memory.
 struct Rig {
@@ -131,7 +132,12 @@ impl Rig {
     fn fail_over(&mut self) {
         self.commit();
         let mut replay = Replay::default();
-        self.state.iter().for_each(|it| replay.apply(&BatchView::parse(it).unwrap(), 0).unwrap());
+        for bytes in &self.state {
+            for decoded in decode_batch(&BatchView::parse(bytes).unwrap()) {
+                let (name, record) = decoded.unwrap();
+                replay.apply(name, record);
+            }
+        }
         let (name, progress) = replay.queues.pop_first().unwrap();
         assert_eq!(progress, self.queue.progress);
         self.queue = Queue::resume(&mut self.world.cx(), name, progress);
@@ -389,8 +395,6 @@ fn clock_that_was_a_year_ahead_delays_no_record_by_a_year() {
 
 #[test]
 fn forged_lease_of_many_offsets_is_not_decoded() {
-    use crate::journal::JournalRecord;
-
     let decodes = |end| {
         Record::decode(
             &Record::Leased { ranges: vec![Offset(0)..Offset(1), Offset(1)..Offset(end)] }.encode(),

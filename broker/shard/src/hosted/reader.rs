@@ -10,10 +10,9 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use crate::Cx;
 use crate::lanes::lane::{Lane, ReadOwner};
 
-pub const READ_BYTES_MAX: usize = 256 << 10;
-const READ_BYTES_MIN: usize = 16 << 10;
 /// Pause after a read that the log could not serve.
 const PAUSE: Nanos = Nanos::from_millis(20);
+/// Pause before a corrupt entry is read again.
 const REPAIR_PAUSE: Nanos = Nanos::from_millis(200);
 
 #[derive(Debug, Default)]
@@ -41,6 +40,7 @@ pub enum Found {
 }
 
 impl Reader {
+    /// Whether a read may be started. Ends a pause that is over.
     pub fn is_free(&mut self, now: Monotonic) -> bool {
         if matches!(*self, Self::Paused { until } if until <= now) {
             *self = Self::Idle;
@@ -48,24 +48,28 @@ impl Reader {
         matches!(self, Self::Idle)
     }
 
+    /// Reads about `bytes` from an offset on. `owner` must lead the completed read to [`Self::on_read`].
     pub fn start(
         &mut self,
         cx: &mut Cx<'_>,
         lane: &mut Lane,
+        owner: ReadOwner,
         partition: PartitionId,
         from: Offset,
         bytes: usize,
     ) {
-        let (mut pieces, bytes) = (Vec::new(), bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX) as u32);
-        let read = match cx.can_hold(2 * READ_BYTES_MAX) {
-            true => lane.log.read(&mut cx.io(), (partition, 0), from, bytes, &mut pieces),
-            false => Read::Busy,
-        };
+        let mut pieces = Vec::new();
+        let read = lane.log.read(&mut cx.io(), (partition, 0), from, bytes as u32, &mut pieces);
         if let Read::Waiting(id) = read {
-            lane.reads.insert(id, ReadOwner::Queues(partition.without_queue_state()));
+            lane.reads.insert(id, owner);
         }
         *self = Self::after(cx, lane, from, read, &pieces);
         pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
+    }
+
+    /// Starts no read for a moment.
+    pub fn pause(&mut self, now: Monotonic) {
+        *self = Self::Paused { until: now + PAUSE };
     }
 
     /// A read from the disk is complete. It may be that of an earlier leadership.
@@ -84,14 +88,16 @@ impl Reader {
         }
     }
 
+    /// The state after the log has answered a read.
     fn after(cx: &Cx<'_>, lane: &Lane, from: Offset, read: Read, pieces: &[Piece]) -> Self {
         match read {
             Read::Ready { bytes: 1.. } => {
                 let bytes =
-                    pieces.iter().map(|it| cx.memory.piece(*it)).collect::<Vec<_>>().concat();
+                    pieces.iter().map(|piece| cx.memory.piece(*piece)).collect::<Vec<_>>().concat();
                 Self::Done(Found::Entries { from, bytes })
             }
             Read::Waiting(id) => Self::Reading { from, id },
+            // Without another replica there is no repair to wait for.
             Read::Corrupt { .. } if lane.is_replicated() => Self::Damaged,
             Read::Corrupt { to, .. } | Read::MarkedLost { to, .. } => {
                 Self::Done(Found::Lost(from..to.max(from.next())))
@@ -100,6 +106,7 @@ impl Reader {
         }
     }
 
+    /// Takes the result of a completed read.
     pub fn take(&mut self) -> Option<Found> {
         match std::mem::take(self) {
             Self::Done(found) => return Some(found),
@@ -126,6 +133,7 @@ impl Reader {
         }
     }
 
+    /// Heap bytes of a result that is not taken yet.
     pub fn bytes(&self) -> usize {
         match self {
             Self::Done(Found::Entries { bytes, .. }) => bytes.len(),

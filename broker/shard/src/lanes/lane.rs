@@ -65,8 +65,8 @@ pub struct PendingAck {
 pub enum ReadOwner {
     Fetch(JobId),
     Offsets(JobId),
-    /// The replay of a home of consumer groups.
-    Groups,
+    /// The replay of this home of consumer groups.
+    Groups(PartitionId),
     /// The work queues of this partition.
     Queues(PartitionId),
 }

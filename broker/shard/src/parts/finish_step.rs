@@ -45,7 +45,7 @@ impl Parts {
             has_read = true;
         }
         if self.groups().finish_step(cx) {
-            while let Some(lane) = self.groups.take_damaged_lane() {
+            while let Some(lane) = self.groups.take_damaged_lane(cx.now.monotonic) {
                 self.steps_down_for_damage(cx, lane);
             }
             has_read = true;
@@ -119,8 +119,8 @@ impl Parts {
                     Some(ReadOwner::Queues(partition)) => {
                         self.queues.on_read(cx, &self.lanes[lane], partition, read, answer, pieces)
                     }
-                    Some(ReadOwner::Groups) => {
-                        self.groups.on_read(cx.memory, (lane, read), answer, pieces)
+                    Some(ReadOwner::Groups(partition)) => {
+                        self.groups.on_read(cx, &self.lanes[lane], partition, read, answer, pieces)
                     }
                     _ => {
                         for piece in pieces {
@@ -271,7 +271,7 @@ impl Parts {
             match reader {
                 ReadOwner::Fetch(id) => self.fetches.retry_fetch(id),
                 ReadOwner::Offsets(id) => self.offsets().run(cx, id),
-                ReadOwner::Groups | ReadOwner::Queues(_) => {}
+                ReadOwner::Groups(_) | ReadOwner::Queues(_) => {}
             }
         }
     }

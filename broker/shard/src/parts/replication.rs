@@ -120,7 +120,7 @@ impl Parts {
                 ReadOwner::Fetch(id) => self.on_fetch_read(cx, id, Read::Failed, Vec::new()),
                 ReadOwner::Offsets(id) => self.offsets().run(cx, id),
                 // Coordinators and queues end with their leadership.
-                ReadOwner::Groups | ReadOwner::Queues(_) => {}
+                ReadOwner::Groups(_) | ReadOwner::Queues(_) => {}
             }
         }
         true

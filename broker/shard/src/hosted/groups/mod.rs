@@ -1,4 +1,8 @@
-//! Runs a group coordinator for each home partition that this shard leads. `home` connects one of them to its log.
+//! Runs a group coordinator for each home partition that this shard leads. The rules of a group are in
+//! `corelog_coordinator::group`.
+//!
+//! A *home* is a partition of the internal topic `__groups`. Its host is created as soon as the shard leads it, since
+//! sessions must expire without a request. This file runs the hosts, and `home` executes a request.
 
 mod home;
 
@@ -6,23 +10,24 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corelog_api::refusal::NOT_LEADER;
-use corelog_api::{Caller, Callers};
-use corelog_base::io::memory::{Memory, Piece};
+use corelog_api::{Caller, Callers, Refusal, Reply};
+use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos, Now};
 use corelog_controller::view::View;
-use corelog_coordinator::group::{Context, Room, Usage, WallWatch};
+use corelog_coordinator::group::{Context, Coordinator, Room, Usage, WallWatch};
 use corelog_log::{Read, ReadId};
 use corelog_protocol::ids::PartitionId;
-use corelog_protocol::message::{GROUPS_TOPIC, GroupRequest, GroupState, GroupSummary};
+use corelog_protocol::message::{GROUPS_TOPIC, GroupReply, GroupRequest, GroupState, GroupSummary};
 use home::Home;
 
+use super::host::{Leadership, Serving};
 use crate::Cx;
 use crate::lanes::Lanes;
-use crate::lanes::lane::{Lane, LaneState};
+use crate::lanes::lane::{Lane, ReadOwner};
 use crate::lanes::partitions::Partitions;
 use crate::wire::Connections;
 
-/// Interval at which new homes are loaded, idle groups are swept, and refused reads and appends are repeated.
+/// Interval at which new homes are loaded, idle groups are swept, and overdue replies fail.
 const TICK: Nanos = Nanos::from_millis(200);
 
 /// The coordinators of this shard.
@@ -31,9 +36,11 @@ pub(crate) struct Groups {
     /// The partitions of the internal topic, by number. Empty until the topic exists.
     partitions: Vec<PartitionId>,
     homes: BTreeMap<PartitionId, Home>,
-    /// Whether a home is loading, or has records or answers that wait. If not, a step has nothing to do here.
+    /// Whether a home is loading, or has records or replies that wait. If not, a step has nothing to do here.
     is_busy: bool,
     tick_at: Monotonic,
+    /// When a replay has to continue, if that is before the next tick.
+    replay_at: Option<Monotonic>,
     /// Total time by which ticks were late. Sessions do not run while the process is paused.
     paused: Nanos,
     wall: WallWatch,
@@ -42,6 +49,7 @@ pub(crate) struct Groups {
 }
 
 impl Groups {
+    /// Learns the homes when the internal topic has been created.
     pub fn on_view(&mut self, view: &View, now: Monotonic) {
         if self.partitions.is_empty()
             && let Some(topic) = view.topic(GROUPS_TOPIC)
@@ -62,57 +70,70 @@ impl Groups {
         matches!(self.partitions[..], [first, .., last] if (first..=last).contains(&partition))
     }
 
-    /// `None` as long as the cluster has never had a group.
+    /// When the groups need their next step. `None` as long as the cluster has never had a group.
     pub fn next_tick(&self) -> Option<Monotonic> {
-        (!self.partitions.is_empty()).then_some(self.tick_at)
+        (!self.partitions.is_empty())
+            .then(|| self.replay_at.map_or(self.tick_at, |at| at.min(self.tick_at)))
     }
 
     pub fn usage(&self) -> Usage {
-        self.homes.values().map(Home::usage).fold(Usage::default(), |sum, it| Usage {
-            groups: sum.groups + it.groups,
-            members: sum.members + it.members,
-            bytes: sum.bytes + it.bytes,
-        })
+        let mut sum = Usage::default();
+        for usage in self.homes.values().map(|home| home.machine().usage()) {
+            sum.groups += usage.groups;
+            sum.members += usage.members;
+            sum.bytes += usage.bytes;
+        }
+        sum
     }
 
     /// Returns up to `count_max` groups: stuck groups first, empty groups last.
     pub fn summaries(&self, cx: &Cx<'_>, count_max: usize) -> Vec<GroupSummary> {
         let context = &self.context(cx, cx.view);
         let ranks: [fn(GroupState) -> bool; 3] = [
-            |it| it == GroupState::Stuck,
-            |it| matches!(it, GroupState::Stable | GroupState::Rebalancing),
-            |it| it == GroupState::Empty,
+            |state| state == GroupState::Stuck,
+            |state| matches!(state, GroupState::Stable | GroupState::Rebalancing),
+            |state| state == GroupState::Empty,
         ];
-        let of_rank = |rank| {
-            self.homes
-                .values()
-                .filter_map(Home::loaded)
-                .flat_map(move |it| it.summaries(context, rank))
-        };
-        ranks.into_iter().flat_map(of_rank).take(count_max).collect()
+        let mut summaries = Vec::new();
+        for has_rank in ranks {
+            for coordinator in self.coordinators() {
+                let room = count_max - summaries.len();
+                summaries.extend(coordinator.summaries(context, has_rank).take(room));
+            }
+        }
+        summaries
+    }
+
+    /// The coordinators of the homes that are replayed.
+    fn coordinators(&self) -> impl Iterator<Item = &Coordinator> {
+        self.homes.values().filter(|home| home.is_replayed()).map(Home::machine)
     }
 
     /// A read from the disk for a loading home is complete.
     pub fn on_read(
         &mut self,
-        memory: &mut dyn Memory,
-        at: (usize, ReadId),
+        cx: &mut Cx<'_>,
+        lane: &Lane,
+        partition: PartitionId,
+        id: ReadId,
         read: Read,
         pieces: Vec<Piece>,
     ) {
-        if let Some(home) = self.homes.values_mut().find(|home| home.awaits(at)) {
-            home.on_read(memory, read, &pieces);
+        if let Some(home) = self.homes.get_mut(&partition) {
+            home.on_read(cx, lane, id, read, &pieces);
         }
-        pieces.into_iter().for_each(|piece| memory.release(piece.slot));
+        pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
     }
 
     /// Returns a lane in which a loading home has met a corrupt entry since the last call.
-    pub fn take_damaged_lane(&mut self) -> Option<usize> {
-        self.homes.values_mut().find_map(Home::take_damage)
+    pub fn take_damaged_lane(&mut self, now: Monotonic) -> Option<usize> {
+        let mut homes = self.homes.values_mut();
+        homes.find_map(|home| home.take_damage(now).then(|| home.leadership().lane))
     }
 
     fn context<'a>(&self, cx: &Cx<'_>, view: &'a View) -> Context<'a> {
         let (usage, settings) = (self.usage(), cx.config.groups);
+        // The clock of sessions stops at an overdue tick: members could not reach a paused process.
         let monotonic = Monotonic(cx.now.monotonic.min(self.tick_at).0 - self.paused.0);
         Context {
             now: Now { monotonic, ..cx.now },
@@ -142,17 +163,26 @@ impl GroupsHandler<'_> {
     pub fn on_request(&mut self, cx: &mut Cx<'_>, caller: Caller, request: GroupRequest) {
         cx.counters.group_heartbeats += u64::from(matches!(request, GroupRequest::Heartbeat(_)));
         cx.counters.group_commits += u64::from(matches!(request, GroupRequest::Commit(_)));
-        let Some(partition) = self.groups.home_of(&request) else {
-            return self.connections.refuse(cx, caller, NOT_LEADER);
-        };
+        if let Some(result) = self.execute(cx, caller, request).transpose() {
+            self.connections.reply(cx, caller, result.map(Reply::from));
+        }
+    }
+
+    /// Returns the reply if it needs no commit, and `None` if the home holds it.
+    fn execute(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        request: GroupRequest,
+    ) -> Result<Option<GroupReply>, Refusal> {
+        let partition = self.groups.home_of(&request).ok_or(NOT_LEADER)?;
         self.follow_leadership(cx, partition);
         let view = Arc::clone(cx.view);
         let context = self.groups.context(cx, &view);
-        let Some(home) = self.groups.homes.get_mut(&partition) else {
-            return self.connections.refuse(cx, caller, NOT_LEADER);
-        };
-        home.on_request(cx, self.connections, &context, caller, request);
+        let home = self.groups.homes.get_mut(&partition).ok_or(NOT_LEADER)?;
+        let result = home::execute(home, cx, &context, caller, request);
         self.groups.is_busy |= home.is_busy();
+        result
     }
 
     /// Ends the waiting requests of these callers. Their changes stay in the journal.
@@ -160,11 +190,11 @@ impl GroupsHandler<'_> {
         self.groups.homes.values_mut().for_each(|home| home.cancel(cx, self.connections, callers));
     }
 
-    /// At the end of a step: loads homes, appends journals, and sends the answers that are committed. Returns whether
+    /// At the end of a step: loads homes, appends journals, and sends the replies that are committed. Returns whether
     /// there was anything to do.
     #[inline]
     pub fn finish_step(&mut self, cx: &mut Cx<'_>) -> bool {
-        let is_tick = self.groups.next_tick().is_some_and(|at| at <= cx.now.monotonic);
+        let is_tick = !self.groups.partitions.is_empty() && self.groups.tick_at <= cx.now.monotonic;
         let has_work = is_tick || self.groups.is_busy;
         if has_work {
             self.advance(cx, is_tick);
@@ -187,32 +217,33 @@ impl GroupsHandler<'_> {
             }
             self.follow_leadership(cx, partition);
             let Some(home) = self.groups.homes.get_mut(&partition) else { continue };
-            if is_tick {
-                home.on_tick(&context);
+            if is_tick && let Some(Serving { machine: coordinator, journal, .. }) = home.serving() {
+                coordinator.sweep(&context, journal);
             }
-            home.advance(cx, self.connections, &mut self.lanes[home.lane], &context);
+            let lane = &mut self.lanes[home.leadership().lane];
+            home::continue_load(home, cx, lane, &context);
+            home.advance(cx, self.connections, lane);
         }
+        let homes = self.groups.homes.values();
+        self.groups.replay_at = homes.filter_map(|home| home.next_deadline(cx.now.monotonic)).min();
         self.groups.is_busy = self.groups.homes.values().any(Home::is_busy);
         let bytes = self.groups.usage().bytes;
-        *cx.held_bytes += bytes;
-        *cx.held_bytes -= std::mem::replace(&mut self.groups.held_bytes, bytes);
+        cx.hold(bytes);
+        cx.release(std::mem::replace(&mut self.groups.held_bytes, bytes));
     }
 
     /// Drops the coordinator of a leadership that has ended, and creates the one of a new leadership.
     fn follow_leadership(&mut self, cx: &mut Cx<'_>, partition: PartitionId) {
-        let serves = |lane: &Lane| lane.state == LaneState::Serving && lane.read_error().is_none();
-        let lane = self.partitions.get(partition).map(|found| usize::from(found.lane));
-        let led = lane.filter(|at| serves(&self.lanes[*at]));
-        let led = led.map(|at| (at, self.lanes[at].log.epoch()));
+        let leadership = Leadership::of(partition, self.partitions, self.lanes);
         let homes = &mut self.groups.homes;
-        if homes.get(&partition).map(|home| (home.lane, home.epoch)) == led {
+        if homes.get(&partition).map(Home::leadership) == leadership {
             return;
         }
-        if let Some(mut old) = homes.remove(&partition) {
-            old.fail_waiting(cx, self.connections);
+        if let Some(ended) = homes.remove(&partition) {
+            ended.close(cx, self.connections);
         }
-        if let Some((lane, epoch)) = led {
-            homes.insert(partition, Home::new(partition, lane, epoch));
+        if let Some(leadership) = leadership {
+            homes.insert(partition, Home::new(partition, leadership, ReadOwner::Groups(partition)));
         }
     }
 }

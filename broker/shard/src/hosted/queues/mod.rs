@@ -1,13 +1,20 @@
-//! Runs the work queues of the partitions that this shard leads.
+//! Runs the work queues of the partitions that this shard leads. The rules of a queue are in `corelog_coordinator::queue`.
 //!
-//! The first request about a partition creates its *host*, which replays the state partition (`load`) and then serves
-//! (`partition`). A host runs after a request, a commit in its partition, a read, or a deadline. It ends with the
+//! The first request about a partition creates its host, which replays the state partition. The host ends with the
 //! leadership, or when it has been unused for a while.
+//!
+//! | Word | Meaning |
+//! | --- | --- |
+//! | run | One round of work for the queues of a partition. It follows a request, a commit, a read or a deadline, and serves all requests since the last run with one batch of the journal. |
+//! | watch | A request that waits until a record is available, and leases nothing. |
+//! | waiter | A watch, or a fetch that waits for the next run or for a read of the log. |
+//!
+//! This file schedules the runs. `requests` executes a request, and `partition` a run.
 
-mod answers;
-mod load;
+mod dead_letters;
 mod partition;
-mod store;
+mod requests;
+mod usage;
 mod waiters;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,106 +23,84 @@ use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, RECOVERING};
 use corelog_api::{Caller, Callers, Refusal};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_base::limits::BODY_BYTES_HARD;
 use corelog_controller::Change;
-use corelog_coordinator::queue::{Budget, Context, Journal, Progress};
+use corelog_coordinator::queue::Context;
 use corelog_log::{Read, ReadId, Retention};
-use corelog_protocol::ids::{Epoch, Offset, PartitionId};
+use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::QueueRequest;
-use load::Load;
-use partition::Served;
+use partition::{PartitionHandler, PartitionQueues};
+use usage::Usage;
 
 use super::groups::Groups;
-use super::reader::Reader;
+use super::host::{Host, Leadership, Serving};
 use crate::Cx;
 use crate::lanes::Lanes;
-use crate::lanes::lane::{Lane, LaneState};
+use crate::lanes::lane::{Lane, ReadOwner};
 use crate::lanes::partitions::Partitions;
 use crate::wire::Connections;
 
-/// A host runs at least this often: for retention, sweeps, overdue answers and the end of its leadership.
+/// A partition runs at least this often: for retention, sweeps, overdue replies and the end of its leadership.
 const TICK: Nanos = Nanos::from_millis(200);
-/// Replaces the tick while the journal waits for the log.
+/// Replaces the tick while the journal waits for room in the log.
 const BUSY_TICK: Nanos = Nanos::from_millis(5);
 /// A host without requests and leases is dropped after this time.
 const UNUSED: Nanos = Nanos::from_secs(60);
-const HOSTS_PER_TURN: usize = 16;
+const RUNS_PER_TURN: usize = 16;
 
 const LOADING: Refusal =
     Refusal { message: "the leader is loading the partition's queues", ..RECOVERING };
 const NO_ROOM: Refusal =
     Refusal { message: "the shard's memory for queues is used up", ..OVERLOADED };
 
-/// The caller of a request that may have to wait.
-#[derive(Clone, Copy, Debug)]
-struct Requester {
-    caller: Caller,
-    /// The request changes nothing, so its outcome is never unknown.
-    is_read_only: bool,
-}
-
-impl Requester {
-    fn refuse(self, cx: &mut Cx<'_>, connections: &mut Connections, refusal: Refusal) {
-        connections.refuse(cx, self.caller, refusal);
-    }
-}
-
-/// The hosts of this shard.
+/// The queues of this shard.
 #[derive(Debug, Default)]
 pub(crate) struct Queues {
-    hosts: BTreeMap<PartitionId, Host>,
-    /// When each host runs next.
-    schedule: BTreeSet<(Monotonic, PartitionId)>,
+    hosted: BTreeMap<PartitionId, HostedPartition>,
+    /// The next run of each hosted partition, earliest first.
+    schedule: BTreeSet<Run>,
+    /// Sum over all hosted partitions.
     usage: Usage,
 }
 
-/// The number of loaded queues, and estimates of their heap bytes.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Usage {
-    pub queues: usize,
-    pub state_bytes: usize,
-    pub cached_bytes: usize,
-    request_bytes: usize,
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Run {
+    at: Monotonic,
+    partition: PartitionId,
 }
 
-/// The queues of one partition during one leadership.
+/// A partition whose queues are in memory.
 #[derive(Debug)]
-struct Host {
-    /// Index of the lane on this shard, and the epoch of the leadership.
-    led: (usize, Epoch),
-    phase: Phase,
-    reader: Reader,
-    runs_at: Monotonic,
+struct HostedPartition {
+    host: Box<Host<PartitionQueues>>,
+    /// This partition's entry in the schedule.
+    next_run: Run,
+    /// Time of the latest request.
     used_at: Monotonic,
-    /// This host's part of the shard's usage.
+    /// This partition's part of the shard's usage.
     usage: Usage,
 }
 
-#[derive(Debug)]
-enum Phase {
-    Loading(Load),
-    Serving(Box<Served>, Journal),
-}
-
-/// Work that hosts leave to other parts of the shard.
+/// Work that runs leave to other parts of the shard.
 #[derive(Debug, Default)]
 pub(crate) struct FollowUp {
+    /// Lanes in which a read has met a corrupt entry.
     pub damaged_lanes: Vec<usize>,
+    /// Changes of the metadata that dead letters wait for.
     pub changes: Vec<Change>,
 }
 
 impl Queues {
-    /// Lets the host of a partition or state partition run in the next turn, if there is one.
+    /// Lets the queues of a partition or state partition run in the next turn, if they are in memory.
     #[inline]
     pub fn wake(&mut self, partition: PartitionId, now: Monotonic) {
-        let partition = partition.without_queue_state();
-        if let Some(host) = self.hosts.get_mut(&partition).filter(|it| it.runs_at > now) {
-            self.schedule.remove(&(std::mem::replace(&mut host.runs_at, now), partition));
-            self.schedule.insert((now, partition));
+        if let Some(hosted) = self.hosted.get_mut(&partition.without_queue_state())
+            && hosted.next_run.at > now
+        {
+            hosted.reschedule(&mut self.schedule, now);
         }
     }
 
-    /// A read from the disk is complete.
+    /// A read from the disk is complete: of the state partition for the replay, or of the records for a queue.
     pub fn on_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -125,8 +110,11 @@ impl Queues {
         read: Read,
         pieces: Vec<Piece>,
     ) {
-        if let Some(host) = self.hosts.get_mut(&partition) {
-            host.reader.on_read(cx, lane, id, read, &pieces);
+        if let Some(HostedPartition { host, .. }) = self.hosted.get_mut(&partition) {
+            match host.serving() {
+                Some(serving) => serving.machine.reader.on_read(cx, lane, id, read, &pieces),
+                None => host.on_read(cx, lane, id, read, &pieces),
+            }
         }
         pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
         self.wake(partition, cx.now.monotonic);
@@ -134,7 +122,7 @@ impl Queues {
 
     #[inline]
     pub fn next_run(&self) -> Option<Monotonic> {
-        self.schedule.first().map(|it| it.0)
+        self.schedule.first().map(|run| run.at)
     }
 
     #[inline]
@@ -147,80 +135,63 @@ impl Queues {
     }
 }
 
-impl Usage {
-    fn bytes(&self) -> usize {
-        self.state_bytes + self.cached_bytes + self.request_bytes
+impl HostedPartition {
+    /// Continues the replay, if it is not complete. `total` is the usage of the whole shard.
+    fn continue_load(&mut self, cx: &mut Cx<'_>, lane: &mut Lane, total: Usage) {
+        let Some(replayed) = self.host.continue_replay(cx, lane) else { return };
+        cx.counters.queue_loads += 1;
+        cx.counters.queue_losses += u64::from(replayed.has_gaps);
+        self.handler(cx, lane, total).expect("the replay is complete").resume();
     }
 
-    /// Replaces one host's part of this sum, and of the shard's held bytes.
-    fn update(&mut self, held_bytes: &mut usize, part: &mut Self, new: Self) {
-        let old = std::mem::replace(part, new);
-        *held_bytes = *held_bytes + new.bytes() - old.bytes();
-        self.queues = self.queues + new.queues - old.queues;
-        self.state_bytes = self.state_bytes + new.state_bytes - old.state_bytes;
-        self.cached_bytes = self.cached_bytes + new.cached_bytes - old.cached_bytes;
-        self.request_bytes = self.request_bytes + new.request_bytes - old.request_bytes;
-    }
-
-    /// Windows share an eighth of the shard's memory. Once states have filled another eighth, only those below half their
-    /// share may grow.
-    fn budget(&self, memory_bytes: usize) -> Budget {
-        let eighth = memory_bytes / 8;
-        let share = eighth / self.queues.max(1);
-        let state_bytes = if self.state_bytes < eighth { eighth } else { share / 2 };
-        Budget { window_bytes: share, state_bytes, record_bytes: eighth.min(BODY_BYTES_HARD) }
-    }
-}
-
-impl Host {
-    fn measure(&self) -> Usage {
-        let mut usage = match &self.phase {
-            Phase::Loading(load) => Usage {
-                state_bytes: load.replay.queues.values().map(Progress::bytes).sum(),
-                ..Usage::default()
-            },
-            Phase::Serving(served, _) => served.usage(),
+    /// `None` during the replay.
+    fn handler(&mut self, cx: &Cx<'_>, lane: &Lane, total: Usage) -> Option<PartitionHandler<'_>> {
+        let (partition, committed_end) = (self.next_run.partition, self.host.committed_end(lane));
+        let Serving { machine, journal, appender, replies } = self.host.serving()?;
+        let bounds = lane.log.partition(partition);
+        let context = Context {
+            now: cx.now,
+            partition,
+            readable: bounds
+                .map(|bounds| bounds.log_start..bounds.committed_end)
+                .unwrap_or_default(),
+            budget: total.budget(cx.config.memory_bytes),
+            journal,
+            committed_end,
         };
-        usage.state_bytes += 2 * size_of::<(Self, Served)>();
-        usage.cached_bytes += self.reader.bytes();
-        usage
+        Some(PartitionHandler { state: machine, context, appender, replies })
     }
 
-    fn continue_load(
-        &mut self,
-        cx: &mut Cx<'_>,
-        lane: &mut Lane,
-        partition: PartitionId,
-        all: Usage,
-    ) {
-        if let Phase::Loading(load) = &mut self.phase
-            && let Some(mut journal) = load.advance(cx, lane, &mut self.reader, partition)
-        {
-            let context = &mut context(cx, lane, partition, all, &mut journal);
-            let served = Served::new(context, std::mem::take(&mut load.replay));
-            self.phase = Phase::Serving(Box::new(served), journal);
-        }
+    /// When the next run is due, unless a request, a commit or a read comes first.
+    fn next_deadline(&self, cx: &Cx<'_>, lane: &Lane) -> Monotonic {
+        let (now, state) = (cx.now.monotonic, self.host.machine());
+        let tick = if self.host.has_backlog() && lane.is_busy { BUSY_TICK } else { TICK };
+        let deadlines = [
+            self.host.next_deadline(now),
+            state.reader.next_deadline(now),
+            state.next_deadline(cx.now),
+        ];
+        deadlines.into_iter().flatten().fold(now + tick, Monotonic::min)
+    }
+
+    fn reschedule(&mut self, schedule: &mut BTreeSet<Run>, at: Monotonic) {
+        schedule.remove(&self.next_run);
+        self.next_run.at = at;
+        schedule.insert(self.next_run);
+    }
+
+    /// Measures this partition again, and corrects the shard's total and its held bytes.
+    fn update_usage(&mut self, cx: &mut Cx<'_>, total: &mut Usage) {
+        let mut usage = self.host.machine().usage();
+        // The factor allows for the nodes of the maps.
+        usage.state_bytes += 2 * size_of::<Host<PartitionQueues>>();
+        usage.cached_bytes += self.host.read_bytes();
+        total.update(cx, &mut self.usage, usage);
     }
 
     fn is_unused(&self, now: Monotonic) -> bool {
-        self.used_at + UNUSED <= now
-            && matches!(&self.phase, Phase::Serving(served, journal) if served.is_at_rest() && journal.backlog() == 0)
+        self.used_at + UNUSED <= now && !self.host.is_busy() && self.host.machine().is_at_rest()
     }
-}
-
-fn context<'a>(
-    cx: &Cx<'_>,
-    lane: &Lane,
-    partition: PartitionId,
-    all: Usage,
-    journal: &'a mut Journal,
-) -> Context<'a> {
-    let readable =
-        lane.log.partition(partition).map(|it| it.log_start..it.committed_end).unwrap_or_default();
-    let committed_end =
-        lane.log.partition(partition.queue_state()).map_or(Offset(0), |it| it.committed_end);
-    let budget = all.budget(cx.config.memory_bytes);
-    Context { now: cx.now, partition, readable, budget, journal, committed_end }
 }
 
 /// Borrows what queue requests may change.
@@ -234,77 +205,81 @@ pub(crate) struct QueuesHandler<'a> {
 
 impl QueuesHandler<'_> {
     pub fn on_request(&mut self, cx: &mut Cx<'_>, caller: Caller, request: QueueRequest) {
-        let from = Requester { caller, is_read_only: request.is_read_only() };
-        if let Err(refusal) = self.execute(cx, from, request) {
-            from.refuse(cx, self.connections, refusal);
+        if let Err(refusal) = self.execute(cx, caller, request) {
+            self.connections.refuse(cx, caller, refusal);
         }
     }
 
+    /// Executes a request, whose reply follows in a later run. Returns an error if the request was not admitted.
     fn execute(
         &mut self,
         cx: &mut Cx<'_>,
-        from: Requester,
+        caller: Caller,
         request: QueueRequest,
     ) -> Result<(), Refusal> {
         let (partition, now) = (request.partition(), cx.now.monotonic);
         if self.groups.is_home(partition) {
             return Err(INTERNAL_TOPIC);
         }
-        let led = self.follow_leadership(cx, partition);
-        let led = led.filter(|it| !self.lanes[it.0].is_refusing_batches()).ok_or(NOT_LEADER)?;
-        let (Queues { hosts, usage, .. }, lane) = (&mut *self.queues, &mut self.lanes[led.0]);
+        let leadership = self.follow_leadership(cx, partition).ok_or(NOT_LEADER)?;
+        let Queues { hosted, schedule, usage } = &mut *self.queues;
+        let lane = &mut self.lanes[leadership.lane];
+        if lane.is_refusing_batches() {
+            return Err(NOT_LEADER);
+        }
         if !cx.can_hold(0) {
             return Err(OVERLOADED);
         }
         let adds_state =
-            || !hosts.contains_key(&partition) || matches!(request, QueueRequest::Configure(_));
+            || !hosted.contains_key(&partition) || matches!(request, QueueRequest::Configure(_));
         if usage.state_bytes >= cx.config.memory_bytes / 4 && adds_state() {
             return Err(NO_ROOM);
         }
-        let host = hosts.entry(partition).or_insert_with(|| {
-            lane.log
-                .open_partition(partition.queue_state(), Retention { age_ms: None, bytes: None });
-            let (phase, runs_at) = (Phase::Loading(Load::default()), Monotonic::NEVER);
-            Host {
-                led,
-                phase,
-                reader: Reader::Idle,
-                runs_at,
-                used_at: now,
-                usage: Usage::default(),
-            }
+        let hosted = hosted.entry(partition).or_insert_with(|| {
+            let state = partition.queue_state();
+            lane.log.open_partition(state, Retention { age_ms: None, bytes: None });
+            let host = Box::new(Host::new(state, leadership, ReadOwner::Queues(partition)));
+            let next_run = Run { at: now, partition };
+            schedule.insert(next_run);
+            HostedPartition { host, next_run, used_at: now, usage: Usage::default() }
         });
-        host.used_at = now;
-        host.continue_load(cx, lane, partition, *usage);
-        match &mut host.phase {
-            Phase::Loading(_) => from.refuse(cx, self.connections, LOADING),
-            Phase::Serving(served, journal) => {
-                let context = &mut context(cx, lane, partition, *usage, journal);
-                served.on_request(cx, self.connections, context, from, request);
-            }
-        }
-        let measured = host.measure();
-        usage.update(cx.held_bytes, &mut host.usage, measured);
+        hosted.used_at = now;
+        // A short state is replayed at once, so that the first request need not be repeated.
+        hosted.continue_load(cx, lane, *usage);
+        let result = match hosted.handler(cx, lane, *usage) {
+            Some(mut handler) => handler.execute(cx, caller, request),
+            None => Err(LOADING),
+        };
+        hosted.update_usage(cx, usage);
         self.queues.wake(partition, now);
-        Ok(())
+        result
     }
 
-    /// Ends the watches of these callers. Their other requests wait for one read or one commit at most.
+    /// Ends the waiting requests of these callers. Their acknowledgments stay applied, and their leases are given back.
     pub fn cancel(&mut self, cx: &mut Cx<'_>, callers: Callers) {
-        for host in self.queues.hosts.values_mut() {
-            if let Phase::Serving(served, _) = &mut host.phase {
-                served.cancel_watches(cx, self.connections, callers);
-                let measured = host.measure();
-                self.queues.usage.update(cx.held_bytes, &mut host.usage, measured);
+        let Queues { hosted, schedule, usage } = &mut *self.queues;
+        for hosted in hosted.values_mut() {
+            hosted.host.cancel(cx, self.connections, callers);
+            let Some(serving) = hosted.host.serving() else { continue };
+            for active in serving.machine.queues.values_mut() {
+                for recipient in active.waiters.take(callers) {
+                    recipient.fail(cx, self.connections);
+                }
+            }
+            hosted.update_usage(cx, usage);
+            // Records that were given back are in the journal, and other workers may wait for them.
+            if hosted.host.has_backlog() {
+                hosted.reschedule(schedule, cx.now.monotonic);
             }
         }
     }
 
-    /// Runs some of the hosts that are due, each once. The rest waits for the next turn.
+    /// Runs some of the partitions that are due, each once. The rest waits for the next turn.
     pub fn run_due(&mut self, cx: &mut Cx<'_>) -> FollowUp {
-        let due = self.queues.schedule.iter().take_while(|it| it.0 <= cx.now.monotonic);
+        let due = self.queues.schedule.iter().take_while(|run| run.at <= cx.now.monotonic);
+        let due: Vec<_> = due.take(RUNS_PER_TURN).map(|run| run.partition).collect();
         let mut follow_up = FollowUp::default();
-        for partition in due.take(HOSTS_PER_TURN).map(|it| it.1).collect::<Vec<_>>() {
+        for partition in due {
             self.follow_leadership(cx, partition);
             self.run(cx, partition, &mut follow_up);
         }
@@ -312,54 +287,46 @@ impl QueuesHandler<'_> {
     }
 
     fn run(&mut self, cx: &mut Cx<'_>, partition: PartitionId, follow_up: &mut FollowUp) {
-        let Queues { hosts, schedule, usage } = &mut *self.queues;
-        let Some(host) = hosts.get_mut(&partition) else { return };
-        let (lane, now) = (&mut self.lanes[host.led.0], cx.now.monotonic);
-        host.continue_load(cx, lane, partition, *usage);
-        let mut next = now + TICK;
-        if let Phase::Serving(served, journal) = &mut host.phase {
+        let Queues { hosted, schedule, usage } = &mut *self.queues;
+        let Some(hosted) = hosted.get_mut(&partition) else { return };
+        let (lane_index, now) = (hosted.host.leadership().lane, cx.now.monotonic);
+        let lane = &mut self.lanes[lane_index];
+        hosted.continue_load(cx, lane, *usage);
+        let mut is_damaged = hosted.host.take_damage(now);
+        // A reply that cannot be sent gives its records back, and the fetches of this run should get them.
+        hosted.host.send_replies(cx, self.connections, lane);
+        if let Some(mut handler) = hosted.handler(cx, lane, *usage) {
             // Large records reach beyond the limits of their windows.
             let may_grow = usage.cached_bytes < cx.config.memory_bytes / 4;
-            let context = &mut context(cx, lane, partition, *usage, journal);
-            served.advance(cx, self.connections, lane, &mut host.reader, context, may_grow);
-            follow_up.changes.append(&mut served.store.changes);
-            if journal.backlog() > 0 && lane.is_busy {
-                next = now + BUSY_TICK;
-            }
-            next = next.min(served.next_deadline(cx.now).unwrap_or(next));
+            handler.run(cx, self.connections, lane, may_grow);
+            follow_up.changes.append(&mut handler.state.dead_letters.changes);
+            is_damaged |= handler.state.reader.take_damage(now);
         }
-        if host.reader.take_damage(now) {
-            follow_up.damaged_lanes.push(host.led.0);
+        // The journal is appended last: one batch then has the acknowledgments and the new leases.
+        hosted.host.advance(cx, self.connections, lane);
+        if is_damaged {
+            follow_up.damaged_lanes.push(lane_index);
         }
-        next = next.min(host.reader.next_deadline(now).unwrap_or(next));
-        schedule.remove(&(std::mem::replace(&mut host.runs_at, next), partition));
-        schedule.insert((next, partition));
-        let measured = host.measure();
-        usage.update(cx.held_bytes, &mut host.usage, measured);
+        hosted.reschedule(schedule, hosted.next_deadline(cx, lane));
+        hosted.update_usage(cx, usage);
     }
 
     /// Drops a host that is unused, or whose leadership has ended. Returns the current leadership.
-    fn follow_leadership(
-        &mut self,
-        cx: &mut Cx<'_>,
-        partition: PartitionId,
-    ) -> Option<(usize, Epoch)> {
-        let serves = |lane: &Lane| lane.state == LaneState::Serving && lane.read_error().is_none();
-        let lane = self.partitions.get(partition).map(|found| usize::from(found.lane));
-        let led =
-            lane.filter(|at| serves(&self.lanes[*at])).map(|at| (at, self.lanes[at].log.epoch()));
-        let Queues { hosts, schedule, usage } = &mut *self.queues;
-        if hosts
-            .get(&partition)
-            .is_some_and(|it| Some(it.led) != led || it.is_unused(cx.now.monotonic))
-            && let Some(mut host) = hosts.remove(&partition)
-        {
-            schedule.remove(&(host.runs_at, partition));
-            usage.update(cx.held_bytes, &mut host.usage, Usage::default());
-            if let Phase::Serving(served, _) = host.phase {
-                served.fail_requests(cx, self.connections);
+    fn follow_leadership(&mut self, cx: &mut Cx<'_>, partition: PartitionId) -> Option<Leadership> {
+        let leadership = Leadership::of(partition, self.partitions, self.lanes);
+        let Queues { hosted, schedule, usage } = &mut *self.queues;
+        let has_ended = hosted.get(&partition).is_some_and(|hosted| {
+            Some(hosted.host.leadership()) != leadership || hosted.is_unused(cx.now.monotonic)
+        });
+        if has_ended && let Some(mut ended) = hosted.remove(&partition) {
+            schedule.remove(&ended.next_run);
+            usage.update(cx, &mut ended.usage, Usage::default());
+            for active in ended.host.close(cx, self.connections).queues.into_values() {
+                for recipient in active.waiters.into_recipients() {
+                    recipient.fail(cx, self.connections);
+                }
             }
         }
-        led
+        leadership
     }
 }

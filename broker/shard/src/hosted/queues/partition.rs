@@ -1,328 +1,290 @@
-//! The queues of one partition after their replay: executes requests, and feeds the queues from the log.
+//! The queues of one partition as a hosted state machine, and their work between requests.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use corelog_api::refusal::{CANCELED, NOT_LEADER};
-use corelog_api::{Callers, Refusal};
+use corelog_api::{Refusal, Reply};
 use corelog_base::io::time::{Monotonic, Now, Wall};
-use corelog_coordinator::queue::{Context, Queue, Replay};
-use corelog_protocol::ErrorCode;
+use corelog_base::planted::Bug;
+use corelog_coordinator::queue::{Context, Journal, Progress, Queue, Record, Replay, record_bytes};
 use corelog_protocol::batch::{BatchView, Compression};
 use corelog_protocol::compression::unpack_batch;
 use corelog_protocol::entry::Entries;
 use corelog_protocol::ids::Offset;
-use corelog_protocol::message::{
-    QUEUES_PER_TOPIC_MAX, QueueConfigure, QueueDescribeReply, QueueFetchReply, QueueReply,
-    QueueRequest, QueueStatus,
-};
+use corelog_protocol::message::{QueueFetchReply, QueueReply};
 
-use super::answers::{Answers, NOT_COMMITTED};
-use super::store::Store;
-use super::waiters::Polls;
-use super::{Requester, Usage};
+use super::dead_letters::DeadLetters;
+use super::usage::Usage;
+use super::waiters::Waiters;
 use crate::Cx;
-use crate::hosted::reader::{Found, READ_BYTES_MAX, Reader};
-use crate::lanes::lane::Lane;
+use crate::hosted::appender::Appender;
+use crate::hosted::held_replies::{HeldReplies, Recipient};
+use crate::hosted::host::StateMachine;
+use crate::hosted::reader::{Found, Reader};
+use crate::lanes::lane::{Lane, ReadOwner};
+use crate::step::counters::ShardCounters;
 use crate::wire::Connections;
 
-const UNKNOWN_QUEUE: Refusal =
-    Refusal::new(ErrorCode::UnknownQueue, "the partition has no queue of this name");
-const TOO_MANY: Refusal = Refusal::new(ErrorCode::LimitReached, "a topic has at most 64 queues");
-const OWN_TOPIC: Refusal =
-    Refusal::new(ErrorCode::InvalidConfig, "a queue's own topic cannot take its dead letters");
+/// Bounds of one read of a queue's records.
+const READ_BYTES_MIN: usize = 16 << 10;
+const READ_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug, Default)]
-pub struct Served {
-    queues: BTreeMap<Arc<str>, (Queue, Polls)>,
+pub struct PartitionQueues {
+    /// The durable states during the replay. Empty afterwards.
+    replayed: Replay,
+    pub queues: BTreeMap<Arc<str>, ActiveQueue>,
     /// The creation of every queue is durable once the state partition is committed up to here.
-    created_end: Offset,
-    /// The queue that started the latest read. Queues take turns.
+    pub created_end: Offset,
+    /// Reads the records of the partition, for one queue at a time.
+    pub reader: Reader,
+    /// Name of the queue that started the latest read.
     reading: Arc<str>,
-    answers: Answers,
-    pub store: Store,
+    pub dead_letters: DeadLetters,
 }
 
-impl Served {
-    pub fn new(context: &mut Context<'_>, replay: Replay) -> Self {
-        let resume = |(name, progress)| {
-            let queue = Queue::resume(context, Arc::clone(&name), progress);
-            (name, (queue, Polls::default()))
+#[derive(Debug)]
+pub struct ActiveQueue {
+    pub queue: Queue,
+    pub waiters: Waiters,
+}
+
+/// A reply while it is held.
+#[derive(Debug)]
+pub enum PendingReply {
+    /// The time of the lease starts when the reply is sent.
+    Lease {
+        queue: Arc<str>,
+        reply: QueueFetchReply,
+    },
+    Other(QueueReply),
+}
+
+impl StateMachine for PartitionQueues {
+    type Record = Record;
+    type Reply = PendingReply;
+
+    const NAME: &'static str = "work queues";
+    const REPLY_BEFORE_COMMIT: Bug = Bug::QueueAnswerBeforeCommit;
+
+    fn replay(&mut self, name: &str, record: Record) {
+        self.replayed.apply(name, record);
+    }
+
+    fn snapshot_bytes(&self) -> usize {
+        self.queues.values().map(|active| active.queue.snapshot_bytes()).sum()
+    }
+
+    fn write_snapshot(&mut self, journal: &mut Journal) -> bool {
+        self.queues.values().for_each(|active| active.queue.write_snapshot(journal));
+        true
+    }
+
+    fn snapshot_counter(counters: &mut ShardCounters) -> &mut u64 {
+        &mut counters.queue_snapshots
+    }
+
+    fn on_reply_sent(
+        &mut self,
+        cx: &mut Cx<'_>,
+        reply: PendingReply,
+        committed_end: Offset,
+    ) -> Reply {
+        let (name, mut reply) = match reply {
+            PendingReply::Lease { queue, reply } => (queue, reply),
+            PendingReply::Other(reply) => return reply.into(),
         };
-        let queues = replay.queues.into_iter().map(resume).collect();
-        Self { queues, ..Self::default() }
+        reply.committed_end = committed_end.0;
+        if let Some(ActiveQueue { queue, .. }) = self.queues.get_mut(&name) {
+            reply.lease_ms = queue.on_delivered(cx.now.monotonic, reply.lease, &reply.records);
+            let redelivered = reply.records.iter().filter(|record| record.deliveries > 1);
+            cx.counters.queue_redeliveries += redelivered.count() as u64;
+            cx.counters.queue_deliveries += reply.records.len() as u64;
+        }
+        QueueReply::Fetch(reply).into()
     }
 
-    pub fn on_request(
-        &mut self,
-        cx: &mut Cx<'_>,
-        connections: &mut Connections,
-        context: &mut Context<'_>,
-        from: Requester,
-        request: QueueRequest,
-    ) {
-        if let Some(refusal) = self.store.refusal(context.journal) {
-            return from.refuse(cx, connections, refusal);
-        }
-        self.refresh(context);
-        let (now, end) = (cx.now.monotonic, context.readable.end);
-        let described = |queues| QueueReply::Describe(QueueDescribeReply { queues });
-        let reply = match request {
-            QueueRequest::Fetch(fetch) => match self.queues.get_mut(&*fetch.queue) {
-                Some((queue, polls)) => {
-                    let refused = queue.acknowledge(context, &fetch.acks);
-                    cx.counters.queue_acks_refused += refused.len() as u64;
-                    if fetch.records_max > 0 {
-                        return polls.add_fetch(now, from, refused, fetch.records_max);
-                    }
-                    Ok(QueueReply::Fetch(QueueFetchReply { refused, ..QueueFetchReply::default() }))
-                }
-                None => Err(UNKNOWN_QUEUE),
-            },
-            QueueRequest::Watch(watch) => match self.queues.get_mut(&*watch.queue) {
-                // The reply tells the worker that the queue exists, so it waits until all creations are committed.
-                Some(_) if self.created_end > context.committed_end => {
-                    Ok(QueueReply::Fetch(QueueFetchReply::default()))
-                }
-                Some((_, polls)) => return polls.add_watch(now, from, watch.wait_ms),
-                None => Err(UNKNOWN_QUEUE),
-            },
-            QueueRequest::Configure(request) => {
-                self.configure(cx, context, request).map(|it| described(vec![it]))
-            }
-            QueueRequest::Delete(request) => {
-                let deleted = self.queues.remove(&*request.queue).map(|(queue, polls)| {
-                    let status = queue.status(end, 0);
-                    queue.delete(context.journal);
-                    polls.requesters().for_each(|to| {
-                        self.answers.push(context, to, Arc::default(), Err(UNKNOWN_QUEUE))
-                    });
-                    status
-                });
-                Ok(described(deleted.into_iter().collect()))
-            }
-            QueueRequest::Describe(request) => Ok(described(match &*request.queue {
-                "" => self.queues.values().map(|it| it.0.status(end, 0)).collect(),
-                name => self
-                    .queues
-                    .get(name)
-                    .iter()
-                    .map(|it| it.0.status(end, request.oldest_max))
-                    .collect(),
-            })),
-        };
-        // A deposed leader may have missed the creation of the queue.
-        if reply.is_err() || matches!(&reply, Ok(QueueReply::Describe(it)) if it.queues.is_empty())
+    fn on_reply_dropped(&mut self, cx: &Cx<'_>, journal: &mut Journal, reply: PendingReply) {
+        if let PendingReply::Lease { queue: name, reply } = reply
+            && let Some(ActiveQueue { queue, .. }) = self.queues.get_mut(&name)
         {
-            context.write_barrier();
-        }
-        self.answers.push(context, from, Arc::default(), reply);
-    }
-
-    fn configure(
-        &mut self,
-        cx: &Cx<'_>,
-        context: &mut Context<'_>,
-        request: QueueConfigure,
-    ) -> Result<QueueStatus, Refusal> {
-        let (settings, Range { start, end }) =
-            (request.settings.unwrap_or_default(), context.readable.clone());
-        if cx
-            .view
-            .state()
-            .topic_of(context.partition)
-            .is_some_and(|it| *it.name == settings.dead_letter_topic)
-        {
-            return Err(OWN_TOPIC);
-        }
-        if let Some((queue, _)) = self.queues.get_mut(&*request.queue) {
-            if request.replace {
-                queue.configure(context, settings);
-            }
-            return Ok(queue.status(end, 0));
-        }
-        if self.queues.len() >= QUEUES_PER_TOPIC_MAX {
-            return Err(TOO_MANY);
-        }
-        let name: Arc<str> = request.queue.into();
-        let queue = Queue::create(
-            context,
-            Arc::clone(&name),
-            settings,
-            if request.start_at_end { end } else { start },
-        );
-        let (queue, _) = self.queues.entry(name).or_insert((queue, Polls::default()));
-        self.created_end = context.journal.end();
-        Ok(queue.status(end, 0))
-    }
-
-    fn refresh(&mut self, context: &mut Context<'_>) {
-        for (queue, polls) in self.queues.values_mut() {
-            queue.refresh(context, polls.has_workers(context.now.monotonic));
+            queue.give_back(cx.now.wall, journal, reply.lease, reply.records);
         }
     }
+}
 
-    /// Does the work that is possible now. `may_grow`: the shard has memory for further records.
-    pub fn advance(
-        &mut self,
-        cx: &mut Cx<'_>,
-        connections: &mut Connections,
-        lane: &mut Lane,
-        reader: &mut Reader,
-        context: &mut Context<'_>,
-        may_grow: bool,
-    ) {
-        self.send_answers(cx, connections, context);
-        // A journal that cannot be appended must not grow.
-        let is_writable = self.store.refusal(context.journal).is_none();
-        let found = reader.take();
-        if is_writable {
-            self.refresh(context);
-            if let Some(found) = found {
-                self.on_found(cx, context, found);
-            }
-        }
-        for (name, (queue, polls)) in &mut self.queues {
-            if is_writable && queue.is_rejecting() {
-                self.store.append_dead_letters(cx, lane, context, queue);
-            }
-            // Ends a complete sweep, whose records are available from then on.
-            queue.next_read(cx.now.wall, may_grow);
-            while let Some((to, reply)) =
-                polls.serve_fetch(context, queue, is_writable.then(|| context.next_lease_id()))
-            {
-                self.answers.push(context, to, Arc::clone(name), Ok(QueueReply::Fetch(reply)));
-            }
-            polls.serve_watches(context, queue, |to, reply| {
-                connections.reply(cx, to.caller, Ok(QueueReply::Fetch(reply.clone()).into()))
-            });
-        }
-        if is_writable && reader.is_free(cx.now.monotonic) {
-            let wanted = self
-                .queues
-                .iter_mut()
-                .filter_map(|(name, it)| Some((name, it.0.next_read(cx.now.wall, may_grow)?)));
-            if let Some((name, (from, bytes))) =
-                wanted.min_by_key(|(name, _)| **name <= self.reading)
-            {
-                self.reading = Arc::clone(name);
-                reader.start(cx, lane, context.partition, from, bytes);
-            }
-        }
-        self.send_answers(cx, connections, context);
-        self.store.advance_snapshot(cx, lane, context, self.queues.values().map(|it| &it.0));
-        self.store.append_journal(cx, lane, context.partition, context.journal);
-    }
-
-    fn on_found(&mut self, cx: &mut Cx<'_>, context: &mut Context<'_>, found: Found) {
-        let Some((queue, _)) = self.queues.get_mut(&self.reading) else { return };
-        let unreadable = match found {
-            Found::Entries { from, bytes } => feed(context, queue, from, &bytes).err(),
-            Found::Lost(offsets) => Some(offsets.start..offsets.end.min(context.readable.end)),
-        };
-        if let Some(offsets) = unreadable {
-            let topic = cx.view.state().topic_of(context.partition);
-            let (topic, partition) =
-                (topic.map(|it| &*it.name), topic.and_then(|it| it.index_of(context.partition)));
-            tracing::error!(
-                topic,
-                partition,
-                queue = &*self.reading,
-                ?offsets,
-                "a queue skips unreadable records"
-            );
-            cx.counters.queue_losses += 1;
-            queue.on_unreadable(context, offsets);
-        }
-    }
-
-    fn send_answers(
-        &mut self,
-        cx: &mut Cx<'_>,
-        connections: &mut Connections,
-        context: &mut Context<'_>,
-    ) {
-        let committed_end = context.committed_end;
-        while let Some(mut answer) = self.answers.pop(committed_end, cx.now.monotonic) {
-            let (to, is_true) = (answer.to, answer.is_true(committed_end));
-            if let (Ok(QueueReply::Fetch(reply)), Some((queue, _))) =
-                (&mut answer.reply, self.queues.get_mut(&answer.queue))
-            {
-                if is_true && connections.is_reachable(to.caller) {
-                    reply.lease_ms =
-                        queue.on_delivered(cx.now.monotonic, reply.lease, &reply.records);
-                    cx.counters.queue_deliveries += reply.records.len() as u64;
-                    cx.counters.queue_redeliveries +=
-                        reply.records.iter().filter(|it| it.deliveries > 1).count() as u64;
-                } else {
-                    queue.give_back(context, reply.lease, std::mem::take(&mut reply.records));
-                }
-            }
-            match answer.reply {
-                _ if !is_true => to.refuse(cx, connections, unanswered(to)),
-                Ok(QueueReply::Fetch(mut it)) => {
-                    it.committed_end = committed_end.0;
-                    connections.reply(cx, to.caller, Ok(QueueReply::Fetch(it).into()))
-                }
-                Ok(QueueReply::Describe(it)) => {
-                    connections.reply(cx, to.caller, Ok(QueueReply::Describe(it).into()))
-                }
-                Err(refusal) => to.refuse(cx, connections, refusal),
-            }
-        }
-    }
-
-    pub fn cancel_watches(
-        &mut self,
-        cx: &mut Cx<'_>,
-        connections: &mut Connections,
-        callers: Callers,
-    ) {
-        for (_, polls) in self.queues.values_mut() {
-            polls.take_watches(callers).for_each(|watch| watch.refuse(cx, connections, CANCELED));
-        }
-    }
-
-    /// The leadership has ended.
-    pub fn fail_requests(self, cx: &mut Cx<'_>, connections: &mut Connections) {
-        for to in
-            self.answers.requesters().chain(self.queues.values().flat_map(|it| it.1.requesters()))
-        {
-            to.refuse(cx, connections, unanswered(to));
-        }
-    }
-
+impl PartitionQueues {
+    /// The earliest future time at which a queue or a waiting request needs a run.
     pub fn next_deadline(&self, now: Now) -> Option<Monotonic> {
-        let all = self.queues.values().flat_map(|(queue, polls)| {
-            [queue.next_deadline(now), polls.next_deadline(now.monotonic)]
+        let deadlines = self.queues.values().flat_map(|ActiveQueue { queue, waiters }| {
+            [queue.next_deadline(now), waiters.next_deadline(now.monotonic)]
         });
-        all.flatten().filter(|at| *at > now.monotonic).min()
+        deadlines.flatten().filter(|at| *at > now.monotonic).min()
     }
 
     /// Whether dropping the queues from memory would end no lease, and delay no dead letter.
     pub fn is_at_rest(&self) -> bool {
-        self.queues.values().all(|(queue, _)| !queue.has_leases() && !queue.is_rejecting())
+        self.queues
+            .values()
+            .all(|active| !active.queue.has_leases() && !active.queue.is_rejecting())
     }
 
     pub fn usage(&self) -> Usage {
         let mut usage = Usage {
             queues: self.queues.len(),
-            request_bytes: self.answers.bytes(),
+            state_bytes: self.replayed.queues.values().map(Progress::bytes).sum(),
+            cached_bytes: self.reader.bytes(),
             ..Usage::default()
         };
-        for (queue, polls) in self.queues.values() {
+        for ActiveQueue { queue, waiters } in self.queues.values() {
             usage.state_bytes += queue.state_bytes();
             usage.cached_bytes += queue.cached_bytes();
-            usage.request_bytes += polls.bytes();
+            usage.request_bytes += waiters.bytes();
         }
         usage
     }
 }
 
-/// The error for a request whose answer was not committed. Clients repeat a request that only reads.
-fn unanswered(to: Requester) -> Refusal {
-    if to.is_read_only { NOT_LEADER } else { NOT_COMMITTED }
+impl PendingReply {
+    /// Estimate of heap bytes.
+    fn bytes(&self) -> usize {
+        const STATUS_BYTES: usize = 1 << 10;
+        match self {
+            Self::Lease { reply, .. } | Self::Other(QueueReply::Fetch(reply)) => {
+                size_of_val(&reply.refused[..])
+                    + reply.records.iter().map(record_bytes).sum::<usize>()
+            }
+            Self::Other(QueueReply::Describe(reply)) => {
+                let statuses = reply.queues.iter();
+                statuses.map(|status| STATUS_BYTES + size_of_val(&status.oldest[..])).sum()
+            }
+        }
+    }
+}
+
+/// Borrows what the queues of one partition may change, once they are replayed. Its requests are in `requests`.
+pub struct PartitionHandler<'a> {
+    pub state: &'a mut PartitionQueues,
+    pub context: Context<'a>,
+    pub appender: &'a mut Appender,
+    pub replies: &'a mut HeldReplies<PendingReply>,
+}
+
+impl PartitionHandler<'_> {
+    /// The replay is complete: turns the durable states into queues. The leases of earlier leaders end.
+    pub fn resume(&mut self) {
+        for (name, progress) in std::mem::take(&mut self.state.replayed.queues) {
+            let queue = Queue::resume(&mut self.context, Arc::clone(&name), progress);
+            self.state.queues.insert(name, ActiveQueue { queue, waiters: Waiters::default() });
+        }
+    }
+
+    /// Does the work that is possible now. `may_grow`: the shard has memory for further records.
+    pub fn run(
+        &mut self,
+        cx: &mut Cx<'_>,
+        connections: &mut Connections,
+        lane: &mut Lane,
+        may_grow: bool,
+    ) {
+        // A journal that cannot be appended must not grow. A completed read is dropped then, and repeated later.
+        let is_writable = self.appender.refusal(self.context.journal).is_none();
+        let found = self.state.reader.take();
+        // Expired leases, the completed read and finished rejections can all make records available. So they go first.
+        if is_writable {
+            self.refresh();
+            if let Some(found) = found {
+                self.on_found(cx, found);
+            }
+            for ActiveQueue { queue, .. } in self.state.queues.values_mut() {
+                self.state.dead_letters.write(cx, lane, self.appender, &mut self.context, queue);
+            }
+        }
+        self.serve_waiters(cx, connections, is_writable);
+        // The next read comes last, since the new leases have made room in the windows.
+        if is_writable && self.state.reader.is_free(cx.now.monotonic) {
+            self.start_read(cx, lane, may_grow);
+        }
+    }
+
+    /// Lets all queues catch up with the time and with retention.
+    pub fn refresh(&mut self) {
+        for ActiveQueue { queue, waiters } in self.state.queues.values_mut() {
+            let has_workers = waiters.has_workers(self.context.now.monotonic);
+            queue.refresh(&mut self.context, has_workers);
+        }
+    }
+
+    /// Passes a completed read to the queue that asked for it.
+    fn on_found(&mut self, cx: &mut Cx<'_>, found: Found) {
+        let (name, context) = (&self.state.reading, &mut self.context);
+        let Some(ActiveQueue { queue, .. }) = self.state.queues.get_mut(name) else { return };
+        let unreadable = match found {
+            Found::Entries { from, bytes } => feed(context, queue, from, &bytes).err(),
+            Found::Lost(offsets) => Some(offsets.start..offsets.end.min(context.readable.end)),
+        };
+        let Some(offsets) = unreadable else { return };
+        let topic = cx.view.state().topic_of(context.partition);
+        tracing::error!(
+            topic = topic.map(|topic| &*topic.name),
+            partition = topic.and_then(|topic| topic.index_of(context.partition)),
+            queue = &**name,
+            ?offsets,
+            "a queue skips unreadable records"
+        );
+        cx.counters.queue_losses += 1;
+        queue.on_unreadable(context, offsets);
+    }
+
+    /// Leases records to the waiting fetches, and tells watches about the records that are left.
+    fn serve_waiters(&mut self, cx: &mut Cx<'_>, connections: &mut Connections, may_lease: bool) {
+        let context = &mut self.context;
+        for (name, ActiveQueue { queue, waiters }) in &mut self.state.queues {
+            queue.advance_window(context.now.wall);
+            while let Some((recipient, reply)) = waiters.serve_fetch(context, queue, may_lease) {
+                let reply = PendingReply::Lease { queue: Arc::clone(name), reply };
+                let bytes = reply.bytes();
+                self.replies.hold(cx, context.journal.end(), recipient, Ok(reply), bytes);
+            }
+            // The reply to a watch is only a hint, so it waits for no commit.
+            waiters.serve_watches(context, queue, |caller, hint| {
+                connections.reply(cx, caller, Ok(QueueReply::Fetch(hint).into()));
+            });
+        }
+    }
+
+    /// Starts the read of the next queue that needs one. Queues take turns in the order of their names.
+    fn start_read(&mut self, cx: &mut Cx<'_>, lane: &mut Lane, may_grow: bool) {
+        let PartitionQueues { queues, reader, reading, .. } = &mut *self.state;
+        let wanted = queues.iter_mut().filter_map(|(name, active)| {
+            Some((name, active.queue.next_read(cx.now.wall, may_grow)?))
+        });
+        // False sorts first: names behind the latest reader win, and then the turn starts again at the first name.
+        let Some((name, (from, bytes))) = wanted.min_by_key(|(name, _)| **name <= *reading) else {
+            return;
+        };
+        *reading = Arc::clone(name);
+        // The entries are in memory twice: as they were read, and as records of the window.
+        if !cx.can_hold(2 * READ_BYTES_MAX) {
+            return reader.pause(cx.now.monotonic);
+        }
+        let partition = self.context.partition;
+        let bytes = bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX);
+        reader.start(cx, lane, ReadOwner::Queues(partition), partition, from, bytes);
+    }
+
+    /// Holds a reply without a lease until the journal is committed as far as it reaches now.
+    pub fn hold(
+        &mut self,
+        cx: &mut Cx<'_>,
+        recipient: Recipient,
+        result: Result<QueueReply, Refusal>,
+    ) {
+        let result = result.map(PendingReply::Other);
+        let bytes = result.as_ref().map_or(0, PendingReply::bytes);
+        self.replies.hold(cx, self.context.journal.end(), recipient, result, bytes);
+    }
 }
 
 /// Passes the entries of a read to a queue. Stops at a batch that cannot be decoded, and returns its offsets.
@@ -335,8 +297,8 @@ fn feed(
     let mut unpacked_bytes = 0;
     for (header, body) in Entries::new(entries).map_while(Result::ok) {
         let covered = next..header.next_offset();
-        let (plain, mut batch);
-        batch = BatchView::check_header(body).map_err(|_| covered.clone())?;
+        let plain;
+        let mut batch = BatchView::check_header(body).map_err(|_| covered.clone())?;
         if batch.header().compression != Compression::None {
             plain = unpack_batch(body).map_err(|_| covered.clone())?;
             batch = BatchView::check_header(&plain).map_err(|_| covered.clone())?;
@@ -344,6 +306,7 @@ fn feed(
         }
         next = covered.end;
         queue.on_batch(context, covered, header.base_offset, Wall(header.append_time), &batch);
+        // Bounds the work of one step. The queue asks for the rest again.
         if unpacked_bytes > 4 * READ_BYTES_MAX {
             break;
         }

@@ -2,144 +2,185 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use corelog_api::Callers;
+use corelog_api::refusal::{CANCELED, NOT_LEADER};
+use corelog_api::{Caller, Callers, Refusal};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_coordinator::queue::{Context, Queue, Supply};
+use corelog_protocol::ErrorCode;
 use corelog_protocol::message::QueueFetchReply;
 
-use super::Requester;
+use crate::hosted::held_replies::Recipient;
 
 const WATCH_MS_MAX: u32 = 5_000;
 /// A fetch is answered without records if the log takes longer. Clients suspect a broker after 500 ms.
 const READ_WAIT_MAX: Nanos = Nanos::from_millis(200);
-/// Time that notified workers have to fetch, before further workers are notified.
-const NOTICE: Nanos = Nanos::from_millis(2);
+/// Time that woken workers have to fetch, before further workers are woken.
+const WAKE_PAUSE: Nanos = Nanos::from_millis(2);
 /// A queue counts as without workers after this time without a request.
 const IDLE: Nanos = Nanos::from_secs(10);
 /// A reply with several records has at most this size.
 const REPLY_BYTES_MAX: usize = 1 << 20;
 /// Estimate of the heap bytes of a waiting request.
-const POLL_BYTES: usize = 128;
+const WAITER_BYTES: usize = 128;
+
+const NOT_COMMITTED: Refusal = Refusal::new(
+    ErrorCode::OutcomeUnknown,
+    "the leader could not commit the queue's state: the request may or may not take effect",
+);
+
+/// The recipient for a request that may change a queue.
+pub fn writer_of(caller: Caller) -> Recipient {
+    Recipient { caller, if_uncommitted: &NOT_COMMITTED }
+}
+
+/// The recipient for a request that only reads. Its client repeats it after `NotLeader`.
+pub fn reader_of(caller: Caller) -> Recipient {
+    Recipient { caller, if_uncommitted: &NOT_LEADER }
+}
 
 #[derive(Debug, Default)]
-pub struct Polls {
+pub struct Waiters {
+    /// Oldest first.
     fetches: VecDeque<Fetch>,
-    /// Waiting watches by deadline and number.
-    watches: BTreeMap<(Monotonic, u64), Requester>,
-    watch_count: u64,
-    notify_at: Monotonic,
-    idle_at: Monotonic,
+    /// Heap bytes of all `Fetch::refused`.
     refused_bytes: usize,
+    watches: BTreeMap<WatchKey, Caller>,
+    /// Number of watches so far.
+    watch_count: u64,
+    /// No watch is woken before this time.
+    wake_at: Monotonic,
+    /// The queue counts as without workers from this time on.
+    idle_at: Monotonic,
 }
 
 /// A fetch whose acknowledgments are applied.
 #[derive(Debug)]
 struct Fetch {
-    from: Requester,
+    caller: Caller,
+    /// Positions of the acknowledged offsets whose lease had ended.
     refused: Vec<u32>,
     records_max: u32,
     deadline: Monotonic,
 }
 
-impl Polls {
+/// Orders watches by deadline, and then by arrival.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct WatchKey {
+    deadline: Monotonic,
+    number: u64,
+}
+
+impl Waiters {
     pub fn add_fetch(
         &mut self,
         now: Monotonic,
-        from: Requester,
+        caller: Caller,
         refused: Vec<u32>,
         records_max: u32,
     ) {
         self.idle_at = now + IDLE;
         self.refused_bytes += size_of_val(&refused[..]);
-        self.fetches.push_back(Fetch { from, refused, records_max, deadline: now + READ_WAIT_MAX });
+        let deadline = now + READ_WAIT_MAX;
+        self.fetches.push_back(Fetch { caller, refused, records_max, deadline });
     }
 
-    pub fn add_watch(&mut self, now: Monotonic, from: Requester, wait_ms: u32) {
+    pub fn add_watch(&mut self, now: Monotonic, caller: Caller, wait_ms: u32) {
         self.idle_at = now + IDLE;
         self.watch_count += 1;
-        self.watches.insert(
-            (now + Nanos::from_millis(wait_ms.min(WATCH_MS_MAX).into()), self.watch_count),
-            from,
-        );
+        let deadline = now + Nanos::from_millis(wait_ms.min(WATCH_MS_MAX).into());
+        self.watches.insert(WatchKey { deadline, number: self.watch_count }, caller);
     }
 
-    pub fn take_watches(&mut self, callers: Callers) -> impl Iterator<Item = Requester> {
-        self.watches
-            .extract_if(.., move |_, watch| callers.contains(watch.caller))
-            .map(|(_, watch)| watch)
-    }
-
-    /// Serves the oldest fetch, unless it has to wait. `lease`: an unused id, or `None` if nothing can be leased now.
+    /// Leases records to the oldest fetch, unless it has to wait. Returns its reply, which the caller must hold until the commit.
+    ///
+    /// `may_lease` is false while the journal cannot be appended. A fetch then gets an empty reply at its deadline.
     pub fn serve_fetch(
         &mut self,
         context: &mut Context<'_>,
         queue: &mut Queue,
-        lease: Option<u64>,
-    ) -> Option<(Requester, QueueFetchReply)> {
+        may_lease: bool,
+    ) -> Option<(Recipient, QueueFetchReply)> {
         let now = context.now.monotonic;
-        let can_serve = || lease.is_some() && queue.supply(context) != Supply::Reading;
-        let Fetch { from, refused, records_max, .. } =
-            self.fetches.pop_front_if(|it| it.deadline <= now || can_serve())?;
-        self.refused_bytes -= size_of_val(&refused[..]);
-        let bytes_max = REPLY_BYTES_MAX.min(context.budget.record_bytes / 8);
-        let records =
-            lease.map_or_else(Vec::new, |id| queue.lease(context, id, records_max, bytes_max));
-        if !records.is_empty() {
-            self.notify_at = now;
+        let can_serve = || may_lease && queue.supply(context) != Supply::Reading;
+        let fetch = self.fetches.pop_front_if(|fetch| fetch.deadline <= now || can_serve())?;
+        self.refused_bytes -= size_of_val(&fetch.refused[..]);
+        let mut reply = QueueFetchReply { refused: fetch.refused, ..QueueFetchReply::default() };
+        if may_lease {
+            let bytes_max = REPLY_BYTES_MAX.min(context.budget.record_bytes / 8);
+            reply.lease = context.next_lease_id();
+            reply.records = queue.lease(context, reply.lease, fetch.records_max, bytes_max);
         }
-        let more = queue.supply(context) != Supply::Empty;
-        Some((
-            from,
-            QueueFetchReply {
-                refused,
-                lease: lease.unwrap_or(0),
-                records,
-                more,
-                ..QueueFetchReply::default()
-            },
-        ))
+        if !reply.records.is_empty() {
+            // A worker has come for its records, so the records that are left may wake other workers at once.
+            self.wake_at = now;
+        }
+        reply.more = queue.supply(context) != Supply::Empty;
+        Some((writer_of(fetch.caller), reply))
     }
 
-    /// Ends the watches that have expired, and one watch for each available record. The newest go first, since the worker
-    /// of an old one may have found work in another partition.
+    /// Ends the watches that have expired, and wakes workers for the available records.
     pub fn serve_watches(
         &mut self,
         context: &Context<'_>,
         queue: &Queue,
-        mut send: impl FnMut(Requester, &QueueFetchReply),
+        mut send: impl FnMut(Caller, QueueFetchReply),
     ) {
         let now = context.now.monotonic;
-        let reply = QueueFetchReply {
-            more: queue.supply(context) == Supply::Ready,
-            ..QueueFetchReply::default()
-        };
-        while let Some(watch) = self.watches.first_entry().filter(|it| it.key().0 <= now) {
-            send(watch.remove(), &reply);
+        let more = queue.supply(context) == Supply::Ready;
+        let reply = || QueueFetchReply { more, ..QueueFetchReply::default() };
+        while let Some(watch) = self.watches.first_entry()
+            && watch.key().deadline <= now
+        {
+            send(watch.remove(), reply());
         }
-        if reply.more && self.notify_at <= now {
-            for (_, to) in queue.available(context.now.wall).map_while(|_| self.watches.pop_last())
-            {
-                self.notify_at = now + NOTICE;
-                send(to, &reply);
+        if !more || now < self.wake_at {
+            return;
+        }
+        // Wake one watch for each available record. The newest go first, since the worker of an old watch may have found
+        // work in another partition.
+        for _ in queue.available(context.now.wall) {
+            let Some((_, caller)) = self.watches.pop_last() else { break };
+            self.wake_at = now + WAKE_PAUSE;
+            send(caller, reply());
+        }
+    }
+
+    /// Takes the waiting requests of these callers.
+    pub fn take(&mut self, callers: Callers) -> Vec<Recipient> {
+        let watches = self.watches.extract_if(.., |_, caller| callers.contains(*caller));
+        let mut taken: Vec<_> =
+            watches.map(|(_, caller)| Recipient { caller, if_uncommitted: &CANCELED }).collect();
+        self.fetches.retain(|fetch| {
+            let is_taken = callers.contains(fetch.caller);
+            if is_taken {
+                self.refused_bytes -= size_of_val(&fetch.refused[..]);
+                taken.push(writer_of(fetch.caller));
             }
-        }
+            !is_taken
+        });
+        taken
+    }
+
+    /// Takes all waiting requests, when their queue or its leadership ends.
+    pub fn into_recipients(self) -> impl Iterator<Item = Recipient> {
+        let fetches = self.fetches.into_iter().map(|fetch| writer_of(fetch.caller));
+        fetches.chain(self.watches.into_values().map(reader_of))
     }
 
     pub fn has_workers(&self, now: Monotonic) -> bool {
         now < self.idle_at
     }
 
+    /// When a request expires, or the next watches may be woken.
     pub fn next_deadline(&self, now: Monotonic) -> Option<Monotonic> {
-        let watch = self.watches.keys().next().map(|it| it.0);
-        let notice = watch.and(Some(self.notify_at)).filter(|at| *at > now);
-        [self.fetches.front().map(|it| it.deadline), watch, notice].into_iter().flatten().min()
+        let fetch = self.fetches.front().map(|fetch| fetch.deadline);
+        let watch = self.watches.keys().next().map(|key| key.deadline);
+        let pause_end = (watch.is_some() && self.wake_at > now).then_some(self.wake_at);
+        [fetch, watch, pause_end].into_iter().flatten().min()
     }
 
-    pub fn requesters(&self) -> impl Iterator<Item = Requester> {
-        self.fetches.iter().map(|it| it.from).chain(self.watches.values().copied())
-    }
-
+    /// Estimate of heap bytes.
     pub fn bytes(&self) -> usize {
-        POLL_BYTES * (self.fetches.len() + self.watches.len()) + self.refused_bytes
+        WAITER_BYTES * (self.fetches.len() + self.watches.len()) + self.refused_bytes
     }
 }

@@ -1,0 +1,93 @@
+//! Appends the batches of a host to its lane, and pauses after the log has refused one.
+
+use corelog_api::Refusal;
+use corelog_api::refusal::OVERLOADED;
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_coordinator::journal::{Journal, JournalRecord};
+use corelog_log::Appended;
+use corelog_protocol::Durability;
+use corelog_protocol::entry::entry_bytes;
+use corelog_protocol::ids::{Offset, PartitionId};
+
+use crate::Cx;
+use crate::lanes::lane::{Lane, PendingAck};
+use crate::lanes::own_batch::{self, append_refusal};
+
+/// Requests are refused while so many records wait for the log.
+const BACKLOG_MAX: usize = 1_024;
+/// Pause after a failed append.
+const RETRY: Nanos = Nanos::from_millis(200);
+
+#[derive(Debug, Default)]
+pub struct Appender {
+    failure: Option<Failure>,
+}
+
+/// The log has refused a batch, for example because its disk is full.
+#[derive(Clone, Copy, Debug)]
+struct Failure {
+    refusal: Refusal,
+    retry_at: Monotonic,
+}
+
+impl Appender {
+    /// Why the journal must not grow now, if so.
+    pub fn refusal(&self, journal: &Journal<impl JournalRecord>) -> Option<Refusal> {
+        match self.failure {
+            Some(failure) => Some(failure.refusal),
+            None => (journal.backlog() >= BACKLOG_MAX).then_some(OVERLOADED),
+        }
+    }
+
+    /// Whether [`Self::append`] may be called.
+    pub fn is_ready(&self, lane: &Lane) -> bool {
+        !self.has_failed() && !own_batch::must_wait(lane)
+    }
+
+    /// Appends a batch. Returns its offset, or `None` if the log is busy or has refused it.
+    pub fn append(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: &mut Lane,
+        partition: PartitionId,
+        record_count: u32,
+        batch: &[u8],
+    ) -> Option<Offset> {
+        let Appended { lsn, base_offset, epoch, append_time, .. } =
+            match own_batch::append(cx, lane, partition, record_count, batch) {
+                Ok(appended) => appended?,
+                Err(error) => {
+                    let retry_at = cx.now.monotonic + RETRY;
+                    self.failure = Some(Failure { refusal: append_refusal(error), retry_at });
+                    return None;
+                }
+            };
+        // No producer waits. The entry makes the commit wake the consumers and the queues of the partition.
+        lane.push_pending(PendingAck {
+            lsn,
+            caller: None,
+            base_offset,
+            epoch,
+            append_time,
+            partition,
+            level: Durability::QuorumDurable,
+            record_count,
+            bytes: entry_bytes(batch.len()) as u32,
+            socket_ns: 0,
+            queue_ns: 0,
+            want_stages: false,
+            appended_at: cx.now.monotonic,
+            deadline: Monotonic::NEVER,
+        });
+        Some(base_offset)
+    }
+
+    pub fn has_failed(&self) -> bool {
+        self.failure.is_some()
+    }
+
+    /// Allows the next attempt if the pause after a failure is over.
+    pub fn forget_old_failure(&mut self, now: Monotonic) {
+        self.failure.take_if(|failure| failure.retry_at <= now);
+    }
+}

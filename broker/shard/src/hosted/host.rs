@@ -1,0 +1,320 @@
+//! Runs one state machine on its partition, from the replay to the end of the leadership.
+//!
+//! The machine runs ahead of the log: a request changes it at once. That is safe because the host holds each reply until
+//! the commit, and because the machine is dropped with the leadership. The next leader replays only what is committed.
+
+use std::ops::Range;
+
+use corelog_api::{Callers, Reply};
+use corelog_base::io::memory::Piece;
+use corelog_base::io::time::Monotonic;
+use corelog_base::limits::RECEIVE_BYTES;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_coordinator::journal::{Journal, JournalRecord};
+use corelog_log::{Read, ReadId};
+use corelog_protocol::ids::{Epoch, Offset, PartitionId};
+
+use super::appender::Appender;
+use super::held_replies::{HeldReplies, HeldReply};
+use super::replay::{Replay, Replayed};
+use crate::Cx;
+use crate::lanes::Lanes;
+use crate::lanes::lane::{Lane, LaneState, ReadOwner};
+use crate::lanes::partitions::Partitions;
+use crate::step::counters::ShardCounters;
+use crate::wire::Connections;
+
+/// The part of a hosted state machine that its host calls. The default value is the state of an empty partition.
+pub trait StateMachine: Default {
+    type Record: JournalRecord;
+    /// A successful reply while it is held.
+    type Reply;
+
+    /// Names the state in log lines.
+    const NAME: &'static str;
+    /// The planted bug with which the host sends replies before their commit.
+    const REPLY_BEFORE_COMMIT: Bug;
+
+    /// Applies a committed record of the object with this name.
+    fn replay(&mut self, name: &str, record: Self::Record);
+
+    /// Upper estimate of the size of a snapshot.
+    fn snapshot_bytes(&self) -> usize;
+
+    /// Adds the next records of a snapshot to the journal. Returns true if the snapshot is complete.
+    fn write_snapshot(&mut self, journal: &mut Journal<Self::Record>) -> bool;
+
+    /// The counter of committed snapshots.
+    fn snapshot_counter(counters: &mut ShardCounters) -> &mut u64;
+
+    /// The reply is committed, and is sent now.
+    fn on_reply_sent(
+        &mut self,
+        cx: &mut Cx<'_>,
+        reply: Self::Reply,
+        committed_end: Offset,
+    ) -> Reply;
+
+    /// The caller will never get this reply: its commit is overdue, or its connection is closed.
+    fn on_reply_dropped(&mut self, _: &Cx<'_>, _: &mut Journal<Self::Record>, _: Self::Reply) {}
+}
+
+/// One uninterrupted period in which this shard serves a partition as its leader.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Leadership {
+    /// Index of the lane on this shard.
+    pub lane: usize,
+    epoch: Epoch,
+}
+
+impl Leadership {
+    /// `None` if this shard does not serve the partition now.
+    pub fn of(partition: PartitionId, partitions: &Partitions, lanes: &Lanes) -> Option<Self> {
+        let index = usize::from(partitions.get(partition)?.lane);
+        let lane = &lanes[index];
+        let is_serving = lane.state == LaneState::Serving && lane.read_error().is_none();
+        is_serving.then(|| Self { lane: index, epoch: lane.log.epoch() })
+    }
+}
+
+/// A state machine with its journal, its snapshots and its held replies.
+pub struct Host<M: StateMachine> {
+    /// The partition that stores the state.
+    partition: PartitionId,
+    leadership: Leadership,
+    machine: M,
+    /// `None` once the partition is replayed.
+    replay: Option<Replay>,
+    journal: Journal<M::Record>,
+    appender: Appender,
+    replies: HeldReplies<M::Reply>,
+    snapshot: Snapshot,
+    /// Bytes replayed or appended since the last snapshot was committed.
+    bytes_since_snapshot: usize,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Snapshot {
+    NotDue,
+    Due,
+    /// Other records may lie between those of the snapshot.
+    Writing {
+        start: Offset,
+    },
+    Committing(Range<Offset>),
+}
+
+/// Borrows what a request may change, once the replay is complete.
+pub struct Serving<'a, M: StateMachine> {
+    pub machine: &'a mut M,
+    pub journal: &'a mut Journal<M::Record>,
+    pub appender: &'a mut Appender,
+    pub replies: &'a mut HeldReplies<M::Reply>,
+}
+
+impl<M: StateMachine> Host<M> {
+    /// `read_owner` must lead the host's completed reads to [`Self::on_read`].
+    pub fn new(partition: PartitionId, leadership: Leadership, read_owner: ReadOwner) -> Self {
+        Self {
+            partition,
+            leadership,
+            machine: M::default(),
+            replay: Some(Replay::new(partition, read_owner)),
+            journal: Journal::default(),
+            appender: Appender::default(),
+            replies: HeldReplies::default(),
+            snapshot: Snapshot::NotDue,
+            bytes_since_snapshot: 0,
+        }
+    }
+
+    /// Replays a few more reads. Returns a value exactly once, when the replay is complete.
+    pub fn continue_replay(&mut self, cx: &mut Cx<'_>, lane: &mut Lane) -> Option<Replayed> {
+        let replayed = self.replay.as_mut()?.advance(cx, lane, &mut self.machine)?;
+        self.replay = None;
+        self.journal.start_at(replayed.end);
+        self.bytes_since_snapshot = replayed.bytes;
+        if replayed.has_gaps {
+            // The next replay then begins behind the lost records.
+            self.snapshot = Snapshot::Due;
+        }
+        Some(replayed)
+    }
+
+    /// A read from the disk is complete. Reads that the replay has not started are ignored.
+    pub fn on_read(&mut self, cx: &Cx<'_>, lane: &Lane, id: ReadId, read: Read, pieces: &[Piece]) {
+        if let Some(replay) = &mut self.replay {
+            replay.reader.on_read(cx, lane, id, read, pieces);
+        }
+    }
+
+    /// Returns whether the replay has met a corrupt entry since the last call. The replay then waits for the repair.
+    pub fn take_damage(&mut self, now: Monotonic) -> bool {
+        self.replay.as_mut().is_some_and(|replay| replay.reader.take_damage(now))
+    }
+
+    /// `None` during the replay.
+    pub fn serving(&mut self) -> Option<Serving<'_, M>> {
+        let Self { machine, journal, appender, replies, replay, .. } = self;
+        replay.is_none().then_some(Serving { machine, journal, appender, replies })
+    }
+
+    /// Sends the committed replies, continues the snapshot, and appends one batch of the journal.
+    pub fn advance(&mut self, cx: &mut Cx<'_>, connections: &mut Connections, lane: &mut Lane) {
+        if self.replay.is_some() {
+            return;
+        }
+        // Dropped replies and snapshots add to the journal, so the append comes after them.
+        self.send_replies(cx, connections, lane);
+        self.advance_snapshot(cx, lane);
+        self.append_journal(cx, lane);
+        // The log refuses the journal, for example on a full disk. Callers need not wait for their deadline to learn that.
+        if self.appender.has_failed() && self.journal.backlog() > 0 {
+            self.fail_replies(cx, connections);
+        }
+    }
+
+    /// Sends the replies that are committed, and fails those that have waited too long.
+    pub fn send_replies(&mut self, cx: &mut Cx<'_>, connections: &mut Connections, lane: &Lane) {
+        let committed_end = self.committed_end(lane);
+        while let Some(oldest) = self.replies.oldest() {
+            let is_committed =
+                oldest.is_committed(committed_end) || is_planted(M::REPLY_BEFORE_COMMIT);
+            if !is_committed && !oldest.is_overdue(cx.now.monotonic) {
+                break;
+            }
+            let held = self.replies.pop(cx).expect("the oldest reply was just seen");
+            let caller = held.recipient.caller;
+            if is_committed && connections.is_reachable(caller) {
+                let result =
+                    held.result.map(|reply| self.machine.on_reply_sent(cx, reply, committed_end));
+                connections.reply(cx, caller, result);
+            } else {
+                self.fail_reply(cx, connections, held);
+            }
+        }
+    }
+
+    fn advance_snapshot(&mut self, cx: &mut Cx<'_>, lane: &mut Lane) {
+        if let Snapshot::Committing(offsets) = &self.snapshot
+            && offsets.end <= self.committed_end(lane)
+        {
+            lane.log.delete_before(self.partition, offsets.start);
+            *M::snapshot_counter(cx.counters) += 1;
+            // Reset only now, so that the snapshot's own bytes do not make the next one due.
+            (self.snapshot, self.bytes_since_snapshot) = (Snapshot::NotDue, 0);
+        }
+        // A snapshot is never larger than the changes before it, so snapshots at most double the writes.
+        if self.snapshot == Snapshot::NotDue
+            && self.bytes_since_snapshot > cx.config.groups.snapshot_bytes as usize
+            && self.bytes_since_snapshot > self.machine.snapshot_bytes()
+        {
+            self.snapshot = Snapshot::Due;
+        }
+        if self.snapshot == Snapshot::Due {
+            self.snapshot = Snapshot::Writing { start: self.journal.end() };
+        }
+        if let Snapshot::Writing { start } = self.snapshot
+            && self.machine.write_snapshot(&mut self.journal)
+        {
+            self.snapshot = Snapshot::Committing(start..self.journal.end());
+        }
+    }
+
+    /// Appends one batch, if the lane takes batches now. Its commit brings the step for the next one.
+    fn append_journal(&mut self, cx: &mut Cx<'_>, lane: &mut Lane) {
+        self.appender.forget_old_failure(cx.now.monotonic);
+        if self.journal.backlog() == 0 || !self.appender.is_ready(lane) {
+            return;
+        }
+        let bytes_max = RECEIVE_BYTES.min(lane.log.config().body_bytes_max as usize);
+        let mut batch = self.journal.next_batch(cx.now.wall, bytes_max);
+        let count = batch.record_count();
+        if let Some(offset) = self.appender.append(cx, lane, self.partition, count, batch.finish())
+        {
+            self.journal.on_appended(&batch, offset);
+            self.bytes_since_snapshot += batch.len_bytes();
+        }
+    }
+
+    fn fail_replies(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
+        while let Some(held) = self.replies.pop(cx) {
+            self.fail_reply(cx, connections, held);
+        }
+    }
+
+    fn fail_reply(
+        &mut self,
+        cx: &mut Cx<'_>,
+        connections: &mut Connections,
+        held: HeldReply<M::Reply>,
+    ) {
+        if let Ok(reply) = held.result {
+            self.machine.on_reply_dropped(cx, &mut self.journal, reply);
+        }
+        held.recipient.fail(cx, connections);
+    }
+
+    /// Fails the held replies to these callers. The changes that their requests have made stay in the journal.
+    pub fn cancel(&mut self, cx: &mut Cx<'_>, connections: &mut Connections, callers: Callers) {
+        for held in self.replies.take(cx, callers) {
+            self.fail_reply(cx, connections, held);
+        }
+    }
+
+    /// Ends the host, and fails its held replies. Returns the machine, in which further requests may wait.
+    pub fn close(mut self, cx: &mut Cx<'_>, connections: &mut Connections) -> M {
+        self.fail_replies(cx, connections);
+        self.machine
+    }
+
+    pub fn leadership(&self) -> Leadership {
+        self.leadership
+    }
+
+    /// The machine. Its state is incomplete until [`Self::is_replayed`].
+    pub fn machine(&self) -> &M {
+        &self.machine
+    }
+
+    pub fn is_replayed(&self) -> bool {
+        self.replay.is_none()
+    }
+
+    /// High watermark of the partition that stores the state.
+    pub fn committed_end(&self, lane: &Lane) -> Offset {
+        lane.log.partition(self.partition).map_or(Offset(0), |bounds| bounds.committed_end)
+    }
+
+    /// Whether the journal has records that are not appended.
+    pub fn has_backlog(&self) -> bool {
+        self.journal.backlog() > 0
+    }
+
+    /// Whether a read, a commit or room in the log would give the host work.
+    pub fn is_busy(&self) -> bool {
+        !self.is_replayed()
+            || self.has_backlog()
+            || self.replies.oldest().is_some()
+            || self.snapshot != Snapshot::NotDue
+    }
+
+    /// When the replay has to continue. Everything else follows a commit, or can wait for a periodic run.
+    pub fn next_deadline(&self, now: Monotonic) -> Option<Monotonic> {
+        self.replay.as_ref()?.reader.next_deadline(now)
+    }
+
+    /// Heap bytes of the entries that the replay has read and not yet applied.
+    pub fn read_bytes(&self) -> usize {
+        self.replay.as_ref().map_or(0, |replay| replay.reader.bytes())
+    }
+}
+
+impl<M: StateMachine> std::fmt::Debug for Host<M> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Host")
+            .field("partition", &self.partition)
+            .field("leadership", &self.leadership)
+            .finish_non_exhaustive()
+    }
+}

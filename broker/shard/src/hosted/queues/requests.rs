@@ -1,0 +1,136 @@
+//! Executes the requests about the queues of one partition.
+
+use std::sync::Arc;
+
+use corelog_api::{Caller, Refusal};
+use corelog_coordinator::queue::Queue;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::message::{
+    QUEUES_PER_TOPIC_MAX, QueueConfigure, QueueDescribe, QueueDescribeReply, QueueFetch,
+    QueueFetchReply, QueueReply, QueueRequest, QueueStatus, QueueWatch,
+};
+
+use super::partition::{ActiveQueue, PartitionHandler};
+use super::waiters::{Waiters, reader_of, writer_of};
+use crate::Cx;
+
+const UNKNOWN_QUEUE: Refusal =
+    Refusal::new(ErrorCode::UnknownQueue, "the partition has no queue of this name");
+const TOO_MANY: Refusal = Refusal::new(ErrorCode::LimitReached, "a topic has at most 64 queues");
+const OWN_TOPIC: Refusal =
+    Refusal::new(ErrorCode::InvalidConfig, "a queue's own topic cannot take its dead letters");
+
+/// The result of a request. `Ok(None)`: the request has joined the waiters of its queue.
+type Executed = Result<Option<QueueReply>, Refusal>;
+
+impl PartitionHandler<'_> {
+    /// Executes a request, whose reply follows in a later run. Returns an error if the request was not admitted.
+    pub fn execute(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        request: QueueRequest,
+    ) -> Result<(), Refusal> {
+        if let Some(refusal) = self.appender.refusal(self.context.journal) {
+            return Err(refusal);
+        }
+        // An acknowledgment must not find a lease that has expired since the last run.
+        self.refresh();
+        let (recipient, executed) = match request {
+            QueueRequest::Fetch(fetch) => (writer_of(caller), self.fetch(cx, caller, &fetch)),
+            QueueRequest::Watch(watch) => (reader_of(caller), self.watch(caller, &watch)),
+            QueueRequest::Configure(configure) => {
+                (writer_of(caller), self.configure(cx, configure))
+            }
+            QueueRequest::Delete(delete) => (writer_of(caller), self.delete(cx, &delete.queue)),
+            QueueRequest::Describe(describe) => (reader_of(caller), self.describe(&describe)),
+        };
+        let Some(result) = executed.transpose() else { return Ok(()) };
+        let finds_nothing = match &result {
+            Ok(QueueReply::Describe(reply)) => reply.queues.is_empty(),
+            Ok(QueueReply::Fetch(_)) => false,
+            Err(_) => true,
+        };
+        // A deposed leader may have missed the creation of the queue.
+        if finds_nothing {
+            self.context.write_barrier();
+        }
+        self.hold(cx, recipient, result);
+        Ok(())
+    }
+
+    /// Applies the acknowledgments at once. The records are leased in the next run.
+    fn fetch(&mut self, cx: &mut Cx<'_>, caller: Caller, fetch: &QueueFetch) -> Executed {
+        let active = self.state.queues.get_mut(&*fetch.queue).ok_or(UNKNOWN_QUEUE)?;
+        let refused = active.queue.acknowledge(&mut self.context, &fetch.acks);
+        cx.counters.queue_acks_refused += refused.len() as u64;
+        if fetch.records_max == 0 {
+            return Ok(Some(QueueReply::Fetch(QueueFetchReply { refused, ..Default::default() })));
+        }
+        active.waiters.add_fetch(cx.now.monotonic, caller, refused, fetch.records_max);
+        Ok(None)
+    }
+
+    fn watch(&mut self, caller: Caller, watch: &QueueWatch) -> Executed {
+        let active = self.state.queues.get_mut(&*watch.queue).ok_or(UNKNOWN_QUEUE)?;
+        // The reply tells the worker that the queue exists, so it is held until all creations are committed.
+        if self.state.created_end > self.context.committed_end {
+            return Ok(Some(QueueReply::Fetch(QueueFetchReply::default())));
+        }
+        active.waiters.add_watch(self.context.now.monotonic, caller, watch.wait_ms);
+        Ok(None)
+    }
+
+    fn configure(&mut self, cx: &Cx<'_>, request: QueueConfigure) -> Executed {
+        let (context, queues) = (&mut self.context, &mut self.state.queues);
+        let settings = request.settings.unwrap_or_default();
+        let topic = cx.view.state().topic_of(context.partition);
+        if topic.is_some_and(|topic| *topic.name == settings.dead_letter_topic) {
+            return Err(OWN_TOPIC);
+        }
+        if let Some(ActiveQueue { queue, .. }) = queues.get_mut(&*request.queue) {
+            if request.replace {
+                queue.configure(context, settings);
+            }
+            return described([queue.status(context.readable.end, 0)]);
+        }
+        if queues.len() >= QUEUES_PER_TOPIC_MAX {
+            return Err(TOO_MANY);
+        }
+        let name: Arc<str> = request.queue.into();
+        let start =
+            if request.start_at_end { context.readable.end } else { context.readable.start };
+        let queue = Queue::create(context, Arc::clone(&name), settings, start);
+        let status = queue.status(context.readable.end, 0);
+        queues.insert(name, ActiveQueue { queue, waiters: Waiters::default() });
+        self.state.created_end = context.journal.end();
+        described([status])
+    }
+
+    /// Deletes a queue, and replies with its last status. Its waiters learn of the deletion when that is committed.
+    fn delete(&mut self, cx: &mut Cx<'_>, name: &str) -> Executed {
+        let Some(ActiveQueue { queue, waiters }) = self.state.queues.remove(name) else {
+            return described([]);
+        };
+        let status = queue.status(self.context.readable.end, 0);
+        queue.delete(self.context.journal);
+        for recipient in waiters.into_recipients() {
+            self.hold(cx, recipient, Err(UNKNOWN_QUEUE));
+        }
+        described([status])
+    }
+
+    fn describe(&self, request: &QueueDescribe) -> Executed {
+        let (queues, end) = (&self.state.queues, self.context.readable.end);
+        match &*request.queue {
+            "" => described(queues.values().map(|active| active.queue.status(end, 0))),
+            name => described(
+                queues.get(name).map(|active| active.queue.status(end, request.oldest_max)),
+            ),
+        }
+    }
+}
+
+fn described(statuses: impl IntoIterator<Item = QueueStatus>) -> Executed {
+    Ok(Some(QueueReply::Describe(QueueDescribeReply { queues: statuses.into_iter().collect() })))
+}
