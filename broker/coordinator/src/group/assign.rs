@@ -26,6 +26,14 @@ const SEARCHED_MAX: usize = 16;
 /// Bounds the searches of one balancing. A huge group of very different subscriptions may stay uneven.
 const BALANCE_SEARCHES_MAX: usize = 1 << 20;
 
+/// A partition in a pool: its topic, and its index in that topic's list.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Choice {
+    topic: TopicId,
+    index: usize,
+}
+
+/// An assignment in the making. A member is named by its index, and its *load* is its number of partitions.
 struct Plan<'a, F> {
     members: &'a [Candidate<'a>],
     is_in_rack: F,
@@ -42,6 +50,7 @@ pub fn assign(
     partitions: &BTreeMap<PartitionId, TopicId>,
     is_in_rack: impl Fn(PartitionId, &str) -> bool,
 ) -> Vec<Vec<PartitionId>> {
+    // The pool of the free partitions lies behind those of the members.
     let free = members.len();
     let owners: BTreeMap<_, _> =
         (0..free).flat_map(|at| members[at].assigned.iter().map(move |id| (id, at))).collect();
@@ -79,10 +88,11 @@ impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
                 (0..self.members.len()).map(|at| (self.loads[at], at)).collect();
             while let Some((load, donor)) = donors.pop_last() {
                 let poorer = self.takers.iter().take_while(|(other, _)| other + 1 < load);
-                let found = poorer
-                    .zip(&mut searches)
-                    .find_map(|(it, _)| Some((*it, self.choose(donor, it.1)?)));
-                let Some(((other, taker), choice)) = found else { continue };
+                // Each member that is tried uses up one search.
+                let found = poorer.zip(&mut searches).find_map(|(&(other, taker), _)| {
+                    Some((other, taker, self.choose(donor, taker)?))
+                });
+                let Some((other, taker, choice)) = found else { continue };
                 self.transfer(donor, taker, choice);
                 donors.remove(&(other, taker));
                 donors.extend([(load - 1, donor), (other + 1, taker)]);
@@ -91,32 +101,33 @@ impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
         }
     }
 
-    /// The donor's partition that suits the taker best, as topic and index: in its rack, and of a topic that it lacks.
-    fn choose(&self, donor: usize, taker: usize) -> Option<(TopicId, usize)> {
+    /// Returns the donor's partition that suits the taker best: in its rack, and of a topic that it lacks.
+    fn choose(&self, donor: usize, taker: usize) -> Option<Choice> {
         let Candidate { topics, rack, .. } = self.members[taker];
-        let rated =
-            common(&self.pools[donor], topics).take(SEARCHED_MAX).map(|(topic, offered)| {
-                let mut searched =
-                    (0..offered.len()).rev().take(if rack.is_empty() { 0 } else { SEARCHED_MAX });
-                let near = searched.find(|&at| (self.is_in_rack)(offered[at], rack));
-                let own = self.pools[taker].get(&topic).map_or(0, Vec::len);
-                (
-                    (near.is_some(), offered.len() / (own + 1)),
-                    (topic, near.unwrap_or(offered.len() - 1)),
-                )
-            });
-        rated.max().map(|(_, choice)| choice)
+        let searched_max = if rack.is_empty() { 0 } else { SEARCHED_MAX };
+        let mut best = None;
+        for (topic, offered) in common(&self.pools[donor], topics).take(SEARCHED_MAX) {
+            let mut searched = (0..offered.len()).rev().take(searched_max);
+            let in_rack = searched.find(|&index| (self.is_in_rack)(offered[index], rack));
+            let owned = self.pools[taker].get(&topic).map_or(0, Vec::len);
+            let imbalance = offered.len() / (owned + 1);
+            let choice = Choice { topic, index: in_rack.unwrap_or(offered.len() - 1) };
+            // The rack counts first, then the imbalance.
+            best = best.max(Some((in_rack.is_some(), imbalance, choice)));
+        }
+        best.map(|(_, _, choice)| choice)
     }
 
-    fn transfer(&mut self, donor: usize, taker: usize, (topic, at): (TopicId, usize)) {
+    fn transfer(&mut self, donor: usize, taker: usize, Choice { topic, index }: Choice) {
         let offered = self.pools[donor].get_mut(&topic).expect("just chosen");
-        let partition = offered.swap_remove(at);
+        let partition = offered.swap_remove(index);
         if offered.is_empty() {
             self.pools[donor].remove(&topic);
         }
         self.pools[taker].entry(topic).or_default().push(partition);
         for (member, load) in [(donor, self.loads[donor] - 1), (taker, self.loads[taker] + 1)] {
-            if self.takers.remove(&(std::mem::replace(&mut self.loads[member], load), member)) {
+            let old_load = std::mem::replace(&mut self.loads[member], load);
+            if self.takers.remove(&(old_load, member)) {
                 self.takers.insert((load, member));
             }
         }
@@ -165,10 +176,10 @@ mod tests {
                 true => owned.push(Vec::new()),
                 false => drop(owned.remove(random.below(owned.len() as u64) as usize)),
             }
-            let members: Vec<_> = owned.iter().map(|it| member(&topics, it)).collect();
+            let members: Vec<_> = owned.iter().map(|assigned| member(&topics, assigned)).collect();
             let targets = assign(&members, &all, |_, _| false);
             let share = 200 / owned.len();
-            assert!(targets.iter().all(|it| (share..=share + 1).contains(&it.len())));
+            assert!(targets.iter().all(|target| (share..=share + 1).contains(&target.len())));
             assert_eq!(targets.concat().len(), 200);
             let pairs = owned.iter().zip(&targets);
             let revoked = pairs.flat_map(|(old, new)| old.iter().filter(|id| !new.contains(id)));
@@ -197,7 +208,8 @@ mod tests {
     fn free_partitions_go_to_the_rack_of_a_replica() {
         let topics = [TopicId(0)].into();
         let members = ["east", "west"].map(|rack| Candidate { rack, ..member(&topics, &[]) });
-        let targets = assign(&members, &partitions(6, 1), |id, it| (id.0 < 3) == (it == "east"));
+        let targets =
+            assign(&members, &partitions(6, 1), |id, rack| (id.0 < 3) == (rack == "east"));
         assert_eq!(targets, [[0, 1, 2].map(PartitionId), [3, 4, 5].map(PartitionId)]);
     }
 }

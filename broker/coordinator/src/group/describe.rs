@@ -51,7 +51,7 @@ impl Group {
             owners.extend(member.owned.range(first..).map(|(partition, _)| (*partition, &**id)));
         }
         let mut all = owners.into_iter().filter_map(|(id, owner)| {
-            let committed = self.offsets.get(&id).map(|it| CommittedOffset::clone(it));
+            let committed = self.offsets.get(&id).map(|offset| CommittedOffset::clone(offset));
             let named = topics::name_partition(cx.metadata, id)?;
             Some(GroupPartition { owner: owner.to_owned(), committed, ..named })
         });

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use corelog_base::io::time::Monotonic;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::message::{CommittedOffset, GroupCommit};
@@ -13,14 +12,16 @@ use super::record::{Header, Ownership, Record};
 use super::state::{Group, Rebalance};
 use super::{Context, GroupError, Journal, Room, topics};
 
-pub const UNKNOWN_GROUP: GroupError = (ErrorCode::UnknownGroup, "no group of this name");
+pub const UNKNOWN_GROUP: GroupError =
+    GroupError::new(ErrorCode::UnknownGroup, "no group of this name");
 pub const UNKNOWN_MEMBER: GroupError =
-    (ErrorCode::UnknownMember, "the member was removed from the group: join again");
-pub const NO_MEMORY: GroupError = (
+    GroupError::new(ErrorCode::UnknownMember, "the member was removed from the group: join again");
+pub const NO_MEMORY: GroupError = GroupError::new(
     ErrorCode::LimitReached,
     "groups fill their share of the shard's memory: delete some, or raise memory.shard_bytes",
 );
-const NOT_EMPTY: GroupError = (ErrorCode::GroupNotEmpty, "the group has members: stop them first");
+const NOT_EMPTY: GroupError =
+    GroupError::new(ErrorCode::GroupNotEmpty, "the group has members: stop them first");
 
 /// Borrows what a request about one group may change.
 pub struct GroupHandler<'a> {
@@ -40,8 +41,9 @@ impl GroupHandler<'_> {
     /// Catches up with the time and the metadata. Runs before each request, and for idle groups now and then.
     pub fn refresh(&mut self) {
         let metadata = self.cx.metadata;
-        // Exact within the next interval, since heartbeats are timed by it.
-        if self.group.deadline_min <= self.cx.now.monotonic + self.cx.interval {
+        // Heartbeats are timed by the earliest deadline, so its lower bound must be exact within the next interval.
+        let next_heartbeat = self.cx.now.monotonic + self.cx.interval;
+        if self.group.deadline_min.is_some_and(|deadline| deadline <= next_heartbeat) {
             self.expire_members();
         }
         if self.group.metadata_version != metadata.version() {
@@ -65,16 +67,20 @@ impl GroupHandler<'_> {
     }
 
     fn expire_members(&mut self) {
-        let members = self.group.members.iter().filter(|_| !is_planted(Bug::SessionNeverExpires));
-        let expired = members.filter(|(_, member)| member.deadline() <= self.cx.now.monotonic);
-        let expired = expired.map(|(id, it)| (Arc::clone(id), it.deadline() < it.session_deadline));
-        for (id, was_revoking) in expired.collect::<Vec<_>>() {
-            let reason = if was_revoking { "rebalance timeout" } else { "session timeout" };
+        let mut expired = Vec::new();
+        for (id, member) in &self.group.members {
+            if member.deadline() <= self.cx.now.monotonic && !is_planted(Bug::SessionNeverExpires) {
+                let was_revoking = member.deadline() < member.session_deadline;
+                let reason = if was_revoking { "rebalance timeout" } else { "session timeout" };
+                expired.push((Arc::clone(id), reason));
+            }
+        }
+        for (id, reason) in expired {
             tracing::info!(group = &*self.group.name, member = &*id, reason, "removed a member");
             self.remove_member(id);
         }
         let deadlines = self.group.members.values().map(|member| member.deadline());
-        self.group.deadline_min = deadlines.min().unwrap_or(Monotonic(u64::MAX));
+        self.group.deadline_min = deadlines.min();
     }
 
     pub fn remove_member(&mut self, id: Arc<str>) {
@@ -85,6 +91,7 @@ impl GroupHandler<'_> {
         }
     }
 
+    /// Restarts the time after which the offsets of an empty group expire.
     pub fn mark_used(&mut self) {
         self.write(Record::Header(Header { used_at: self.cx.now.wall, ..self.group.header }));
     }
@@ -115,11 +122,14 @@ impl GroupHandler<'_> {
         let (metadata, members) = (self.cx.metadata, &mut self.group.members);
         let subscriptions: BTreeSet<_> =
             members.values().map(|member| &member.registration.subscription).collect();
-        let resolved: BTreeMap<_, _> =
-            subscriptions.into_iter().map(|it| (it, topics::resolve(metadata, it))).collect();
-        let all: BTreeSet<_> = resolved.values().flatten().collect();
-        let all = all.into_iter().filter_map(|id| metadata.topic_with_id(*id));
-        let partitions = all.flat_map(|it| it.partitions().map(|(id, _)| (id, it.id))).collect();
+        let resolved: BTreeMap<_, _> = subscriptions
+            .into_iter()
+            .map(|subscription| (subscription, topics::resolve(metadata, subscription)))
+            .collect();
+        let topic_ids: BTreeSet<_> = resolved.values().flatten().collect();
+        let subscribed = topic_ids.into_iter().filter_map(|id| metadata.topic_with_id(*id));
+        let partitions =
+            subscribed.flat_map(|topic| topic.partitions().map(|(id, _)| (id, topic.id))).collect();
         let candidates = members.values().map(|member| Candidate {
             topics: &resolved[&member.registration.subscription],
             rack: &member.registration.rack,
@@ -140,17 +150,24 @@ impl GroupHandler<'_> {
             self.admit_outsider(&commit.offsets)?;
         } else if !is_planted(Bug::FencedMemberCommits) {
             let member = self.group.members.get(&*commit.member);
-            let member = member.filter(|it| !it.registration.is_away).ok_or(UNKNOWN_MEMBER)?;
+            let member =
+                member.filter(|member| !member.registration.is_away).ok_or(UNKNOWN_MEMBER)?;
             if commit.epoch != member.registration.epoch && !is_planted(Bug::StaleEpochCommits) {
-                return Err((ErrorCode::StaleMemberEpoch, "the member has a newer epoch"));
+                return Err(GroupError::new(
+                    ErrorCode::StaleMemberEpoch,
+                    "the member has a newer epoch",
+                ));
             }
-            if !commit.offsets.iter().all(|it| member.owned.contains_key(&it.partition)) {
-                return Err((ErrorCode::PartitionNotOwned, "the member does not own a partition"));
+            if !commit.offsets.iter().all(|offset| member.owned.contains_key(&offset.partition)) {
+                return Err(GroupError::new(
+                    ErrorCode::PartitionNotOwned,
+                    "the member does not own a partition",
+                ));
             }
         }
-        commit.offsets.retain(|it| !self.cx.metadata.is_deleted(it.partition));
+        commit.offsets.retain(|offset| !self.cx.metadata.is_deleted(offset.partition));
         // An offset that needs memory must not hold back the member's other partitions.
-        commit.offsets.retain(|it| memory.is_ok() || self.fits(it));
+        commit.offsets.retain(|offset| memory.is_ok() || self.fits(offset));
         for mut new in commit.offsets {
             if is_planted(Bug::CommitOneTooHigh) {
                 new.offset = new.offset.next();
@@ -184,26 +201,28 @@ impl GroupHandler<'_> {
         if !self.group.members.is_empty() {
             return Err(NOT_EMPTY);
         }
-        if offsets.iter().any(|it| self.cx.metadata.topic_of(it.partition).is_none()) {
-            return Err((ErrorCode::UnknownPartition, "no such partition"));
+        if offsets.iter().any(|offset| self.cx.metadata.topic_of(offset.partition).is_none()) {
+            return Err(GroupError::new(ErrorCode::UnknownPartition, "no such partition"));
         }
         self.mark_used();
         Ok(())
     }
 
+    /// Whether the shard has memory for more members, partitions or offsets of this group.
     pub fn may_grow(&self) -> bool {
         self.cx.room == Room::Plenty
             || self.cx.room == Room::ForExistingGroups && !self.group.is_void()
     }
 
+    /// Whether the offset replaces one that takes at least as much memory.
     fn fits(&self, new: &CommittedOffset) -> bool {
-        self.group.offsets.get(&new.partition).is_some_and(|it| new.text.len() <= it.text.len())
+        self.group.offsets.get(&new.partition).is_some_and(|old| new.text.len() <= old.text.len())
     }
 
     /// Without memory to grow, existing offsets may still advance.
     fn check_memory(&self, offsets: &[CommittedOffset]) -> Result<(), GroupError> {
-        let is_allowed =
-            self.may_grow() || !self.group.is_void() && offsets.iter().all(|it| self.fits(it));
+        let is_allowed = self.may_grow()
+            || !self.group.is_void() && offsets.iter().all(|offset| self.fits(offset));
         if is_allowed { Ok(()) } else { Err(NO_MEMORY) }
     }
 }

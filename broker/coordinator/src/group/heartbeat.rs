@@ -37,27 +37,34 @@ impl GroupHandler<'_> {
         request: GroupHeartbeat,
     ) -> Result<GroupHeartbeatReply, GroupError> {
         let known = self.group.members.get_key_value(&*request.member);
-        let known = known.map(|(id, it)| (Arc::clone(id), Arc::clone(&it.registration)));
+        let known = known.map(|(id, member)| (Arc::clone(id), Arc::clone(&member.registration)));
         if request.epoch < GroupHeartbeat::JOIN {
             if let Some((id, registration)) = known {
                 self.leave(id, &registration, request.epoch);
             }
             return Ok(GroupHeartbeatReply { epoch: request.epoch, ..Default::default() });
         }
-        let pattern = request.subscription.as_ref().map_or("", |it| &it.pattern);
+        let pattern =
+            request.subscription.as_ref().map_or("", |subscription| &subscription.pattern);
         if !pattern.is_empty() && topics::compile(pattern).is_none() {
-            return Err((ErrorCode::InvalidConfig, "the topic pattern is invalid or too complex"));
+            return Err(GroupError::new(
+                ErrorCode::InvalidConfig,
+                "the topic pattern is invalid or too complex",
+            ));
         }
         let (id, registration) = match known {
             None if request.epoch == GroupHeartbeat::JOIN => return self.join(request),
-            Some(known) if !known.1.is_away => known,
+            Some((id, registration)) if !registration.is_away => (id, registration),
             _ => return Err(UNKNOWN_MEMBER),
         };
         if request.epoch != registration.epoch {
             if ![GroupHeartbeat::JOIN, registration.previous_epoch].contains(&request.epoch)
                 || !self.may_catch_up(&id)
             {
-                return Err((ErrorCode::FencedMemberEpoch, "the epoch is outdated: join again"));
+                return Err(GroupError::new(
+                    ErrorCode::FencedMemberEpoch,
+                    "the epoch is outdated: join again",
+                ));
             }
             // The member has missed an answer.
             self.renew_session(&id);
@@ -71,7 +78,7 @@ impl GroupHandler<'_> {
                 return Err(NO_MEMORY);
             }
             self.check_patterns(&subscription)?;
-            self.amend(&id, |it| it.subscription = subscription);
+            self.amend(&id, |registration| registration.subscription = subscription);
             self.group.rebalance = Rebalance::Due;
         }
         let reported =
@@ -91,10 +98,11 @@ impl GroupHandler<'_> {
         if new.pattern.is_empty() {
             return Ok(());
         }
-        let all = self.group.members.values().map(|it| &it.registration.subscription);
-        let others: BTreeSet<_> = all.filter(|it| !it.pattern.is_empty() && *it != new).collect();
+        let all = self.group.members.values().map(|member| &member.registration.subscription);
+        let others: BTreeSet<_> =
+            all.filter(|other| !other.pattern.is_empty() && *other != new).collect();
         if others.len() >= PATTERNS_MAX {
-            return Err((
+            return Err(GroupError::new(
                 ErrorCode::LimitReached,
                 "a group has at most 8 different subscriptions with a pattern",
             ));
@@ -105,7 +113,10 @@ impl GroupHandler<'_> {
     fn join(&mut self, request: GroupHeartbeat) -> Result<GroupHeartbeatReply, GroupError> {
         let GroupHeartbeat { instance, rack, rebalance_timeout_ms, .. } = request;
         if request.assigner != self.group.header.assigner {
-            return Err((ErrorCode::UnsupportedAssigner, "only the broker assigns partitions"));
+            return Err(GroupError::new(
+                ErrorCode::UnsupportedAssigner,
+                "only the broker assigns partitions",
+            ));
         }
         let subscription = request.subscription.unwrap_or_default();
         self.check_patterns(&subscription)?;
@@ -120,10 +131,16 @@ impl GroupHandler<'_> {
                 self.remove_member(Arc::clone(id));
             }
             Some(_) => {
-                return Err((ErrorCode::UnreleasedInstance, "another member has this instance id"));
+                return Err(GroupError::new(
+                    ErrorCode::UnreleasedInstance,
+                    "another member has this instance id",
+                ));
             }
             None if self.group.members.len() >= GROUP_MEMBERS_MAX => {
-                return Err((ErrorCode::LimitReached, "a group has at most 1,000 members"));
+                return Err(GroupError::new(
+                    ErrorCode::LimitReached,
+                    "a group has at most 1,000 members",
+                ));
             }
             None if !self.may_grow() => return Err(NO_MEMORY),
             None => {}
@@ -147,7 +164,7 @@ impl GroupHandler<'_> {
         if epoch == GroupHeartbeat::LEAVE || registration.instance.is_empty() {
             self.remove_member(id);
         } else if !registration.is_away {
-            self.amend(&id, |it| it.is_away = true);
+            self.amend(&id, |registration| registration.is_away = true);
             self.release(&id, &[]);
             self.renew_session(&id);
         }
@@ -156,7 +173,8 @@ impl GroupHandler<'_> {
     fn renew_session(&mut self, id: &str) {
         let now = self.cx.now.monotonic;
         let deadline = now + self.cx.settings.session_timeout();
-        self.group.deadline_min = self.group.deadline_min.min(deadline);
+        let earliest = self.group.deadline_min.map_or(deadline, |other| other.min(deadline));
+        self.group.deadline_min = Some(earliest);
         let member = self.member(id);
         member.session_deadline = deadline;
         if member.late_at.replace(now).is_none() {
@@ -174,12 +192,15 @@ impl GroupHandler<'_> {
             return;
         }
         let assigned = member.partitions(Ownership::Assigned);
-        let surplus = assigned.filter(|it| member.target.binary_search(it).is_err()).collect();
+        let surplus =
+            assigned.filter(|partition| member.target.binary_search(partition).is_err()).collect();
         self.set_ownership(id, surplus, Some(Ownership::Revoking));
         self.release(id, if is_planted(Bug::ReleaseNotAwaited) { &[] } else { reported });
+        // A member gains only after it has released everything, since a new epoch would void its pending report.
         if self.member(id).revoke_deadline.is_none() && self.may_grow() {
-            self.grant(id);
+            self.assign_free_partitions(id);
         }
+        // This member may have been the last one to reach its target.
         self.rebalance();
     }
 
@@ -189,7 +210,7 @@ impl GroupHandler<'_> {
         let member = self.member(id);
         let (kept, released): (Vec<_>, Vec<_>) = member
             .partitions(Ownership::Revoking)
-            .partition(|it| reported.binary_search(it).is_ok());
+            .partition(|partition| reported.binary_search(partition).is_ok());
         // At least a session: a member that gets no answers goes on reading for so long.
         let timeout = Nanos::from_millis(member.registration.rebalance_timeout_ms.into());
         let deadline = member.revoke_deadline.unwrap_or(now + timeout.max(session));
@@ -198,10 +219,11 @@ impl GroupHandler<'_> {
     }
 
     /// Gives a member the partitions of its target that have no owner.
-    fn grant(&mut self, id: &Arc<str>) {
+    fn assign_free_partitions(&mut self, id: &Arc<str>) {
         let member = self.member(id);
         let room = MEMBER_PARTITIONS_MAX.saturating_sub(member.owned.len());
-        let missing = member.target.iter().filter(|it| !member.owned.contains_key(it));
+        let missing =
+            member.target.iter().filter(|partition| !member.owned.contains_key(partition));
         let mut free: BTreeSet<_> = missing.copied().collect();
         if !is_planted(Bug::OwnedPartitionGranted) {
             let owned = self.group.members.values().flat_map(|other| other.owned.keys());
@@ -212,7 +234,10 @@ impl GroupHandler<'_> {
         }
         if !is_planted(Bug::GrantKeepsEpoch) {
             let epoch = self.next_epoch();
-            self.amend(id, |it| it.previous_epoch = std::mem::replace(&mut it.epoch, epoch));
+            self.amend(id, |registration| {
+                registration.previous_epoch = registration.epoch;
+                registration.epoch = epoch;
+            });
         }
         self.set_ownership(id, free.into_iter().take(room).collect(), Some(Ownership::Assigned));
     }
@@ -223,7 +248,10 @@ impl GroupHandler<'_> {
         let short = Nanos(self.cx.interval.0 / REBALANCE_SPEEDUP);
         // If another member is about to expire, this one returns just in time to take over.
         let interval = match self.group.rebalance {
-            Rebalance::Done => (self.group.deadline_min - now).clamp(short, self.cx.interval),
+            Rebalance::Done => match self.group.deadline_min {
+                Some(deadline) => (deadline - now).clamp(short, self.cx.interval),
+                None => self.cx.interval,
+            },
             Rebalance::Due | Rebalance::Running => short,
         };
         self.member(id).late_at = Some(now + interval + LATE_AFTER);
@@ -232,7 +260,8 @@ impl GroupHandler<'_> {
         let is_known = reported.is_some_and(|reported| assigned().eq(reported.iter().copied()));
         let describe = |partition| {
             let committed = self.group.offsets.get(&partition);
-            let committed = committed.map(|it| CommittedOffset { text: String::new(), ..**it });
+            let committed =
+                committed.map(|offset| CommittedOffset { text: String::new(), ..**offset });
             let named = topics::name_partition(self.cx.metadata, partition)?;
             Some(GroupPartition { committed, ..named })
         };
@@ -252,6 +281,7 @@ impl GroupHandler<'_> {
         epoch
     }
 
+    /// Writes a changed copy of a member's registration.
     fn amend(&mut self, id: &Arc<str>, change: impl FnOnce(&mut Registration)) {
         let mut registration = Registration::clone(&self.member(id).registration);
         change(&mut registration);

@@ -4,6 +4,14 @@
 //! whose state is a fold over the partition's records. The coordinator knows neither log nor connection: the shard
 //! replays the partition, appends the [`Journal`], and holds each answer back until the journal is committed.
 //!
+//! | Word | Meaning |
+//! | --- | --- |
+//! | target | The partitions that a member will own after the rebalance. |
+//! | revoking | A partition that its owner has to release before another member gets it. |
+//! | away | A static member that has left for a restart. It keeps its partitions for one session. |
+//! | void | A group without durable state: it was deleted, or never written. |
+//! | sweep | A periodic look at groups without requests, which expires their members and offsets. |
+//!
 //! | To read about | see |
 //! | --- | --- |
 //! | the state and its records | `state`, `record` |
@@ -53,7 +61,17 @@ const SNAPSHOT_BACKLOG: usize = 256;
 pub type Journal = crate::journal::Journal<Record>;
 
 /// Why a request was refused, with an explanation for people.
-pub type GroupError = (ErrorCode, &'static str);
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct GroupError {
+    pub code: ErrorCode,
+    pub message: &'static str,
+}
+
+impl GroupError {
+    const fn new(code: ErrorCode, message: &'static str) -> Self {
+        Self { code, message }
+    }
+}
 
 /// The surroundings of a coordinator during one call.
 #[derive(Clone, Copy, Debug)]
@@ -126,7 +144,7 @@ impl Coordinator {
         }
     }
 
-    /// Executes a request. The answer is true only once the journal is committed, even if it is an error.
+    /// Executes a request. The answer may be sent only once the journal is committed, even if it is an error.
     pub fn handle(
         &mut self,
         cx: &Context<'_>,
@@ -135,7 +153,8 @@ impl Coordinator {
     ) -> Result<GroupReply, GroupError> {
         if let GroupRequest::List(list) = &request {
             let names = self.names_after(&list.after, PAGE + 1);
-            let groups = names.iter().take(PAGE).map(|it| self.groups[it].summary(cx)).collect();
+            let groups =
+                names.iter().take(PAGE).map(|name| self.groups[name].summary(cx)).collect();
             return Ok(GroupReply::List(GroupListReply { groups, more: names.len() > PAGE }));
         }
         let name = request.group().to_owned();
@@ -144,13 +163,15 @@ impl Coordinator {
             handler.refresh();
             let changed = GroupReply::Changed(GroupChanged { epoch: handler.group.header.epoch });
             match request {
-                GroupRequest::Heartbeat(it) => handler.heartbeat(it).map(GroupReply::Heartbeat),
+                GroupRequest::Heartbeat(heartbeat) => {
+                    handler.heartbeat(heartbeat).map(GroupReply::Heartbeat)
+                }
                 GroupRequest::Commit(commit) => handler.commit(commit).map(|()| changed),
                 GroupRequest::Reset(reset) => handler.reset(reset.offsets).map(|()| changed),
                 _ if handler.group.is_void() => Err(UNKNOWN_GROUP),
                 GroupRequest::Delete(_) => handler.delete().map(|()| changed),
-                GroupRequest::Offsets(it) => {
-                    Ok(GroupReply::Offsets(group.partitions_from(cx, it.first)))
+                GroupRequest::Offsets(offsets) => {
+                    Ok(GroupReply::Offsets(group.partitions_from(cx, offsets.first)))
                 }
                 GroupRequest::Describe(_) => Ok(GroupReply::Describe(group.describe(cx))),
                 GroupRequest::List(_) => unreachable!("answered above"),
@@ -187,7 +208,10 @@ impl Coordinator {
         cx: &Context<'_>,
         is_wanted: fn(GroupState) -> bool,
     ) -> impl Iterator<Item = GroupSummary> {
-        self.groups.values().filter(move |it| is_wanted(it.state(cx))).map(|it| it.summary(cx))
+        self.groups
+            .values()
+            .filter(move |group| is_wanted(group.state(cx)))
+            .map(|group| group.summary(cx))
     }
 
     pub fn usage(&self) -> Usage {
@@ -207,7 +231,9 @@ impl Coordinator {
                 self.usage.bytes -= group.bytes;
                 group
             }
-            None => self.groups.entry(name.into()).or_insert_with_key(|it| Group::new(it.clone())),
+            None => {
+                self.groups.entry(name.into()).or_insert_with_key(|name| Group::new(name.clone()))
+            }
         };
         let result = change(group);
         if group.is_void() {

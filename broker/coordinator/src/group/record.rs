@@ -97,7 +97,7 @@ impl JournalRecord for Record {
             Self::Ownership(id, partition, ownership) => {
                 out.text(id);
                 out.u32(partition.0);
-                out.u8(ownership.map_or(0, |it| it as u8));
+                out.u8(ownership.map_or(0, |ownership| ownership as u8));
             }
             Self::Offset(committed) => {
                 out.u32(committed.partition.0);

@@ -29,8 +29,8 @@ pub struct Group {
     pub progress_at: Option<Monotonic>,
     /// Version of the metadata from which the targets were computed.
     pub metadata_version: u64,
-    /// Lower bound of the deadlines of all members.
-    pub deadline_min: Monotonic,
+    /// Lower bound of the deadlines of all members. `None`: the group had no members at the last look.
+    pub deadline_min: Option<Monotonic>,
     /// Estimate of the heap bytes of this group.
     pub bytes: usize,
 }
@@ -62,7 +62,7 @@ pub struct Member {
 impl Member {
     /// Partitions that the member owns in this state, ascending.
     pub fn partitions(&self, state: Ownership) -> impl Iterator<Item = PartitionId> + '_ {
-        self.owned.iter().filter(move |(_, it)| **it == state).map(|(id, _)| *id)
+        self.owned.iter().filter(move |(_, ownership)| **ownership == state).map(|(id, _)| *id)
     }
 
     pub fn is_at_target(&self) -> bool {
@@ -72,7 +72,8 @@ impl Member {
 
     /// When the member is removed, unless it acts.
     pub fn deadline(&self) -> Monotonic {
-        self.revoke_deadline.map_or(self.session_deadline, |it| it.min(self.session_deadline))
+        self.revoke_deadline
+            .map_or(self.session_deadline, |revoke| revoke.min(self.session_deadline))
     }
 
     fn bytes(&self, id: &str) -> usize {
@@ -94,7 +95,8 @@ impl Group {
             rebalance: Rebalance::Due,
             progress_at: None,
             metadata_version: 0,
-            deadline_min: Monotonic(0),
+            // The first refresh looks at all members, also at replayed ones.
+            deadline_min: Some(Monotonic(0)),
         }
     }
 
@@ -104,7 +106,7 @@ impl Group {
     }
 
     pub fn apply(&mut self, record: &Record) {
-        let offset_bytes = |it: Arc<CommittedOffset>| OFFSET_BYTES + it.text.len();
+        let offset_bytes = |offset: Arc<CommittedOffset>| OFFSET_BYTES + offset.text.len();
         match record {
             Record::Header(header) => self.header = *header,
             Record::Deleted => *self = Self::new(Arc::clone(&self.name)),
@@ -142,7 +144,9 @@ impl Group {
     pub fn snapshot(&self) -> impl Iterator<Item = Record> + '_ {
         let members = self.members.iter().flat_map(|(id, member)| {
             let owned = member.owned.iter();
-            let owned = owned.map(|(at, it)| Record::Ownership(Arc::clone(id), *at, Some(*it)));
+            let owned = owned.map(|(partition, ownership)| {
+                Record::Ownership(Arc::clone(id), *partition, Some(*ownership))
+            });
             let registration = Record::Member(Arc::clone(id), Arc::clone(&member.registration));
             std::iter::once(registration).chain(owned)
         });

@@ -45,7 +45,7 @@ impl Scene {
             room,
             is_wall_trusted: true,
         };
-        self.coordinator.handle(&cx, &mut Journal::default(), request).map_err(|(code, _)| code)
+        self.coordinator.handle(&cx, &mut Journal::default(), request).map_err(|error| error.code)
     }
 
     /// Sends a heartbeat, and adopts the answer for the next one.
@@ -56,7 +56,7 @@ impl Scene {
         };
         member.epoch = reply.epoch;
         if let Some(assignment) = &reply.assignment {
-            member.owned = Some(assignment.iter().map(|it| it.id).collect());
+            member.owned = Some(assignment.iter().map(|partition| partition.id).collect());
         }
         Ok(reply)
     }
@@ -207,5 +207,11 @@ fn existing_offset_advances_beside_one_that_lacks_memory() {
     scene.ask(commit(1, Offset(1))).unwrap();
     scene.room = Room::None;
     assert_eq!(scene.ask(commit(2, Offset(2))), Err(ErrorCode::LimitReached));
-    assert!(scene.coordinator.groups["g"].offsets.values().map(|it| it.offset).eq([Offset(2)]));
+    assert!(
+        scene.coordinator.groups["g"]
+            .offsets
+            .values()
+            .map(|committed| committed.offset)
+            .eq([Offset(2)])
+    );
 }

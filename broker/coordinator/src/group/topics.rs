@@ -18,19 +18,26 @@ pub fn compile(pattern: &str) -> Option<Regex> {
 /// The existing topics of a subscription.
 pub fn resolve(metadata: &State, subscription: &Subscription) -> BTreeSet<TopicId> {
     let listed = subscription.topics.iter().filter_map(|name| metadata.topic(name));
-    let pattern = Some(&*subscription.pattern).filter(|it| !it.is_empty()).and_then(compile);
+    let pattern =
+        Some(&*subscription.pattern).filter(|pattern| !pattern.is_empty()).and_then(compile);
     let matched = pattern
         .iter()
-        .flat_map(|it| metadata.topics().values().filter(|topic| it.is_match(&topic.name)));
-    listed.chain(matched).filter(|it| &*it.name != GROUPS_TOPIC).map(|it| it.id).collect()
+        .flat_map(|regex| metadata.topics().values().filter(|topic| regex.is_match(&topic.name)));
+    listed
+        .chain(matched)
+        .filter(|topic| &*topic.name != GROUPS_TOPIC)
+        .map(|topic| topic.id)
+        .collect()
 }
 
 /// Whether a partition has a replica in a rack.
 pub fn is_in_rack(metadata: &State, partition: PartitionId, rack: &str) -> bool {
     let lane = metadata.topic_of(partition).and_then(|topic| topic.assignment(partition));
-    let lane = lane.and_then(|it| metadata.lane(it.lane));
+    let lane = lane.and_then(|assignment| metadata.lane(assignment.lane));
     let replicas = lane.iter().flat_map(|lane| lane.replicas.iter());
-    replicas.filter_map(|it| metadata.broker(it.broker)).any(|broker| &*broker.rack == rack)
+    replicas
+        .filter_map(|replica| metadata.broker(replica.broker))
+        .any(|broker| &*broker.rack == rack)
 }
 
 /// Topic and number of a partition. `None` if it does not exist.

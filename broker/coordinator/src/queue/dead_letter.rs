@@ -27,13 +27,22 @@ impl DeadLetter<'_> {
             batch.push(&NewRecord { timestamp: record.timestamp_ms, key, value, headers }).ok()?;
             Some(batch.take(Vec::new()))
         };
+        // The last added header marks a truncated copy.
         let headers: Vec<_> =
             record.application_headers().chain(added.into_iter().take(3)).collect();
         build(record.key.as_deref(), record.value.as_deref(), &headers)
             // The record may have no room for more headers.
             .or_else(|| build(record.key.as_deref(), record.value.as_deref(), &added))
-            .map(|it| if it.len() > bytes_max { pack_batch(Compression::Zstd, it) } else { it })
-            .filter(|it| it.len() <= bytes_max)
+            .map(
+                |batch| {
+                    if batch.len() > bytes_max {
+                        pack_batch(Compression::Zstd, batch)
+                    } else {
+                        batch
+                    }
+                },
+            )
+            .filter(|batch| batch.len() <= bytes_max)
             .or_else(|| build(None, None, &added))
             .expect("four short headers fit a batch")
     }
@@ -59,7 +68,7 @@ mod tests {
             let plain = unpack_batch(&batch).unwrap();
             let copy = BatchView::parse(&plain).unwrap().records().next().unwrap().unwrap();
             assert_eq!(copy.value, record.value.as_deref().filter(|_| fits));
-            assert_eq!(copy.headers().any(|it| it.name == TRUNCATED), !fits);
+            assert_eq!(copy.headers().any(|header| header.name == TRUNCATED), !fits);
             assert_eq!(
                 copy.headers().next(),
                 Some(Header { name: ORIGIN, value: Some(b"t/q/3/0") })

@@ -21,18 +21,19 @@ pub struct Failed {
 impl Failed {
     /// The retries that are due, in order.
     pub fn due(&self, now: Wall) -> impl Iterator<Item = Offset> {
-        self.retries.iter().take_while(move |it| it.due <= now).map(|it| it.offset)
+        self.retries.iter().take_while(move |retry| retry.due <= now).map(|retry| retry.offset)
     }
 
     /// Keeps a record that a read has passed. The next retry and the next dead letter displace other records.
     pub fn offer(&mut self, offset: Offset, bytes_max: usize, copy: impl FnOnce() -> QueueRecord) {
-        let next = [self.retries.first().map(|it| it.offset), self.rejecting.first().copied()];
+        let next =
+            [self.retries.first().map(|retry| retry.offset), self.rejecting.first().copied()];
         let is_full = self.bytes >= bytes_max;
         if self.loaded.contains_key(&offset) || is_full && !next.contains(&Some(offset)) {
             return;
         }
         if is_full {
-            self.unload(|it| !next.contains(&Some(it)));
+            self.unload(|other| !next.contains(&Some(other)));
         }
         self.bytes += record_bytes(self.loaded.entry(offset).or_insert_with(copy));
     }
@@ -52,8 +53,8 @@ impl Failed {
     }
 
     pub fn remove(&mut self, is_gone: impl Fn(Offset) -> bool) {
-        self.retries.retain(|it| !is_gone(it.offset));
-        self.rejecting.retain(|it| !is_gone(*it));
+        self.retries.retain(|retry| !is_gone(retry.offset));
+        self.rejecting.retain(|offset| !is_gone(*offset));
         self.unload(is_gone);
     }
 

@@ -37,7 +37,9 @@ impl Keys {
         removed.into_iter().filter_map(|(_, hash)| self.first(hash)).collect()
     }
 
+    /// Lowest offset with this hash.
     fn first(&self, hash: u64) -> Option<Offset> {
-        self.by_hash.range((hash, Offset(0))..).next().filter(|it| it.0 == hash).map(|it| it.1)
+        let same_key = (hash, Offset(0))..=(hash, Offset(u64::MAX));
+        self.by_hash.range(same_key).next().map(|&(_, offset)| offset)
     }
 }

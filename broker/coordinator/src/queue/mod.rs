@@ -10,11 +10,19 @@
 //! A [`Queue`] knows neither log nor connection. The shard reads the batches that it asks for, appends its
 //! [`Journal`], and holds each answer back until the records behind it are committed.
 //!
+//! | Word | Meaning |
+//! | --- | --- |
+//! | finished | A record that the queue never delivers again: accepted, rejected, expired or unreadable. |
+//! | attempt | Delivery count and stage of a record that was leased at least once, and is not finished. |
+//! | failed | A record whose last delivery ended without acceptance. It waits for a retry or for its dead letter. |
+//! | window | The cache of the records that are next for their first delivery. |
+//! | rank | The position of a record in the order of delivery: its due time, then its offset. |
+//!
 //! | To read about | see |
 //! | --- | --- |
 //! | the durable state | `progress`, `record`, `offset_set` |
 //! | records before their first delivery | `window`, `spilled`, `keys`, `due` |
-//! | records after it | `leases`, `failed`, `dead_letter` |
+//! | records after attempt | `leases`, `failed`, `dead_letter` |
 
 mod dead_letter;
 mod due;
@@ -44,7 +52,7 @@ use corelog_protocol::message::{
 pub use dead_letter::DeadLetter;
 use due::{Clock, Rank};
 use failed::Failed;
-use leases::Leases;
+use leases::{Expiry, Leases};
 pub use progress::{Progress, Replay};
 pub use record::Record;
 use record::{ATTEMPTS_MAX, Attempt, Outcome, RANGES_MAX, Stage, Totals, push_range};
@@ -96,13 +104,22 @@ pub struct Budget {
 
 /// Whether a fetch would get records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Supply {
+pub enum Availability {
     Ready,
     /// The answer depends on a read of the log.
     Reading,
     Empty,
 }
 
+/// A read of its partition that a queue asks for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct WantedRead {
+    pub from: Offset,
+    /// About how many bytes the queue could keep.
+    pub bytes: usize,
+}
+
+/// One queue in one partition, while this broker leads it.
 #[derive(Debug)]
 pub struct Queue {
     name: Arc<str>,
@@ -133,7 +150,8 @@ impl Queue {
         let mut queue =
             Self { name, progress, window, leases, failed, clock: Clock::new(cx.now.wall) };
         queue.reschedule();
-        let leased = queue.progress.attempts.iter().filter(|(_, it)| it.stage == Stage::Leased);
+        let leased =
+            queue.progress.attempts.iter().filter(|(_, attempt)| attempt.stage == Stage::Leased);
         let ended: Vec<_> =
             leased.map(|(offset, _)| queue.failure(cx, *offset, 0, "the leader changed")).collect();
         queue.record_failures(cx.journal, &ended);
@@ -160,12 +178,16 @@ impl Queue {
             self.reschedule();
         }
         self.drop_records(cx, Outcome::Expired, Offset(0)..cx.readable.start);
+        // Leases expire after retention has ended its share of them, so that no deleted record gets a retry.
         let mut expired = Vec::new();
-        while let Some((_, offset)) = self.leases.first().filter(|it| it.0 <= cx.now.monotonic) {
+        while let Some(Expiry { at, offset }) = self.leases.next_expiry()
+            && at <= cx.now.monotonic
+        {
             self.leases.end(offset..offset.next());
             expired.push(self.failure(cx, offset, 0, "the lease expired"));
         }
         self.record_failures(cx.journal, &expired);
+        // A queue without room for more state reads no new records.
         let end = if self.has_room(cx) { cx.readable.end } else { Offset(0) };
         let bytes = cx.budget.window_bytes.min(self.settings().window_bytes as usize);
         let is_needed = has_workers || self.is_rejecting();
@@ -184,15 +206,18 @@ impl Queue {
         self.window.next_read(now, &self.progress.finished);
     }
 
-    /// The offset from which the queue wants batches, and about how many bytes it could keep. Without `may_grow`, only the
-    /// reads for a retry, a dead letter, or a window that is already full.
-    pub fn next_read(&mut self, now: Wall, may_grow: bool) -> Option<(Offset, usize)> {
-        let ahead = self.window.next_read(now, &self.progress.finished);
-        let ahead = ahead.filter(|_| may_grow || self.window.bytes() >= self.window.bytes_max());
-        let failed =
-            self.failed.rejecting.first().copied().into_iter().chain(self.failed.due(now).next());
-        let offset = failed.filter(|it| self.failed.get(*it).is_none()).min().or(ahead)?;
-        Some((offset, self.window.bytes_max())).filter(|(_, bytes)| *bytes > 0)
+    /// Returns the read that the queue needs next. A retry or a dead letter goes before the window.
+    ///
+    /// `may_grow` is false if the shard has no memory for more records. The window then reads only if it is full already.
+    pub fn next_read(&mut self, now: Wall, may_grow: bool) -> Option<WantedRead> {
+        let bytes = self.window.bytes_max();
+        let for_window = self.window.next_read(now, &self.progress.finished);
+        let for_window = for_window.filter(|_| may_grow || self.window.bytes() >= bytes);
+        let next_failed = [self.failed.rejecting.first().copied(), self.failed.due(now).next()];
+        let not_loaded = |offset: &Offset| self.failed.get(*offset).is_none();
+        let for_failed = next_failed.into_iter().flatten().filter(not_loaded).min();
+        let from = for_failed.or(for_window)?;
+        (bytes > 0).then_some(WantedRead { from, bytes })
     }
 
     /// Takes an uncompressed, valid batch whose offsets begin at `base`. The log has no other records in `covered`.
@@ -204,8 +229,11 @@ impl Queue {
         appended: Wall,
         batch: &BatchView<'_>,
     ) {
+        // Offsets that end without a delivery: removed by compaction, meant for another queue, too large for memory.
         let (mut compacted, mut foreign, mut oversized) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut next, earliest) = (covered.start, self.clock.after(appended, 0));
+        let earliest = self.clock.after(appended, 0);
+        // The window has passed all offsets below `next`. `unfinished` is the first unfinished offset from there on.
+        let mut next = covered.start;
         let mut unfinished = self.progress.finished.next_missing(next);
         let may_be_oversized = batch.bytes().len() > cx.budget.record_bytes;
         for record in batch.records().map_while(Result::ok) {
@@ -220,10 +248,9 @@ impl Queue {
             self.window.pass(next..offset.next(), earliest);
             next = offset.next();
             unfinished = self.progress.finished.next_missing(next);
-            if record
-                .headers()
-                .any(|it| it.name == ONLY_QUEUE && it.value != Some(self.name.as_bytes()))
-            {
+            if record.headers().any(|header| {
+                header.name == ONLY_QUEUE && header.value != Some(self.name.as_bytes())
+            }) {
                 push_range(&mut foreign, offset..next);
             } else if may_be_oversized
                 && record_bytes(&copy(offset, &record)) > cx.budget.record_bytes
@@ -267,18 +294,18 @@ impl Queue {
         self.drop_records(cx, Outcome::Unreadable, offsets);
     }
 
-    pub fn supply(&self, cx: &Context<'_>) -> Supply {
+    pub fn availability(&self, cx: &Context<'_>) -> Availability {
         let now = cx.now.wall;
         match self.failed.due(now).next() {
-            _ if self.leases.count() >= self.settings().leases_max as usize => Supply::Empty,
-            Some(retry) if self.failed.get(retry).is_some() => Supply::Ready,
-            Some(_) => Supply::Reading,
+            _ if self.leases.count() >= self.settings().leases_max as usize => Availability::Empty,
+            Some(retry) if self.failed.get(retry).is_some() => Availability::Ready,
+            Some(_) => Availability::Reading,
             None if !self.has_room(cx) && self.progress.attempts.len() >= ATTEMPTS_MIN => {
-                Supply::Empty
+                Availability::Empty
             }
-            None if self.window.available(now).next().is_some() => Supply::Ready,
-            None if self.window.may_find_more(now) => Supply::Reading,
-            None => Supply::Empty,
+            None if self.window.available(now).next().is_some() => Availability::Ready,
+            None if self.window.may_find_more(now) => Availability::Reading,
+            None => Availability::Empty,
         }
     }
 
@@ -290,8 +317,10 @@ impl Queue {
 
     /// The record that a lease would get now.
     fn peek(&self, cx: &Context<'_>) -> Option<&QueueRecord> {
-        let offset =
-            self.available(cx.now.wall).next().filter(|_| self.supply(cx) == Supply::Ready)?;
+        let offset = self
+            .available(cx.now.wall)
+            .next()
+            .filter(|_| self.availability(cx) == Availability::Ready)?;
         self.failed.get(offset).or(self.window.get(offset))
     }
 
@@ -313,7 +342,7 @@ impl Queue {
             && let Some(next) = self.peek(cx)
         {
             let offset = next.offset;
-            // `supply` has the same limit, but does not see the records of this lease yet.
+            // `availability` has the same limit, but does not see the records of this lease yet.
             if !self.has_room(cx) && records.len() >= ATTEMPTS_MIN {
                 break;
             }
@@ -321,27 +350,30 @@ impl Queue {
             if bytes > bytes_max && !records.is_empty() {
                 break;
             }
-            let retry = self.failed.take(offset).inspect(|_| _ = self.failed.retries.pop_first());
+            let retry = self.failed.take(offset);
+            if retry.is_some() {
+                self.failed.retries.pop_first();
+            }
             let Some(record) = retry.or_else(|| self.window.take(offset)) else { break };
-            self.leases.grant(offset, id);
+            self.leases.insert(offset, id);
             push_range(&mut ranges, offset..offset.next());
             records.push(QueueRecord {
                 deliveries: self.progress.deliveries(offset).saturating_add(1),
                 ..record
             });
         }
-        ranges
-            .chunks(RANGES_MAX)
-            .for_each(|it| self.write(cx.journal, Record::Leased { ranges: it.into() }));
+        for chunk in ranges.chunks(RANGES_MAX) {
+            self.write(cx.journal, Record::Leased { ranges: chunk.into() });
+        }
         records
     }
 
     /// The reply with these records is sent. Starts the time of their lease, and returns its length in ms.
     pub fn on_delivered(&mut self, now: Monotonic, id: u64, records: &[QueueRecord]) -> u32 {
         let lease_ms = self.settings().lease_ms;
-        let length =
-            Nanos::from_millis(u64::from(lease_ms) >> u8::from(is_planted(Bug::LeaseEndsEarly)));
-        records.iter().for_each(|it| self.leases.extend(it.offset, id, now + length));
+        let length_ms = if is_planted(Bug::LeaseEndsEarly) { lease_ms / 2 } else { lease_ms };
+        let length = Nanos::from_millis(length_ms.into());
+        records.iter().for_each(|record| self.leases.extend(record.offset, id, now + length));
         lease_ms
     }
 
@@ -414,7 +446,8 @@ impl Queue {
                 }
             }
         }
-        if !refused.is_empty() || acks.iter().any(|it| it.action == AckAction::Renew) {
+        // A refusal or a renewal writes no record of its own, but a deposed leader must not report it.
+        if !refused.is_empty() || acks.iter().any(|ack| ack.action == AckAction::Renew) {
             cx.write_barrier();
         }
         self.finish(cx, Outcome::Accepted, &accepted);
@@ -452,9 +485,9 @@ impl Queue {
         for (offset, attempt) in failures {
             schedule(&mut self.failed, &self.clock, *offset, &attempt.stage);
         }
-        failures
-            .chunks(ATTEMPTS_MAX)
-            .for_each(|it| self.write(journal, Record::Attempts { attempts: it.into() }));
+        for chunk in failures.chunks(ATTEMPTS_MAX) {
+            self.write(journal, Record::Attempts { attempts: chunk.into() });
+        }
     }
 
     /// Finishes rejected records, as long as `append` takes their dead letters. The journal follows these in the lane, so no
@@ -495,19 +528,21 @@ impl Queue {
     }
 
     fn finish(&mut self, cx: &mut Context<'_>, outcome: Outcome, ranges: &[Range<Offset>]) {
-        let attempts = self.progress.attempts.len();
-        ranges
-            .chunks(RANGES_MAX)
-            .for_each(|it| self.write(cx.journal, Record::Finished { outcome, ranges: it.into() }));
-        ranges.iter().for_each(|it| self.window.remove(it.clone()));
+        let attempts_before = self.progress.attempts.len();
+        for chunk in ranges.chunks(RANGES_MAX) {
+            self.write(cx.journal, Record::Finished { outcome, ranges: chunk.into() });
+        }
+        ranges.iter().for_each(|range| self.window.remove(range.clone()));
+        // An accepted or rejected record has left `leases` and `failed` already. Other outcomes hit records in any stage.
         if !matches!(outcome, Outcome::Accepted | Outcome::Rejected)
-            && self.progress.attempts.len() < attempts
+            && self.progress.attempts.len() < attempts_before
         {
-            ranges.iter().for_each(|it| self.leases.end(it.clone()));
+            ranges.iter().for_each(|range| self.leases.end(range.clone()));
             self.failed.remove(|offset| !self.progress.attempts.contains_key(&offset));
         }
     }
 
+    /// Applies a record, and queues it for the log. Nothing else changes `progress`, so a replay gives the same state.
     fn write(&mut self, journal: &mut Journal, record: Record) {
         self.progress.apply(&record);
         journal.push(&self.name, record);
@@ -527,9 +562,9 @@ impl Queue {
         let Totals { accepted, rejected, expired, unreadable } = *totals;
         let first = finished.next_missing(Offset(0));
         let unfinished =
-            std::iter::successors(Some(first), |it| Some(finished.next_missing(it.next())));
+            std::iter::successors(Some(first), |offset| Some(finished.next_missing(offset.next())));
         let pending = |offset| {
-            let state = match attempts.get(&offset).map(|it| &it.stage) {
+            let state = match attempts.get(&offset).map(|attempt| &attempt.stage) {
                 None => PendingState::Waiting,
                 Some(Stage::Leased) => PendingState::Leased,
                 Some(Stage::Released { .. }) => PendingState::Retrying,
@@ -549,7 +584,7 @@ impl Queue {
             expired,
             unreadable,
             oldest: unfinished
-                .take_while(|it| *it < end)
+                .take_while(|offset| *offset < end)
                 .take(oldest_max as usize)
                 .map(pending)
                 .collect(),
@@ -558,15 +593,14 @@ impl Queue {
 
     /// The next time at which a lease expires or a record becomes due.
     pub fn next_deadline(&self, now: Now) -> Option<Monotonic> {
-        let due =
-            self.failed.retries.first().map(|it| it.due).into_iter().chain(self.window.next_due());
-        let waits = due
-            .filter(|due| *due > now.wall)
-            .map(|due| due.0.abs_diff(now.wall.0).saturating_mul(1_000_000));
-        waits
-            .map(|nanos| now.monotonic.after(nanos))
-            .chain(self.leases.first().map(|it| it.0))
-            .min()
+        let next_retry = self.failed.retries.first().map(|retry| retry.due);
+        let due_times = [next_retry, self.window.next_due()].into_iter().flatten();
+        let next_due = due_times.filter(|due| *due > now.wall).min().map(|due| {
+            let wait_ms = due.0.abs_diff(now.wall.0);
+            now.monotonic.after(wait_ms.saturating_mul(1_000_000))
+        });
+        let next_expiry = self.leases.next_expiry().map(|expiry| expiry.at);
+        [next_due, next_expiry].into_iter().flatten().min()
     }
 
     pub fn settings(&self) -> &QueueSettings {
@@ -609,11 +643,10 @@ fn schedule(failed: &mut Failed, clock: &Clock, offset: Offset, stage: &Stage) {
 
 fn copy(offset: Offset, record: &batch::Record<'_>) -> QueueRecord {
     let mut headers = Vec::with_capacity(record.headers().count());
-    headers.extend(
-        record
-            .headers()
-            .map(|it| QueueHeader { name: it.name.into(), value: it.value.map(Vec::from) }),
-    );
+    headers.extend(record.headers().map(|header| QueueHeader {
+        name: header.name.into(),
+        value: header.value.map(Vec::from),
+    }));
     let (key, value) = (record.key.map(Vec::from), record.value.map(Vec::from));
     QueueRecord { offset, deliveries: 0, timestamp_ms: record.timestamp, key, value, headers }
 }
@@ -621,7 +654,9 @@ fn copy(offset: Offset, record: &batch::Record<'_>) -> QueueRecord {
 /// Estimate of a record's heap bytes in a window. Also an upper bound of its bytes in a reply.
 pub fn record_bytes(record: &QueueRecord) -> usize {
     let len = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
-    let headers =
-        record.headers.iter().map(|it| size_of::<QueueHeader>() + it.name.len() + len(&it.value));
+    let headers = record
+        .headers
+        .iter()
+        .map(|header| size_of::<QueueHeader>() + header.name.len() + len(&header.value));
     224 + len(&record.key) + len(&record.value) + headers.sum::<usize>()
 }

@@ -119,7 +119,7 @@ mod tests {
                 let from = random.below(2_000);
                 assert_eq!(
                     Some(set.next_missing(Offset(from)).0),
-                    (from..3_000).find(|it| !plain.contains(it))
+                    (from..3_000).find(|offset| !plain.contains(offset))
                 );
             }
             set.insert(&(Offset(0)..Offset(1 << 60)));

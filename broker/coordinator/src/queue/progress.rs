@@ -34,7 +34,7 @@ impl Progress {
             Record::Settings(settings) => self.settings = settings.clone(),
             Record::Deleted | Record::Barrier => {}
             Record::Leased { ranges } => {
-                for offset in ranges.iter().flat_map(|it| it.start.0..it.end.0) {
+                for offset in ranges.iter().flat_map(|range| range.start.0..range.end.0) {
                     let attempt = self.attempts.entry(Offset(offset)).or_default();
                     *attempt = Attempt {
                         deliveries: attempt.deliveries.saturating_add(1),
@@ -81,19 +81,20 @@ impl Progress {
         let mut records =
             vec![Record::Settings(self.settings.clone()), Record::Totals(self.totals)];
         let outcome = Outcome::Uncounted;
-        records.extend(
-            runs.chunks(RANGES_MAX).map(|it| Record::Finished { outcome, ranges: it.into() }),
-        );
-        records
-            .extend(words.chunks(RANGES_MAX).map(|it| Record::FinishedWords { words: it.into() }));
-        records.extend(
-            attempts.chunks(ATTEMPTS_MAX).map(|it| Record::Attempts { attempts: it.into() }),
-        );
+        for chunk in runs.chunks(RANGES_MAX) {
+            records.push(Record::Finished { outcome, ranges: chunk.into() });
+        }
+        for chunk in words.chunks(RANGES_MAX) {
+            records.push(Record::FinishedWords { words: chunk.into() });
+        }
+        for chunk in attempts.chunks(ATTEMPTS_MAX) {
+            records.push(Record::Attempts { attempts: chunk.into() });
+        }
         records
     }
 
     pub(super) fn deliveries(&self, offset: Offset) -> u32 {
-        self.attempts.get(&offset).map_or(0, |it| it.deliveries)
+        self.attempts.get(&offset).map_or(0, |attempt| attempt.deliveries)
     }
 
     /// Estimate of heap bytes.

@@ -129,7 +129,7 @@ Outcome: |writer, outcome| writer.u8(*outcome as u8), |reader| {
 /// Each leased offset takes memory, so a forged range must not pass.
 fn read_leased(reader: &mut Reader<'_>) -> Result<Vec<Range<Offset>>, DecodeError> {
     reader.get_if(|ranges: &Vec<Range<Offset>>| {
-        ranges.iter().map(|it| it.end.0 - it.start.0).fold(0, u64::saturating_add)
+        ranges.iter().map(|range| range.end.0 - range.start.0).fold(0, u64::saturating_add)
             <= u64::from(QUEUE_RECORDS_MAX)
     })
 }
@@ -139,5 +139,5 @@ fn read_attempts(reader: &mut Reader<'_>) -> Result<Vec<(Offset, Attempt)>, Deco
 }
 
 fn read_words(reader: &mut Reader<'_>) -> Result<Vec<(u64, u64)>, DecodeError> {
-    reader.list(|reader| reader.get_if(|word: &(u64, u64)| word.0 <= OFFSET_MAX / 64))
+    reader.list(|reader| reader.get_if(|&(index, _): &(u64, u64)| index <= OFFSET_MAX / 64))
 }

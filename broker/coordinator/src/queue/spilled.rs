@@ -45,22 +45,20 @@ impl Spilled {
         if is_planted(Bug::SpilledRecordsForgotten) {
             return;
         }
-        for lowest in [
-            self.zones.entry(rank.offset.0 / ZONE).or_insert(rank),
-            self.lowest.get_or_insert(rank),
-        ] {
-            *lowest = rank.min(*lowest);
-        }
+        let zone_lowest = self.zones.entry(rank.offset.0 / ZONE).or_insert(rank);
+        *zone_lowest = rank.min(*zone_lowest);
+        self.lowest = Some(self.lowest.map_or(rank, |lowest| lowest.min(rank)));
     }
 
     /// No spilled record ranks lower.
     pub fn lower_bound(&self) -> Option<Rank> {
-        self.sweep.iter().map(|it| it.lowest).chain(self.lowest).min()
+        self.sweep.iter().map(|sweep| sweep.lowest).chain(self.lowest).min()
     }
 
     pub fn begin_sweep_if_due(&mut self, now: Wall) {
         if self.sweep.is_none()
-            && let Some(lowest) = self.lowest.take_if(|it| it.due <= later(now, SWEEP_LEAD_MS))
+            && let Some(lowest) =
+                self.lowest.take_if(|lowest| lowest.due <= later(now, SWEEP_LEAD_MS))
         {
             self.sweep =
                 Some(Sweep { zones: std::mem::take(&mut self.zones), lowest, next: Offset(0) });
@@ -81,6 +79,7 @@ impl Spilled {
                 if !self.takes(lowest, now) {
                     return Some(self.sweep.insert(sweep).next);
                 }
+                // The window would refuse the whole zone, so the zone waits for a later sweep.
                 self.insert(lowest);
             }
             sweep.zones.pop_first();
@@ -90,13 +89,14 @@ impl Spilled {
 
     /// A read has passed these offsets.
     pub fn pass(&mut self, offsets: &Range<Offset>) {
-        if let Some(sweep) = self.sweep.as_mut().filter(|it| offsets.contains(&it.next)) {
+        if let Some(sweep) = self.sweep.as_mut().filter(|sweep| offsets.contains(&sweep.next)) {
             sweep.next = offsets.end;
         }
     }
 
     /// Estimate of heap bytes. Includes the 16 words that a zone can later add to the set of finished offsets.
     pub fn bytes(&self) -> usize {
-        (48 + 16 * 32) * (self.zones.len() + self.sweep.as_ref().map_or(0, |it| it.zones.len()))
+        (48 + 16 * 32)
+            * (self.zones.len() + self.sweep.as_ref().map_or(0, |sweep| sweep.zones.len()))
     }
 }

@@ -88,9 +88,11 @@ impl Rig {
         let cx = &mut self.world.cx();
         self.queue.refresh(cx, true);
         self.queue.finish_rejections(cx, |letter| self.dead_letters.insert(letter.record.offset.0));
-        let Some((from, _)) = self.queue.next_read(cx.now.wall, true) else { return false };
+        let Some(WantedRead { from, .. }) = self.queue.next_read(cx.now.wall, true) else {
+            return false;
+        };
         let (offsets, time, bytes) =
-            &self.batches[self.batches.partition_point(|it| it.0.end <= from)];
+            &self.batches[self.batches.partition_point(|(offsets, ..)| offsets.end <= from)];
         self.queue.on_batch(
             cx,
             from..offsets.end,
@@ -106,12 +108,13 @@ impl Rig {
     /// Leases one record, with as few reads as the queue allows. Returns its offset and its deliveries.
     fn lease(&mut self, id: u64) -> Option<(u64, u32)> {
         self.queue.refresh(&mut self.world.cx(), true);
-        while (self.queue.is_rejecting() || self.queue.supply(&self.world.cx()) == Supply::Reading)
+        while (self.queue.is_rejecting()
+            || self.queue.availability(&self.world.cx()) == Availability::Reading)
             && self.step()
         {}
         let records = self.queue.lease(&mut self.world.cx(), id, 1, usize::MAX);
         self.queue.on_delivered(self.world.now.monotonic, id, &records);
-        records.first().map(|it| (it.offset.0, it.deliveries))
+        records.first().map(|record| (record.offset.0, record.deliveries))
     }
 
     fn ack(&mut self, offset: u64, lease: u64, action: AckAction) -> bool {
@@ -183,16 +186,16 @@ impl Job {
 
 impl Model {
     fn count(&self, counts: impl Fn(State) -> bool) -> u64 {
-        self.jobs.iter().filter(|it| counts(it.state)).count() as u64
+        self.jobs.iter().filter(|job| counts(job.state)).count() as u64
     }
 
     /// The offsets that may be leased, best first.
     fn candidates(&self, now: i64) -> Vec<usize> {
         let (mut keys, mut all) = (BTreeSet::new(), Vec::new());
-        let has_room =
-            self.count(|it| matches!(it, State::Leased { .. })) < self.settings.leases_max.into();
+        let has_room = self.count(|state| matches!(state, State::Leased { .. }))
+            < self.settings.leases_max.into();
         for (offset, job) in
-            self.jobs.iter().enumerate().filter(|it| has_room && it.1.state < State::Accepted)
+            self.jobs.iter().enumerate().filter(|(_, job)| has_room && job.state < State::Accepted)
         {
             let is_free = !self.settings.order_by_key || job.key.is_none_or(|key| keys.insert(key));
             if is_free
@@ -230,14 +233,13 @@ impl Model {
         let ended = self
             .jobs
             .iter_mut()
-            .filter(|it| matches!(it.state, State::Leased { until, .. } if until <= through));
+            .filter(|job| matches!(job.state, State::Leased { until, .. } if until <= through));
         ended.for_each(|job| job.fail(&self.settings, now));
     }
 }
 
-fn compare_with_model(seed: u64) {
-    let random = &mut Random::new(seed);
-    let settings = QueueSettings {
+fn draw_settings(random: &mut Random) -> QueueSettings {
+    QueueSettings {
         lease_ms: 300,
         deliveries_max: random.below(4) as u32,
         leases_max: 2 << random.below(5),
@@ -247,7 +249,25 @@ fn compare_with_model(seed: u64) {
         dead_letter_topic: "dead".into(),
         window_bytes: [1 << 10, 8 << 10, 1 << 20][random.below(3) as usize],
         delay_ms: 0,
-    };
+    }
+}
+
+/// Sends a few records with random keys and delays to the queue and to the model.
+fn send_random_records(rig: &mut Rig, model: &mut Model, random: &mut Random) {
+    let mut records = Vec::new();
+    for _ in 0..1 + random.below(8) {
+        let key = random.chance(3, 4).then(|| random.below(6) as u8);
+        let delay = (random.below(2) << random.below(18)) as i64;
+        records.push((key, delay));
+        let state = State::Waiting(due(rig.world.now.wall.0, delay));
+        model.jobs.push(Job { key, deliveries: 0, state });
+    }
+    rig.send(&records);
+}
+
+fn compare_with_model(seed: u64) {
+    let random = &mut Random::new(seed);
+    let settings = draw_settings(random);
     // A small window with order by key does not see all candidates.
     let sees_all = !settings.order_by_key || settings.window_bytes == 1 << 20;
     let (mut rig, mut model) = (Rig::new(settings.clone()), Model { settings, jobs: Vec::new() });
@@ -255,26 +275,12 @@ fn compare_with_model(seed: u64) {
     for id in 0..1_500 {
         let now = rig.world.now.wall.0;
         match random.below(100) {
-            0..6 => {
-                let count = 1 + random.below(8);
-                let draw = |_| {
-                    (
-                        random.chance(3, 4).then(|| random.below(6) as u8),
-                        (random.below(2) << random.below(18)) as i64,
-                    )
-                };
-                let records: Vec<_> = (0..count).map(draw).collect();
-                rig.send(&records);
-                model.jobs.extend(records.iter().map(|&(key, delay)| Job {
-                    key,
-                    deliveries: 0,
-                    state: State::Waiting(due(now, delay)),
-                }));
-            }
+            0..6 => send_random_records(&mut rig, &mut model, random),
             6..40 => {
                 let (leased, candidates) = (rig.lease(id), model.candidates(now));
                 assert!(
-                    !sees_all || leased.map(|it| it.0 as usize) == candidates.first().copied(),
+                    !sees_all
+                        || leased.map(|(offset, _)| offset as usize) == candidates.first().copied(),
                     "seed {seed}, step {id}"
                 );
                 if let Some((offset, deliveries)) = leased {
@@ -316,9 +322,10 @@ fn compare_with_model(seed: u64) {
                 let start =
                     rig.world.readable.start.0.max(random.below(model.jobs.len() as u64 + 1));
                 rig.world.readable.start = Offset(start);
-                let unfinished =
-                    model.jobs[..start as usize].iter_mut().filter(|it| it.state < State::Accepted);
-                unfinished.for_each(|it| it.state = State::Expired);
+                let unfinished = model.jobs[..start as usize]
+                    .iter_mut()
+                    .filter(|job| job.state < State::Accepted);
+                unfinished.for_each(|job| job.state = State::Expired);
             }
             98 => rig.queue.refresh(&mut rig.world.cx(), false),
             _ => while rig.step() {},
@@ -327,7 +334,7 @@ fn compare_with_model(seed: u64) {
         while rig.queue.is_rejecting() && rig.step() {}
         let status = rig.queue.status(rig.world.readable.end, 0);
         let expected = [State::Accepted, State::Rejected, State::Expired]
-            .map(|state| model.count(|it| it == state));
+            .map(|state| model.count(|other| other == state));
         assert_eq!(
             [status.accepted, status.rejected, status.expired],
             expected,
@@ -335,11 +342,14 @@ fn compare_with_model(seed: u64) {
         );
         assert_eq!(
             status.unfinished(),
-            model.count(|it| it < State::Accepted),
+            model.count(|state| state < State::Accepted),
             "seed {seed}, step {id}"
         );
     }
-    let rejected = (0..).zip(&model.jobs).filter(|it| it.1.state == State::Rejected).map(|it| it.0);
+    let rejected = (0..)
+        .zip(&model.jobs)
+        .filter(|(_, job)| job.state == State::Rejected)
+        .map(|(offset, _)| offset);
     assert_eq!(rig.dead_letters, rejected.collect(), "seed {seed}");
     rig.pass(1 << 20);
     while let Some((offset, _)) = rig.lease(u64::MAX) {
@@ -361,7 +371,7 @@ fn delayed_records_come_on_time_and_in_order_through_a_small_window() {
     );
     let records: Vec<_> = (0..20_000).map(|_| (None, random.below(200_000) as i64)).collect();
     records.chunks(500).for_each(|batch| rig.send(batch));
-    let expected: BTreeSet<_> = records.iter().map(|it| due(0, it.1)).zip(0..).collect();
+    let expected: BTreeSet<_> = records.iter().map(|&(_, delay)| due(0, delay)).zip(0..).collect();
     for (number, (due, offset)) in (0..).zip(expected) {
         if let Ok(wait) = u64::try_from(due - 1 - rig.world.now.wall.0) {
             rig.pass(wait);
@@ -411,5 +421,5 @@ fn retry_is_read_even_if_the_shard_has_no_memory_for_more_records() {
     assert_eq!(rig.lease(1), Some((0, 1)));
     assert_eq!(rig.queue.next_read(Wall(0), false), None);
     rig.ack(0, 1, AckAction::Release);
-    assert_eq!(rig.queue.next_read(Wall(0), false).map(|it| it.0), Some(Offset(0)));
+    assert_eq!(rig.queue.next_read(Wall(0), false).map(|read| read.from), Some(Offset(0)));
 }

@@ -21,20 +21,27 @@ const READ_AHEAD_BYTES: usize = 2 << 20;
 
 #[derive(Debug, Default)]
 pub struct Window {
-    records: BTreeMap<Offset, (Wall, QueueRecord)>,
+    records: BTreeMap<Offset, WaitingRecord>,
     /// The records that do not wait for their key.
     order: BTreeSet<Rank>,
     /// `None` without order by key.
     keys: Option<Keys>,
     pub spilled: Spilled,
-    /// The first offset that was not read yet, and a lower bound of the due times from there on.
+    /// The first offset that was not read yet.
     head: Offset,
+    /// Lower bound of the due times from the head on. `None`: unknown.
     head_time: Option<Wall>,
     /// The head may advance up to here.
     end: Offset,
     bytes: usize,
     /// One record may reach beyond this limit.
     bytes_max: usize,
+}
+
+#[derive(Debug)]
+struct WaitingRecord {
+    due: Wall,
+    record: QueueRecord,
 }
 
 impl Window {
@@ -54,15 +61,20 @@ impl Window {
             return None;
         }
         let is_low = self.bytes <= self.bytes_max / 2;
-        let swept = self.spilled.continue_sweep(now, finished, self.head).or_else(|| {
-            is_low.then(|| self.spilled.begin_sweep_if_due(now))?;
-            self.spilled.continue_sweep(now, finished, self.head)
-        });
-        let wants_more = is_low && self.bytes < READ_AHEAD_BYTES
-            || self.order.first().is_none_or(|first| Some(first.due) > self.head_time);
-        swept.or((wants_more && self.can_advance()).then_some(self.head))
+        // A sweep goes before the head, since spilled records hold up the window's records that rank higher.
+        let mut swept = self.spilled.continue_sweep(now, finished, self.head);
+        if swept.is_none() && is_low {
+            self.spilled.begin_sweep_if_due(now);
+            swept = self.spilled.continue_sweep(now, finished, self.head);
+        }
+        let wants_read_ahead = is_low && self.bytes < READ_AHEAD_BYTES;
+        let unread_may_be_next =
+            self.order.first().is_none_or(|first| Some(first.due) > self.head_time);
+        let wants_head = (wants_read_ahead || unread_may_be_next) && self.can_advance();
+        swept.or(wants_head.then_some(self.head))
     }
 
+    /// Whether the head may move. With order by key nothing is spilled, so the head stops before the window is full.
     fn can_advance(&self) -> bool {
         self.head < self.end && (self.keys.is_none() || self.bytes <= self.bytes_max / 4 * 3)
     }
@@ -97,24 +109,31 @@ impl Window {
         }
         let record = copy();
         self.bytes += record_bytes(&record);
-        self.records.insert(rank.offset, (rank.due, record));
+        self.records.insert(rank.offset, WaitingRecord { due: rank.due, record });
         self.trim();
     }
 
+    /// Evicts the last records until at most one reaches beyond the limit.
     fn trim(&mut self) {
         while self.bytes > self.bytes_max
-            && let Some((due, record)) = match self.keys {
-                Some(_) => self.records.values().next_back(),
-                None => self.order.last().and_then(|last| self.records.get(&last.offset)),
-            }
-            && self.bytes - record_bytes(record) >= self.bytes_max
+            && let Some(last) = self.last()
+            && self.bytes - record_bytes(&last.record) >= self.bytes_max
         {
-            let (due, offset) = (*due, record.offset);
+            let (due, offset) = (last.due, last.record.offset);
             self.remove(offset..offset.next());
             match self.keys {
+                // The head moves back, and reads the record again.
                 Some(_) => (self.head, self.head_time) = (offset, None),
                 None => self.spilled.insert(Rank { due, offset }),
             }
+        }
+    }
+
+    /// The record with the highest rank, or with the highest offset if the order is by key.
+    fn last(&self) -> Option<&WaitingRecord> {
+        match self.keys {
+            Some(_) => self.records.values().next_back(),
+            None => self.order.last().and_then(|rank| self.records.get(&rank.offset)),
         }
     }
 
@@ -122,23 +141,24 @@ impl Window {
     pub fn available(&self, now: Wall) -> impl Iterator<Item = Offset> {
         let until = if self.can_advance() { self.head_time.min(Some(now)) } else { Some(now) };
         let spilled = self.spilled.lower_bound();
-        let is_next =
-            move |it: &&Rank| Some(it.due) <= until && spilled.is_none_or(|bound| **it < bound);
-        self.order.iter().take_while(is_next).map(|it| it.offset)
+        let is_next = move |rank: &&Rank| {
+            Some(rank.due) <= until && spilled.is_none_or(|bound| **rank < bound)
+        };
+        self.order.iter().take_while(is_next).map(|rank| rank.offset)
     }
 
     /// Whether further reads may find a record that is due.
     pub fn may_find_more(&self, now: Wall) -> bool {
-        self.can_advance() || self.spilled.lower_bound().is_some_and(|it| it.due <= now)
+        self.can_advance() || self.spilled.lower_bound().is_some_and(|bound| bound.due <= now)
     }
 
     pub fn get(&self, offset: Offset) -> Option<&QueueRecord> {
-        self.records.get(&offset).map(|it| &it.1)
+        self.records.get(&offset).map(|waiting| &waiting.record)
     }
 
     /// Removes a record for its delivery. Its key stays held.
     pub fn take(&mut self, offset: Offset) -> Option<QueueRecord> {
-        let (due, record) = self.records.remove(&offset)?;
+        let WaitingRecord { due, record } = self.records.remove(&offset)?;
         self.order.remove(&Rank { due, offset });
         self.bytes -= record_bytes(&record);
         Some(record)
@@ -150,12 +170,13 @@ impl Window {
             self.take(offset);
         }
         for offset in self.keys.as_mut().map(|keys| keys.remove(offsets)).unwrap_or_default() {
-            self.order.extend(self.records.get(&offset).map(|&(due, _)| Rank { due, offset }));
+            self.order
+                .extend(self.records.get(&offset).map(|waiting| Rank { due: waiting.due, offset }));
         }
     }
 
     pub fn next_due(&self) -> Option<Wall> {
-        self.order.first().map(|it| it.due)
+        self.order.first().map(|rank| rank.due)
     }
 
     pub fn bytes(&self) -> usize {

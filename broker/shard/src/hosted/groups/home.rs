@@ -101,7 +101,7 @@ pub fn execute(
     if !cx.can_hold(bytes) {
         return Err(NOT_COMMITTED);
     }
-    let result = result.map_err(|(code, message)| Refusal::new(code, message));
+    let result = result.map_err(|error| Refusal::new(error.code, error.message));
     let recipient = Recipient { caller, if_uncommitted: &NOT_COMMITTED };
     replies.hold(cx, journal.end(), recipient, result, bytes);
     Ok(None)

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use corelog_api::{Refusal, Reply};
 use corelog_base::io::time::{Monotonic, Now, Wall};
 use corelog_base::planted::Bug;
-use corelog_coordinator::queue::{Context, Journal, Progress, Queue, Record, Replay, record_bytes};
+use corelog_coordinator::queue::{
+    Context, Journal, Progress, Queue, Record, Replay, WantedRead, record_bytes,
+};
 use corelog_protocol::batch::{BatchView, Compression};
 use corelog_protocol::compression::unpack_batch;
 use corelog_protocol::entry::Entries;
@@ -261,7 +263,9 @@ impl PartitionHandler<'_> {
             Some((name, active.queue.next_read(cx.now.wall, may_grow)?))
         });
         // False sorts first: names behind the latest reader win, and then the turn starts again at the first name.
-        let Some((name, (from, bytes))) = wanted.min_by_key(|(name, _)| **name <= *reading) else {
+        let Some((name, WantedRead { from, bytes })) =
+            wanted.min_by_key(|(name, _)| **name <= *reading)
+        else {
             return;
         };
         *reading = Arc::clone(name);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use corelog_api::refusal::{CANCELED, NOT_LEADER};
 use corelog_api::{Caller, Callers, Refusal};
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_coordinator::queue::{Context, Queue, Supply};
+use corelog_coordinator::queue::{Availability, Context, Queue};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::message::QueueFetchReply;
 
@@ -101,7 +101,7 @@ impl Waiters {
         may_lease: bool,
     ) -> Option<(Recipient, QueueFetchReply)> {
         let now = context.now.monotonic;
-        let can_serve = || may_lease && queue.supply(context) != Supply::Reading;
+        let can_serve = || may_lease && queue.availability(context) != Availability::Reading;
         let fetch = self.fetches.pop_front_if(|fetch| fetch.deadline <= now || can_serve())?;
         self.refused_bytes -= size_of_val(&fetch.refused[..]);
         let mut reply = QueueFetchReply { refused: fetch.refused, ..QueueFetchReply::default() };
@@ -114,7 +114,7 @@ impl Waiters {
             // A worker has come for its records, so the records that are left may wake other workers at once.
             self.wake_at = now;
         }
-        reply.more = queue.supply(context) != Supply::Empty;
+        reply.more = queue.availability(context) != Availability::Empty;
         Some((writer_of(fetch.caller), reply))
     }
 
@@ -126,7 +126,7 @@ impl Waiters {
         mut send: impl FnMut(Caller, QueueFetchReply),
     ) {
         let now = context.now.monotonic;
-        let more = queue.supply(context) == Supply::Ready;
+        let more = queue.availability(context) == Availability::Ready;
         let reply = || QueueFetchReply { more, ..QueueFetchReply::default() };
         while let Some(watch) = self.watches.first_entry()
             && watch.key().deadline <= now
