@@ -18,6 +18,7 @@ use super::broker::BrokerRecord;
 use super::command::Command;
 use super::lane::{LaneRecord, LaneReplica};
 use super::placement;
+use super::topic::DEAD_LETTER_SUFFIX;
 use super::topic::{
     LaneAssignment, PartitionRange, Topic, TopicChanges, TopicSettings, is_valid_name,
 };
@@ -159,26 +160,37 @@ impl State {
         })
     }
 
-    /// Builds the command that gives a topic a partition in this lane. A new topic keeps its records for ever.
+    /// Builds the command that gives a dead-letter topic a partition in this lane. A new topic keeps its records for ever.
+    ///
+    /// A topic that brokers may not grow later is created with a partition in every lane.
     pub fn topic_extend(&self, name: &str, lane: LaneId) -> Result<Command, Outcome> {
-        let mut command = match self.topic(name) {
-            None => self.topic_create(name, TopicSettings::unlimited(1))?,
-            Some(topic) if topic.partition_in(lane).is_some() => return Err(Outcome::TopicExists),
-            Some(topic) => {
-                let partitions = Some(topic.settings.partitions + 1);
-                self.topic_alter(name, TopicChanges { partitions, ..TopicChanges::default() })?
-            }
-        };
         if self.lane(lane).is_none() {
             return Err(Outcome::Invalid);
         }
+        let is_new = self.topic(name).is_none();
+        let added = if is_new && !name.ends_with(DEAD_LETTER_SUFFIX) {
+            self.lanes.iter().map(|lane| lane.id).collect()
+        } else {
+            vec![lane]
+        };
+        let count = added.len() as u32;
+        let mut command = match self.topic(name) {
+            None => self.topic_create(name, TopicSettings::unlimited(count))?,
+            Some(topic) if topic.partition_in(lane).is_some() => return Err(Outcome::TopicExists),
+            // The sender has checked this too, but its view may be older.
+            Some(topic) if !topic.grows_for_dead_letters() => return Err(Outcome::Invalid),
+            Some(topic) => {
+                let partitions = Some(topic.settings.partitions + count);
+                self.topic_alter(name, TopicChanges { partitions, ..TopicChanges::default() })?
+            }
+        };
         // The sender repeats its request, so a command that must fail would fill the log.
-        if !self.has_room_for(1) || self.topic(name).is_none() && self.topics.size() >= TOPICS_MAX {
+        if !self.has_room_for(count) || is_new && self.topics.size() >= TOPICS_MAX {
             return Err(Outcome::LimitReached);
         }
         if let Command::TopicCreate { lanes, .. } | Command::TopicAlter { lanes, .. } = &mut command
         {
-            *lanes = vec![lane];
+            *lanes = added;
         }
         Ok(command)
     }

@@ -6,6 +6,9 @@ use corelog_protocol::ids::{LaneId, Offset, PartitionId, TopicId};
 pub use corelog_protocol::message::TopicChanges;
 use corelog_protocol::message::{Cleanup, CleanupPolicy};
 
+/// End of the names of topics that exist for dead letters.
+pub(crate) const DEAD_LETTER_SUFFIX: &str = ".dead";
+
 /// Settings chosen when a topic is created.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TopicSettings {
@@ -133,6 +136,11 @@ impl Topic {
     /// The first partition that a lane stores.
     pub fn partition_in(&self, lane: LaneId) -> Option<PartitionId> {
         self.partitions().find(|(_, it)| it.lane == lane).map(|(id, _)| id)
+    }
+
+    /// Whether brokers may add partitions for dead letters. That moves keys, so the topic must opt in by its name.
+    pub fn grows_for_dead_letters(&self) -> bool {
+        self.name.ends_with(DEAD_LETTER_SUFFIX) && !self.settings.cleanup.policy.compacts()
     }
 
     /// All partitions, each with the lane that stores its new records.

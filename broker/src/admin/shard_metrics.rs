@@ -41,6 +41,7 @@ const METRICS: &[(&str, &str, &str)] = &[
     ("queue_deliveries", "queue_deliveries_total", "Records sent to workers."),
     ("queue_redeliveries", "queue_redeliveries_total", "Records sent to workers again."),
     ("queue_dead_letters", "queue_dead_letters_total", "Records copied to dead-letter topics."),
+    ("queues_stalled", "stalled_queues", "Queues whose dead-letter topic takes no records, counted once per partition."),
     ("log_commits", "log_commits_total", "Groups of entries written to the disk."),
     ("log_flushes", "log_flushes_total", "Flushes of the disk."),
     ("log_rolls", "log_rolls_total", "Changes to the next segment."),

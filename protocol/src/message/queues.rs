@@ -104,7 +104,8 @@ tables! {
         delay_ms: u32,
         /// A record is delivered only after all earlier records of its key and partition are finished.
         order_by_key: bool,
-        /// Gets a copy of each rejected record. Brokers create the topic, and add partitions to it. Empty: none.
+        /// Gets a copy of each rejected record. Empty: none. The topic must not be compacted. Brokers create it if
+        /// need be, but add partitions to it only if its name ends in `.dead`.
         dead_letter_topic: String,
         /// Memory for the next records of one partition, if the shard can spare it. Default 32 MiB.
         window_bytes: u32 = 32 << 20,

@@ -325,3 +325,17 @@ fn image_of_the_largest_state_fits_into_one_entry() {
     assert!(State::from_image(&image).is_ok(), "it could be");
     assert!(image.len() < METADATA_BODY_BYTES_MAX * 49 / 50, "{} bytes", image.len());
 }
+
+#[test]
+fn only_a_dead_letter_topic_without_compaction_grows_for_dead_letters() {
+    let mut state = booted(2);
+    let mut compacted = settings(1);
+    compacted.cleanup.policy = corelog_protocol::message::CleanupPolicy::Compact;
+    for (name, settings, grows) in
+        [("a.dead", settings(1), true), ("users", settings(1), false), ("b.dead", compacted, false)]
+    {
+        state.apply(&state.topic_create(name, settings).unwrap());
+        let other_lane = LaneId(3 - state.topic(name).unwrap().assignments[0].lane.0);
+        assert_eq!(state.topic_extend(name, other_lane).is_ok(), grows, "{name}");
+    }
+}

@@ -603,6 +603,10 @@ impl Queue {
         [next_due, next_expiry].into_iter().flatten().min()
     }
 
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
     pub fn settings(&self) -> &QueueSettings {
         &self.progress.settings
     }

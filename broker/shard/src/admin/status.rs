@@ -55,6 +55,7 @@ impl Counters<'_> {
         visit("group_bytes", usage.bytes as u64);
         let usage = self.queues.usage();
         visit("queues_loaded", usage.queues as u64);
+        visit("queues_stalled", usage.stalled_queues as u64);
         visit("queue_state_bytes", usage.state_bytes as u64);
         visit("queue_cached_bytes", usage.cached_bytes as u64);
         // Over the last one to two minutes. 0 if there was no commit.

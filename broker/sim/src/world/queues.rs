@@ -25,7 +25,7 @@ use crate::trace::{Checked, Violation};
 
 const MILLIS: u64 = 1_000_000;
 const LEASE: u64 = 200 * MILLIS;
-const DEAD_LETTERS: &str = "dead";
+const DEAD_LETTERS: &str = "jobs.dead";
 const WORKERS_MAX: usize = 8;
 /// Time after the faults in which every queue must have finished all records.
 const RECOVERY: u64 = 30_000 * MILLIS;

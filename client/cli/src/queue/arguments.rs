@@ -139,7 +139,7 @@ pub struct Settings {
     /// Deliver the jobs of a key one after the other.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, value_name = "BOOL")]
     order_by_key: Option<bool>,
-    /// Topic for rejected jobs. Default TOPIC.dead; "" is none.
+    /// Topic for rejected jobs, not compacted. Default TOPIC.dead; "" is none.
     #[arg(long, value_name = "TOPIC")]
     dead_letter_topic: Option<String>,
     /// Memory for the next jobs of each partition. Default 32MiB.

@@ -6,6 +6,7 @@ mod balancing;
 mod controller;
 mod conversation;
 mod data;
+mod dead_letters;
 mod delete_records;
 mod follower_fetch;
 mod forwarding;

@@ -2,20 +2,101 @@
 //!
 //! The copy goes to a partition in the queue's own lane, ahead of the journal's record that finishes the original. So one
 //! commit covers both, and no crash leaves a finished record without its copy (decision 11).
+//!
+//! | The dead-letter topic | The queue |
+//! | --- | --- |
+//! | is compacted | refuses it: produce demands keys there, and compaction would delete letters with equal keys |
+//! | has a partition in the lane | appends to that partition |
+//! | does not exist, or its name ends in `.dead` | asks the controller for a partition |
+//! | is any other topic | refuses it: a further partition would move its keys |
+//!
+//! A configuration with such a topic is refused. If the topic changes later, the rejected records stay unfinished, and
+//! the queue reports a [`Stall`] until the topic or the queue is altered.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use corelog_api::Refusal;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::RECEIVE_BYTES;
-use corelog_controller::Change;
+use corelog_controller::{Change, State};
 use corelog_coordinator::queue::{Context, Queue};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::{LaneId, PartitionId};
 
 use crate::Cx;
 use crate::hosted::appender::Appender;
 use crate::lanes::lane::Lane;
+use crate::wire::Warning;
 
 /// Pause between two requests for a partition of a dead-letter topic.
 const ASK_PAUSE: Nanos = Nanos::from_millis(200);
+
+/// Time in which the controller normally adds a partition, even after an election.
+const STALLED_AFTER: Nanos = Nanos::from_secs(5);
+
+const COMPACTED: Refusal = Refusal::new(
+    ErrorCode::InvalidConfig,
+    "the dead-letter topic is compacted, which would delete dead letters: choose another topic",
+);
+const LACKS_PARTITION: Refusal = Refusal::new(
+    ErrorCode::InvalidConfig,
+    "the dead-letter topic lacks a partition in a lane of the queue, and adding one would move its keys: \
+     add partitions to it, or choose a topic that is new or whose name ends in .dead",
+);
+const NO_PARTITION_YET: &str = "the controller adds no partition to the dead-letter topic: \
+     check the cluster's status, and its limits of topics and partitions";
+
+/// Checks that a topic can take the dead letters of all partitions of `partition`'s topic. So a queue is refused either
+/// in all partitions or in none.
+pub fn check_topic(metadata: &State, partition: PartitionId, name: &str) -> Result<(), Refusal> {
+    let Some(source) = metadata.topic_of(partition) else { return Ok(()) };
+    let lanes: BTreeSet<_> = source.assignments.iter().map(|assignment| assignment.lane).collect();
+    lanes.into_iter().try_for_each(|lane| find_target(metadata, name, lane).map(drop))
+}
+
+/// Returns the partition for the dead letters of a lane. `Ok(None)`: the controller has to add it.
+fn find_target(metadata: &State, name: &str, lane: LaneId) -> Result<Option<PartitionId>, Refusal> {
+    let Some(topic) = metadata.topic(name) else { return Ok(None) };
+    match topic.partition_in(lane) {
+        _ if topic.settings.cleanup.policy.compacts() => Err(COMPACTED),
+        None if !topic.grows_for_dead_letters() => Err(LACKS_PARTITION),
+        target => Ok(target),
+    }
+}
+
+/// Tracks whether the dead letters of one queue have no partition to go to.
+#[derive(Debug, Default)]
+pub struct Stall {
+    /// When the current wait began. `None`: no dead letter waits for a partition.
+    since: Option<Monotonic>,
+    /// The wait has lasted so long that the operator has to act.
+    is_reported: bool,
+    warning: Warning,
+}
+
+impl Stall {
+    /// A dead letter waits for this cause. Logs the cause once a minute, if the wait is long.
+    fn on_wait(&mut self, now: Monotonic, topic: &str, queue: &Queue, cause: &str) {
+        self.is_reported = *self.since.get_or_insert(now) + STALLED_AFTER <= now;
+        if self.is_reported && self.warning.is_due(now) {
+            tracing::warn!(
+                topic,
+                queue = queue.name(),
+                dead_letter_topic = queue.settings().dead_letter_topic,
+                "rejected jobs wait for their dead letters: {cause}"
+            );
+        }
+    }
+
+    fn end(&mut self) {
+        (self.since, self.is_reported) = (None, false);
+    }
+
+    pub fn is_reported(&self) -> bool {
+        self.is_reported
+    }
+}
 
 /// Writes the dead letters of the queues of one partition.
 #[derive(Debug, Default)]
@@ -34,20 +115,29 @@ impl DeadLetters {
         appender: &mut Appender,
         context: &mut Context<'_>,
         queue: &mut Queue,
+        stall: &mut Stall,
     ) {
         if !queue.is_rejecting() {
-            return;
+            return stall.end();
         }
         let view = Arc::clone(cx.view);
         let Some(source) = view.state().topic_of(context.partition) else { return };
         let name = queue.settings().dead_letter_topic.as_str();
-        let target = view.topic(name).and_then(|topic| topic.partition_in(lane.id));
-        if target.is_none() && !name.is_empty() {
-            self.ask(cx.now.monotonic, Change::TopicExtend { name: name.into(), lane: lane.id });
-        }
+        let now = cx.now.monotonic;
+        let target = match find_target(view.state(), name, lane.id) {
+            _ if name.is_empty() => None,
+            Ok(Some(target)) => Some(target),
+            Ok(None) => {
+                self.ask(now, Change::TopicExtend { name: name.into(), lane: lane.id });
+                return stall.on_wait(now, &source.name, queue, NO_PARTITION_YET);
+            }
+            Err(refusal) => return stall.on_wait(now, &source.name, queue, refusal.message),
+        };
+        stall.end();
         let index = source.index_of(context.partition).unwrap_or_default();
         let mut bytes = 0;
         queue.finish_rejections(context, |letter| {
+            // A queue without a dead-letter topic makes no letters, and never gets here.
             let Some(target) = target else { return false };
             // The commit of these letters brings the run for the next ones.
             if bytes >= RECEIVE_BYTES || !appender.is_ready(lane) {

@@ -16,7 +16,7 @@ use corelog_protocol::entry::Entries;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{QueueFetchReply, QueueReply};
 
-use super::dead_letters::DeadLetters;
+use super::dead_letters::{DeadLetters, Stall};
 use super::usage::Usage;
 use super::waiters::Waiters;
 use crate::Cx;
@@ -50,6 +50,13 @@ pub struct PartitionQueues {
 pub struct ActiveQueue {
     pub queue: Queue,
     pub waiters: Waiters,
+    stall: Stall,
+}
+
+impl ActiveQueue {
+    pub fn new(queue: Queue) -> Self {
+        Self { queue, waiters: Waiters::default(), stall: Stall::default() }
+    }
 }
 
 /// A reply while it is held.
@@ -119,7 +126,7 @@ impl StateMachine for PartitionQueues {
 impl PartitionQueues {
     /// The earliest future time at which a queue or a waiting request needs a run.
     pub fn next_deadline(&self, now: Now) -> Option<Monotonic> {
-        let deadlines = self.queues.values().flat_map(|ActiveQueue { queue, waiters }| {
+        let deadlines = self.queues.values().flat_map(|ActiveQueue { queue, waiters, .. }| {
             [queue.next_deadline(now), waiters.next_deadline(now.monotonic)]
         });
         deadlines.flatten().filter(|at| *at > now.monotonic).min()
@@ -139,7 +146,8 @@ impl PartitionQueues {
             cached_bytes: self.reader.bytes(),
             ..Usage::default()
         };
-        for ActiveQueue { queue, waiters } in self.queues.values() {
+        for ActiveQueue { queue, waiters, stall } in self.queues.values() {
+            usage.stalled_queues += usize::from(stall.is_reported());
             usage.state_bytes += queue.state_bytes();
             usage.cached_bytes += queue.cached_bytes();
             usage.request_bytes += waiters.bytes();
@@ -178,7 +186,7 @@ impl PartitionHandler<'_> {
     pub fn resume(&mut self) {
         for (name, progress) in std::mem::take(&mut self.state.replayed.queues) {
             let queue = Queue::resume(&mut self.context, Arc::clone(&name), progress);
-            self.state.queues.insert(name, ActiveQueue { queue, waiters: Waiters::default() });
+            self.state.queues.insert(name, ActiveQueue::new(queue));
         }
     }
 
@@ -199,8 +207,15 @@ impl PartitionHandler<'_> {
             if let Some(found) = found {
                 self.on_found(cx, found);
             }
-            for ActiveQueue { queue, .. } in self.state.queues.values_mut() {
-                self.state.dead_letters.write(cx, lane, self.appender, &mut self.context, queue);
+            for ActiveQueue { queue, stall, .. } in self.state.queues.values_mut() {
+                self.state.dead_letters.write(
+                    cx,
+                    lane,
+                    self.appender,
+                    &mut self.context,
+                    queue,
+                    stall,
+                );
             }
         }
         self.serve_waiters(cx, connections, is_writable);
@@ -212,7 +227,7 @@ impl PartitionHandler<'_> {
 
     /// Lets all queues catch up with the time and with retention.
     pub fn refresh(&mut self) {
-        for ActiveQueue { queue, waiters } in self.state.queues.values_mut() {
+        for ActiveQueue { queue, waiters, .. } in self.state.queues.values_mut() {
             let has_workers = waiters.has_workers(self.context.now.monotonic);
             queue.refresh(&mut self.context, has_workers);
         }
@@ -242,7 +257,7 @@ impl PartitionHandler<'_> {
     /// Leases records to the waiting fetches, and tells watches about the records that are left.
     fn serve_waiters(&mut self, cx: &mut Cx<'_>, connections: &mut Connections, may_lease: bool) {
         let context = &mut self.context;
-        for (name, ActiveQueue { queue, waiters }) in &mut self.state.queues {
+        for (name, ActiveQueue { queue, waiters, .. }) in &mut self.state.queues {
             queue.advance_window(context.now.wall);
             while let Some((recipient, reply)) = waiters.serve_fetch(context, queue, may_lease) {
                 let reply = PendingReply::Lease { queue: Arc::clone(name), reply };

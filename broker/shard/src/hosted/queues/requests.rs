@@ -10,8 +10,9 @@ use corelog_protocol::message::{
     QueueFetchReply, QueueReply, QueueRequest, QueueStatus, QueueWatch,
 };
 
+use super::dead_letters;
 use super::partition::{ActiveQueue, PartitionHandler};
-use super::waiters::{Waiters, reader_of, writer_of};
+use super::waiters::{reader_of, writer_of};
 use crate::Cx;
 
 const UNKNOWN_QUEUE: Refusal =
@@ -88,6 +89,14 @@ impl PartitionHandler<'_> {
         if topic.is_some_and(|topic| *topic.name == settings.dead_letter_topic) {
             return Err(OWN_TOPIC);
         }
+        // Each worker sends its settings when it starts. Those that an existing queue ignores must not keep the worker out.
+        if request.replace || !queues.contains_key(&*request.queue) {
+            dead_letters::check_topic(
+                cx.view.state(),
+                context.partition,
+                &settings.dead_letter_topic,
+            )?;
+        }
         if let Some(ActiveQueue { queue, .. }) = queues.get_mut(&*request.queue) {
             if request.replace {
                 queue.configure(context, settings);
@@ -102,14 +111,14 @@ impl PartitionHandler<'_> {
             if request.start_at_end { context.readable.end } else { context.readable.start };
         let queue = Queue::create(context, Arc::clone(&name), settings, start);
         let status = queue.status(context.readable.end, 0);
-        queues.insert(name, ActiveQueue { queue, waiters: Waiters::default() });
+        queues.insert(name, ActiveQueue::new(queue));
         self.state.created_end = context.journal.end();
         described([status])
     }
 
     /// Deletes a queue, and replies with its last status. Its waiters learn of the deletion when that is committed.
     fn delete(&mut self, cx: &mut Cx<'_>, name: &str) -> Executed {
-        let Some(ActiveQueue { queue, waiters }) = self.state.queues.remove(name) else {
+        let Some(ActiveQueue { queue, waiters, .. }) = self.state.queues.remove(name) else {
             return described([]);
         };
         let status = queue.status(self.context.readable.end, 0);

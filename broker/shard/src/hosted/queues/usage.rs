@@ -9,6 +9,8 @@ use crate::Cx;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
     pub queues: usize,
+    /// Queues whose dead letters have waited long for a partition.
+    pub stalled_queues: usize,
     pub state_bytes: usize,
     /// Records that could be read again.
     pub cached_bytes: usize,
@@ -27,6 +29,7 @@ impl Usage {
         cx.hold(new.bytes());
         cx.release(old.bytes());
         self.queues = self.queues + new.queues - old.queues;
+        self.stalled_queues = self.stalled_queues + new.stalled_queues - old.stalled_queues;
         self.state_bytes = self.state_bytes + new.state_bytes - old.state_bytes;
         self.cached_bytes = self.cached_bytes + new.cached_bytes - old.cached_bytes;
         self.request_bytes = self.request_bytes + new.request_bytes - old.request_bytes;

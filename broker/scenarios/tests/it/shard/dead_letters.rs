@@ -1,0 +1,148 @@
+//! Dead-letter topics that cannot take the letters: known when the queue is configured, or only later.
+
+use corelog_base::io::time::Nanos;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::frame::FrameKind;
+use corelog_protocol::ids::PartitionId;
+use corelog_protocol::message::{
+    AckAction, CleanupPolicy, QueueAck, QueueConfigure, QueueDescribe, QueueDescribeReply,
+    QueueFetch, QueueFetchReply, QueueSettings, Status, StatusReply, TopicAlter, TopicChanges,
+};
+use corelog_sim::scene::{Client, World, batch, topic_create};
+
+/// One shard with two lanes, and the topic "orders" with a partition in each. Each partition has one job without a key.
+struct Scene {
+    world: World,
+    client: Client,
+    partitions: Vec<PartitionId>,
+}
+
+impl Scene {
+    fn new() -> Self {
+        let mut world = World::with(1, |config| config.lanes_per_shard = 2);
+        let (client, partitions) = world.orders(2);
+        for partition in &partitions {
+            world.commit(client, *partition, &batch("job", 1));
+        }
+        Self { world, client, partitions }
+    }
+
+    fn create_topic(&mut self, name: &str, partitions: u32, policy: CleanupPolicy) {
+        let mut settings = topic_create(name, partitions).settings;
+        settings.cleanup.policy = policy;
+        self.world.create_topic_with(self.client, name, settings);
+    }
+
+    fn alter_topic(&mut self, name: &str, change: impl FnOnce(&mut TopicChanges)) {
+        let mut changes = TopicChanges::default();
+        change(&mut changes);
+        let alter = TopicAlter { name: name.into(), changes, timeout_ms: 0 };
+        assert_eq!(self.world.call(self.client, 1, &alter).kind, FrameKind::TopicAlterReply);
+    }
+
+    /// Configures the queue in both partitions. Returns their errors.
+    fn configure(&mut self, dead_letter_topic: &str, replace: bool) -> Vec<ErrorCode> {
+        let mut errors = Vec::new();
+        for &partition in &self.partitions {
+            let dead_letter_topic = dead_letter_topic.into();
+            let settings = Some(QueueSettings { dead_letter_topic, ..QueueSettings::default() });
+            let queue = "q".into();
+            let request =
+                QueueConfigure { partition, queue, settings, replace, start_at_end: false };
+            let reply = self.world.call(self.client, 1, &request);
+            errors.extend((reply.kind == FrameKind::Error).then(|| reply.error().code));
+        }
+        errors
+    }
+
+    fn reject_both_jobs(&mut self) {
+        for &partition in &self.partitions {
+            let fetch = QueueFetch { partition, queue: "q".into(), ..QueueFetch::default() };
+            let reply =
+                self.world.call(self.client, 1, &QueueFetch { records_max: 1, ..fetch.clone() });
+            let QueueFetchReply { lease, records, .. } =
+                QueueFetchReply::decode(&reply.control).unwrap();
+            let (first, action) = (records[0].offset, AckAction::Reject);
+            let acks = vec![QueueAck { lease, first, count: 1, action, ..QueueAck::default() }];
+            self.world.call(self.client, 1, &QueueFetch { acks, ..fetch });
+        }
+    }
+
+    /// Waits, then compares the number of jobs that still wait for their dead letter. The other jobs must have one.
+    fn assert_waiting(&mut self, dead_letter_topic: &str, expected: u64) {
+        self.world.pass(Nanos::from_secs(10));
+        let (mut rejecting, mut letters) = (0, 0);
+        for &partition in &self.partitions {
+            let reply =
+                self.world.call(self.client, 1, &QueueDescribe { partition, ..Default::default() });
+            rejecting += QueueDescribeReply::decode(&reply.control).unwrap().queues[0].rejecting;
+        }
+        for place in self.world.describe(self.client, dead_letter_topic).places {
+            letters += self.world.committed_end(self.client, place.partition);
+        }
+        assert_eq!((rejecting, letters), (expected, 2 - expected));
+        let status = self.world.call(self.client, 1, &Status::default());
+        let stalled = StatusReply::decode(&status.control).unwrap().total("queues_stalled");
+        assert_eq!(stalled, Some(expected));
+    }
+
+    fn partition_count(&mut self, topic: &str) -> usize {
+        self.world.describe(self.client, topic).places.len()
+    }
+}
+
+#[test]
+fn unfit_dead_letter_topic_is_refused_in_every_partition() {
+    let mut scene = Scene::new();
+    scene.create_topic("compacted.dead", 2, CleanupPolicy::Compact);
+    scene.create_topic("users", 1, CleanupPolicy::Delete);
+    for topic in ["compacted.dead", "users"] {
+        assert_eq!(scene.configure(topic, false), [ErrorCode::InvalidConfig; 2], "{topic}");
+    }
+    assert_eq!(scene.configure("orders.dead", false), []);
+    assert_eq!(scene.configure("users", true), [ErrorCode::InvalidConfig; 2]);
+    assert_eq!(scene.configure("users", false), [], "an existing queue ignores these settings");
+}
+
+#[test]
+fn rejected_jobs_wait_while_their_dead_letter_topic_is_compacted() {
+    let mut scene = Scene::new();
+    scene.create_topic("orders.dead", 1, CleanupPolicy::Delete);
+    assert_eq!(scene.configure("orders.dead", false), []);
+    scene.alter_topic("orders.dead", |changes| {
+        changes.cleanup.policy = Some(CleanupPolicy::Compact)
+    });
+    scene.reject_both_jobs();
+    scene.assert_waiting("orders.dead", 2);
+    assert_eq!(scene.partition_count("orders.dead"), 1);
+
+    scene
+        .alter_topic("orders.dead", |changes| changes.cleanup.policy = Some(CleanupPolicy::Delete));
+    scene.assert_waiting("orders.dead", 0);
+    assert_eq!(scene.partition_count("orders.dead"), 2);
+}
+
+#[test]
+fn topic_created_after_the_queue_is_not_grown_and_its_job_waits_through_a_restart() {
+    let mut scene = Scene::new();
+    assert_eq!(scene.configure("users", false), []);
+    scene.create_topic("users", 1, CleanupPolicy::Delete);
+    scene.reject_both_jobs();
+    scene.assert_waiting("users", 1);
+    assert_eq!(scene.partition_count("users"), 1);
+
+    scene.world.crash_and_restart(1);
+    scene.client = scene.world.client(0);
+    scene.alter_topic("users", |changes| changes.partitions = Some(2));
+    // A request loads the queues again. The first one may be refused meanwhile.
+    scene.configure("users", false);
+    scene.assert_waiting("users", 0);
+}
+
+#[test]
+fn missing_dead_letter_topic_of_any_name_is_created_for_all_lanes() {
+    let mut scene = Scene::new();
+    assert_eq!(scene.configure("failures", false), []);
+    scene.reject_both_jobs();
+    scene.assert_waiting("failures", 0);
+}
