@@ -298,6 +298,9 @@ impl Parts {
         // other brokers.
         if stage == StopStage::Answering && (are_logs_stopped && is_answered || is_late) {
             stage = StopStage::Disconnecting;
+            // Another shard may have forwarded these requests, and stops only when it has their replies.
+            self.groups().close_all(cx);
+            self.queues().close_all(cx);
             self.connections.close_all(cx);
         }
         let is_alone = self.connections.count() == 0 || is_late;

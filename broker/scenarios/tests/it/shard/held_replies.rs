@@ -8,6 +8,7 @@ use corelog_protocol::message::{
     CommittedOffset, GROUPS_TOPIC, GroupCommit, GroupOffsets, QueueConfigure, QueueFetch,
     QueueFetchReply, QueueSettings, QueueWatch, TopicDescribe,
 };
+use corelog_shard::event::Event;
 use corelog_sim::scene::{Client, World, batch, codes};
 
 const MOMENT: Nanos = Nanos::from_millis(10);
@@ -95,4 +96,23 @@ fn overdue_commit_fails_each_request_once_with_an_unknown_outcome() {
     world.release_disk();
     world.pass(Nanos::from_secs(1));
     assert!(world.take(client).is_empty());
+}
+
+#[test]
+fn stop_answers_waiting_watches_also_those_that_another_shard_has_forwarded() {
+    let mut world = World::new(2);
+    let (leaseholder, partition) = prepare(&mut world);
+    world.call(leaseholder, 1, &fetch(partition));
+    let workers = [world.client(0), world.client(1)];
+    for worker in workers {
+        world.ask(worker, 2, &QueueWatch { partition, queue: "q".into(), wait_ms: 5_000 });
+    }
+    for shard in 0..2 {
+        world.tell(shard, Event::Stop);
+    }
+    world.pass(Nanos::from_millis(100));
+    for worker in workers {
+        assert_eq!(codes(&world.take(worker)), [(2, ErrorCode::NotLeader)]);
+    }
+    assert!(world.nodes.iter().all(|node| node.is_stopped));
 }

@@ -190,6 +190,13 @@ impl GroupsHandler<'_> {
         self.groups.homes.values_mut().for_each(|home| home.cancel(cx, self.connections, callers));
     }
 
+    /// The shard stops: ends all homes, and fails their held replies.
+    pub fn close_all(&mut self, cx: &mut Cx<'_>) {
+        for home in std::mem::take(&mut self.groups.homes).into_values() {
+            home.close(cx, self.connections);
+        }
+    }
+
     /// At the end of a step: loads homes, appends journals, and sends the replies that are committed. Returns whether
     /// there was anything to do.
     #[inline]

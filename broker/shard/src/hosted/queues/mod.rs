@@ -314,19 +314,29 @@ impl QueuesHandler<'_> {
     /// Drops a host that is unused, or whose leadership has ended. Returns the current leadership.
     fn follow_leadership(&mut self, cx: &mut Cx<'_>, partition: PartitionId) -> Option<Leadership> {
         let leadership = Leadership::of(partition, self.partitions, self.lanes);
-        let Queues { hosted, schedule, usage } = &mut *self.queues;
-        let has_ended = hosted.get(&partition).is_some_and(|hosted| {
+        let has_ended = self.queues.hosted.get(&partition).is_some_and(|hosted| {
             Some(hosted.host.leadership()) != leadership || hosted.is_unused(cx.now.monotonic)
         });
-        if has_ended && let Some(mut ended) = hosted.remove(&partition) {
-            schedule.remove(&ended.next_run);
-            usage.update(cx, &mut ended.usage, Usage::default());
-            for active in ended.host.close(cx, self.connections).queues.into_values() {
-                for recipient in active.waiters.into_recipients() {
-                    recipient.fail(cx, self.connections);
-                }
-            }
+        if has_ended && let Some(ended) = self.queues.hosted.remove(&partition) {
+            self.close(cx, ended);
         }
         leadership
+    }
+
+    /// The shard stops: ends all hosts, and fails their waiting requests.
+    pub fn close_all(&mut self, cx: &mut Cx<'_>) {
+        while let Some((_, ended)) = self.queues.hosted.pop_first() {
+            self.close(cx, ended);
+        }
+    }
+
+    fn close(&mut self, cx: &mut Cx<'_>, mut ended: HostedPartition) {
+        self.queues.schedule.remove(&ended.next_run);
+        self.queues.usage.update(cx, &mut ended.usage, Usage::default());
+        for active in ended.host.close(cx, self.connections).queues.into_values() {
+            for recipient in active.waiters.into_recipients() {
+                recipient.fail(cx, self.connections);
+            }
+        }
     }
 }
