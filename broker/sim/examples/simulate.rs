@@ -8,9 +8,9 @@ use std::time::Instant;
 
 use clap::Parser;
 use corelog_base::planted::Bug;
+use corelog_sim::counts::Tally;
 use corelog_sim::sweep::long;
 use corelog_sim::sweep::workloads::truncation;
-use corelog_sim::tally::Tally;
 use corelog_sim::threads::share_out;
 use corelog_sim::world::month::{DAYS, Day};
 use corelog_sim::world::plan::{Plan, length_default};

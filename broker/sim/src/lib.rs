@@ -11,6 +11,7 @@
 
 pub mod check;
 pub mod cluster;
+pub mod counts;
 pub mod disk;
 pub mod lost_acks;
 pub mod queue;
@@ -18,7 +19,6 @@ pub mod scene;
 mod steps;
 pub mod stories;
 pub mod sweep;
-pub mod tally;
 pub mod threads;
 pub mod trace;
 pub mod wiretap;

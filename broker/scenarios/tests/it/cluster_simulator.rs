@@ -3,7 +3,7 @@
 //! The binary `simulate --brokers 3` runs many more seeds.
 
 use corelog_base::planted::Bug;
-use corelog_sim::tally::Tally;
+use corelog_sim::counts::Tally;
 use corelog_sim::world::plan::{Plan, length_default};
 use corelog_sim::world::run::{CLUSTER_BUGS, run_plan, run_seed, seeds_until_caught};
 

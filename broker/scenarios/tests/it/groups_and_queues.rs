@@ -2,7 +2,7 @@
 //! more starts.
 
 use corelog_base::planted::Bug;
-use corelog_sim::tally::Tally;
+use corelog_sim::counts::Tally;
 use corelog_sim::world::coverage;
 use corelog_sim::world::plan::{Plan, length_default};
 use corelog_sim::world::run::{run_plan, seeds_until_caught};

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use corelog_controller::State;
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 
+use super::corrupt::Rotten;
 use super::disks::{Disks, Id, Known, Sequence, end_of};
 use super::expired::Expired;
-use super::rotten::Rotten;
 use crate::trace::{Checked, Violation};
 
 #[derive(Clone, Copy, Debug)]

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use corelog_replica::LaneMessage;
 
+use super::corrupt::Rotten;
 use super::disks::Disks;
-use super::rotten::Rotten;
 use crate::trace::{Checked, Violation};
 
 #[derive(Debug, Default)]

@@ -2,12 +2,13 @@
 //!
 //! [`disks`] knows the durable entry of each disk at each LSN, [`commits`] the committed ones, [`epochs`] the leaders and
 //! the acknowledgments of followers, [`readers`] which followers may serve consumers, [`metadata`] the Raft group,
-//! [`rotten`] the corrupted entries, [`expired`] the entries that retention may have removed, [`medium`] the entries that a
+//! [`corrupt`] the corrupted entries, [`expired`] the entries that retention may have removed, [`medium`] the entries that a
 //! damaged disk still attests. [`history`], [`order`] and [`answers`] compare the answers to clients with the records that
 //! consumers read. Each checker counts its work: a run in which a checker saw nothing proves nothing about its invariant.
 
 pub mod answers;
 pub mod commits;
+pub mod corrupt;
 pub mod deliveries;
 pub mod disks;
 pub mod entries;
@@ -23,7 +24,6 @@ pub mod order;
 pub mod queues;
 pub mod readers;
 pub mod record;
-pub mod rotten;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,6 +34,7 @@ use corelog_protocol::entry::EntryKind;
 use corelog_protocol::ids::{Epoch, LaneId};
 use corelog_protocol::produce::ProduceAck;
 use corelog_replica::{Append, LaneMessage};
+use corrupt::Rotten;
 use disks::Disks;
 use entries::{Placed, entries};
 use epochs::EpochCheck;
@@ -42,9 +43,8 @@ use memory::MemoryCheck;
 use metadata::MetadataCheck;
 use order::OrderCheck;
 use readers::ReaderCheck;
-use rotten::Rotten;
 
-use crate::tally::Tally;
+use crate::counts::Tally;
 use crate::trace::{Checked, Violation};
 
 #[derive(Debug)]

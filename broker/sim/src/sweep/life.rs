@@ -9,7 +9,7 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use crate::disk::{Image, SimDisk, Step};
 use crate::sweep::Checked;
 use crate::sweep::cow::CowImage;
-use crate::sweep::ledger::Ledger;
+use crate::sweep::expected::Ledger;
 use crate::sweep::rig::{Rig, Seen};
 use crate::sweep::survey::{Survey, Surveyor, batch};
 

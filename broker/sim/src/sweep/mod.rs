@@ -3,7 +3,7 @@
 //!
 //! - [`crash`]: a life of a log is recorded step by step ([`life`], [`workloads`]); after each step the power fails,
 //!   with every choice of what the disk keeps; each image is recovered ([`survey`]) and compared with what
-//!   was promised by then ([`ledger`]). Recoveries are crashed in turn.
+//!   was promised by then ([`expected`]). Recoveries are crashed in turn.
 //! - [`flips`]: each bit of a data directory, one at a time.
 //! - [`images`]: any bytes at all as each part of a segment, with checksums that are right.
 //!
@@ -11,9 +11,9 @@
 
 pub mod cow;
 pub mod crash;
+pub mod expected;
 pub mod flips;
 pub mod images;
-pub mod ledger;
 pub mod life;
 pub mod long;
 pub mod rig;

@@ -1,6 +1,6 @@
 //! The result of recovering an image: everything that can be read, and whether it stays the same.
 //!
-//! A survey does not know the promises about the image; [`crate::sweep::ledger`] compares.
+//! A survey does not know the promises about the image; [`crate::sweep::expected`] compares.
 
 use std::sync::Arc;
 

@@ -7,9 +7,9 @@ use corelog_base::io::disk::{DiskError, DiskOrder};
 use corelog_base::limits::BLOCK_BYTES;
 
 use super::World;
+use super::corruption::is_data;
 use super::machine::DueCut;
 use super::plan::{CutStyle, DiskFault};
-use super::rot::is_data;
 use crate::check::entries::entries;
 use crate::check::medium::promised_ends;
 use crate::disk::{Fault, Image, SECTOR_BYTES};

@@ -15,6 +15,7 @@ mod bytes;
 mod churn;
 mod clients;
 mod consumers;
+mod corruption;
 pub mod coverage;
 mod damage;
 mod ending;
@@ -29,7 +30,6 @@ mod peers;
 pub mod plan;
 mod power;
 mod queues;
-mod rot;
 pub mod run;
 mod sectors;
 mod shards;
@@ -50,9 +50,9 @@ use plan::{Aimed, FaultKind, Plan, Theme};
 use streams::Stream;
 
 use crate::check::Checks;
+use crate::counts::Tally;
 use crate::disk::Fault;
 use crate::queue::Queue;
-use crate::tally::Tally;
 use crate::threads::caught;
 use crate::trace::{Checked, Trace, Violation};
 

@@ -8,7 +8,7 @@ use corelog_base::io::random::Random;
 use corelog_base::limits::BLOCK_BYTES;
 
 use super::World;
-use super::rot::is_data;
+use super::corruption::is_data;
 use crate::disk::InodeId;
 use crate::disk::image::Image;
 

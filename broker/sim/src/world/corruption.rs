@@ -4,7 +4,7 @@
 //! The metadata lane is spared, since its broker would take no further part, and so are the two header blocks of a segment,
 //! without which a broker does not start.
 //!
-//! [`Rotten`]: crate::check::rotten::Rotten
+//! [`Rotten`]: crate::check::corrupt::Rotten
 
 use std::ops::Range;
 
