@@ -280,7 +280,7 @@ mod tests {
         assert_eq!(silent, Err(FailedPrecondition::BrokerUnreachable { broker }));
         failover.brokers.on_contact(broker, later + Nanos::from_secs(5));
         let old = command_at(&state, &failover, &transfer_to(2), later + Nanos::from_secs(5));
-        assert_eq!(old, not_led, "its leader has told nothing for long");
+        assert_eq!(old, not_led, "its leader has reported nothing for long");
         state.apply(&Command::BrokerDrain { id: broker, is_draining: true });
         assert_eq!(
             ask(&state, &failover, &transfer_to(2)),
@@ -332,8 +332,8 @@ mod tests {
         at: Monotonic,
     ) -> Decision {
         let members = Members::of_voters(&[1, 2, 3].map(ReplicaId));
-        let heard = LiveCluster { failover, now: at, members: &members };
-        command(operation, state, Some(heard))
+        let live = LiveCluster { failover, now: at, members: &members };
+        command(operation, state, Some(live))
     }
 
     #[test]

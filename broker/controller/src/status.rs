@@ -63,10 +63,10 @@ impl ReplicationStatus {
         let (reachable, lanes) = reader.get()?;
         let loads = if tag == 3 { reader.get()? } else { Vec::new() };
         reader.finish()?;
-        let survey = Self { reachable, lanes, loads };
-        let are_sorted = survey.lanes.is_sorted_by(|one, next| one.lane < next.lane)
-            && survey.loads.is_sorted_by(|one, next| one.lane < next.lane);
-        if are_sorted { Ok((token, survey)) } else { Err(DecodeError) }
+        let status = Self { reachable, lanes, loads };
+        let are_sorted = status.lanes.is_sorted_by(|one, next| one.lane < next.lane)
+            && status.loads.is_sorted_by(|one, next| one.lane < next.lane);
+        if are_sorted { Ok((token, status)) } else { Err(DecodeError) }
     }
 }
 
@@ -109,23 +109,23 @@ mod tests {
         };
         let rates = Rates { bytes_in: 5, records_in: 6, bytes_out: 1 << 40, requests: 7 };
         let load = |id| LaneLoad { lane: LaneId(id), epoch: Epoch(3), rates };
-        let mut survey = ReplicationStatus {
+        let mut status = ReplicationStatus {
             reachable: vec![BrokerId(1), BrokerId(3)],
             lanes: vec![lane(1), lane(4)],
             loads: vec![load(4), load(5)],
         };
-        let bytes = survey.encode(7);
-        assert_eq!(ReplicationStatus::decode(&bytes), Ok((7, survey.clone())));
+        let bytes = status.encode(7);
+        assert_eq!(ReplicationStatus::decode(&bytes), Ok((7, status.clone())));
         assert_eq!(decode_request(&encode_request(9)), Ok(9));
         corelog_testkit::assert_rejects_damage(&bytes, ReplicationStatus::decode);
         corelog_testkit::assert_rejects_damage(&bytes, decode_request);
-        assert_eq!((survey.lane(LaneId(4)), survey.lane(LaneId(2))), (Some(&lane(4)), None));
-        assert_eq!((survey.rates(LaneId(4)), survey.rates(LaneId(1))), (Some(rates), None));
-        survey.lanes.reverse();
-        assert_eq!(ReplicationStatus::decode(&survey.encode(7)), Err(DecodeError));
-        survey.lanes.reverse();
-        survey.loads.reverse();
-        assert_eq!(ReplicationStatus::decode(&survey.encode(7)), Err(DecodeError));
+        assert_eq!((status.lane(LaneId(4)), status.lane(LaneId(2))), (Some(&lane(4)), None));
+        assert_eq!((status.rates(LaneId(4)), status.rates(LaneId(1))), (Some(rates), None));
+        status.lanes.reverse();
+        assert_eq!(ReplicationStatus::decode(&status.encode(7)), Err(DecodeError));
+        status.lanes.reverse();
+        status.loads.reverse();
+        assert_eq!(ReplicationStatus::decode(&status.encode(7)), Err(DecodeError));
     }
 
     #[test]
@@ -135,8 +135,8 @@ mod tests {
         writer.u32(1);
         writer.u32(3);
         writer.u32(0);
-        let survey =
+        let status =
             ReplicationStatus { reachable: vec![BrokerId(3)], ..ReplicationStatus::default() };
-        assert_eq!(ReplicationStatus::decode(&writer.finish()), Ok((7, survey)));
+        assert_eq!(ReplicationStatus::decode(&writer.finish()), Ok((7, status)));
     }
 }

@@ -21,7 +21,7 @@ pub struct View {
     /// Part of the metadata could not be read, so topics may be missing here.
     is_incomplete: bool,
     /// Other brokers have reported that this broker was removed. Its own state may not have that command yet.
-    was_told_removed: bool,
+    is_notified_of_removal: bool,
 }
 
 /// Lane, broker and shard that serve a partition.
@@ -47,12 +47,12 @@ impl View {
 
     /// The last view of a broker whose removal was reported by another broker.
     pub fn removed(me: BrokerId, state: State) -> Self {
-        Self { me, state, was_told_removed: true, ..Self::default() }
+        Self { me, state, is_notified_of_removal: true, ..Self::default() }
     }
 
     /// True if this broker was removed from the cluster. It must not serve clients any more.
     pub fn is_self_removed(&self) -> bool {
-        self.was_told_removed || self.state.is_removed(self.me)
+        self.is_notified_of_removal || self.state.is_removed(self.me)
     }
 
     /// The broker that holds this view. 0 in the empty view before the first one.

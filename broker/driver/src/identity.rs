@@ -411,7 +411,7 @@ mod tests {
         let start = |number| start_as(&paths, number);
         start(3).expect("new, and by mistake");
         start(0).expect("without its settings, by another one");
-        let mut identity = start(2).expect("nobody has heard of it");
+        let mut identity = start(2).expect("the cluster has not registered the number");
         increase_age(&paths, &mut identity, 2).expect("older");
         assert_eq!(start(2).expect("known"), identity);
         for other in [0, 1, 3] {

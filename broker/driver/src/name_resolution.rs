@@ -175,8 +175,9 @@ mod tests {
         assert_eq!(names.resolve_changed(table), [three]);
         assert_eq!(names.resolve_changed(table), []);
         let four = |_: &str| "10.0.0.4:4".parse().map_err(|_| String::new());
-        let told: Vec<_> = names.resolve_changed(four).into_iter().map(|(id, _)| id.0).collect();
-        assert_eq!(told, [1, 3, 4], "literal addresses are not resolved");
+        let reported: Vec<_> =
+            names.resolve_changed(four).into_iter().map(|(id, _)| id.0).collect();
+        assert_eq!(reported, [1, 3, 4], "literal addresses are not resolved");
         assert_eq!(
             names.resolve_changed(|_| Err("the server is down".to_owned())),
             [],

@@ -244,13 +244,13 @@ async fn linger(socket: OwnedFd) {
         return;
     }
     let mut scratch = [0; 4096];
-    let mut heard = 0;
+    let mut received = 0;
     let mut timer = glommio::timer::Timer::new(LINGER_TIME);
     poll_fn(|cx| {
-        while heard < LINGER_BYTES {
+        while received < LINGER_BYTES {
             match Pin::new(&mut stream).poll_read(cx, &mut scratch) {
                 Poll::Ready(Ok(0) | Err(_)) => return Poll::Ready(()),
-                Poll::Ready(Ok(count)) => heard += count,
+                Poll::Ready(Ok(count)) => received += count,
                 Poll::Pending => return Pin::new(&mut timer).poll(cx).map(|_| ()),
             }
         }

@@ -24,7 +24,7 @@ use corelog_protocol::preamble::PREAMBLE_BYTES;
 use corelog_protocol::produce::{Produce, ProduceAck};
 
 use crate::protocol::sample_entry;
-use crate::tape::{Script, Tape, mend_frame};
+use crate::tape::{Script, Tape, repair_frame};
 
 const ACTIONS_MAX: usize = 128;
 const FRAME_BYTES_MAX: u32 = 1 << 24;
@@ -65,7 +65,7 @@ struct Play {
     /// Connections that the engine has not closed.
     links: BTreeMap<LinkId, Far>,
     token: u64,
-    told: Vec<u64>,
+    reported: Vec<u64>,
     /// Sends do not complete.
     is_clogged: bool,
 }
@@ -84,7 +84,7 @@ impl Play {
             consumer,
             links: BTreeMap::new(),
             token: 0,
-            told: Vec::new(),
+            reported: Vec::new(),
             is_clogged: false,
         };
         play.produce(0, 4, 1);
@@ -157,7 +157,7 @@ impl Play {
         let produced = self.engine.produce(self.now, &record, self.token, &mut self.effects);
         if let Err((_, token)) = produced {
             assert!(token == self.token);
-            self.told.push(token);
+            self.reported.push(token);
         }
         self.carry_out();
     }
@@ -229,8 +229,8 @@ impl Play {
                         }
                     }
                     Effect::Close { link } => drop(self.links.remove(&link)),
-                    Effect::Delivered(delivered) => self.told.extend(delivered.tokens),
-                    Effect::Failed(failed) => self.told.extend(failed.tokens),
+                    Effect::Delivered(delivered) => self.reported.extend(delivered.tokens),
+                    Effect::Failed(failed) => self.reported.extend(failed.tokens),
                     Effect::Flushed { .. }
                     | Effect::Answered { .. }
                     | Effect::Objective(_)
@@ -264,9 +264,9 @@ impl Play {
     fn answer_with_changes(&mut self, tape: &mut Tape<'_>) {
         let Some(link) = self.link(tape) else { return };
         let Some(mut answer) = self.next_answer(link, tape.u8(), true) else { return };
-        tape.spoil(&mut answer);
+        tape.corrupt(&mut answer);
         if tape.u8() & 1 == 1 {
-            mend_frame(&mut answer);
+            repair_frame(&mut answer);
         }
         let cut = usize::from(tape.u16()).min(answer.len());
         self.received(link, &answer[..cut]);
@@ -290,7 +290,7 @@ impl Play {
         frame.extend_from_slice(control);
         frame.resize(frame.len().next_multiple_of(8), 0);
         frame.extend_from_slice(payload);
-        mend_frame(&mut frame);
+        repair_frame(&mut frame);
         self.received(link, &frame);
     }
 
@@ -299,9 +299,9 @@ impl Play {
         self.sleep(60_000);
         self.engine.close(self.now, &mut self.effects);
         self.carry_out();
-        self.told.sort_unstable();
+        self.reported.sort_unstable();
         let all: Vec<u64> = (1..=self.token).collect();
-        assert!(self.told == all, "told of {:?}, of {} sent", self.told, self.token);
+        assert!(self.reported == all, "reported {:?}, of {} sent", self.reported, self.token);
         assert!(self.engine.memory_used() == 0);
     }
 }

@@ -6,7 +6,7 @@ use corelog_controller::raft::{
     VoteKind,
 };
 
-use crate::tape::{Script, Tape, mend_body};
+use crate::tape::{Script, Tape, repair_body};
 
 /// Runs one input: the number of records on disk, each record with its length in front, and then the events of the
 /// member.
@@ -15,7 +15,7 @@ pub fn run(input: &[u8]) {
     let mut fold = LogReplay::default();
     for _ in 0..tape.u8() % 16 {
         let mut body = tape.bytes().to_vec();
-        mend_body(&mut body);
+        repair_body(&mut body);
         if let Ok(record) = Record::decode(&body) {
             assert!(record.encode() == body);
         }
@@ -38,7 +38,7 @@ pub fn run(input: &[u8]) {
             3 => group.on_durable(last),
             _ => {
                 let mut body = tape.bytes().to_vec();
-                mend_body(&mut body);
+                repair_body(&mut body);
                 if let Ok(message) = PeerMessage::decode(&body) {
                     assert!(message.encode() == body);
                     _ = group.on_message(&message);

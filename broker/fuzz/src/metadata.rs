@@ -4,7 +4,7 @@ use corelog_base::io::disk::DirectoryId;
 use corelog_controller::{BrokerRecord, Command, LaneReplica, State};
 use corelog_protocol::ids::{BrokerId, Epoch, Incarnation, LaneId, Lsn, PartitionId, Position};
 
-use crate::tape::{Script, Tape, mend_body};
+use crate::tape::{Script, Tape, repair_body};
 
 /// Runs one input: optionally an image, and then commands. Each has its length in front.
 pub fn run(input: &[u8]) {
@@ -12,14 +12,14 @@ pub fn run(input: &[u8]) {
     let mut state = State::default();
     if tape.u8() & 1 == 1 {
         let mut body = tape.bytes().to_vec();
-        mend_body(&mut body);
+        repair_body(&mut body);
         let Ok(read) = State::from_image(&body) else { return };
         check(&read);
         state = read;
     }
     while !tape.is_over() {
         let mut body = tape.bytes().to_vec();
-        mend_body(&mut body);
+        repair_body(&mut body);
         let Ok(command) = Command::decode(&body) else { continue };
         assert!(command.encode() == body);
         let before = state.version();

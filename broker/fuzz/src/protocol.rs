@@ -26,7 +26,7 @@ use corelog_protocol::produce::{Produce, ProduceAck};
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_sim::scene::produce_head;
 
-use crate::tape::{Script, Tape, mend_body, mend_frame};
+use crate::tape::{Script, Tape, repair_body, repair_frame};
 
 /// Decodes a byte stream as a broker or client does: an optional preamble, and then frames.
 pub fn frame(input: &[u8]) {
@@ -40,7 +40,7 @@ pub fn frame(input: &[u8]) {
     let mut at = 0;
     while let Some(rest) = bytes.get_mut(at..).filter(|rest| !rest.is_empty()) {
         if how & 1 == 1 {
-            mend_frame(rest);
+            repair_frame(rest);
         }
         let Ok(header) = FrameHeader::decode(rest, cap) else { return };
         assert!(u64::from(header.control_len) + u64::from(header.payload_len) <= u64::from(cap));
@@ -264,7 +264,7 @@ pub fn message_seeds() -> Vec<Vec<u8>> {
 pub fn batch(input: &[u8]) {
     let Some((step, bytes)) = input.split_first() else { return };
     let mut bytes = bytes.to_vec();
-    mend_body(&mut bytes);
+    repair_body(&mut bytes);
     let parsed = BatchView::parse(&bytes);
     let Ok(view) = BatchView::check_header(&bytes) else {
         assert!(parsed.is_err());
@@ -324,10 +324,10 @@ pub fn batch_seeds() -> Vec<Vec<u8>> {
 /// first.
 pub fn entries(input: &[u8]) {
     let mut tape = Tape::new(input);
-    let is_mended = tape.u8() & 1 == 1;
+    let is_repaired = tape.u8() & 1 == 1;
     let mut bytes = tape.rest().to_vec();
-    if is_mended {
-        mend_entries(&mut bytes);
+    if is_repaired {
+        repair_entries(&mut bytes);
     }
     let mut length = 0;
     let mut walk = Entries::new(&bytes);
@@ -346,13 +346,13 @@ pub(crate) fn declared_body_len(header: &[u8]) -> usize {
 }
 
 /// Corrects the checksums of consecutive entries, as far as their lengths are plausible.
-pub fn mend_entries(bytes: &mut [u8]) {
+pub fn repair_entries(bytes: &mut [u8]) {
     let mut rest = bytes;
     while rest.len() >= ENTRY_HEADER_BYTES {
         let body_len = declared_body_len(rest);
         let (header, behind) = rest.split_at_mut(ENTRY_HEADER_BYTES);
         if let Some(body) = behind.get_mut(..body_len) {
-            mend_body(body);
+            repair_body(body);
             if let Some(crc) = body.first_chunk::<4>() {
                 header[16..20].copy_from_slice(&u32::from_be_bytes(*crc).to_le_bytes());
             }

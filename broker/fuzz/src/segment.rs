@@ -15,7 +15,7 @@ use corelog_sim::sweep::life::Life;
 use corelog_sim::sweep::rig::small_config;
 use corelog_sim::sweep::survey::Surveyor;
 
-use crate::protocol::{declared_body_len, mend_entries};
+use crate::protocol::{declared_body_len, repair_entries};
 use crate::tape::{Script, Tape};
 
 const BLOCK: usize = 4096;
@@ -37,7 +37,7 @@ fn build() -> Result<Base, String> {
     let partitions = ids.map(|id| (id, Retention::default())).to_vec();
     let mut life = Life::begin(small_config(), partitions, 7).recovered()?;
     let mut number = 0;
-    while life.rig.heard.rolls < 2 {
+    while life.rig.reported.rolls < 2 {
         number += 1;
         life.append_patiently(ids[number % 2], 2, [60, 3_000][number % 2])?;
         if number % 5 == 0 {
@@ -56,7 +56,7 @@ fn build() -> Result<Base, String> {
 pub fn run(input: &[u8]) {
     let base = base();
     let mut tape = Tape::new(input);
-    let is_mended = tape.u8() & 1 == 1;
+    let is_repaired = tape.u8() & 1 == 1;
     let mut image = base.image.clone();
     for _ in 0..CHANGES_MAX {
         if tape.is_over() {
@@ -64,17 +64,17 @@ pub fn run(input: &[u8]) {
         }
         change(&mut image, &mut tape);
     }
-    if is_mended {
-        image.files.values_mut().for_each(|bytes| mend_segment(&mut Arc::make_mut(bytes)[..]));
+    if is_repaired {
+        image.files.values_mut().for_each(|bytes| repair_segment(&mut Arc::make_mut(bytes)[..]));
     }
     let image = CowImage::from(image);
     let mut rig = base.surveyor.boot(&image, 1);
     if let Err(violation) = rig.recover() {
         // Refusing to start is also a valid result.
-        assert!(rig.heard.failed.is_some(), "{violation}");
+        assert!(rig.reported.failed.is_some(), "{violation}");
         return;
     }
-    let checked = if is_mended {
+    let checked = if is_repaired {
         base.surveyor.look(&image, 1).map(drop)
     } else {
         base.surveyor.survey(&image, 1).map(drop)
@@ -123,14 +123,14 @@ fn overwrite(target: &mut [u8], at: usize, bytes: &[u8]) {
 }
 
 /// Corrects the checksums of headers, commits, entries and the footer.
-fn mend_segment(bytes: &mut [u8]) {
+fn repair_segment(bytes: &mut [u8]) {
     for block in 0..bytes.len() / BLOCK {
         let rest = &mut bytes[block * BLOCK..];
         if rest.starts_with(b"CRLGSEGM") {
             let crc = crc32c(&rest[..124]);
             rest[124..128].copy_from_slice(&crc.to_le_bytes());
         } else if rest.starts_with(b"CRLC") {
-            mend_commit(rest);
+            repair_commit(rest);
         }
     }
     let Some(at) = bytes.len().checked_sub(64) else { return };
@@ -150,10 +150,10 @@ fn mend_segment(bytes: &mut [u8]) {
     }
 }
 
-fn mend_commit(rest: &mut [u8]) {
+fn repair_commit(rest: &mut [u8]) {
     let length = u32::from_le_bytes([rest[32], rest[33], rest[34], rest[35]]) as usize;
     let end = length.clamp(64, rest.len());
-    mend_entries(&mut rest[64..end]);
+    repair_entries(&mut rest[64..end]);
     // The digest covers the checksums of the entry headers, in order.
     let mut digest = Crc::new();
     let mut at = 64_usize;
@@ -174,16 +174,17 @@ fn mend_commit(rest: &mut [u8]) {
 /// One change of each kind, with and without corrected checksums.
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
-    let start =
-        |mended, what: u8, file: u8, at| Script::default().numbers(&[mended, what, file]).u32(at);
+    let start = |repaired, what: u8, file: u8, at| {
+        Script::default().numbers(&[repaired, what, file]).u32(at)
+    };
     let mut seeds = Vec::new();
-    for mended in 0..2 {
-        seeds.push(start(mended, 0, 0, 8192).bytes(b"not a commit").0);
-        seeds.push(start(mended, 1, 1, 8192 + 40).numbers(&[0xff]).0);
-        seeds.push(start(mended, 2, 0, 12_288).u16(4096).0);
-        seeds.push(start(mended, 3, 0, 8192).numbers(&[1, 3]).0);
-        seeds.push(start(mended, 4, 0, 8192 + 48).u64(1 << 61).0);
-        seeds.push(start(mended, 5, 1, 20_000).0);
+    for repaired in 0..2 {
+        seeds.push(start(repaired, 0, 0, 8192).bytes(b"not a commit").0);
+        seeds.push(start(repaired, 1, 1, 8192 + 40).numbers(&[0xff]).0);
+        seeds.push(start(repaired, 2, 0, 12_288).u16(4096).0);
+        seeds.push(start(repaired, 3, 0, 8192).numbers(&[1, 3]).0);
+        seeds.push(start(repaired, 4, 0, 8192 + 48).u64(1 << 61).0);
+        seeds.push(start(repaired, 5, 1, 20_000).0);
     }
     seeds
 }

@@ -18,7 +18,7 @@ use corelog_protocol::produce::Produce;
 use corelog_shard::event::Event;
 use corelog_sim::scene::{Client, World, frame, produce_head};
 
-use crate::tape::{Script, Tape, mend_body, mend_frame};
+use crate::tape::{Script, Tape, repair_body, repair_frame};
 
 const ACTIONS_MAX: usize = 64;
 const FRAME_BYTES_MAX: usize = 16 << 10;
@@ -180,8 +180,8 @@ impl Play {
     fn ask(&mut self, tape: &mut Tape<'_>, message: &impl Message) {
         let client = self.client(tape);
         let mut frame = Encoder::new().encode(message, u64::from(tape.u8())).to_vec();
-        tape.spoil(&mut frame);
-        mend_frame(&mut frame);
+        tape.corrupt(&mut frame);
+        repair_frame(&mut frame);
         self.send(client, &frame);
     }
 
@@ -193,7 +193,7 @@ impl Play {
         frame[4] ^= version;
         frame[5] = kind;
         frame[6..8].copy_from_slice(&flags.to_le_bytes());
-        mend_frame(&mut frame);
+        repair_frame(&mut frame);
         self.send(client, &frame);
     }
 
@@ -216,14 +216,14 @@ impl Play {
             return;
         }
         let mut batch = builder.finish().to_vec();
-        tape.spoil(&mut batch);
+        tape.corrupt(&mut batch);
         if tape.u8() & 1 == 1 {
-            mend_body(&mut batch);
+            repair_body(&mut batch);
         }
         let mut frame = produce.encode_head(u64::from(tape.u8()), batch.len()).to_vec();
-        tape.spoil(&mut frame);
+        tape.corrupt(&mut frame);
         frame.extend_from_slice(&batch);
-        mend_frame(&mut frame);
+        repair_frame(&mut frame);
         self.send(client, &frame);
     }
 

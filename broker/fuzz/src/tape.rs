@@ -54,7 +54,7 @@ impl<'a> Tape<'a> {
     }
 
     /// Damages up to three positions of `bytes`, or none.
-    pub fn spoil(&mut self, bytes: &mut Vec<u8>) {
+    pub fn corrupt(&mut self, bytes: &mut Vec<u8>) {
         for _ in 0..self.u8() % 4 {
             let (at, value) = (usize::from(self.u16()), self.u8());
             if value == 0 {
@@ -99,7 +99,7 @@ impl Script {
 }
 
 /// Corrects the checksums in a frame's header, so that the code behind the checks is reached.
-pub fn mend_frame(bytes: &mut [u8]) {
+pub fn repair_frame(bytes: &mut [u8]) {
     let Some((header, rest)) = bytes.split_first_chunk_mut::<FRAME_HEADER_BYTES>() else { return };
     let control_len = u32::from_le_bytes([header[8], header[9], header[10], header[11]]);
     if let Some(control) = rest.get(..control_len as usize) {
@@ -110,7 +110,7 @@ pub fn mend_frame(bytes: &mut [u8]) {
 }
 
 /// Sets the first four bytes to the CRC32C of the remaining ones, as in a batch.
-pub fn mend_body(bytes: &mut [u8]) {
+pub fn repair_body(bytes: &mut [u8]) {
     if let Some((crc, rest)) = bytes.split_first_chunk_mut::<4>() {
         *crc = crc32c(rest).to_be_bytes();
     }

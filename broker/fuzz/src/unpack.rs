@@ -6,12 +6,12 @@ use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchView};
 use corelog_protocol::compression::Codec;
 
 use crate::protocol::sample_batch;
-use crate::tape::mend_body;
+use crate::tape::repair_body;
 
 /// Runs one input.
 pub fn run(input: &[u8]) {
     let mut batch = input.to_vec();
-    mend_body(&mut batch);
+    repair_body(&mut batch);
     match unpack_batch(&batch) {
         Ok(plain) => {
             assert!(plain.len() <= BATCH_HEADER_BYTES + UNPACKED_BYTES_MAX);

@@ -215,11 +215,11 @@ impl Damage {
                 }
             }
         }
-        if repair.tally().rewritten > 0 || repair.is_gap_filled() {
+        if repair.counts().rewritten > 0 || repair.is_gap_filled() {
             if is_gap {
                 self.gap = GapState::Repaired;
             }
-            repair.tally().report(cx.common, sequence, is_gap);
+            repair.counts().report(cx.common, sequence, is_gap);
         } else if is_gap {
             self.gap = GapState::None;
             let event = LogEvent::Unrepairable { lsn: tail.next_lsn, sequence };

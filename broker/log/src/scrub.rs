@@ -1,5 +1,5 @@
 //! The scrub reads all sealed segments slowly, again and again, and compares every entry with its checksum. Otherwise
-//! data that is never read could rot unnoticed until the other copies have rotted as well. The active segment is left
+//! data that is never read could be corrupt unnoticed until the other copies are corrupt too. The active segment is left
 //! out, unless a reader has met damage in it, since the next recovery reads it anyway.
 //!
 //! It reads as a follower would, releases the memory at once, and keeps to the configured speed. A corrupt entry is

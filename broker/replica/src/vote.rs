@@ -155,9 +155,9 @@ mod tests {
         // Starts at 2, since the very first vote lies beside a block of zeros.
         for number in 2..6 {
             for block in [0, 1] {
-                for spoilt in [0, 0x5a] {
+                for garbage in [0, 0x5a] {
                     let mut file = file(number);
-                    file[block * BLOCK_BYTES..][..512].fill(spoilt);
+                    file[block * BLOCK_BYTES..][..512].fill(garbage);
                     assert_eq!(VoteRecord::decode(LANE, LIFE, &file), None, "{number} {block}");
                 }
             }

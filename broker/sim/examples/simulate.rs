@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use clap::Parser;
 use corelog_base::planted::Bug;
-use corelog_sim::counts::Tally;
+use corelog_sim::counts::Counts;
 use corelog_sim::sweep::long;
 use corelog_sim::sweep::workloads::truncation;
 use corelog_sim::threads::share_out;
@@ -230,7 +230,7 @@ thread_local! {
 /// Results of all threads.
 #[derive(Default)]
 struct Totals {
-    tally: Tally,
+    counts: Counts,
     seeds: u64,
     events: u64,
     virtual_nanos: u64,
@@ -277,7 +277,7 @@ fn run(options: &Options, bug: Bug) -> ExitCode {
         }
         outcome.lines.iter().for_each(|line| println!("{line}"));
         let mut totals = totals.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        totals.tally.merge(&outcome.tally);
+        totals.counts.merge(&outcome.counts);
         totals.seeds += 1;
         totals.days.iter_mut().zip(&outcome.days).for_each(|(sum, day)| sum.add(day));
         totals.events += outcome.events;
@@ -300,7 +300,7 @@ fn run(options: &Options, bug: Bug) -> ExitCode {
 const COVERED_FROM: u64 = 500;
 
 fn report(options: &Options, totals: &Totals, seconds: f64) -> ExitCode {
-    for (name, count) in totals.tally.iter() {
+    for (name, count) in totals.counts.iter() {
         println!("{count:>14}  {}", name.trim_start_matches('.'));
     }
     if options.month {
@@ -360,7 +360,7 @@ fn report(options: &Options, totals: &Totals, seconds: f64) -> ExitCode {
         println!("No violation.");
     }
     if totals.seeds >= COVERED_FROM && !failed && !minimum.is_empty() {
-        for name in minimum.iter().filter(|name| totals.tally.get(name) == 0) {
+        for name in minimum.iter().filter(|name| totals.counts.get(name) == 0) {
             failed = true;
             println!("NOT COVERED: {name}");
         }
@@ -403,7 +403,7 @@ fn planted(options: &Options) -> ExitCode {
                 | Bug::DuplicateAckedEarly
                 | Bug::ResentFirstBatchAccepted
                 | Bug::PreviousSequenceIgnored => {
-                    stories::told_with(bug).err().map(|sign| (1, format!("story: {sign}")))
+                    stories::run_with(bug).err().map(|sign| (1, format!("story: {sign}")))
                 }
                 _ => seeds_until_caught(bug, options.brokers, start, bound)
                     .map(|(count, sign)| (count, sign.to_string())),

@@ -194,7 +194,7 @@ impl Cluster {
 
     /// Ends [`Self::isolate`].
     pub fn reconnect(&mut self, broker: usize) {
-        (0..self.brokers.len()).filter(|at| *at != broker).for_each(|at| self.mend(broker, at));
+        (0..self.brokers.len()).filter(|at| *at != broker).for_each(|at| self.heal(broker, at));
     }
 
     /// A counter of a shard, by its name.
@@ -213,7 +213,7 @@ impl Cluster {
     }
 
     /// Bytes pass again, also those that waited.
-    pub fn mend(&mut self, a: usize, b: usize) {
+    pub fn heal(&mut self, a: usize, b: usize) {
         self.cuts.remove(&(a.min(b), a.max(b)));
         self.run();
     }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 /// Counters by name. A name that begins with a dot is not asked for in large runs.
 #[derive(Clone, Default, Debug)]
-pub struct Tally {
-    counts: BTreeMap<&'static str, u64>,
+pub struct Counts {
+    by_name: BTreeMap<&'static str, u64>,
 }
 
-impl Tally {
+impl Counts {
     pub fn add(&mut self, name: &'static str, count: u64) {
-        *self.counts.entry(name).or_default() += count;
+        *self.by_name.entry(name).or_default() += count;
     }
 
     pub fn one(&mut self, name: &'static str) {
@@ -18,16 +18,16 @@ impl Tally {
     }
 
     pub fn get(&self, name: &str) -> u64 {
-        self.counts.get(name).copied().unwrap_or_default()
+        self.by_name.get(name).copied().unwrap_or_default()
     }
 
-    pub fn merge(&mut self, other: &Tally) {
-        for (name, count) in &other.counts {
+    pub fn merge(&mut self, other: &Counts) {
+        for (name, count) in &other.by_name {
             self.add(name, *count);
         }
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
-        self.counts.iter().map(|(name, count)| (*name, *count))
+        self.by_name.iter().map(|(name, count)| (*name, *count))
     }
 }

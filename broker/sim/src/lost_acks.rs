@@ -167,7 +167,7 @@ impl Run {
         for _ in 0..1_000_000 {
             self.carry_out()?;
             self.world.run();
-            if self.hear() {
+            if self.deliver_answers() {
                 continue;
             }
             if self.acknowledged == self.produced {
@@ -242,14 +242,14 @@ impl Run {
     }
 
     /// Delivers half of the broker's answers. Returns false if there are none.
-    fn hear(&mut self) -> bool {
-        let mut heard = false;
+    fn deliver_answers(&mut self) -> bool {
+        let mut has_answers = false;
         for (id, link) in self.links.clone() {
             let inbox = self.world.take_bytes(link.client);
             if inbox.is_empty() {
                 continue;
             }
-            heard = true;
+            has_answers = true;
             // Greetings and places are small, and must get through now and then.
             let acks = count_acks(&inbox);
             self.outcome.acks_given += acks;
@@ -260,7 +260,7 @@ impl Run {
             }
             self.event(Event::Received { link: id, bytes: &inbox });
         }
-        heard
+        has_answers
     }
 
     /// The connection ends, with all that is under way.
@@ -344,9 +344,9 @@ mod tests {
     #[test]
     fn it_sees_duplicates_and_forgotten_producers() {
         for bug in [Bug::DuplicateAppended, Bug::GapAccepted] {
-            let told = planted::with(bug, || run(7, 100_000));
+            let outcome = planted::with(bug, || run(7, 100_000));
             // Nothing here refuses a batch before one that is taken, so no gap can be accepted.
-            assert_eq!(told.is_err(), bug == Bug::DuplicateAppended, "{told:?}");
+            assert_eq!(outcome.is_err(), bug == Bug::DuplicateAppended, "{outcome:?}");
         }
     }
 }

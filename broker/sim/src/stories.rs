@@ -75,12 +75,12 @@ impl Story {
 
     fn expect_answer(&mut self, producer: Stamp, expected: Answer) -> Checked<()> {
         let answers = self.world.take(self.client);
-        let told: Vec<_> =
+        let answered: Vec<_> =
             answers.iter().map(|frame| frame.offset().map(|offset| offset.0)).collect();
-        if told == [expected] {
+        if answered == [expected] {
             return Ok(());
         }
-        Err(format!("I6: a batch of {producer:?} is answered {told:?}, not {expected:?}"))
+        Err(format!("I6: a batch of {producer:?} is answered {answered:?}, not {expected:?}"))
     }
 }
 
@@ -139,7 +139,7 @@ pub fn forgotten() -> Checked<()> {
     story.expect_again((1, 1, 1), "e", Ok(3 + OTHERS))
 }
 
-/// All that is wrong in them with a bug planted.
-pub fn told_with(bug: Bug) -> Checked<()> {
+/// Runs the stories with a planted bug, and returns what is wrong in them.
+pub fn run_with(bug: Bug) -> Checked<()> {
     planted::with(bug, || retries().and_then(|()| forgotten()))
 }

@@ -1,5 +1,5 @@
 //! Long runs on several threads: each job runs on one, and whichever is free takes the next. A panic in a job is a
-//! finding of that job, told with its text.
+//! finding of that job, reported with its text.
 
 use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -27,7 +27,7 @@ pub fn share_out(threads: usize, count: u64, job: impl Fn(u64) -> ControlFlow<()
     });
 }
 
-/// Adds up what the jobs `0..count` count. `told` hears of each: its number, its count, and the sum so far.
+/// Adds up what the jobs `0..count` count. `on_done` gets the number of each job, its count, and the sum so far.
 ///
 /// # Errors
 /// What the first job said that failed; no other is begun after it.
@@ -36,7 +36,7 @@ pub fn add_up<C: Default + Send>(
     count: u64,
     job: impl Fn(u64) -> Result<C, String> + Sync,
     add: impl Fn(&mut C, &C) + Sync,
-    told: impl Fn(u64, &C, &C) + Sync,
+    on_done: impl Fn(u64, &C, &C) + Sync,
 ) -> Result<C, String> {
     let sum = Mutex::new((C::default(), None));
     share_out(threads, count, |number| {
@@ -45,7 +45,7 @@ pub fn add_up<C: Default + Send>(
         match counted {
             Ok(counted) => {
                 add(&mut sum.0, &counted);
-                told(number, &counted, &sum.0);
+                on_done(number, &counted, &sum.0);
                 ControlFlow::Continue(())
             }
             Err(error) => {
@@ -75,22 +75,23 @@ mod tests {
 
     #[test]
     fn every_job_runs_once_and_none_after_the_first_that_fails() {
-        let told = AtomicU64::new(0);
+        let reported = AtomicU64::new(0);
         let add = |sum: &mut u64, count: &u64| *sum += count;
         let sum = add_up(3, 100, Ok, add, |number, count, _| {
             assert_eq!(number, *count);
-            told.fetch_add(1, Ordering::Relaxed);
+            reported.fetch_add(1, Ordering::Relaxed);
         });
-        assert_eq!((sum, told.into_inner()), (Ok(4950), 100));
+        assert_eq!((sum, reported.into_inner()), (Ok(4950), 100));
 
         let job = |number| if number < 10 { Ok(number) } else { Err(format!("job {number}")) };
-        let told = AtomicU64::new(0);
-        let failed = add_up(1, u64::MAX, job, add, |_, _, sum| told.store(*sum, Ordering::Relaxed));
-        assert_eq!((failed, told.into_inner()), (Err("job 10".to_owned()), 45));
+        let reported = AtomicU64::new(0);
+        let failed =
+            add_up(1, u64::MAX, job, add, |_, _, sum| reported.store(*sum, Ordering::Relaxed));
+        assert_eq!((failed, reported.into_inner()), (Err("job 10".to_owned()), 45));
     }
 
     #[test]
-    fn a_panic_is_told_with_its_text() {
+    fn a_panic_is_reported_with_its_text() {
         assert_eq!(caught(|| 7), Ok(7));
         assert_eq!(caught(|| panic!("nothing {}", "holds")), Err::<(), _>("nothing holds".into()));
         assert_eq!(caught(|| panic!("plain")), Err::<(), _>("plain".into()));

@@ -31,12 +31,12 @@ impl Operator {
 
     fn sees(&mut self, broker: &Broker, state: &str, condition: &'static str, sentence: &str) {
         println!("waiting for {condition}: {sentence}");
-        let is_told =
+        let is_reported =
             |text: &str| text.lines().any(|it| it.contains(condition) && it.contains(sentence));
-        until(|| broker.get("/healthz"), |it| it.status == 503 && is_told(&it.body));
+        until(|| broker.get("/healthz"), |it| it.status == 503 && is_reported(&it.body));
         // Some conditions last only 16 s, so the slow console comes early.
         self.reads_console(broker, sentence);
-        until(|| broker.log(), |log| log.lines().any(|it| is_told(it) && it.contains("next=")));
+        until(|| broker.log(), |log| log.lines().any(|it| is_reported(it) && it.contains("next=")));
         until(|| findings(broker, condition), |count| *count >= 1.0);
         until(|| broker.status(&[]), |it| it.starts_with(state) && it.contains(sentence));
         self.seen.push(condition);

@@ -253,12 +253,12 @@ fn consumer_iterator_waits_for_later_records() {
     let client = host.client();
     let mut consumer = client.consumer();
     consumer.assign("t", 0, Position::End);
-    let (told, tellings) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     let reader = std::thread::spawn(move || {
         for record in consumer {
             let record = record.expect("sound data");
             // A record can be sent to another thread.
-            told.send(record.clone()).expect("heard");
+            sender.send(record.clone()).expect("the test is receiving");
             if record.value() == Some(b"last") {
                 break;
             }
@@ -268,12 +268,12 @@ fn consumer_iterator_waits_for_later_records() {
     let mut sent = 0;
     // The consumer resolves `End` only when it starts to fetch. Until it receives a record, its start may lie after the
     // last sent one.
-    while tellings.recv_timeout(Duration::from_millis(20)).is_err() {
+    while receiver.recv_timeout(Duration::from_millis(20)).is_err() {
         producer.send(&Record::to("t").value("first")).expect("accepted").wait().expect("stored");
         sent += 1;
     }
     producer.send(&Record::to("t").value("last")).expect("accepted").wait().expect("stored");
-    let last = tellings.iter().last().expect("the last one");
+    let last = receiver.iter().last().expect("the last one");
     assert_eq!((last.value(), last.offset()), (Some(&b"last"[..]), Offset(sent)));
     reader.join().expect("it ends");
 }
@@ -424,7 +424,7 @@ fn fetch_ahead_stays_within_its_budget() {
 #[test]
 fn latency_objective_is_reported_as_met_or_missed() {
     let Some(host) = Host::start(1) else { return };
-    let (told, tellings) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     let send = |client: &Client| {
         let producer = client.producer();
         producer.send(&Record::to("t").value("v")).expect("accepted").wait().expect("stored");
@@ -442,12 +442,12 @@ fn latency_objective_is_reported_as_met_or_missed() {
     // A goal of one microsecond: no network meets it.
     let goal = Duration::from_micros(1);
     let builder = host.builder().objective(goal).on_objective(move |report| {
-        told.send(*report).expect("heard");
+        sender.send(*report).expect("the test is receiving");
     });
     let client = builder.connect().expect("a client");
     let report = loop {
         send(&client);
-        if let Ok(report) = tellings.try_recv() {
+        if let Ok(report) = receiver.try_recv() {
             break report;
         }
     };
@@ -469,12 +469,14 @@ fn delivery_reports_level_and_error_of_each_record() {
     let report = block_on(producer.send(&durable).expect("accepted")).expect("stored");
     assert_eq!((report.level, report.offset), (Durability::QuorumDurable, Some(Offset(1))));
     // Reports by callback, with the tag of the send.
-    let (told, tellings) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     let calling = producer.on_delivery(move |tag, outcome| {
-        told.send((tag, outcome.map(|report| report.offset).map_err(Clone::clone))).expect("heard");
+        sender
+            .send((tag, outcome.map(|report| report.offset).map_err(Clone::clone)))
+            .expect("the test is receiving");
     });
     calling.send(&durable, 77).expect("accepted");
-    assert_eq!(tellings.recv_timeout(PATIENCE), Ok((77, Ok(Some(Offset(2))))));
+    assert_eq!(receiver.recv_timeout(PATIENCE), Ok((77, Ok(Some(Offset(2))))));
     calling.flush().expect("flushed");
     // A record that can never be stored fails with a definite error that is not retryable.
     let missing = producer.send(&record.partition(9)).expect("accepted");

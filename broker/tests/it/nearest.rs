@@ -43,16 +43,16 @@ fn consume(addresses: &[SocketAddr], rack: &str, wanted: &AtomicU64) -> (Counter
     }
     let mut next: BTreeMap<u32, u64> = BTreeMap::new();
     let mut seen = BTreeSet::new();
-    let mut heard_at = Instant::now();
+    let mut received_at = Instant::now();
     while (seen.len() as u64) < wanted.load(Ordering::Relaxed) {
         assert!(
-            heard_at.elapsed() < PATIENCE,
+            received_at.elapsed() < PATIENCE,
             "{rack}: nothing comes after {} records",
             seen.len()
         );
         let polled = consumer.poll(Duration::from_millis(200)).expect("sound data");
         let Some(batch) = polled else { continue };
-        heard_at = Instant::now();
+        received_at = Instant::now();
         for record in batch.records() {
             let next = next.entry(batch.partition).or_default();
             assert_eq!(record.offset.0, *next, "{rack}: partition {}", batch.partition);

@@ -147,9 +147,9 @@ fn transfers_and_drains_lose_no_records_and_cause_no_errors() {
                 let others = lane.replicas.iter().map(|replica| replica.broker);
                 let to = others.rev().find(|id| lane.leader != Some(*id)).expect("three replicas");
                 let status = carry_out(client, &Operation::Transfer { lane: lane.lane, to });
-                let told = status.lane(lane.lane).expect("it is there");
-                assert_eq!((told.leader, told.preferred()), (Some(to), Some(to)));
-                assert!(told.epoch > lane.epoch && told.is_serving);
+                let reported = status.lane(lane.lane).expect("it is there");
+                assert_eq!((reported.leader, reported.preferred()), (Some(to), Some(to)));
+                assert!(reported.epoch > lane.epoch && reported.is_serving);
             }
         }
         for broker in (1..=3).map(BrokerId) {
@@ -191,10 +191,10 @@ fn reassignment_loses_no_records_and_causes_no_errors() {
             replicas[leaves.expect("a follower")] = joins;
             let operation = Operation::Replace { lane: lane.lane, replicas: replicas.clone() };
             let status = carry_out(client, &operation);
-            let told = status.lane(lane.lane).expect("it is there");
-            let now: Vec<_> = told.replicas.iter().map(|it| it.broker).collect();
-            assert_eq!((now, &told.before[..]), (replicas, &[][..]));
-            assert!(told.replicas.iter().all(|it| it.is_caught_up), "{told:?}");
+            let reported = status.lane(lane.lane).expect("it is there");
+            let now: Vec<_> = reported.replicas.iter().map(|it| it.broker).collect();
+            assert_eq!((now, &reported.before[..]), (replicas, &[][..]));
+            assert!(reported.replicas.iter().all(|it| it.is_caught_up), "{reported:?}");
             changed.push((lane.lane, joins));
         }
         // The new replicas become leaders, and one broker restarts: the copied records must be complete.
@@ -226,8 +226,8 @@ fn carry_out_plan(
     plan: impl Fn(&ClusterStatusReply) -> Result<Vec<Operation>, NoPlan>,
 ) -> ClusterStatusReply {
     let (started, mut steps) = (Instant::now(), 0);
-    let told = |now: &PlanProgress<'_>| steps = now.steps.len().max(steps);
-    let status = client.admin().carry_out_plan(plan, PATIENCE, told);
+    let on_progress = |now: &PlanProgress<'_>| steps = now.steps.len().max(steps);
+    let status = client.admin().carry_out_plan(plan, PATIENCE, on_progress);
     println!("{what}: {steps} steps in {:?}", started.elapsed());
     status.expect("it is done")
 }
@@ -316,9 +316,9 @@ fn balancing_separates_two_busy_lanes_of_one_leader() {
     // Waits until the measured load is high enough for a balance.
     eventually(|| {
         let status = client.admin().cluster().map_err(|error| format!("{error:?}"))?;
-        let told = loads(&status);
-        let is_busy = told.iter().all(|load| load.is_some_and(|load| load > 128 << 10));
-        if is_busy { Ok(()) } else { Err(format!("{told:?}")) }
+        let reported = loads(&status);
+        let is_busy = reported.iter().all(|load| load.is_some_and(|load| load > 128 << 10));
+        if is_busy { Ok(()) } else { Err(format!("{reported:?}")) }
     });
     let status = carry_out_plan(&client, "balance", plan_balance);
     println!("{:?}", loads(&status));

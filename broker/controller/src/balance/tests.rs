@@ -242,7 +242,7 @@ fn no_transfer_while_the_cluster_is_changing_or_loads_are_unknown() {
     let progress = LaneProgress { lane, epoch, end, followers: Vec::new() };
     town.failover.on_report(BrokerId(3), LaneReport::Progress(progress), town.now);
     assert_eq!(town.balancer.check(town.now, &town.state, &town.failover), None);
-    assert_eq!((town.look(), town.look()), (None, Some((2, 2))), "it is told again");
+    assert_eq!((town.look(), town.look()), (None, Some((2, 2))), "the transfer is requested again");
 }
 
 #[test]

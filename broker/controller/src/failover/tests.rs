@@ -427,9 +427,9 @@ fn reassignment_is_cancelled_if_the_new_replica_is_unreachable_or_the_leader_dra
         cluster
     };
     let moving = |cluster: &Cluster| cluster.state.lane(lane).unwrap().transfer;
-    let pass = |cluster: &mut Cluster, heard: &[u32], times: std::ops::Range<u64>| {
+    let pass = |cluster: &mut Cluster, reachable: &[u32], times: std::ops::Range<u64>| {
         for at in times.step_by(400) {
-            cluster.hear(heard, at);
+            cluster.hear(reachable, at);
             (1..=3).for_each(|lane| cluster.serve(lane, at));
             cluster.run(at);
         }
@@ -577,8 +577,8 @@ fn load_of_a_lane_is_kept_until_its_next_leader_has_measured() {
     // No leader has reported that it serves.
     assert_eq!(cluster.failover.replication_status(&cluster.state, ms(30)).loads, []);
     cluster.serve(2, 40);
-    let survey = cluster.failover.replication_status(&cluster.state, ms(40));
-    assert_eq!(survey.rates(lane), Some(load(1, 500).rates));
+    let status = cluster.failover.replication_status(&cluster.state, ms(40));
+    assert_eq!(status.rates(lane), Some(load(1, 500).rates));
     cluster.report(2, LaneReport::Load(load(2, 700)), 50);
     // A late report from the previous epoch is ignored.
     cluster.report(2, LaneReport::Load(load(1, 900)), 60);

@@ -176,10 +176,10 @@ fn earlier_answers_stay_valid_after_corruption() {
 fn answers_during_a_repair_do_not_lower_the_readable_end() {
     let lane = lane(&[2, 1, 3]);
     let whole = at(2, 9);
-    let mending = |has| FenceAnswer { is_repairing: true, ..answer(has, whole) };
+    let repairing = |has| FenceAnswer { is_repairing: true, ..answer(has, whole) };
     let mut fence = fence(&[(2, at(2, 6), at(2, 6))]);
-    fence.on_answer(BrokerId(1), &mending(at(2, 3)), START);
-    fence.on_answer(BrokerId(3), &mending(at(2, 4)), START);
+    fence.on_answer(BrokerId(1), &repairing(at(2, 3)), START);
+    fence.on_answer(BrokerId(3), &repairing(at(2, 4)), START);
     assert_eq!(named(&fence, &lane), None, "what they have is not known yet");
     fence.on_answer(BrokerId(1), &answer(whole, whole), START);
     fence.on_answer(BrokerId(3), &answer(whole, whole), START);

@@ -80,7 +80,7 @@ fn registered_broker_becomes_learner_and_is_promoted_when_caught_up_and_needed()
     let all = members(&[1, 2, 3], &[4, 5]);
     assert_eq!(next(&five, &all, &[], &[]), change(&[add(4), add(5)]));
     assert_eq!(next(&five, &all, &[], &[5]), None, "it lacks something");
-    assert_eq!(next(&five, &all, &[4], &[]), None, "nothing is heard of it");
+    assert_eq!(next(&five, &all, &[4], &[]), None, "the broker is unreachable");
     assert_eq!(next(&five, &members(&[1, 2, 3, 4, 5], &[]), &[3, 4], &[]), None);
     // A cluster that grows from one broker.
     let two = state(2, &[]);
@@ -223,7 +223,7 @@ fn random_steps_reach_the_wanted_voters_and_keep_a_reachable_majority() {
                 silent.retain(|id| removed.contains(id));
             }
             let is_alive = |id: &ReplicaId| !silent.contains(&(id.0 as u32));
-            let heard = |members: &Members| {
+            let has_reachable_quorum = |members: &Members| {
                 2 * members.voters.iter().filter(|id| is_alive(id)).count() > members.voters.len()
             };
             // A reachable voter leads. A removed one leads only if there is no other.
@@ -232,7 +232,7 @@ fn random_steps_reach_the_wanted_voters_and_keep_a_reachable_majority() {
             else {
                 continue;
             };
-            if !heard(&now) {
+            if !has_reachable_quorum(&now) {
                 continue;
             }
             let facts = Facts {
@@ -260,7 +260,10 @@ fn random_steps_reach_the_wanted_voters_and_keep_a_reachable_majority() {
             then.voters.sort_unstable();
             then.learners.sort_unstable();
             assert!(then.is_valid(), "round {round}: {now:?} → {then:?}");
-            assert!(heard(&then), "round {round}: {now:?} → {then:?}, silent {silent:?}");
+            assert!(
+                has_reachable_quorum(&then),
+                "round {round}: {now:?} → {then:?}, silent {silent:?}"
+            );
             now = then;
         }
         let stay = count as usize - removed.len();

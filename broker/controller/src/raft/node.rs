@@ -411,8 +411,8 @@ impl RaftNode {
     /// Handles a message of another member. A refused message changes nothing. After `Refused::LostLog` all messages
     /// are refused.
     pub fn on_message(&mut self, message: &PeerMessage) -> Result<(), Refused> {
-        if let Some(amnesia) = self.lost_log {
-            return Err(amnesia);
+        if let Some(lost_log) = self.lost_log {
+            return Err(lost_log);
         }
         self.flush_proposals();
         let state = LocalState {

@@ -32,7 +32,7 @@ use super::format::COMMITS_START;
 use super::pace::Priority;
 use super::partitions::Partitions;
 use super::read::{ReadContext, Reads};
-use super::repair::Tally;
+use super::repair::RepairCounts;
 use super::retention::Retainer;
 use super::segment::{CleaningState, IndexLocation, SealedSegment};
 use super::segments::Segments;
@@ -284,7 +284,7 @@ impl Cleaner {
         };
         if let Some(at) = cx.segments.sealed.iter().position(is_target) {
             self.rewrite.insert(Box::new(Rewrite::new(cx, at..at + 1))).repair =
-                Some(Tally::default());
+                Some(RepairCounts::default());
         } else if cx.io.now.monotonic >= since + REPAIR_WAIT {
             cx.damage.give_up_rewrite(cx.common, cx.segments);
         }
@@ -357,10 +357,10 @@ impl Cleaner {
         cx.common.counters.cleanings += 1;
         cx.common.counters.bytes_reclaimed += old_bytes.saturating_sub(new.file_bytes);
         cx.common.counters.records_compacted += rewrite.records_compacted();
-        if let Some(tally) = rewrite.repair {
+        if let Some(counts) = rewrite.repair {
             // A copy from another replica may have brought superseded records back.
             cx.compactor.start_over(cx.reads);
-            tally.report(cx.common, new.sequence, false);
+            counts.report(cx.common, new.sequence, false);
         }
         cx.segments.sealed.insert(indexes.start, new);
     }

@@ -25,7 +25,7 @@ use crate::format::footer::{self, SegmentIndex};
 use crate::format::segment_header::SegmentHeader;
 use crate::format::{COMMITS_START, is_possible, name};
 use crate::pace::{Pace, Priority};
-use crate::repair::Tally;
+use crate::repair::RepairCounts;
 use crate::segment::{ActiveSegment, IndexLocation, SealedSegment, committed_states};
 use crate::{LaneRead, LogEvent, LogFailure, ReadId};
 
@@ -43,7 +43,7 @@ pub struct Rewrite {
     /// The new segment, once its footer is laid out.
     sealed: Option<SealedSegment>,
     /// Set if the rewrite is a repair: it takes unreadable entries from other replicas.
-    pub repair: Option<Tally>,
+    pub repair: Option<RepairCounts>,
     pub pace: Pace,
 }
 
@@ -230,7 +230,7 @@ impl Rewrite {
 
     fn finish_output(&mut self, cx: &mut CleanContext<'_, '_>) -> SegmentIndex {
         let mut index = self.output.finish(cx.io.memory, self.run.lsns.end);
-        // A lane with one copy must not reuse offsets if later checkpoints rot. A replica's log may be truncated here,
+        // A lane with one copy must not reuse offsets if later checkpoints are lost. A replica's log may be truncated here,
         // so it must not know later offsets.
         if !cx.common.config.replicated {
             index.states = committed_states(cx.partitions);
@@ -319,7 +319,7 @@ impl Rewrite {
     /// Takes another replica's version of the missing entry: the original, a compacted one, a gap, or the mark of a lost
     /// one. Epoch and LSN identify it (I7). False if it is another entry.
     pub fn fill_missing(&mut self, epochs: &Epochs, entry: &[u8]) -> bool {
-        let (Wait::Entry(lsn), Some(tally), Ok(header)) =
+        let (Wait::Entry(lsn), Some(counts), Ok(header)) =
             (self.wait, &mut self.repair, EntryHeader::decode(entry))
         else {
             return false;
@@ -331,8 +331,8 @@ impl Rewrite {
             && epochs.of(lsn) == Some(header.epoch)
             && is_possible(&header);
         match header.check_body(body) {
-            Ok(()) if is_same => tally.filled += 1,
-            Err(_) if is_same && header.is_lost(body) => tally.marked_lost += 1,
+            Ok(()) if is_same => counts.filled += 1,
+            Err(_) if is_same && header.is_lost(body) => counts.marked_lost += 1,
             _ => return false,
         }
         self.source.add_copy(lsn, entry.to_vec());

@@ -1,4 +1,4 @@
-//! Corrects a single wrong bit in a header. Bits often rot one at a time, and a lost header costs more than its own
+//! Corrects a single wrong bit in a header. Bits often flip one at a time, and a lost header costs more than its own
 //! bytes: the length up to the next entry, or the offsets that the entry had.
 //!
 //! The CRC32C of 60 bytes has a Hamming distance of 6, so no two valid headers are two bits apart, and a corrected

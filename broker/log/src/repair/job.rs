@@ -56,7 +56,7 @@ impl Repair {
                 cx.common.order(cx.io, Purpose::Repair, DiskOrder::Flush { file });
             }
             Stage::Flushing => {
-                self.tally.rewritten += 1;
+                self.counts.rewritten += 1;
                 self.walk_on(cx);
             }
             Stage::Waiting | Stage::Over(_) => unreachable!("no order is in flight then"),
@@ -134,7 +134,7 @@ impl Repair {
         match rebuild.advance(source, &mut target[..self.new_bytes as usize]) {
             // Some entries are already repaired, and another replica may need them. So a dormant log is opened again
             // before the repair continues.
-            Next::EntryMissing { .. } if self.target.is_gap && self.tally.rewritten > 0 => {
+            Next::EntryMissing { .. } if self.target.is_gap && self.counts.rewritten > 0 => {
                 self.stage = Stage::Over(Outcome::Partial);
             }
             Next::EntryMissing { lsn, header } => {
@@ -175,7 +175,7 @@ impl Repair {
         let Some(rebuild) = &mut self.rebuild else { return false };
         let is_filled = rebuild.fill_missing(known.as_ref(), &source[entry.range()], target);
         if is_filled {
-            self.tally.filled += 1;
+            self.counts.filled += 1;
             self.rebuild_commit(cx);
         }
         is_filled
@@ -191,7 +191,7 @@ impl Repair {
         let header = self.missing_entry.and_then(|(_, known)| known).or(header);
         let is_marked = header.is_some_and(|header| self.write_mark(cx.io.memory, &header));
         if is_marked {
-            self.tally.marked_lost += 1;
+            self.counts.marked_lost += 1;
             self.rebuild_commit(cx);
         } else {
             self.give_up();

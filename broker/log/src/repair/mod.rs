@@ -104,7 +104,7 @@ pub enum Outcome {
 
 /// Numbers for the report to the shard.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Tally {
+pub struct RepairCounts {
     /// Entries that came from other replicas.
     pub filled: u64,
     /// Entries that are lost on all replicas.
@@ -113,7 +113,7 @@ pub struct Tally {
     pub rewritten: u64,
 }
 
-impl Tally {
+impl RepairCounts {
     /// Counts the entries, and tells the shard that the segment is repaired.
     pub fn report(self, common: &mut Common, sequence: u64, needs_reopen: bool) {
         let Self { filled, marked_lost, .. } = self;
@@ -143,7 +143,7 @@ pub struct Repair {
     /// Memory for the rebuilt commit.
     new: Option<Slot>,
     new_bytes: u64,
-    tally: Tally,
+    counts: RepairCounts,
 }
 
 impl Repair {
@@ -162,7 +162,7 @@ impl Repair {
             is_abandoned: false,
             new: None,
             new_bytes: 0,
-            tally: Tally::default(),
+            counts: RepairCounts::default(),
         }
     }
 
@@ -170,8 +170,8 @@ impl Repair {
         &self.target
     }
 
-    pub fn tally(&self) -> Tally {
-        self.tally
+    pub fn counts(&self) -> RepairCounts {
+        self.counts
     }
 
     /// How the repair has ended, if it has.

@@ -248,7 +248,10 @@ fn disk_reads_above_the_memory_limit_are_refused_until_one_ends() {
     }
     assert_eq!(rig.memory.used_bytes(), held);
     rig.run();
-    assert!(rig.events.iter().any(|event| matches!(event, LogEvent::ReadRoom)), "they are told");
+    assert!(
+        rig.events.iter().any(|event| matches!(event, LogEvent::ReadRoom)),
+        "readers are notified"
+    );
     assert!(matches!(ask(&mut rig, 12), Read::Waiting(_)));
     rig.run();
     rig.drop_events();

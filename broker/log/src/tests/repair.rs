@@ -25,7 +25,7 @@ fn place_of(rig: &Rig, tag: u32, size: usize) -> (String, usize) {
 }
 
 /// Corrupts these bytes of a file.
-fn spoil(rig: &mut Rig, name: &str, range: std::ops::Range<usize>) {
+fn corrupt(rig: &mut Rig, name: &str, range: std::ops::Range<usize>) {
     for at in range {
         rig.disk.flip(name, at);
     }
@@ -61,7 +61,7 @@ fn corrupt_body_is_restored_byte_for_byte() {
         let (mut leader, mut rig) = followed(size);
         let whole = rig.disk.clone();
         let (name, at) = place_of(&rig, 7, size);
-        spoil(&mut rig, &name, at + 100..at + 110);
+        corrupt(&mut rig, &name, at + 100..at + 110);
         scrub(&mut rig);
         assert_eq!((rig.log.readable_end(), rig.log.is_repairing()), (position(1, 8), true));
         assert_eq!(repair_from(&mut rig, &mut leader), [8]);
@@ -84,7 +84,7 @@ fn destroyed_block_is_restored_with_all_its_entries() {
             let (name, at) = place_of(&rig, tag, size);
             // The block with the segment's own checkpoint is left intact.
             let block = (at / 4096 * 4096).max(8192 + 4096);
-            spoil(&mut rig, &name, block..block + 4096);
+            corrupt(&mut rig, &name, block..block + 4096);
             scrub(&mut rig);
             let filled = repair_from(&mut rig, &mut leader);
             assert!(!filled.is_empty(), "{size} {tag}");
@@ -110,7 +110,7 @@ fn several_destroyed_blocks_in_a_row_are_restored() {
         let (mut leader, mut rig) = followed(size);
         let (name, at) = place_of(&rig, 5, size);
         let block = at / 4096 * 4096;
-        spoil(&mut rig, &name, block..block + 5 * 4096);
+        corrupt(&mut rig, &name, block..block + 5 * 4096);
         scrub(&mut rig);
         assert!(repair_from(&mut rig, &mut leader).len() > 2);
         assert!(is_repair_done(&rig) && !rig.log.is_damaged());
@@ -133,7 +133,7 @@ fn dormant_log_repairs_durable_entries_and_finds_them_after_reopening() {
             let (name, at) = place_of(&rig, 59, size);
             rig.pass(100);
             rig.stop();
-            spoil(&mut rig, &name, at + bytes.start..at + bytes.end);
+            corrupt(&mut rig, &name, at + bytes.start..at + bytes.end);
             let mut rig = dormant(rig.disk.after_power_cut(|_, _| false));
             let (has, bad_end) = (rig.log.readable_end(), rig.log.unreadable_end());
             assert!(
@@ -156,7 +156,7 @@ fn entry_lost_on_all_replicas_costs_only_its_own_offsets() {
     for size in SIZES {
         let (mut leader, mut rig) = followed(size);
         let (name, at) = place_of(&rig, 7, size);
-        spoil(&mut rig, &name, at + 100..at + 110);
+        corrupt(&mut rig, &name, at + 100..at + 110);
         scrub(&mut rig);
         assert_eq!(rig.log.missing_entry().map(|(lsn, _)| lsn), Some(Lsn(8)));
         assert!(rig.call(|log, io| log.mark_lost(io, None)), "its header is there");
@@ -194,7 +194,7 @@ fn entry_lost_on_all_replicas_costs_only_its_own_offsets() {
 fn wrong_entry_is_rejected_by_a_repair() {
     let (mut leader, mut rig) = followed(500);
     let (name, at) = place_of(&rig, 7, 500);
-    spoil(&mut rig, &name, at..at + 100);
+    corrupt(&mut rig, &name, at..at + 100);
     scrub(&mut rig);
     let (_, right) = leader.copies(Lsn(8), 1).unwrap();
     let header = EntryHeader::decode(&right).unwrap();
@@ -220,7 +220,7 @@ fn power_cut_during_a_repair_loses_nothing() {
             let (name, at) = place_of(&rig, 59, size);
             rig.pass(100);
             rig.stop();
-            spoil(&mut rig, &name, at + 70..at + 80);
+            corrupt(&mut rig, &name, at + 70..at + 80);
             let mut rig = dormant(rig.disk.after_power_cut(|_, _| false));
             let lsn = rig.log.missing_entry().unwrap().0;
             let (_, entry) = leader.copies(lsn, 1).unwrap();
@@ -260,7 +260,7 @@ fn entry_that_may_be_uncommitted_is_given_up_and_stays_in_the_acked_bound() {
     let (name, at) = place_of(&rig, 59, 500);
     rig.pass(100);
     rig.stop();
-    spoil(&mut rig, &name, at + 70..at + 80);
+    corrupt(&mut rig, &name, at + 70..at + 80);
     let mut rig = dormant(rig.disk.after_power_cut(|_, _| false));
     assert!(rig.log.is_repairing());
     rig.call(|log, io| log.give_up_missing(io));
@@ -279,7 +279,7 @@ fn replica_waiting_for_one_entry_can_supply_its_neighbors() {
     rig.pass(100);
     rig.stop();
     for (name, at) in &places[..2] {
-        spoil(&mut rig, name, at + 70..at + 80);
+        corrupt(&mut rig, name, at + 70..at + 80);
     }
     let mut rig = dormant(rig.disk.after_power_cut(|_, _| false));
     let left =
@@ -299,7 +299,7 @@ fn entries_behind_a_damaged_header_can_be_read_for_other_replicas() {
     for size in SIZES {
         let (mut leader, mut rig) = followed(size);
         let (name, at) = place_of(&rig, 7, size);
-        spoil(&mut rig, &name, at..at + 40);
+        corrupt(&mut rig, &name, at..at + 40);
         for lsn in 9..60 {
             let right = leader.copies(Lsn(lsn), 1).unwrap().1;
             assert!(rig.entry(Lsn(lsn)).is_ok_and(|entry| entry == right), "{size}: {lsn}");
@@ -325,7 +325,7 @@ fn commit_cut_by_a_truncation_is_repaired_up_to_the_cut() {
     rig.log.set_committed(Lsn(1 << 40));
     for tag in [25, 35] {
         let (name, at) = place_of(&rig, tag, 500);
-        spoil(&mut rig, &name, at + 100..at + 110);
+        corrupt(&mut rig, &name, at + 100..at + 110);
     }
     scrub(&mut rig);
     assert_eq!(repair_from(&mut rig, &mut leader), [26]);
@@ -347,8 +347,8 @@ fn repair_does_not_move_intact_entries() {
     let firsts: Vec<_> = before.iter().filter(begins).collect();
     let mut neighbours = firsts.windows(2).skip(2).filter(|two| two[0].0 == two[1].0);
     let [first, second] = neighbours.next().unwrap() else { unreachable!() };
-    spoil(&mut rig, &first.0, first.1 - 64..first.1 + 64);
-    spoil(&mut rig, &second.0, second.1 - 64..second.1);
+    corrupt(&mut rig, &first.0, first.1 - 64..first.1 + 64);
+    corrupt(&mut rig, &second.0, second.1 - 64..second.1);
     scrub(&mut rig);
     assert_eq!(repair_from(&mut rig, &mut leader).len(), 1);
     assert!(is_repair_done(&rig) && !rig.log.is_damaged());
@@ -363,7 +363,7 @@ fn waiting_repair_yields_to_damage_in_an_older_segment() {
     let (mut leader, mut rig) = followed(6_000);
     for tag in [50, 7] {
         let (name, at) = place_of(&rig, tag, 6_000);
-        spoil(&mut rig, &name, at + 100..at + 110);
+        corrupt(&mut rig, &name, at + 100..at + 110);
         scrub(&mut rig);
     }
     assert_eq!(repair_from(&mut rig, &mut leader), [8, 51]);

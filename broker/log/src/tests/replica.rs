@@ -313,10 +313,11 @@ fn truncation_is_atomic_across_a_crash() {
                     rig.complete(|_| true);
                 }
             }
-            let is_told = rig.events.iter().any(|event| matches!(event, LogEvent::Recovered(_)));
+            let is_reported =
+                rig.events.iter().any(|event| matches!(event, LogEvent::Recovered(_)));
             let mut rig = dormant(rig.disk.after_power_cut(|_, _| keep));
             let found = (rig.log.accepted(), rig.log.readable_end());
-            assert!(found == after || found == before && !is_told, "{crash_at}: {found:?}");
+            assert!(found == after || found == before && !is_reported, "{crash_at}: {found:?}");
             assert_eq!(rig.log.acked_bound(), found.1);
             untouched += u64::from(found == before);
             truncated += u64::from(found == after);

@@ -28,7 +28,7 @@ pub fn followed_with(size: usize, scrub_bytes_per_second: u64) -> (Rig, Rig) {
 }
 
 /// Corrupts the batch with this tag.
-fn rot(rig: &mut Rig, tag: u32) {
+fn corrupt(rig: &mut Rig, tag: u32) {
     let (name, at) = rig.disk.locate(&body(tag, 3_000));
     rig.disk.flip(&name, at + 500);
 }
@@ -56,8 +56,8 @@ fn scrub_keeps_its_speed_limit_and_reports_no_intact_entry() {
 #[test]
 fn corrupt_entries_found_by_the_scrub_are_reported_and_replaced() {
     let (mut leader, mut rig) = followed_with(3_000, 1 << 20);
-    rot(&mut rig, 5);
-    rot(&mut rig, 25);
+    corrupt(&mut rig, 5);
+    corrupt(&mut rig, 25);
     rig.pass_times(20, 60_000);
     assert!(rig.log.counters().scrub_corrupt_entries >= 2);
     assert_eq!(damaged(&rig).last(), Some(&Lsn(6)), "the lowest");
@@ -92,7 +92,7 @@ fn scrub_finds_a_corrupt_header_of_the_last_entry_in_a_segment() {
 fn damage_met_by_a_reader_is_located_while_the_scrub_is_off() {
     let (mut leader, mut rig) = followed_with(3_000, 0);
     rig.log.set_committed(Lsn(1 << 40));
-    rot(&mut rig, 7);
+    corrupt(&mut rig, 7);
     rig.pass(120_000);
     assert_eq!(damaged(&rig), []);
     let read = rig.read(P, 7, 1_000);
@@ -114,7 +114,7 @@ fn damage_met_by_a_reader_is_located_in_the_active_segment() {
     assert!(lsn < rig.log.next_lsn(), "it has something");
     // The first entry of the log is an epoch start, not a batch.
     let tag = lsn.0 - 1;
-    rot(&mut rig, tag as u32);
+    corrupt(&mut rig, tag as u32);
     let read = rig.read(P, tag, 1_000);
     assert!(matches!(read, Err(Read::Corrupt { .. })), "{read:?}");
     rig.pass(1);

@@ -110,12 +110,13 @@ fn crash_during_a_rebuild_leaves_the_old_log_an_empty_one_or_the_new_one() {
                     rig.complete(|_| true);
                 }
             }
-            let is_told = rig.events.iter().any(|event| matches!(event, LogEvent::Recovered(_)));
+            let is_reported =
+                rig.events.iter().any(|event| matches!(event, LogEvent::Recovered(_)));
             let mut rig = dormant(rig.disk.after_power_cut(|_, _| keep));
             let found = (rig.log.readable_end(), rig.log.unreadable_end());
             let at = match found {
-                (has, None) if has == old && !is_told => 0,
-                (has, Some(end)) if has == empty && end == base.first() && !is_told => 1,
+                (has, None) if has == old && !is_reported => 0,
+                (has, Some(end)) if has == empty && end == base.first() && !is_reported => 1,
                 (has, None) if has == new => 2,
                 other => panic!("{crash_at}: {other:?}"),
             };

@@ -393,7 +393,7 @@ fn append_refused_as_busy_on_a_full_disk_is_then_refused_as_full() {
             rig.events.clear();
             if rig.append(P, &body(tag, 3_000)) == Err(AppendError::Full) {
                 is_met = true;
-                // After `Full`, the caller is only told when there is space again.
+                // After `Full`, the caller is only notified when there is space again.
                 rig.pass(60_000);
                 assert_eq!(rooms(&rig), 0);
                 rig.disk.free_bytes = 1 << 30;
@@ -478,7 +478,7 @@ fn roll_waits_for_zeros_in_flight() {
 
 /// Appends a log start while the last commits are in flight, and seals its segment before it is durable. Returns false
 /// if that did not happen with `fill` commits in front of it.
-fn log_start_told_before_a_roll(fill: u32) -> bool {
+fn log_start_reported_before_a_roll(fill: u32) -> bool {
     let config = LogConfig { gather_bytes: 1, ..config() };
     let mut rig = Rig::started(config.clone(), Disk::new());
     rig.log.open_partition(P, Retention { bytes: Some(20 << 10), ..Retention::default() });
@@ -487,8 +487,8 @@ fn log_start_told_before_a_roll(fill: u32) -> bool {
     let (rolls, next) = (rig.log.counters().rolls, rig.log.next_lsn());
     rig.now.monotonic = rig.now.monotonic + Nanos::from_secs(2);
     rig.call(|log, io| log.on_wake(io));
-    let told_at = rig.log.next_lsn();
-    if told_at == next {
+    let reported_at = rig.log.next_lsn();
+    if reported_at == next {
         return false;
     }
     let mut tag = fill;
@@ -496,7 +496,7 @@ fn log_start_told_before_a_roll(fill: u32) -> bool {
         rig.call(|log, io| log.on_turn(io));
         tag += 1;
     }
-    let was_sealed = rig.log.counters().rolls > rolls && rig.log.durable_end() < told_at;
+    let was_sealed = rig.log.counters().rolls > rolls && rig.log.durable_end() < reported_at;
     rig.run();
     rig.pass(2_000);
     let bounds = rig.log.partition(P).unwrap();
@@ -511,7 +511,7 @@ fn log_start_told_before_a_roll(fill: u32) -> bool {
 
 #[test]
 fn log_start_appended_before_a_roll_survives_a_restart() {
-    let sealed = (24..60).filter(|fill| log_start_told_before_a_roll(*fill)).count();
+    let sealed = (24..60).filter(|fill| log_start_reported_before_a_roll(*fill)).count();
     assert!(sealed > 0, "no log start was in a segment that was sealed over it");
 }
 

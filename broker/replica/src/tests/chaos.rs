@@ -1,4 +1,4 @@
-//! Random runs of three replicas: crashes, torn writes, one rotten entry and late messages, from many seeds. Then all
+//! Random runs of three replicas: crashes, torn writes, one corrupt entry and late messages, from many seeds. Then all
 //! faults end, and the lane must commit entries again.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -20,7 +20,7 @@ fn act(world: &mut World) {
         0..=1 if is_up => {
             world.crash(id);
             if world.random.chance(1, 6) {
-                world.rot(id);
+                world.corrupt(id);
             }
         }
         2 if world.random.chance(1, 4) => {
@@ -135,9 +135,9 @@ fn random_faults_lose_no_committed_entry_and_lane_recovers() {
         sum.epochs += totals.epochs;
         sum.crashes += totals.crashes;
         sum.reopened += totals.reopened;
-        sum.rotten += totals.rotten;
+        sum.corrupted += totals.corrupted;
     }
-    assert!(sum.committed > 4 * SEEDS && sum.epochs > 2 * SEEDS && sum.rotten > SEEDS / 20);
+    assert!(sum.committed > 4 * SEEDS && sum.epochs > 2 * SEEDS && sum.corrupted > SEEDS / 20);
     assert!(sum.crashes > 5 * SEEDS && sum.reopened > 3 * SEEDS);
 }
 

@@ -21,12 +21,12 @@ enum State {
     /// Damaged by a crash before its flush: it was never durable.
     Torn,
     /// Unreadable, but was durable.
-    Rotten,
+    Corrupt,
 }
 
 impl State {
     fn is_bad(self) -> bool {
-        matches!(self, State::Torn | State::Rotten)
+        matches!(self, State::Torn | State::Corrupt)
     }
 }
 
@@ -136,9 +136,9 @@ impl Disk {
     }
 
     /// Makes a durable entry unreadable. The next recovery notices. False if there is no durable entry at this LSN.
-    pub fn rot(&mut self, lsn: Lsn) -> bool {
+    pub fn corrupt(&mut self, lsn: Lsn) -> bool {
         match self.slots.get_mut(lsn.0 as usize) {
-            Some((_, state)) if *state == State::Durable => *state = State::Rotten,
+            Some((_, state)) if *state == State::Durable => *state = State::Corrupt,
             _ => return false,
         }
         self.index();

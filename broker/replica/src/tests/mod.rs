@@ -1,4 +1,4 @@
-//! Tests of three replicas without a broker: disks tear and rot, the network loses, duplicates and reorders messages,
+//! Tests of three replicas without a broker: disks tear and flip bits, the network loses, duplicates and reorders messages,
 //! and the controller may act on any answer that it ever got.
 
 mod chaos;

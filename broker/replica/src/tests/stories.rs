@@ -80,8 +80,8 @@ fn older_entry_on_a_quorum() {
 fn entry_of_older_epoch_on_a_quorum_is_not_committed() {
     older_entry_on_a_quorum();
     let bug = Bug::OlderEpochCommitted;
-    let told = || catch_unwind(AssertUnwindSafe(older_entry_on_a_quorum));
-    assert!(planted::with(bug, told).is_err(), "{bug:?} is not noticed");
+    let run = || catch_unwind(AssertUnwindSafe(older_entry_on_a_quorum));
+    assert!(planted::with(bug, run).is_err(), "{bug:?} is not noticed");
 }
 
 /// An unreadable entry of the follower could not be repaired, so it truncates there and fetches the entries again.

@@ -34,7 +34,7 @@ pub struct Totals {
     pub epochs: u64,
     pub crashes: u64,
     pub reopened: u64,
-    pub rotten: u64,
+    pub corrupted: u64,
     pub cut_entries: u64,
 }
 
@@ -411,14 +411,14 @@ impl World {
 
     /// Makes one durable entry unreadable, at most once in a run: the protocol tolerates damage to a minority of the
     /// copies.
-    pub fn rot(&mut self, id: BrokerId) {
+    pub fn corrupt(&mut self, id: BrokerId) {
         let count = self.nodes[&id].disk.readable_end().end.0;
-        if count == 0 || self.totals.rotten > 0 {
+        if count == 0 || self.totals.corrupted > 0 {
             return;
         }
         let lsn = Lsn(self.random.below(count));
-        if self.node(id).disk.rot(lsn) {
-            self.totals.rotten += 1;
+        if self.node(id).disk.corrupt(lsn) {
+            self.totals.corrupted += 1;
         }
     }
 }

@@ -3,7 +3,7 @@
 //! The binary `simulate --brokers 3` runs many more seeds.
 
 use corelog_base::planted::Bug;
-use corelog_sim::counts::Tally;
+use corelog_sim::counts::Counts;
 use corelog_sim::world::plan::{Plan, length_default};
 use corelog_sim::world::run::{CLUSTER_BUGS, run_plan, run_seed, seeds_until_caught};
 
@@ -12,13 +12,13 @@ const FIRST: u64 = 7_000_000;
 
 #[test]
 fn clusters_without_faults_elect_leaders_and_serve() {
-    let mut tally = Tally::default();
+    let mut counts = Counts::default();
     for brokers in [3, 5] {
         let outcome =
             run_plan(Plan::calm(FIRST, brokers, length_default(brokers)), Bug::None, false);
         assert_eq!(outcome.violation, None);
-        assert_eq!(outcome.tally.get("checked I5 failures never seen"), 0, "nothing fails");
-        tally.merge(&outcome.tally);
+        assert_eq!(outcome.counts.get("checked I5 failures never seen"), 0, "nothing fails");
+        counts.merge(&outcome.counts);
     }
     for name in [
         "acked records",
@@ -29,7 +29,7 @@ fn clusters_without_faults_elect_leaders_and_serve() {
         "checked I7 acknowledged entries",
         "checked I7 entries on disks at the end",
     ] {
-        assert!(tally.get(name) > 100, "{name}: {}", tally.get(name));
+        assert!(counts.get(name) > 100, "{name}: {}", counts.get(name));
     }
 }
 
@@ -48,8 +48,8 @@ fn twelve_seeds_violate_no_invariant() {
         let brokers = if seed.is_multiple_of(4) { 5 } else { 3 };
         let outcome = run_seed(seed, brokers, Bug::None, false);
         assert_eq!(outcome.violation, None, "seed {seed}, {brokers} brokers");
-        assert_eq!(outcome.tally.get("checked I14 progress"), 1);
-        assert!(outcome.tally.get("checked I2 acks against the disks") > 0, "seed {seed}");
+        assert_eq!(outcome.counts.get("checked I14 progress"), 1);
+        assert!(outcome.counts.get("checked I2 acks against the disks") > 0, "seed {seed}");
     }
 }
 
@@ -60,8 +60,8 @@ fn corruption_loses_only_records_without_an_intact_replica() {
         println!("seed {seed}");
         let outcome = run_plan(Plan::decay(seed, 3, length_default(3)), Bug::None, false);
         assert_eq!(outcome.violation, None, "seed {seed}");
-        damaged += outcome.tally.get("bytes spoilt on a disk");
-        lost += outcome.tally.get("records damaged, with a typed error");
+        damaged += outcome.counts.get("bytes spoilt on a disk");
+        lost += outcome.counts.get("records damaged, with a typed error");
     }
     assert!(damaged > 8 && lost > 0, "{damaged} bytes damaged, {lost} records lost");
 }

@@ -2,7 +2,7 @@
 //! more starts.
 
 use corelog_base::planted::Bug;
-use corelog_sim::counts::Tally;
+use corelog_sim::counts::Counts;
 use corelog_sim::world::coverage;
 use corelog_sim::world::plan::{Plan, length_default};
 use corelog_sim::world::run::{run_plan, seeds_until_caught};
@@ -24,14 +24,14 @@ fn metadata_request_damaged_in_transit_fails_no_record() {
 }
 
 fn run_seeds(extend: fn(Plan) -> Plan, covered: &[&str]) {
-    let mut tally = Tally::default();
+    let mut counts = Counts::default();
     for (seed, brokers) in (7_000_000..7_000_012).zip([1, 3].into_iter().cycle()) {
         let plan = extend(Plan::draw(seed, brokers, length_default(brokers)));
         let outcome = run_plan(plan, Bug::None, false);
         assert_eq!(outcome.violation, None, "seed {seed}, {brokers} brokers");
-        tally.merge(&outcome.tally);
+        counts.merge(&outcome.counts);
     }
-    covered.iter().for_each(|name| assert!(tally.get(name) > 0, "{name}"));
+    covered.iter().for_each(|name| assert!(counts.get(name) > 0, "{name}"));
 }
 
 #[test]

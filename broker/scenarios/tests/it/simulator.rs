@@ -31,8 +31,8 @@ fn thirty_seeds_violate_no_invariant() {
         println!("seed {seed}");
         let outcome = run_seed(seed, 1, Bug::None, false);
         assert_eq!(outcome.violation, None, "seed {seed}");
-        assert!(outcome.tally.get("checked I2 acks against the disks") > 0, "seed {seed}");
-        assert!(outcome.tally.get("checked I1 records read back") > 0, "seed {seed}");
+        assert!(outcome.counts.get("checked I2 acks against the disks") > 0, "seed {seed}");
+        assert!(outcome.counts.get("checked I1 records read back") > 0, "seed {seed}");
     }
 }
 
@@ -45,8 +45,8 @@ fn producers_pause_less_than_three_seconds_after_silent_deaths_and_new_addresses
             let plan = Plan::silence(seed, brokers, length_default(3));
             let outcome = corelog_sim::world::World::new(plan, false).run();
             assert_eq!(outcome.violation, None, "seed {seed}, {brokers} brokers");
-            paused += outcome.tally.get("checked pauses after a silent death");
-            moves += outcome.tally.get("fault new address");
+            paused += outcome.counts.get("checked pauses after a silent death");
+            moves += outcome.counts.get("fault new address");
         }
         assert!(paused > 0 && moves > 0, "{paused} records paused, {moves} moves");
     }
@@ -80,7 +80,7 @@ macro_rules! caught {
 
 #[test]
 fn deduplication_bugs_are_caught_by_a_scenario() {
-    stories::told_with(Bug::None).expect("nothing is wrong without a bug");
+    stories::run_with(Bug::None).expect("nothing is wrong without a bug");
     for bug in [
         Bug::DuplicateAppended,
         Bug::ProducersForgotten,
@@ -90,7 +90,7 @@ fn deduplication_bugs_are_caught_by_a_scenario() {
         Bug::ResentFirstBatchAccepted,
         Bug::PreviousSequenceIgnored,
     ] {
-        let sign = stories::told_with(bug).expect_err("the story notices");
+        let sign = stories::run_with(bug).expect_err("the story notices");
         println!("{bug:?}: {sign}");
     }
 }

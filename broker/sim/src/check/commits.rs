@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use corelog_controller::State;
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 
-use super::corrupt::Rotten;
+use super::corrupt::CorruptEntries;
 use super::disks::{Disks, Id, Known, Sequence, end_of};
 use super::expired::Expired;
 use crate::trace::{Checked, Violation};
@@ -221,7 +221,7 @@ impl Commits {
         &self,
         broker: usize,
         disks: &Disks,
-        rotten: &Rotten,
+        corrupt: &CorruptEntries,
     ) -> Option<(u32, u64)> {
         let lanes = self.lanes.iter();
         let mut missing = lanes.filter_map(|(lane, known)| {
@@ -229,7 +229,7 @@ impl Commits {
                 |lsn: &usize| disks.at(broker, *lane, *lsn as u64) != Some(known.log[*lsn].id);
             // Replicas lack a tail, so that a look from the end is short.
             let left = (0..known.log.len()).rev();
-            let left = left.filter(|lsn| !rotten.is_forsaken(*lane, *lsn as u64));
+            let left = left.filter(|lsn| !corrupt.is_marked_lost(*lane, *lsn as u64));
             let first = left.take_while(lacks).last()?;
             Some((*lane, first as u64))
         });
@@ -310,9 +310,9 @@ mod tests {
         }
         commits.claim(1, 1, &disks, "a").unwrap();
         write(&mut disks, &mut commits, 2, 1, 0).unwrap();
-        let rotten = Rotten::default();
-        assert_eq!(commits.first_missing(2, &disks, &rotten), Some((1, 0)));
-        assert_eq!(commits.first_missing(1, &disks, &rotten), None);
+        let corrupt = CorruptEntries::default();
+        assert_eq!(commits.first_missing(2, &disks, &corrupt), Some((1, 0)));
+        assert_eq!(commits.first_missing(1, &disks, &corrupt), None);
     }
 
     #[test]
@@ -333,7 +333,11 @@ mod tests {
         disks.on_power_cut(1, &Expired::default(), [&both[..]].into_iter()).unwrap();
         assert_eq!(epoch(&disks, 1), Some(3));
         disks.on_power_cut(1, &Expired::default(), [&new[..]].into_iter()).unwrap();
-        assert_eq!(epoch(&disks, 1), Some(3), "it has rotted, and what it replaced is not back");
+        assert_eq!(
+            epoch(&disks, 1),
+            Some(3),
+            "the entry is corrupt, and the replaced one is not back"
+        );
     }
 
     /// A commit's nonce.
@@ -369,14 +373,14 @@ mod tests {
             write(&mut disks, &mut commits, broker, 1, lsn).unwrap();
         }
         commits.claim(1, 3, &disks, "a").unwrap();
-        let mut rotten = Rotten::default();
+        let mut corrupt = CorruptEntries::default();
         let place = PartitionRef { topic: 0, partition: 0 };
-        rotten.forsake(&disks.known(1, 1, 2).unwrap().header, place);
-        assert_eq!(commits.first_missing(2, &disks, &rotten), Some((1, 0)));
+        corrupt.mark_lost(&disks.known(1, 1, 2).unwrap().header, place);
+        assert_eq!(commits.first_missing(2, &disks, &corrupt), Some((1, 0)));
         write(&mut disks, &mut commits, 2, 1, 0).unwrap();
-        assert_eq!(commits.first_missing(2, &disks, &rotten), Some((1, 1)));
+        assert_eq!(commits.first_missing(2, &disks, &corrupt), Some((1, 1)));
         write(&mut disks, &mut commits, 2, 1, 1).unwrap();
-        assert_eq!(commits.first_missing(2, &disks, &rotten), None);
+        assert_eq!(commits.first_missing(2, &disks, &corrupt), None);
 
         let disk = |lsns: &[u64]| {
             let files = lsns.iter().map(|lsn| {
@@ -385,7 +389,7 @@ mod tests {
             Image { files: files.collect(), ..Image::default() }
         };
         let settled = [(1, 3)].into();
-        let checks = Checks { disks, commits, rotten, ..Checks::new(3, 3) };
+        let checks = Checks { disks, commits, corrupt, ..Checks::new(3, 3) };
         let compare = |images: &[Image]| compare(images, &checks, &settled, 3);
         assert_eq!(compare(&[disk(&[0, 1]), disk(&[0, 1]), disk(&[0, 1])]), Ok(6));
         assert!(compare(&[disk(&[0, 1, 2]), disk(&[0, 1, 2]), disk(&[0, 2])]).is_err());

@@ -14,63 +14,64 @@ use crate::check::history::PartitionRef;
 use crate::trace::{Checked, Violation};
 
 #[derive(Debug, Default)]
-pub struct Rotten {
+pub struct CorruptEntries {
     /// The only disk on which an entry is corrupted, by lane and LSN.
     apart: BTreeMap<(u32, u64), usize>,
-    forsaken: BTreeMap<(u32, u64), Id>,
+    marked_lost: BTreeMap<(u32, u64), Id>,
     /// The offsets of lost entries.
     offsets: BTreeMap<PartitionRef, BTreeSet<u64>>,
     /// Ranges that were refused, and rightly so.
     pub refused: u64,
 }
 
-impl Rotten {
-    /// Whether this entry has a sound copy elsewhere once it has rotted on this disk.
-    pub fn may_rot(&self, broker: usize, header: &EntryHeader) -> bool {
+impl CorruptEntries {
+    /// Whether this entry has a sound copy elsewhere once it is corrupted on this disk.
+    pub fn may_corrupt(&self, broker: usize, header: &EntryHeader) -> bool {
         let key = key_of(header);
         let other = self.apart.get(&key).is_some_and(|disk| *disk != broker);
-        !other && !self.forsaken.contains_key(&key)
+        !other && !self.marked_lost.contains_key(&key)
     }
 
     /// Whether the entry has never been corrupted: two changes of one byte may cancel out.
     pub fn is_untouched(&self, header: &EntryHeader) -> bool {
         let key = key_of(header);
-        !self.apart.contains_key(&key) && !self.forsaken.contains_key(&key)
+        !self.apart.contains_key(&key) && !self.marked_lost.contains_key(&key)
     }
 
-    pub fn on_rot(&mut self, broker: usize, header: &EntryHeader) {
-        assert!(self.may_rot(broker, header));
+    pub fn on_corrupted(&mut self, broker: usize, header: &EntryHeader) {
+        assert!(self.may_corrupt(broker, header));
         self.apart.insert(key_of(header), broker);
     }
 
-    /// Every copy of this batch has rotted.
-    pub fn forsake(&mut self, header: &EntryHeader, place: PartitionRef) {
+    /// Marks a batch as lost: every copy of it is corrupt.
+    pub fn mark_lost(&mut self, header: &EntryHeader, place: PartitionRef) {
         assert!(self.is_untouched(header));
-        self.forsaken.insert(key_of(header), id_of(header));
+        self.marked_lost.insert(key_of(header), id_of(header));
         let first = header.base_offset.0;
         let offsets = first..first + u64::from(header.offsets);
         self.offsets.entry(place).or_default().extend(offsets);
     }
 
-    pub fn is_forsaken(&self, lane: u32, lsn: u64) -> bool {
-        self.forsaken.contains_key(&(lane, lsn))
+    pub fn is_marked_lost(&self, lane: u32, lsn: u64) -> bool {
+        self.marked_lost.contains_key(&(lane, lsn))
     }
 
-    /// Whether this is what replicas store for a forsaken entry: its own header, and a body that says that it is lost.
+    /// Whether this is what replicas store for a lost entry: its own header, and a body that says that it is lost.
     pub fn is_lost(&self, header: &EntryHeader, body: &[u8]) -> bool {
-        self.forsaken.get(&key_of(header)) == Some(&id_of(header)) && header.is_lost(body)
+        self.marked_lost.get(&key_of(header)) == Some(&id_of(header)) && header.is_lost(body)
     }
 
     /// I10: a reader at `next` is told that these offsets cannot be read any more. Every one of them must be lost.
     pub fn on_refused(&mut self, place: PartitionRef, next: u64, refused: Range<u64>) -> Checked {
-        let forsaken = self.offsets.get(&place);
-        let is_forsaken = |offset| forsaken.is_some_and(|forsaken| forsaken.contains(&offset));
+        let marked_lost = self.offsets.get(&place);
+        let is_marked_lost =
+            |offset| marked_lost.is_some_and(|marked_lost| marked_lost.contains(&offset));
         // The next one first: a range may be as long as a number.
-        if refused.contains(&next) && refused.clone().all(is_forsaken) {
+        if refused.contains(&next) && refused.clone().all(is_marked_lost) {
             self.refused += 1;
             return Ok(());
         }
-        let sound = refused.clone().find(|offset| !is_forsaken(*offset));
+        let sound = refused.clone().find(|offset| !is_marked_lost(*offset));
         let text = format!(
             "{place:?} refuses {refused:?} at {next} as corrupt; sound copies were left of {sound:?}"
         );
@@ -108,47 +109,50 @@ mod tests {
 
     #[test]
     fn only_offsets_lost_on_all_disks_may_be_refused() {
-        let mut rotten = Rotten::default();
-        rotten.forsake(&batch(5, 10, 3), PLACE);
-        rotten.forsake(&batch(6, 13, 2), PLACE);
-        rotten.on_rot(0, &batch(7, 15, 1));
+        let mut corrupt = CorruptEntries::default();
+        corrupt.mark_lost(&batch(5, 10, 3), PLACE);
+        corrupt.mark_lost(&batch(6, 13, 2), PLACE);
+        corrupt.on_corrupted(0, &batch(7, 15, 1));
         for (next, refused) in [(10, 10..13), (12, 10..13), (10, 10..15), (14, 14..15)] {
-            rotten.on_refused(PLACE, next, refused).unwrap();
+            corrupt.on_refused(PLACE, next, refused).unwrap();
         }
-        assert_eq!(rotten.refused, 4);
+        assert_eq!(corrupt.refused, 4);
         for (next, refused) in [(10, 9..13), (10, 10..16), (15, 15..16), (9, 10..13), (13, 10..13)]
         {
-            assert!(rotten.on_refused(PLACE, next, refused.clone()).is_err(), "{next} {refused:?}");
+            assert!(
+                corrupt.on_refused(PLACE, next, refused.clone()).is_err(),
+                "{next} {refused:?}"
+            );
         }
-        assert!(rotten.on_refused(PLACE, 10, 10..10).is_err(), "nobody gets on");
+        assert!(corrupt.on_refused(PLACE, 10, 10..10).is_err(), "nobody gets on");
         let other = PartitionRef { partition: 1, ..PLACE };
-        assert!(rotten.on_refused(other, 10, 10..13).is_err());
-        assert_eq!(rotten.refused, 4);
+        assert!(corrupt.on_refused(other, 10, 10..13).is_err());
+        assert_eq!(corrupt.refused, 4);
     }
 
     #[test]
     fn entry_is_corrupted_on_one_disk_or_on_all() {
-        let mut rotten = Rotten::default();
+        let mut corrupt = CorruptEntries::default();
         let (apart, lost) = (batch(5, 10, 1), batch(6, 11, 1));
-        rotten.on_rot(1, &apart);
-        rotten.forsake(&lost, PLACE);
-        assert!(rotten.may_rot(1, &apart) && !rotten.may_rot(0, &apart));
-        assert!(!rotten.may_rot(0, &lost) && !rotten.may_rot(1, &lost));
-        assert!(!rotten.is_untouched(&apart) && !rotten.is_untouched(&lost));
-        assert!(rotten.is_untouched(&batch(7, 12, 1)));
+        corrupt.on_corrupted(1, &apart);
+        corrupt.mark_lost(&lost, PLACE);
+        assert!(corrupt.may_corrupt(1, &apart) && !corrupt.may_corrupt(0, &apart));
+        assert!(!corrupt.may_corrupt(0, &lost) && !corrupt.may_corrupt(1, &lost));
+        assert!(!corrupt.is_untouched(&apart) && !corrupt.is_untouched(&lost));
+        assert!(corrupt.is_untouched(&batch(7, 12, 1)));
     }
 
     #[test]
     fn a_lost_body_stands_behind_the_header_that_was_there() {
-        let mut rotten = Rotten::default();
+        let mut corrupt = CorruptEntries::default();
         let header = batch(5, 10, 1);
         let mut body = vec![0; header.body_len as usize];
         assert!(header.write_lost_body(&mut body));
-        assert!(!rotten.is_lost(&header, &body), "it has sound copies");
-        rotten.forsake(&header, PLACE);
-        assert!(rotten.is_lost(&header, &body));
-        assert!(!rotten.is_lost(&batch(5, 10, 2), &body), "another entry in its place");
+        assert!(!corrupt.is_lost(&header, &body), "it has sound copies");
+        corrupt.mark_lost(&header, PLACE);
+        assert!(corrupt.is_lost(&header, &body));
+        assert!(!corrupt.is_lost(&batch(5, 10, 2), &body), "another entry in its place");
         body[9] ^= 1;
-        assert!(!rotten.is_lost(&header, &body), "it has rotted again");
+        assert!(!corrupt.is_lost(&header, &body), "the entry is corrupted again");
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use corelog_replica::LaneMessage;
 
-use super::corrupt::Rotten;
+use super::corrupt::CorruptEntries;
 use super::disks::Disks;
 use crate::trace::{Checked, Violation};
 
@@ -15,7 +15,7 @@ pub struct EpochCheck {
     leaders: BTreeMap<(u32, u64), (usize, u64)>,
     /// End of the compared entries, by follower, its life, lane and epoch.
     acked: BTreeMap<(usize, u64, u32, u64), u64>,
-    /// By follower and lane: where its log begins, if it was told to begin anew since its leader's did not reach back.
+    /// By follower and lane: where its log begins, if it was rebuilt from a snapshot.
     begun: BTreeMap<(usize, u32), u64>,
     pub acks_looked: u64,
 }
@@ -31,7 +31,7 @@ impl EpochCheck {
         to: usize,
         (lane, epoch): (u32, u64),
         message: &LaneMessage,
-        disks: (&Disks, &Rotten),
+        disks: (&Disks, &CorruptEntries),
     ) -> Checked {
         match message {
             LaneMessage::LeaderAnnounce { .. } | LaneMessage::Append(_) => {
@@ -65,13 +65,13 @@ impl EpochCheck {
         to: usize,
         (lane, epoch): (u32, u64),
         durable: u64,
-        (disks, rotten): (&Disks, &Rotten),
+        (disks, corrupt): (&Disks, &CorruptEntries),
     ) -> Checked {
         let compared = self.acked.entry((from.0, from.1, lane, epoch)).or_default();
         let begun = self.begun.get(&(from.0, lane)).copied().unwrap_or_default();
         for lsn in begun.max(*compared)..durable {
             // The follower may have got the entry from its leader as lost.
-            if rotten.is_forsaken(lane, lsn) {
+            if corrupt.is_marked_lost(lane, lsn) {
                 continue;
             }
             self.acks_looked += 1;

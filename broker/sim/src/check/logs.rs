@@ -57,7 +57,7 @@ fn entries_of_commit(bytes: &[u8]) -> Vec<(EntryHeader, &[u8])> {
 /// The first entry with too few copies.
 pub fn compare(
     images: &[Image],
-    Checks { commits, rotten, disks, .. }: &Checks,
+    Checks { commits, corrupt, disks, .. }: &Checks,
     settled: &BTreeMap<u32, usize>,
     replicas: usize,
 ) -> Result<u64, Violation> {
@@ -66,7 +66,9 @@ pub fn compare(
     for (lane, log) in commits.lanes() {
         let settled = settled.get(&lane).copied().unwrap_or(0);
 
-        for (lsn, id) in log.enumerate().filter(|(lsn, _)| !rotten.is_forsaken(lane, *lsn as u64)) {
+        for (lsn, id) in
+            log.enumerate().filter(|(lsn, _)| !corrupt.is_marked_lost(lane, *lsn as u64))
+        {
             let known = disks.known(lane, id.epoch, lsn as u64);
             if known.is_some_and(|known| commits.expired.may_be_gone(&known.header)) {
                 continue;

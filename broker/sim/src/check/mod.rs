@@ -34,7 +34,7 @@ use corelog_protocol::entry::EntryKind;
 use corelog_protocol::ids::{Epoch, LaneId};
 use corelog_protocol::produce::ProduceAck;
 use corelog_replica::{Append, LaneMessage};
-use corrupt::Rotten;
+use corrupt::CorruptEntries;
 use disks::Disks;
 use entries::{Placed, entries};
 use epochs::EpochCheck;
@@ -44,7 +44,7 @@ use metadata::MetadataCheck;
 use order::OrderCheck;
 use readers::ReaderCheck;
 
-use crate::counts::Tally;
+use crate::counts::Counts;
 use crate::trace::{Checked, Violation};
 
 #[derive(Debug)]
@@ -59,7 +59,7 @@ pub struct Checks {
     pub epochs: EpochCheck,
     pub metadata: MetadataCheck,
     pub readers: ReaderCheck,
-    pub rotten: Rotten,
+    pub corrupt: CorruptEntries,
 
     acks: u64,
     served: u64,
@@ -79,7 +79,7 @@ impl Checks {
             epochs: EpochCheck::default(),
             metadata: MetadataCheck::default(),
             readers: ReaderCheck::default(),
-            rotten: Rotten::default(),
+            corrupt: CorruptEntries::default(),
 
             acks: 0,
             served: 0,
@@ -123,12 +123,12 @@ impl Checks {
         broker: usize,
         request: &Request,
         ack: &ProduceAck,
-        tally: &mut Tally,
+        counts: &mut Counts,
     ) -> Checked {
         let Request::Produce { partition, durability, body_crc, record_count } = *request else {
             return Err(Violation::new("I12", format!("{ack:?} answers {request:?}")));
         };
-        tally.add(level_name(ack.level), u64::from(record_count));
+        counts.add(level_name(ack.level), u64::from(record_count));
         let faithful = ack.partition == partition && ack.record_count == record_count;
         if !faithful || durability == Durability::None {
             return Err(Violation::new("I12", format!("{ack:?} does not answer {request:?}")));
@@ -223,7 +223,7 @@ impl Checks {
                 if header.is_local() {
                     continue;
                 }
-                let is_own = header.check_body(body).is_ok() || self.rotten.is_lost(&header, body);
+                let is_own = header.check_body(body).is_ok() || self.corrupt.is_lost(&header, body);
                 let sound = is_own && header.lane == lane;
                 if !sound || !header.lsns().contains(&next) || header.epoch > epoch {
                     let text = format!(
@@ -251,35 +251,35 @@ impl Checks {
             self.disks.note(&header, body, &self.commits.expired)?;
         }
         self.readers.on_message(from.0, (lane.0, epoch.0), message);
-        self.epochs.on_message(from, to, (lane.0, epoch.0), message, (&self.disks, &self.rotten))
+        self.epochs.on_message(from, to, (lane.0, epoch.0), message, (&self.disks, &self.corrupt))
     }
 
     /// How much each checker looked at.
-    pub fn count(&self, tally: &mut Tally) {
-        tally.add("checked pauses after a silent death", self.deliveries.paused);
-        tally.add("checked I1 records read back", self.history.read_back);
-        tally.add("checked I1 committed entries", self.commits.looked);
-        tally.add("checked I1 gaps", self.disks.gaps_looked);
-        tally.add("compacted batches served", self.compacted_served);
-        tally.add("checked I2 acks against the disks", self.acks);
-        tally.add("checked I3 entries served", self.served);
-        tally.add("fetches served by followers", self.readers.by_followers);
-        tally.add("checked I4 records in order", self.order.looked);
-        tally.add("checked I5 failures never seen", self.history.failures);
-        tally.add("checked I6 batches with sequences", self.commits.sequences_looked);
-        tally.add("checked I7 acknowledged entries", self.epochs.acks_looked);
-        tally.add("checked I7 epochs led", self.epochs.led());
-        tally.add("checked I7 entries compared", self.disks.compared);
-        tally.add("checked I12 requests answered", self.answers.looked);
-        tally.add("checked I12 steps within memory", self.memory.looked);
-        tally.add("records voided by the medium", self.history.voided);
-        tally.add("checked I14 new replicas", self.commits.replicas_looked);
-        tally.add("commits written again in their place", self.disks.written_again);
-        tally.add("ranges refused for rot on all disks", self.rotten.refused);
-        tally.add("records damaged, with a typed error", self.history.lost_to_damage);
-        tally.add("checked metadata versions", self.metadata.versions_looked);
-        tally.add("leader changes", self.epochs.led());
-        tally.add("metadata terms led", self.metadata.terms());
+    pub fn count(&self, counts: &mut Counts) {
+        counts.add("checked pauses after a silent death", self.deliveries.paused);
+        counts.add("checked I1 records read back", self.history.read_back);
+        counts.add("checked I1 committed entries", self.commits.looked);
+        counts.add("checked I1 gaps", self.disks.gaps_looked);
+        counts.add("compacted batches served", self.compacted_served);
+        counts.add("checked I2 acks against the disks", self.acks);
+        counts.add("checked I3 entries served", self.served);
+        counts.add("fetches served by followers", self.readers.by_followers);
+        counts.add("checked I4 records in order", self.order.looked);
+        counts.add("checked I5 failures never seen", self.history.failures);
+        counts.add("checked I6 batches with sequences", self.commits.sequences_looked);
+        counts.add("checked I7 acknowledged entries", self.epochs.acks_looked);
+        counts.add("checked I7 epochs led", self.epochs.led());
+        counts.add("checked I7 entries compared", self.disks.compared);
+        counts.add("checked I12 requests answered", self.answers.looked);
+        counts.add("checked I12 steps within memory", self.memory.looked);
+        counts.add("records voided by the medium", self.history.voided);
+        counts.add("checked I14 new replicas", self.commits.replicas_looked);
+        counts.add("commits written again in their place", self.disks.written_again);
+        counts.add("ranges refused for rot on all disks", self.corrupt.refused);
+        counts.add("records damaged, with a typed error", self.history.lost_to_damage);
+        counts.add("checked metadata versions", self.metadata.versions_looked);
+        counts.add("leader changes", self.epochs.led());
+        counts.add("metadata terms led", self.metadata.terms());
     }
 }
 

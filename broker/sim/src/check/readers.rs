@@ -10,7 +10,7 @@ use crate::trace::{Checked, Violation};
 
 #[derive(Debug, Default)]
 pub struct ReaderCheck {
-    /// By broker and lane: the greatest epoch that it has told to have promised, and when it first did.
+    /// By broker and lane: the greatest epoch that it has reported as promised, and when it first did.
     promised: BTreeMap<(usize, u32), (u64, u64)>,
     /// And the greatest in which it has said that it follows, or leads.
     joined: BTreeMap<(usize, u32), u64>,

@@ -12,7 +12,7 @@ use corelog_base::io::disk::{DirectoryId, DiskPath};
 use corelog_base::limits::BLOCK_BYTES;
 
 use crate::disk::SECTOR_BYTES;
-use crate::disk::image::{Image, SPOILT, folder_of};
+use crate::disk::image::{CORRUPT_BYTE, Image, folder_of};
 use crate::disk::step::{Content, InodeId, Step};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -368,8 +368,8 @@ impl Files {
     }
 
     /// Makes a block unreadable until it is written again. Its content is lost.
-    pub fn spoil_block(&mut self, inode: InodeId, position: u64) {
-        self.damage(inode, position, BLOCK_BYTES, |bytes| bytes.fill(SPOILT));
+    pub fn corrupt_block(&mut self, inode: InodeId, position: u64) {
+        self.damage(inode, position, BLOCK_BYTES, |bytes| bytes.fill(CORRUPT_BYTE));
         self.file(inode).bad.insert(position);
     }
 

@@ -16,7 +16,7 @@ pub struct Image {
 }
 
 /// Content of a block after it was unreadable.
-pub const SPOILT: u8 = 0x5a;
+pub const CORRUPT_BYTE: u8 = 0x5a;
 
 impl Image {
     /// Returns the contents of the files, in the order of their names.
@@ -46,9 +46,9 @@ impl Image {
     ///
     /// # Panics
     /// If there is no such file or block.
-    pub fn spoil_block(&mut self, place: &DiskPath, position: u64) {
+    pub fn corrupt_block(&mut self, place: &DiskPath, position: u64) {
         let file = self.files.get_mut(place).expect("a file of this name");
-        Arc::make_mut(file)[position as usize..][..BLOCK_BYTES].fill(SPOILT);
+        Arc::make_mut(file)[position as usize..][..BLOCK_BYTES].fill(CORRUPT_BYTE);
         self.bad.entry(place.clone()).or_default().insert(position);
     }
 

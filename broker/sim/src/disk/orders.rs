@@ -554,7 +554,7 @@ mod tests {
     #[test]
     fn bad_block_stays_unreadable_over_power_cuts_until_written_again() {
         let mut rig = Rig::durable();
-        rig.disk.files_mut().spoil_block(InodeId(0), 4096);
+        rig.disk.files_mut().corrupt_block(InodeId(0), 4096);
         rig.disk = SimDisk::load(&rig.disk.crash(|_| true));
         rig.disk.apply(0, DiskOrder::Open { file: FILE, place: at("lanes/a") }, &mut rig.memory);
         let slot = rig.memory.allocate(8192);

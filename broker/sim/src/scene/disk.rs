@@ -13,7 +13,7 @@ impl World {
     }
 
     /// Changes one byte behind each copy of these bytes on the disk. Returns the number of copies.
-    pub fn rot(&mut self, needle: &[u8]) -> usize {
+    pub fn corrupt(&mut self, needle: &[u8]) -> usize {
         let mut count = 0;
         for bytes in self.disk.values_mut() {
             let places = bytes.windows(needle.len()).enumerate();

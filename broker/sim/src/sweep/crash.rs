@@ -94,7 +94,7 @@ pub fn sweep(trial: &Trial, effort: &Effort, seed: u64, count: &mut Count) -> Ch
             let place = || {
                 let kept = loose.iter().zip(&choice).filter(|(_, keep)| **keep);
                 let kept: Vec<&Loose> = kept.map(|(loose, _)| loose).collect();
-                let last = steps.checked_sub(1).map(|last| told(&trial.steps[last]));
+                let last = steps.checked_sub(1).map(|last| describe(&trial.steps[last]));
                 let (name, of) = (&trial.name, trial.steps.len());
                 format!("{name}: crash after step {steps} of {of} ({last:?}), kept {kept:?}")
             };
@@ -128,7 +128,10 @@ pub fn sweep(trial: &Trial, effort: &Effort, seed: u64, count: &mut Count) -> Ch
                     survey
                 }
             };
-            trial.ledger.check(&survey, steps).map_err(|error| format!("{}: {error}", place()))?;
+            trial
+                .expected
+                .check(&survey, steps)
+                .map_err(|error| format!("{}: {error}", place()))?;
         }
     }
     Ok(())
@@ -176,7 +179,7 @@ fn kept(loose: &[Loose], choice: &[bool]) -> Kept {
 }
 
 /// Describes a step without a write's bytes.
-fn told(step: &Step) -> String {
+fn describe(step: &Step) -> String {
     match step {
         Step::WriteStart { id, inode, position, content } => {
             format!("write {id} of {} bytes at {position} of {inode:?}", content.len())

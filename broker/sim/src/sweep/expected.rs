@@ -18,7 +18,7 @@ pub struct Given {
 }
 
 #[derive(Clone, Default, Debug)]
-pub struct Ledger {
+pub struct ExpectedRecords {
     /// Appended entries.
     given: BTreeMap<Lsn, Given>,
     /// Steps of the disk, and through which LSN everything was acknowledged durable then.
@@ -31,7 +31,7 @@ pub struct Ledger {
     starts: BTreeMap<PartitionId, Offset>,
 }
 
-impl Ledger {
+impl ExpectedRecords {
     /// Takes the result of a survey as the state that must not change any more.
     pub fn from_survey(survey: &Survey) -> Self {
         let given = survey.entries().into_iter().map(|seen| {
@@ -163,14 +163,14 @@ impl Ledger {
 
     fn check_known(&self, seen: &Seen, steps: usize) -> Checked<()> {
         if self.refused.contains(&crc_of(&seen.body)) {
-            return Err(format!("I5: what was refused is there: {}", told(seen)));
+            return Err(format!("I5: what was refused is there: {}", describe(seen)));
         }
         match self.given.get(&seen.lsn) {
             Some(given) if given.seen == *seen && given.appended_at <= steps => Ok(()),
             Some(given) => {
-                Err(format!("I1: {} was given, {} is there", told(&given.seen), told(seen)))
+                Err(format!("I1: {} was given, {} is there", describe(&given.seen), describe(seen)))
             }
-            None => Err(format!("I5: never given, or truncated: {}", told(seen))),
+            None => Err(format!("I5: never given, or truncated: {}", describe(seen))),
         }
     }
 }
@@ -179,7 +179,7 @@ fn crc_of(body: &[u8]) -> u32 {
     body.first_chunk().map_or(0, |crc| u32::from_be_bytes(*crc))
 }
 
-fn told(seen: &Seen) -> String {
+fn describe(seen: &Seen) -> String {
     format!(
         "LSN {} epoch {} {:?} {:?} offset {} x{} crc {:08x}",
         seen.lsn,

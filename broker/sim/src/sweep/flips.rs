@@ -76,7 +76,7 @@ impl Target {
         let ids: Vec<PartitionId> = partitions.iter().map(|(id, _)| *id).collect();
         let mut life = Life::begin(small_config(), partitions, seed).recovered()?;
         let mut random = Random::new(seed);
-        while life.rig.heard.rolls < 4 {
+        while life.rig.reported.rolls < 4 {
             let id = ids[random.below(3) as usize];
             let bytes = [60, 900, 5_000, 9_000][random.below(4) as usize];
             let records = 1 + random.below(3) as u32;
@@ -96,7 +96,7 @@ impl Target {
         let trial = life.end("flips");
         let shared = CowImage::from(image.clone());
         let (intact, _) = trial.surveyor.look(&shared, seed)?;
-        trial.ledger.check(&intact, trial.steps.len())?;
+        trial.expected.check(&intact, trial.steps.len())?;
         let entries = image.files.iter().map(|(place, bytes)| (place.clone(), locate(bytes)));
         let entries: BTreeMap<_, _> = entries.collect();
         let surveyor = trial.surveyor;

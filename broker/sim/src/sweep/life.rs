@@ -9,7 +9,7 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use crate::disk::{Image, SimDisk, Step};
 use crate::sweep::Checked;
 use crate::sweep::cow::CowImage;
-use crate::sweep::expected::Ledger;
+use crate::sweep::expected::ExpectedRecords;
 use crate::sweep::rig::{Rig, Seen};
 use crate::sweep::survey::{Survey, Surveyor, batch};
 
@@ -20,13 +20,13 @@ pub struct Trial {
     pub name: String,
     pub first: Image,
     pub steps: Vec<Step>,
-    pub ledger: Ledger,
+    pub expected: ExpectedRecords,
     pub surveyor: Surveyor,
 }
 
 pub struct Life {
     pub rig: Rig<SimDisk>,
-    pub ledger: Ledger,
+    pub expected: ExpectedRecords,
     first: Image,
     partitions: Vec<(PartitionId, Retention)>,
     config: LogConfig,
@@ -42,21 +42,21 @@ const LIFE_MS: i64 = 3_600_000;
 impl Life {
     /// On an empty disk. Recovery has begun; nothing is complete.
     pub fn begin(config: LogConfig, partitions: Vec<(PartitionId, Retention)>, seed: u64) -> Self {
-        let ledger = Ledger::default();
-        Self::on(Image::default(), ledger, config, partitions, seed, FIRST_WALL_MS)
+        let expected = ExpectedRecords::default();
+        Self::on(Image::default(), expected, config, partitions, seed, FIRST_WALL_MS)
     }
 
     /// The next life after a crash of this trial's disk that left `image`, which recovers to `survey`.
     pub fn after(trial: &Trial, image: &CowImage, survey: &Survey, seed: u64) -> Self {
         let Surveyor { config, partitions, wall_ms, .. } = &trial.surveyor;
         let partitions = partitions.iter().map(|id| (*id, Retention::default())).collect();
-        let ledger = Ledger::from_survey(survey);
-        Self::on(image.to_image(), ledger, config.clone(), partitions, seed, *wall_ms)
+        let expected = ExpectedRecords::from_survey(survey);
+        Self::on(image.to_image(), expected, config.clone(), partitions, seed, *wall_ms)
     }
 
     fn on(
         first: Image,
-        mut ledger: Ledger,
+        mut expected: ExpectedRecords,
         config: LogConfig,
         partitions: Vec<(PartitionId, Retention)>,
         seed: u64,
@@ -64,7 +64,7 @@ impl Life {
     ) -> Self {
         for (id, retention) in &partitions {
             if let Some(bytes) = retention.bytes {
-                ledger.retain(*id, bytes);
+                expected.retain(*id, bytes);
             }
         }
         let mut disk = SimDisk::load(&first);
@@ -72,7 +72,7 @@ impl Life {
         let mut rig = Rig::boot(config.clone(), disk, seed, wall_ms, &partitions);
         rig.shuffle(seed ^ 0x5af1e);
         let fill = Random::new(seed).next_u64();
-        Self { rig, ledger, first, partitions, config, fill, wall_ms }
+        Self { rig, expected, first, partitions, config, fill, wall_ms }
     }
 
     pub fn recovered(mut self) -> Checked<Self> {
@@ -85,7 +85,7 @@ impl Life {
         batch(records, bytes, self.fill)
     }
 
-    /// One attempt; the ledger learns how it ended.
+    /// Makes one attempt, and notes its outcome in the expected records.
     pub fn append(&mut self, partition: PartitionId, records: u32, value_bytes: usize) -> Attempt {
         let body = self.body(records, value_bytes);
         self.append_body(EntryKind::Batch, partition, records, body)
@@ -118,9 +118,9 @@ impl Life {
                     record_count,
                     body,
                 };
-                self.ledger.give(seen, steps);
+                self.expected.give(seen, steps);
             }
-            Err(_) => self.ledger.refuse(&body),
+            Err(_) => self.expected.refuse(&body),
         }
         appended
     }
@@ -178,8 +178,8 @@ impl Life {
 
     /// The end of the story.
     pub fn end(mut self, name: impl Into<String>) -> Trial {
-        for (step, through) in std::mem::take(&mut self.rig.heard.durable) {
-            self.ledger.acknowledge(step, through);
+        for (step, through) in std::mem::take(&mut self.rig.reported.durable) {
+            self.expected.acknowledge(step, through);
         }
         let partitions = self.partitions.iter().map(|(id, _)| *id).collect();
         let surveyor = Surveyor::new(self.config, partitions, self.wall_ms + LIFE_MS);
@@ -187,7 +187,7 @@ impl Life {
             name: name.into(),
             first: self.first,
             steps: self.rig.disk.trace().to_vec(),
-            ledger: self.ledger,
+            expected: self.expected,
             surveyor,
         }
     }

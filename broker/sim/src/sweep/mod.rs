@@ -28,7 +28,7 @@ pub type Checked<T> = Result<T, String>;
 /// Runs a check in which a panic is a violation (I15), and names its place.
 pub fn guarded<T>(place: &dyn Fn() -> String, check: impl FnOnce() -> Checked<T>) -> Checked<T> {
     match caught(check) {
-        Ok(told) => told.map_err(|error| format!("{}: {error}", place())),
+        Ok(outcome) => outcome.map_err(|error| format!("{}: {error}", place())),
         Err(text) => Err(format!("{}: I15: {text}", place())),
     }
 }

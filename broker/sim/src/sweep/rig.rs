@@ -61,9 +61,9 @@ pub struct Seen {
     pub body: Vec<u8>,
 }
 
-/// All that the log said since it was made.
+/// Everything that the log has reported since it was created.
 #[derive(Default, Debug)]
-pub struct Heard {
+pub struct Reported {
     pub recovered: Option<RecoveryReport>,
     /// How many steps the disk had recorded when each `Durable` came, and through where.
     pub durable: Vec<(usize, Lsn)>,
@@ -93,7 +93,7 @@ pub struct Rig<D> {
     pub log: Log,
     pub disk: D,
     pub memory: SimMemory,
-    pub heard: Heard,
+    pub reported: Reported,
     pub now: Now,
     in_flight: Vec<(OpId, OrderKind)>,
     effects: Effects,
@@ -135,7 +135,7 @@ impl<D: Device> Rig<D> {
             log: Log::new(config, random),
             disk,
             memory,
-            heard: Heard::default(),
+            reported: Reported::default(),
             now: Now { monotonic: Monotonic(1_000_000_000), wall: Wall(wall_ms) },
             in_flight: Vec::new(),
             effects: Effects::default(),
@@ -157,8 +157,8 @@ impl<D: Device> Rig<D> {
 
     /// Recovers to the end.
     pub fn recover(&mut self) -> Checked<RecoveryReport> {
-        self.run("recovery", |rig| rig.heard.recovered.is_some())?;
-        Ok(self.heard.recovered.clone().expect("heard just now"))
+        self.run("recovery", |rig| rig.reported.recovered.is_some())?;
+        Ok(self.reported.recovered.clone().expect("reported just now"))
     }
 
     /// Makes one call into the log, and carries out its effects.
@@ -196,18 +196,18 @@ impl<D: Device> Rig<D> {
     fn listen(&mut self) {
         while let Some(event) = self.log.poll_event() {
             match event {
-                LogEvent::Recovered(report) => self.heard.recovered = Some(report),
+                LogEvent::Recovered(report) => self.reported.recovered = Some(report),
                 LogEvent::Durable { through, .. } => {
-                    let earlier = self.heard.durable.last().map(|(_, lsn)| *lsn);
+                    let earlier = self.reported.durable.last().map(|(_, lsn)| *lsn);
                     assert!(earlier < Some(through), "durable {through} after {earlier:?}");
-                    self.heard.durable.push((self.disk.steps(), through));
+                    self.reported.durable.push((self.disk.steps(), through));
                 }
-                LogEvent::Failed(failure) => self.heard.failed = Some(failure),
-                LogEvent::Stopped => self.heard.stopped = true,
-                LogEvent::Room => self.heard.rooms += 1,
-                LogEvent::Rolled { .. } => self.heard.rolls += 1,
+                LogEvent::Failed(failure) => self.reported.failed = Some(failure),
+                LogEvent::Stopped => self.reported.stopped = true,
+                LogEvent::Room => self.reported.rooms += 1,
+                LogEvent::Rolled { .. } => self.reported.rolls += 1,
                 LogEvent::Replayed(replayed) => {
-                    self.heard.replayed.push(Seen {
+                    self.reported.replayed.push(Seen {
                         lsn: replayed.lsn,
                         epoch: replayed.epoch.0,
                         kind: EntryKind::from_wire(replayed.kind).expect("a known kind"),
@@ -223,7 +223,7 @@ impl<D: Device> Rig<D> {
                 | LogEvent::Repaired { .. }
                 | LogEvent::Unrepairable { .. } => unreachable!("there is no other replica"),
                 LogEvent::ReadDone { read, answer, pieces } => {
-                    self.heard.reads.push((read, answer, pieces));
+                    self.reported.reads.push((read, answer, pieces));
                 }
                 LogEvent::LookupDone { .. }
                 | LogEvent::ReadRoom
@@ -276,13 +276,13 @@ impl<D: Device> Rig<D> {
 
     /// Goes on until `done` says so; a log that fails meanwhile, falls silent or never ends is a violation.
     pub fn run(&mut self, what: &str, done: impl Fn(&Self) -> bool) -> Checked<()> {
-        let failed_before = self.heard.failed;
+        let failed_before = self.reported.failed;
         for _ in 0..ROUNDS_MAX {
             if done(self) {
                 return Ok(());
             }
-            if self.heard.failed != failed_before {
-                return Err(format!("{what}: the log failed: {:?}", self.heard.failed));
+            if self.reported.failed != failed_before {
+                return Err(format!("{what}: the log failed: {:?}", self.reported.failed));
             }
             if !self.round() {
                 return Err(format!("{what}: the log waits for nothing"));
@@ -308,7 +308,7 @@ impl<D: Device> Rig<D> {
     }
 
     pub fn durable_through(&self) -> Option<Lsn> {
-        self.heard.durable.last().map(|(_, through)| *through)
+        self.reported.durable.last().map(|(_, through)| *through)
     }
 
     pub fn append(
@@ -354,7 +354,7 @@ impl<D: Device> Rig<D> {
     /// A clean stop, after which the pool is empty.
     pub fn stop(&mut self) -> Checked<()> {
         self.call(|log, io| log.stop(io));
-        self.run("a clean stop", |rig| rig.heard.stopped)?;
+        self.run("a clean stop", |rig| rig.reported.stopped)?;
         self.settle()?;
         match self.memory.leaks().first() {
             Some(leak) => Err(format!("I12: after a clean stop {leak:?}")),
@@ -407,9 +407,9 @@ impl<D: Device> Rig<D> {
         let mut answer =
             self.call(|log, io| log.read(io, (partition, 0), offset, bytes_max, &mut pieces));
         if let Read::Waiting(id) = answer {
-            self.run("a read", |rig| rig.heard.reads.iter().any(|(read, ..)| *read == id))?;
-            let index = self.heard.reads.iter().position(|(read, ..)| *read == id);
-            (_, answer, pieces) = self.heard.reads.remove(index.expect("heard just now"));
+            self.run("a read", |rig| rig.reported.reads.iter().any(|(read, ..)| *read == id))?;
+            let index = self.reported.reads.iter().position(|(read, ..)| *read == id);
+            (_, answer, pieces) = self.reported.reads.remove(index.expect("reported just now"));
         }
         let bytes = self.memory.take_pieces(pieces);
         Ok((answer, bytes))

@@ -48,8 +48,8 @@ impl Survey {
             if one != two {
                 return Err(format!(
                     "I9: recovered {}, and the second time {}",
-                    told(&one.1, &one.2),
-                    told(&two.1, &two.2),
+                    describe(&one.1, &one.2),
+                    describe(&two.1, &two.2),
                 ));
             }
         }
@@ -63,7 +63,7 @@ impl Survey {
     }
 }
 
-fn told(bounds: &Option<PartitionBounds>, found: &[Found]) -> String {
+fn describe(bounds: &Option<PartitionBounds>, found: &[Found]) -> String {
     let found: Vec<String> = found
         .iter()
         .map(|found| match found {
@@ -118,7 +118,7 @@ impl Surveyor {
             let found = rig.read_all(*id)?;
             partitions.push((*id, rig.log.partition(*id), found));
         }
-        let replayed = std::mem::take(&mut rig.heard.replayed);
+        let replayed = std::mem::take(&mut rig.reported.replayed);
         Ok(Survey { report, partitions, replayed, next_lsn: rig.log.next_lsn() })
     }
 

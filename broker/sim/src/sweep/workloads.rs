@@ -47,7 +47,7 @@ pub fn appends(seed: u64, length: usize) -> Checked<Trial> {
     let mut life = begin(small_config(), Retention::default(), seed)?;
     write_some(&mut life, seed, 14 * length)?;
     life.durable()?;
-    demand(life.ledger.len() > 10 * length, "appends")?;
+    demand(life.expected.len() > 10 * length, "appends")?;
     Ok(life.end("appends"))
 }
 
@@ -84,7 +84,7 @@ pub fn rolls(seed: u64, length: usize) -> Checked<Trial> {
     }
     life.durable()?;
     life.rig.settle()?;
-    demand(life.rig.heard.rolls >= 2 * length as u64, "rolls")?;
+    demand(life.rig.reported.rolls >= 2 * length as u64, "rolls")?;
     Ok(life.end("rolls"))
 }
 
@@ -181,11 +181,11 @@ pub fn full_disk(seed: u64, length: usize) -> Checked<Trial> {
         }
         life.rig.round();
     }
-    demand(full > 0 && life.ledger.refusals() > 0, "a full disk")?;
+    demand(full > 0 && life.expected.refusals() > 0, "a full disk")?;
     life.rig.read_all(A)?;
     life.rig.disk.set_capacity(directory, 1 << 40);
-    let rooms = life.rig.heard.rooms;
-    life.rig.run("room after a full disk", |rig| rig.heard.rooms > rooms)?;
+    let rooms = life.rig.reported.rooms;
+    life.rig.run("room after a full disk", |rig| rig.reported.rooms > rooms)?;
     for _ in 0..6 * length {
         life.append_patiently(B, 2, 3_000)?;
         life.go_on(1);
@@ -228,7 +228,7 @@ fn refused(seed: u64, length: usize, kind: OrderKind, name: &str) -> Checked<Tri
         life.go_on(random.below(3) as usize);
     }
     life.rig.settle()?;
-    demand(life.rig.heard.failed.is_some(), "a refused order")?;
+    demand(life.rig.reported.failed.is_some(), "a refused order")?;
     demand(life.append(A, 1, 100) == Err(AppendError::Failed), "a failed directory")?;
     life.rig.read_all(A)?;
     Ok(life.end(name))

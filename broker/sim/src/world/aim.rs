@@ -38,7 +38,7 @@ impl World {
             return;
         }
         let Aimed { victim, style, after, down, .. } = self.aimed.remove(at);
-        self.tally.one("power cuts at a moment");
+        self.counts.one("power cuts at a moment");
         self.line(|| format!("{moment:?} was said by {from} to {to}: power fails of {victim:?}"));
         let victims = match victim {
             Victim::Sender => vec![from],

@@ -29,7 +29,7 @@ impl World {
                 if let (Some(batch), Some(former)) = (&batch, former)
                     && batch.header().producer_epoch > former.epoch + 1
                 {
-                    self.tally.one("batches of unknown outcome in a third epoch");
+                    self.counts.one("batches of unknown outcome in a third epoch");
                 }
                 for (_, id) in batch.iter().flat_map(record_ids) {
                     self.checks.order.on_sent(id, stream as u64, self.now);
@@ -109,7 +109,7 @@ impl World {
         match header.kind {
             FrameKind::ProduceAck => match ProduceAck::decode(control) {
                 Ok(ack) => {
-                    let checked = self.checks.on_ack(broker, &request, &ack, &mut self.tally);
+                    let checked = self.checks.on_ack(broker, &request, &ack, &mut self.counts);
                     self.check(checked);
                 }
                 Err(error) => self.violated(Violation::new("I12", error.to_string())),
@@ -121,11 +121,15 @@ impl World {
                 let checked = self.checks.on_served(broker, asked_at, has, payload);
                 self.check(checked);
                 let is_empty = payload.is_empty();
-                self.tally.one(if is_empty { "fetches without data" } else { "fetches with data" });
+                self.counts.one(if is_empty {
+                    "fetches without data"
+                } else {
+                    "fetches with data"
+                });
             }
             FrameKind::Error => {
                 let code = ErrorReply::decode(control).ok().map(|reply| reply.code);
-                self.tally.one(refusal_name(code));
+                self.counts.one(refusal_name(code));
                 self.line(|| format!("broker {broker} refuses {request:?} with {code:?}"));
             }
             _ => {}

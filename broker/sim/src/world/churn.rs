@@ -69,7 +69,7 @@ impl World {
             ChurnStep::Create => *step = ChurnStep::Fill(records),
             ChurnStep::Delete if is_done => {
                 (*topic, *step) = (None, ChurnStep::Create);
-                self.tally.one("topics deleted");
+                self.counts.one("topics deleted");
             }
             _ => {}
         }

@@ -305,7 +305,7 @@ impl World {
                     let level = delivered.level;
                     format!("client {client}: {count} records from {first:?} are {level} at {place:?} {offset:?}")
                 });
-                self.tally.add("records delivered", count);
+                self.counts.add("records delivered", count);
                 // In a run without faults, records of every level survive all operations.
                 let is_calm = self.plan.theme == Theme::Calm;
                 let durable = match delivered.level {
@@ -315,10 +315,10 @@ impl World {
                     _ => is_calm,
                 };
                 if durable {
-                    self.tally.add("acked records", count);
+                    self.counts.add("acked records", count);
                 }
                 if durable && delivered.level != Durability::QuorumDurable {
-                    self.tally.add("records of weaker levels that must stay", count);
+                    self.counts.add("records of weaker levels that must stay", count);
                 }
                 for (index, id) in delivered.tokens.iter().enumerate() {
                     let checked = self.checks.deliveries.on_finished(*id, self.now);
@@ -337,7 +337,7 @@ impl World {
                 });
                 let name =
                     if definite { "records failed for certain" } else { "records of unknown fate" };
-                self.tally.add(name, failed.tokens.len() as u64);
+                self.counts.add(name, failed.tokens.len() as u64);
                 let may_be_forgotten = self.plan.may_forget_producers();
                 for id in &failed.tokens {
                     let checked = match definite || may_be_forgotten {

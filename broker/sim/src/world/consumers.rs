@@ -149,7 +149,7 @@ impl World {
                 let text = format!("{place:?} offset {offset}: the key is another one");
                 self.violated(Violation::new("I10", text));
             }
-            self.tally.one("records consumed");
+            self.counts.one("records consumed");
             self.line(|| format!("{id:?} is read at {place:?} {offset}"));
             let checked = self.checks.history.on_seen(id, value.len(), place, offset);
             self.check(checked);
@@ -178,7 +178,7 @@ impl World {
                     || self.checks.disks.is_damaged && !follows_a_record
             }
         };
-        self.tally.one("offsets out of range");
+        self.counts.one("offsets out of range");
         let violation = || Violation::new("I3", format!("the range of {place:?} changed: {error}"));
         if is_excused { Ok(()) } else { Err(violation()) }
     }
@@ -190,10 +190,10 @@ impl World {
         next: u64,
         range: Range<u64>,
     ) -> Checked {
-        self.tally.one("corrupt ranges found");
+        self.counts.one("corrupt ranges found");
         match self.checks.disks.is_damaged {
             true => Ok(()),
-            false => self.checks.rotten.on_refused(place, next, range),
+            false => self.checks.corrupt.on_refused(place, next, range),
         }
     }
 

@@ -1,10 +1,10 @@
 //! Corruption on the disks of a cluster. Either a committed entry has an intact copy on another disk, and in the end all copies
-//! must be intact again. Or every copy is corrupted, and only this entry is lost. [`Rotten`] keeps the two apart.
+//! must be intact again. Or every copy is corrupted, and only this entry is lost. [`CorruptEntries`] keeps the two apart.
 //!
 //! The metadata lane is spared, since its broker would take no further part, and so are the two header blocks of a segment,
 //! without which a broker does not start.
 //!
-//! [`Rotten`]: crate::check::corrupt::Rotten
+//! [`CorruptEntries`]: crate::check::corrupt::CorruptEntries
 
 use std::ops::Range;
 
@@ -22,7 +22,7 @@ use crate::disk::image::folder_of;
 
 const METADATA: &str = "lanes/0";
 /// Changes several bits: readers repair a single one in a header.
-const SPOILT: u8 = 0x5a;
+const CORRUPTION_MASK: u8 = 0x5a;
 const HEADER_BLOCKS: usize = 2;
 const COMMIT_HEADER_BYTES: usize = 64;
 /// Number of later entries after which the commits on every disk attest that an entry was durable. If every copy of a
@@ -31,7 +31,7 @@ const ATTESTED: usize = 32;
 
 impl World {
     /// Anything in a commit, headers too.
-    pub(super) fn rot(&mut self, broker: usize, places: u32) {
+    pub(super) fn corrupt_commits(&mut self, broker: usize, places: u32) {
         for _ in 0..places {
             let found = self.blocks_with_entries(broker);
             if found.is_empty() {
@@ -40,43 +40,44 @@ impl World {
             let (inode, block) = found[self.random.below(found.len() as u64) as usize];
             // Behind a header that cannot be read, the rest of the commit is lost as well.
             let bytes = self.machines[broker].disk.files().durable(inode);
-            replicated(bytes, block).for_each(|header| self.checks.rotten.on_rot(broker, &header));
+            replicated(bytes, block)
+                .for_each(|header| self.checks.corrupt.on_corrupted(broker, &header));
             let at = block * BLOCK_BYTES + self.random.below(BLOCK_BYTES as u64) as usize;
-            self.spoil(broker, inode, at);
+            self.corrupt_byte(broker, inode, at);
         }
     }
 
     /// One batch, wherever there is a copy of it.
-    pub(super) fn rot_everywhere(&mut self) {
+    pub(super) fn corrupt_everywhere(&mut self) {
         let Some(header) = self.draw_batch(ATTESTED) else { return };
         let Some(place) = self.place_of(header.partition) else { return };
         for broker in 0..self.plan.brokers {
-            self.spoil_body(broker, &header);
+            self.corrupt_body(broker, &header);
         }
-        self.checks.rotten.forsake(&header, place);
-        self.tally.one("batches spoilt on all disks");
-        self.line(|| format!("FORSAKEN {place:?}: {header:?}"));
+        self.checks.corrupt.mark_lost(&header, place);
+        self.counts.one("batches spoilt on all disks");
+        self.line(|| format!("MARKED LOST {place:?}: {header:?}"));
     }
 
     /// On every disk something else.
-    pub(super) fn rot_apart(&mut self) {
+    pub(super) fn corrupt_apart(&mut self) {
         for broker in 0..self.plan.brokers {
-            self.spoil_recovery_data(broker);
+            self.corrupt_recovery_data(broker);
             for _ in 0..1 + self.random.below(3) {
                 let Some(header) = self.draw_batch(0) else { return };
                 let mut others = (0..self.plan.brokers).filter(|other| *other != broker);
                 // Where one replica lags, or has left, there may be no other copy.
                 if others.any(|other| !self.copies(other, &header).is_empty())
-                    && self.spoil_body(broker, &header)
+                    && self.corrupt_body(broker, &header)
                 {
-                    self.checks.rotten.on_rot(broker, &header);
-                    self.tally.one("batches spoilt on one disk of several");
+                    self.checks.corrupt.on_corrupted(broker, &header);
+                    self.counts.one("batches spoilt on one disk of several");
                 }
             }
         }
     }
 
-    /// A committed one that has not rotted anywhere, with so many entries behind it.
+    /// A committed batch that is not corrupt anywhere, with so many entries behind it.
     fn draw_batch(&mut self, behind: usize) -> Option<EntryHeader> {
         let checks = &self.checks;
         let mut batches = Vec::new();
@@ -87,7 +88,7 @@ impl World {
                 checks.disks.known(lane, id.epoch, lsn as u64).map(|known| known.header)
             });
             batches.extend(known.filter(|header| {
-                header.kind == EntryKind::Batch && checks.rotten.is_untouched(header)
+                header.kind == EntryKind::Batch && checks.corrupt.is_untouched(header)
             }));
         }
         let count = batches.len() as u64;
@@ -95,36 +96,36 @@ impl World {
     }
 
     /// One byte of the body, in each copy on this disk. False: there is none.
-    fn spoil_body(&mut self, broker: usize, header: &EntryHeader) -> bool {
+    fn corrupt_body(&mut self, broker: usize, header: &EntryHeader) -> bool {
         let copies = self.copies(broker, header);
         for &(inode, at) in &copies {
             let inside = self.random.below(u64::from(header.body_len)) as usize;
             let body = at + ENTRY_HEADER_BYTES..at + ENTRY_HEADER_BYTES + header.body_len as usize;
-            self.spoil_inside(broker, inode, body.start + inside, body);
+            self.corrupt_inside(broker, inode, body.start + inside, body);
         }
         !copies.is_empty()
     }
 
     /// If nothing else is in the block, half of the time the device does not give it any more.
-    fn spoil_inside(&mut self, broker: usize, inode: InodeId, at: usize, body: Range<usize>) {
+    fn corrupt_inside(&mut self, broker: usize, inode: InodeId, at: usize, body: Range<usize>) {
         let block = at - at % BLOCK_BYTES;
         let is_alone = body.start <= block && block + BLOCK_BYTES <= body.end;
         if is_alone && at.is_multiple_of(2) {
-            self.machines[broker].disk.files_mut().spoil_block(inode, block as u64);
-            self.tally.one("blocks of batches that cannot be read");
+            self.machines[broker].disk.files_mut().corrupt_block(inode, block as u64);
+            self.counts.one("blocks of batches that cannot be read");
         }
-        self.spoil(broker, inode, at);
+        self.corrupt_byte(broker, inode, at);
     }
 
-    fn spoil(&mut self, broker: usize, inode: InodeId, at: usize) {
+    fn corrupt_byte(&mut self, broker: usize, inode: InodeId, at: usize) {
         let machine = &mut self.machines[broker];
-        machine.disk.files_mut().damage(inode, at as u64, 1, |bytes| bytes[0] ^= SPOILT);
-        machine.trouble.has_rotted = true;
-        self.tally.one("bytes spoilt on a disk");
+        machine.disk.files_mut().damage(inode, at as u64, 1, |bytes| bytes[0] ^= CORRUPTION_MASK);
+        machine.trouble.has_corruption = true;
+        self.counts.one("bytes spoilt on a disk");
         let files = self.machines[broker].disk.files();
         self.trace.line(self.now, || {
             let path = files.name_of(inode).map(|place| &place.path);
-            format!("ROT broker {broker}: {path:?} at {at}")
+            format!("CORRUPT broker {broker}: {path:?} at {at}")
         });
     }
 
@@ -157,7 +158,7 @@ impl World {
         names.filter(|(place, _)| is_data(place)).map(|(_, inode)| *inode)
     }
 
-    /// Where commits begin of which every entry may rot here.
+    /// Where commits begin of which every entry may be corrupted on this disk.
     fn blocks_with_entries(&self, broker: usize) -> Vec<(InodeId, usize)> {
         let files = self.machines[broker].disk.files();
         let mut found = Vec::new();
@@ -165,8 +166,8 @@ impl World {
             let bytes = files.durable(inode);
             for block in HEADER_BLOCKS..bytes.len() / BLOCK_BYTES {
                 let inside = &bytes[block * BLOCK_BYTES + COMMIT_HEADER_BYTES..];
-                let may_rot = |header| self.checks.rotten.may_rot(broker, &header);
-                if entries(inside).next().is_some() && replicated(bytes, block).all(may_rot) {
+                let may_corrupt = |header| self.checks.corrupt.may_corrupt(broker, &header);
+                if entries(inside).next().is_some() && replicated(bytes, block).all(may_corrupt) {
                     found.push((inode, block));
                 }
             }

@@ -38,13 +38,13 @@ impl World {
             self.trace.line(self.now, || format!("DAMAGE {} at {}", place.path, block + within));
             if self.random.chance(2, 3) {
                 file[block + within] ^= 1 << self.random.below(8);
-                self.tally.one("fault bit flipped on disk");
+                self.counts.one("fault bit flipped on disk");
             } else {
                 let sector = block + within / SECTOR_BYTES * SECTOR_BYTES;
                 let other = self.random.below((file.len() / SECTOR_BYTES) as u64) as usize;
                 let other = other * SECTOR_BYTES;
                 file.copy_within(other..other + SECTOR_BYTES, sector);
-                self.tally.one("fault sector misplaced on disk");
+                self.counts.one("fault sector misplaced on disk");
             }
         }
     }
@@ -90,10 +90,10 @@ impl World {
                     self.plan_power_cut(broker, DueCut::once(left, CutStyle::Bare, 50_000_000));
                 }
                 if fault == DiskFault::Lose || lands < HEADER_BYTES {
-                    self.tally.one("fault write lost");
+                    self.counts.one("fault write lost");
                     return Some(Fault::Lose);
                 }
-                self.tally.one("fault write misdirected");
+                self.counts.one("fault write misdirected");
                 Some(Fault::Misdirect { blocks })
             }
             (DiskFault::RefuseWrite | DiskFault::RefuseFlush, _) => {

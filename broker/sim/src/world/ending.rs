@@ -71,7 +71,7 @@ pub struct Ending {
     asked: BTreeMap<RequestId, (PartitionRef, u64)>,
     bounds: BTreeMap<PartitionRef, (u64, u64)>,
     stopped: usize,
-    /// When to look for rot again.
+    /// When to look for corruption again.
     looks_at: u64,
     /// By lane, how much was committed when the brokers began to stop: they hand their lanes over, which commits more.
     settled: BTreeMap<u32, usize>,
@@ -154,7 +154,7 @@ impl World {
             // One that is stopping starts when it has stopped.
             self.start_broker(broker);
         }
-        self.mend_everything();
+        self.heal_network();
         for stream in 0..self.streams.len() {
             if std::mem::take(&mut self.streams[stream].faults.is_silent).contains(&true) {
                 self.reset_stream(stream);
@@ -166,20 +166,20 @@ impl World {
         // A replica with a torn tail cannot tell which entries it has acknowledged: its lane may have to wait for all
         // replicas.
         if self.machines.iter().any(Machine::may_be_torn) {
-            self.tally.one("minorities left whole, for a torn tail");
+            self.counts.one("minorities left whole, for a torn tail");
             return;
         }
-        // Nor can one with rot in it: it is that one which may be left. If there are more, any of them may have the only copy of
-        // something, and whether one is left all must say.
-        let mut rotten =
-            (0..self.plan.brokers).filter(|broker| self.machines[*broker].trouble.has_rotted);
-        let (rotten, another) = (rotten.next(), rotten.next());
+        // Nor can a disk with corruption, so that disk is the one to leave out. If several disks are corrupt, each may have
+        // the only copy of an entry, and all of them must answer.
+        let mut corrupt =
+            (0..self.plan.brokers).filter(|broker| self.machines[*broker].trouble.has_corruption);
+        let (corrupt, another) = (corrupt.next(), corrupt.next());
         if another.is_some() {
-            self.tally.one("minorities left whole, for rot on several disks");
+            self.counts.one("minorities left whole, for rot on several disks");
             return;
         }
         let first = self.random.below(self.plan.brokers as u64) as usize;
-        let first = rotten.unwrap_or(first);
+        let first = corrupt.unwrap_or(first);
         let chosen = |count: usize| (0..count).map(|step| (first + step) % self.plan.brokers);
         match self.plan.left {
             Left::Nothing => {}
@@ -207,7 +207,7 @@ impl World {
             Left::Hung(count) => {
                 for broker in chosen(count).collect::<Vec<_>>() {
                     self.line(|| format!("the disk of broker {broker} completes nothing"));
-                    self.tally.one("disks that stand still at the end");
+                    self.counts.one("disks that stand still at the end");
                     self.machines[broker].trouble.hung = Some(Vec::new());
                 }
             }
@@ -259,8 +259,8 @@ impl World {
         }
         let late: Vec<_> = self.ending.probed.iter().filter(|(_, done)| !**done).collect();
         if late.is_empty() && self.are_topics_made() {
-            self.tally.one("checked I14 progress");
-            self.tally.add("I14 progress, ms", waited / 1_000_000);
+            self.counts.one("checked I14 progress");
+            self.counts.add("I14 progress, ms", waited / 1_000_000);
             self.heal();
             self.enter(Phase::Settling);
         } else if waited
@@ -488,7 +488,7 @@ impl World {
         let Role::Verifier { reads, .. } = role else { return };
         for (place, read) in reads.values() {
             if read.log_start > 0 {
-                self.tally.one("partitions trimmed by retention");
+                self.counts.one("partitions trimmed by retention");
             }
             let expired = &self.checks.commits.expired;
             let id = compacted_partition(expired, *place);
@@ -507,7 +507,7 @@ impl World {
             self.check(checked);
         }
         self.ending.rounds += 1;
-        self.tally.one("full reads");
+        self.counts.one("full reads");
         if self.ending.rounds == 1 {
             self.last_cut();
             self.enter(Phase::Settling);
@@ -519,7 +519,7 @@ impl World {
     /// A last power cut of all, once everything is quiet: nothing may depend on luck.
     fn last_cut(&mut self) {
         let style = if self.random.chance(1, 2) { CutStyle::Bare } else { CutStyle::Torn(50) };
-        self.tally.one("power losses of all");
+        self.counts.one("power losses of all");
         for broker in 0..self.plan.brokers {
             self.power_cut(broker, style, false);
             let delay = 1 + self.random.below(300_000_000);
@@ -531,27 +531,29 @@ impl World {
         if self.now < self.ending.looks_at {
             return;
         }
-        let Checks { commits, disks, rotten, .. } = &self.checks;
-        let lacks = |broker: &usize| commits.first_missing(*broker, disks, rotten).is_some();
+        let Checks { commits, disks, corrupt, .. } = &self.checks;
+        let lacks = |broker: &usize| commits.first_missing(*broker, disks, corrupt).is_some();
         // Brokers beyond a lane's replicas never have it.
         let is_everywhere = self.plan.replicas == self.plan.brokers;
         let lacking = (0..self.plan.brokers).find(lacks).filter(|_| is_everywhere);
         match lacking {
             Some(broker) if waited > CATCH_UP => {
-                let missing = commits.first_missing(broker, disks, rotten);
+                let missing = commits.first_missing(broker, disks, corrupt);
                 let text = format!("broker {broker} does not catch up: it lacks {missing:?}");
                 self.violated(Violation::new("I14", text));
             }
             Some(_) => {}
             None if !is_everywhere && waited < CATCH_UP / 4 => {}
-            None if waited < SCRUBBED && self.is_rotten() => self.ending.looks_at = self.now + LOOK,
+            None if waited < SCRUBBED && self.is_corruption_left() => {
+                self.ending.looks_at = self.now + LOOK
+            }
             None if self.plan.is_month && waited < SCRUBBED && self.check_space().is_err() => {
                 self.ending.looks_at = self.now + LOOK / 10
             }
             None => {
                 if self.plan.is_month {
                     self.check(self.check_space());
-                    self.tally.one("checked I16 space");
+                    self.counts.one("checked I16 space");
                 }
                 self.enter(Phase::Stopping);
                 self.ending.stopped = 0;
@@ -565,8 +567,8 @@ impl World {
     }
 
     /// Whether corruption is left, or a replica lacks committed entries because of it.
-    fn is_rotten(&self) -> bool {
-        if !self.machines.iter().any(|machine| machine.trouble.has_rotted) {
+    fn is_corruption_left(&self) -> bool {
+        if !self.machines.iter().any(|machine| machine.trouble.has_corruption) {
             return false;
         }
         let lanes = self.checks.commits.lanes();
@@ -596,7 +598,7 @@ impl World {
         }
         match self.compare_disks(&self.ending.settled) {
             _ if self.checks.disks.is_damaged => {}
-            Ok(compared) => self.tally.add("checked I7 entries on disks at the end", compared),
+            Ok(compared) => self.counts.add("checked I7 entries on disks at the end", compared),
             Err(violation) => self.violated(violation),
         }
         self.enter(Phase::Over);

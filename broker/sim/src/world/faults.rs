@@ -10,7 +10,7 @@ impl World {
         if self.ending.has_begun() {
             return;
         }
-        self.tally.one(fault.name());
+        self.counts.one(fault.name());
         self.line(|| format!("FAULT {fault:?}"));
         match fault {
             FaultKind::Kill { broker, down, shards } => {
@@ -25,11 +25,11 @@ impl World {
                 self.plan_power_cut(broker, DueCut { left: after, style, down, again, damage });
             }
             FaultKind::AimedCut(aimed) => self.aimed.push(aimed),
-            FaultKind::Rot { broker, places } => self.rot(broker, places),
-            FaultKind::RotEverywhere => self.rot_everywhere(),
-            FaultKind::RotApart => self.rot_apart(),
+            FaultKind::Corrupt { broker, places } => self.corrupt_commits(broker, places),
+            FaultKind::CorruptEverywhere => self.corrupt_everywhere(),
+            FaultKind::CorruptApart => self.corrupt_apart(),
             FaultKind::PowerCutAll { style, down } => {
-                self.tally.one("power losses of all");
+                self.counts.one("power losses of all");
                 for broker in 0..self.plan.brokers {
                     self.power_cut(broker, style, false);
                     let later = self.random.below(down.max(1));
@@ -49,25 +49,25 @@ impl World {
             }
             FaultKind::FullDisk { broker, room, length } => {
                 self.machines[broker].trouble.full_until = self.now + length;
-                self.machines[broker].trouble.refusals_before = Some(self.tally.get(FULL));
+                self.machines[broker].trouble.refusals_before = Some(self.counts.get(FULL));
                 self.limit_disk(broker, room);
                 self.after(length, Action::FreeDisk { broker });
             }
             FaultKind::Disk { broker, fault } => self.machines[broker].trouble.faults.push(fault),
             FaultKind::Cut { from, to, way, length } => {
-                self.tally.one(way_name(way));
+                self.counts.one(way_name(way));
                 let ways = Self::ways_between(from, std::iter::once(to), way, false);
                 self.cut(ways, length);
             }
             FaultKind::Isolate { broker, way, is_inward, with_clients, length } => {
-                self.tally.one(way_name(way));
+                self.counts.one(way_name(way));
                 let clients = if with_clients { self.clients.len() } else { 0 };
                 let others = 0..self.plan.brokers + clients;
                 let ways = Self::ways_between(broker, others, way, is_inward);
                 self.cut(ways, length);
             }
             FaultKind::CutClients { broker, length } => {
-                self.tally.one("partial partitions");
+                self.counts.one("partial partitions");
                 let others = self.plan.brokers..self.plan.brokers + self.clients.len();
                 let ways = Self::ways_between(broker, others, CutWay::Both, false);
                 self.cut(ways, length);
@@ -116,8 +116,8 @@ impl World {
         }
         self.limit_disk(broker, u64::MAX);
         let before = self.machines[broker].trouble.refusals_before.take();
-        if before.is_some_and(|before| self.tally.get(FULL) > before) {
-            self.tally.one("checked I13 full disks");
+        if before.is_some_and(|before| self.counts.get(FULL) > before) {
+            self.counts.one("checked I13 full disks");
         }
     }
 }

@@ -49,7 +49,7 @@ pub struct Groups {
     /// Requests without an answer, by stream and correlation id.
     asked: BTreeMap<(usize, u64), Asked>,
     /// The requests of members so far.
-    overheard: Vec<GroupRequest>,
+    past_requests: Vec<GroupRequest>,
     /// The latest answer about each group's offsets, and its time.
     audits: BTreeMap<String, (u64, Vec<GroupPartition>)>,
     /// When a deposed coordinator last renewed a member's session. For a session from then on, it may read too long.
@@ -85,8 +85,8 @@ impl World {
             self.disturb_group(group);
             let reach = 4 << self.random.below(8);
             let age = self.random.below(reach) as usize;
-            if let Some(old) = self.groups.overheard.iter().rev().nth(age) {
-                self.tally.one("group requests repeated");
+            if let Some(old) = self.groups.past_requests.iter().rev().nth(age) {
+                self.counts.one("group requests repeated");
                 let old = std::mem::replace(&mut request, old.clone());
                 self.ask(client, AdminRequest::Group(Box::new(old)));
             }
@@ -104,17 +104,17 @@ impl World {
         match self.random.below(16 << (2 * (self.plan.seed / 3 % 3))) {
             0..=3 if count < MEMBERS_MAX => self.add_member(group),
             4 => {
-                self.tally.one("members left");
+                self.counts.one("members left");
                 self.with_member(client, |member| member.leave());
                 self.groups.members.remove(&client);
             }
             5 => {
-                self.tally.one("members crashed");
+                self.counts.one("members crashed");
                 self.with_client(client, |engine, now, effects| engine.close(now, effects));
                 self.groups.members.remove(&client);
             }
             6 => {
-                self.tally.one("members cut off");
+                self.counts.one("members cut off");
                 let broker = self.random.below(self.plan.brokers as u64) as usize;
                 let ways = Self::ways_between(
                     self.host_of_client(client),
@@ -130,7 +130,7 @@ impl World {
     }
 
     fn add_member(&mut self, group: &'static str) {
-        self.tally.one("members joined");
+        self.counts.one("members joined");
         let topics: Vec<_> = (0..self.plan.topics.len()).map(topic_name).collect();
         let mut config = match self.random.chance(1, 3) {
             true => GroupConfig::matching(group, &topics.join("|")),
@@ -185,9 +185,9 @@ impl World {
         self.line(|| format!("client {client} of {group}: {event:?}"));
         match event {
             GroupEvent::Data((place, offsets)) => self.on_group_read(client, group, place, offsets),
-            GroupEvent::Rebalance(Rebalance::Assigned(_)) => self.tally.one("assignments"),
-            GroupEvent::Rebalance(Rebalance::Revoked(_)) => self.tally.one("revocations"),
-            GroupEvent::Rebalance(Rebalance::Lost(_)) => self.tally.one("memberships lost"),
+            GroupEvent::Rebalance(Rebalance::Assigned(_)) => self.counts.one("assignments"),
+            GroupEvent::Rebalance(Rebalance::Revoked(_)) => self.counts.one("revocations"),
+            GroupEvent::Rebalance(Rebalance::Lost(_)) => self.counts.one("memberships lost"),
             GroupEvent::Error(error) => self.on_group_error(client, group, error),
         }
         let stalls = !self.ending.has_begun() && self.random.chance(1, 300);
@@ -206,14 +206,14 @@ impl World {
         self.groups.members.entry(client).and_modify(|it| it.in_progress = Some((place, offsets)));
         let member = self.with_member(client, |member| member.id().to_owned()).unwrap_or_default();
         if self.groups.misled_at.get(&member).is_none_or(|at| at + SESSION < self.now) {
-            self.tally.one("checked group reads by owners");
+            self.counts.one("checked group reads by owners");
             self.check_group(group, place, |check, id| check.owners.on_read(&member, id));
         }
     }
 
     fn on_processed(&mut self, group: &str, place: PartitionRef, offsets: Range<u64>) {
         if !self.may_expire(place) {
-            self.tally.add("checked group records not skipped", offsets.end - offsets.start);
+            self.counts.add("checked group records not skipped", offsets.end - offsets.start);
             self.check_group(group, place, |check, id| check.processing.on_processed(id, offsets));
         }
     }
@@ -263,7 +263,7 @@ impl World {
             return;
         };
         if !request.is_read_only() && !self.ending.has_begun() {
-            self.groups.overheard.push(request.clone());
+            self.groups.past_requests.push(request.clone());
         }
         let asked =
             self.groups.checks.entry(request.group().into()).or_default().on_request(request);
@@ -305,7 +305,7 @@ impl World {
             (GroupRequest::Heartbeat(it), _) if is_deposed => {
                 _ = self.groups.misled_at.insert(it.member, self.now)
             }
-            (GroupRequest::Commit(_), _) => self.tally.one("checked I11 commits"),
+            (GroupRequest::Commit(_), _) => self.counts.one("checked I11 commits"),
             (_, GroupReply::Offsets(reply)) => {
                 for it in &reply.partitions {
                     // A committed offset beyond the processed ones would make a successor skip records.
@@ -341,7 +341,7 @@ impl World {
         let Some((group, audit)) = audits.find(|(_, audit)| !audit.is_some_and(has_recovered))
         else {
             if self.plan.groups > 0 {
-                self.tally.add("checked groups not stuck", self.plan.groups as u64);
+                self.counts.add("checked groups not stuck", self.plan.groups as u64);
             }
             return true;
         };

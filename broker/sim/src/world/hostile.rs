@@ -35,7 +35,7 @@ impl World {
         let broker = self.random.below(self.plan.first() as u64) as usize;
         let stream = self.open_stream(self.host_of_client(client), owner, address(broker), None);
         self.streams[stream].is_hostile = true;
-        self.tally.one("hostile connections");
+        self.counts.one("hostile connections");
         let is_crowd = self.plan.theme == Theme::Flood;
         let pause = 1 + self.random.below(if is_crowd { 8_000_000 } else { 40_000_000 });
         self.plan_work(client, pause);

@@ -44,7 +44,7 @@ pub struct Process {
     pub life: u64,
     pub shards: Vec<ShardSim>,
     /// When the last message from one shard to another arrives: they stay in order.
-    pub told_at: Vec<u64>,
+    pub message_arrives_at: Vec<u64>,
     pub is_stopping: bool,
 }
 
@@ -116,7 +116,7 @@ pub struct DiskTrouble {
     /// A power cut has kept a part of the bytes that no flush had covered.
     pub was_torn: bool,
     /// Bits on its disk have changed.
-    pub has_rotted: bool,
+    pub has_corruption: bool,
 }
 
 impl Machine {
@@ -175,14 +175,15 @@ impl World {
         let was_off = !std::mem::replace(&mut machine.is_on, true);
         machine.lives += 1;
         let (life, count) = (machine.lives, machine.shards_next.max(1));
-        self.tally.one("broker starts");
+        self.counts.one("broker starts");
         self.line(|| format!("broker {broker} starts its life {life} with {count} shards"));
         let seed = self.random.next_u64();
         let shards = (0..count).map(|shard| self.make_shard(broker, shard, count, seed)).collect();
-        let told_at = vec![0; usize::from(count) * usize::from(count)];
+        let message_arrives_at = vec![0; usize::from(count) * usize::from(count)];
         let is_full = self.machines[broker].trouble.full_until > self.now;
         self.limit_disk(broker, if is_full { 0 } else { u64::MAX });
-        self.machines[broker].process = Some(Process { life, shards, told_at, is_stopping: false });
+        self.machines[broker].process =
+            Some(Process { life, shards, message_arrives_at, is_stopping: false });
         for shard in 0..usize::from(count) {
             self.step(broker, shard, Event::Start);
         }
@@ -285,13 +286,13 @@ impl World {
         sim.conns[index]
     }
 
-    /// Adds the counters of the life that ends to the tally.
+    /// Adds the counters of the life that ends to the counts of the run.
     pub(super) fn count_broker(&mut self, broker: usize) {
         let Some(process) = &self.machines[broker].process else { return };
         for sim in &process.shards {
-            sim.shard.counters().each(|name, count| self.tally.add(name, count));
+            sim.shard.counters().each(|name, count| self.counts.add(name, count));
             for (_, log) in sim.shard.lane_counters() {
-                log.list().into_iter().for_each(|(name, count)| self.tally.add(name, count));
+                log.list().into_iter().for_each(|(name, count)| self.counts.add(name, count));
             }
         }
     }

@@ -50,7 +50,7 @@ use plan::{Aimed, FaultKind, Plan, Theme};
 use streams::Stream;
 
 use crate::check::Checks;
-use crate::counts::Tally;
+use crate::counts::Counts;
 use crate::disk::Fault;
 use crate::queue::Queue;
 use crate::threads::caught;
@@ -110,7 +110,7 @@ enum Action {
     },
     Fault(FaultKind),
     /// The ways that a fault cut pass again.
-    Mend {
+    Heal {
         ways: Vec<(usize, usize)>,
         heals: u32,
     },
@@ -144,7 +144,7 @@ enum BrokerAction {
     Turn,
     DialFailed { dial: DialId, is_refused: bool },
     Wake { at: Monotonic },
-    Told { from: ShardId, message: Box<ShardMessage> },
+    ShardMessage { from: ShardId, message: Box<ShardMessage> },
     Closed { conn: Conn },
 }
 
@@ -155,7 +155,7 @@ pub struct World {
     queue: Queue<Action>,
     random: Random,
     pub trace: Trace,
-    pub tally: Tally,
+    pub counts: Counts,
     pub checks: Checks,
     machines: Vec<Machine>,
     network: Network,
@@ -182,7 +182,7 @@ pub struct Outcome {
     pub hash: u64,
     pub events: u64,
     pub virtual_nanos: u64,
-    pub tally: Tally,
+    pub counts: Counts,
     pub lines: Vec<String>,
     /// Empty unless the plan is a month.
     pub days: Vec<month::Day>,
@@ -196,7 +196,7 @@ impl World {
             queue: Queue::default(),
             random: Random::new(plan.seed),
             trace: Trace::new(keep_lines),
-            tally: Tally::default(),
+            counts: Counts::default(),
             checks: Checks::new(brokers, plan.replicas),
             machines: (0..brokers).map(|_| Machine::new(WALL_START_MS)).collect(),
             network: Network::default(),
@@ -250,7 +250,7 @@ impl World {
         if let Err(text) = caught(|| self.go_on()) {
             self.violated(Violation::new("panic", text));
         }
-        self.checks.count(&mut self.tally);
+        self.checks.count(&mut self.counts);
         for broker in 0..self.machines.len() {
             self.count_broker(broker);
         }
@@ -259,7 +259,7 @@ impl World {
             hash: self.trace.hash(),
             events: self.trace.events(),
             virtual_nanos: self.now,
-            tally: self.tally,
+            counts: self.counts,
             days: self.curve.days,
             lines: self.trace.lines().map(str::to_owned).collect(),
         }
@@ -299,7 +299,7 @@ impl World {
             Action::Resolved { client, name } => self.client_resolved(client, &name),
             Action::Seek { client, assignment } => self.seek_next(client, assignment),
             Action::Fault(fault) => self.on_fault(fault),
-            Action::Mend { ways, heals } => self.mend(&ways, heals),
+            Action::Heal { ways, heals } => self.heal_ways(&ways, heals),
             Action::Resume { broker, until } => self.resume(broker, until),
             Action::Start { broker } => self.start_broker(broker),
             Action::FreeDisk { broker } => self.free_disk(broker),

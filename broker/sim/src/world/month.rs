@@ -45,7 +45,7 @@ impl Plan {
     pub fn month(seed: u64, brokers: usize, length: u64) -> Self {
         let random = &mut Random::new(seed ^ 0x0003_0da7);
         let theme =
-            [Theme::Mixed, Theme::Power, Theme::Kills, Theme::Rot][random.below(4) as usize];
+            [Theme::Mixed, Theme::Power, Theme::Kills, Theme::Corruption][random.below(4) as usize];
         let mut plan = match brokers {
             1 => Self::draw_single(
                 seed,

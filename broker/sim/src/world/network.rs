@@ -71,10 +71,10 @@ impl World {
         for way in &ways {
             *self.network.cuts.entry(*way).or_default() += 1;
         }
-        self.after(length, Action::Mend { ways, heals: self.network.heals });
+        self.after(length, Action::Heal { ways, heals: self.network.heals });
     }
 
-    pub(super) fn mend(&mut self, ways: &[(usize, usize)], heals: u32) {
+    pub(super) fn heal_ways(&mut self, ways: &[(usize, usize)], heals: u32) {
         if heals != self.network.heals {
             // Healed before, with everything else.
             return;
@@ -89,7 +89,7 @@ impl World {
         self.pump_everything();
     }
 
-    pub(super) fn mend_everything(&mut self) {
+    pub(super) fn heal_network(&mut self) {
         self.network.cuts.clear();
         self.network.heals += 1;
         self.network.dials_fail_until.clear();

@@ -17,7 +17,7 @@ const LANES_GROWN_MAX: usize = 12;
 #[derive(Debug, Default)]
 pub struct Operator {
     request: Option<RequestId>,
-    /// The last that was told.
+    /// The status that was reported last.
     status: ClusterStatusReply,
     /// This broker is being drained and removed, step by step.
     goes: Option<BrokerId>,
@@ -123,7 +123,7 @@ impl World {
             (Ok(_), _) => "answers of the wrong kind",
             (Err(_), _) => "operations failed",
         };
-        self.tally.one(name);
+        self.counts.one(name);
     }
 
     /// Whether a request is the operator's.

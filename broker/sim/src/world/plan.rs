@@ -51,7 +51,7 @@ pub enum Theme {
     /// Power cuts right after a promise that must survive them.
     Aimed,
     /// Every kind of fault, and corruption on one of the disks.
-    Rot,
+    Corruption,
     /// All brokers lose power in the same instant. Only on request.
     Blackout,
     /// Corruption on several disks, and of every copy of some batches. Only on request.
@@ -141,14 +141,14 @@ pub enum FaultKind {
     /// Power cuts right after a message.
     AimedCut(Aimed),
     /// Bytes of data lanes on the broker's disk change.
-    Rot {
+    Corrupt {
         broker: usize,
         places: u32,
     },
     /// Every copy of a committed batch is corrupted.
-    RotEverywhere,
+    CorruptEverywhere,
     /// Some committed batches are corrupted on each disk, different ones on each.
-    RotApart,
+    CorruptApart,
     /// All machines lose power at once.
     PowerCutAll {
         style: CutStyle,
@@ -245,9 +245,9 @@ impl FaultKind {
                 Moment::Voted => "fault power cut at a vote",
                 Moment::Recorded => "fault power cut at a record",
             },
-            Self::Rot { .. } => "fault rot",
-            Self::RotEverywhere => "fault rot on all disks",
-            Self::RotApart => "fault rot on each disk",
+            Self::Corrupt { .. } => "fault rot",
+            Self::CorruptEverywhere => "fault rot on all disks",
+            Self::CorruptApart => "fault rot on each disk",
             Self::Pause { .. } => "fault pause",
             Self::Restart { .. } => "fault restart",
             Self::StallDisk { .. } => "fault stalled disk",
@@ -408,7 +408,7 @@ impl Plan {
         let partitions: usize = self.topics.iter().map(|topic| topic.partitions as usize).sum();
         // The probe writes too, and so does the client that creates and deletes topics.
         let entries = (self.producers.len() + 1) * partitions + if self.churns { 24 } else { 0 };
-        matches!(self.theme, Theme::Medium | Theme::Rot | Theme::Decay)
+        matches!(self.theme, Theme::Medium | Theme::Corruption | Theme::Decay)
             || entries * PRODUCER_IMAGE_BYTES > self.segment_bytes as usize / 8
     }
 
@@ -439,7 +439,7 @@ impl Plan {
             5..=7 => Theme::Power,
             8..=9 => Theme::Network,
             10..=11 => Theme::Kills,
-            12..=13 => Theme::Rot,
+            12..=13 => Theme::Corruption,
             _ => Theme::Aimed,
         };
         Self::draw_cluster(seed, brokers, length, theme, &mut random)
@@ -490,7 +490,7 @@ impl Plan {
             Theme::Recycling => 2 + random.below(5),
             _ => 1 + random.below(6),
         };
-        let mut faults = Faults { random, brokers: 1, theme, rotting: 0 };
+        let mut faults = Faults { random, brokers: 1, theme, corrupted_broker: 0 };
         // In some long runs, hostile connections reach those deadlines before the first fault closes them.
         let has_late_faults = end > length && seed.is_multiple_of(4);
         let first_fault = if has_late_faults { end - length / 2 } else { length / 10 };
@@ -556,7 +556,7 @@ impl Plan {
         let replicas = if first >= 5 && random.chance(1, 2) { 5 } else { 3 };
         let shards: Vec<u16> = (0..brokers).map(|_| 1 + random.below(2) as u16).collect();
         // Corruption is searched for in every committed entry, and in a calm run no record may fail for lack of its topic.
-        let may_expire = !matches!(theme, Theme::Calm | Theme::Rot | Theme::Decay);
+        let may_expire = !matches!(theme, Theme::Calm | Theme::Corruption | Theme::Decay);
         let bytes = (may_expire && random.chance(1, 4)).then(|| (8 << 10) << random.below(6));
         let topics = (0..1 + random.below(2))
             .map(|_| TopicPlan::draw(random, Kept { bytes, ..Kept::default() }))
@@ -568,8 +568,8 @@ impl Plan {
             ConsumerPlan { rack, ..ConsumerPlan::draw(random) }
         });
         let consumers = consumers.collect();
-        let rotting = random.below(brokers as u64) as usize;
-        let faults = Faults { random, brokers, theme, rotting }.draw(length);
+        let corrupted_broker = random.below(brokers as u64) as usize;
+        let faults = Faults { random, brokers, theme, corrupted_broker }.draw(length);
         let some = 1 + random.below((replicas as u64 - 1) / 2) as usize;
         let left = match random.below(10) {
             _ if theme == Theme::Calm => Left::Nothing,

@@ -17,7 +17,7 @@ impl World {
         if self.machines[broker].process.is_none() {
             return;
         }
-        self.tally.one("kills");
+        self.counts.one("kills");
         self.line(|| format!("KILL broker {broker}"));
         self.end_process(broker);
     }
@@ -86,7 +86,7 @@ impl World {
         if !self.machines[broker].is_on {
             return;
         }
-        self.tally.one("power losses");
+        self.counts.one("power losses");
         self.count_broker(broker);
         let random = &mut self.random;
         let (mut kept, mut lost) = (0, 0);
@@ -103,7 +103,7 @@ impl World {
             keep
         });
         let decays = self.plan.theme == Theme::Decay;
-        let has_bad = decays && self.spoil_under_head(broker, &mut image, &lost_sectors);
+        let has_bad = decays && self.corrupt_under_head(broker, &mut image, &lost_sectors);
         let checked = self.checks.on_power_cut(broker, image.contents());
         self.check(checked);
         if is_damaging {
@@ -119,8 +119,8 @@ impl World {
         machine.due_cut = None;
         machine.is_on = false;
         machine.trouble.was_torn |= kept > 0 || has_bad;
-        self.tally.add("sectors kept by power losses", kept);
-        self.tally.add("sectors lost by power losses", lost);
+        self.counts.add("sectors kept by power losses", kept);
+        self.counts.add("sectors lost by power losses", lost);
         self.trace.mix(&[self.now, 50, image.digest()]);
         self.line(|| format!("POWER CUT of broker {broker}: {kept} sectors kept, {lost} lost"));
         self.end_streams_of(broker, false);
@@ -150,7 +150,7 @@ impl World {
     fn cut_due(&mut self, broker: usize, due: DueCut) {
         self.power_cut(broker, due.style, due.damage);
         if due.again {
-            self.tally.one("power cuts of a recovery planned");
+            self.counts.one("power cuts of a recovery planned");
             let (left, again) = (self.random.below(25) as u32, self.random.chance(1, 3));
             self.machines[broker].due_cut = Some(DueCut { left, again, ..due });
         }
@@ -191,7 +191,7 @@ impl World {
             return;
         }
         machine.paused_until = Some(until);
-        self.tally.one("pauses");
+        self.counts.one("pauses");
         self.after(length, Action::Resume { broker, until });
     }
 
@@ -210,7 +210,7 @@ impl World {
         if !self.machines[broker].is_ready() || self.machines[broker].paused_until.is_some() {
             return;
         }
-        self.tally.one("stops in good order");
+        self.counts.one("stops in good order");
         let Some(process) = &mut self.machines[broker].process else { return };
         process.is_stopping = true;
         for shard in 0..process.shards.len() {

@@ -147,7 +147,7 @@ impl World {
             0..=5 if count < WORKERS_MAX => self.add_worker(chosen % self.plan.queues),
             6 => self.end_worker(client),
             7 => {
-                self.tally.one("workers crashed");
+                self.counts.one("workers crashed");
                 self.with_client(client, |engine, now, effects| engine.close(now, effects));
                 self.queues.workers.remove(&client);
             }
@@ -168,7 +168,7 @@ impl World {
     }
 
     fn end_worker(&mut self, client: usize) {
-        self.tally.one("workers left");
+        self.counts.one("workers left");
         self.with_worker(client, |worker| worker.end());
         self.queues.workers.remove(&client);
     }
@@ -189,7 +189,7 @@ impl World {
         let is_calm = self.ending.has_begun() || queue == self.plan.queues;
         let renews = !is_calm && !held.is_empty() && self.random.chance(1, 8);
         if renews {
-            self.tally.one("leases renewed");
+            self.counts.one("leases renewed");
             self.with_worker(client, |worker| worker.ack(&held, &Ack::Renew(None)));
         } else {
             for receipt in held.drain(..) {
@@ -244,7 +244,7 @@ impl World {
             let numbers: Vec<u64> = origin.split('/').filter_map(|it| it.parse().ok()).collect();
             (queue, partition, offset) =
                 (numbers[0] as usize, numbers[1] as u32, Offset(numbers[2]));
-            self.tally.one("checked dead letters");
+            self.counts.one("checked dead letters");
             self.queue_check(queue, partition).dead_letters.insert(offset);
         }
         let value = record
@@ -295,8 +295,8 @@ impl World {
 
     fn has_unreadable_records(&self) -> bool {
         let mut shards = self.machines.iter().flat_map(|it| &it.process).flat_map(|it| &it.shards);
-        // The tally has the counters of processes that have ended.
-        let has_losses = self.tally.get("queue_losses") > 0
+        // The counts include those of processes that have ended.
+        let has_losses = self.counts.get("queue_losses") > 0
             || shards.any(|it| it.shard.counters().queue_losses > 0);
         self.checks.disks.is_damaged || self.plan.theme == Theme::Decay && has_losses
     }
@@ -371,7 +371,7 @@ impl World {
                         reply.refused, reply.lease
                     )
                 });
-                self.tally.add("checked I17 deliveries", reply.records.len() as u64);
+                self.counts.add("checked I17 deliveries", reply.records.len() as u64);
                 let checked =
                     self.queue_check(queue, partition).on_reply(&fetch.acks, asked, &reply, sent);
                 self.check_unless_unreadable(checked);
@@ -416,7 +416,7 @@ impl World {
             return false;
         }
         if self.plan.queues > 0 {
-            self.tally.one("checked queues not stuck");
+            self.counts.one("checked queues not stuck");
         }
         true
     }

@@ -19,7 +19,7 @@ impl World {
 
     /// The power has failed, and of these sectors that were being written nothing was kept: half of the time one of them
     /// cannot be read any more. True if so.
-    pub(super) fn spoil_under_head(
+    pub(super) fn corrupt_under_head(
         &mut self,
         broker: usize,
         image: &mut Image,
@@ -42,14 +42,14 @@ impl World {
             return false;
         }
         let (place, block) = &blocks[random.below(blocks.len() as u64) as usize];
-        image.spoil_block(place, *block);
-        self.tally.one("sectors lost under the head");
+        image.corrupt_block(place, *block);
+        self.counts.one("sectors lost under the head");
         self.line(|| format!("BAD SECTOR of broker {broker}: {} at {block}", place.path));
         true
     }
 
     /// Corrupts data that only recovery reads: one half of a vote, or one of a segment's two headers.
-    pub(super) fn spoil_recovery_data(&mut self, broker: usize) {
+    pub(super) fn corrupt_recovery_data(&mut self, broker: usize) {
         let mut random = self.draw_apart(broker);
         let names = self.machines[broker].disk.files().names().iter();
         let (votes, others): (Vec<_>, Vec<_>) = names
@@ -64,11 +64,11 @@ impl World {
             let block = random.below(blocks) * BLOCK_BYTES as u64;
             let files = self.machines[broker].disk.files_mut();
             match random.chance(1, 2) {
-                true => files.spoil_block(*inode, block),
+                true => files.corrupt_block(*inode, block),
                 false => files.damage(*inode, block + random.below(50), 1, |it| it[0] ^= 0x5a),
             }
-            self.tally.one(if is_vote(place) { "votes spoilt" } else { "headers spoilt" });
-            self.line(|| format!("SPOILT on broker {broker}: {} at {block}", place.path));
+            self.counts.one(if is_vote(place) { "votes spoilt" } else { "headers spoilt" });
+            self.line(|| format!("CORRUPT on broker {broker}: {} at {block}", place.path));
         }
     }
 }

@@ -32,7 +32,7 @@ impl World {
                     self.step(broker, shard, Event::Woken);
                 }
             }
-            BrokerAction::Told { from, message } => {
+            BrokerAction::ShardMessage { from, message } => {
                 self.step(broker, shard, Event::FromShard { from, message })
             }
             BrokerAction::Closed { conn } => self.conn_closed(broker, shard, conn),
@@ -117,10 +117,11 @@ impl World {
                 let now = self.now;
                 let Some(process) = &mut self.machines[broker].process else { return };
                 let to = usize::from(to.0);
-                let told_at = &mut process.told_at[shard * process.shards.len() + to];
-                *told_at = (*told_at).max(now + delay);
-                let at = *told_at;
-                let what = BrokerAction::Told { from: ShardId(shard as u16), message };
+                let message_arrives_at =
+                    &mut process.message_arrives_at[shard * process.shards.len() + to];
+                *message_arrives_at = (*message_arrives_at).max(now + delay);
+                let at = *message_arrives_at;
+                let what = BrokerAction::ShardMessage { from: ShardId(shard as u16), message };
                 self.for_broker(at, broker, to, what);
             }
             Effect::Turn => {
@@ -139,7 +140,7 @@ impl World {
                 let Some(sim) = self.machines[broker].shard(shard) else { return };
                 sim.is_ready = true;
                 if self.machines[broker].is_ready() {
-                    self.tally.one("checked I9 recoveries");
+                    self.counts.one("checked I9 recoveries");
                 }
             }
             Effect::Stopped => self.on_stopped(broker, shard),

@@ -195,7 +195,7 @@ impl World {
             return;
         }
         if from == to || !self.passes(from, to) || !self.passes(to, from) {
-            self.tally.one("dials without an answer");
+            self.counts.one("dials without an answer");
             self.after(DIAL_NANOS, Action::DialFailed { stream });
             return;
         }
@@ -211,7 +211,7 @@ impl World {
             }
             None => {
                 // A firewall may refuse connections to a listening port, too.
-                self.tally.one("dials refused");
+                self.counts.one("dials refused");
                 self.streams[stream].is_refused = true;
                 self.after(delay, Action::DialFailed { stream });
             }
@@ -238,7 +238,7 @@ impl World {
         if self.streams[stream].ends[0].is_over {
             return self.pump_soon(stream, 0);
         }
-        self.tally.one("connections made");
+        self.counts.one("connections made");
         match self.streams[stream].ends[0].owner {
             Owner::Dialer { broker, life, shard, dial } => {
                 if self.machines[broker].paused_until.is_some() {
@@ -478,7 +478,7 @@ impl World {
         if way == 0 && std::mem::take(&mut self.streams[stream].faults.corrupts) {
             let bit = self.random.below(bytes.len() as u64 * 8) as usize;
             bytes[bit / 8] ^= 1 << (bit % 8);
-            self.tally.one("bits flipped on the network");
+            self.counts.one("bits flipped on the network");
         }
         self.overhear_arrival(stream, way, &bytes);
         self.deliver(broker, shard, conn, &bytes, target);
@@ -537,7 +537,7 @@ impl World {
     pub(super) fn break_stalled(&mut self, stream: usize, way: usize, stall: u64) {
         let target = &mut self.streams[stream].ways[way];
         if target.is_stalled && target.stall == stall && !self.streams[stream].ends[way].is_over {
-            self.tally.one("connections broken by silence");
+            self.counts.one("connections broken by silence");
             self.streams[stream].ways[way].socket.clear();
             self.tell_over(stream, way);
         }
@@ -590,7 +590,7 @@ impl World {
         after_sends: bool,
     ) {
         let Some((stream, end)) = self.stream_of(broker, shard, conn) else { return };
-        self.tally.one("connections closed by a broker");
+        self.counts.one("connections closed by a broker");
         if after_sends && !self.streams[stream].ways[end].sends.is_empty() {
             self.streams[stream].ends[end].is_closing = true;
             self.pump_soon(stream, end);

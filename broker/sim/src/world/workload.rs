@@ -78,12 +78,12 @@ impl World {
         // A first answer that was lost may have made it.
         if *created < all && (answer.is_ok() || exists) {
             *created += 1;
-            self.tally.one("topics created");
+            self.counts.one("topics created");
         } else if *created == all && answer.is_ok() {
             let topic = self.plan.topics[*grown];
             let added = topic.partitions - topic.begins;
             *grown += 1;
-            self.tally.add("partitions added", u64::from(added));
+            self.counts.add("partitions added", u64::from(added));
         }
         let are_there = *created == all;
         if are_there {
@@ -189,7 +189,7 @@ impl World {
         if is_compacted && bytes.is_multiple_of(3) {
             (record.value, record.headers) = (None, &identity);
         }
-        self.tally.one("records sent");
+        self.counts.one("records sent");
         if let Role::Producer { plan, .. } = self.clients[client].role
             && level.is_acknowledged()
         {
@@ -199,7 +199,7 @@ impl World {
             engine.produce(now, &record, id, effects).err()
         });
         if let Some((error, id)) = refused {
-            self.tally.one("records refused by the client");
+            self.counts.one("records refused by the client");
             let checked = self.checks.deliveries.on_finished(id, self.now);
             self.check(checked);
             let definite = error.is_definite();

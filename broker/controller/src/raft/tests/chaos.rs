@@ -133,8 +133,8 @@ fn converge(rig: &mut Rig) {
             proposed = rig.propose(leader);
         }
         let members = members_of(rig);
-        let is_told = proposed.is_some_and(|command| rig.is_acknowledged(command));
-        if is_told && !members.is_joint() && rig.agreement(&members.all()).is_some() {
+        let is_acknowledged = proposed.is_some_and(|command| rig.is_acknowledged(command));
+        if is_acknowledged && !members.is_joint() && rig.agreement(&members.all()).is_some() {
             rig.check_lost();
             for node in rig.nodes.keys().copied().collect::<Vec<_>>() {
                 rig.check_records(node);

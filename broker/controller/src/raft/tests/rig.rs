@@ -345,7 +345,7 @@ impl Rig {
                         output,
                         Output::Committed { .. } | Output::InstallSnapshot(_)
                     )),
-                    "asked for before it was all told"
+                    "asked for before it was all reported"
                 );
                 group.offer_snapshot(image);
                 rest.into_iter().for_each(|output| self.on_output(number, output));

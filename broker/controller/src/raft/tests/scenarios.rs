@@ -123,7 +123,7 @@ fn leader_in_a_minority_commits_nothing_and_steps_down() {
     committed(&mut rig, new);
     rig.cut.clear();
     rig.run(60);
-    assert!(rig.seen.lost.contains(&lost), "its proposer is told");
+    assert!(rig.seen.lost.contains(&lost), "its proposer is notified");
     rig.check_lost();
     assert!(rig.agreement(&all(&[1, 2, 3, 4, 5])).is_some());
 }

@@ -57,8 +57,8 @@ fn altered_retention_applies_to_existing_data_on_every_shard() {
     assert_eq!(alter(&mut world, client, changes).settings.retention_bytes, None);
     world.crash_and_restart(2);
     let client = world.client(0);
-    let told = world.describe(client, "orders");
-    assert_eq!(told.settings.retention_bytes, None);
+    let described = world.describe(client, "orders");
+    assert_eq!(described.settings.retention_bytes, None);
     for (place, start) in topic.places.iter().zip(starts) {
         assert_eq!(log_start(&mut world, client, place.partition), start);
     }
@@ -82,11 +82,11 @@ fn added_partitions_and_existing_records_survive_a_restart() {
     }
     world.crash_and_restart(1);
     let client = world.client(0);
-    let told = world.describe(client, "orders");
+    let described = world.describe(client, "orders");
     let ids = |topic: &TopicInfo| -> Vec<u32> {
         topic.places.iter().map(|place| place.partition.0).collect()
     };
-    assert_eq!(ids(&told), ids(&after));
+    assert_eq!(ids(&described), ids(&after));
     let value = |world: &mut World, partition| {
         world.ask(client, 2, &fetch_of(&[(partition, 0)], 0, 1));
         records(&world.take_one(client))[0].1.clone()

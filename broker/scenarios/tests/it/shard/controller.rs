@@ -154,7 +154,7 @@ fn change_with_a_lost_metadata_leader_has_an_unknown_outcome() {
     cluster.run();
     cluster.kill(first);
     cluster.world(first).is_disk_held = false;
-    cluster.mend(first, other);
+    cluster.heal(first, other);
     assert_eq!(refusal(&mut cluster, broker, client), ErrorCode::OutcomeUnknown);
 }
 
@@ -185,7 +185,7 @@ fn lane_keeps_its_leader_until_the_broker_dies_and_then_fails_over() {
     cluster.pass(Nanos::from_secs(1));
     assert_eq!(lane_of(&cluster, lane), (epoch, Some(number(broker))));
     cluster.pass(Nanos::from_secs(5));
-    assert_eq!(lane_of(&cluster, lane), (epoch, Some(number(broker))), "it is heard");
+    assert_eq!(lane_of(&cluster, lane), (epoch, Some(number(broker))), "the leader is reachable");
     cluster.kill(broker);
     cluster.pass(Nanos::from_secs(2));
     let (now, led_by) = lane_of(&cluster, lane);
@@ -285,7 +285,7 @@ fn broker_that_may_have_missed_changes_refuses_to_list_topics() {
         assert_eq!(refusal(&mut cluster, 0, client), ErrorCode::Recovering);
     }
 
-    (1..3).for_each(|other| cluster.mend(0, other));
+    (1..3).for_each(|other| cluster.heal(0, other));
     cluster.pass(Nanos::from_secs(5));
     let client = cluster.ask(0, &list);
     assert_eq!(cluster.world(0).take_one(client).kind, FrameKind::TopicListReply);

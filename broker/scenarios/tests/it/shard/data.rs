@@ -65,14 +65,19 @@ fn batch_is_acknowledged_exactly_at_its_durability_level() {
         world.send(client, &produce(partitions[0], level, 10 + at as u64, &batch("x", 2)));
     }
     let early: Vec<_> = world.take(client).iter().map(|f| (f.correlation, f.ack())).collect();
-    let told: Vec<_> = early.iter().map(|(c, ack)| (*c, ack.base_offset.0, ack.level)).collect();
+    let answered: Vec<_> =
+        early.iter().map(|(c, ack)| (*c, ack.base_offset.0, ack.level)).collect();
     let memory = Durability::QuorumMemory;
-    assert_eq!(told, [(11, 2, memory), (13, 6, memory)]);
+    assert_eq!(answered, [(11, 2, memory), (13, 6, memory)]);
     world.release_disk();
     let late: Vec<_> = world.take(client).iter().map(|f| (f.correlation, f.ack())).collect();
-    let told: Vec<_> = late.iter().map(|(c, ack)| (*c, ack.base_offset.0, ack.level)).collect();
+    let answered: Vec<_> = late.iter().map(|(c, ack)| (*c, ack.base_offset.0, ack.level)).collect();
     let durable = Durability::QuorumDurable;
-    assert_eq!(told, [(12, 4, durable), (14, 8, durable)], "the level `none` is not acknowledged");
+    assert_eq!(
+        answered,
+        [(12, 4, durable), (14, 8, durable)],
+        "the level `none` is not acknowledged"
+    );
     assert!(early.iter().chain(&late).all(|(_, ack)| ack.record_count == 2));
     assert!(late.iter().all(|(_, ack)| ack.stages.is_none() && ack.epoch.0 > 0));
 }
@@ -348,7 +353,7 @@ fn topics_can_be_created_listed_described_and_deleted() {
     assert_eq!(world.take_one(client).kind, FrameKind::TopicDeleteReply);
     let found = records(&world.take_one(reader));
     let unknown = Some(ErrorCode::UnknownPartition);
-    assert_eq!(found[0].0.error, unknown, "who waits for a deleted topic is told");
+    assert_eq!(found[0].0.error, unknown, "a fetch that waits on a deleted topic is answered");
     world.send(client, &produce(partitions[0], Durability::None, 5, &batch("x", 1)));
     world.ask(client, 6, &TopicDescribe { name: "orders".into() });
     world.ask(client, 7, &TopicDelete { name: "orders".into(), timeout_ms: 0 });

@@ -225,7 +225,8 @@ fn a_follower_that_is_cut_off_stops() -> Result<(), String> {
     if stale != Err(ErrorCode::NotLeader) {
         return Err(format!("it serves what is old: {stale:?}"));
     }
-    let (sent_away, _) = answer(&mut cluster, 2, waiting).ok_or("who waits is not told")?;
+    let (sent_away, _) =
+        answer(&mut cluster, 2, waiting).ok_or("the waiting fetch is not answered")?;
     assert_eq!(sent_away.error, Some(ErrorCode::NotLeader));
     cluster.reconnect(2);
     cluster.pass(Nanos::from_secs(3));
@@ -284,7 +285,7 @@ fn corrupt_entry_on_a_follower_redirects_the_reader_and_is_repaired() {
         commit(&mut cluster, 0, partition, &format!("{value} {}", "x".repeat(20_000)));
     }
     // The entry is no longer in the tail cache, so the read meets the damage.
-    assert!(cluster.world(2).rot(b"a record of which a byte will rot") > 0);
+    assert!(cluster.world(2).corrupt(b"a record of which a byte will rot") > 0);
     let first = read(&mut cluster, 2, (partition, 0));
     assert_eq!(first, Err(ErrorCode::NotLeader));
     cluster.pass(Nanos::from_secs(10));

@@ -46,8 +46,8 @@ fn produce_at_the_wrong_shard_is_served_in_order_at_every_level() {
     }
     let mut acks: Vec<_> = world.take(client).iter().map(|f| (f.correlation, f.ack())).collect();
     acks.sort_by_key(|(correlation, _)| *correlation);
-    let told: Vec<_> = acks.iter().map(|(c, ack)| (*c, ack.base_offset.0)).collect();
-    assert_eq!(told, [(1, 1), (2, 2), (3, 3), (4, 4)]);
+    let answered: Vec<_> = acks.iter().map(|(c, ack)| (*c, ack.base_offset.0)).collect();
+    assert_eq!(answered, [(1, 1), (2, 2), (3, 3), (4, 4)]);
     let found = records(&world.call(client, 9, &fetch_of(&[(elsewhere, 0)], 0, 1)));
     let values: Vec<_> = found[0].1.iter().map(|(_, value)| value.as_str()).collect();
     assert_eq!(values, ["r0", "r1", "r2", "r3", "r4"]);

@@ -140,8 +140,8 @@ fn retry_during_recovery_is_refused_and_deduplicated_afterwards() {
     let partition = cluster.world(0).create_topic(client, "orders", 1).places[0].partition;
     for (text, expected) in [("a", 0), ("b", 2)] {
         let producer = (1, 0, expected);
-        let told = offset(cluster.world(0), client, partition, producer, text);
-        assert_eq!(told, Ok(Offset(expected.into())));
+        let answered = offset(cluster.world(0), client, partition, producer, text);
+        assert_eq!(answered, Ok(Offset(expected.into())));
     }
     cluster.kill(0);
     let world = cluster.world(0);

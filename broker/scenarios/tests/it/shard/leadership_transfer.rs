@@ -91,8 +91,8 @@ impl Story {
     }
 
     pub(super) fn operate(&mut self, operation: Operation) {
-        let keeper = self.metadata_leader();
-        let version = self.ask(keeper, operation, false).expect("nothing is in its way");
+        let controller_leader = self.metadata_leader();
+        let version = self.ask(controller_leader, operation, false).expect("nothing is in its way");
         assert!(version > 0);
     }
 
@@ -195,8 +195,8 @@ impl Story {
 #[test]
 fn leadership_transfer_waits_until_the_target_is_caught_up() {
     let mut story = Story::new();
-    let keeper = story.metadata_leader();
-    let (lane, leader, target) = story.lane_away_from(keeper);
+    let controller_leader = story.metadata_leader();
+    let (lane, leader, target) = story.lane_away_from(controller_leader);
     let epoch = story.lane(lane).epoch;
     story.run_under_load(10);
     assert_eq!(story.refused, 0);
@@ -222,8 +222,8 @@ fn leadership_transfer_waits_until_the_target_is_caught_up() {
 #[test]
 fn leadership_transfer_that_takes_too_long_is_cancelled() {
     let mut story = Story::new();
-    let keeper = story.metadata_leader();
-    let (lane, leader, target) = story.lane_away_from(keeper);
+    let controller_leader = story.metadata_leader();
+    let (lane, leader, target) = story.lane_away_from(controller_leader);
     let epoch = story.lane(lane).epoch;
     story.only(lane);
     // The target is running, but the leader cannot reach it.
@@ -239,15 +239,15 @@ fn leadership_transfer_that_takes_too_long_is_cancelled() {
     story.run_under_load(5);
     assert!(refused >= 35);
     assert_eq!(story.refused, refused, "it takes batches again");
-    story.cluster.mend(leader, target);
+    story.cluster.heal(leader, target);
     story.check();
 }
 
 #[test]
 fn leadership_transfer_to_a_dead_target_is_cancelled() {
     let mut story = Story::new();
-    let keeper = story.metadata_leader();
-    let (lane, leader, target) = story.lane_away_from(keeper);
+    let controller_leader = story.metadata_leader();
+    let (lane, leader, target) = story.lane_away_from(controller_leader);
     let epoch = story.lane(lane).epoch;
     story.only(lane);
     story.cluster.world(target).is_disk_held = true;
@@ -264,18 +264,18 @@ fn leadership_transfer_to_a_dead_target_is_cancelled() {
 #[test]
 fn leadership_transfer_completes_or_is_cancelled_when_the_metadata_leader_dies() {
     let mut story = Story::new();
-    let keeper = story.metadata_leader();
-    let (lane, _, target) = story.lane_away_from(keeper);
+    let controller_leader = story.metadata_leader();
+    let (lane, _, target) = story.lane_away_from(controller_leader);
     story.only(lane);
     story.cluster.world(target).is_disk_held = true;
     story.run_under_load(3);
     story.begin_move(lane, target);
-    story.cluster.kill(keeper);
+    story.cluster.kill(controller_leader);
     story.run_under_load(5);
     story.cluster.world(target).release_disk();
     story.run_under_load(80);
     assert_eq!(story.lane(lane).transfer, None);
-    story.cluster.restart(keeper);
+    story.cluster.restart(controller_leader);
     story.check();
 }
 
@@ -345,15 +345,15 @@ fn stopping_broker_with_a_stalled_disk_does_not_block_failover() {
 fn draining_brokers_lead_when_all_other_disks_are_stalled() {
     let cluster = Cluster::with(&[1; 5], |config| config.replicas_default = 5);
     let mut story = Story::with(cluster, 5);
-    let keeper = story.metadata_leader();
-    let other = (keeper + 1) % 5;
-    let able: Vec<usize> = (0..5).filter(|at| *at != keeper && *at != other).collect();
+    let controller_leader = story.metadata_leader();
+    let other = (controller_leader + 1) % 5;
+    let able: Vec<usize> = (0..5).filter(|at| *at != controller_leader && *at != other).collect();
     for &broker in &able {
         story.operate(Operation::Drain { broker: number(broker) });
         story.run_under_load(20);
     }
-    assert_eq!(story.metadata_leader(), keeper);
-    for broker in [keeper, other] {
+    assert_eq!(story.metadata_leader(), controller_leader);
+    for broker in [controller_leader, other] {
         story.cluster.world(broker).is_disk_held = true;
     }
     story.run_under_load(200);
@@ -383,8 +383,8 @@ fn draining_broker_leads_nothing_until_undrained() {
 #[test]
 fn ordered_transfer_works_through_any_broker_and_is_permanent() {
     let mut story = Story::new();
-    let keeper = story.metadata_leader();
-    let (lane, leader, target) = story.lane_away_from(keeper);
+    let controller_leader = story.metadata_leader();
+    let (lane, leader, target) = story.lane_away_from(controller_leader);
     story.run_under_load(25);
     let transfer = Operation::Transfer { lane, to: number(target) };
     let before = story.lane(lane);
@@ -399,10 +399,10 @@ fn ordered_transfer_works_through_any_broker_and_is_permanent() {
     story.run_under_load(20);
     let status = story.status(leader);
     assert!(status.version >= version);
-    let told = status.lane(lane).unwrap();
-    assert_eq!((told.leader, told.moving_to), (Some(number(target)), None));
-    assert!(told.is_serving);
-    assert_eq!(told.preferred(), Some(number(target)));
+    let reported = status.lane(lane).unwrap();
+    assert_eq!((reported.leader, reported.moving_to), (Some(number(target)), None));
+    assert!(reported.is_serving);
+    assert_eq!(reported.preferred(), Some(number(target)));
     // The old leader is running, but the lane is not given back to it.
     story.run_under_load(200);
     let record = story.lane(lane);
@@ -413,10 +413,10 @@ fn ordered_transfer_works_through_any_broker_and_is_permanent() {
 #[test]
 fn operation_reports_its_failed_precondition_and_changes_nothing() {
     let mut story = Story::new();
-    let keeper = story.metadata_leader();
-    let (lane, leader, target) = story.lane_away_from(keeper);
+    let controller_leader = story.metadata_leader();
+    let (lane, leader, target) = story.lane_away_from(controller_leader);
     story.run_under_load(25);
-    let version = story.status(keeper).version;
+    let version = story.status(controller_leader).version;
     let transfer = |lane, to| Operation::Transfer { lane, to };
     let (nobody, nowhere) = (BrokerId(9), LaneId(99));
     let unknown = Err(FailedPrecondition::UnknownBroker { broker: nobody });
@@ -429,13 +429,13 @@ fn operation_reports_its_failed_precondition_and_changes_nothing() {
     // Only the lane's leader cannot reach the target, which therefore falls behind.
     story.cluster.cut(leader, target);
     story.run_under_load(30);
-    let behind = story.ask(keeper, transfer(lane, number(target)), false);
+    let behind = story.ask(controller_leader, transfer(lane, number(target)), false);
     assert!(matches!(behind, Err(FailedPrecondition::Behind { entries: 1.., .. })), "{behind:?}");
-    assert_eq!(story.status(keeper).version, version);
-    story.cluster.mend(leader, target);
+    assert_eq!(story.status(controller_leader).version, version);
+    story.cluster.heal(leader, target);
     story.run_under_load(30);
     // The third broker is down and the second one is draining, so only the first can lead.
-    let third = (0..3).find(|at| *at != keeper && *at != target).unwrap();
+    let third = (0..3).find(|at| *at != controller_leader && *at != target).unwrap();
     story.cluster.kill(third);
     story.run_under_load(40);
     story.operate(Operation::Drain { broker: number(target) });
@@ -444,7 +444,7 @@ fn operation_reports_its_failed_precondition_and_changes_nothing() {
     assert_eq!(silent, Err(FailedPrecondition::BrokerUnreachable { broker: number(third) }));
     let draining = story.ask(target, transfer(lane, number(target)), false);
     assert_eq!(draining, Err(FailedPrecondition::Draining { broker: number(target) }));
-    let last = story.ask(target, Operation::Drain { broker: number(keeper) }, false);
+    let last = story.ask(target, Operation::Drain { broker: number(controller_leader) }, false);
     assert!(matches!(last, Err(FailedPrecondition::NoOtherLeader { .. })), "{last:?}");
     story.cluster.restart(third);
     story.operate(Operation::Undrain { broker: number(target) });
@@ -456,11 +456,11 @@ fn operation_reports_its_failed_precondition_and_changes_nothing() {
 fn any_broker_reports_the_cluster_status_even_without_a_metadata_leader() {
     let mut story = Story::new();
     story.run_under_load(25);
-    let keeper = story.metadata_leader();
+    let controller_leader = story.metadata_leader();
     for asked in 0..3 {
         let status = story.status(asked);
         assert_eq!(status.me, number(asked));
-        assert_eq!(status.metadata_leader, Some(number(keeper)));
+        assert_eq!(status.metadata_leader, Some(number(controller_leader)));
         let ids: Vec<u32> = status.brokers.iter().map(|broker| broker.id.0).collect();
         assert_eq!(ids, [1, 2, 3]);
         assert!(status.brokers.iter().all(|broker| broker.is_alive == Some(true)));
@@ -470,19 +470,22 @@ fn any_broker_reports_the_cluster_status_even_without_a_metadata_leader() {
         }
     }
     // The status reports the killed broker as down, and its replicas as behind.
-    let gone = (0..3).find(|at| *at != keeper).unwrap();
-    let asked = 3 - keeper - gone;
+    let gone = (0..3).find(|at| *at != controller_leader).unwrap();
+    let asked = 3 - controller_leader - gone;
     story.cluster.kill(gone);
     story.run_under_load(60);
     let status = story.status(asked);
     assert_eq!(status.broker(number(gone)).unwrap().is_alive, Some(false));
     for (_, lane) in story.partitions.clone() {
-        let told = status.lane(lane).unwrap();
-        let replica = told.replicas.iter().find(|it| it.broker == number(gone)).unwrap();
-        assert!(told.is_serving && !replica.is_caught_up && replica.behind > Some(0), "{told:?}");
+        let reported = status.lane(lane).unwrap();
+        let replica = reported.replicas.iter().find(|it| it.broker == number(gone)).unwrap();
+        assert!(
+            reported.is_serving && !replica.is_caught_up && replica.behind > Some(0),
+            "{reported:?}"
+        );
     }
     // Without a metadata leader, the status contains the view of this broker. The rest is reported as unknown.
-    story.cluster.kill(keeper);
+    story.cluster.kill(controller_leader);
     story.cluster.pass(Nanos::from_secs(3));
     let status = story.status(asked);
     assert_eq!(status.metadata_leader, None);
@@ -515,7 +518,7 @@ fn lane_is_reassigned_under_load_and_back_again() {
     let (mut story, lane, [leader, stays, leaves, joins]) = lane_on_three_of_four();
     let position = |story: &Story, id| story.cluster.shard(at(id)).lane_position(lane);
     let replace = |replicas: [BrokerId; 3]| Operation::Replace { lane, replicas: replicas.into() };
-    let keeper = story.metadata_leader();
+    let controller_leader = story.metadata_leader();
     for (replicas, obstacle) in [
         ([leader, stays, leader], FailedPrecondition::BadReplicas { lane, count: 3 }),
         ([stays, leaves, leader], FailedPrecondition::SameReplicas { lane }),
@@ -525,18 +528,18 @@ fn lane_is_reassigned_under_load_and_back_again() {
         ),
         ([leader, stays, BrokerId(9)], FailedPrecondition::UnknownBroker { broker: BrokerId(9) }),
     ] {
-        assert_eq!(story.ask(keeper, replace(replicas), false), Err(obstacle));
+        assert_eq!(story.ask(controller_leader, replace(replicas), false), Err(obstacle));
     }
     // Only the leader is up to date. Adding the new replica would stop commits until it has a copy.
     story.cluster.cut(at(leader), at(stays));
     story.run_under_load(15);
     let change = replace([leader, stays, joins]);
-    let refused = story.ask(keeper, change.clone(), false);
+    let refused = story.ask(controller_leader, change.clone(), false);
     assert!(matches!(refused, Err(FailedPrecondition::Behind { .. })), "{refused:?}");
-    story.cluster.mend(at(leader), at(stays));
+    story.cluster.heal(at(leader), at(stays));
     story.run_under_load(30);
     assert_eq!(position(&story, joins), None);
-    assert_eq!(story.ask(keeper, change.clone(), true), Ok(0));
+    assert_eq!(story.ask(controller_leader, change.clone(), true), Ok(0));
     assert_eq!(story.lane(lane).target_replicas, None);
     let epoch = story.lane(lane).epoch;
     story.operate(change);
@@ -569,9 +572,9 @@ fn reassignment_survives_restarts_of_the_old_and_the_new_replica() {
     // The new replica is running but cannot reach the leader, so the reassignment waits.
     story.cluster.cut(at(leader), at(joins));
     story.run_under_load(5);
-    let keeper = story.metadata_leader();
+    let controller_leader = story.metadata_leader();
     let change = Operation::Replace { lane, replicas: vec![leader, stays, joins] };
-    if story.ask(keeper, change, false).is_err() {
+    if story.ask(controller_leader, change, false).is_err() {
         // The metadata leader is the broker that cannot reach the new replica.
         return;
     }
@@ -584,7 +587,7 @@ fn reassignment_survives_restarts_of_the_old_and_the_new_replica() {
         story.cluster.restart(at(id));
         story.run_under_load(10);
     }
-    story.cluster.mend(at(leader), at(joins));
+    story.cluster.heal(at(leader), at(joins));
     story.run_under_load(60);
     let shard = |story: &Story, id: BrokerId| story.cluster.shard(at(id)).lane_position(lane);
     assert_eq!(shard(&story, leaves), None);

@@ -10,11 +10,12 @@ use corelog_sim::cluster::{Cluster, number};
 /// Returns the metadata leader, another broker, and a lane that the latter leads.
 fn roles(cluster: &Cluster) -> (usize, usize, LaneId) {
     let shard = |at: usize| cluster.shard(at);
-    let keeper = (0..3).find(|at| shard(*at).is_leading_metadata()).expect("somebody leads");
-    let leader = (keeper + 1) % 3;
-    let lanes = shard(keeper).view().state().lanes();
+    let controller_leader =
+        (0..3).find(|at| shard(*at).is_leading_metadata()).expect("somebody leads");
+    let leader = (controller_leader + 1) % 3;
+    let lanes = shard(controller_leader).view().state().lanes();
     let led = lanes.iter().find(|lane| lane.leader_id() == Some(number(leader)));
-    (keeper, leader, led.expect("each leads one").id)
+    (controller_leader, leader, led.expect("each leads one").id)
 }
 
 fn has(cluster: &Cluster, broker: usize, lane: LaneId) -> Option<Position> {
@@ -57,18 +58,18 @@ fn replica_with_a_lost_vote_is_silent_before_learning_the_current_epoch() {
     for damage in [Damage::LaterVote, Damage::BothVotes, Damage::NoFile] {
         let mut cluster = Cluster::with(&[1, 1, 1], |config| config.lanes_per_shard = 1);
         cluster.pass(Nanos::from_secs(3));
-        let (keeper, leader, lane) = roles(&cluster);
-        let broker = 3 - keeper - leader;
+        let (controller_leader, leader, lane) = roles(&cluster);
+        let broker = 3 - controller_leader - leader;
         cluster.kill(broker);
         damage_votes(&mut cluster, broker, lane, damage);
         // The restarted broker hears the lane's leader, but not the metadata leader.
-        cluster.cut(broker, keeper);
+        cluster.cut(broker, controller_leader);
         cluster.restart(broker);
         cluster.said.clear();
         cluster.pass(Nanos::from_secs(2));
         assert_eq!(said(&cluster, broker, lane), 0, "{damage:?}: it may have promised more");
         assert!(said(&cluster, leader, lane) > 0);
-        cluster.mend(broker, keeper);
+        cluster.heal(broker, controller_leader);
         cluster.pass(Nanos::from_secs(3));
         assert_eq!(cluster.counter(broker, 0, "votes_lost"), 1);
         assert!(said(&cluster, broker, lane) > 0, "it follows");
@@ -95,7 +96,7 @@ fn vote_file_that_met_a_full_disk_is_created_when_space_returns() {
     cluster.pass(Nanos::from_secs(2));
     let disk_bytes_max = std::mem::replace(&mut cluster.world(broker).disk_bytes_max, 0);
     cluster.said.clear();
-    cluster.mend(broker, controller);
+    cluster.heal(broker, controller);
     cluster.pass(Nanos::from_secs(3));
     assert_eq!(cluster.counter(broker, 0, "votes_lost"), 1);
     assert_eq!(said(&cluster, broker, lane), 0, "the replica has no durable vote");

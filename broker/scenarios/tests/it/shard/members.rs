@@ -37,8 +37,8 @@ impl Story {
     /// Moves all lanes of this broker to the broker that does not have them. First transfers their leadership.
     fn empty(&mut self, broker: usize) {
         let id = number(broker);
-        let keeper = self.metadata_leader();
-        for lane in self.status(keeper).lanes {
+        let controller_leader = self.metadata_leader();
+        for lane in self.status(controller_leader).lanes {
             if self.leader(lane.lane) == Some(broker) {
                 let to = lane.replicas.iter().map(|it| it.broker).find(|it| *it != id);
                 let to = to.expect("three replicas");
@@ -83,9 +83,9 @@ fn joined_broker_gets_the_metadata_and_can_lead_lanes() {
         let mut story = Story::with_a_fourth(knows);
         for asked in 0..4 {
             let status = story.status(asked);
-            assert_eq!(status.brokers.len(), 4, "told by {asked}");
-            let are_heard = status.brokers.iter().all(|broker| broker.is_alive == Some(true));
-            assert!(are_heard, "told by {asked}, who knew {knows:?}: {status:?}");
+            assert_eq!(status.brokers.len(), 4, "reported by {asked}");
+            let are_reachable = status.brokers.iter().all(|broker| broker.is_alive == Some(true));
+            assert!(are_reachable, "reported by {asked}, who knew {knows:?}: {status:?}");
             assert_eq!(story.members(asked), (ids(&[1, 2, 3]), ids(&[4])));
         }
         // A broker joins only at its first start. After that it starts from its own metadata.
@@ -136,13 +136,13 @@ fn cluster_grown_from_one_to_three_brokers_survives_the_loss_of_any_one() {
 #[test]
 fn added_lanes_take_new_partitions_and_fail_over() {
     let mut story = Story::with_a_fourth(&[0]);
-    let keeper = story.metadata_leader();
-    let had = story.status(keeper).lanes.len() as u32;
+    let controller_leader = story.metadata_leader();
+    let had = story.status(controller_leader).lanes.len() as u32;
     let (broker, up_to) = (number(3), LaneId(had + 2));
     let add = Operation::AddLanes { broker, up_to };
-    assert_eq!(story.ask(keeper, add.clone(), true), Ok(0));
+    assert_eq!(story.ask(controller_leader, add.clone(), true), Ok(0));
     // Any broker accepts the operation.
-    let other = (0..3).find(|at| *at != keeper).expect("three others");
+    let other = (0..3).find(|at| *at != controller_leader).expect("three others");
     let version = story.ask(other, add.clone(), false).expect("nothing is in its way");
     assert!(version > 0);
     story.run_under_load(40);
@@ -150,7 +150,7 @@ fn added_lanes_take_new_partitions_and_fail_over() {
         let again = story.ask(asked, add.clone(), false);
         assert_eq!(again, Err(FailedPrecondition::LaneExists { lane: up_to }));
         let status = story.status(asked);
-        assert_eq!(status.lanes.len() as u32, had + 2, "told by {asked}");
+        assert_eq!(status.lanes.len() as u32, had + 2, "reported by {asked}");
         for lane in status.lanes.iter().filter(|lane| lane.lane.0 > had) {
             assert_eq!(
                 (lane.leader, lane.is_serving, lane.replicas.len()),
@@ -217,8 +217,8 @@ fn fifth_broker_turns_both_learners_into_voters() {
         assert_eq!(story.members(asked), (ids(&[1, 2, 3, 4, 5]), vec![]));
     }
     // Five voters survive the loss of two.
-    let keeper = story.metadata_leader();
-    let gone: Vec<usize> = (0..5).filter(|at| *at != keeper).take(2).collect();
+    let controller_leader = story.metadata_leader();
+    let gone: Vec<usize> = (0..5).filter(|at| *at != controller_leader).take(2).collect();
     gone.iter().for_each(|at| story.cluster.kill(*at));
     story.run_under_load(60);
     let created = story.metadata_leader();
@@ -247,14 +247,22 @@ fn removed_broker_refuses_clients_and_cannot_return() {
     // Removes the metadata leader once, and another broker once.
     for leads in [true, false] {
         let mut story = Story::with_a_fourth(&[0, 1]);
-        let keeper = story.metadata_leader();
-        let goes = if leads { keeper } else { (0..3).find(|at| *at != keeper).unwrap() };
+        let controller_leader = story.metadata_leader();
+        let goes = if leads {
+            controller_leader
+        } else {
+            (0..3).find(|at| *at != controller_leader).unwrap()
+        };
         let broker = number(goes);
         let remove = Operation::Remove { broker };
-        let refused = story.ask(keeper, remove.clone(), true);
+        let refused = story.ask(controller_leader, remove.clone(), true);
         assert!(matches!(refused, Err(FailedPrecondition::HasReplicas { .. })), "{refused:?}");
         story.empty(goes);
-        assert_eq!(story.metadata_leader(), keeper, "a leader of the metadata is removed as such");
+        assert_eq!(
+            story.metadata_leader(),
+            controller_leader,
+            "a leader of the metadata is removed as such"
+        );
         assert_eq!(story.refusal_of(goes), None);
         let client = story.cluster.world(goes).client(0);
         for asked in 0..4 {
@@ -300,21 +308,21 @@ fn removed_broker_refuses_clients_and_cannot_return() {
 fn dead_broker_is_replaced_by_a_broker_with_another_id() {
     let mut story = Story::new();
     story.run_under_load(20);
-    let keeper = story.metadata_leader();
-    let gone = (0..3).find(|at| *at != keeper).unwrap();
+    let controller_leader = story.metadata_leader();
+    let gone = (0..3).find(|at| *at != controller_leader).unwrap();
     story.cluster.kill(gone);
     story.run_under_load(30);
-    assert_eq!(story.cluster.join(&[gone, keeper]), 3);
+    assert_eq!(story.cluster.join(&[gone, controller_leader]), 3);
     story.run_under_load(60);
-    assert_eq!(story.members(keeper), (ids(&[1, 2, 3]), ids(&[4])), "dead, but a voter");
+    assert_eq!(story.members(controller_leader), (ids(&[1, 2, 3]), ids(&[4])), "dead, but a voter");
     story.empty(gone);
     story.operate(Operation::Remove { broker: number(gone) });
     story.run_under_load(60);
     let mut voters = ids(&[1, 2, 3, 4]);
     voters.retain(|id| *id != number(gone));
-    assert_eq!(story.members(keeper), (voters, vec![]));
+    assert_eq!(story.members(controller_leader), (voters, vec![]));
     // The group survives the loss of one more broker.
-    let next = (0..3).find(|at| *at != keeper && *at != gone).unwrap();
+    let next = (0..3).find(|at| *at != controller_leader && *at != gone).unwrap();
     story.cluster.kill(next);
     story.run_under_load(60);
     story.check();
@@ -325,26 +333,27 @@ fn wiped_broker_with_an_old_id_is_not_accepted() {
     // Wipes a founder, which would found a cluster again, and a joined broker, which would join again.
     for joined in [false, true] {
         let mut story = Story::with_a_fourth(&[0, 1, 2]);
-        let keeper = story.metadata_leader();
-        let wiped = if joined { 3 } else { (0..3).find(|at| *at != keeper).unwrap() };
+        let controller_leader = story.metadata_leader();
+        let wiped = if joined { 3 } else { (0..3).find(|at| *at != controller_leader).unwrap() };
         story.cluster.kill(wiped);
         story.run_under_load(20);
-        let incarnation = story.status(keeper).broker(number(wiped)).unwrap().incarnation;
+        let incarnation =
+            story.status(controller_leader).broker(number(wiped)).unwrap().incarnation;
         story.cluster.restart_wiped(wiped);
         story.run_under_load(60);
-        let told = story.status(keeper);
-        let told = told.broker(number(wiped)).unwrap();
-        assert_eq!((told.is_alive, told.incarnation), (Some(false), incarnation));
+        let reported = story.status(controller_leader);
+        let reported = reported.broker(number(wiped)).unwrap();
+        assert_eq!((reported.is_alive, reported.incarnation), (Some(false), incarnation));
         assert_eq!(story.cluster.links_up(wiped, 0), 0);
         assert_eq!(story.version(wiped), 0, "it knows nothing");
         assert!(!story.is_out(wiped), "it was not removed");
         if !joined {
             // The metadata leader has only its own vote, since a wiped broker must not vote.
-            let other = (0..3).find(|at| *at != keeper && *at != wiped).unwrap();
+            let other = (0..3).find(|at| *at != controller_leader && *at != wiped).unwrap();
             story.cluster.kill(other);
             story.cluster.pass(Nanos::from_secs(3));
             let leads = |at: usize| story.cluster.shard(at).is_leading_metadata();
-            assert!(!leads(keeper) && !leads(wiped) && !leads(3));
+            assert!(!leads(controller_leader) && !leads(wiped) && !leads(3));
             story.cluster.restart(other);
         }
         story.run_under_load(60);
@@ -362,17 +371,17 @@ fn removed_voter_returning_unaware_of_its_removal_cannot_lead() {
     story.empty(old);
     story.operate(Operation::Remove { broker: number(old) });
     story.run_under_load(60);
-    let keeper = story.metadata_leader();
-    assert_ne!(keeper, old);
-    assert!(!story.status(keeper).is_member(number(old)));
+    let controller_leader = story.metadata_leader();
+    assert_ne!(controller_leader, old);
+    assert!(!story.status(controller_leader).is_member(number(old)));
     let version = story.version(old);
-    assert!(version < story.version(keeper) && !story.is_out(old));
+    assert!(version < story.version(controller_leader) && !story.is_out(old));
     story.cluster.reconnect(old);
     for _ in 0..60 {
         story.run_under_load(1);
         assert!(!story.cluster.shard(old).is_leading_metadata());
     }
-    assert_eq!(story.metadata_leader(), keeper, "it disturbed nobody");
+    assert_eq!(story.metadata_leader(), controller_leader, "it disturbed nobody");
     assert!(story.is_out(old));
     assert_eq!(story.refusal_of(old), Some(ErrorCode::BrokerRemoved));
     story.check();
@@ -401,41 +410,41 @@ fn two_brokers_removed_together_both_leave_the_metadata_group() {
 /// configuration contains its address. Returns also the metadata leader and the third voter.
 fn removed_and_needed() -> (Story, usize, usize) {
     let mut story = Story::with_a_fourth(&[0, 1, 2]);
-    let keeper = story.metadata_leader();
-    let first = (0..3).find(|at| *at != keeper).unwrap();
+    let controller_leader = story.metadata_leader();
+    let first = (0..3).find(|at| *at != controller_leader).unwrap();
     story.empty(first);
     story.operate(Operation::Remove { broker: number(first) });
     story.run_under_load(60);
-    assert_eq!(story.cluster.join(&[keeper]), 4);
+    assert_eq!(story.cluster.join(&[controller_leader]), 4);
     story.run_under_load(60);
     story.empty(3);
-    let (voters, learners) = story.members(keeper);
+    let (voters, learners) = story.members(controller_leader);
     assert!(voters.contains(&number(3)) && learners == [number(4)], "{voters:?} {learners:?}");
-    let keeper = story.metadata_leader();
+    let controller_leader = story.metadata_leader();
     story.cluster.kill(4);
     story.operate(Operation::Remove { broker: number(3) });
     story.run_under_load(60);
     assert!(story.is_out(3));
-    assert_eq!(story.members(keeper).0, voters, "two alone would survive nothing");
-    let other = (0..3).find(|at| *at != keeper && *at != first).unwrap();
-    (story, keeper, other)
+    assert_eq!(story.members(controller_leader).0, voters, "two alone would survive nothing");
+    let other = (0..3).find(|at| *at != controller_leader && *at != first).unwrap();
+    (story, controller_leader, other)
 }
 
 #[test]
 fn removed_voter_keeps_voting_until_its_replacement_is_available() {
-    let (mut story, keeper, other) = removed_and_needed();
+    let (mut story, controller_leader, other) = removed_and_needed();
     // All three voters have links to each other, also after a restart.
     story.cluster.kill(other);
     story.run_under_load(20);
-    assert_eq!(story.metadata_leader(), keeper, "it has the vote of 4");
+    assert_eq!(story.metadata_leader(), controller_leader, "it has the vote of 4");
     story.cluster.restart(other);
     story.run_under_load(40);
-    for asked in [keeper, other, 3] {
+    for asked in [controller_leader, other, 3] {
         assert_eq!(story.cluster.links_up(asked, 0), 2, "{asked}");
     }
     story.cluster.restart(4);
     story.run_under_load(80);
-    let (voters, _) = story.members(keeper);
+    let (voters, _) = story.members(controller_leader);
     assert!(voters.contains(&number(4)) && !voters.contains(&number(3)), "{voters:?}");
     assert_eq!(story.refusal_of(3), Some(ErrorCode::BrokerRemoved));
     story.check();
@@ -444,7 +453,7 @@ fn removed_voter_keeps_voting_until_its_replacement_is_available() {
 /// A broker that has lost its metadata does not know the voters.
 #[test]
 fn broker_with_failed_metadata_does_not_reject_a_removed_voter() {
-    let (mut story, keeper, other) = removed_and_needed();
+    let (mut story, controller_leader, other) = removed_and_needed();
     story.cluster.world(other).fail_writes = true;
     story.run_under_load(20);
     let status = story.cluster.call(other, &corelog_protocol::message::ClusterStatus, Nanos(0));
@@ -453,7 +462,7 @@ fn broker_with_failed_metadata_does_not_reject_a_removed_voter() {
     story.cluster.restart(3);
     story.run_under_load(40);
     assert_eq!(story.cluster.links_up(3, 0), 2);
-    assert_eq!(story.metadata_leader(), keeper, "it has the vote of 4");
+    assert_eq!(story.metadata_leader(), controller_leader, "it has the vote of 4");
 }
 
 /// The isolated broker learns of the new one only by its handshake. The new broker may soon lead the metadata and need

@@ -102,7 +102,7 @@ fn reset_links_come_back_and_cut_links_when_the_network_heals() {
     cluster.reset(0, 1);
     cluster.pass(soon());
     assert_eq!(links(&cluster), [0, 0]);
-    cluster.mend(0, 1);
+    cluster.heal(0, 1);
     cluster.pass(soon());
     assert_eq!(links(&cluster), [1, 1]);
 }
@@ -374,7 +374,7 @@ fn broker_with_an_outdated_disk_copy_is_disconnected_when_peers_learn_of_it() {
     cluster.pass(Nanos::from_secs(5));
     assert!(cluster.counter(2, 0, "peer_links_made") > 0);
     assert_eq!(links(&cluster), [0, 0, 0]);
-    cluster.mend(0, 2);
+    cluster.heal(0, 2);
     cluster.pass(Nanos::from_secs(20));
     assert_eq!(links(&cluster), [1, 0, 1]);
 }

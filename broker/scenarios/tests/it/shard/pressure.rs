@@ -22,7 +22,7 @@ fn world(memory_bytes: usize, clients: usize) -> (World, Vec<Client>, PartitionI
 }
 
 /// Number of acknowledgments and refusals that the client received.
-fn tally(world: &mut World, client: Client) -> (usize, usize) {
+fn count_replies(world: &mut World, client: Client) -> (usize, usize) {
     let frames = world.take(client);
     let acks = frames.iter().filter(|frame| frame.kind == FrameKind::ProduceAck).count();
     for frame in frames.iter().filter(|frame| frame.kind == FrameKind::Error) {
@@ -63,14 +63,14 @@ fn stalled_disk_leaves_no_request_unanswered_and_stays_within_the_memory_budget(
     world.release_disk();
     let mut sum = (0, 0);
     for &client in &clients {
-        let (acks, refusals) = tally(&mut world, client);
+        let (acks, refusals) = count_replies(&mut world, client);
         assert_eq!(acks + refusals, 6, "an answer for each");
         sum = (sum.0 + acks, sum.1 + refusals);
     }
     assert!(sum.0 > 0 && sum.1 > 0, "{sum:?}");
     assert_eq!(world.counter(0, "requests_overloaded"), sum.1 as u64);
     world.send(clients[0], &produce(partition, Durability::QuorumDurable, 99, &bytes));
-    assert_eq!(tally(&mut world, clients[0]), (1, 0), "and then it goes on");
+    assert_eq!(count_replies(&mut world, clients[0]), (1, 0), "and then it goes on");
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn connections_waiting_for_a_lane_are_served_in_order() {
     let mut sorted = offsets.clone();
     sorted.sort_unstable();
     assert_eq!(offsets, sorted, "in the order in which they came");
-    assert_eq!(tally(&mut world, clients[0]), (sent as usize, 0));
+    assert_eq!(count_replies(&mut world, clients[0]), (sent as usize, 0));
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn batch_waiting_for_space_expires_at_its_deadline() {
     assert_eq!(refusal.code, ErrorCode::Expired);
     assert!(refusal.code.is_definite(), "nothing was appended");
     world.release_disk();
-    assert_eq!(tally(&mut world, clients[2]), (1, 0));
+    assert_eq!(count_replies(&mut world, clients[2]), (1, 0));
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn client_that_does_not_read_is_paused_and_then_closed() {
     assert!(world.counter(0, "fetches") < 40, "{}", world.counter(0, "fetches"));
     assert!(world.nodes[0].memory.used_bytes() < 64 << 20);
     world.send(other, &produce(partition, Durability::QuorumDurable, 2, &bytes));
-    assert_eq!(tally(&mut world, other), (2, 0), "others are served");
+    assert_eq!(count_replies(&mut world, other), (2, 0), "others are served");
     world.pass(Nanos::from_secs(u64::from(SEND_TICKS_MAX) + 2));
     assert!(world.is_closed(deaf));
     assert_eq!(world.counter(0, "connections_stalled"), 1);
@@ -134,7 +134,7 @@ fn client_that_reads_late_gets_all_replies() {
     let client = clients[0];
     let bytes = batch(&"z".repeat(200 << 10), 1);
     world.send(client, &produce(partition, Durability::QuorumDurable, 1, &bytes));
-    assert_eq!(tally(&mut world, client), (1, 0));
+    assert_eq!(count_replies(&mut world, client), (1, 0));
     world.link(client).is_stalled = true;
     for n in 0..100 {
         world.ask(client, n, &fetch_of(&[(partition, 0)], 0, 1));
@@ -159,7 +159,7 @@ fn large_frames_beyond_the_memory_budget_are_refused_and_skipped() {
     }
     let mut sum = (0, 0);
     for &client in &clients {
-        let (acks, refusals) = tally(&mut world, client);
+        let (acks, refusals) = count_replies(&mut world, client);
         assert_eq!(acks + refusals, 1);
         sum = (sum.0 + acks, sum.1 + refusals);
     }
@@ -188,5 +188,5 @@ fn full_disk_refuses_batches_with_storage_full_and_recovers() {
     world.disk_bytes_max = 1 << 40;
     world.pass(Nanos::from_secs(60));
     world.send(client, &produce(partition, Durability::QuorumDurable, 1, &bytes));
-    assert_eq!(tally(&mut world, client), (1, 0));
+    assert_eq!(count_replies(&mut world, client), (1, 0));
 }

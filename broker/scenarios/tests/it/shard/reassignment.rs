@@ -19,7 +19,7 @@ struct Reassignment {
 impl Reassignment {
     /// Chooses a lane whose leader and new replica do not lead the metadata. So the link between these two can be cut.
     fn of(story: &mut Story) -> Self {
-        let keeper = story.metadata_leader();
+        let controller_leader = story.metadata_leader();
         let found = story.partitions.iter().find_map(|&(_, lane)| {
             let record = story.lane(lane);
             let leader = story.leader(lane)?;
@@ -27,7 +27,7 @@ impl Reassignment {
             let joins = (0..4).find(|at| !has_it(at))?;
             let mut followers = (0..4).filter(|at| has_it(at) && *at != leader);
             let (stays, leaves) = (followers.next()?, followers.next()?);
-            let is_apart = leader != keeper && joins != keeper;
+            let is_apart = leader != controller_leader && joins != controller_leader;
             is_apart.then_some(Self { lane, leader, stays, leaves, joins })
         });
         let change = found.expect("each leads some, and lacks another one");
@@ -83,7 +83,7 @@ fn lane_survives_a_broker_failure_during_and_after_reassignment() {
     story.check();
     assert_eq!(story.leader(lane), Some(leader));
     story.cluster.restart(stays);
-    story.cluster.mend(leader, joins);
+    story.cluster.heal(leader, joins);
     story.run_under_load(100);
     change.assert_on(&story, [leader, stays, joins], false);
     story.cluster.kill(stays);
@@ -161,6 +161,6 @@ fn stuck_reassignment_is_cancelled_by_an_operator_or_a_draining_leader() {
     story.run_under_load(40);
     assert!(story.leader(lane).is_some_and(|at| at != leader));
     change.assert_on(&story, [leader, stays, leaves], false);
-    story.cluster.mend(leader, joins);
+    story.cluster.heal(leader, joins);
     story.check();
 }

@@ -196,7 +196,7 @@ fn entry_corrupted_while_its_broker_was_down_is_repaired_at_start() {
     cluster.pass(Nanos::from_secs(3));
     fill(&mut cluster, partition, 30..32);
     // In the last segment, which recovery reads.
-    assert!(cluster.world(2).rot(name(28).as_bytes()) > 0);
+    assert!(cluster.world(2).corrupt(name(28).as_bytes()) > 0);
     cluster.restart(2);
     cluster.pass(Nanos::from_secs(5));
     check_whole(&mut cluster, partition, 2, 32);
@@ -208,7 +208,7 @@ fn leader_with_a_corrupt_entry_transfers_leadership_and_is_repaired() {
     let partition = preferred(&mut cluster, &partitions, 2);
     fill(&mut cluster, partition, 0..60);
     cluster.pass(Nanos::from_secs(1));
-    assert!(cluster.world(2).rot(name(5).as_bytes()) > 0);
+    assert!(cluster.world(2).corrupt(name(5).as_bytes()) > 0);
     let frame = cluster.call(2, &fetch_of(&[(partition, 5)], 0, 0), Nanos::from_millis(10));
     let (fetched, found) = records(&frame).remove(0);
     assert_eq!((fetched.error, found), (Some(ErrorCode::NotLeader), vec![]), "others have it");
@@ -224,7 +224,7 @@ fn corrupt_entry_found_by_scrubbing_a_follower_is_repaired() {
     let partition = preferred(&mut cluster, &partitions, 2);
     fill(&mut cluster, partition, 0..60);
     let other = 0;
-    assert!(cluster.world(other).rot(name(5).as_bytes()) > 0);
+    assert!(cluster.world(other).corrupt(name(5).as_bytes()) > 0);
     cluster.pass(Nanos::from_secs(120));
     assert!(cluster.counter(other, 0, "repairs") > 0);
     assert_eq!(leader(&mut cluster, partition), 2, "it goes on to lead");

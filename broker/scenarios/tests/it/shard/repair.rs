@@ -40,7 +40,7 @@ fn read(cluster: &mut Cluster, partition: PartitionId, end: u64) -> Vec<(u64, Fo
             (error, _) => panic!("{error:?} at {next}"),
         }
     }
-    panic!("offset {next} is not told of");
+    panic!("offset {next} is not reported");
 }
 
 /// Checks that every value is there, except the lost ones, whose offsets are reported as corrupt.
@@ -59,8 +59,8 @@ fn check(cluster: &mut Cluster, partition: PartitionId, end: u64, lost: &[u64]) 
     assert!(found == expected);
 }
 
-fn rot(cluster: &mut Cluster, at: usize, value: u64) {
-    assert!(cluster.world(at).rot(name(value).as_bytes()) > 0, "broker {at} has {value}");
+fn corrupt(cluster: &mut Cluster, at: usize, value: u64) {
+    assert!(cluster.world(at).corrupt(name(value).as_bytes()) > 0, "broker {at} has {value}");
 }
 
 /// Kills all brokers and restarts them from their disks.
@@ -82,7 +82,7 @@ fn filled(values: u64, scrub: u64) -> (Cluster, PartitionId) {
 fn entry_corrupt_on_all_replicas_loses_only_its_own_offsets() {
     let (mut cluster, partition) = filled(60, 1 << 20);
     for at in 0..3 {
-        rot(&mut cluster, at, 5);
+        corrupt(&mut cluster, at, 5);
     }
     cluster.pass(Nanos::from_secs(130));
     check(&mut cluster, partition, 60, &[5]);
@@ -98,7 +98,7 @@ fn entry_corrupt_on_all_replicas_loses_only_its_own_offsets_after_a_full_restart
         cluster.kill(at);
         // In segments that recovery reads.
         for value in [58, 60] {
-            rot(&mut cluster, at, value);
+            corrupt(&mut cluster, at, value);
         }
     }
     (0..3).for_each(|at| cluster.restart(at));
@@ -118,7 +118,7 @@ fn different_corrupt_entries_on_each_replica_are_all_repaired() {
                 cluster.kill(at);
             }
             for step in 0..3 {
-                rot(&mut cluster, at, 50 + 3 * step + at as u64);
+                corrupt(&mut cluster, at, 50 + 3 * step + at as u64);
             }
         }
         if restarts {
@@ -146,7 +146,7 @@ fn entry_corrupt_on_two_replicas_is_repaired_when_the_third_returns() {
     cluster.kill(others[0]);
     cluster.pass(Nanos::from_secs(3));
     for at in [at, others[1]] {
-        rot(&mut cluster, at, 5);
+        corrupt(&mut cluster, at, 5);
     }
     cluster.pass(Nanos::from_secs(130));
     check(&mut cluster, partition, 60, &[5]);
@@ -166,7 +166,7 @@ fn uncommitted_corrupt_entry_is_dropped_and_not_marked_as_lost() {
     cluster.world(at).send(client, &frame);
     cluster.pass(Nanos::from_millis(200));
     cluster.kill(at);
-    rot(&mut cluster, at, 62);
+    corrupt(&mut cluster, at, 62);
     (0..3).for_each(|at| cluster.restart(at));
     cluster.pass(Nanos::from_secs(8));
     fill(&mut cluster, partition, 62..64);
@@ -180,7 +180,7 @@ fn restarted_follower_repairs_a_corrupt_entry_without_truncating_its_log() {
     let at = leader(&mut cluster, partition);
     let follower = (at + 1) % 3;
     cluster.kill(follower);
-    rot(&mut cluster, follower, 60);
+    corrupt(&mut cluster, follower, 60);
     cluster.restart(follower);
     cluster.pass(Nanos::from_secs(4));
     let counters = ["repairs", "lane_truncations"].map(|it| cluster.counter(follower, 0, it));

@@ -13,7 +13,7 @@ pub(super) struct Faults<'a> {
     pub brokers: usize,
     pub theme: Theme,
     /// The only broker whose entry headers are corrupted, so that each entry has an intact copy.
-    pub rotting: usize,
+    pub corrupted_broker: usize,
 }
 
 impl Faults<'_> {
@@ -22,7 +22,7 @@ impl Faults<'_> {
             Theme::Calm => Vec::new(),
             Theme::Blackout => self.blackouts(length),
             Theme::Decay => self.decays(length),
-            Theme::Mixed | Theme::Rot => {
+            Theme::Mixed | Theme::Corruption => {
                 let count = 3 + self.random.below(12);
                 self.draw_some(count, QUIET_START, length)
             }
@@ -68,7 +68,10 @@ impl Faults<'_> {
             // Later than the first records.
             let at = QUIET_START + length / 4 + self.random.below(length * 3 / 4);
             let is_lost = self.random.chance(1, 2);
-            faults.push((at, if is_lost { FaultKind::RotEverywhere } else { FaultKind::RotApart }));
+            faults.push((
+                at,
+                if is_lost { FaultKind::CorruptEverywhere } else { FaultKind::CorruptApart },
+            ));
             if self.random.chance(1, 2) {
                 // Every replica then starts from a corrupted disk.
                 let (style, down) = (self.style(), 1 + self.random.below(300 * MILLIS));
@@ -158,7 +161,7 @@ impl Faults<'_> {
             Theme::Mixed if self.random.chance(1, 12) => 17,
             Theme::Mixed if self.random.chance(1, 12) => 20,
             Theme::Aimed => pick(self.random, &[15, 15, 15, 0, 1, 3, 7, 8]),
-            Theme::Rot if self.random.chance(1, 3) => 16,
+            Theme::Corruption if self.random.chance(1, 3) => 16,
             Theme::Decay => self.random.below(5),
             Theme::Power => pick(self.random, &[1, 1, 1, 2, 2, 0, 9, 5]),
             Theme::Network => pick(self.random, &[3, 7, 7, 8, 8, 9, 10, 11, 12, 20, 20]),
@@ -203,7 +206,10 @@ impl Faults<'_> {
             10 => FaultKind::CutClients { broker, length },
             11 => FaultKind::FailDials { broker, length },
             15 => FaultKind::AimedCut(self.aimed()),
-            16 => FaultKind::Rot { broker: self.rotting, places: 1 + self.random.below(3) as u32 },
+            16 => FaultKind::Corrupt {
+                broker: self.corrupted_broker,
+                places: 1 + self.random.below(3) as u32,
+            },
             17 => {
                 let most = if self.brokers == 1 { 100_000 } else { 2 << 20 };
                 FaultKind::FullDisk { broker, room: self.random.below(most), length }

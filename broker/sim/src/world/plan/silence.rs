@@ -21,7 +21,7 @@ impl Plan {
         let producer =
             |_| ProducerPlan { delivery: 30 * SECOND, ..ProducerPlan::draw(end, random) };
         plan.producers = (0..3).map(producer).collect();
-        let mut faults = Faults { random, brokers, theme, rotting: 0 };
+        let mut faults = Faults { random, brokers, theme, corrupted_broker: 0 };
         let fault = |at| faults.draw_some(1, QUIET_START + at * SPACING, 500 * MILLIS);
         plan.faults = (0..count).flat_map(fault).collect();
         plan.net_latency = plan.net_latency.min(3 * MILLIS);
