@@ -88,46 +88,12 @@ impl Driver {
         monitor: Arc<Monitor>,
         machine: impl Fn(ShardConfig) -> Box<dyn FnOnce() -> Box<dyn Machine> + Send>,
     ) -> Result<Self, StartError> {
+        // Each shard's thread moves on to its own core.
+        let _pin = HousekeepingPin::enter(&config.runtime.housekeeping_cores)?;
+        let shard_configs = shard_configs(config, &prepared)?;
         let Prepared { resources, identity, addresses, connection_limits } = prepared;
         let Resources { cores, directories, locks, listeners, address } = resources;
         let shards = cores.len();
-        // Each shard's thread moves on to its own core.
-        let _pin = HousekeepingPin::enter(&config.runtime.housekeeping_cores)?;
-        let process = random_u128() as u64;
-        let shard_config = |shard: usize| ShardConfig {
-            directories: directories.len() as u16,
-            lanes_per_shard: config.log.lanes_per_shard as u16,
-            segment_bytes: config.log.segment_bytes,
-            commits_in_flight_max: config.log.commits_in_flight as usize,
-            scrub_bytes_per_second: config.log.scrub_bytes_per_second,
-            free_bytes_min: config.free_bytes_min,
-            memory_bytes: usize::try_from(config.memory.shard_bytes).unwrap_or(usize::MAX),
-            frame_bytes_max: config.network.frame_bytes_max as usize,
-            connections_max: connection_limits.connections,
-            connections_per_address_max: config.network.connections_per_address_max,
-            broker: config.cluster.broker_id(),
-            life: process,
-            age: identity.age,
-            cluster_brokers: addresses.brokers.clone(),
-            join: config.cluster.join,
-            advertise: addresses.advertise,
-            rack: config.cluster.rack.as_str().into(),
-            replicas_default: config.cluster.replicas as u8,
-            detect: Nanos::from_millis(config.cluster.detect_ms),
-            balance: config.cluster.balance_leaders.then(BalanceConfig::default),
-            groups: config.groups,
-            records_requests: config.runtime.record_requests,
-            ..ShardConfig::new(
-                ShardId(shard as u16),
-                shards as u16,
-                identity.cluster,
-                identity.incarnation,
-            )
-        };
-        for shard in 0..shards {
-            let checked = shard_config(shard).check();
-            checked.map_err(|sentence| StartError::Config(ConfigError(sentence)))?;
-        }
 
         let (report_sender, reports) = mpsc::channel();
         let heartbeats: Vec<_> = (0..shards).map(|_| Arc::new(AtomicU64::new(0))).collect();
@@ -144,11 +110,13 @@ impl Driver {
             monitor_thread: None,
             locks,
         };
-        for (shard, channels) in ShardChannels::connect_all(shards).into_iter().enumerate() {
+        let channels = ShardChannels::connect_all(shards);
+        for (shard, (shard_config, channels)) in shard_configs.into_iter().zip(channels).enumerate()
+        {
             let (handle, command_receiver) = ShardHandle::new().map_err(StartError::thread)?;
             let setup = Setup {
                 shard,
-                machine: machine(shard_config(shard)),
+                machine: machine(shard_config),
                 directories: directories.clone(),
                 flush: config.log.flush,
                 disk_wait: Duration::from_micros(config.runtime.disk_wait_us_max),
@@ -406,6 +374,48 @@ impl Driver {
         self.locks.clear();
         self.names = None;
     }
+}
+
+/// Builds and checks the configuration of each shard.
+fn shard_configs(config: &Config, prepared: &Prepared) -> Result<Vec<ShardConfig>, StartError> {
+    let Prepared { resources, identity, addresses, connection_limits } = prepared;
+    let shards = resources.cores.len();
+    let process = random_u128() as u64;
+    let shard_config = |shard: usize| ShardConfig {
+        directories: resources.directories.len() as u16,
+        lanes_per_shard: config.log.lanes_per_shard as u16,
+        segment_bytes: config.log.segment_bytes,
+        commits_in_flight_max: config.log.commits_in_flight as usize,
+        scrub_bytes_per_second: config.log.scrub_bytes_per_second,
+        free_bytes_min: config.free_bytes_min,
+        memory_bytes: usize::try_from(config.memory.shard_bytes).unwrap_or(usize::MAX),
+        frame_bytes_max: config.network.frame_bytes_max as usize,
+        connections_max: connection_limits.connections,
+        connections_per_address_max: config.network.connections_per_address_max,
+        broker: config.cluster.broker_id(),
+        life: process,
+        age: identity.age,
+        cluster_brokers: addresses.brokers.clone(),
+        join: config.cluster.join,
+        advertise: addresses.advertise,
+        rack: config.cluster.rack.as_str().into(),
+        replicas_default: config.cluster.replicas as u8,
+        detect: Nanos::from_millis(config.cluster.detect_ms),
+        balance: config.cluster.balance_leaders.then(BalanceConfig::default),
+        groups: config.groups,
+        records_requests: config.runtime.record_requests,
+        ..ShardConfig::new(
+            ShardId(shard as u16),
+            shards as u16,
+            identity.cluster,
+            identity.incarnation,
+        )
+    };
+    let configs: Vec<ShardConfig> = (0..shards).map(shard_config).collect();
+    for shard in &configs {
+        shard.check().map_err(|sentence| StartError::Config(ConfigError(sentence)))?;
+    }
+    Ok(configs)
 }
 
 impl Drop for Driver {

@@ -249,21 +249,55 @@ pub fn establish(
     {
         return Err(foreign(&directories[0], &name(first.cluster), &name(cluster)));
     }
-    let number = match (first.number, number) {
+    let number = number_to_store(&directories[0], found[0].is_some(), first.number, number)?;
+    // Directories are updated one after the other, so a difference of one is normal.
+    let age_min = if accepts_outdated_copy { 0 } else { newest.saturating_sub(1) };
+    check_directories(directories, &found, &first, age_min)?;
+    // The first directory is written last. Until it has its identity, an interrupted first start begins again.
+    for (directory_index, path) in (0..directory_count).zip(directories).rev() {
+        let wanted = Identity { directory_index, directory_count, age, number, ..first };
+        let known = found[usize::from(directory_index)];
+        if known != Some(wanted) {
+            write(path, known, &wanted)?;
+        }
+    }
+    Ok(Identity { directory_count, age, number, ..first })
+}
+
+/// Returns the broker's number for its identity, from the `stored` and the `configured` one. `has_identity`: the first
+/// `directory` had an identity before this start.
+fn number_to_store(
+    directory: &Path,
+    has_identity: bool,
+    stored: u32,
+    configured: u32,
+) -> Result<u32, StartError> {
+    let number = match (stored, configured) {
         // The broker may have been in a cluster, and its configuration may be missing by mistake.
-        (0, 0) if found[0].is_some() => 0,
+        (0, 0) if has_identity => 0,
         (0 | STANDALONE, 0) => STANDALONE,
         // A newly configured number may be a mistake, and is stored only after the cluster has registered the broker.
         (0, _) => 0,
         (STANDALONE, 1) => STANDALONE,
         (known, configured) if known == configured => known,
         (known, configured) => {
-            let path = directories[0].clone();
+            let path = directory.to_owned();
             let found = if known == STANDALONE { 1 } else { known };
             return Err(StartError::BrokerNumberMismatch { path, found, configured });
         }
     };
-    for (directory_index, (path, identity)) in (0u16..).zip(directories.iter().zip(&found)) {
+    Ok(number)
+}
+
+/// Checks that the directories belong to the broker of `first`, in this order, and that none is missing. A directory
+/// with an age below `age_min` is an outdated copy.
+fn check_directories(
+    directories: &[PathBuf],
+    found: &[Option<Identity>],
+    first: &Identity,
+    age_min: u32,
+) -> Result<(), StartError> {
+    for (directory_index, (path, identity)) in (0u16..).zip(directories.iter().zip(found)) {
         match identity {
             Some(identity) if identity.cluster != first.cluster => {
                 return Err(foreign(path, &name(identity.cluster), &name(first.cluster)));
@@ -278,8 +312,7 @@ pub fn establish(
                     &format!("place {directory_index}"),
                 ));
             }
-            // Directories are updated one after the other, so a difference of one is normal.
-            Some(identity) if !accepts_outdated_copy && identity.age.saturating_add(1) < newest => {
+            Some(identity) if identity.age < age_min => {
                 return Err(StartError::OutdatedCopy { path: path.clone() });
             }
             Some(_) => {}
@@ -298,6 +331,7 @@ pub fn establish(
             }
         }
     }
+    let directory_count = directories.len() as u16;
     if directory_count < first.directory_count {
         return Err(foreign(
             &directories[0],
@@ -305,15 +339,7 @@ pub fn establish(
             &format!("one with {directory_count}"),
         ));
     }
-    // The first directory is written last. Until it has its identity, an interrupted first start begins again.
-    for (directory_index, path) in (0..directory_count).zip(directories).rev() {
-        let wanted = Identity { directory_index, directory_count, age, number, ..first };
-        let known = found[usize::from(directory_index)];
-        if known != Some(wanted) {
-            write(path, known, &wanted)?;
-        }
-    }
-    Ok(Identity { directory_count, age, number, ..first })
+    Ok(())
 }
 
 fn holds_lanes(directory: &Path) -> bool {

@@ -158,11 +158,17 @@ pub fn message(input: &[u8]) {
 }
 
 pub fn message_seeds() -> Vec<Vec<u8>> {
-    fn seed<M: Message>(message: M) -> Vec<u8> {
-        let frame = Encoder::new().encode(&message, 1).to_vec();
-        let header = FrameHeader::decode(&frame, u32::MAX).expect("just encoded");
-        [&[M::KIND.to_wire()], header.control(&frame).expect("just encoded")].concat()
-    }
+    [data_and_topic_seeds(), status_seeds(), group_and_queue_seeds(), operation_seeds()].concat()
+}
+
+/// Encodes a message as a seed: its kind, and then the control part of its frame.
+fn message_seed<M: Message>(message: M) -> Vec<u8> {
+    let frame = Encoder::new().encode(&message, 1).to_vec();
+    let header = FrameHeader::decode(&frame, u32::MAX).expect("just encoded");
+    [&[M::KIND.to_wire()], header.control(&frame).expect("just encoded")].concat()
+}
+
+fn data_and_topic_seeds() -> Vec<Vec<u8>> {
     let partition = PartitionId(1);
     let settings = TopicSettings {
         partitions: 2,
@@ -181,24 +187,29 @@ pub fn message_seeds() -> Vec<Vec<u8>> {
         corrupt: None,
     };
     vec![
-        seed(Hello::new("me")),
-        seed(ErrorReply::new(ErrorCode::Overloaded, 16, "later")),
-        seed(Fetch {
+        message_seed(Hello::new("me")),
+        message_seed(ErrorReply::new(ErrorCode::Overloaded, 16, "later")),
+        message_seed(Fetch {
             wait_max_ms: 5,
             bytes_min: 1,
             bytes_max: 9,
             partitions: vec![wanted; 2],
             any_replica: true,
         }),
-        seed(FetchReply { partitions: vec![fetched; 2] }),
-        seed(TopicCreate { name: "orders".into(), settings, timeout_ms: 7 }),
-        seed(TopicList { after: "a".into(), count_max: 5 }),
-        seed(TopicDescribe { name: "orders".into() }),
-        seed(TopicDelete { name: "orders".into(), timeout_ms: 0 }),
-        seed(Status { prefix: "log".into() }),
-        seed(StatusReply { uptime_ms: 4, names: vec!["steps".into()], shards: Vec::new() }),
-        seed(ClusterStatus),
-        seed(ClusterStatusReply {
+        message_seed(FetchReply { partitions: vec![fetched; 2] }),
+        message_seed(TopicCreate { name: "orders".into(), settings, timeout_ms: 7 }),
+        message_seed(TopicList { after: "a".into(), count_max: 5 }),
+        message_seed(TopicDescribe { name: "orders".into() }),
+        message_seed(TopicDelete { name: "orders".into(), timeout_ms: 0 }),
+    ]
+}
+
+fn status_seeds() -> Vec<Vec<u8>> {
+    vec![
+        message_seed(Status { prefix: "log".into() }),
+        message_seed(StatusReply { uptime_ms: 4, names: vec!["steps".into()], shards: Vec::new() }),
+        message_seed(ClusterStatus),
+        message_seed(ClusterStatusReply {
             version: 9,
             me: BrokerId(1),
             metadata_leader: Some(BrokerId(2)),
@@ -234,29 +245,41 @@ pub fn message_seeds() -> Vec<Vec<u8>> {
             voters: vec![BrokerId(1), BrokerId(2)],
             learners: vec![BrokerId(3)],
         }),
-        seed(GroupHeartbeat {
+    ]
+}
+
+fn group_and_queue_seeds() -> Vec<Vec<u8>> {
+    vec![
+        message_seed(GroupHeartbeat {
             group: "g".into(),
             member: "m".into(),
             subscription: Some(Default::default()),
             ..Default::default()
         }),
-        seed(QueueFetch {
+        message_seed(QueueFetch {
             queue: "q".into(),
             acks: vec![Default::default()],
             ..Default::default()
         }),
-        seed(QueueFetchReply { records: vec![Default::default()], ..Default::default() }),
-        seed(GroupCommit {
+        message_seed(QueueFetchReply { records: vec![Default::default()], ..Default::default() }),
+        message_seed(GroupCommit {
             group: "g".into(),
             offsets: vec![Default::default()],
             ..Default::default()
         }),
-        seed(Operate {
+    ]
+}
+
+fn operation_seeds() -> Vec<Vec<u8>> {
+    vec![
+        message_seed(Operate {
             operation: Operation::Transfer { lane: LaneId(1), to: BrokerId(1) },
             check_only: true,
             timeout_ms: 7,
         }),
-        seed(OperateReply { result: Err(FailedPrecondition::MoveInProgress { lane: LaneId(1) }) }),
+        message_seed(OperateReply {
+            result: Err(FailedPrecondition::MoveInProgress { lane: LaneId(1) }),
+        }),
     ]
 }
 

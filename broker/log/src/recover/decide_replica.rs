@@ -7,6 +7,7 @@ use corelog_protocol::ids::Lsn;
 use super::decide::{
     Accepted, Found, HeaderBounds, MissingEntries, RecoveryDecision, durable_end, flushed_ends,
 };
+use super::walk::WalkedCommit;
 use crate::format::COMMITS_START;
 
 /// The end of the unreadable entries is unknown.
@@ -20,86 +21,144 @@ pub fn decide_replica(
     found: &[Found],
     has_unreadable_tail: bool,
 ) -> RecoveryDecision {
-    let durable_end = durable_end(headers, limits, found);
-    let flushed_ends = flushed_ends(headers, limits, found);
-    let mut decision = RecoveryDecision { durable_end, ..RecoveryDecision::default() };
-    let first = headers.first().and_then(|header| header.supersedes);
-    // The log may have been truncated below its first entry.
-    let first = first.map(|first| limits.first().map_or(first, |limit| first.min(*limit)));
-    let mut next = first.or(found.first().map(|found| found.commit.first_lsn)).unwrap_or_default();
-    let mut epoch = 0;
-    // LSN behind the last commit above the first gap.
-    let mut end_of_unreadable: Option<Lsn> = None;
-    // Segment of the gap, if the missing entries were durable.
-    let mut gap_segment = None;
-    let (mut expected_segment, mut expected_number) = (0, 0);
+    let mut scan = Scan::new(headers, limits, found);
     for Found { segment, commit } in found {
-        let limit = limits[*segment];
+        scan.on_commit(*segment, commit);
+    }
+    scan.finish(found, has_unreadable_tail)
+}
+
+/// The state of the one pass over the commits.
+struct Scan<'a> {
+    limits: &'a [Lsn],
+    flushed_ends: Vec<Lsn>,
+    decision: RecoveryDecision,
+    /// LSN behind the last accepted entry.
+    next: Lsn,
+    /// Highest epoch of the accepted entries.
+    epoch: u64,
+    /// LSN behind the last commit above the first gap.
+    end_of_unreadable: Option<Lsn>,
+    /// Segment of the gap, if the missing entries were durable.
+    gap_segment: Option<usize>,
+    /// Segment of the previous commit, and the number that the next commit in this segment should have.
+    expected_segment: usize,
+    expected_number: u64,
+}
+
+impl<'a> Scan<'a> {
+    fn new(headers: &[HeaderBounds], limits: &'a [Lsn], found: &[Found]) -> Self {
+        let durable_end = durable_end(headers, limits, found);
+        let first = headers.first().and_then(|header| header.supersedes);
+        // The log may have been truncated below its first entry.
+        let first = first.map(|first| limits.first().map_or(first, |limit| first.min(*limit)));
+        Self {
+            limits,
+            flushed_ends: flushed_ends(headers, limits, found),
+            decision: RecoveryDecision { durable_end, ..RecoveryDecision::default() },
+            next: first.or(found.first().map(|found| found.commit.first_lsn)).unwrap_or_default(),
+            epoch: 0,
+            end_of_unreadable: None,
+            gap_segment: None,
+            expected_segment: 0,
+            expected_number: 0,
+        }
+    }
+
+    /// Skips, truncates or accepts the next commit.
+    fn on_commit(&mut self, segment: usize, commit: &WalkedCommit) {
+        let limit = self.limits[segment];
         let is_at_limit = commit.first_lsn == limit;
-        let is_checkpoint_valid = commit.has_checkpoint && commit.is_whole();
-        let number = if expected_segment == *segment { expected_number } else { 0 };
-        (expected_segment, expected_number) = (*segment, number.max(commit.number) + 1);
-        if commit.first_lsn > limit || is_at_limit && !is_checkpoint_valid {
-            continue;
+        let number = if self.expected_segment == segment { self.expected_number } else { 0 };
+        (self.expected_segment, self.expected_number) = (segment, number.max(commit.number) + 1);
+        if commit.first_lsn > limit || is_at_limit && !has_valid_checkpoint(commit) {
+            return;
         }
         let end_lsn = commit.end_lsn.min(limit);
-        if let Some(end_of_unreadable) = &mut end_of_unreadable {
+        if let Some(end_of_unreadable) = &mut self.end_of_unreadable {
             *end_of_unreadable = end_lsn.max(*end_of_unreadable);
-            decision.commits_truncated += 1;
-            continue;
+            self.decision.commits_truncated += 1;
+            return;
         }
         let is_local = end_lsn == commit.first_lsn;
         if is_local && !commit.is_whole() {
-            if end_lsn < flushed_ends[*segment] {
-                decision.entries_corrupt += commit.lost + commit.damaged;
-                decision.damaged_segments.push(*segment);
+            if end_lsn < self.flushed_ends[segment] {
+                self.decision.entries_corrupt += commit.lost + commit.damaged;
+                self.decision.damaged_segments.push(segment);
             }
-            continue;
+            return;
         }
-        if commit.first_lsn < next {
+        if commit.first_lsn < self.next {
             // A stale commit: its LSNs were found before.
-            continue;
+            return;
         }
-        let epoch_decreases = commit.epoch_first != 0 && commit.epoch_first < epoch;
-        let lacks_checkpoint =
-            decision.accepted.is_empty() && !is_checkpoint_valid && commit.first_lsn > Lsn(0);
-        if commit.first_lsn > next || epoch_decreases || lacks_checkpoint {
-            // The first checkpoint is missing, so the state of all dropped entries is unknown.
-            if !lacks_checkpoint && !epoch_decreases {
-                let before = decision.accepted.last().map(|accepted| accepted.segment);
-                // The entries are missing in the middle of a segment, or at the end of the one before.
-                let is_first = commit.position == COMMITS_START;
-                gap_segment = before.filter(|before| before == segment || is_first);
-            }
-            next = if lacks_checkpoint { Lsn(0) } else { next };
-            end_of_unreadable = Some(end_lsn);
-            decision.commits_truncated += 1;
-            continue;
+        if self.truncate_if_behind_gap(segment, commit, end_lsn) {
+            return;
         }
         let mut kept_end = end_lsn;
         if !commit.is_whole() {
-            // The commit is torn if no header attests it. Then not even its intact entries count.
-            let whole_end =
-                if end_lsn <= durable_end { commit.whole_end } else { commit.first_lsn };
-            kept_end = whole_end.min(limit);
-            if kept_end < end_lsn {
-                end_of_unreadable = Some(end_lsn);
-                gap_segment = (end_lsn <= durable_end).then_some(*segment);
-                decision.commits_truncated += 1;
-            }
-        } else if commit.number > number && commit.first_lsn < flushed_ends[*segment] {
+            kept_end = self.truncate_at_damage(segment, commit, end_lsn);
+        } else if commit.number > number && commit.first_lsn < self.flushed_ends[segment] {
             // A commit with only local entries is missing.
-            decision.entries_corrupt += 1;
-            decision.damaged_segments.push(*segment);
+            self.decision.entries_corrupt += 1;
+            self.decision.damaged_segments.push(segment);
         }
         if kept_end == commit.first_lsn && !is_local {
-            continue;
+            return;
         }
-        if is_checkpoint_valid {
-            decision.checkpoint = Some(*segment);
+        self.accept(segment, commit, kept_end);
+    }
+
+    /// Truncates the commit, and returns true, if it does not continue the accepted entries.
+    fn truncate_if_behind_gap(
+        &mut self,
+        segment: usize,
+        commit: &WalkedCommit,
+        end_lsn: Lsn,
+    ) -> bool {
+        let epoch_decreases = commit.epoch_first != 0 && commit.epoch_first < self.epoch;
+        let lacks_checkpoint = self.decision.accepted.is_empty()
+            && !has_valid_checkpoint(commit)
+            && commit.first_lsn > Lsn(0);
+        let is_behind_gap = commit.first_lsn > self.next || epoch_decreases || lacks_checkpoint;
+        if !is_behind_gap {
+            return false;
         }
-        decision.accepted.push(Accepted {
-            segment: *segment,
+        if lacks_checkpoint {
+            // The first checkpoint is missing, so the state of all dropped entries is unknown.
+            self.next = Lsn(0);
+        } else if !epoch_decreases {
+            let before = self.decision.accepted.last().map(|accepted| accepted.segment);
+            // The entries are missing in the middle of a segment, or at the end of the one before.
+            let is_first = commit.position == COMMITS_START;
+            self.gap_segment = before.filter(|before| *before == segment || is_first);
+        }
+        self.end_of_unreadable = Some(end_lsn);
+        self.decision.commits_truncated += 1;
+        true
+    }
+
+    /// Truncates a commit that is not whole. Returns the end of the entries that are kept.
+    fn truncate_at_damage(&mut self, segment: usize, commit: &WalkedCommit, end_lsn: Lsn) -> Lsn {
+        let was_durable = end_lsn <= self.decision.durable_end;
+        // The commit is torn if no header attests it. Then not even its intact entries count.
+        let whole_end = if was_durable { commit.whole_end } else { commit.first_lsn };
+        let kept_end = whole_end.min(self.limits[segment]);
+        if kept_end < end_lsn {
+            self.end_of_unreadable = Some(end_lsn);
+            self.gap_segment = was_durable.then_some(segment);
+            self.decision.commits_truncated += 1;
+        }
+        kept_end
+    }
+
+    /// Accepts the entries of the commit below `kept_end`.
+    fn accept(&mut self, segment: usize, commit: &WalkedCommit, kept_end: Lsn) {
+        if has_valid_checkpoint(commit) {
+            self.decision.checkpoint = Some(segment);
+        }
+        self.decision.accepted.push(Accepted {
+            segment,
             position: commit.position,
             end_position: commit.end_position,
             first_lsn: commit.first_lsn,
@@ -108,28 +167,40 @@ pub fn decide_replica(
         // If the commit is cut, its last epoch may be void.
         let epoch_kept =
             if kept_end < commit.end_lsn { commit.epoch_first } else { commit.epoch_last };
-        epoch = epoch_kept.max(epoch);
-        next = kept_end;
+        self.epoch = epoch_kept.max(self.epoch);
+        self.next = kept_end;
     }
-    if decision.accepted.is_empty() && next > Lsn(0) {
-        // The log began there, with a checkpoint that is lost. So the state of all entries below is unknown.
-        end_of_unreadable = Some(end_of_unreadable.unwrap_or_default().max(next));
-        next = Lsn(0);
+
+    /// Decides where the log ends, how far the unreadable entries reach, and which of them can be repaired.
+    fn finish(self, found: &[Found], has_unreadable_tail: bool) -> RecoveryDecision {
+        let Self { limits, mut decision, mut next, mut end_of_unreadable, mut gap_segment, .. } =
+            self;
+        let durable_end = decision.durable_end;
+        if decision.accepted.is_empty() && next > Lsn(0) {
+            // The log began there, with a checkpoint that is lost. So the state of all entries below is unknown.
+            end_of_unreadable = Some(end_of_unreadable.unwrap_or_default().max(next));
+            next = Lsn(0);
+        }
+        if end_of_unreadable.is_none() && durable_end > next {
+            gap_segment = decision.accepted.last().map(|accepted| accepted.segment);
+        }
+        let missing =
+            gap_segment.and_then(|segment| missing_in(segment, durable_end, limits, found));
+        decision.missing = missing.filter(|missing| next < missing.end);
+        if durable_end > next {
+            end_of_unreadable = Some(end_of_unreadable.unwrap_or_default().max(durable_end));
+        }
+        if has_unreadable_tail {
+            end_of_unreadable = Some(UNBOUNDED);
+        }
+        decision.next_lsn = next;
+        decision.unreadable_end = end_of_unreadable;
+        decision
     }
-    if end_of_unreadable.is_none() && durable_end > next {
-        gap_segment = decision.accepted.last().map(|accepted| accepted.segment);
-    }
-    let missing = gap_segment.and_then(|segment| missing_in(segment, durable_end, limits, found));
-    decision.missing = missing.filter(|missing| next < missing.end);
-    if durable_end > next {
-        end_of_unreadable = Some(end_of_unreadable.unwrap_or_default().max(durable_end));
-    }
-    if has_unreadable_tail {
-        end_of_unreadable = Some(UNBOUNDED);
-    }
-    decision.next_lsn = next;
-    decision.unreadable_end = end_of_unreadable;
-    decision
+}
+
+fn has_valid_checkpoint(commit: &WalkedCommit) -> bool {
+    commit.has_checkpoint && commit.is_whole()
 }
 
 /// The durable entries that belong in this segment.
