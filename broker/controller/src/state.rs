@@ -18,9 +18,9 @@ use super::broker::BrokerRecord;
 use super::command::Command;
 use super::lane::{LaneRecord, LaneReplica};
 use super::placement;
-use super::topic::DEAD_LETTER_SUFFIX;
 use super::topic::{
-    LaneAssignment, PartitionRange, Topic, TopicChanges, TopicSettings, is_valid_name,
+    DEAD_LETTER_SUFFIX, LaneAssignment, PartitionRange, Topic, TopicChanges, TopicSettings,
+    is_valid_name,
 };
 
 /// Result of a command. Known only when the command is applied, because another command may have been committed

@@ -58,29 +58,22 @@ use corelog_base::io::memory::Memory;
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Now;
 use corelog_controller::view::View;
-use corelog_log::OpIds;
 use corelog_protocol::ids::LaneId;
 
 pub use crate::observe::recorder::CoreSample;
 use crate::parts::Parts;
 pub use crate::parts::test_access;
 pub use crate::step::config::ShardConfig;
-use crate::step::context::Cx;
+use crate::step::context::{Common, Cx};
 pub use crate::step::counters::ShardCounters;
 use crate::step::effect::Effects;
 use crate::step::event::Event;
+use crate::step::lane_index::LaneIndex;
 pub use crate::step::{admission, config, counters, effect, event, message};
 
 /// One core's part of a broker: the state that all parts have in common, and the parts.
 pub struct Shard {
-    config: ShardConfig,
-    /// The metadata that is in force on this shard.
-    view: Arc<View>,
-    counters: ShardCounters,
-    /// Heap bytes held for clients: fetches, and batches on their way to another shard. Part of the memory budget.
-    held_bytes: usize,
-    ops: OpIds,
-    random: Random,
+    common: Common,
     parts: Parts,
 }
 
@@ -91,21 +84,13 @@ impl Shard {
         if let Err(reason) = config.check() {
             panic!("{reason}");
         }
-        Self {
-            config,
-            view: Arc::default(),
-            counters: ShardCounters::default(),
-            held_bytes: 0,
-            ops: OpIds::default(),
-            random,
-            parts: Parts::default(),
-        }
+        Self { common: Common::new(config, random), parts: Parts::default() }
     }
 
     /// Handles one event and appends the resulting orders to `effects`.
     pub fn step(&mut self, now: Now, event: Event, memory: &mut dyn Memory, effects: &mut Effects) {
-        self.counters.steps += 1;
         let (parts, cx) = &mut self.split(now, memory, effects);
+        cx.counters.steps += 1;
         parts.step(cx, event);
     }
 
@@ -115,25 +100,24 @@ impl Shard {
         memory: &'a mut dyn Memory,
         effects: &'a mut Effects,
     ) -> (&'a mut Parts, Cx<'a>) {
-        let Self { config, view, counters, held_bytes, ops, random, parts } = self;
-        (parts, Cx { now, memory, effects, config, view, counters, held_bytes, ops, random })
+        (&mut self.parts, self.common.lend(now, memory, effects))
     }
 
     pub fn config(&self) -> &ShardConfig {
-        &self.config
+        self.common.config()
     }
 
     pub fn counters(&self) -> &ShardCounters {
-        &self.counters
+        self.common.counters()
     }
 
     pub fn view(&self) -> &Arc<View> {
-        &self.view
+        self.common.view()
     }
 
     /// Counters of each lane that has a replica here.
     pub fn lane_counters(&self) -> impl Iterator<Item = (LaneId, &corelog_log::LogCounters)> {
-        self.parts.lanes().iter().map(|lane| (lane.id, lane.log.counters()))
+        self.parts.lanes().iter().map(|lane| (lane.id(), lane.log().counters()))
     }
 
     /// Number of established links to shards of other brokers.
@@ -148,33 +132,33 @@ impl Shard {
 
     /// Readable end of a lane's log. `None` for lanes with a single replica, and for lanes without a replica here.
     pub fn lane_position(&self, lane: LaneId) -> Option<corelog_protocol::ids::Position> {
-        let lane = &self.parts.lanes()[usize::from(self.parts.lanes().index_of(lane)?)];
-        lane.is_replicated().then(|| lane.log.readable_end())
+        let lane = &self.parts.lanes()[self.parts.lanes().index_of(lane)?];
+        lane.is_replicated().then(|| lane.log().readable_end())
     }
 
     /// Whether no lane here has known damage that could hide acknowledged entries.
     pub fn are_logs_intact(&self) -> bool {
-        self.parts.lanes().iter().all(|lane| lane.log.unreadable_end().is_none())
+        self.parts.lanes().iter().all(|lane| lane.log().unreadable_end().is_none())
     }
 
     /// End of the committed entries of each data lane, as far as this shard knows.
     pub fn committed_ends(
         &self,
     ) -> impl Iterator<Item = (LaneId, corelog_protocol::ids::Lsn)> + '_ {
-        let data = self.parts.lanes().iter().filter(|lane| lane.id != LaneId::METADATA);
-        data.map(|lane| (lane.id, lane.log.committed_end()))
+        let data = self.parts.lanes().iter().filter(|lane| lane.id() != LaneId::METADATA);
+        data.map(|lane| (lane.id(), lane.log().committed_end()))
     }
 
     /// Whether no request is in flight.
     pub fn is_idle(&self) -> bool {
-        self.parts.is_idle() && self.held_bytes == 0
+        self.parts.is_idle() && self.held_bytes() == 0
     }
 }
 
 impl std::fmt::Debug for Shard {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Shard")
-            .field("shard", &self.config.shard)
+            .field("shard", &self.config().shard)
             .field("lanes", self.parts.lanes())
             .field("sessions", &self.parts.connections().count())
             .finish_non_exhaustive()

@@ -52,7 +52,8 @@ impl DiskSpace {
     pub fn on_measured(&mut self, cx: &Cx<'_>, lanes: &Lanes, free_bytes: Vec<u64>) {
         self.free_bytes = free_bytes;
         let now = cx.now.monotonic;
-        if cx.view.version() == 0 || lanes.iter().any(|lane| lane.state == LaneState::Recovering) {
+        if cx.view.version() == 0 || lanes.iter().any(|lane| lane.state() == LaneState::Recovering)
+        {
             // Data that recovery finds is no growth.
             self.samples.clear();
         } else if self.samples.last().is_none_or(|(at, _)| now - *at >= GROWTH_PERIOD) {
@@ -73,7 +74,7 @@ impl DiskSpace {
             );
             self.is_cleaner_paused = is_paused;
             for lane in lanes.iter_mut() {
-                lane.log.pause_cleaning(is_paused);
+                lane.log_mut().pause_cleaning(is_paused);
             }
         }
         let topics = cx.view.state().topics().range(page.topics.start..);
@@ -90,7 +91,7 @@ impl DiskSpace {
         let directory = |at: usize| {
             let free = self.free_bytes.get(at).copied().unwrap_or(0);
             let mut sum = DirectorySpace { free, ..DirectorySpace::default() };
-            let logs = lanes.iter().map(|lane| &lane.log);
+            let logs = lanes.iter().map(|lane| lane.log());
             for log in logs.filter(|log| usize::from(log.config().directory.0) == at) {
                 let corelog_log::LogSpace { live, dead, reserved, cleanable } = log.space();
                 let free = free.saturating_sub(log.config().reserve_bytes);
@@ -118,7 +119,7 @@ impl DiskSpace {
 /// `None` if the topic has no data on this shard.
 fn topic_space(lanes: &Lanes, topic: &Topic) -> Option<TopicSpace> {
     let here = topic.partitions().filter_map(|(partition, assignment)| {
-        lanes[usize::from(lanes.index_of(assignment.lane)?)].log.partition_bytes(partition)
+        lanes[lanes.index_of(assignment.lane)?].log().partition_bytes(partition)
     });
     let (live, dead) =
         here.fold((0, 0), |(live, dead), bytes| (live + bytes.live, dead + bytes.dead));

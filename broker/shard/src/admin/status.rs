@@ -38,13 +38,10 @@ impl Counters<'_> {
         let sum = |of: fn(&Lane) -> usize| self.lanes.iter().map(of).sum::<usize>() as u64;
         visit(
             "lanes_led",
-            sum(|lane| (lane.id != LaneId::METADATA && lane.read_error().is_none()).into()),
+            sum(|lane| (lane.id() != LaneId::METADATA && lane.read_error().is_none()).into()),
         );
-        visit("batches_pending", sum(|lane| lane.pending.len()));
-        visit(
-            "batches_waiting",
-            sum(|lane| lane.waiting.conns.len() + lane.waiting.forwarded.len()),
-        );
+        visit("batches_pending", sum(|lane| lane.pending().len()));
+        visit("batches_waiting", sum(|lane| lane.waiting().len()));
         visit("partitions", self.partitions.count() as u64);
         visit("peer_links_up", self.connections.links().links_up());
         visit("fetches_open", self.fetches.len() as u64);
@@ -58,14 +55,10 @@ impl Counters<'_> {
         visit("queues_stalled", usage.stalled_queues as u64);
         visit("queue_state_bytes", usage.state_bytes as u64);
         visit("queue_cached_bytes", usage.cached_bytes as u64);
-        // Over the last one to two minutes. 0 if there was no commit.
-        visit("commit_write_p50_us", self.lanes.commit_writes.percentile_us(now, 500));
-        visit("commit_write_p99_us", self.lanes.commit_writes.percentile_us(now, 990));
-        visit("commit_flush_p50_us", self.lanes.commit_flushes.percentile_us(now, 500));
-        visit("commit_flush_p99_us", self.lanes.commit_flushes.percentile_us(now, 990));
+        self.lanes.each_commit_time(now, &mut visit);
         cx.counters.each(&mut visit);
         let mut log = LogCounters::default();
-        self.lanes.iter().for_each(|lane| log.add(lane.log.counters()));
+        self.lanes.iter().for_each(|lane| log.add(lane.log().counters()));
         for (name, value) in log.list() {
             visit(&format!("log_{name}"), value);
         }

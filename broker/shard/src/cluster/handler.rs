@@ -353,10 +353,10 @@ impl ControllerHandler<'_> {
     /// Reserves space in the log of lane 0 for a proposal of so many bytes.
     fn make_room(&mut self, cx: &mut Cx<'_>, bytes: usize) -> Result<(), NotProposed> {
         let lane = &mut self.lanes[LANE];
-        match lane.log.make_room_for(&mut cx.io(), Record::command_bytes(bytes)) {
+        match lane.log_mut().make_room_for(&mut cx.io(), Record::command_bytes(bytes)) {
             Ok(()) => Ok(()),
             Err(AppendError::Busy) => {
-                lane.is_busy = true;
+                lane.mark_busy();
                 Err(NotProposed::Later)
             }
             Err(error) => Err(NotProposed::Refused(refusal_of(error))),
@@ -366,7 +366,7 @@ impl ControllerHandler<'_> {
     /// True if the controller may propose commands and write records.
     pub fn is_open(&self) -> bool {
         let lane = &self.lanes[LANE];
-        let is_log_open = lane.state == LaneState::Serving && !lane.is_busy;
+        let is_log_open = lane.state() == LaneState::Serving && !lane.is_busy();
         let Controller { metadata, group, .. } = &*self.controller;
         is_log_open && !metadata.is_failed() && group.node().is_some()
     }
@@ -395,8 +395,10 @@ impl ControllerHandler<'_> {
     /// Appends waiting records of the group to the log. False if some still wait for space.
     pub fn append_records(&mut self, cx: &mut Cx<'_>) -> bool {
         let lane = &mut self.lanes[LANE];
-        let result = self.controller.group.records.append_to(&mut lane.log, &mut cx.io());
-        lane.is_busy |= matches!(result, Err(AppendError::Busy | AppendError::Full));
+        let result = self.controller.group.records.append_to(lane.log_mut(), &mut cx.io());
+        if matches!(result, Err(AppendError::Busy | AppendError::Full)) {
+            lane.mark_busy();
+        }
         result.is_ok()
     }
 
@@ -418,10 +420,10 @@ impl ControllerHandler<'_> {
         let Some(node) = group.node() else { return false };
         let image = metadata.state().image();
         let lane = &mut self.lanes[LANE];
-        match lane.log.make_room_for(&mut cx.io(), node.snapshot_record_bytes(image.len())) {
+        match lane.log_mut().make_room_for(&mut cx.io(), node.snapshot_record_bytes(image.len())) {
             Ok(()) => group.checkpoint(image),
             Err(AppendError::Busy) => {
-                lane.is_busy = true;
+                lane.mark_busy();
                 return false;
             }
             Err(_) => group.records.postpone_checkpoint(),
@@ -434,7 +436,7 @@ impl ControllerHandler<'_> {
         let group = &mut self.controller.group;
         let Some(durable) = group.records.on_durable(through) else { return false };
         if let Some(lsn) = durable.needed_from {
-            self.lanes[LANE].log.set_needed_from(lsn);
+            self.lanes[LANE].log_mut().set_needed_from(lsn);
         }
         if let Some(node) = group.node_mut() {
             node.on_durable(durable.through);

@@ -33,10 +33,10 @@ pub(crate) use handler::{ControllerHandler, NotProposed, Progress};
 pub(crate) use peers::Received;
 pub(crate) use state::{Controller, Proposer};
 
-use crate::Cx;
+use crate::{Cx, LaneIndex};
 
 /// Index of lane 0, which stores the metadata, among the lanes of shard 0.
-const LANE: usize = 0;
+const LANE: LaneIndex = LaneIndex(0);
 
 const LINK_LOST: Refusal = Refusal::new(
     ErrorCode::OutcomeUnknown,

@@ -43,8 +43,10 @@ impl ControllerHandler<'_> {
         let command =
             self.controller.first_lanes(cx.config).filter(|_| !self.lifecycle.is_stopping())?;
         let result = self.propose(cx, Proposer::Nobody, &command);
-        // The log is full. It reports when there is space.
-        self.lanes[LANE].is_busy |= result.is_err();
+        if result.is_err() {
+            // The log is full. It reports when there is space.
+            self.lanes[LANE].mark_busy();
+        }
         Some(result)
     }
 
@@ -86,7 +88,7 @@ impl ControllerHandler<'_> {
         if !controller.is_leading() || !controller.is_transfer_tick() {
             return false;
         }
-        let directory = self.lanes[LANE].log.config().directory;
+        let directory = self.lanes[LANE].log().config().directory;
         let is_stalled =
             self.lanes.is_directory_stalled(directory) || controller.group.is_disk_stalled();
         let is_done_here = self.lifecycle.must_not_lead(cx) && !leads_lanes(cx);
@@ -145,7 +147,7 @@ impl ControllerHandler<'_> {
     /// Leaves the group when the broker stops: once the log of lane 0 has stopped, or at once if `is_overdue`. A leader
     /// that cannot write but still sends heartbeats would prevent the election of another one.
     pub fn stop(&mut self, cx: &mut Cx<'_>, is_overdue: bool) {
-        let is_log_stopped = self.lanes[LANE].state == LaneState::Stopped;
+        let is_log_stopped = self.lanes[LANE].state() == LaneState::Stopped;
         if self.controller.group.node().is_some() && (is_overdue || is_log_stopped) {
             let message =
                 "the broker stopped before the change was committed; the outcome is unknown";

@@ -3,7 +3,6 @@
 //! Errors in this file are indefinite: the batch may survive a failed directory or a passed deadline.
 
 use std::mem::take;
-use std::ops::Range;
 
 use corelog_api::{Refusal, Reply};
 use corelog_base::io::time::Monotonic;
@@ -16,10 +15,10 @@ use corelog_protocol::produce::{ProduceAck, StageTimes};
 use corelog_protocol::{Durability, ErrorCode};
 
 use super::produce::ProduceHandler;
-use crate::Cx;
 use crate::lanes::batch::NewBatch;
-use crate::lanes::lane::PendingAck;
+use crate::lanes::pending::PendingAck;
 use crate::lanes::stage_clock::saturating_ns;
+use crate::{Cx, LaneIndex};
 
 const STORAGE_FAILED: Refusal = Refusal::new(
     ErrorCode::StorageFailed,
@@ -31,7 +30,7 @@ impl ProduceHandler<'_> {
     pub(crate) fn acknowledge(
         &mut self,
         cx: &mut Cx<'_>,
-        lane: usize,
+        lane: LaneIndex,
         new: &NewBatch,
         appended: &Appended,
     ) {
@@ -42,8 +41,7 @@ impl ProduceHandler<'_> {
             return self.await_ack_level(cx, lane, new, pending);
         }
         if !level.is_durable() {
-            pending.deadline = Monotonic::NEVER;
-            pending.caller = None;
+            pending.take_caller();
             // A single replica is its own quorum. Levels below durable only need its memory.
             self.acknowledge_now(cx, lane, new, &pending, Durability::QuorumMemory);
         }
@@ -55,12 +53,12 @@ impl ProduceHandler<'_> {
     pub(crate) fn acknowledge_duplicate(
         &mut self,
         cx: &mut Cx<'_>,
-        lane: usize,
+        lane: LaneIndex,
         new: &NewBatch,
         known: &KnownBatch,
     ) {
         let level = new.produce.durability;
-        let log = &mut self.lanes[lane].log;
+        let log = self.lanes[lane].log_mut();
         let is_durable = known.lsn < log.committed_end();
         if level.is_durable() && !is_durable {
             log.flush_now();
@@ -77,7 +75,7 @@ impl ProduceHandler<'_> {
         if self.lanes[lane].is_replicated() && !is_durable {
             return self.await_ack_level(cx, lane, new, pending);
         }
-        let log = &mut self.lanes[lane].log;
+        let log = self.lanes[lane].log_mut();
         if level.is_durable() && !is_durable && !is_planted(Bug::DuplicateAckedEarly) {
             if log.failure().is_some() {
                 return self.connections.refuse(cx, new.caller, STORAGE_FAILED);
@@ -95,7 +93,7 @@ impl ProduceHandler<'_> {
     fn acknowledge_now(
         &mut self,
         cx: &mut Cx<'_>,
-        lane: usize,
+        lane: LaneIndex,
         new: &NewBatch,
         pending: &PendingAck,
         reached: Durability,
@@ -113,7 +111,7 @@ impl ProduceHandler<'_> {
     fn record(
         &mut self,
         cx: &Cx<'_>,
-        lane: usize,
+        lane: LaneIndex,
         pending: &PendingAck,
         outcome: SlowOutcome,
     ) -> StageTimes {
@@ -121,8 +119,7 @@ impl ProduceHandler<'_> {
             return StageTimes::default();
         }
         let lane = &mut self.lanes[lane];
-        let is_replicated = lane.is_replicated();
-        let mut stages = lane.times.stages(pending, is_replicated, cx.now.monotonic);
+        let mut stages = lane.stage_times(pending, cx.now.monotonic);
         if pending.level == Durability::QuorumMemory {
             // This level waits for the followers, and not for the leader's disk.
             let disk_ns = take(&mut stages.write_ns).saturating_add(take(&mut stages.flush_ns));
@@ -133,15 +130,9 @@ impl ProduceHandler<'_> {
     }
 
     /// Every entry up to and including this LSN is committed: acknowledges the batches that waited for it.
-    pub(crate) fn on_committed(&mut self, cx: &mut Cx<'_>, lane: usize, through: Lsn) {
+    pub(crate) fn on_committed(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, through: Lsn) {
         let now = cx.now.monotonic;
-        loop {
-            let target = &mut self.lanes[lane];
-            let Some(pending) = target.pending.front().copied() else { break };
-            if pending.lsn > through {
-                break;
-            }
-            target.pending.pop_front();
+        while let Some(pending) = self.lanes[lane].pending_mut().pop_through(through) {
             self.fetches.wake_waiters(self.partitions, pending.partition, pending.bytes);
             self.queues.wake(pending.partition, now);
             let Some(caller) = pending.caller else { continue };
@@ -149,12 +140,7 @@ impl ProduceHandler<'_> {
             let ack = ack_of(&pending, Durability::QuorumDurable, stages);
             self.connections.reply(cx, caller, Ok(ack));
         }
-        let target = &mut self.lanes[lane];
-        if target.pending.is_empty() {
-            target.on_no_pending_acks();
-        } else {
-            target.times.forget_below(through.next());
-        }
+        self.lanes[lane].on_answered_through(through);
     }
 
     /// Acknowledges a batch of a replicated lane now if it has reached its level, as a duplicate may have. Otherwise
@@ -162,13 +148,13 @@ impl ProduceHandler<'_> {
     fn await_ack_level(
         &mut self,
         cx: &mut Cx<'_>,
-        lane: usize,
+        lane: LaneIndex,
         new: &NewBatch,
         mut pending: PendingAck,
     ) {
         let is_reached = match pending.level {
             Durability::None | Durability::LeaderMemory => true,
-            Durability::LeaderDurable => pending.lsn < self.lanes[lane].log.durable_end(),
+            Durability::LeaderDurable => pending.lsn < self.lanes[lane].log().durable_end(),
             Durability::QuorumMemory => {
                 self.lanes[lane].await_quorum_memory(pending.lsn);
                 pending.lsn < self.lanes[lane].quorum_memory_end()
@@ -176,86 +162,62 @@ impl ProduceHandler<'_> {
             Durability::QuorumDurable => false,
         };
         if is_reached {
-            pending.deadline = Monotonic::NEVER;
-            pending.caller = None;
+            pending.take_caller();
             self.acknowledge_now(cx, lane, new, &pending, pending.level);
         }
         self.lanes[lane].push_pending(pending);
     }
 
     /// Replicated lane: more entries may be durable here, in the memory of a quorum, or committed.
-    pub(crate) fn on_replication_progress(&mut self, cx: &mut Cx<'_>, lane: usize) {
-        if let Some(through) = self.lanes[lane].log.committed_end().0.checked_sub(1) {
+    pub(crate) fn on_replication_progress(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
+        if let Some(through) = self.lanes[lane].log().committed_end().0.checked_sub(1) {
             self.on_committed(cx, lane, Lsn(through));
         }
-        if self.lanes[lane].pending.is_empty() {
+        if self.lanes[lane].pending().is_empty() {
             return;
         }
-        let reached = (self.lanes[lane].log.durable_end(), self.lanes[lane].quorum_memory_end());
-        let acked = std::mem::replace(&mut self.lanes[lane].early_acked, reached);
-        self.acknowledge_early(cx, lane, Durability::LeaderDurable, acked.0..reached.0);
-        self.acknowledge_early(cx, lane, Durability::QuorumMemory, acked.1..reached.1);
+        let (durable_end, memory_end) =
+            (self.lanes[lane].log().durable_end(), self.lanes[lane].quorum_memory_end());
+        self.acknowledge_early(cx, lane, Durability::LeaderDurable, durable_end);
+        self.acknowledge_early(cx, lane, Durability::QuorumMemory, memory_end);
     }
 
-    /// Acknowledges the batches in this range that asked for exactly this level, which is below a commit. Looks at no
-    /// other batches: there may be very many.
-    fn acknowledge_early(
-        &mut self,
-        cx: &mut Cx<'_>,
-        lane: usize,
-        level: Durability,
-        entries: Range<Lsn>,
-    ) {
-        let first = self.lanes[lane].pending.partition_point(|pending| pending.lsn < entries.start);
-        for at in first.. {
-            let pending = self.lanes[lane].pending.get_mut(at);
-            let Some(pending) = pending.filter(|pending| pending.lsn < entries.end) else { break };
-            let is_reached = pending.level == level;
-            let Some(caller) = pending.caller.take_if(|_| is_reached) else { continue };
-            let reached = *pending;
-            pending.deadline = Monotonic::NEVER;
-            let stages = self.record(cx, lane, &reached, SlowOutcome::Acknowledged);
-            self.connections.reply(cx, caller, Ok(ack_of(&reached, level, stages)));
+    /// Acknowledges the batches below `end` that asked for exactly this level, which is below a commit.
+    fn acknowledge_early(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, level: Durability, end: Lsn) {
+        for position in self.lanes[lane].pending_mut().advance_level(level, end) {
+            if let Some((caller, reached)) =
+                self.lanes[lane].pending_mut().take_at_level(position, level)
+            {
+                let stages = self.record(cx, lane, &reached, SlowOutcome::Acknowledged);
+                self.connections.reply(cx, caller, Ok(ack_of(&reached, level, stages)));
+            }
         }
     }
 
     /// The lane's data directory failed: batches that are not durable may or may not survive.
-    pub(crate) fn fail_pending(&mut self, cx: &mut Cx<'_>, lane: usize) {
+    pub(crate) fn fail_pending(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         self.fail_pending_with(cx, lane, STORAGE_FAILED);
     }
 
-    pub(crate) fn fail_pending_with(&mut self, cx: &mut Cx<'_>, lane: usize, refusal: Refusal) {
-        while let Some(pending) = self.lanes[lane].pending.pop_front() {
+    pub(crate) fn fail_pending_with(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, refusal: Refusal) {
+        let all = Lsn(u64::MAX);
+        while let Some(pending) = self.lanes[lane].pending_mut().pop_through(all) {
             if let Some(caller) = pending.caller {
                 self.record(cx, lane, &pending, SlowOutcome::Failed);
                 self.connections.refuse(cx, caller, refusal);
             }
         }
-        self.lanes[lane].on_no_pending_acks();
+        self.lanes[lane].on_answered_through(all);
     }
 
     /// Tells producers whose deadline has passed that the outcome is unknown. Their batches stay in the log.
-    pub(crate) fn expire_pending(&mut self, cx: &mut Cx<'_>, lane: usize) {
-        let now = cx.now.monotonic;
-        if self.lanes[lane].deadline_min > now {
-            return;
-        }
-        let mut next = Monotonic::NEVER;
-        for at in 0..self.lanes[lane].pending.len() {
-            let pending = &mut self.lanes[lane].pending[at];
-            if pending.deadline > now {
-                next = next.min(pending.deadline);
-                continue;
-            }
-            let caller = pending.caller.take().expect("only a batch with a caller has a deadline");
-            pending.deadline = Monotonic::NEVER;
-            let expired = *pending;
+    pub(crate) fn expire_pending(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
+        for (caller, expired) in self.lanes[lane].pending_mut().take_expired(cx.now.monotonic) {
             self.record(cx, lane, &expired, SlowOutcome::Failed);
             cx.counters.requests_expired += 1;
             let late = "the deadline passed before the batch was durable";
             self.connections.refuse(cx, caller, Refusal::new(ErrorCode::DeadlineExceeded, late));
         }
-        self.lanes[lane].deadline_min = next;
     }
 }
 

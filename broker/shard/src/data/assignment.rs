@@ -27,7 +27,7 @@ impl Assignment<'_> {
                 self.partitions.open(partition, lane, topic.settings.cleanup.policy);
             }
         }
-        self.lanes[usize::from(lane)].open_partitions(cx);
+        self.lanes[lane].open_partitions(cx);
     }
 
     /// Starts to serve new partitions of a topic, and applies its settings to all.
@@ -35,7 +35,7 @@ impl Assignment<'_> {
         for (partition, link) in topic.partitions() {
             if let Some(lane) = self.lanes.index_of(link.lane) {
                 self.partitions.open(partition, lane, topic.settings.cleanup.policy);
-                open_in_log(&mut self.lanes[usize::from(lane)].log, partition, topic);
+                open_in_log(self.lanes[lane].log_mut(), partition, topic);
             }
         }
     }
@@ -43,11 +43,11 @@ impl Assignment<'_> {
     pub fn close_partitions(&mut self, topic: &Topic) {
         for (partition, _) in topic.partitions() {
             let Some(closed) = self.partitions.remove(partition) else { continue };
-            let log = &mut self.lanes[usize::from(closed.lane)].log;
+            let log = self.lanes[closed.lane()].log_mut();
             log.delete_partition(partition);
             log.delete_partition(partition.queue_state());
             // Waiting fetches learn that the partition is unknown.
-            self.fetches.force_complete_waiters(closed.waiters);
+            self.fetches.force_complete_waiters(closed.into_waiters());
         }
     }
 }

@@ -8,7 +8,6 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{Epoch, Offset};
 use corelog_protocol::message::DeleteRecords;
 
-use crate::Cx;
 use crate::hosted::groups::Groups;
 use crate::lanes::Lanes;
 use crate::lanes::lane::LaneState;
@@ -16,6 +15,7 @@ use crate::lanes::own_batch::append_refusal;
 use crate::lanes::partitions::Partitions;
 use crate::route::unknown_partition;
 use crate::wire::Connections;
+use crate::{Cx, LaneIndex};
 
 /// Requests that may wait on one shard. Each step looks at all of them.
 const WAITING_MAX: usize = 64;
@@ -26,7 +26,7 @@ const WAIT_MS_MAX: u32 = 60_000;
 pub(crate) struct Deletion {
     caller: Caller,
     request: DeleteRecords,
-    lane: usize,
+    lane: LaneIndex,
     /// The log forgets the request when this epoch ends.
     epoch: Epoch,
     deadline: Monotonic,
@@ -47,7 +47,7 @@ impl DeletionHandler<'_> {
             Ok(lane) => lane,
             Err(refusal) => return self.connections.refuse(cx, caller, refusal),
         };
-        let log = &mut self.lanes[lane].log;
+        let log = self.lanes[lane].log_mut();
         log.delete_before(request.partition, request.before);
         log.on_wake(&mut cx.io());
         let wait_ms = match request.timeout_ms {
@@ -59,19 +59,19 @@ impl DeletionHandler<'_> {
     }
 
     /// Returns the index of the partition's lane, if its log can take the request.
-    fn check(&self, cx: &Cx<'_>, request: DeleteRecords) -> Result<usize, Refusal> {
+    fn check(&self, cx: &Cx<'_>, request: DeleteRecords) -> Result<LaneIndex, Refusal> {
         if self.groups.is_home(request.partition) {
             return Err(INTERNAL_TOPIC);
         }
         let found = self.partitions.get(request.partition);
-        let at = usize::from(found.ok_or_else(|| unknown_partition(cx, request.partition))?.lane);
+        let at = found.ok_or_else(|| unknown_partition(cx, request.partition))?.lane();
         let lane = &self.lanes[at];
         if lane.is_led_elsewhere() || lane.is_refusing_batches() {
             return Err(NOT_LEADER);
         }
-        lane.log.check_open().map_err(append_refusal)?;
+        lane.log().check_open().map_err(append_refusal)?;
         if request.before
-            > lane.log.partition(request.partition).ok_or(UNKNOWN_PARTITION)?.committed_end
+            > lane.log().partition(request.partition).ok_or(UNKNOWN_PARTITION)?.committed_end
         {
             let message = "the offset is beyond the end of the partition; nothing was deleted";
             return Err(Refusal::new(ErrorCode::OffsetOutOfRange, message));
@@ -97,15 +97,15 @@ impl Deletion {
     /// The new log start, or why the wait ends without it. `None` while the request has to wait.
     fn outcome(&self, lanes: &Lanes, now: Monotonic) -> Option<Result<Offset, Refusal>> {
         let lane = &lanes[self.lane];
-        if lane.state != LaneState::Serving
+        if lane.state() != LaneState::Serving
             || lane.is_led_elsewhere()
-            || lane.log.epoch() != self.epoch
+            || lane.log().epoch() != self.epoch
         {
             let message = "the leader stepped down before the deletion was committed: repeat it";
             return Some(Err(Refusal::new(ErrorCode::OutcomeUnknown, message)));
         }
         let late = Refusal::new(ErrorCode::DeadlineExceeded, "the deletion is not committed yet");
-        match lane.log.partition(self.request.partition) {
+        match lane.log().partition(self.request.partition) {
             None => Some(Err(UNKNOWN_PARTITION)),
             Some(bounds) if bounds.log_start >= self.request.before => Some(Ok(bounds.log_start)),
             Some(_) => (now >= self.deadline).then_some(Err(late)),

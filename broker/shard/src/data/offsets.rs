@@ -83,7 +83,7 @@ impl OffsetsHandler<'_> {
         loop {
             let Some(job) = self.offsets.jobs.get_mut(id) else { return };
             let Some(&query) = job.queries.get(job.answers.len()) else { break };
-            let local = self.partitions.get(query.partition).map(|found| usize::from(found.lane));
+            let local = self.partitions.get(query.partition).map(|found| found.lane());
             let Some(lane) = local else {
                 let code = unknown_partition(cx, query.partition).code;
                 self.add_answer(id, refused_offsets(query.partition, code));
@@ -94,7 +94,7 @@ impl OffsetsHandler<'_> {
                 self.add_answer(id, refused_offsets(query.partition, code));
                 continue;
             }
-            let Some(bounds) = target.log.partition(query.partition) else {
+            let Some(bounds) = target.log().partition(query.partition) else {
                 self.add_answer(id, refused_offsets(query.partition, ErrorCode::UnknownPartition));
                 continue;
             };
@@ -111,14 +111,14 @@ impl OffsetsHandler<'_> {
                 }
                 left -= 1;
                 let io = &mut cx.io();
-                match target.log.offset_at_time(io, query.partition, time) {
+                match target.log_mut().offset_at_time(io, query.partition, time) {
                     Lookup::Found(offset) => answer.offset_at = offset,
                     Lookup::Waiting(read) => {
-                        target.reads.insert(read, ReadOwner::Offsets(id));
+                        target.await_read(read, ReadOwner::Offsets(id));
                         return;
                     }
                     Lookup::Busy => {
-                        target.reads_to_retry.push_back(ReadOwner::Offsets(id));
+                        target.postpone_read(ReadOwner::Offsets(id));
                         return;
                     }
                     Lookup::UnknownPartition => answer.error = Some(ErrorCode::UnknownPartition),
@@ -140,8 +140,8 @@ impl OffsetsHandler<'_> {
     pub(crate) fn on_lookup(&mut self, cx: &mut Cx<'_>, id: JobId, lookup: Lookup) {
         let Some(job) = self.offsets.jobs.get_mut(id) else { return };
         let query = job.queries[job.answers.len()];
-        let lane = self.partitions.get(query.partition).map(|local| usize::from(local.lane));
-        let bounds = lane.and_then(|lane| self.lanes[lane].log.partition(query.partition));
+        let lane = self.partitions.get(query.partition).map(|local| local.lane());
+        let bounds = lane.and_then(|lane| self.lanes[lane].log().partition(query.partition));
         let answer = match (bounds, lookup) {
             (None, _) | (_, Lookup::UnknownPartition) => {
                 refused_offsets(query.partition, ErrorCode::UnknownPartition)

@@ -15,7 +15,6 @@ use corelog_protocol::produce::Produce;
 use corelog_replica::Leader;
 
 use super::fetch::Fetches;
-use crate::Cx;
 use crate::hosted::groups::Groups;
 use crate::hosted::queues::Queues;
 use crate::lanes::Lanes;
@@ -26,6 +25,7 @@ use crate::lanes::stage_clock::saturating_ns;
 use crate::observe::recorder::Recorder;
 use crate::route::unknown_partition;
 use crate::wire::{Connections, Flow, Wait};
+use crate::{Cx, LaneIndex};
 
 /// Why a batch was not appended.
 enum NotAppended {
@@ -50,9 +50,7 @@ impl ProduceHandler<'_> {
     #[inline]
     pub fn on_request(&mut self, cx: &mut Cx<'_>, caller: Caller, request: ProduceRequest) -> Flow {
         let ProduceRequest { header: produce, is_query, batch } = request;
-        let Some(lane) =
-            self.partitions.get(produce.partition).map(|found| usize::from(found.lane))
-        else {
+        let Some(lane) = self.partitions.get(produce.partition).map(|found| found.lane()) else {
             self.connections.refuse(cx, caller, unknown_partition(cx, produce.partition));
             return Flow::Done;
         };
@@ -77,7 +75,7 @@ impl ProduceHandler<'_> {
             Err(NotAppended::Wait) => {
                 // The frame stays in the session's buffer until the log has space.
                 cx.counters.lane_busy += 1;
-                return Flow::Wait(Wait::Lane(lane as u16));
+                return Flow::Wait(Wait::Lane(lane));
             }
         }
         Flow::Done
@@ -88,7 +86,7 @@ impl ProduceHandler<'_> {
     fn check_received(
         &mut self,
         cx: &mut Cx<'_>,
-        lane: usize,
+        lane: LaneIndex,
         produce: &Produce,
         is_query: bool,
         batch: Piece,
@@ -97,7 +95,7 @@ impl ProduceHandler<'_> {
         if self.lanes[lane].is_led_elsewhere() {
             return Err(NotAppended::Refused(NOT_LEADER));
         }
-        let is_busy = self.lanes[lane].is_busy;
+        let is_busy = self.lanes[lane].is_busy();
         if is_busy && cx.now.monotonic > deadline_of(produce, received_at) {
             cx.counters.requests_expired += 1;
             return Err(NotAppended::Refused(EXPIRED));
@@ -132,7 +130,7 @@ impl ProduceHandler<'_> {
     fn queue_forwarded(
         &mut self,
         cx: &mut Cx<'_>,
-        lane: usize,
+        lane: LaneIndex,
         caller: Caller,
         produce: Produce,
         is_query: bool,
@@ -142,7 +140,7 @@ impl ProduceHandler<'_> {
         let checked = CheckedBatch::of_forwarded(is_query, produce.partition, bytes)
             .map_err(|error| batch_refusal(cx, error))?;
         let (batch, received_at) = (cx.memory.copy_in(bytes), cx.now.monotonic);
-        self.lanes[lane].waiting.forwarded.push_back(NewBatch {
+        self.lanes[lane].waiting_mut().push_forwarded(NewBatch {
             caller,
             produce,
             checked,
@@ -152,8 +150,8 @@ impl ProduceHandler<'_> {
         });
         let mut bytes_left = SESSION_QUANTUM_BYTES as i64;
         while bytes_left > 0
-            && !self.lanes[lane].is_busy
-            && !self.lanes[lane].waiting.forwarded.is_empty()
+            && !self.lanes[lane].is_busy()
+            && self.lanes[lane].waiting().oldest_forwarded().is_some()
         {
             bytes_left -= self.append_next_forwarded(cx, lane);
         }
@@ -161,8 +159,8 @@ impl ProduceHandler<'_> {
     }
 
     /// Appends the oldest forwarded batch. Returns the bytes touched.
-    pub fn append_next_forwarded(&mut self, cx: &mut Cx<'_>, lane: usize) -> i64 {
-        let Some(&forwarded) = self.lanes[lane].waiting.forwarded.front() else { return 0 };
+    pub fn append_next_forwarded(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) -> i64 {
+        let Some(forwarded) = self.lanes[lane].waiting().oldest_forwarded() else { return 0 };
         let inflated_before = self.keys.inflated_bytes();
         let outcome = self.append_batch(cx, lane, &forwarded);
         let inflated = self.keys.inflated_bytes() - inflated_before;
@@ -173,7 +171,7 @@ impl ProduceHandler<'_> {
                 self.connections.refuse(cx, forwarded.caller, refusal)
             }
         }
-        self.lanes[lane].waiting.forwarded.pop_front();
+        self.lanes[lane].waiting_mut().remove_oldest_forwarded();
         cx.memory.release(forwarded.batch.slot);
         i64::from(forwarded.batch.len) + inflated
     }
@@ -182,7 +180,7 @@ impl ProduceHandler<'_> {
     fn append_batch(
         &mut self,
         cx: &mut Cx<'_>,
-        lane: usize,
+        lane: LaneIndex,
         new: &NewBatch,
     ) -> Result<(), NotAppended> {
         let NewBatch {
@@ -202,19 +200,19 @@ impl ProduceHandler<'_> {
             return Err(NotAppended::Refused(NOT_LEADER));
         }
         // Before recovery ends, the log knows no producers and cannot detect duplicates.
-        let log = &self.lanes[lane].log;
+        let log = self.lanes[lane].log();
         if !log.is_recovered()
             && let Err(error) = log.check_open()
         {
             return Err(NotAppended::Refused(append_refusal(error)));
         }
         let found = self.partitions.get(produce.partition);
-        let partition_at = found.map_or(0, |found| found.log_index);
+        let partition_at = found.map_or(0, |found| found.log_index());
         if self.lanes[lane].is_commit_backlog_full() {
             return Err(NotAppended::Refused(COMMIT_BACKLOG_FULL));
         }
         if let Some(producer) = &producer {
-            let log = &self.lanes[lane].log;
+            let log = self.lanes[lane].log();
             let result = match produce.former {
                 Some(previous) => log.deduplicate_resequenced(producer, previous),
                 None => log.deduplicate(producer, produce.sent_before),
@@ -240,13 +238,13 @@ impl ProduceHandler<'_> {
         if self.lanes[lane].leader().is_some_and(Leader::quorum_lacks_disk_space) {
             return Err(NotAppended::Refused(FOLLOWER_DISKS_FULL));
         }
-        if found.is_some_and(|found| found.requires_keys)
+        if found.is_some_and(|found| found.requires_keys())
             && let Err(refusal) = self.keys.check(cx.memory.piece(batch))
         {
             cx.counters.batches_invalid += 1;
             return Err(NotAppended::Refused(refusal));
         }
-        let has_waiters = found.is_some_and(|found| !found.waiters.is_empty());
+        let has_waiters = found.is_some_and(|found| found.waiter_count() > 0);
 
         let entry = NewEntry {
             kind: EntryKind::Batch.to_wire(),
@@ -259,18 +257,18 @@ impl ProduceHandler<'_> {
             awaited: produce.durability.is_durable() || has_waiters,
         };
         let target = &mut self.lanes[lane];
-        let appended = match target.log.append(&mut cx.io(), entry) {
+        let appended = match target.log_mut().append(&mut cx.io(), entry) {
             Ok(appended) => appended,
             Err(AppendError::Busy) => {
-                target.is_busy = true;
+                target.mark_busy();
                 return Err(NotAppended::Wait);
             }
             Err(error) => return Err(NotAppended::Refused(append_refusal(error))),
         };
-        target.traffic.on_taken(u64::from(batch.len), u64::from(record_count));
+        target.count_appended(u64::from(batch.len), u64::from(record_count));
         if let Some(found) = self.partitions.get_active(produce.partition) {
-            found.traffic.on_taken(u64::from(batch.len), u64::from(record_count));
-            found.log_index = appended.partition_at;
+            found.count_appended(u64::from(batch.len), u64::from(record_count));
+            found.set_log_index(appended.partition_at);
         }
         cx.counters.batches_in += 1;
         cx.counters.records_in += u64::from(record_count);
@@ -280,16 +278,12 @@ impl ProduceHandler<'_> {
     }
 
     /// Refuses the forwarded batches of a busy lane whose deadline has passed.
-    pub fn expire_forwarded(&mut self, cx: &mut Cx<'_>, lane: usize) {
-        self.lanes[lane].waiting.forwarded.retain(|forwarded| {
-            let is_expired = cx.now.monotonic > forwarded.deadline();
-            if is_expired {
-                cx.counters.requests_expired += 1;
-                cx.memory.release(forwarded.batch.slot);
-                self.connections.refuse(cx, forwarded.caller, EXPIRED);
-            }
-            !is_expired
-        });
+    pub fn expire_forwarded(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
+        for expired in self.lanes[lane].waiting_mut().take_expired_forwarded(cx.now.monotonic) {
+            cx.counters.requests_expired += 1;
+            cx.memory.release(expired.batch.slot);
+            self.connections.refuse(cx, expired.caller, EXPIRED);
+        }
     }
 }
 

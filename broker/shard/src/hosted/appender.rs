@@ -10,8 +10,9 @@ use corelog_protocol::entry::entry_bytes;
 use corelog_protocol::ids::{Offset, PartitionId};
 
 use crate::Cx;
-use crate::lanes::lane::{Lane, PendingAck};
+use crate::lanes::lane::Lane;
 use crate::lanes::own_batch::{self, append_refusal};
+use crate::lanes::pending::PendingAck;
 
 /// Requests are refused while so many records wait for the log.
 const BACKLOG_MAX: usize = 1_024;

@@ -17,12 +17,12 @@ use corelog_protocol::ids::{Epoch, Offset, PartitionId};
 use super::appender::Appender;
 use super::held_replies::{HeldReplies, HeldReply};
 use super::replay::{Replay, Replayed};
-use crate::Cx;
 use crate::lanes::Lanes;
 use crate::lanes::lane::{Lane, LaneState, ReadOwner};
 use crate::lanes::partitions::Partitions;
 use crate::step::counters::ShardCounters;
 use crate::wire::Connections;
+use crate::{Cx, LaneIndex};
 
 /// The part of a hosted state machine that its host calls. The default value is the state of an empty partition.
 pub trait StateMachine: Default {
@@ -62,18 +62,17 @@ pub trait StateMachine: Default {
 /// One uninterrupted period in which this shard serves a partition as its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Leadership {
-    /// Index of the lane on this shard.
-    pub lane: usize,
+    pub lane: LaneIndex,
     epoch: Epoch,
 }
 
 impl Leadership {
     /// `None` if this shard does not serve the partition now.
     pub fn of(partition: PartitionId, partitions: &Partitions, lanes: &Lanes) -> Option<Self> {
-        let index = usize::from(partitions.get(partition)?.lane);
+        let index = partitions.get(partition)?.lane();
         let lane = &lanes[index];
-        let is_serving = lane.state == LaneState::Serving && lane.read_error().is_none();
-        is_serving.then(|| Self { lane: index, epoch: lane.log.epoch() })
+        let is_serving = lane.state() == LaneState::Serving && lane.read_error().is_none();
+        is_serving.then(|| Self { lane: index, epoch: lane.log().epoch() })
     }
 }
 
@@ -199,7 +198,7 @@ impl<M: StateMachine> Host<M> {
         if let Snapshot::Committing(offsets) = &self.snapshot
             && offsets.end <= self.committed_end(lane)
         {
-            lane.log.delete_before(self.partition, offsets.start);
+            lane.log_mut().delete_before(self.partition, offsets.start);
             *M::snapshot_counter(cx.counters) += 1;
             // Reset only now, so that the snapshot's own bytes do not make the next one due.
             (self.snapshot, self.bytes_since_snapshot) = (Snapshot::NotDue, 0);
@@ -227,7 +226,7 @@ impl<M: StateMachine> Host<M> {
         if self.journal.backlog() == 0 || !self.appender.is_ready(lane) {
             return;
         }
-        let bytes_max = RECEIVE_BYTES.min(lane.log.config().body_bytes_max as usize);
+        let bytes_max = RECEIVE_BYTES.min(lane.log().config().body_bytes_max as usize);
         let mut batch = self.journal.next_batch(cx.now.wall, bytes_max);
         let count = batch.record_count();
         if let Some(offset) = self.appender.append(cx, lane, self.partition, count, batch.finish())
@@ -283,7 +282,7 @@ impl<M: StateMachine> Host<M> {
 
     /// High watermark of the partition that stores the state.
     pub fn committed_end(&self, lane: &Lane) -> Offset {
-        lane.log.partition(self.partition).map_or(Offset(0), |bounds| bounds.committed_end)
+        lane.log().partition(self.partition).map_or(Offset(0), |bounds| bounds.committed_end)
     }
 
     /// Whether the journal has records that are not appended.

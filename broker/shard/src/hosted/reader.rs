@@ -59,9 +59,10 @@ impl Reader {
         bytes: usize,
     ) {
         let mut pieces = Vec::new();
-        let read = lane.log.read(&mut cx.io(), (partition, 0), from, bytes as u32, &mut pieces);
+        let read =
+            lane.log_mut().read(&mut cx.io(), (partition, 0), from, bytes as u32, &mut pieces);
         if let Read::Waiting(id) = read {
-            lane.reads.insert(id, owner);
+            lane.await_read(id, owner);
         }
         *self = Self::after(cx, lane, from, read, &pieces);
         pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));

@@ -53,7 +53,7 @@ impl Replay {
             if let Some(found) = self.reader.take() {
                 self.on_found(machine, found);
             }
-            let bounds = lane.log.partition(self.partition)?;
+            let bounds = lane.log().partition(self.partition)?;
             if self.has_failed || !self.reader.is_free(cx.now.monotonic) {
                 return None;
             }

@@ -1,23 +1,26 @@
 //! A lane with a replica on this shard: its log, and the requests that wait for it.
 //!
-//! The log decides when to write and flush. This file remembers which producers to acknowledge after that.
+//! The log decides when to write and flush. `pending` remembers which producers to acknowledge after that.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
-use corelog_api::Caller;
-use corelog_base::io::connection::Conn;
 use corelog_base::io::jobs::JobId;
-use corelog_base::io::time::Monotonic;
+use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_controller::view::View;
+use corelog_health::report::Fault;
 use corelog_log::{Log, ReadId};
-use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn, Offset, PartitionId};
-use corelog_protocol::{Durability, ErrorCode};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::{BrokerId, LaneId, Lsn, Offset, PartitionId};
+use corelog_protocol::produce::StageTimes;
 use corelog_replica::{Leader, Meter, Replica, Traffic};
 
-use super::batch::NewBatch;
 use super::lost_ranges::LostRanges;
+use super::pending::{PendingAck, PendingAcks};
 use super::replication::ReplicaContext;
 use super::stage_clock::StageClock;
+use super::waiting::WaitingBatches;
+use crate::Cx;
 use crate::lanes::leaderless::Leaderless;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,28 +41,6 @@ pub enum ReadRole {
     Follower,
 }
 
-/// A batch in the log that is not committed yet.
-#[derive(Clone, Copy, Debug)]
-pub struct PendingAck {
-    pub lsn: Lsn,
-    /// `None` if the producer was acknowledged already, or wants no acknowledgment.
-    pub caller: Option<Caller>,
-    pub base_offset: Offset,
-    pub epoch: Epoch,
-    pub append_time: i64,
-    pub partition: PartitionId,
-    pub level: Durability,
-    pub record_count: u32,
-    /// Size of the stored entry.
-    pub bytes: u32,
-    pub socket_ns: u32,
-    pub queue_ns: u32,
-    pub want_stages: bool,
-    pub appended_at: Monotonic,
-    /// `Monotonic::NEVER` if there is no deadline, or if the producer has been told that it passed.
-    pub deadline: Monotonic,
-}
-
 /// Job that waits for a read from the disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ReadOwner {
@@ -71,63 +52,28 @@ pub enum ReadOwner {
     Queues(PartitionId),
 }
 
+/// The fields are open only to this folder, whose files have the lane's methods.
 pub struct Lane {
-    pub id: LaneId,
-    pub log: Log,
-    pub state: LaneState,
+    pub(super) id: LaneId,
+    pub(super) log: Log,
+    pub(super) state: LaneState,
     /// Recovery is complete: the log may be read, even if its directory fails later.
-    pub is_recovered: bool,
-    /// Batches that are not committed, in LSN order.
-    pub pending: VecDeque<PendingAck>,
-    pub times: StageClock,
+    pub(super) is_recovered: bool,
     /// The log refused an append for lack of space. Cleared by `LogEvent::Room`.
-    pub is_busy: bool,
-    pub waiting: WaitingBatches,
-    pub reads: BTreeMap<ReadId, ReadOwner>,
+    is_busy: bool,
+    pending: PendingAcks,
+    waiting: WaitingBatches,
+    pub(super) times: StageClock,
+    /// Reads from the disk that are in flight, with the jobs that wait for them.
+    pub(super) reads: BTreeMap<ReadId, ReadOwner>,
     /// Reads that the log refused because too many were in flight.
-    pub reads_to_retry: VecDeque<ReadOwner>,
-    /// Lower bound of all deadlines in `pending`.
-    pub deadline_min: Monotonic,
-    /// Ends of the entries acknowledged before their commit: at level `leader_durable`, and at level `quorum_memory`.
-    pub early_acked: (Lsn, Lsn),
+    reads_to_retry: VecDeque<ReadOwner>,
     /// Bytes and records appended and served here, and their rates per second while this replica leads.
-    pub traffic: Traffic,
-    pub meter: Option<Meter>,
-    pub lost: LostRanges,
+    pub(super) traffic: Traffic,
+    pub(super) meter: Option<Meter>,
+    lost: LostRanges,
     /// State of replication. `None` for a lane with a single replica.
-    pub replica_context: Option<Box<ReplicaContext>>,
-}
-
-/// Batches that wait for space in a lane's log.
-#[derive(Debug, Default)]
-pub struct WaitingBatches {
-    /// Connections with a batch for this lane that wait for space, oldest first.
-    pub conns: VecDeque<Conn>,
-    /// Batches from other shards that wait for space.
-    pub forwarded: VecDeque<NewBatch>,
-    /// Whether the last batch that got space came from another shard. Local and forwarded batches take turns.
-    last_was_forwarded: bool,
-}
-
-impl WaitingBatches {
-    pub fn is_empty(&self) -> bool {
-        self.conns.is_empty() && self.forwarded.is_empty()
-    }
-
-    /// Takes the connection that is next. `None` if a forwarded batch is next. The two kinds alternate: otherwise a busy
-    /// client at the wrong shard would block all local ones.
-    pub fn next_connection(&mut self) -> Option<Conn> {
-        let is_turn_of_forwarded = self.conns.is_empty() || !self.last_was_forwarded;
-        self.last_was_forwarded = is_turn_of_forwarded && !self.forwarded.is_empty();
-        if self.last_was_forwarded { None } else { self.conns.pop_front() }
-    }
-
-    /// A connection was served without progress, and has queued up again: it stays first.
-    pub fn keep_first(&mut self, conn: Conn) {
-        if self.conns.back() == Some(&conn) {
-            self.conns.rotate_right(1);
-        }
-    }
+    pub(super) replica_context: Option<Box<ReplicaContext>>,
 }
 
 impl Lane {
@@ -137,19 +83,178 @@ impl Lane {
             log,
             state: LaneState::Recovering,
             is_recovered: false,
-            pending: VecDeque::new(),
+            pending: PendingAcks::default(),
             times: StageClock::default(),
             is_busy: false,
             waiting: WaitingBatches::default(),
             reads: BTreeMap::new(),
             reads_to_retry: VecDeque::new(),
-            deadline_min: Monotonic::NEVER,
-            early_acked: (Lsn(0), Lsn(0)),
             traffic: Traffic::default(),
             meter: None,
             lost: LostRanges::default(),
             replica_context: None,
         }
+    }
+
+    #[inline]
+    pub fn id(&self) -> LaneId {
+        self.id
+    }
+
+    #[inline]
+    pub fn state(&self) -> LaneState {
+        self.state
+    }
+
+    #[inline]
+    pub fn log(&self) -> &Log {
+        &self.log
+    }
+
+    #[inline]
+    pub fn log_mut(&mut self) -> &mut Log {
+        &mut self.log
+    }
+
+    #[inline]
+    pub fn pending(&self) -> &PendingAcks {
+        &self.pending
+    }
+
+    #[inline]
+    pub fn pending_mut(&mut self) -> &mut PendingAcks {
+        &mut self.pending
+    }
+
+    #[inline]
+    pub fn waiting(&self) -> &WaitingBatches {
+        &self.waiting
+    }
+
+    #[inline]
+    pub fn waiting_mut(&mut self) -> &mut WaitingBatches {
+        &mut self.waiting
+    }
+
+    /// The log is recovered, and can be read from now on.
+    pub fn on_recovered(&mut self) {
+        self.is_recovered = true;
+        if self.state == LaneState::Recovering {
+            self.state = LaneState::Serving;
+        }
+    }
+
+    /// The log has failed. Batches that wait for space are tried again, and refused.
+    pub fn on_failed(&mut self) {
+        (self.state, self.is_busy) = (LaneState::Failed, false);
+    }
+
+    /// For tests: as if the log had failed before its recovery was complete.
+    pub fn fail_recovery(&mut self) {
+        (self.state, self.is_recovered) = (LaneState::Failed, false);
+    }
+
+    pub fn on_stopped(&mut self) {
+        (self.state, self.is_busy) = (LaneState::Stopped, false);
+    }
+
+    /// The lane has left this broker: drops the entries that wait for its log, and stops the log.
+    pub fn on_removed(&mut self, cx: &mut Cx<'_>) {
+        self.is_busy = false;
+        if let Some(context) = &mut self.replica_context {
+            context.discard_pending(cx.memory);
+        }
+        if !matches!(self.state, LaneState::Failed | LaneState::Stopped) {
+            self.log.stop(&mut cx.io());
+        }
+    }
+
+    /// Whether the log has refused an append for lack of space, and has not reported room since.
+    #[inline]
+    pub fn is_busy(&self) -> bool {
+        self.is_busy
+    }
+
+    /// The log has refused an append for lack of space. Further batches wait.
+    pub fn mark_busy(&mut self) {
+        self.is_busy = true;
+    }
+
+    /// Lets the waiting batches try again: the log has room, or will refuse them for good.
+    pub fn clear_busy(&mut self) {
+        self.is_busy = false;
+    }
+
+    /// A job waits for this read from the disk.
+    pub fn await_read(&mut self, read: ReadId, owner: ReadOwner) {
+        self.reads.insert(read, owner);
+    }
+
+    /// A read is complete. Returns the job that still waits for it.
+    pub fn take_read_owner(&mut self, read: ReadId) -> Option<ReadOwner> {
+        self.reads.remove(&read)
+    }
+
+    pub fn cancel_read(&mut self, read: ReadId) {
+        self.reads.remove(&read);
+        self.log.cancel_read(read);
+    }
+
+    /// The log has too many reads in flight. The job tries again after the next one is complete.
+    pub fn postpone_read(&mut self, owner: ReadOwner) {
+        self.reads_to_retry.push_back(owner);
+    }
+
+    pub fn take_postponed_reads(&mut self) -> VecDeque<ReadOwner> {
+        std::mem::take(&mut self.reads_to_retry)
+    }
+
+    #[inline]
+    pub fn count_appended(&mut self, bytes: u64, records: u64) {
+        self.traffic.on_taken(bytes, records);
+    }
+
+    pub fn count_served(&mut self, bytes: u64) {
+        self.traffic.on_served(bytes);
+    }
+
+    /// A reader has met records that no replica has.
+    pub fn add_lost_range(&mut self, partition: PartitionId, offsets: Range<Offset>) {
+        self.lost.add(partition, offsets);
+    }
+
+    /// The lost ranges that have not expired yet, for the health report.
+    pub fn lost_range_faults(&mut self) -> impl Iterator<Item = Fault> {
+        self.lost.faults(&self.log)
+    }
+
+    /// A batch is in the log, and waits for its commit.
+    #[inline]
+    pub fn push_pending(&mut self, pending: PendingAck) {
+        self.pending.push(pending, self.log.open_commit_first_lsn());
+    }
+
+    /// The pending batches up to and including this LSN are answered: forgets what was kept for them.
+    #[inline]
+    pub fn on_answered_through(&mut self, through: Lsn) {
+        if self.pending.is_empty() {
+            self.pending.reset();
+            self.times.forget_below(Lsn(u64::MAX));
+        } else {
+            self.times.forget_below(through.next());
+        }
+    }
+
+    /// Where the time of a pending batch went, up to now.
+    #[inline]
+    pub fn stage_times(&self, pending: &PendingAck, now: Monotonic) -> StageTimes {
+        self.times.stages(pending, self.is_replicated(), now)
+    }
+
+    /// The time of the last election, if a batch that was appended at this time is the first to have waited for it.
+    #[inline]
+    pub fn take_election_time(&mut self, appended_at: Monotonic) -> Nanos {
+        self.times.leaderless.take(appended_at)
     }
 
     /// Whether the log's files and the vote file are closed.
@@ -239,25 +344,6 @@ impl Lane {
         self.log.uncommitted().max(self.pending.len()) >= self.log.config().uncommitted_max
     }
 
-    pub fn push_pending(&mut self, pending: PendingAck) {
-        let commit_begins = self.log.open_commit_first_lsn();
-        if let Some(last) = self.pending.back_mut() {
-            assert!(pending.lsn >= last.lsn);
-            // Entries without a caller only wake consumers of the partition: once per commit is enough.
-            if last.caller.is_none()
-                && pending.caller.is_none()
-                && last.partition == pending.partition
-                && commit_begins.is_some_and(|first| last.lsn >= first)
-            {
-                last.lsn = pending.lsn;
-                last.bytes = last.bytes.saturating_add(pending.bytes);
-                return;
-            }
-        }
-        self.deadline_min = self.deadline_min.min(pending.deadline);
-        self.pending.push_back(pending);
-    }
-
     /// The log writes everything appended so far. Records the time for the stage times.
     pub fn on_turn(&mut self, now: Monotonic) {
         if !self.pending.is_empty() {
@@ -274,7 +360,8 @@ impl Lane {
 
     /// Records the time of a message if it came from this follower's leader.
     pub fn record_leader_contact(&mut self, from: BrokerId, now: Monotonic) {
-        if self.replica_mut().and_then(|it| it.follower()).is_some_and(|it| it.leader == from) {
+        let follower = self.replica_mut().and_then(|replica| replica.follower());
+        if follower.is_some_and(|follower| follower.leader == from) {
             self.times.leaderless = Leaderless::LedAt(now);
         }
     }
@@ -288,14 +375,6 @@ impl Lane {
         if !self.pending.is_empty() {
             self.times.replications.reach(end, now);
         }
-    }
-
-    /// No batch waits for an acknowledgment: resets the state kept for them.
-    pub fn on_no_pending_acks(&mut self) {
-        self.times.forget_below(Lsn(u64::MAX));
-        // After a truncation, new entries may have lower LSNs.
-        self.early_acked = (Lsn(0), Lsn(0));
-        self.deadline_min = Monotonic::NEVER;
     }
 
     /// Drops partitions of deleted topics that a recovered log still contains.

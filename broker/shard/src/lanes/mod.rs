@@ -2,22 +2,25 @@
 
 pub mod batch;
 pub mod lane;
-pub mod latency;
+mod latency;
 pub mod leaderless;
-pub mod lost_ranges;
+mod lost_ranges;
 pub mod own_batch;
 pub mod partitions;
+pub mod pending;
 pub mod replication;
 pub mod stage_clock;
+pub mod waiting;
 
 use std::ops::{Index, IndexMut};
 
 use corelog_base::io::disk::DirectoryId;
+use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::LaneId;
 
-use crate::Cx;
 use crate::lanes::lane::{Lane, LaneState};
 use crate::lanes::latency::RecentLatency;
+use crate::{Cx, LaneIndex};
 
 #[derive(Debug, Default)]
 pub(crate) struct Lanes {
@@ -25,15 +28,27 @@ pub(crate) struct Lanes {
     /// On shard 0 the first is the metadata lane.
     list: Vec<Lane>,
     /// Position in `list` for each lane id. `None`: the lane has no replica here.
-    indexes: Vec<Option<u16>>,
+    indexes: Vec<Option<LaneIndex>>,
     /// Time from a commit's write order to its completion, and from there to the completion of its flush.
-    pub commit_writes: RecentLatency,
-    pub commit_flushes: RecentLatency,
+    commit_writes: RecentLatency,
+    commit_flushes: RecentLatency,
 }
 
 impl Lanes {
     pub fn len(&self) -> usize {
         self.list.len()
+    }
+
+    /// The indexes of all lanes. The iterator does not borrow them.
+    #[inline]
+    pub fn indexes(&self) -> impl Iterator<Item = LaneIndex> + use<> {
+        (0..self.next_index().0).map(LaneIndex)
+    }
+
+    /// The index that the next new lane gets.
+    #[inline]
+    pub fn next_index(&self) -> LaneIndex {
+        LaneIndex(u16::try_from(self.list.len()).expect("far fewer lanes"))
     }
 
     pub fn iter(&self) -> std::slice::Iter<'_, Lane> {
@@ -44,7 +59,7 @@ impl Lanes {
         self.list.iter_mut()
     }
 
-    pub fn index_of(&self, lane: LaneId) -> Option<u16> {
+    pub fn index_of(&self, lane: LaneId) -> Option<LaneIndex> {
         self.indexes.get(lane.0 as usize).copied().flatten()
     }
 
@@ -53,7 +68,7 @@ impl Lanes {
         if self.indexes.len() <= at {
             self.indexes.resize(at + 1, None);
         }
-        self.indexes[at] = Some(u16::try_from(self.list.len()).expect("far fewer lanes"));
+        self.indexes[at] = Some(self.next_index());
         self.list.push(lane);
     }
 
@@ -63,23 +78,37 @@ impl Lanes {
     }
 
     /// Whether this broker is no longer a replica of the lane. The lane's log is stopping or has stopped.
-    pub fn is_removed(&self, at: usize) -> bool {
-        self.index_of(self.list[at].id) != Some(at as u16)
+    pub fn is_removed(&self, lane: LaneIndex) -> bool {
+        self.index_of(self[lane].id) != Some(lane)
     }
 
     pub fn has_removed(&self) -> bool {
-        (0..self.list.len()).any(|at| self.is_removed(at))
+        self.indexes().any(|lane| self.is_removed(lane))
     }
 
     /// Closes the vote files of removed lanes, as soon as no write to them is in flight.
     pub fn close_votes_of_removed(&mut self, cx: &mut Cx<'_>) {
-        for lane in 0..self.list.len() {
+        for lane in self.indexes() {
             if self.is_removed(lane)
-                && let Some(context) = &mut self.list[lane].replica_context
+                && let Some(context) = &mut self[lane].replica_context
             {
                 context.close(cx);
             }
         }
+    }
+
+    /// A commit of some lane is durable. Records how long its write and its flush took.
+    pub fn record_commit(&mut self, now: Monotonic, write: Nanos, flush: Nanos) {
+        self.commit_writes.record(now, write);
+        self.commit_flushes.record(now, flush);
+    }
+
+    /// Visits the times of commits over the last one to two minutes. 0 if there was no commit.
+    pub fn each_commit_time(&self, now: Monotonic, mut visit: impl FnMut(&str, u64)) {
+        visit("commit_write_p50_us", self.commit_writes.percentile_us(now, 500));
+        visit("commit_write_p99_us", self.commit_writes.percentile_us(now, 990));
+        visit("commit_flush_p50_us", self.commit_flushes.percentile_us(now, 500));
+        visit("commit_flush_p99_us", self.commit_flushes.percentile_us(now, 990));
     }
 
     /// Closes all vote files. True when none is open.
@@ -110,18 +139,18 @@ impl Lanes {
     }
 }
 
-impl Index<usize> for Lanes {
+impl Index<LaneIndex> for Lanes {
     type Output = Lane;
 
     #[inline]
-    fn index(&self, at: usize) -> &Lane {
-        &self.list[at]
+    fn index(&self, lane: LaneIndex) -> &Lane {
+        &self.list[usize::from(lane.0)]
     }
 }
 
-impl IndexMut<usize> for Lanes {
+impl IndexMut<LaneIndex> for Lanes {
     #[inline]
-    fn index_mut(&mut self, at: usize) -> &mut Lane {
-        &mut self.list[at]
+    fn index_mut(&mut self, lane: LaneIndex) -> &mut Lane {
+        &mut self.list[usize::from(lane.0)]
     }
 }

@@ -14,7 +14,7 @@ use crate::Cx;
 
 /// Whether the lane takes no batches for the moment.
 pub(crate) fn must_wait(lane: &Lane) -> bool {
-    lane.is_busy || lane.is_refusing_batches() || lane.is_commit_backlog_full()
+    lane.is_busy() || lane.is_refusing_batches() || lane.is_commit_backlog_full()
 }
 
 /// Appends a batch, unless the log is busy. The caller has asked [`must_wait`].
@@ -40,7 +40,7 @@ pub(crate) fn append(
     };
     match lane.log.append(&mut cx.io(), entry) {
         Err(AppendError::Busy) => {
-            lane.is_busy = true;
+            lane.mark_busy();
             Ok(None)
         }
         outcome => outcome.map(Some),

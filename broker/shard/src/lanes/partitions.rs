@@ -10,6 +10,8 @@ use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{Cleanup, CleanupPolicy};
 use corelog_replica::Traffic;
 
+use crate::LaneIndex;
+
 const PAGE: usize = 256;
 const NONE: u32 = u32::MAX;
 
@@ -27,20 +29,64 @@ pub struct Waiter {
 #[derive(Debug)]
 pub struct Partition {
     /// Traffic since the last observation.
-    pub traffic: Traffic,
+    traffic: Traffic,
     /// Index of its lane on this shard.
-    pub lane: u16,
+    lane: LaneIndex,
     /// Index of the partition in the log's own table, as of the last access. Only a hint.
-    pub log_index: u32,
+    log_index: u32,
     /// The topic is compacted, so every record needs a key.
-    pub requires_keys: bool,
+    requires_keys: bool,
     /// Long polls for new records. Contains invalid entries: a fetch does not search all lists when its long poll ends.
-    pub waiters: Vec<Waiter>,
+    waiters: Vec<Waiter>,
     /// Length of `waiters` at which invalid entries are removed.
     compact_at: usize,
 }
 
 impl Partition {
+    #[inline]
+    pub fn lane(&self) -> LaneIndex {
+        self.lane
+    }
+
+    #[inline]
+    pub fn log_index(&self) -> u32 {
+        self.log_index
+    }
+
+    #[inline]
+    pub fn set_log_index(&mut self, log_index: u32) {
+        self.log_index = log_index;
+    }
+
+    #[inline]
+    pub fn requires_keys(&self) -> bool {
+        self.requires_keys
+    }
+
+    #[inline]
+    pub fn count_appended(&mut self, bytes: u64, records: u64) {
+        self.traffic.on_taken(bytes, records);
+    }
+
+    pub fn count_served(&mut self, bytes: u64) {
+        self.traffic.on_served(bytes);
+    }
+
+    /// Length of the list of long polls, with the invalid entries.
+    #[inline]
+    pub fn waiter_count(&self) -> usize {
+        self.waiters.len()
+    }
+
+    #[inline]
+    pub fn retain_waiters(&mut self, keep: impl FnMut(&Waiter) -> bool) {
+        self.waiters.retain(keep);
+    }
+
+    pub fn into_waiters(self) -> Vec<Waiter> {
+        self.waiters
+    }
+
     /// Adds a long poll. Removes invalid entries first if the list has doubled since the last time.
     pub fn push_waiter(&mut self, waiter: Waiter, waits: impl Fn(Waiter) -> bool) {
         if self.waiters.len() >= self.compact_at {
@@ -104,7 +150,9 @@ impl Partitions {
     pub fn take_traffic(&mut self) -> Vec<(PartitionId, Traffic)> {
         let mut taken = Vec::with_capacity(self.active.len());
         while let Some(id) = self.active.pop() {
-            if let Some(partition) = self.get_mut(id).filter(|it| it.traffic.requests > 0) {
+            if let Some(partition) =
+                self.get_mut(id).filter(|partition| partition.traffic.requests > 0)
+            {
                 taken.push((id, std::mem::take(&mut partition.traffic)));
             }
         }
@@ -112,14 +160,14 @@ impl Partitions {
     }
 
     /// Adds a partition unless it is served already, and applies its topic's policy.
-    pub fn open(&mut self, id: PartitionId, lane: u16, policy: CleanupPolicy) {
+    pub fn open(&mut self, id: PartitionId, lane: LaneIndex, policy: CleanupPolicy) {
         if self.slot(id).is_none() {
             self.insert(id, lane);
         }
         self.get_mut(id).expect("inserted above").requires_keys = policy.compacts();
     }
 
-    fn insert(&mut self, id: PartitionId, lane: u16) {
+    fn insert(&mut self, id: PartitionId, lane: LaneIndex) {
         assert!(self.slot(id).is_none(), "{id:?} is served already");
         let partition = Partition {
             traffic: Traffic::default(),
@@ -150,7 +198,7 @@ impl Partitions {
     }
 
     /// Removes and returns the long polls on all partitions of a lane, given by its index on this shard.
-    pub fn take_waiters_of(&mut self, lane: u16) -> Vec<Waiter> {
+    pub fn take_waiters_of(&mut self, lane: LaneIndex) -> Vec<Waiter> {
         let partitions = self.slots.iter_mut().flatten().filter(|found| found.lane == lane);
         partitions.flat_map(|partition| std::mem::take(&mut partition.waiters)).collect()
     }
@@ -186,19 +234,19 @@ mod tests {
     fn inserted_and_removed_partitions_are_never_mixed_up() {
         let mut partitions = Partitions::default();
         for id in (1..2_000).step_by(3) {
-            partitions.insert(PartitionId(id), id as u16);
+            partitions.insert(PartitionId(id), LaneIndex(id as u16));
         }
         for id in (1..2_000).step_by(6) {
-            assert_eq!(partitions.remove(PartitionId(id)).unwrap().lane, id as u16);
+            assert_eq!(partitions.remove(PartitionId(id)).unwrap().lane, LaneIndex(id as u16));
             assert!(partitions.remove(PartitionId(id)).is_none());
         }
         for id in 2_000..2_100 {
-            partitions.insert(PartitionId(id), id as u16);
+            partitions.insert(PartitionId(id), LaneIndex(id as u16));
         }
         for id in 0..2_200 {
             let lives = (2_000..2_100).contains(&id) || (id < 2_000 && id % 6 == 4);
             let found = partitions.get(PartitionId(id)).map(|partition| partition.lane);
-            assert_eq!(found, lives.then_some(id as u16), "{id}");
+            assert_eq!(found, lives.then_some(LaneIndex(id as u16)), "{id}");
         }
         assert!(partitions.get(PartitionId(u32::MAX)).is_none());
         let living = (0..2_200).filter(|&id| partitions.get(PartitionId(id)).is_some()).count();

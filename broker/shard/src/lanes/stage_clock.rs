@@ -6,7 +6,7 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::Lsn;
 use corelog_protocol::produce::StageTimes;
 
-use super::lane::PendingAck;
+use super::pending::PendingAck;
 use crate::lanes::leaderless::Leaderless;
 
 #[derive(Debug, Default)]

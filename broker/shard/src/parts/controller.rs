@@ -12,9 +12,9 @@ use corelog_protocol::ids::{BrokerId, LaneId, Lsn, ShardId};
 use corelog_replica::LaneReport;
 
 use super::Parts;
-use crate::Cx;
 use crate::cluster::{Controller, ControllerHandler, NotProposed, Progress, Proposer, Received};
 use crate::step::message::ShardMessage;
+use crate::{Cx, LaneIndex};
 
 const NOT_SHARD_ZERO: Refusal =
     Refusal::new(ErrorCode::NotLeader, "only shard 0 has the controller");
@@ -131,8 +131,8 @@ impl Parts {
     }
 
     /// Recovery has found an entry that is not a record batch.
-    pub(super) fn on_replayed(&mut self, cx: &mut Cx<'_>, lane: usize, entry: &Replayed) {
-        let is_metadata = self.lanes[lane].id == LaneId::METADATA;
+    pub(super) fn on_replayed(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, entry: &Replayed) {
+        let is_metadata = self.lanes[lane].id() == LaneId::METADATA;
         if let Some(controller) = self.controller.as_mut().filter(|_| is_metadata) {
             controller.replay(entry.kind, cx.memory.piece(entry.body));
         }

@@ -3,16 +3,16 @@
 use corelog_protocol::ids::Lsn;
 
 use super::Parts;
-use crate::Cx;
 use crate::lanes::replication::Reopen;
+use crate::{Cx, LaneIndex};
 
 impl Parts {
     /// An entry that was durable cannot be read any more.
-    pub(super) fn on_damaged(&mut self, cx: &mut Cx<'_>, lane: usize, lsn: Lsn, sequence: u64) {
+    pub(super) fn on_damaged(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, lsn: Lsn, sequence: u64) {
         tracing::error!(
-            lane = self.lanes[lane].id.0,
+            lane = self.lanes[lane].id().0,
             lsn = lsn.0,
-            file = &*self.lanes[lane].log.file_name(sequence),
+            file = &*self.lanes[lane].log().file_name(sequence),
             "a durable entry became unreadable"
         );
         self.resolve_damage(cx, lane);
@@ -22,7 +22,7 @@ impl Parts {
     pub(super) fn on_repaired(
         &mut self,
         cx: &mut Cx<'_>,
-        lane: usize,
+        lane: LaneIndex,
         sequence: u64,
         filled: u64,
         marked_lost: u64,
@@ -31,13 +31,13 @@ impl Parts {
         cx.counters.repairs += 1;
         let target = &mut self.lanes[lane];
         tracing::warn!(
-            lane = target.id.0,
-            file = &*target.log.file_name(sequence),
+            lane = target.id().0,
+            file = &*target.log().file_name(sequence),
             entries = filled,
             lost = marked_lost,
             "repaired unreadable entries with copies from other replicas"
         );
-        if !needs_reopen || !target.log.is_dormant() {
+        if !needs_reopen || !target.log().is_dormant() {
             self.on_replica_durable(cx, lane);
             self.resolve_damage(cx, lane);
         } else if !self.lifecycle.is_stopping() {
@@ -50,14 +50,14 @@ impl Parts {
     pub(super) fn on_unrepairable(
         &mut self,
         cx: &mut Cx<'_>,
-        lane: usize,
+        lane: LaneIndex,
         lsn: Lsn,
         sequence: u64,
     ) {
         tracing::warn!(
-            lane = self.lanes[lane].id.0,
+            lane = self.lanes[lane].id().0,
             lsn = lsn.0,
-            file = &*self.lanes[lane].log.file_name(sequence),
+            file = &*self.lanes[lane].log().file_name(sequence),
             "an unreadable entry cannot be repaired in place"
         );
         self.resolve_damage(cx, lane);
@@ -65,7 +65,7 @@ impl Parts {
 
     /// Handles damage that is located and cannot be repaired in place: a leader steps down, a follower truncates its
     /// log.
-    pub(super) fn resolve_damage(&mut self, cx: &mut Cx<'_>, lane: usize) {
+    pub(super) fn resolve_damage(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         let mut is_resolved = false;
         self.with_replica(cx, lane, |replica, log, now| {
             is_resolved = log.is_damaged() && !log.is_repairing() && replica.on_damaged(log, now);
@@ -75,9 +75,9 @@ impl Parts {
 
     /// A consumer has met an unreadable entry on this leader. True if the consumer should try again instead of getting
     /// an error: the entry may soon be repaired, or another replica that has it will lead.
-    pub(super) fn steps_down_for_damage(&mut self, cx: &mut Cx<'_>, lane: usize) -> bool {
+    pub(super) fn steps_down_for_damage(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) -> bool {
         let target = &self.lanes[lane];
-        if target.log.is_repairing() || target.log.is_locating_damage() {
+        if target.log().is_repairing() || target.log().is_locating_damage() {
             return target.may_be_repaired_soon(cx.now.monotonic);
         }
         let mut steps_down = false;

@@ -1,8 +1,6 @@
 //! The end of each step: handles the events of the logs, runs fetches, sends replies, and orders the next turn and
 //! deadline.
 
-use std::collections::VecDeque;
-
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::jobs::JobId;
 use corelog_base::io::memory::Piece;
@@ -12,12 +10,12 @@ use corelog_log::{LogEvent, LogFailure, Read};
 use corelog_protocol::ids::LaneId;
 
 use super::Parts;
-use crate::Cx;
 use crate::cluster::Controller;
 use crate::data::fetch::DamagedRead;
 use crate::lanes::lane::{Lane, LaneState, ReadOwner, ReadRole};
 use crate::step::message::ShardMessage;
 use crate::step::timers::Tick;
+use crate::{Cx, LaneIndex};
 
 /// Limits for one step: fetches run, and partitions read by them. The rest continues in the next turn.
 const FETCHES_PER_STEP: usize = 256;
@@ -29,8 +27,8 @@ impl Parts {
         // limit wait for the next turn.
         loop {
             let mut is_quiet = true;
-            for lane in 0..self.lanes.len() {
-                while let Some(event) = self.lanes[lane].log.poll_event() {
+            for lane in self.lanes.indexes() {
+                while let Some(event) = self.lanes[lane].log_mut().poll_event() {
                     is_quiet = false;
                     self.on_log_event(cx, lane, event);
                 }
@@ -82,21 +80,24 @@ impl Parts {
     }
 
     fn handle_log_events(&mut self, cx: &mut Cx<'_>) {
-        for lane in 0..self.lanes.len() {
-            while let Some(event) = self.lanes[lane].log.poll_event() {
+        for lane in self.lanes.indexes() {
+            while let Some(event) = self.lanes[lane].log_mut().poll_event() {
                 self.on_log_event(cx, lane, event);
             }
         }
     }
 
-    fn on_log_event(&mut self, cx: &mut Cx<'_>, lane: usize, event: LogEvent) {
-        let is_metadata = self.lanes[lane].id == LaneId::METADATA;
+    fn on_log_event(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, event: LogEvent) {
+        let is_metadata = self.lanes[lane].id() == LaneId::METADATA;
         match event {
             LogEvent::Durable { through, write_ordered_at, write_done_at, flush_done_at } => {
                 let now = cx.now.monotonic;
-                self.lanes.commit_writes.record(now, write_done_at - write_ordered_at);
-                self.lanes.commit_flushes.record(now, flush_done_at - write_done_at);
-                cx.counters.commits_led += u64::from(!self.lanes[lane].pending.is_empty());
+                self.lanes.record_commit(
+                    now,
+                    write_done_at - write_ordered_at,
+                    flush_done_at - write_done_at,
+                );
+                cx.counters.commits_led += u64::from(!self.lanes[lane].pending().is_empty());
                 self.lanes[lane].on_flushed(through, write_done_at, flush_done_at);
                 if is_metadata {
                     self.on_metadata_durable(cx, through);
@@ -107,14 +108,14 @@ impl Parts {
                 }
             }
             LogEvent::Room => {
-                self.lanes[lane].is_busy = false;
+                self.lanes[lane].clear_busy();
                 if let Some(controller) = self.controller.as_mut().filter(|_| is_metadata) {
                     controller.on_room();
                 }
                 self.on_log_room(cx, lane);
             }
             LogEvent::ReadDone { read, answer, pieces } => {
-                match self.lanes[lane].reads.remove(&read) {
+                match self.lanes[lane].take_read_owner(read) {
                     Some(ReadOwner::Fetch(id)) => self.on_fetch_read(cx, id, answer, pieces),
                     Some(ReadOwner::Queues(partition)) => {
                         self.queues.on_read(cx, &self.lanes[lane], partition, read, answer, pieces)
@@ -130,7 +131,7 @@ impl Parts {
                 }
             }
             LogEvent::LookupDone { read, answer } => {
-                if let Some(ReadOwner::Offsets(id)) = self.lanes[lane].reads.remove(&read) {
+                if let Some(ReadOwner::Offsets(id)) = self.lanes[lane].take_read_owner(read) {
                     self.offsets().on_lookup(cx, id, answer);
                 }
             }
@@ -140,15 +141,12 @@ impl Parts {
             }
             LogEvent::Replayed(entry) => self.on_replayed(cx, lane, &entry),
             LogEvent::Recovered(report) => {
-                self.lanes[lane].is_recovered = true;
-                if self.lanes[lane].state == LaneState::Recovering {
-                    self.lanes[lane].state = LaneState::Serving;
-                }
+                self.lanes[lane].on_recovered();
                 if is_metadata {
                     self.on_metadata_recovered(cx, report.entries_corrupt > 0);
                 } else {
-                    let next = self.lanes[lane].log.next_lsn();
-                    self.lanes[lane].log.set_needed_from(next);
+                    let next = self.lanes[lane].log().next_lsn();
+                    self.lanes[lane].log_mut().set_needed_from(next);
                     self.lanes[lane].drop_deleted_partitions(cx.view);
                     self.on_log_open(cx, lane);
                 }
@@ -157,7 +155,7 @@ impl Parts {
                 Some(controller) if is_metadata => controller.on_segment_rolled(),
                 // The shard rebuilds no state from the entries of data lanes, so no log has to retain entries for that.
                 _ => {
-                    self.lanes[lane].log.set_needed_from(first_lsn);
+                    self.lanes[lane].log_mut().set_needed_from(first_lsn);
                     // A follower may have copied batches of a topic that is deleted by now.
                     self.lanes[lane].drop_deleted_partitions(cx.view);
                 }
@@ -179,12 +177,9 @@ impl Parts {
             }
             LogEvent::Failed(failure) => self.on_lane_failed(cx, lane, failure),
             LogEvent::Stopped if self.reopen_log(cx, lane) => {
-                self.lanes[lane].log.pause_cleaning(self.space.is_cleaner_paused());
+                self.lanes[lane].log_mut().pause_cleaning(self.space.is_cleaner_paused());
             }
-            LogEvent::Stopped => {
-                self.lanes[lane].state = LaneState::Stopped;
-                self.lanes[lane].is_busy = false;
-            }
+            LogEvent::Stopped => self.lanes[lane].on_stopped(),
         }
     }
 
@@ -233,25 +228,24 @@ impl Parts {
         self.reads().add_damaged(damaged, is_led_elsewhere);
     }
 
-    fn on_lane_failed(&mut self, cx: &mut Cx<'_>, lane: usize, failure: LogFailure) {
+    fn on_lane_failed(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, failure: LogFailure) {
         tracing::error!(
-            lane = self.lanes[lane].id.0,
+            lane = self.lanes[lane].id().0,
             ?failure,
             "log failed: it takes no writes until the broker is restarted"
         );
-        let was_recovering = self.lanes[lane].state == LaneState::Recovering;
-        self.lanes[lane].state = LaneState::Failed;
-        self.lanes[lane].is_busy = false;
+        let was_recovering = self.lanes[lane].state() == LaneState::Recovering;
+        self.lanes[lane].on_failed();
         self.produce().fail_pending(cx, lane);
         self.on_replica_failed(cx, lane);
-        if self.lanes[lane].id == LaneId::METADATA {
+        if self.lanes[lane].id() == LaneId::METADATA {
             self.fail_controller(cx);
             if was_recovering {
                 self.publish_view(cx);
             }
         }
         if matches!(failure, LogFailure::Write | LogFailure::Flush) {
-            let directory = self.lanes[lane].log.config().directory;
+            let directory = self.lanes[lane].log().config().directory;
             self.fail_directory_everywhere(cx, directory);
         }
     }
@@ -265,9 +259,8 @@ impl Parts {
     }
 
     /// A read is complete: repeats the reads that the log refused for lack of capacity.
-    fn retry_reads(&mut self, cx: &mut Cx<'_>, lane: usize) {
-        let put_off: VecDeque<ReadOwner> = std::mem::take(&mut self.lanes[lane].reads_to_retry);
-        for reader in put_off {
+    fn retry_reads(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
+        for reader in self.lanes[lane].take_postponed_reads() {
             match reader {
                 ReadOwner::Fetch(id) => self.fetches.retry_fetch(id),
                 ReadOwner::Offsets(id) => self.offsets().run(cx, id),
@@ -283,7 +276,7 @@ impl Parts {
                 || self.fetches.has_ready()
                 || self.offsets.has_ready()
                 || self.queues.is_due(now)
-                || self.lanes.iter().any(|lane| lane.log.wants_turn() || lane.can_serve_waiting())
+                || self.lanes.iter().any(|lane| lane.log().wants_turn() || lane.can_serve_waiting())
         });
     }
 
@@ -291,7 +284,8 @@ impl Parts {
     fn order_wake(&mut self, cx: &mut Cx<'_>) {
         let (now, is_stopping) = (cx.now.monotonic, self.lifecycle.is_stopping());
         self.timers.schedule(Tick::Connections, now, || {
-            self.connections.wants_ticks() || self.lanes.iter().any(|lane| !lane.waiting.is_empty())
+            self.connections.wants_ticks()
+                || self.lanes.iter().any(|lane| !lane.waiting().is_empty())
         });
         self.timers.schedule(Tick::Metadata, now, || {
             self.controller.as_ref().is_some_and(Controller::wants_ticks)
@@ -319,8 +313,8 @@ impl Parts {
         for lane in self.lanes.iter() {
             // A log with a past deadline waits for the disk. Waking it at once would change nothing.
             let soon = now + Nanos::from_millis(LANE_WAKE_MS_MIN);
-            include(lane.log.next_deadline().map(|due| if due <= now { soon } else { due }));
-            include(Some(lane.deadline_min));
+            include(lane.log().next_deadline().map(|due| if due <= now { soon } else { due }));
+            include(Some(lane.pending().deadline_min()));
         }
         self.timers.order_wake(cx, earliest);
     }

@@ -26,13 +26,13 @@ use corelog_log::Log;
 use corelog_protocol::ids::{LaneId, ShardId};
 
 use super::Parts;
-use crate::Cx;
 use crate::cluster::Controller;
 use crate::lanes::lane::{Lane, LaneState};
 use crate::step::effect::Effect;
 use crate::step::lifecycle::{StopStage, leads_lanes};
 use crate::step::log_config::log_config;
 use crate::step::message::ShardMessage;
+use crate::{Cx, LaneIndex};
 
 impl Parts {
     pub(super) fn on_start(&mut self, cx: &mut Cx<'_>) {
@@ -56,7 +56,7 @@ impl Parts {
         }
         if cx.config.is_clustered() {
             // In a cluster, brokers must be able to connect before a leader exists, and thus before there is a view.
-            let is_recovered = |lane: &Lane| lane.state != LaneState::Recovering;
+            let is_recovered = |lane: &Lane| lane.state() != LaneState::Recovering;
             if self.controller.is_none() || self.lanes.iter().next().is_some_and(is_recovered) {
                 self.lifecycle.on_ready();
                 cx.effects.push(Effect::Ready);
@@ -67,7 +67,7 @@ impl Parts {
             return;
         }
         let is_known = self.lifecycle.are_lanes_created() || cx.view.is_incomplete();
-        let is_recovered = self.lanes.iter().all(|lane| lane.state != LaneState::Recovering);
+        let is_recovered = self.lanes.iter().all(|lane| lane.state() != LaneState::Recovering);
         if is_known && is_recovered {
             self.lifecycle.on_ready();
             cx.effects.push(Effect::Ready);
@@ -148,8 +148,8 @@ impl Parts {
         directory: DirectoryId,
         is_replicated: bool,
     ) {
-        let owner = u16::try_from(self.lanes.len()).expect("far fewer lanes");
-        let mut config = log_config(cx.config, id, directory, owner);
+        let index = self.lanes.next_index();
+        let mut config = log_config(cx.config, id, directory, index.0);
         config.replicated = is_replicated;
         let mut log = Log::new(config, Random::new(cx.random.next_u64()));
         log.pause_cleaning(self.space.is_cleaner_paused());
@@ -161,7 +161,7 @@ impl Parts {
         }
         self.lanes.push(Lane::new(id, log));
         if is_replicated {
-            self.lanes[usize::from(owner)].open_replica(cx, usize::from(owner));
+            self.lanes[index].open_replica(cx, index);
         }
     }
 
@@ -176,8 +176,8 @@ impl Parts {
         }
         let view = Arc::clone(cx.view);
         let me = view.me();
-        for lane in 0..self.lanes.len() {
-            let record = view.lane(self.lanes[lane].id);
+        for lane in self.lanes.indexes() {
+            let record = view.lane(self.lanes[lane].id());
             if record.is_some_and(|record| record.replica_in_any_set(me).is_none())
                 && !self.lanes.is_removed(lane)
             {
@@ -187,10 +187,11 @@ impl Parts {
         for record in view.lanes_of(cx.config.shard, cx.config.shards) {
             let Some(replica) = record.replica_in_any_set(me) else { continue };
             // A lane can only return after its old files are closed.
-            let is_open = |lane: &Lane| lane.id == record.id && !lane.is_closed();
+            let is_open = |lane: &Lane| lane.id() == record.id && !lane.is_closed();
             // Nothing is written to a directory after a failure.
             let has_failed = |lane: &Lane| {
-                lane.log.config().directory == replica.directory && lane.state == LaneState::Failed
+                lane.log().config().directory == replica.directory
+                    && lane.state() == LaneState::Failed
             };
             let is_free = !self.lanes.iter().any(|lane| is_open(lane) || has_failed(lane));
             if self.lanes.index_of(record.id).is_none() && is_free {
@@ -201,8 +202,8 @@ impl Parts {
         }
     }
 
-    fn remove_lane(&mut self, cx: &mut Cx<'_>, lane: usize) {
-        let id = self.lanes[lane].id;
+    fn remove_lane(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
+        let id = self.lanes[lane].id();
         tracing::info!(lane = id.0, "replica removed: the lane was reassigned to other brokers");
         cx.counters.lanes_parted += 1;
         self.on_replica_failed(cx, lane);
@@ -211,18 +212,11 @@ impl Parts {
         for topic in view.state().topics().values() {
             for (partition, _) in topic.partitions().filter(|(_, link)| link.lane == id) {
                 if let Some(closed) = self.partitions.remove(partition) {
-                    self.fetches.force_complete_waiters(closed.waiters);
+                    self.fetches.force_complete_waiters(closed.into_waiters());
                 }
             }
         }
-        let target = &mut self.lanes[lane];
-        target.is_busy = false;
-        if let Some(context) = &mut target.replica_context {
-            context.discard_pending(cx.memory);
-        }
-        if !matches!(target.state, LaneState::Failed | LaneState::Stopped) {
-            target.log.stop(&mut cx.io());
-        }
+        self.lanes[lane].on_removed(cx);
         self.lanes.close_votes_of_removed(cx);
     }
 
@@ -271,8 +265,8 @@ impl Parts {
         self.fetches.force_complete_all();
         for lane in self.lanes.iter_mut() {
             // Producers that wait for space are refused now.
-            lane.is_busy = false;
-            lane.log.stop(&mut cx.io());
+            lane.clear_busy();
+            lane.log_mut().stop(&mut cx.io());
         }
     }
 
@@ -288,11 +282,11 @@ impl Parts {
         if let Some(mut handler) = self.controller() {
             handler.stop(cx, must_exit_group);
         }
-        let are_logs_stopped = self.lanes.iter().all(|lane| lane.state == LaneState::Stopped)
+        let are_logs_stopped = self.lanes.iter().all(|lane| lane.state() == LaneState::Stopped)
             && self.lanes.close_votes(cx);
         let is_answered = self.forwards.is_empty()
             && self.fetches.is_empty()
-            && self.lanes.iter().all(|lane| lane.waiting.is_empty())
+            && self.lanes.iter().all(|lane| lane.waiting().is_empty())
             && self.controller.as_ref().is_none_or(|controller| controller.is_idle());
         // A hanging disk never completes its operations. Clients are disconnected at the deadline, so that they turn to
         // other brokers.

@@ -28,7 +28,6 @@ use corelog_base::io::disk::{DiskDone, OpId};
 use corelog_log::OpIds;
 use corelog_protocol::ids::ShardId;
 
-use crate::Cx;
 use crate::admin::space::DiskSpace;
 use crate::admin::status::Counters;
 use crate::cluster::{Controller, ControllerHandler};
@@ -51,6 +50,7 @@ use crate::step::lifecycle::Lifecycle;
 use crate::step::message::ShardMessage;
 use crate::step::timers::{Tick, Timers};
 use crate::wire::Connections;
+use crate::{Cx, LaneIndex};
 
 /// The owners of a shard's state. Passes each event to its handler.
 #[derive(Default)]
@@ -214,9 +214,7 @@ impl Parts {
         if let Some(lane) = lane_of_vote(OpIds::owner(op)) {
             return self.on_vote_disk(cx, lane, done);
         }
-        let owner = usize::from(OpIds::owner(op));
-        let lane = &mut self.lanes[owner];
-        lane.log.on_disk(&mut cx.io(), op, done);
+        self.lanes[LaneIndex(OpIds::owner(op))].log_mut().on_disk(&mut cx.io(), op, done);
     }
 
     /// Handles `Event::Turn`: the driver has delivered all I/O that was ready. Queues run, connections that had used up
@@ -229,7 +227,7 @@ impl Parts {
         self.resume_waiting(cx);
         for lane in self.lanes.iter_mut() {
             lane.on_turn(cx.now.monotonic);
-            lane.log.on_turn(&mut cx.io());
+            lane.log_mut().on_turn(&mut cx.io());
         }
     }
 
@@ -237,8 +235,8 @@ impl Parts {
         let now = cx.now.monotonic;
         self.timers.on_woken();
         self.fetches.expire(now);
-        for lane in 0..self.lanes.len() {
-            self.lanes[lane].log.on_wake(&mut cx.io());
+        for lane in self.lanes.indexes() {
+            self.lanes[lane].log_mut().on_wake(&mut cx.io());
             self.produce().expire_pending(cx, lane);
         }
         if self.timers.take_due(Tick::Metadata, now) {
@@ -248,7 +246,7 @@ impl Parts {
             self.tick_replicas(cx);
         }
         if self.timers.take_due(Tick::Connections, now) {
-            for lane in 0..self.lanes.len() {
+            for lane in self.lanes.indexes() {
                 self.expire_waiting(cx, lane);
             }
             self.connections.on_tick(cx);
@@ -300,6 +298,6 @@ impl Parts {
             && self.forwards.is_empty()
             && self.connections.open_request_count() == 0
             && self.controller.as_ref().is_none_or(|controller| !controller.has_callers())
-            && self.lanes.iter().all(|lane| lane.pending.is_empty())
+            && self.lanes.iter().all(|lane| lane.pending().is_empty())
     }
 }

@@ -37,13 +37,13 @@ impl Shard {
             ..Observation::default()
         };
         let mut partitions = Vec::new();
-        for at in 0..parts.lanes.len() {
-            if parts.lanes.is_removed(at) {
+        for lane in parts.lanes.indexes() {
+            if parts.lanes.is_removed(lane) {
                 continue;
             }
-            observe_lane(&mut parts.lanes[at], cx.config.broker, now.monotonic, &mut observation);
+            observe_lane(&mut parts.lanes[lane], cx.config.broker, now.monotonic, &mut observation);
             if depth != Depth::Lanes {
-                partitions.extend(parts.lanes[at].log.live_partitions());
+                partitions.extend(parts.lanes[lane].log().live_partitions());
             }
         }
         if parts.controller.as_ref().is_some_and(|controller| controller.has_failed())
@@ -100,15 +100,15 @@ impl Parts {
 }
 
 fn observe_lane(lane: &mut Lane, me: BrokerId, now: Monotonic, into: &mut Observation) {
-    let (id, directory) = (lane.id, lane.log.config().directory.0);
-    into.faults.extend(lane.lost.faults(&lane.log));
-    if lane.state == LaneState::Failed {
+    let (id, directory) = (lane.id(), lane.log().config().directory.0);
+    into.faults.extend(lane.lost_range_faults());
+    if lane.state() == LaneState::Failed {
         return into.faults.push(Fault::LogFailed { lane: id, directory });
     }
-    if lane.log.is_disk_full() {
+    if lane.log().is_disk_full() {
         into.faults.push(Fault::LogFull { directory });
     }
-    if lane.log.is_damaged() || lane.log.is_repairing() {
+    if lane.log().is_damaged() || lane.log().is_repairing() {
         into.faults.push(Fault::LogCorrupt { lane: id });
     }
     if id != LaneId::METADATA && lane.read_role(true, now).is_ok() {
@@ -118,8 +118,8 @@ fn observe_lane(lane: &mut Lane, me: BrokerId, now: Monotonic, into: &mut Observ
         into.followers.push(Follower {
             lane: id,
             broker: me,
-            leader_end: lane.log.next_lsn(),
-            durable_end: Some(lane.log.durable_end()),
+            leader_end: lane.log().next_lsn(),
+            durable_end: Some(lane.log().durable_end()),
         });
     }
     let leader = lane.leader().filter(|leader| leader.is_serving());
@@ -129,7 +129,7 @@ fn observe_lane(lane: &mut Lane, me: BrokerId, now: Monotonic, into: &mut Observ
         into.followers.push(Follower {
             lane: id,
             broker: follower.broker,
-            leader_end: lane.log.next_lsn(),
+            leader_end: lane.log().next_lsn(),
             durable_end: is_in_contact.then_some(follower.durable),
         });
     }

@@ -7,8 +7,8 @@ use corelog_base::io::memory::Piece;
 use corelog_base::limits::RECEIVE_BYTES;
 
 use super::Parts;
-use crate::Cx;
 use crate::wire::{Closed, Flow, Input, NextFrame, Unparsed, Wait};
+use crate::{Cx, LaneIndex};
 
 /// What a connection did with its share of a step.
 struct Resumed {
@@ -53,7 +53,7 @@ impl Parts {
                 Input::Request(caller, request) => {
                     if let Flow::Wait(wait) = self.dispatch(cx, caller, request) {
                         if let Wait::Lane(lane) = wait {
-                            self.lanes[usize::from(lane)].waiting.conns.push_back(conn);
+                            self.lanes[lane].waiting_mut().push_connection(conn);
                         }
                         unparsed.wait(wait);
                         break;
@@ -72,17 +72,17 @@ impl Parts {
     /// bounded share, until the step has touched enough bytes.
     pub(super) fn resume_waiting(&mut self, cx: &mut Cx<'_>) {
         let mut bytes_left = RECEIVE_BYTES as i64;
-        for lane in 0..self.lanes.len() {
+        for lane in self.lanes.indexes() {
             while bytes_left > 0 && self.lanes[lane].can_serve_waiting() {
-                let Some(conn) = self.lanes[lane].waiting.next_connection() else {
+                let Some(conn) = self.lanes[lane].waiting_mut().next_connection() else {
                     bytes_left -= self.produce().append_next_forwarded(cx, lane);
                     continue;
                 };
-                let resumed = self.resume(cx, conn, Wait::Lane(lane as u16));
+                let resumed = self.resume(cx, conn, Wait::Lane(lane));
                 bytes_left -= resumed.touched_bytes;
                 if !resumed.has_consumed {
                     // The log had no space after all.
-                    self.lanes[lane].waiting.keep_first(conn);
+                    self.lanes[lane].waiting_mut().keep_first(conn);
                 }
             }
         }
@@ -109,13 +109,13 @@ impl Parts {
     }
 
     /// Refuses batches whose deadline passed while they waited for space.
-    pub(super) fn expire_waiting(&mut self, cx: &mut Cx<'_>, lane: usize) {
-        if !self.lanes[lane].is_busy {
+    pub(super) fn expire_waiting(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
+        if !self.lanes[lane].is_busy() {
             return;
         }
         // The lane is still busy: each connection waits again at the end of the queue, unless its deadline has passed.
-        for conn in std::mem::take(&mut self.lanes[lane].waiting.conns) {
-            self.resume(cx, conn, Wait::Lane(lane as u16));
+        for conn in self.lanes[lane].waiting_mut().take_connections() {
+            self.resume(cx, conn, Wait::Lane(lane));
         }
         self.produce().expire_forwarded(cx, lane);
     }

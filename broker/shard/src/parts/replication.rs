@@ -13,12 +13,12 @@ use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn, ShardId};
 use corelog_replica::{LaneMessage, LaneReport, Order, Replica, Vote};
 
 use super::Parts;
-use crate::Cx;
 use crate::lanes::lane::ReadOwner;
 use crate::lanes::replication::{
     AppendOutcome, EpochStart, LeaderState, LostVote, ReceivedEntries, Reopen, VoteEvent,
     send_heartbeats, view_of,
 };
+use crate::{Cx, LaneIndex};
 
 /// The outcome of the batch is open: the next leader may have it or not.
 const LEADER_CHANGED: Refusal = Refusal {
@@ -30,24 +30,24 @@ const LEADER_CHANGED: Refusal = Refusal {
 /// Inputs for the replicas.
 impl Parts {
     /// A disk order for a vote file is complete.
-    pub(super) fn on_vote_disk(&mut self, cx: &mut Cx<'_>, lane: usize, done: DiskDone) {
+    pub(super) fn on_vote_disk(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, done: DiskDone) {
         match self.lanes[lane].on_vote_disk(cx, done) {
             VoteEvent::None => {}
             VoteEvent::Loaded { vote } => self.on_vote_known(cx, lane, vote),
             VoteEvent::Stored { vote } => {
-                self.lanes[lane].log.accept(vote.accepted);
+                self.lanes[lane].log_mut().accept(vote.accepted);
                 self.with_replica(cx, lane, |replica, log, now| replica.on_stored(log, now));
             }
             VoteEvent::Missing => self.on_vote_lost(cx, lane, LostVote::Missing),
             VoteEvent::Unreadable => self.on_vote_lost(cx, lane, LostVote::Unreadable),
             VoteEvent::Failed => {
-                let directory = self.lanes[lane].log.config().directory;
+                let directory = self.lanes[lane].log().config().directory;
                 self.fail_directory_everywhere(cx, directory);
             }
         }
     }
 
-    fn on_vote_known(&mut self, cx: &mut Cx<'_>, lane: usize, vote: Vote) {
+    fn on_vote_known(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, vote: Vote) {
         if self.lanes.is_removed(lane) {
             // The lane left this broker before its vote was read.
             return;
@@ -59,12 +59,12 @@ impl Parts {
         }
     }
 
-    fn on_vote_lost(&mut self, cx: &mut Cx<'_>, lane: usize, reason: LostVote) {
+    fn on_vote_lost(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, reason: LostVote) {
         self.lanes[lane].on_vote_lost(reason);
         self.replace_lost_vote(cx, lane);
     }
 
-    fn replace_lost_vote(&mut self, cx: &mut Cx<'_>, lane: usize) {
+    fn replace_lost_vote(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         if !self.lifecycle.is_stopping() && !self.lanes.is_removed(lane) {
             self.lanes[lane].replace_lost_vote(cx);
         }
@@ -74,7 +74,7 @@ impl Parts {
     pub(super) fn with_replica(
         &mut self,
         cx: &mut Cx<'_>,
-        lane: usize,
+        lane: LaneIndex,
         act: impl FnOnce(&mut Replica, &Log, Monotonic),
     ) {
         let Some((replica, log)) = self.lanes[lane].replica_with_log() else { return };
@@ -83,11 +83,11 @@ impl Parts {
     }
 
     /// Gives a lane's replica the latest metadata.
-    fn apply_view_to_lane(&mut self, cx: &mut Cx<'_>, lane: usize) {
-        if self.lanes[lane].replica_context.is_none() {
+    fn apply_view_to_lane(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
+        if !self.lanes[lane].is_replicated() {
             return;
         }
-        let Some(record) = cx.view.lane(self.lanes[lane].id) else { return };
+        let Some(record) = cx.view.lane(self.lanes[lane].id()) else { return };
         let view = view_of(record);
         self.with_replica(cx, lane, |replica, log, now| replica.on_view(view, log, now));
     }
@@ -96,13 +96,13 @@ impl Parts {
     pub(super) fn apply_view_to_lanes(&mut self, cx: &mut Cx<'_>, changed: &[LaneId]) {
         for id in changed {
             if let Some(lane) = self.lanes.index_of(*id) {
-                self.apply_view_to_lane(cx, usize::from(lane));
+                self.apply_view_to_lane(cx, lane);
             }
         }
     }
 
     /// The log is recovered, or was reopened as ordered.
-    pub(super) fn on_log_open(&mut self, cx: &mut Cx<'_>, lane: usize) {
+    pub(super) fn on_log_open(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         if self.lanes[lane].on_log_open(cx) {
             return self.replace_lost_vote(cx, lane);
         }
@@ -110,7 +110,7 @@ impl Parts {
     }
 
     /// The log has stopped. True if it is being opened again.
-    pub(super) fn reopen_log(&mut self, cx: &mut Cx<'_>, lane: usize) -> bool {
+    pub(super) fn reopen_log(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) -> bool {
         if self.lifecycle.is_stopping() {
             return false;
         }
@@ -127,14 +127,14 @@ impl Parts {
     }
 
     /// A flush of the lane's log has completed.
-    pub(super) fn on_replica_durable(&mut self, cx: &mut Cx<'_>, lane: usize) {
+    pub(super) fn on_replica_durable(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         self.with_replica(cx, lane, |replica, log, now| replica.on_durable(log, now));
         self.produce().on_replication_progress(cx, lane);
         self.on_more_committed(lane);
     }
 
     /// The log has room for entries again.
-    pub(super) fn on_log_room(&mut self, cx: &mut Cx<'_>, lane: usize) {
+    pub(super) fn on_log_room(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         if self.lanes[lane].is_replicated() {
             if let Some(epoch) = self.lanes[lane].pending_epoch_start() {
                 self.begin_epoch(cx, lane, epoch);
@@ -144,12 +144,12 @@ impl Parts {
     }
 
     /// The data directory failed, or the lane left this broker: its replica takes no part any more.
-    pub(super) fn on_replica_failed(&mut self, cx: &mut Cx<'_>, lane: usize) {
+    pub(super) fn on_replica_failed(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         self.with_replica(cx, lane, |replica, _, _| replica.fail());
     }
 
     pub(super) fn on_lanes_peer_up(&mut self, cx: &mut Cx<'_>, broker: BrokerId, shard: ShardId) {
-        for lane in 0..self.lanes.len() {
+        for lane in self.lanes.indexes() {
             if self.lanes[lane].is_shared_with(cx, broker, shard) {
                 self.with_replica(cx, lane, |replica, log, now| {
                     replica.on_contact(broker, now);
@@ -160,7 +160,7 @@ impl Parts {
     }
 
     pub(super) fn on_lanes_peer_down(&mut self, cx: &mut Cx<'_>, broker: BrokerId, shard: ShardId) {
-        for lane in 0..self.lanes.len() {
+        for lane in self.lanes.indexes() {
             if self.lanes[lane].is_shared_with(cx, broker, shard) {
                 self.with_replica(cx, lane, |replica, _, _| replica.on_peer_down(broker));
             }
@@ -181,7 +181,7 @@ impl Parts {
             return;
         };
         if message == LaneMessage::Heartbeat {
-            for lane in 0..self.lanes.len() {
+            for lane in self.lanes.indexes() {
                 if self.lanes[lane].is_shared_with(cx, from, shard)
                     && let Some(replica) = self.lanes[lane].replica_mut()
                 {
@@ -191,7 +191,7 @@ impl Parts {
             }
             return;
         }
-        let lane = self.lanes.index_of(id).map(usize::from);
+        let lane = self.lanes.index_of(id);
         let Some(lane) = lane.filter(|lane| self.lanes[*lane].is_replicated()) else {
             cx.counters.peer_frames_dropped += 1;
             return;
@@ -232,7 +232,7 @@ impl Parts {
     }
 
     /// Entries of the leader have arrived. They are appended, unless earlier ones still wait for room.
-    fn on_entries(&mut self, cx: &mut Cx<'_>, lane: usize, entries: ReceivedEntries) {
+    fn on_entries(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, entries: ReceivedEntries) {
         if self.lanes[lane].update_reserve_permission(&entries) {
             self.append_held(cx, lane);
         }
@@ -251,7 +251,7 @@ impl Parts {
 
     /// The log may have room again: appends the entries that wait for it. If any were dropped, requests them from the
     /// leader.
-    fn append_held(&mut self, cx: &mut Cx<'_>, lane: usize) {
+    fn append_held(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         while let Some(outcome) = self.lanes[lane].append_held(cx) {
             match outcome {
                 AppendOutcome::All => self.on_more_committed(lane),
@@ -266,12 +266,12 @@ impl Parts {
     }
 
     /// More committed entries are readable on this follower: wakes the long polls that wait for them.
-    fn on_more_committed(&mut self, lane: usize) {
+    fn on_more_committed(&mut self, lane: LaneIndex) {
         let target = &mut self.lanes[lane];
-        let committed_end = target.log.committed_end();
+        let committed_end = target.log().committed_end();
         let Some(replica) = target.replica_mut() else { return };
         replica.on_readable(committed_end);
-        for (partition, bytes) in target.log.take_newly_committed() {
+        for (partition, bytes) in target.log_mut().take_newly_committed() {
             self.fetches.wake_waiters(&mut self.partitions, partition, bytes);
         }
     }
@@ -280,7 +280,7 @@ impl Parts {
     pub(super) fn on_follower_read(
         &mut self,
         cx: &mut Cx<'_>,
-        lane: usize,
+        lane: LaneIndex,
         read: ReadId,
         first: Lsn,
         answer: LaneRead,
@@ -298,7 +298,7 @@ impl Parts {
 
     /// At the end of a step: sends new entries to followers at the latest when they go to the disk.
     pub(super) fn replicate_lanes(&mut self, cx: &mut Cx<'_>) {
-        for lane in 0..self.lanes.len() {
+        for lane in self.lanes.indexes() {
             if self.lanes[lane].has_entries_to_send() {
                 self.replicate_lane(cx, lane);
             }
@@ -306,7 +306,7 @@ impl Parts {
     }
 
     /// Sends missing entries to the lane's followers.
-    pub(super) fn replicate_lane(&mut self, cx: &mut Cx<'_>, lane: usize) {
+    pub(super) fn replicate_lane(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         let state = self.lanes[lane].replicate(cx, &mut self.connections);
         if state == LeaderState::MustStepDown {
             self.with_replica(cx, lane, |replica, _, _| replica.step_down("unreadable entry"));
@@ -326,12 +326,12 @@ impl Parts {
         }
         send_heartbeats(cx, &self.lanes, &mut self.connections);
         self.offer_transfers(cx);
-        for lane in 0..self.lanes.len() {
+        for lane in self.lanes.indexes() {
             self.replace_lost_vote(cx, lane);
             // Also checks whether a follower may still serve consumers.
             self.with_replica(cx, lane, |replica, log, now| replica.on_tick(log, now));
             self.lanes[lane].request_missing_entry(cx, &mut self.connections);
-            if self.lanes[lane].log.is_damaged() {
+            if self.lanes[lane].log().is_damaged() {
                 // This damage may have been found beyond repair while another entry was being repaired.
                 self.resolve_damage(cx, lane);
             }
@@ -342,7 +342,7 @@ impl Parts {
     /// Tells all replicas whether this broker is draining. If it is, they offer their leaderships to followers.
     pub(super) fn offer_transfers(&mut self, cx: &mut Cx<'_>) {
         let is_draining = self.lifecycle.must_not_lead(cx);
-        for lane in 0..self.lanes.len() {
+        for lane in self.lanes.indexes() {
             self.with_replica(cx, lane, |replica, _, _| replica.set_draining(is_draining));
         }
     }
@@ -353,8 +353,8 @@ impl Parts {
         if self.lanes.iter().all(|lane| !lane.is_disk_stalled()) {
             return;
         }
-        for lane in 0..self.lanes.len() {
-            if self.lanes.is_directory_stalled(self.lanes[lane].log.config().directory) {
+        for lane in self.lanes.indexes() {
+            if self.lanes.is_directory_stalled(self.lanes[lane].log().config().directory) {
                 self.with_replica(cx, lane, |replica, _, _| replica.on_disk_stalled());
             }
         }
@@ -365,30 +365,30 @@ impl Parts {
 impl Parts {
     /// Executes the replica's orders. Then sends a due acknowledgment and entries for followers, and completes the long
     /// polls of a lane that this follower no longer serves. Their consumers go to the leader.
-    fn execute_orders(&mut self, cx: &mut Cx<'_>, lane: usize) {
+    fn execute_orders(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         loop {
             let Some(replica) = self.lanes[lane].replica_mut() else { return };
             let Some(order) = replica.poll() else { break };
             self.execute_order(cx, lane, order);
         }
         let is_refusing = self.lanes[lane].is_refusing_batches();
-        self.lanes[lane].log.hold_own_appends(is_refusing);
+        self.lanes[lane].log_mut().hold_own_appends(is_refusing);
         self.lanes[lane].send_due_ack(cx, &mut self.connections);
         self.replicate_lane(cx, lane);
         if self.lanes[lane].take_end_of_service(cx.now.monotonic) {
-            let waiters = self.partitions.take_waiters_of(lane as u16);
+            let waiters = self.partitions.take_waiters_of(lane);
             self.fetches.force_complete_waiters(waiters);
         }
     }
 
-    fn execute_order(&mut self, cx: &mut Cx<'_>, lane: usize, order: Order) {
+    fn execute_order(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, order: Order) {
         let target = &mut self.lanes[lane];
-        let id = target.id;
+        let id = target.id();
         match order {
             Order::StoreVote(vote) => target.store_vote(cx, vote),
             Order::ResumeLog(resume) => {
                 cx.counters.lane_resumes += 1;
-                target.log.resume(&mut cx.io(), resume);
+                target.log_mut().resume(&mut cx.io(), resume);
             }
             Order::TruncateLog(resume) => self.stop_to_reopen(cx, lane, Reopen::Truncated(resume)),
             Order::InstallSnapshot(resume) => {
@@ -418,7 +418,7 @@ impl Parts {
                 }
             }
             Order::Commit(end) => {
-                target.log.set_committed(end);
+                target.log_mut().set_committed(end);
                 self.produce().on_replication_progress(cx, lane);
             }
             Order::QuorumMemoryAdvanced => self.produce().on_replication_progress(cx, lane),
@@ -430,7 +430,7 @@ impl Parts {
         }
     }
 
-    fn stop_to_reopen(&mut self, cx: &mut Cx<'_>, lane: usize, reopen: Reopen) {
+    fn stop_to_reopen(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, reopen: Reopen) {
         // If the broker is stopping, the log will not report a second time that it has stopped.
         if !self.lifecycle.is_stopping() {
             cx.counters.lane_truncations += 1;
@@ -439,7 +439,7 @@ impl Parts {
     }
 
     /// Appends the epoch-start entry. If the log has no room, tries again as soon as it has.
-    fn begin_epoch(&mut self, cx: &mut Cx<'_>, lane: usize, epoch: Epoch) {
+    fn begin_epoch(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, epoch: Epoch) {
         match self.lanes[lane].begin_epoch(cx, epoch) {
             EpochStart::Appended(lsn) => self.with_replica(cx, lane, |replica, log, now| {
                 replica.on_epoch_started(lsn, log, now)
@@ -450,11 +450,11 @@ impl Parts {
     }
 
     /// Ends this broker's leadership of the lane. Pending appends fail with `OutcomeUnknown`.
-    fn stop_serving_lane(&mut self, cx: &mut Cx<'_>, lane: usize, epoch: Epoch, reason: &str) {
+    fn stop_serving_lane(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, epoch: Epoch, reason: &str) {
         cx.counters.lanes_yielded += 1;
         self.lanes[lane].on_stop_serving(cx.now.monotonic, epoch, reason);
         self.produce().fail_pending_with(cx, lane, LEADER_CHANGED);
-        self.fetches.force_complete_waiters(self.partitions.take_waiters_of(lane as u16));
-        self.lanes[lane].is_busy = false; // Waiting batches are tried again, and rejected.
+        self.fetches.force_complete_waiters(self.partitions.take_waiters_of(lane));
+        self.lanes[lane].clear_busy(); // Waiting batches are tried again, and rejected.
     }
 }

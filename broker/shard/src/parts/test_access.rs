@@ -7,7 +7,7 @@ use corelog_base::io::time::Now;
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId};
 
 use crate::Shard;
-use crate::lanes::lane::{Lane, LaneState};
+use crate::lanes::lane::Lane;
 use crate::step::effect::Effects;
 
 /// A change of a shard's state that a test makes directly.
@@ -36,18 +36,15 @@ impl Shard {
         effects: &mut Effects,
     ) -> bool {
         let (parts, cx) = &mut self.split(now, memory, effects);
-        let lane_of =
-            |partition| usize::from(parts.partitions.get(partition).expect("served").lane);
+        let lane_of = |partition| parts.partitions.get(partition).expect("served").lane();
         let mut is_sent = true;
         match intervention {
             Intervention::FailRecovery(partition) => {
-                let lane = &mut parts.lanes[lane_of(partition)];
-                lane.is_recovered = false;
-                lane.state = LaneState::Failed;
+                parts.lanes[lane_of(partition)].fail_recovery();
             }
             Intervention::ReportRoom(partition) => {
                 // The step is not finished, so that the test can deliver the turn itself.
-                parts.lanes[lane_of(partition)].is_busy = false;
+                parts.lanes[lane_of(partition)].clear_busy();
                 return true;
             }
             Intervention::SendLaneMessage { to, control, payload } => {
@@ -71,28 +68,28 @@ impl Shard {
 
     /// Length of a partition's list of long polls, with the entries of those that have ended.
     pub fn fetch_waiter_count(&self, partition: PartitionId) -> usize {
-        self.parts.partitions.get(partition).expect("served").waiters.len()
+        self.parts.partitions.get(partition).expect("served").waiter_count()
     }
 
     /// Connections that wait for space in the partition's lane, first in line first.
     pub fn connections_waiting_for(&self, partition: PartitionId) -> Vec<Conn> {
-        self.lane_of(partition).waiting.conns.iter().copied().collect()
+        self.lane_of(partition).waiting().connections().collect()
     }
 
     /// Whether the log of the partition's lane has refused an append for lack of space.
     pub fn is_lane_busy(&self, partition: PartitionId) -> bool {
-        self.lane_of(partition).is_busy
+        self.lane_of(partition).is_busy()
     }
 
     /// Number of segments of a lane's replica here.
     pub fn segment_count(&self, lane: LaneId) -> usize {
         let index = self.parts.lanes.index_of(lane).expect("a replica is here");
-        self.parts.lanes[usize::from(index)].log.segment_count()
+        self.parts.lanes[index].log().segment_count()
     }
 
     /// Heap bytes that count against the memory budget.
     pub fn held_bytes(&self) -> usize {
-        self.held_bytes
+        self.common.held_bytes()
     }
 
     /// Whether a link to this broker is established.
@@ -101,6 +98,6 @@ impl Shard {
     }
 
     fn lane_of(&self, partition: PartitionId) -> &Lane {
-        &self.parts.lanes[usize::from(self.parts.partitions.get(partition).expect("served").lane)]
+        &self.parts.lanes[self.parts.partitions.get(partition).expect("served").lane()]
     }
 }

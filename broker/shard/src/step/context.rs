@@ -14,6 +14,56 @@ use super::counters::ShardCounters;
 use super::effect::{Effect, Effects};
 use super::message::ShardMessage;
 
+/// The state that all parts of a shard have in common. A step lends it out as a [`Cx`].
+pub(crate) struct Common {
+    config: ShardConfig,
+    view: Arc<View>,
+    counters: ShardCounters,
+    held_bytes: usize,
+    ops: OpIds,
+    random: Random,
+}
+
+impl Common {
+    pub fn new(config: ShardConfig, random: Random) -> Self {
+        Self {
+            config,
+            view: Arc::default(),
+            counters: ShardCounters::default(),
+            held_bytes: 0,
+            ops: OpIds::default(),
+            random,
+        }
+    }
+
+    #[inline]
+    pub fn lend<'a>(
+        &'a mut self,
+        now: Now,
+        memory: &'a mut dyn Memory,
+        effects: &'a mut Effects,
+    ) -> Cx<'a> {
+        let Self { config, view, counters, held_bytes, ops, random } = self;
+        Cx { now, memory, effects, config, view, counters, held_bytes, ops, random }
+    }
+
+    pub fn config(&self) -> &ShardConfig {
+        &self.config
+    }
+
+    pub fn view(&self) -> &Arc<View> {
+        &self.view
+    }
+
+    pub fn counters(&self) -> &ShardCounters {
+        &self.counters
+    }
+
+    pub fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+}
+
 /// Everything that a handler may use without owning it: the arguments of `Shard::step`, and what all parts have in common.
 pub(crate) struct Cx<'a> {
     pub now: Now,
@@ -25,7 +75,7 @@ pub(crate) struct Cx<'a> {
     pub counters: &'a mut ShardCounters,
     /// Heap bytes held on behalf of clients: fetch state, and batches on their way to another shard. Part of the memory
     /// budget, see `admission`.
-    pub held_bytes: &'a mut usize,
+    pub(super) held_bytes: &'a mut usize,
     /// Issues the numbers of disk orders.
     pub ops: &'a mut OpIds,
     pub random: &'a mut Random,

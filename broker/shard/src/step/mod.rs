@@ -6,6 +6,7 @@ pub mod context;
 pub mod counters;
 pub mod effect;
 pub mod event;
+pub mod lane_index;
 pub mod lifecycle;
 pub mod log_config;
 pub mod message;

@@ -28,13 +28,13 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{Fetch, FetchPartition, FetchedPartition};
 
-use crate::Cx;
 use crate::lanes::Lanes;
 use crate::lanes::lane::{ReadOwner, ReadRole};
 use crate::lanes::partitions::{Partitions, Waiter};
 use crate::route::{CallerIndex, unknown_partition};
 use crate::step::lifecycle::Lifecycle;
 use crate::wire::Connections;
+use crate::{Cx, LaneIndex};
 
 /// Smallest amount that a read from the disk takes, in bytes.
 const READ_BYTES_MIN: usize = 256 << 10;
@@ -48,7 +48,7 @@ enum FetchWait {
     /// Nothing: runs in this step or the next turn.
     No,
     /// For the disk. `None`: the log had too many reads in flight and has to be asked again.
-    Disk(u16, Option<ReadId>),
+    Disk(LaneIndex, Option<ReadId>),
     /// For new records: a long poll.
     Commit,
 }
@@ -111,7 +111,7 @@ enum ReadPlan {
 }
 
 struct PlannedRead {
-    lane: usize,
+    lane: LaneIndex,
     /// Index of the partition in the log's own table.
     log_index: u32,
     bounds: PartitionBounds,
@@ -131,7 +131,7 @@ enum ReadStep {
 /// A read that met a corrupt entry. The caller decides whether another replica can serve it, and repairs this one.
 pub(crate) struct DamagedRead {
     pub fetch: JobId,
-    pub lane: usize,
+    pub lane: LaneIndex,
     pub role: ReadRole,
     bounds: PartitionBounds,
     range: Range<Offset>,
@@ -178,17 +178,17 @@ impl FetchHandler<'_> {
         let Some(local) = self.partitions.get_mut(wanted.partition) else {
             return Some(ReadPlan::Skip(Err(unknown_partition(cx, wanted.partition).code)));
         };
-        let lane = usize::from(local.lane);
+        let lane = local.lane();
         job.read_role = match self.lanes[lane].read_role(job.fetch.any_replica, cx.now.monotonic) {
             Ok(role) => role,
             Err(code) => return Some(ReadPlan::Skip(Err(code))),
         };
         let Some((log_index, bounds)) =
-            self.lanes[lane].log.partition_at(wanted.partition, local.log_index)
+            self.lanes[lane].log().partition_at(wanted.partition, local.log_index())
         else {
             return Some(ReadPlan::Skip(Err(code_for(job.read_role, ErrorCode::UnknownPartition))));
         };
-        local.log_index = log_index;
+        local.set_log_index(log_index);
         // A follower may lag behind the leader, from which the client may have read further.
         let is_beyond_follower =
             job.read_role == ReadRole::Follower && wanted.offset > bounds.committed_end;
@@ -226,7 +226,7 @@ impl FetchHandler<'_> {
         let read_ahead_bytes = cx.room().saturating_sub(buffer_bytes) / 4;
         let first_piece = job.pieces.len();
         let (io, partition) = (&mut cx.io(), (wanted.partition, log_index));
-        let ahead = target.log.read_ahead(
+        let ahead = target.log_mut().read_ahead(
             io,
             partition,
             wanted.offset,
@@ -237,19 +237,19 @@ impl FetchHandler<'_> {
         // A client that reads from the disk is behind, so it does not wait for new records.
         job.is_forced |= matches!(ahead, Some(Read::Ready { .. }));
         let read = ahead.unwrap_or_else(|| {
-            target.log.read(io, partition, wanted.offset, bytes_max, &mut job.pieces)
+            target.log_mut().read(io, partition, wanted.offset, bytes_max, &mut job.pieces)
         });
         match read {
             Read::Waiting(read) => {
-                target.reads.insert(read, ReadOwner::Fetch(id));
-                job.waiting = FetchWait::Disk(lane as u16, Some(read));
+                target.await_read(read, ReadOwner::Fetch(id));
+                job.waiting = FetchWait::Disk(lane, Some(read));
                 job.read_bytes = buffer_bytes;
                 job.held_bytes += buffer_bytes;
                 cx.hold(buffer_bytes);
             }
             Read::Busy => {
-                target.reads_to_retry.push_back(ReadOwner::Fetch(id));
-                job.waiting = FetchWait::Disk(lane as u16, None);
+                target.postpone_read(ReadOwner::Fetch(id));
+                job.waiting = FetchWait::Disk(lane, None);
             }
             read => {
                 return Some(
@@ -302,9 +302,9 @@ impl FetchHandler<'_> {
                 self.add_result(id, partition, Ok(bounds), 0, None);
             }
             Read::Corrupt { from, to } => {
-                let lane = usize::from(self.partitions.get(partition)?.lane);
-                if self.lanes[lane].replica_context.is_none() {
-                    self.lanes[lane].lost.add(partition, from..to);
+                let lane = self.partitions.get(partition)?.lane();
+                if !self.lanes[lane].is_replicated() {
+                    self.lanes[lane].add_lost_range(partition, from..to);
                 }
                 return Some(DamagedRead { fetch: id, lane, role: role, bounds, range: from..to });
             }
@@ -314,7 +314,7 @@ impl FetchHandler<'_> {
             }
             Read::MarkedLost { from, to } => {
                 if let Some(local) = self.partitions.get(partition) {
-                    self.lanes[usize::from(local.lane)].lost.add(partition, from..to);
+                    self.lanes[local.lane()].add_lost_range(partition, from..to);
                 }
                 self.add_lost_range(id, bounds, from..to);
             }
@@ -403,8 +403,8 @@ impl FetchHandler<'_> {
         }
         let grew = job.is_stale
             && job.found.iter().any(|found| {
-                let lane = self.partitions.get(found.partition).map(|local| local.lane);
-                let log = lane.map(|lane| &self.lanes[usize::from(lane)].log);
+                let lane = self.partitions.get(found.partition).map(|local| local.lane());
+                let log = lane.map(|lane| self.lanes[lane].log());
                 let bounds = log.and_then(|log| log.partition(found.partition));
                 bounds.is_none_or(|bounds| bounds.committed_end != found.committed_end)
             });
@@ -433,7 +433,7 @@ impl FetchHandler<'_> {
         for wanted in &job.fetch.partitions {
             if let Some(partition) = self.partitions.get_mut(wanted.partition) {
                 partition.push_waiter(waiter, waits);
-                let log = &mut self.lanes[usize::from(partition.lane)].log;
+                let log = self.lanes[partition.lane()].log_mut();
                 log.flush_now();
                 log.watch_commits();
             }
@@ -464,13 +464,13 @@ impl FetchHandler<'_> {
         let before = job.pieces.len();
         job.pieces.extend(pieces);
         let partition = job.fetch.partitions[job.found.len()].partition;
-        let lane = self.partitions.get(partition).map(|local| usize::from(local.lane));
+        let lane = self.partitions.get(partition).map(|local| local.lane());
         let now = cx.now.monotonic;
-        let serves = |lane: &usize| {
+        let serves = |lane: &LaneIndex| {
             job.read_role == ReadRole::Leader || self.lanes[*lane].read_role(true, now).is_ok()
         };
         let lane = lane.filter(serves);
-        let bounds = lane.and_then(|lane| self.lanes[lane].log.partition(partition));
+        let bounds = lane.and_then(|lane| self.lanes[lane].log().partition(partition));
         match bounds {
             Some(bounds) if !matches!(read, Read::Busy | Read::Waiting(_)) => {
                 let damaged = self.take_read(cx, id, read, before, bounds);
@@ -497,9 +497,8 @@ impl FetchHandler<'_> {
         cx.counters.fetch_bytes_out += job.bytes as u64;
         for found in job.found.iter().filter(|found| found.bytes > 0) {
             if let Some(local) = self.partitions.get_active(found.partition) {
-                local.traffic.on_served(u64::from(found.bytes));
-                let traffic = &mut self.lanes[usize::from(local.lane)].traffic;
-                traffic.on_served(u64::from(found.bytes));
+                local.count_served(u64::from(found.bytes));
+                self.lanes[local.lane()].count_served(u64::from(found.bytes));
             }
         }
         let reply = Reply::Fetched { partitions: job.found, payload: Payload::Pooled(job.pieces) };
@@ -518,11 +517,7 @@ impl FetchHandler<'_> {
         let Some(job) = self.fetches.jobs.get_mut(id) else { return };
         match job.waiting {
             FetchWait::Commit => self.fetches.unpark(id),
-            FetchWait::Disk(lane, Some(read)) => {
-                let lane = &mut self.lanes[usize::from(lane)];
-                lane.reads.remove(&read);
-                lane.log.cancel_read(read);
-            }
+            FetchWait::Disk(lane, Some(read)) => self.lanes[lane].cancel_read(read),
             FetchWait::Disk(_, None) | FetchWait::No => {}
         }
         let Some(job) = self.fetches.remove(cx, id) else { return };

@@ -27,7 +27,7 @@ impl Fetches {
     ) {
         let Some(partition) = partitions.get_mut(partition) else { return };
         let (fetches, ready) = (&mut self.jobs, &mut self.ready);
-        partition.waiters.retain(|waiter| {
+        partition.retain_waiters(|waiter| {
             let job =
                 fetches.get_mut(waiter.fetch).filter(|job| job.is_in_wait(waiter.wait_number));
             let Some(job) = job.filter(|job| job.missing_bytes > 0) else { return false };

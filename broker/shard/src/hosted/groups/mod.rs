@@ -21,11 +21,11 @@ use corelog_protocol::message::{GROUPS_TOPIC, GroupReply, GroupRequest, GroupSta
 use home::Home;
 
 use super::host::{Leadership, Serving};
-use crate::Cx;
 use crate::lanes::Lanes;
 use crate::lanes::lane::{Lane, ReadOwner};
 use crate::lanes::partitions::Partitions;
 use crate::wire::Connections;
+use crate::{Cx, LaneIndex};
 
 /// Interval at which new homes are loaded, idle groups are swept, and overdue replies fail.
 const TICK: Nanos = Nanos::from_millis(200);
@@ -126,7 +126,7 @@ impl Groups {
     }
 
     /// Returns a lane in which a loading home has met a corrupt entry since the last call.
-    pub fn take_damaged_lane(&mut self, now: Monotonic) -> Option<usize> {
+    pub fn take_damaged_lane(&mut self, now: Monotonic) -> Option<LaneIndex> {
         let mut homes = self.homes.values_mut();
         homes.find_map(|home| home.take_damage(now).then(|| home.leadership().lane))
     }

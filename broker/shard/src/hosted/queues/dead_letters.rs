@@ -124,11 +124,11 @@ impl DeadLetters {
         let Some(source) = view.state().topic_of(context.partition) else { return };
         let name = queue.settings().dead_letter_topic.as_str();
         let now = cx.now.monotonic;
-        let target = match find_target(view.state(), name, lane.id) {
+        let target = match find_target(view.state(), name, lane.id()) {
             _ if name.is_empty() => None,
             Ok(Some(target)) => Some(target),
             Ok(None) => {
-                self.ask(now, Change::TopicExtend { name: name.into(), lane: lane.id });
+                self.ask(now, Change::TopicExtend { name: name.into(), lane: lane.id() });
                 return stall.on_wait(now, &source.name, queue, NO_PARTITION_YET);
             }
             Err(refusal) => return stall.on_wait(now, &source.name, queue, refusal.message),
@@ -144,7 +144,7 @@ impl DeadLetters {
                 return false;
             }
             let batch =
-                letter.batch(&source.name, index, lane.log.config().body_bytes_max as usize);
+                letter.batch(&source.name, index, lane.log().config().body_bytes_max as usize);
             bytes += batch.len();
             let is_appended = appender.append(cx, lane, target, 1, &batch).is_some();
             cx.counters.queue_dead_letters += u64::from(is_appended);

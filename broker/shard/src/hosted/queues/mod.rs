@@ -33,11 +33,11 @@ use usage::Usage;
 
 use super::groups::Groups;
 use super::host::{Host, Leadership, Serving};
-use crate::Cx;
 use crate::lanes::Lanes;
 use crate::lanes::lane::{Lane, ReadOwner};
 use crate::lanes::partitions::Partitions;
 use crate::wire::Connections;
+use crate::{Cx, LaneIndex};
 
 /// A partition runs at least this often: for retention, sweeps, overdue replies and the end of its leadership.
 const TICK: Nanos = Nanos::from_millis(200);
@@ -84,7 +84,7 @@ struct HostedPartition {
 #[derive(Debug, Default)]
 pub(crate) struct FollowUp {
     /// Lanes in which a read has met a corrupt entry.
-    pub damaged_lanes: Vec<usize>,
+    pub damaged_lanes: Vec<LaneIndex>,
     /// Changes of the metadata that dead letters wait for.
     pub changes: Vec<Change>,
 }
@@ -148,7 +148,7 @@ impl HostedPartition {
     fn handler(&mut self, cx: &Cx<'_>, lane: &Lane, total: Usage) -> Option<PartitionHandler<'_>> {
         let (partition, committed_end) = (self.next_run.partition, self.host.committed_end(lane));
         let Serving { machine, journal, appender, replies } = self.host.serving()?;
-        let bounds = lane.log.partition(partition);
+        let bounds = lane.log().partition(partition);
         let context = Context {
             now: cx.now,
             partition,
@@ -165,7 +165,7 @@ impl HostedPartition {
     /// When the next run is due, unless a request, a commit or a read comes first.
     fn next_deadline(&self, cx: &Cx<'_>, lane: &Lane) -> Monotonic {
         let (now, state) = (cx.now.monotonic, self.host.machine());
-        let tick = if self.host.has_backlog() && lane.is_busy { BUSY_TICK } else { TICK };
+        let tick = if self.host.has_backlog() && lane.is_busy() { BUSY_TICK } else { TICK };
         let deadlines = [
             self.host.next_deadline(now),
             state.reader.next_deadline(now),
@@ -237,7 +237,7 @@ impl QueuesHandler<'_> {
         }
         let hosted = hosted.entry(partition).or_insert_with(|| {
             let state = partition.queue_state();
-            lane.log.open_partition(state, Retention { age_ms: None, bytes: None });
+            lane.log_mut().open_partition(state, Retention { age_ms: None, bytes: None });
             let host = Box::new(Host::new(state, leadership, ReadOwner::Queues(partition)));
             let next_run = Run { at: now, partition };
             schedule.insert(next_run);

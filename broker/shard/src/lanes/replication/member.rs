@@ -10,16 +10,16 @@ use corelog_replica::{LaneLoad, Meter, Replica, Vote};
 use super::context::{LostVote, Member, Reopen, ReplicaContext};
 use super::sending::peer_shard;
 use super::vote_file::{VoteEvent, VoteFile};
-use crate::Cx;
 use crate::lanes::lane::{Lane, LaneState};
 use crate::lanes::leaderless::Leaderless;
+use crate::{Cx, LaneIndex};
 
 /// Flag in the owner of a disk order: the order is for a vote file. The other bits are the lane's index.
 const VOTE_OWNER: u16 = 0x8000;
 
 /// The lane whose vote file a disk order with this owner is for, if it is for one.
-pub(crate) fn lane_of_vote(owner: u16) -> Option<usize> {
-    (owner & VOTE_OWNER != 0).then_some(usize::from(owner & !VOTE_OWNER))
+pub(crate) fn lane_of_vote(owner: u16) -> Option<LaneIndex> {
+    (owner & VOTE_OWNER != 0).then_some(LaneIndex(owner & !VOTE_OWNER))
 }
 
 /// Result of an attempt to append the entry that starts an epoch.
@@ -31,11 +31,11 @@ pub(crate) enum EpochStart {
 }
 
 impl Lane {
-    /// Makes this a replicated lane, and reads its vote. `index`: the lane's index on this shard.
-    pub fn open_replica(&mut self, cx: &mut Cx<'_>, index: usize) {
+    /// Makes this a replicated lane, and reads its vote.
+    pub fn open_replica(&mut self, cx: &mut Cx<'_>, index: LaneIndex) {
         let directory = self.log.config().directory;
         let mut vote =
-            VoteFile::new(self.id, directory, cx.config.incarnation, VOTE_OWNER | index as u16);
+            VoteFile::new(self.id, directory, cx.config.incarnation, VOTE_OWNER | index.0);
         if self.state != LaneState::Failed {
             vote.start(cx);
         }

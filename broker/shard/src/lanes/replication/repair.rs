@@ -189,7 +189,7 @@ impl Lane {
         let file = self.log.repair_file().unwrap_or_default();
         let is_marked = self.log.mark_lost(&mut cx.io(), header);
         if let Some(header) = header.filter(|_| is_marked) {
-            self.lost.add(header.partition, header.base_offset..header.next_offset());
+            self.add_lost_range(header.partition, header.base_offset..header.next_offset());
         }
         match header.filter(|_| is_marked) {
             Some(header) => tracing::error!(

@@ -26,8 +26,9 @@ use spans::Spans;
 
 use crate::Cx;
 use crate::lanes::Lanes;
-use crate::lanes::lane::{Lane, PendingAck};
+use crate::lanes::lane::Lane;
 use crate::lanes::leaderless::RETRY_WITHIN;
+use crate::lanes::pending::PendingAck;
 
 /// After a pause, the shard reads a waiting request within this time.
 const READ_WITHIN: Nanos = Nanos::from_millis(10);
@@ -61,9 +62,9 @@ impl Recorder {
         }
         let now = cx.now.monotonic;
         self.core.on_step(now);
-        self.rolls.set(now, lanes.iter().any(|lane| lane.log.is_roll_waiting()));
-        self.zero_fills.set(now, lanes.iter().any(|lane| lane.log.is_zero_filling()));
-        self.cleanings.set(now, lanes.iter().any(|lane| lane.log.is_cleaning()));
+        self.rolls.set(now, lanes.iter().any(|lane| lane.log().is_roll_waiting()));
+        self.zero_fills.set(now, lanes.iter().any(|lane| lane.log().is_zero_filling()));
+        self.cleanings.set(now, lanes.iter().any(|lane| lane.log().is_cleaning()));
     }
 
     /// Records an appended batch whose producer gets its answer now.
@@ -91,7 +92,7 @@ impl Recorder {
         {
             self.record_pause(now, pause);
         }
-        let leaderless = lane.times.leaderless.take(pending.appended_at);
+        let leaderless = lane.take_election_time(pending.appended_at);
         let total = Nanos(in_broker + leaderless.0);
         if !self.slowest.admits(now, total) {
             return;

@@ -13,6 +13,8 @@ use corelog_protocol::ids::{BrokerId, ShardId};
 use incoming::Incoming;
 use outgoing::Outgoing;
 
+use crate::LaneIndex;
+
 /// Phase of the connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Phase {
@@ -52,8 +54,8 @@ pub enum Wait {
     No,
     /// The session used up its share of a step. Other sessions come first.
     Turn,
-    /// A lane's log has no space. The number is the lane's index on this shard.
-    Lane(u16),
+    /// A lane's log has no space.
+    Lane(LaneIndex),
     /// The remote side has too many unread replies.
     Sends,
 }
