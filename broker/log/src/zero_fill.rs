@@ -5,7 +5,7 @@
 //! │ commits │ zeros, or room for a small commit │ step in flight │ only reserved │
 //! ```
 //! A commit into zeros only overwrites (69 µs). A commit into reserved space has to convert the extent (157 µs).
-//! `broker/decisions/0002` has the measurements.
+//! `broker/docs/internals/decisions/0002` has the measurements.
 //!
 //! The disk may reorder writes in flight. So a commit that reaches the step waits for it, and so does a roll.
 
