@@ -303,7 +303,7 @@ impl Bug {
         Bug::ClockStepsIgnored,
         Bug::StepsWithinPointIgnored,
     ];
-    /// Bugs of follower fetch, caught by the scenario tests in `shard/tests`.
+    /// Bugs of follower fetch, caught by the scenario tests in `scenarios/tests/it/shard/`.
     pub const READERS: &[Bug] = &[Bug::FollowerServesUncommitted, Bug::FollowerServesStaleEpoch];
     /// Bugs in the election of a lane's leader, caught by the random test of `metadata::fence`.
     pub const LEADERS: &[Bug] = &[Bug::PreviousReplicasNotAsked, Bug::ElectedByReadableEnd];

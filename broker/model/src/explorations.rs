@@ -1,4 +1,4 @@
-//! The bounds that are explored exhaustively: small ones by every `cargo test`, larger ones by the binary. Also the
+//! The bounds that are explored exhaustively: small ones by this crate's tests, larger ones by the binary. Also the
 //! bounds in which each planted error is found.
 
 use crate::config::Config;

@@ -13,7 +13,7 @@
 //!
 //! A [`Leader`] sends nothing and reads no log. [`super::Replica`] (`member.rs`) feeds it acknowledgments and ticks,
 //! and turns its answers into orders. What the leader knows of each follower is in `follower_progress.rs`.
-//! `shard/replication/sending.rs` sends the entries.
+//! `shard/src/lanes/replication/sending.rs` sends the entries.
 
 use corelog_base::io::disk::OpId;
 use corelog_base::io::time::{Monotonic, Nanos};

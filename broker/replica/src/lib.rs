@@ -5,7 +5,7 @@
 //! promises is durable.
 //!
 //! Read `message.rs` first, then [`Replica`] in `member.rs`, then `leader.rs`. The protocol and its rules are in
-//! `model/README.md`. `shard/replication/` executes the orders.
+//! `model/README.md`. `shard/src/parts/replication.rs` executes the orders.
 
 #![forbid(unsafe_code)]
 

@@ -276,7 +276,7 @@ impl Replica {
     }
 
     /// Handles a message of another replica. `Append` goes to [`Self::accepts_entries`], `InstallSnapshot` to
-    /// [`Self::on_snapshot`], and repair messages to `shard/replication/`.
+    /// [`Self::on_snapshot`], and repair messages to `shard/src/lanes/replication/`.
     pub fn on_message(
         &mut self,
         from: BrokerId,

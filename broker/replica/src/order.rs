@@ -1,4 +1,4 @@
-//! The orders of a [`super::Replica`] to its shard, which executes them in its folder `replication/`.
+//! The orders of a [`super::Replica`] to its shard, which executes them in `shard/src/parts/replication.rs`.
 
 use corelog_base::lane_log::Resume;
 use corelog_protocol::ids::{BrokerId, Epoch, Lsn};

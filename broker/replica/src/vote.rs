@@ -1,5 +1,5 @@
 //! The vote of a replica: the two epochs that it must remember across a crash, and their format on disk. As in Raft,
-//! the vote keeps a replica from obeying an older leader after a restart. `shard/replication/vote_file.rs` writes it.
+//! the vote keeps a replica from obeying an older leader after a restart. `shard/src/lanes/replication/vote_file.rs` writes it.
 //!
 //! The file has two blocks, written alternately:
 //!
@@ -7,7 +7,7 @@
 //! magic u64 | version u32 | lane u32 | number u64 | promised u64 | accepted u64 | incarnation u64 | crc32c u32
 //! ```
 //! The block with the higher number counts, if both are readable. If one is not, it may be the later one, and the
-//! promise is unknown. The replica then takes no part until it can promise again (`shard/replication/lost_vote.rs`).
+//! promise is unknown. The replica then takes no part until it can promise again (`shard/src/lanes/replication/lost_vote.rs`).
 //!
 //! A power cut alone does not cause that. Two votes differ only in the first 512 bytes of a block, and a device tears
 //! writes between sectors. So the block holds either the old or the new vote. Only a device that loses the whole sector

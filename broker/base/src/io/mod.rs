@@ -1,6 +1,6 @@
 //! The vocabulary between the state machines and their surroundings: disk orders, memory slots, time and random numbers.
 //!
-//! The driver and the simulator provide these; `log/`, `session/`, `replica/` and `shard/` use them. Nothing here does
+//! The driver and the simulator provide these; the log, the replica and the shard use them. Nothing here does
 //! I/O by itself.
 
 pub mod connection;

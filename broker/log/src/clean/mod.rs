@@ -7,7 +7,8 @@
 //! The cleaner never decides that a record is dead. Committed log starts, deleted topics and compaction points do. It
 //! drops the oldest segment if nothing in it is alive, and rewrites other segments below the latest lane checkpoint.
 //!
-//! Read next: `plan` chooses segments, `rewrite` replaces them, `removal` removes old files. `broker/docs/internals/decisions/0010` has the reasons.
+//! Read next: `plan` chooses segments, `rewrite` replaces them, `removal` removes old files.
+//! `broker/docs/internals/decisions/0010` has the reasons.
 
 mod live_map;
 mod output;

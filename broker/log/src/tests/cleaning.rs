@@ -327,7 +327,7 @@ fn planted_bugs_of_cleaning_are_caught() {
                 clocks::record_that_shares_an_index_point_with_one_before_two_jumps_keeps_its_age
             }
             Bug::ClockStepsIgnored => clocks::clock_that_jumps_by_a_century_changes_no_age,
-            // Needs a follower's role: see `shard/tests/follower_fetch.rs`.
+            // Needs a follower's role: see `scenarios/tests/it/shard/follower_fetch.rs`.
             Bug::ReadInsideGap => continue,
             _ => unreachable!("{bug:?} needs a scenario"),
         };

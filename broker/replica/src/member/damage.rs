@@ -3,7 +3,7 @@
 //!
 //! The other case in which a replica drops entries is here as well: its leader's log starts above its end, so it
 //! installs the leader's snapshot. Entries that can be repaired in place never get here: see
-//! `shard/replication/repair.rs`.
+//! `shard/src/lanes/replication/repair.rs`.
 
 use corelog_base::io::time::Monotonic;
 use corelog_base::lane_log::{LaneLog, Resume};

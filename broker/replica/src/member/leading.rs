@@ -1,5 +1,5 @@
 //! Steps of a replica that leads: it announces itself, commits, and stops serving without a quorum. The entries are
-//! sent by `shard/replication/sending.rs`.
+//! sent by `shard/src/lanes/replication/sending.rs`.
 
 use std::collections::VecDeque;
 

@@ -48,7 +48,8 @@ impl Planner<'_> {
                     bandwidth(one),
                     bandwidth(four)
                 );
-                // Fewer than four make large commits wait for a flush that cannot cover them (`broker/docs/internals/decisions/0002`).
+                // Fewer than four make large commits wait for a flush that cannot cover them
+                // (`broker/docs/internals/decisions/0002`).
                 match four as f64 * GAIN_MIN >= one as f64 {
                     true => (DEPTH_MAX, figures),
                     false => {
