@@ -16,16 +16,17 @@ pub enum Caller {
     /// Another shard of this broker, which has forwarded the request.
     Shard { shard: ShardId, token: Token },
     /// A request on this shard that was split by shard. `part` is the index of one of its parts.
-    FanOut { id: JobId, part: u16 },
+    FanOut { conn: Conn, id: JobId, part: u16 },
     /// The broker itself. It needs no result.
     Broker,
 }
 
 /// One request on a client's connection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[repr(Rust, packed(4))]
 pub struct ClientCaller {
     conn: Conn,
-    // The fields of the ticket lie here one by one, which keeps a caller at 24 bytes. Every pending batch has one.
+    // The packing and the flat ticket keep a caller at 24 bytes. Every pending batch has one.
     number: u64,
     tag: u8,
     class: RequestClass,
@@ -42,13 +43,22 @@ pub struct Ticket {
 
 /// Identifies a forwarded request to the shard that sent it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Token(pub u64);
+pub struct Token {
+    /// The client's connection on that shard.
+    pub conn: Conn,
+    pub job: JobId,
+}
 
 /// The callers whose waiting requests must end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Callers {
     /// All requests of a client's connection.
     OfConnection(Conn),
+    /// All requests that another shard has forwarded for one of its connections.
+    ForwardedFor {
+        shard: ShardId,
+        conn: Conn,
+    },
     One(Caller),
 }
 
@@ -58,6 +68,14 @@ impl Caller {
     pub fn client(conn: Conn, ticket: Ticket, request: &Request) -> Self {
         let Ticket { number, tag } = ticket;
         Self::Client(ClientCaller { conn, number, tag, class: request.class() })
+    }
+
+    /// The connection on this shard that the result is for in the end.
+    pub fn conn(self) -> Option<Conn> {
+        match self {
+            Self::Client(ClientCaller { conn, .. }) | Self::FanOut { conn, .. } => Some(conn),
+            Self::Shard { .. } | Self::Broker => None,
+        }
     }
 
     #[inline]
@@ -93,6 +111,11 @@ impl Callers {
     pub fn range(self) -> RangeInclusive<Caller> {
         match self {
             Self::One(caller) => caller..=caller,
+            Self::ForwardedFor { shard, conn } => {
+                let caller =
+                    |job| Caller::Shard { shard, token: Token { conn, job: JobId::unpack(job) } };
+                caller(0)..=caller(u64::MAX)
+            }
             Self::OfConnection(conn) => {
                 let [lowest, .., highest] = RequestClass::ALL;
                 let first = ClientCaller { conn, number: 0, tag: 0, class: lowest };
@@ -121,6 +144,10 @@ mod tests {
                 assert!(!callers.contains(on(Conn { index: 2, ..conn })));
             }
         }
-        assert!(!callers.contains(Caller::Shard { shard: ShardId(0), token: Token(3) }));
+        let token = Token { conn, job: JobId::unpack(3) };
+        let forwarded = Caller::Shard { shard: ShardId(1), token };
+        assert!(!callers.contains(forwarded));
+        assert!(Callers::ForwardedFor { shard: ShardId(1), conn }.contains(forwarded));
+        assert!(!Callers::ForwardedFor { shard: ShardId(2), conn }.contains(forwarded));
     }
 }

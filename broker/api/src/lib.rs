@@ -15,11 +15,13 @@
 mod caller;
 pub mod refusal;
 mod reply;
+mod reply_bytes;
 mod request;
 mod validate;
 
 pub use caller::{Caller, Callers, ClientCaller, Ticket, Token};
 pub use refusal::Refusal;
 pub use reply::{Payload, Reply};
+pub use reply_bytes::{group_reply_bytes, queue_fetch_reply_bytes, queue_reply_bytes};
 pub use request::{AdminRequest, Batch, ProduceRequest, Request, RequestClass, SpacePage};
 pub use validate::{Invalid, topic_settings};

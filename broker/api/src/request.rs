@@ -102,6 +102,16 @@ impl Request {
     }
 }
 
+impl AdminRequest {
+    /// Whether this is a *report*: a request of which every shard answers a part.
+    pub fn is_report(&self) -> bool {
+        matches!(
+            self,
+            Self::Status(_) | Self::SlowRequests(_) | Self::Space(_) | Self::SpacePage(_)
+        )
+    }
+}
+
 impl From<AdminRequest> for Request {
     fn from(request: AdminRequest) -> Self {
         Self::Admin(Box::new(request))

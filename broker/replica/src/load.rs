@@ -1,5 +1,5 @@
 //! The load of leading a lane: smoothed rates of its traffic, and one number derived from them. The balancer compares
-//! brokers by that number (`controller/balance.rs`).
+//! brokers by that number (`controller/src/balance.rs`).
 //!
 //! ```text
 //! bytes produced × followers  each byte is sent to every follower, which also has to store it

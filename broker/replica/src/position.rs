@@ -4,7 +4,7 @@ use corelog_base::codec::fields;
 use corelog_protocol::ids::{Epoch, LaneId, Position};
 
 /// A replica's answer to a fence of its lane, given after its promise of `epoch` is durable. The controller appoints a
-/// leader by these answers: `controller/fence.rs`.
+/// leader by these answers: `controller/src/fence.rs`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FenceAnswer {
     pub lane: LaneId,

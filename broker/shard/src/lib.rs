@@ -36,7 +36,7 @@
 //! | `step` | events, effects, the `Cx`, the memory budget, timers |
 //!
 //! Invariants:
-//! - A step touches about 64 KiB of data. Work beyond that waits for the next `Event::Turn`.
+//! - A step handles about 64 KiB of received data, and a bounded number of reads. Work beyond that waits for the next `Event::Turn`.
 //! - Every request is answered as long as its connection lives, except produce requests of level `none`.
 
 #![forbid(unsafe_code)]
@@ -60,13 +60,13 @@ use corelog_base::io::time::Now;
 use corelog_controller::view::View;
 use corelog_protocol::ids::LaneId;
 
-pub use crate::observe::recorder::CoreSample;
 use crate::parts::Parts;
 pub use crate::parts::test_access;
 pub use crate::step::config::ShardConfig;
 use crate::step::context::{Common, Cx};
 pub use crate::step::counters::ShardCounters;
 use crate::step::effect::Effects;
+pub use crate::step::event::CoreSample;
 use crate::step::event::Event;
 use crate::step::lane_index::LaneIndex;
 pub use crate::step::{admission, config, counters, effect, event, message};

@@ -1,6 +1,6 @@
 //! Measures the cost of a batch in `Shard::step`, without sockets and disks. In steady state a batch needs no
-//! heap allocation, which is asserted. The time is only printed. For meaningful times: `cargo test --release
-//! --no-default-features -p corelog-broker --test produce_cost -- --nocapture`
+//! heap allocation, which is asserted. The time is only printed. For meaningful times: `cargo test --profile sim
+//! -p corelog-sim --test produce_cost -- --nocapture`
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

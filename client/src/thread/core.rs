@@ -32,7 +32,8 @@
 //! - A callback or a waker runs on the IO thread. It may send, but must not wait for a result that this thread delivers.
 //! - A `tracing` subscriber runs inside a step. Its thread holds the lock, and must not take it again.
 //!
-//! In both places a call that would block returns [`Error::WouldDeadlock`]: see [`Shared::check_may_block`].
+//! In both places a call that waits for a result returns [`Error::WouldDeadlock`]: see [`Shared::check_may_block`]. A
+//! subscriber may also send records. It must not use the client otherwise, since other calls take the lock unchecked.
 //!
 //! Read on in `io.rs` for the loop of the IO thread, `blocking.rs` for a blocked caller, and `poller.rs` for the reads.
 

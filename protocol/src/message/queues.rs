@@ -332,6 +332,17 @@ impl QueueRecord {
         str::from_utf8(self.headers.iter().rfind(|it| it.name == name)?.value.as_ref()?).ok()
     }
 
+    /// Estimate of the record's heap bytes. Also an upper bound of its bytes in a reply.
+    #[must_use]
+    pub fn heap_bytes(&self) -> usize {
+        let len = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
+        let headers = self
+            .headers
+            .iter()
+            .map(|header| size_of::<QueueHeader>() + header.name.len() + len(&header.value));
+        224 + len(&self.key) + len(&self.value) + headers.sum::<usize>()
+    }
+
     /// The headers without those of [`queue_headers`].
     pub fn application_headers(&self) -> impl Iterator<Item = Header<'_>> {
         let own = self.headers.iter().filter(|it| !it.name.starts_with(queue_headers::PREFIX));

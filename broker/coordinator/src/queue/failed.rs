@@ -7,7 +7,6 @@ use corelog_protocol::ids::Offset;
 use corelog_protocol::message::QueueRecord;
 
 use super::due::Rank;
-use super::record_bytes;
 
 #[derive(Debug, Default)]
 pub struct Failed {
@@ -35,7 +34,7 @@ impl Failed {
         if is_full {
             self.unload(|other| !next.contains(&Some(other)));
         }
-        self.bytes += record_bytes(self.loaded.entry(offset).or_insert_with(copy));
+        self.bytes += self.loaded.entry(offset).or_insert_with(copy).heap_bytes();
     }
 
     pub fn get(&self, offset: Offset) -> Option<&QueueRecord> {
@@ -43,12 +42,12 @@ impl Failed {
     }
 
     pub fn take(&mut self, offset: Offset) -> Option<QueueRecord> {
-        self.loaded.remove(&offset).inspect(|record| self.bytes -= record_bytes(record))
+        self.loaded.remove(&offset).inspect(|record| self.bytes -= record.heap_bytes())
     }
 
     pub fn unload(&mut self, is_unwanted: impl Fn(Offset) -> bool) {
         for (_, record) in self.loaded.extract_if(.., |offset, _| is_unwanted(*offset)) {
-            self.bytes -= record_bytes(&record);
+            self.bytes -= record.heap_bytes();
         }
     }
 

@@ -253,7 +253,7 @@ impl Queue {
             }) {
                 push_range(&mut foreign, offset..next);
             } else if may_be_oversized
-                && record_bytes(&copy(offset, &record)) > cx.budget.record_bytes
+                && copy(offset, &record).heap_bytes() > cx.budget.record_bytes
             {
                 push_range(&mut oversized, offset..next);
             } else {
@@ -346,7 +346,7 @@ impl Queue {
             if !self.has_room(cx) && records.len() >= ATTEMPTS_MIN {
                 break;
             }
-            bytes += record_bytes(next);
+            bytes += next.heap_bytes();
             if bytes > bytes_max && !records.is_empty() {
                 break;
             }
@@ -653,14 +653,4 @@ fn copy(offset: Offset, record: &batch::Record<'_>) -> QueueRecord {
     }));
     let (key, value) = (record.key.map(Vec::from), record.value.map(Vec::from));
     QueueRecord { offset, deliveries: 0, timestamp_ms: record.timestamp, key, value, headers }
-}
-
-/// Estimate of a record's heap bytes in a window. Also an upper bound of its bytes in a reply.
-pub fn record_bytes(record: &QueueRecord) -> usize {
-    let len = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
-    let headers = record
-        .headers
-        .iter()
-        .map(|header| size_of::<QueueHeader>() + header.name.len() + len(&header.value));
-    224 + len(&record.key) + len(&record.value) + headers.sum::<usize>()
 }

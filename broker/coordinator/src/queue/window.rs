@@ -13,7 +13,6 @@ use corelog_protocol::message::QueueRecord;
 use super::due::Rank;
 use super::keys::Keys;
 use super::offset_set::OffsetSet;
-use super::record_bytes;
 use super::spilled::Spilled;
 
 /// A queue with so many bytes of due records reads no further.
@@ -108,7 +107,7 @@ impl Window {
             self.order.insert(rank);
         }
         let record = copy();
-        self.bytes += record_bytes(&record);
+        self.bytes += record.heap_bytes();
         self.records.insert(rank.offset, WaitingRecord { due: rank.due, record });
         self.trim();
     }
@@ -117,7 +116,7 @@ impl Window {
     fn trim(&mut self) {
         while self.bytes > self.bytes_max
             && let Some(last) = self.last()
-            && self.bytes - record_bytes(&last.record) >= self.bytes_max
+            && self.bytes - last.record.heap_bytes() >= self.bytes_max
         {
             let (due, offset) = (last.due, last.record.offset);
             self.remove(offset..offset.next());
@@ -160,7 +159,7 @@ impl Window {
     pub fn take(&mut self, offset: Offset) -> Option<QueueRecord> {
         let WaitingRecord { due, record } = self.records.remove(&offset)?;
         self.order.remove(&Rank { due, offset });
-        self.bytes -= record_bytes(&record);
+        self.bytes -= record.heap_bytes();
         Some(record)
     }
 

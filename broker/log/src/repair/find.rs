@@ -97,7 +97,7 @@ impl GapFinder {
         }
     }
 
-    /// Notes a range without intact commits. `appends_paused`: another commit begins where the range ends.
+    /// Notes a range without intact commits. `is_closed`: another commit begins where the range ends.
     fn miss(&mut self, end: Lsn, end_position: u64, is_closed: bool) {
         self.found = Some(DamagedRange {
             lane: self.lane,

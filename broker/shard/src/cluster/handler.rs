@@ -343,7 +343,7 @@ impl ControllerHandler<'_> {
         let Some(changes) = changes else { return false };
         // Refused until the previous change is applied. A later tick tries again.
         let is_proposed = self.make_room(cx, MEMBER_CHANGE_BYTES_MAX).is_ok()
-            && self.controller.group.change_members(&changes, Proposer::Nobody).is_ok();
+            && self.controller.group.change_members(&changes, Proposer::Unattended).is_ok();
         if is_proposed {
             tracing::info!(?changes, "changing the members of the controller group");
         }
@@ -461,7 +461,7 @@ impl ControllerHandler<'_> {
                 ),
             };
             match proposer {
-                Proposer::Nobody => {}
+                Proposer::Unattended => {}
                 Proposer::Requester(requester) => {
                     self.answer(cx, requester, Decision::Refused(refusal));
                 }

@@ -31,7 +31,7 @@ const TRANSFER_RETRY_TICKS: u64 = 8;
 #[derive(Debug)]
 pub(crate) enum Proposer {
     /// No part waits for the result. The proposal is repeated as long as it is needed.
-    Nobody,
+    Unattended,
     Requester(Requester),
     /// The supervision of lanes. It must learn if the command is not committed.
     Supervisor(Command),
@@ -440,7 +440,7 @@ mod tests {
     }
 
     fn propose(controller: &mut Controller, command: &Command) {
-        controller.group.propose(command.encode(), Proposer::Nobody).unwrap();
+        controller.group.propose(command.encode(), Proposer::Unattended).unwrap();
         run(controller);
     }
 

@@ -42,7 +42,7 @@ impl ControllerHandler<'_> {
     pub fn propose_first_lanes(&mut self, cx: &mut Cx<'_>) -> Option<Result<(), NotProposed>> {
         let command =
             self.controller.first_lanes(cx.config).filter(|_| !self.lifecycle.is_stopping())?;
-        let result = self.propose(cx, Proposer::Nobody, &command);
+        let result = self.propose(cx, Proposer::Unattended, &command);
         if result.is_err() {
             // The log is full. It reports when there is space.
             self.lanes[LANE].mark_busy();

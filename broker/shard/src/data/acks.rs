@@ -59,8 +59,8 @@ impl ProduceHandler<'_> {
     ) {
         let level = new.produce.durability;
         let log = self.lanes[lane].log_mut();
-        let is_durable = known.lsn < log.committed_end();
-        if level.is_durable() && !is_durable {
+        let is_committed = known.lsn < log.committed_end();
+        if level.is_durable() && !is_committed {
             log.flush_now();
         }
         let appended = Appended {
@@ -72,18 +72,18 @@ impl ProduceHandler<'_> {
             append_time: known.append_time,
         };
         let pending = new_pending_ack(new, &appended, 0, cx.now.monotonic);
-        if self.lanes[lane].is_replicated() && !is_durable {
+        if self.lanes[lane].is_replicated() && !is_committed {
             return self.await_ack_level(cx, lane, new, pending);
         }
         let log = self.lanes[lane].log_mut();
-        if level.is_durable() && !is_durable && !is_planted(Bug::DuplicateAckedEarly) {
+        if level.is_durable() && !is_committed && !is_planted(Bug::DuplicateAckedEarly) {
             if log.failure().is_some() {
                 return self.connections.refuse(cx, new.caller, STORAGE_FAILED);
             }
 
             return self.lanes[lane].push_pending(pending);
         }
-        let reached = match is_durable || level.is_durable() {
+        let reached = match is_committed || level.is_durable() {
             true => Durability::QuorumDurable,
             false => Durability::QuorumMemory,
         };

@@ -59,7 +59,8 @@ pub struct Lane {
     pub(super) state: LaneState,
     /// Recovery is complete: the log may be read, even if its directory fails later.
     pub(super) is_recovered: bool,
-    /// The log refused an append for lack of space. Cleared by `LogEvent::Room`.
+    /// The log refused an append, since its commits in flight are full or its next segment is not ready. That is no full
+    /// disk. Cleared by `LogEvent::Room`.
     is_busy: bool,
     pending: PendingAcks,
     waiting: WaitingBatches,
@@ -169,13 +170,13 @@ impl Lane {
         }
     }
 
-    /// Whether the log has refused an append for lack of space, and has not reported room since.
+    /// Whether the log has refused an append as busy, and has not reported room since.
     #[inline]
     pub fn is_busy(&self) -> bool {
         self.is_busy
     }
 
-    /// The log has refused an append for lack of space. Further batches wait.
+    /// The log has refused an append as busy. Further batches wait.
     pub fn mark_busy(&mut self) {
         self.is_busy = true;
     }

@@ -1,5 +1,5 @@
 //! Passes events to the controller on shard 0, and its new views to all shards. On other shards nearly all of this does
-//! nothing.
+//! nothing. "The group" is the metadata's Raft group here.
 
 use std::sync::Arc;
 
@@ -51,7 +51,9 @@ impl Parts {
             Some(Received::Done) => {}
             Some(Received::GroupInput) => self.process_group_work(cx),
             // If this fails, the leader of the lane reports again.
-            Some(Received::Propose(command)) => _ = self.propose(cx, Proposer::Nobody, &command),
+            Some(Received::Propose(command)) => {
+                _ = self.propose(cx, Proposer::Unattended, &command)
+            }
             Some(Received::LostLog) => {
                 self.fail_controller(cx);
                 self.publish_view(cx);
@@ -67,6 +69,7 @@ impl Parts {
         if !handler.append_records(cx) {
             return handler.refuse_queued_changes(cx);
         }
+        // Nothing else can be decided before the first lanes exist.
         match handler.propose_first_lanes(cx) {
             Some(Ok(())) => return self.process_group_work(cx),
             Some(Err(_)) => return,
@@ -162,7 +165,7 @@ impl Parts {
         self.process_group_work(cx);
         let command = self.controller().and_then(|mut handler| handler.register_broker(cx));
         if let Some(command) = command {
-            _ = self.propose(cx, Proposer::Nobody, &command);
+            _ = self.propose(cx, Proposer::Unattended, &command);
         }
         if self.controller().is_some_and(|mut handler| handler.propose_members(cx)) {
             self.process_group_work(cx);
@@ -182,21 +185,24 @@ impl Parts {
         };
         if let Some(command) = handler.on_own_lane_report(cx, report) {
             // If this fails, the leader of the lane reports again.
-            _ = self.propose(cx, Proposer::Nobody, &command);
+            _ = self.propose(cx, Proposer::Unattended, &command);
         }
     }
 
     /// Proposes the commands that are due for lanes.
     fn supervise_lanes(&mut self, cx: &mut Cx<'_>) {
         let commands = self.controller.as_mut().map(Controller::due_lane_commands);
-        let mut are_refused = false;
-        for command in commands.into_iter().flatten() {
+        let mut commands = commands.unwrap_or_default().into_iter().peekable();
+        while let Some(command) = commands.peek() {
             tracing::debug!(?command, "proposing a lane command");
-            let proposer = Proposer::Supervisor(command.clone());
-            are_refused = are_refused || self.propose(cx, proposer, &command).is_err();
-            if let Some(controller) = self.controller.as_mut().filter(|_| are_refused) {
-                controller.on_lane_command_dropped(&command);
+            if self.propose(cx, Proposer::Supervisor(command.clone()), command).is_err() {
+                break;
             }
+            commands.next();
+        }
+        // After the first refusal no later command is proposed, which keeps their order. They become due again.
+        if let Some(controller) = &mut self.controller {
+            commands.for_each(|command| controller.on_lane_command_dropped(&command));
         }
     }
 
@@ -208,7 +214,7 @@ impl Parts {
         let command = self.controller.as_mut().and_then(Controller::next_balancing_transfer);
         let Some(command) = command else { return };
         // If this fails, the next check proposes it again.
-        if self.propose(cx, Proposer::Nobody, &command).is_ok() {
+        if self.propose(cx, Proposer::Unattended, &command).is_ok() {
             cx.counters.leaders_balanced += 1;
             tracing::info!(?command, "transferring a lane to balance load");
         }

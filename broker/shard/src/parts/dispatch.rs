@@ -5,10 +5,12 @@
 //!  count      validate        ├─▶ forward to the shard that owns the subject
 //!             limits, state   └─▶ fan out to several shards
 //! ```
-//! A new kind of request needs an arm in `route` and in `execute`. The compiler asks for both.
+//! `route` does not check that this shard *leads* a partition: the handler does. `docs/internals/CONTRIBUTING.md` lists
+//! the steps for a new kind of request.
 
 use corelog_api::refusal::{NOT_LEADER, REMOVED, STOPPING};
 use corelog_api::{AdminRequest, Caller, Callers, Invalid, Refusal, Reply, Request};
+use corelog_base::io::connection::Conn;
 use corelog_protocol::ids::{PartitionId, ShardId};
 
 use super::Parts;
@@ -57,7 +59,7 @@ impl Parts {
         within_limit: Result<(), Refusal>,
     ) -> Result<(), Refusal> {
         if let Request::Admin(request) = request {
-            if !caller.is_client() && is_part_of_report(request) {
+            if !caller.is_client() && request.is_report() {
                 // The shard that has the client has admitted the report.
                 return Ok(());
             }
@@ -185,13 +187,7 @@ impl Parts {
             AdminRequest::SlowRequests(query) => {
                 Ok(Reply::SlowRequests(self.recorder.slowest(cx, &query)))
             }
-            AdminRequest::Space(request) => {
-                return self.execute_admin(
-                    cx,
-                    caller,
-                    AdminRequest::SpacePage(space::page(cx, request)),
-                );
-            }
+            AdminRequest::Space(_) => unreachable!("`fan_out` turns it into pages"),
             AdminRequest::SpacePage(page) => {
                 Ok(Reply::Space(Box::new(self.space.report(cx, &mut self.lanes, &page))))
             }
@@ -247,30 +243,31 @@ impl Parts {
             if let Merged::FinishParts(callers) =
                 self.fan_outs.on_part(cx, &mut self.connections, part)
             {
-                callers.into_iter().for_each(|caller| self.finish_early(cx, caller));
+                callers.into_iter().for_each(|caller| self.finish_fetch(cx, caller));
             }
         }
     }
 
-    /// Ends the wait of a request. A fetch answers with the records that it has found.
-    pub(super) fn finish_early(&mut self, cx: &mut Cx<'_>, caller: Caller) {
-        let callers = Callers::One(caller);
-        self.forwards.finish_early(cx, callers);
-        if !self.fetches.force_complete_for(callers) && matches!(caller, Caller::Shard { .. }) {
-            self.groups().cancel(cx, callers);
-            self.queues().cancel(cx, callers);
-        }
+    /// Makes a fetch answer with the records that it has found, wherever it runs.
+    pub(super) fn finish_fetch(&mut self, cx: &mut Cx<'_>, caller: Caller) {
+        self.forwards.finish_fetch(cx, caller);
+        self.fetches.force_complete_for(Callers::One(caller));
     }
 
-    /// A connection is closed: releases what its waiting requests hold. Batches stay in the log, and changes of the
+    /// A connection is closed: releases what its fetches and forwarded requests hold. Batches stay in the log, and changes of the
     /// metadata go on.
-    pub(super) fn cancel_requests(&mut self, cx: &mut Cx<'_>, callers: Callers) {
-        self.reads().abandon(cx, callers);
+    pub(super) fn cancel_requests(&mut self, cx: &mut Cx<'_>, conn: Conn) {
+        let callers = Callers::OfConnection(conn);
+        self.fetches().abandon(cx, callers);
         for part in self.fan_outs.abandon(cx, callers) {
-            self.reads().abandon(cx, Callers::One(part));
-            self.forwards.finish_early(cx, Callers::One(part));
+            self.fetches().abandon(cx, Callers::One(part));
+            self.forwards.finish_fetch(cx, part);
         }
-        self.forwards.finish_early(cx, callers);
+        self.forwards.on_connection_closed(cx, conn);
+    }
+
+    /// Ends the requests of these callers that wait at a group or a queue.
+    pub(super) fn cancel_hosted(&mut self, cx: &mut Cx<'_>, callers: Callers) {
         self.groups().cancel(cx, callers);
         self.queues().cancel(cx, callers);
     }
@@ -281,12 +278,5 @@ fn is_answered_at_once(request: &AdminRequest) -> bool {
     matches!(
         request,
         AdminRequest::Health | AdminRequest::TopicList(_) | AdminRequest::TopicDescribe(_)
-    )
-}
-
-fn is_part_of_report(request: &AdminRequest) -> bool {
-    matches!(
-        request,
-        AdminRequest::Status(_) | AdminRequest::SlowRequests(_) | AdminRequest::SpacePage(_)
     )
 }

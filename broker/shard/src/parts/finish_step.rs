@@ -23,20 +23,8 @@ const PARTITIONS_PER_STEP: usize = 8 * PARTITIONS_PER_REQUEST_MAX;
 
 impl Parts {
     pub(super) fn finish_step(&mut self, cx: &mut Cx<'_>) {
-        // A log event can make a fetch ready, and a fetch can cause a log event. The loop ends because fetches beyond a
-        // limit wait for the next turn.
-        loop {
-            let mut is_quiet = true;
-            for lane in self.lanes.indexes() {
-                while let Some(event) = self.lanes[lane].log_mut().poll_event() {
-                    is_quiet = false;
-                    self.on_log_event(cx, lane, event);
-                }
-            }
-            if is_quiet {
-                break;
-            }
-        }
+        // The event of one lane can cause an event of an earlier one, as when a directory fails.
+        while self.handle_log_events(cx) {}
         let mut has_read = self.run_ready_fetches(cx);
         if let Some(id) = self.offsets.pop_ready() {
             self.offsets().run(cx, id);
@@ -79,12 +67,17 @@ impl Parts {
         }
     }
 
-    fn handle_log_events(&mut self, cx: &mut Cx<'_>) {
+    /// Handles the events of all logs. Returns whether there were any.
+    #[inline]
+    fn handle_log_events(&mut self, cx: &mut Cx<'_>) -> bool {
+        let mut has_events = false;
         for lane in self.lanes.indexes() {
             while let Some(event) = self.lanes[lane].log_mut().poll_event() {
+                has_events = true;
                 self.on_log_event(cx, lane, event);
             }
         }
+        has_events
     }
 
     fn on_log_event(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, event: LogEvent) {
@@ -194,7 +187,7 @@ impl Parts {
             let Some(id) = self.fetches.pop_ready() else { break };
             ran = true;
             left = left.saturating_sub(self.fetches.partitions_of(id));
-            while let Some(damaged) = self.reads().run_fetch(cx, id) {
+            while let Some(damaged) = self.fetches().run_fetch(cx, id) {
                 self.on_damaged_read(cx, damaged);
             }
             self.merge_parts(cx);
@@ -210,7 +203,7 @@ impl Parts {
         read: Read,
         pieces: Vec<Piece>,
     ) {
-        if let Some(damaged) = self.reads().on_fetch_read(cx, id, read, pieces) {
+        if let Some(damaged) = self.fetches().on_fetch_read(cx, id, read, pieces) {
             self.on_damaged_read(cx, damaged);
             self.fetches.push_ready(id);
         }
@@ -225,7 +218,7 @@ impl Parts {
                 true
             }
         };
-        self.reads().add_damaged(damaged, is_led_elsewhere);
+        self.fetches().add_damaged(damaged, is_led_elsewhere);
     }
 
     fn on_lane_failed(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, failure: LogFailure) {

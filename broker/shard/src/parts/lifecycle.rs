@@ -284,6 +284,12 @@ impl Parts {
         }
         let are_logs_stopped = self.lanes.iter().all(|lane| lane.state() == LaneState::Stopped)
             && self.lanes.close_votes(cx);
+        if are_logs_stopped || is_late {
+            // No commit can come any more. This shard does not wait for its own forwarded requests first: the other shard
+            // may be waiting for these replies in turn.
+            self.groups().close_all(cx);
+            self.queues().close_all(cx);
+        }
         let is_answered = self.forwards.is_empty()
             && self.fetches.is_empty()
             && self.lanes.iter().all(|lane| lane.waiting().is_empty())
@@ -292,9 +298,6 @@ impl Parts {
         // other brokers.
         if stage == StopStage::Answering && (are_logs_stopped && is_answered || is_late) {
             stage = StopStage::Disconnecting;
-            // Another shard may have forwarded these requests, and stops only when it has their replies.
-            self.groups().close_all(cx);
-            self.queues().close_all(cx);
             self.connections.close_all(cx);
         }
         let is_alone = self.connections.count() == 0 || is_late;

@@ -23,7 +23,7 @@ mod receive;
 mod replication;
 pub mod test_access;
 
-use corelog_api::{Caller, Request};
+use corelog_api::{Caller, Callers, Request};
 use corelog_base::io::disk::{DiskDone, OpId};
 use corelog_log::OpIds;
 use corelog_protocol::ids::ShardId;
@@ -93,7 +93,7 @@ impl Parts {
     }
 
     /// Borrows what fetches may change.
-    fn reads(&mut self) -> FetchHandler<'_> {
+    fn fetches(&mut self) -> FetchHandler<'_> {
         FetchHandler {
             lifecycle: &self.lifecycle,
             connections: &mut self.connections,
@@ -264,10 +264,13 @@ impl Parts {
                 self.forwards.on_reply(cx, &mut self.connections, from, token, result);
                 self.merge_parts(cx);
             }
-            ShardMessage::Finish { token } => {
-                self.finish_early(cx, Caller::Shard { shard: from, token })
+            ShardMessage::FinishFetch { token } => {
+                self.finish_fetch(cx, Caller::Shard { shard: from, token })
             }
-            ShardMessage::PayloadTaken { bytes } => cx.release(bytes),
+            ShardMessage::ConnectionClosed { conn } => {
+                self.cancel_hosted(cx, Callers::ForwardedFor { shard: from, conn })
+            }
+            ShardMessage::ReplyTaken { bytes } => cx.release(bytes),
             ShardMessage::Propose(change) => self.on_change(cx, Caller::Broker, change),
             ShardMessage::View(view) => self.on_view(cx, view),
             ShardMessage::ViewApplied { version } => self.on_view_applied(cx, from, version),

@@ -25,7 +25,12 @@ impl Parts {
     pub(super) fn on_closed(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         match self.connections.on_closed(cx, conn) {
             Closed::Quietly => {}
-            Closed::WithOpenRequests => self.cancel_requests(cx, Callers::OfConnection(conn)),
+            Closed::WithOpenRequests { at_hosts } => {
+                self.cancel_requests(cx, conn);
+                if at_hosts {
+                    self.cancel_hosted(cx, Callers::OfConnection(conn));
+                }
+            }
             Closed::LinkLost((broker, shard)) => self.on_peer_down(cx, broker, shard),
         }
     }

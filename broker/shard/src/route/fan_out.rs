@@ -16,7 +16,7 @@ use crate::wire::{Connections, PartResult};
 
 /// Estimate of one shard's part of a report: its counters, its slowest requests or its disk space.
 pub(super) const REPORT_BYTES: usize = 32 << 10;
-/// Fan-outs in flight below which a report needs no room in the budget.
+/// Reports in flight below which a report needs no room in the budget.
 const REPORTS_MIN: usize = 16;
 
 /// The requests of this shard's clients that wait for parts.
@@ -24,6 +24,7 @@ const REPORTS_MIN: usize = 16;
 pub(crate) struct FanOuts {
     jobs: Jobs<FanOut>,
     by_caller: CallerIndex,
+    report_count: usize,
 }
 
 #[derive(Debug)]
@@ -54,14 +55,6 @@ pub(crate) enum Merged {
 struct Share {
     shard: ShardId,
     positions: Vec<u16>,
-}
-
-/// Whether every shard answers a part of this request.
-pub(super) fn is_report(request: &AdminRequest) -> bool {
-    matches!(
-        request,
-        AdminRequest::Status(_) | AdminRequest::SlowRequests(_) | AdminRequest::SpacePage(_)
-    )
 }
 
 impl FanOuts {
@@ -106,11 +99,12 @@ impl FanOuts {
         request: AdminRequest,
     ) -> Result<Vec<Part>, Refusal> {
         // An operator needs these answers most when memory is short, so a few are always admitted.
-        if self.jobs.len() >= REPORTS_MIN
+        if self.report_count >= REPORTS_MIN
             && !cx.can_hold(usize::from(cx.config.shards) * REPORT_BYTES)
         {
             return Err(OVERLOADED);
         }
+        self.report_count += 1;
         let shards = std::iter::once(cx.config.shard).chain(cx.other_shards());
         let shares = shards.map(|shard| Share { shard, positions: Vec::new() }).collect();
         Ok(self.start(caller, shares, Merge::Report(None), |_| request.clone().into()))
@@ -128,7 +122,7 @@ impl FanOuts {
         self.by_caller.insert(caller, id);
         let part = |(part, share): (u16, &Share)| Part {
             shard: share.shard,
-            caller: Caller::FanOut { id, part },
+            caller: part_caller(caller, id, part),
             request: request_of(&share.positions),
         };
         (0..).zip(&shares).map(part).collect()
@@ -173,6 +167,7 @@ impl FanOuts {
     fn remove(&mut self, id: JobId) -> FanOut {
         let fan_out = self.jobs.remove(id).expect("the caller has found it");
         self.by_caller.remove(fan_out.caller, id);
+        self.report_count -= usize::from(matches!(fan_out.merge, Merge::Report(_)));
         fan_out
     }
 }
@@ -180,8 +175,12 @@ impl FanOuts {
 impl FanOut {
     fn open_callers(&self, id: JobId) -> Vec<Caller> {
         let open = (0..).zip(&self.open_parts).filter(|(_, positions)| positions.is_some());
-        open.map(|(part, _)| Caller::FanOut { id, part }).collect()
+        open.map(|(part, _)| part_caller(self.caller, id, part)).collect()
     }
+}
+
+fn part_caller(client: Caller, id: JobId, part: u16) -> Caller {
+    Caller::FanOut { conn: client.conn().expect("only requests of clients are split"), id, part }
 }
 
 /// Sorts the partitions of a request by the shard that serves them. `any_replica`: a follower may serve.

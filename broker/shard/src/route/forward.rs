@@ -2,10 +2,13 @@
 //!
 //! The other shard dispatches the request with `Caller::Shard`, and replies exactly once.
 
+use std::collections::BTreeSet;
+
 use corelog_api::refusal::OVERLOADED;
 use corelog_api::{
-    Batch, Caller, Callers, Payload, ProduceRequest, Refusal, Reply, Request, Token,
+    Batch, Caller, Callers, Payload, ProduceRequest, Refusal, Reply, Request, RequestClass, Token,
 };
+use corelog_base::io::connection::Conn;
 use corelog_base::io::jobs::{JobId, Jobs};
 use corelog_base::limits::FORWARDS_MAX;
 use corelog_protocol::ErrorCode;
@@ -13,13 +16,18 @@ use corelog_protocol::ids::ShardId;
 use corelog_protocol::message::{GroupRequest, QueueRequest};
 
 use super::CallerIndex;
-use super::fan_out::{REPORT_BYTES, is_report};
+use super::fan_out::REPORT_BYTES;
 use crate::Cx;
 use crate::step::message::ShardMessage;
 use crate::wire::Connections;
 
 /// Estimate of a forwarded request without its lists, in bytes.
 const REQUEST_BYTES: usize = 512;
+
+const REPLY_DROPPED: Refusal = Refusal::retry_soon(
+    ErrorCode::OutcomeUnknown,
+    "the shard's memory budget has no room for the reply: the request may have taken effect",
+);
 
 /// The requests to other shards that are not answered yet.
 #[derive(Debug, Default)]
@@ -35,6 +43,8 @@ struct Forward {
     shard: ShardId,
     /// Heap bytes of the request and of its reply, as far as they count against this shard's budget.
     held_bytes: usize,
+    /// The request of a group or queue changes nothing.
+    is_read_only: bool,
 }
 
 impl Forwards {
@@ -53,28 +63,53 @@ impl Forwards {
     ) {
         assert!(shard != cx.config.shard, "a shard asks itself nothing");
         let held_bytes = held_bytes(&request);
-        // The reply to a request that can be large is not waited for without room in the budget.
+        // These kinds may be large. The others are small, or had their room checked when they were admitted.
         let needs_room =
             matches!(request, Request::Produce(_) | Request::Group(_) | Request::Queue(_));
-        if self.jobs.len() >= FORWARDS_MAX || needs_room && !cx.can_hold(held_bytes) {
+        // Watches wait for seconds, and must leave room for the requests that end their wait.
+        let count_max =
+            if request.class() == RequestClass::Watch { FORWARDS_MAX / 2 } else { FORWARDS_MAX };
+        if self.jobs.len() >= count_max || needs_room && !cx.can_hold(held_bytes) {
             return connections.refuse(cx, caller, OVERLOADED);
         }
         cx.hold(held_bytes);
         cx.counters.requests_forwarded += u64::from(!matches!(request, Request::Admin(_)));
-        let id = self.jobs.insert(Forward { caller, shard, held_bytes });
+        let is_read_only = match &request {
+            Request::Group(request) => request.is_read_only(),
+            Request::Queue(request) => request.is_read_only(),
+            _ => false,
+        };
+        let id = self.jobs.insert(Forward { caller, shard, held_bytes, is_read_only });
         if matches!(request, Request::Fetch(_) | Request::Group(_) | Request::Queue(_)) {
             self.waiting.insert(caller, id);
         }
-        cx.send_to_shard(shard, ShardMessage::Request { token: Token(id.pack()), request });
+        cx.send_to_shard(shard, ShardMessage::Request { token: token_of(caller, id), request });
     }
 
-    /// Tells the other shards to stop waiting for these callers. They still reply.
-    pub fn finish_early(&mut self, cx: &mut Cx<'_>, callers: Callers) {
-        for id in self.waiting.jobs_of(callers) {
-            let Some(forward) = self.jobs.get(id) else { continue };
-            self.waiting.remove(forward.caller, id);
-            cx.send_to_shard(forward.shard, ShardMessage::Finish { token: Token(id.pack()) });
+    /// Tells the other shard to answer a part of a fetch now.
+    pub fn finish_fetch(&mut self, cx: &mut Cx<'_>, part: Caller) {
+        for (job, shard) in self.take_waiting(Callers::One(part)) {
+            cx.send_to_shard(shard, ShardMessage::FinishFetch { token: token_of(part, job) });
         }
+    }
+
+    /// Tells each shard on which requests of this connection wait, once. It still replies to them.
+    pub fn on_connection_closed(&mut self, cx: &mut Cx<'_>, conn: Conn) {
+        let waiting = self.take_waiting(Callers::OfConnection(conn));
+        for shard in waiting.into_iter().map(|(_, shard)| shard).collect::<BTreeSet<_>>() {
+            cx.send_to_shard(shard, ShardMessage::ConnectionClosed { conn });
+        }
+    }
+
+    /// Returns the waiting requests of these callers, each with its shard, and only once.
+    fn take_waiting(&mut self, callers: Callers) -> Vec<(JobId, ShardId)> {
+        let mut taken = Vec::new();
+        for id in self.waiting.jobs_of(callers) {
+            let forward = self.jobs.get(id).expect("a reply removes it from the index");
+            self.waiting.remove(forward.caller, id);
+            taken.push((id, forward.shard));
+        }
+        taken
     }
 
     /// Another shard has answered.
@@ -86,25 +121,37 @@ impl Forwards {
         token: Token,
         mut result: Result<Reply, Refusal>,
     ) {
-        let id = JobId::unpack(token.0);
+        let id = token.job;
         let Some(forward) = self.jobs.remove(id) else { return };
         self.waiting.remove(forward.caller, id);
         cx.release(forward.held_bytes);
-        if let Ok(Reply::Fetched { partitions, payload: Payload::Copied(bytes) }) = &mut result
-            && !bytes.is_empty()
-        {
-            cx.send_to_shard(from, ShardMessage::PayloadTaken { bytes: bytes.len() });
-            // One commit can complete many forwarded fetches at once and exhaust the memory budget.
-            if !cx.can_hold(bytes.len()) {
-                *bytes = Vec::new();
-                for fetched in partitions.iter_mut().filter(|fetched| fetched.bytes > 0) {
-                    fetched.bytes = 0;
-                    fetched.error = Some(ErrorCode::Overloaded);
-                }
+        let bytes = result.as_ref().map_or(0, Reply::transit_bytes);
+        if bytes > 0 {
+            cx.send_to_shard(from, ShardMessage::ReplyTaken { bytes });
+            // Many replies can arrive at once, for a client that reads none of them.
+            if !cx.can_hold(bytes) {
+                result = result.and_then(|reply| without_contents(reply, forward.is_read_only));
             }
         }
         connections.reply(cx, forward.caller, result);
     }
+}
+
+fn token_of(caller: Caller, job: JobId) -> Token {
+    Token { conn: caller.conn().expect("only requests of clients are forwarded"), job }
+}
+
+/// Returns what a client gets in place of a reply that the budget has no room for.
+fn without_contents(reply: Reply, is_read_only: bool) -> Result<Reply, Refusal> {
+    let Reply::Fetched { mut partitions, .. } = reply else {
+        // Records that a queue has leased are delivered again when their lease ends.
+        return Err(if is_read_only { OVERLOADED } else { REPLY_DROPPED });
+    };
+    for fetched in partitions.iter_mut().filter(|fetched| fetched.bytes > 0) {
+        fetched.bytes = 0;
+        fetched.error = Some(ErrorCode::Overloaded);
+    }
+    Ok(Reply::Fetched { partitions, payload: Payload::Copied(Vec::new()) })
 }
 
 /// Estimate of the heap bytes that a request needs while another shard has it.
@@ -126,7 +173,7 @@ fn held_bytes(request: &Request) -> usize {
             }
             _ => REQUEST_BYTES,
         },
-        Request::Admin(request) if is_report(request) => REPORT_BYTES,
+        Request::Admin(request) if request.is_report() => REPORT_BYTES,
         Request::Admin(_) | Request::DeleteRecords(_) => REQUEST_BYTES,
     }
 }

@@ -12,8 +12,8 @@ use crate::Cx;
 /// Another broker leads the partition, or no shard can serve it.
 pub(crate) fn partition_owner(cx: &Cx<'_>, partition: PartitionId) -> Result<ShardId, Refusal> {
     match cx.view.locate(partition, cx.config.shards) {
-        Some(home) if home.broker != Some(cx.view.me()) => Err(NOT_LEADER),
-        Some(home) if home.shard != cx.config.shard => Ok(home.shard),
+        Some(location) if location.broker != Some(cx.view.me()) => Err(NOT_LEADER),
+        Some(location) if location.shard != cx.config.shard => Ok(location.shard),
         _ => Err(unknown_partition(cx, partition)),
     }
 }

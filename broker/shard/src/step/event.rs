@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use corelog_base::io::connection::{Conn, DialId, RemoteAddr};
 use corelog_base::io::disk::{DiskDone, OpId};
 use corelog_base::io::memory::Piece;
+use corelog_base::io::time::Nanos;
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::message::HealthReply;
 
 use super::message::ShardMessage;
-use crate::CoreSample;
 
 #[derive(Debug)]
 pub enum Event {
@@ -53,4 +53,16 @@ pub enum Event {
     Woken,
     /// Stop in good order: refuse new requests, make acknowledged batches durable, then report `Effect::Stopped`.
     Stop,
+}
+
+/// Scheduling of the shard's thread since the previous sample.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CoreSample {
+    pub elapsed: Nanos,
+    /// Time on the core.
+    pub busy: Nanos,
+    /// Time in which the thread was ready to run, but did not.
+    pub stolen: Nanos,
+    /// Number of times that the thread got the core.
+    pub wake_ups: u64,
 }

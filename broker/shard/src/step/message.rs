@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use corelog_api::{Refusal, Reply, Request, Token};
+use corelog_base::io::connection::Conn;
 use corelog_base::io::disk::DirectoryId;
 use corelog_controller::Change;
 use corelog_controller::view::View;
@@ -22,12 +23,16 @@ pub enum ShardMessage {
         token: Token,
         result: Result<Reply, Refusal>,
     },
-    /// The forwarded request must be answered now. A fetch returns the records found so far.
-    Finish {
+    /// The forwarded fetch must be answered now, with the records found so far.
+    FinishFetch {
         token: Token,
     },
-    /// The payload of a forwarded fetch has arrived. Its sender stops counting these bytes against its memory budget.
-    PayloadTaken {
+    /// A connection of the sender is closed. Its forwarded requests of groups and queues must be answered now.
+    ConnectionClosed {
+        conn: Conn,
+    },
+    /// A large reply has arrived. Its sender stops counting these bytes against its memory budget.
+    ReplyTaken {
         bytes: usize,
     },
     /// To shard 0: a change of the metadata that needs no answer.

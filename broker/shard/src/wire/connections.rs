@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use corelog_api::RequestClass;
 use corelog_base::io::connection::{Conn, RemoteAddr};
 use corelog_base::io::memory::Piece;
 use corelog_base::limits::{
@@ -44,8 +45,10 @@ pub(crate) struct Connections {
 /// What the rest of the shard has to do about a closed connection.
 pub(crate) enum Closed {
     Quietly,
-    /// A client has left requests behind.
-    WithOpenRequests,
+    /// A client has left requests behind. `at_hosts`: some of them are requests of groups or queues.
+    WithOpenRequests {
+        at_hosts: bool,
+    },
     /// An established link to another broker is lost.
     LinkLost(PeerShard),
 }
@@ -86,7 +89,12 @@ impl Connections {
         session.outgoing.release(cx.memory);
         match self.links.on_closed(cx, conn, session.role) {
             Some(peer) => Closed::LinkLost(peer),
-            None if session.open_requests.total() > 0 => Closed::WithOpenRequests,
+            None if session.open_requests.total() > 0 => {
+                let open = &session.open_requests;
+                Closed::WithOpenRequests {
+                    at_hosts: open.has(RequestClass::Watch) || open.has(RequestClass::Coordination),
+                }
+            }
             None => Closed::Quietly,
         }
     }

@@ -66,7 +66,7 @@ impl Connections {
         };
         let is_query = header.kind == FrameKind::ProduceQuery;
         let request = Request::Produce(ProduceRequest { header: produce, is_query, batch });
-        // A query is refused as the produce request that it stands for.
+        // Handlers refuse a query as the produce request that it stands for.
         let ticket = Ticket { number: header.correlation, tag: FrameKind::Produce.to_wire() };
         Input::Request(Caller::client(conn, ticket, &request), request)
     }
@@ -188,7 +188,48 @@ fn decode_request(kind: FrameKind, control: &[u8]) -> Result<Request, MalformedE
             AdminRequest::SlowRequests(SlowRequests::decode(control)?).into()
         }
         FrameKind::Space => AdminRequest::Space(Space::decode(control)?).into(),
-        _ => return Err(MalformedError::new("a reply instead of a request")),
+        // No arm is `_`, so that the compiler asks about a new kind.
+        FrameKind::HelloReply
+        | FrameKind::Error
+        | FrameKind::ProduceAck
+        | FrameKind::Pong
+        | FrameKind::FetchReply
+        | FrameKind::OffsetsReply
+        | FrameKind::TopicCreateReply
+        | FrameKind::TopicListReply
+        | FrameKind::TopicDescribeReply
+        | FrameKind::TopicDeleteReply
+        | FrameKind::TopicAlterReply
+        | FrameKind::DeleteRecordsReply
+        | FrameKind::SpaceReply
+        | FrameKind::StatusReply
+        | FrameKind::SlowRequestsReply
+        | FrameKind::ClusterStatusReply
+        | FrameKind::OperateReply
+        | FrameKind::HealthReply
+        | FrameKind::GroupHeartbeatReply
+        | FrameKind::GroupChanged
+        | FrameKind::GroupOffsetsReply
+        | FrameKind::GroupDescribeReply
+        | FrameKind::GroupListReply
+        | FrameKind::QueueFetchReply
+        | FrameKind::QueueDescribeReply => {
+            return Err(MalformedError::new("a reply instead of a request"));
+        }
+        FrameKind::Hello
+        | FrameKind::Ping
+        | FrameKind::Produce
+        | FrameKind::ProduceQuery
+        | FrameKind::PeerHello
+        | FrameKind::PeerHelloReply
+        | FrameKind::PeerMetadata
+        | FrameKind::PeerLane
+        | FrameKind::PeerFence
+        | FrameKind::PeerChange
+        | FrameKind::PeerChangeReply
+        | FrameKind::PeerSurvey
+        | FrameKind::PeerSurveyReply
+        | FrameKind::PeerHealth => unreachable!("{kind} is decoded before"),
     })
 }
 
@@ -204,6 +245,7 @@ impl Connections {
         result: Result<Reply, Refusal>,
     ) {
         match result {
+            // A short way for the most frequent reply.
             Ok(Reply::Produced(ack)) => self.send_ack(cx, conn, ticket.number, &ack),
             Ok(reply) => self.send_reply(cx, conn, ticket.number, reply),
             Err(refusal) => self.send_refusal(cx, conn, ticket, refusal),

@@ -67,7 +67,7 @@ impl Connections {
                 self.send_result(cx, client.conn(), client.ticket(), result);
             }
             Caller::Shard { shard, token } => reply_to_shard(cx, shard, token, result),
-            Caller::FanOut { id, part } => {
+            Caller::FanOut { id, part, .. } => {
                 self.part_results.push_back(PartResult { fan_out: id, part, result })
             }
             Caller::Broker => result.into_iter().for_each(|reply| reply.release(cx.memory)),
@@ -113,13 +113,13 @@ impl Connections {
 fn reply_to_shard(cx: &mut Cx<'_>, to: ShardId, token: Token, result: Result<Reply, Refusal>) {
     let result = match result {
         // Each shard has a pool of its own, so the entries must be copied.
-        Ok(Reply::Fetched { partitions, payload }) => {
-            let bytes = payload.into_bytes(cx.memory);
-            // Released by `PayloadTaken`, when the other shard has the bytes.
-            cx.hold(bytes.len());
-            Ok(Reply::Fetched { partitions, payload: Payload::Copied(bytes) })
-        }
+        Ok(Reply::Fetched { partitions, payload }) => Ok(Reply::Fetched {
+            partitions,
+            payload: Payload::Copied(payload.into_bytes(cx.memory)),
+        }),
         result => result,
     };
+    // Released by `ReplyTaken`, when the other shard has the bytes.
+    cx.hold(result.as_ref().map_or(0, Reply::transit_bytes));
     cx.send_to_shard(to, ShardMessage::Reply { token, result });
 }

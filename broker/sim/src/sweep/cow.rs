@@ -2,7 +2,7 @@
 //! images that differ in a few sectors, without copying any.
 //!
 //! A file is a shared base and the blocks that differ from it. [`CowDisk`] carries an order out when it
-//! finishes; all it holds counts as durable. Crashes are the business of `sim::disk`.
+//! finishes; all it holds counts as durable. Crashes are the business of `crate::disk`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -50,7 +50,11 @@ impl Scene {
             let request =
                 QueueConfigure { partition, queue, settings, replace, start_at_end: false };
             let reply = self.world.call(self.client, 1, &request);
-            errors.extend((reply.kind == FrameKind::Error).then(|| reply.error().code));
+            if reply.kind == FrameKind::Error {
+                // As a client does, which leaves the later partitions alone.
+                errors.push(reply.error().code);
+                break;
+            }
         }
         errors
     }
@@ -92,15 +96,15 @@ impl Scene {
 }
 
 #[test]
-fn unfit_dead_letter_topic_is_refused_in_every_partition() {
+fn unfit_dead_letter_topic_is_refused_before_any_partition_has_the_queue() {
     let mut scene = Scene::new();
     scene.create_topic("compacted.dead", 2, CleanupPolicy::Compact);
     scene.create_topic("users", 1, CleanupPolicy::Delete);
     for topic in ["compacted.dead", "users"] {
-        assert_eq!(scene.configure(topic, false), [ErrorCode::InvalidConfig; 2], "{topic}");
+        assert_eq!(scene.configure(topic, false), [ErrorCode::InvalidConfig], "{topic}");
     }
     assert_eq!(scene.configure("orders.dead", false), []);
-    assert_eq!(scene.configure("users", true), [ErrorCode::InvalidConfig; 2]);
+    assert_eq!(scene.configure("users", true), [ErrorCode::InvalidConfig]);
     assert_eq!(scene.configure("users", false), [], "an existing queue ignores these settings");
 }
 
@@ -145,4 +149,30 @@ fn missing_dead_letter_topic_of_any_name_is_created_for_all_lanes() {
     assert_eq!(scene.configure("failures", false), []);
     scene.reject_both_jobs();
     scene.assert_waiting("failures", 0);
+}
+
+#[test]
+fn existing_queue_reaches_a_new_partition_that_its_dead_letter_topic_cannot_serve() {
+    let mut world = World::with(1, |config| config.lanes_per_shard = 4);
+    let client = world.client(0);
+    let first = world.create_topic(client, "orders", 1).places[0].partition;
+    // New partitions go round the lanes, so the dead-letter topic gets the lane of the first partition.
+    world.create_topic(client, "filler", 3);
+    world.create_topic(client, "failed", 1);
+    let create = |partition| {
+        let settings =
+            Some(QueueSettings { dead_letter_topic: "failed".into(), ..QueueSettings::default() });
+        QueueConfigure { partition, queue: "q".into(), settings, ..QueueConfigure::default() }
+    };
+    assert_eq!(world.call(client, 1, &create(first)).kind, FrameKind::QueueDescribeReply);
+    let changes = TopicChanges { partitions: Some(4), ..TopicChanges::default() };
+    world.call(client, 2, &TopicAlter { name: "orders".into(), changes, timeout_ms: 0 });
+    let places = world.describe(client, "orders").places;
+    assert_eq!(places.len(), 4);
+    for place in &places[1..] {
+        assert_eq!(
+            world.call(client, 3, &create(place.partition)).kind,
+            FrameKind::QueueDescribeReply
+        );
+    }
 }

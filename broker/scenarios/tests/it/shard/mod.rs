@@ -26,6 +26,7 @@ mod reassignment;
 mod rebuilding;
 mod repair;
 mod replication;
+mod request_limits;
 mod silence;
 mod status;
 

@@ -306,7 +306,7 @@ impl FetchHandler<'_> {
                 if !self.lanes[lane].is_replicated() {
                     self.lanes[lane].add_lost_range(partition, from..to);
                 }
-                return Some(DamagedRead { fetch: id, lane, role: role, bounds, range: from..to });
+                return Some(DamagedRead { fetch: id, lane, role, bounds, range: from..to });
             }
             // Only the leader reports lost ranges.
             Read::MarkedLost { .. } if role == ReadRole::Follower => {

@@ -57,11 +57,11 @@ impl Fetches {
         }
     }
 
-    /// Makes the fetches of these callers answer now. Returns whether they have any.
-    pub fn force_complete_for(&mut self, callers: Callers) -> bool {
-        let ids = self.by_caller.jobs_of(callers);
-        ids.iter().for_each(|&id| self.force_complete_fetch(id));
-        !ids.is_empty()
+    /// Makes the fetches of these callers answer now.
+    pub fn force_complete_for(&mut self, callers: Callers) {
+        for id in self.by_caller.jobs_of(callers) {
+            self.force_complete_fetch(id);
+        }
     }
 
     pub fn force_complete_all(&mut self) {

@@ -1,14 +1,14 @@
 //! The group coordinator of one home as a hosted state machine, and the rules by which it admits requests.
 
 use corelog_api::refusal::{OVERLOADED, RECOVERING};
-use corelog_api::{Caller, Refusal, Reply};
+use corelog_api::{Caller, Refusal, Reply, group_reply_bytes};
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::QUORUM_LOST_AFTER_NS;
 use corelog_base::planted::Bug;
 use corelog_coordinator::group::{Context, Coordinator, Journal, Record, Room};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::Offset;
-use corelog_protocol::message::{GroupHeartbeat, GroupPartition, GroupReply, GroupRequest};
+use corelog_protocol::message::{GroupHeartbeat, GroupReply, GroupRequest};
 
 use crate::Cx;
 use crate::hosted::held_replies::Recipient;
@@ -97,7 +97,7 @@ pub fn execute(
     {
         return Ok(result.ok());
     }
-    let bytes = result.as_ref().map_or(0, reply_bytes);
+    let bytes = result.as_ref().map_or(0, group_reply_bytes);
     if !cx.can_hold(bytes) {
         return Err(NOT_COMMITTED);
     }
@@ -112,28 +112,4 @@ fn epoch_of_plain_heartbeat(request: &GroupRequest) -> Option<i32> {
     let GroupRequest::Heartbeat(heartbeat) = request else { return None };
     let is_plain = heartbeat.subscription.is_none() && heartbeat.epoch != GroupHeartbeat::JOIN;
     is_plain.then_some(heartbeat.epoch)
-}
-
-/// Estimate of a reply's heap bytes.
-fn reply_bytes(reply: &GroupReply) -> usize {
-    const ITEM_BYTES: usize = 1 << 10;
-    let partition_bytes = |partition: &GroupPartition| {
-        let text = partition.committed.as_ref().map_or(0, |committed| committed.text.len());
-        size_of::<GroupPartition>() + partition.topic.len() + partition.owner.len() + text
-    };
-    match reply {
-        GroupReply::Heartbeat(reply) => {
-            reply.assignment.iter().flatten().map(partition_bytes).sum()
-        }
-        GroupReply::Changed(_) => 0,
-        GroupReply::Offsets(reply) => reply.partitions.iter().map(partition_bytes).sum(),
-        GroupReply::Describe(reply) => {
-            let mut bytes = 0;
-            for subscription in reply.members.iter().flat_map(|member| &member.subscription) {
-                bytes += ITEM_BYTES + subscription.bytes() + size_of_val(&subscription.topics[..]);
-            }
-            bytes
-        }
-        GroupReply::List(reply) => reply.groups.len() * ITEM_BYTES,
-    }
 }

@@ -47,8 +47,7 @@ const LACKS_PARTITION: Refusal = Refusal::new(
 const NO_PARTITION_YET: &str = "the controller adds no partition to the dead-letter topic: \
      check the cluster's status, and its limits of topics and partitions";
 
-/// Checks that a topic can take the dead letters of all partitions of `partition`'s topic. So a queue is refused either
-/// in all partitions or in none.
+/// Checks that a topic can take the dead letters of all partitions of `partition`'s topic.
 pub fn check_topic(metadata: &State, partition: PartitionId, name: &str) -> Result<(), Refusal> {
     let Some(source) = metadata.topic_of(partition) else { return Ok(()) };
     let lanes: BTreeSet<_> = source.assignments.iter().map(|assignment| assignment.lane).collect();

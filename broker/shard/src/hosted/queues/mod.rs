@@ -28,7 +28,7 @@ use corelog_coordinator::queue::Context;
 use corelog_log::{Read, ReadId, Retention};
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::QueueRequest;
-use partition::{PartitionHandler, PartitionQueues};
+use partition::{PartitionQueues, PartitionQueuesHandler};
 use usage::Usage;
 
 use super::groups::Groups;
@@ -145,7 +145,12 @@ impl HostedPartition {
     }
 
     /// `None` during the replay.
-    fn handler(&mut self, cx: &Cx<'_>, lane: &Lane, total: Usage) -> Option<PartitionHandler<'_>> {
+    fn handler(
+        &mut self,
+        cx: &Cx<'_>,
+        lane: &Lane,
+        total: Usage,
+    ) -> Option<PartitionQueuesHandler<'_>> {
         let (partition, committed_end) = (self.next_run.partition, self.host.committed_end(lane));
         let Serving { machine, journal, appender, replies } = self.host.serving()?;
         let bounds = lane.log().partition(partition);
@@ -159,7 +164,7 @@ impl HostedPartition {
             journal,
             committed_end,
         };
-        Some(PartitionHandler { state: machine, context, appender, replies })
+        Some(PartitionQueuesHandler { state: machine, context, appender, replies })
     }
 
     /// When the next run is due, unless a request, a commit or a read comes first.
@@ -247,7 +252,9 @@ impl QueuesHandler<'_> {
         // A short state is replayed at once, so that the first request need not be repeated.
         hosted.continue_load(cx, lane, *usage);
         let result = match hosted.handler(cx, lane, *usage) {
-            Some(mut handler) => handler.execute(cx, caller, request),
+            Some(mut handler) => {
+                handler.execute(cx, caller, request, usage.has_room_for_watches(cx))
+            }
             None => Err(LOADING),
         };
         hosted.update_usage(cx, usage);

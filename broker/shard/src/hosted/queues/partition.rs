@@ -4,12 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use corelog_api::{Refusal, Reply};
+use corelog_api::{Refusal, Reply, queue_fetch_reply_bytes, queue_reply_bytes};
 use corelog_base::io::time::{Monotonic, Now, Wall};
 use corelog_base::planted::Bug;
-use corelog_coordinator::queue::{
-    Context, Journal, Progress, Queue, Record, Replay, WantedRead, record_bytes,
-};
+use corelog_coordinator::queue::{Context, Journal, Progress, Queue, Record, Replay, WantedRead};
 use corelog_protocol::batch::{BatchView, Compression};
 use corelog_protocol::compression::unpack_batch;
 use corelog_protocol::entry::Entries;
@@ -159,29 +157,22 @@ impl PartitionQueues {
 impl PendingReply {
     /// Estimate of heap bytes.
     fn bytes(&self) -> usize {
-        const STATUS_BYTES: usize = 1 << 10;
         match self {
-            Self::Lease { reply, .. } | Self::Other(QueueReply::Fetch(reply)) => {
-                size_of_val(&reply.refused[..])
-                    + reply.records.iter().map(record_bytes).sum::<usize>()
-            }
-            Self::Other(QueueReply::Describe(reply)) => {
-                let statuses = reply.queues.iter();
-                statuses.map(|status| STATUS_BYTES + size_of_val(&status.oldest[..])).sum()
-            }
+            Self::Lease { reply, .. } => queue_fetch_reply_bytes(reply),
+            Self::Other(reply) => queue_reply_bytes(reply),
         }
     }
 }
 
 /// Borrows what the queues of one partition may change, once they are replayed. Its requests are in `requests`.
-pub struct PartitionHandler<'a> {
+pub struct PartitionQueuesHandler<'a> {
     pub state: &'a mut PartitionQueues,
     pub context: Context<'a>,
     pub appender: &'a mut Appender,
     pub replies: &'a mut HeldReplies<PendingReply>,
 }
 
-impl PartitionHandler<'_> {
+impl PartitionQueuesHandler<'_> {
     /// The replay is complete: turns the durable states into queues. The leases of earlier leaders end.
     pub fn resume(&mut self) {
         for (name, progress) in std::mem::take(&mut self.state.replayed.queues) {

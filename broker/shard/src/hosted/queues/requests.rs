@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use corelog_api::refusal::OVERLOADED;
 use corelog_api::{Caller, Refusal};
-use corelog_coordinator::queue::Queue;
+use corelog_coordinator::queue::{Availability, Queue};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::message::{
     QUEUES_PER_TOPIC_MAX, QueueConfigure, QueueDescribe, QueueDescribeReply, QueueFetch,
@@ -11,7 +12,7 @@ use corelog_protocol::message::{
 };
 
 use super::dead_letters;
-use super::partition::{ActiveQueue, PartitionHandler};
+use super::partition::{ActiveQueue, PartitionQueuesHandler};
 use super::waiters::{reader_of, writer_of};
 use crate::Cx;
 
@@ -21,16 +22,21 @@ const TOO_MANY: Refusal = Refusal::new(ErrorCode::LimitReached, "a topic has at 
 const OWN_TOPIC: Refusal =
     Refusal::new(ErrorCode::InvalidConfig, "a queue's own topic cannot take its dead letters");
 
+const TOO_MANY_WATCHES: Refusal =
+    Refusal { message: "the shard's memory for watches of queues is used up", ..OVERLOADED };
+
 /// The result of a request. `Ok(None)`: the request has joined the waiters of its queue.
 type Executed = Result<Option<QueueReply>, Refusal>;
 
-impl PartitionHandler<'_> {
+impl PartitionQueuesHandler<'_> {
     /// Executes a request, whose reply follows in a later run. Returns an error if the request was not admitted.
+    /// `may_wait`: the shard has memory for one more watch.
     pub fn execute(
         &mut self,
         cx: &mut Cx<'_>,
         caller: Caller,
         request: QueueRequest,
+        may_wait: bool,
     ) -> Result<(), Refusal> {
         if let Some(refusal) = self.appender.refusal(self.context.journal) {
             return Err(refusal);
@@ -39,7 +45,9 @@ impl PartitionHandler<'_> {
         self.refresh();
         let (recipient, executed) = match request {
             QueueRequest::Fetch(fetch) => (writer_of(caller), self.fetch(cx, caller, &fetch)),
-            QueueRequest::Watch(watch) => (reader_of(caller), self.watch(caller, &watch)),
+            QueueRequest::Watch(watch) => {
+                (reader_of(caller), self.watch(caller, &watch, may_wait)?)
+            }
             QueueRequest::Configure(configure) => {
                 (writer_of(caller), self.configure(cx, configure))
             }
@@ -72,14 +80,32 @@ impl PartitionHandler<'_> {
         Ok(None)
     }
 
-    fn watch(&mut self, caller: Caller, watch: &QueueWatch) -> Executed {
-        let active = self.state.queues.get_mut(&*watch.queue).ok_or(UNKNOWN_QUEUE)?;
+    /// The outer error means that the watch is not admitted.
+    fn watch(
+        &mut self,
+        caller: Caller,
+        watch: &QueueWatch,
+        may_wait: bool,
+    ) -> Result<Executed, Refusal> {
+        let Some(active) = self.state.queues.get_mut(&*watch.queue) else {
+            return Ok(Err(UNKNOWN_QUEUE));
+        };
         // The reply tells the worker that the queue exists, so it is held until all creations are committed.
         if self.state.created_end > self.context.committed_end {
-            return Ok(Some(QueueReply::Fetch(QueueFetchReply::default())));
+            return Ok(Ok(Some(QueueReply::Fetch(QueueFetchReply::default()))));
         }
-        active.waiters.add_watch(self.context.now.monotonic, caller, watch.wait_ms);
-        Ok(None)
+        if may_wait {
+            active.waiters.add_watch(self.context.now.monotonic, caller, watch.wait_ms);
+            return Ok(Ok(None));
+        }
+        // An idle worker fetches only after a watch has told it to, so a watch that need not wait is always answered.
+        match active.queue.availability(&self.context) {
+            Availability::Empty => Err(TOO_MANY_WATCHES),
+            _ => Ok(Ok(Some(QueueReply::Fetch(QueueFetchReply {
+                more: true,
+                ..QueueFetchReply::default()
+            })))),
+        }
     }
 
     fn configure(&mut self, cx: &Cx<'_>, request: QueueConfigure) -> Executed {
@@ -90,7 +116,12 @@ impl PartitionHandler<'_> {
             return Err(OWN_TOPIC);
         }
         // Each worker sends its settings when it starts. Those that an existing queue ignores must not keep the worker out.
-        if request.replace || !queues.contains_key(&*request.queue) {
+        let applies_settings = request.replace || !queues.contains_key(&*request.queue);
+        // Clients configure partition 0 first, and copy its settings to the others. A queue that exists must reach a new
+        // partition of its topic, even if its dead letters then have to wait for the operator.
+        let is_first_partition =
+            topic.is_some_and(|topic| topic.index_of(context.partition) == Some(0));
+        if applies_settings && is_first_partition {
             dead_letters::check_topic(
                 cx.view.state(),
                 context.partition,

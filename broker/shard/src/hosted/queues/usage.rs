@@ -35,6 +35,11 @@ impl Usage {
         self.request_bytes = self.request_bytes + new.request_bytes - old.request_bytes;
     }
 
+    /// The waiting requests of all connections together get an eighth of the shard's memory.
+    pub fn has_room_for_watches(&self, cx: &Cx<'_>) -> bool {
+        self.request_bytes < cx.config.memory_bytes / 8
+    }
+
     /// Windows share an eighth of the shard's memory. Once states have filled another eighth, only those below half their
     /// share may grow.
     pub fn budget(&self, memory_bytes: usize) -> Budget {

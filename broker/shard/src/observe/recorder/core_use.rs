@@ -6,6 +6,7 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::message::Disturbance;
 
 use super::slow_log::SlowEntry;
+use crate::step::event::CoreSample;
 
 /// Covers requests of up to 12 s, at ten samples per second.
 const PERIODS_MAX: usize = 128;
@@ -13,18 +14,6 @@ const PERIODS_MAX: usize = 128;
 const WAKE_UP: Nanos = Nanos::from_micros(25);
 /// Share of the time from which a core counts as fully used.
 const BUSY_PERCENT: u64 = 85;
-
-/// Scheduling of the shard's thread since the previous sample.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct CoreSample {
-    pub elapsed: Nanos,
-    /// Time on the core.
-    pub busy: Nanos,
-    /// Time in which the thread was ready to run, but did not.
-    pub stolen: Nanos,
-    /// Number of times that the thread got the core.
-    pub wake_ups: u64,
-}
 
 #[derive(Debug)]
 pub struct CoreUse {

@@ -13,7 +13,6 @@ mod histograms;
 mod slow_log;
 mod spans;
 
-pub use core_use::CoreSample;
 use core_use::CoreUse;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::RETRY_AFTER_MS;
@@ -29,6 +28,7 @@ use crate::lanes::Lanes;
 use crate::lanes::lane::Lane;
 use crate::lanes::leaderless::RETRY_WITHIN;
 use crate::lanes::pending::PendingAck;
+use crate::step::event::CoreSample;
 
 /// After a pause, the shard reads a waiting request within this time.
 const READ_WITHIN: Nanos = Nanos::from_millis(10);

@@ -97,6 +97,10 @@ impl OpenRequests {
         *count = count.checked_sub(1).expect("a request gets only one reply");
     }
 
+    pub fn has(&self, class: RequestClass) -> bool {
+        self.0[class as usize] > 0
+    }
+
     pub fn total(&self) -> u32 {
         self.0.iter().sum()
     }

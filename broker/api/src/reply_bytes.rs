@@ -1,0 +1,61 @@
+//! Estimates of the memory that replies take while they wait: for a commit, or on their way between two shards.
+
+use corelog_protocol::message::{
+    GroupPartition, GroupReply, QueueFetchReply, QueueRecord, QueueReply,
+};
+
+use crate::{Payload, Reply};
+
+impl Reply {
+    /// Heap bytes that count against a shard's budget while this reply travels to another shard. 0 for the kinds that are
+    /// small, or whose room was reserved with the request.
+    pub fn transit_bytes(&self) -> usize {
+        match self {
+            Self::Fetched { payload: Payload::Copied(bytes), .. } => bytes.len(),
+            Self::Group(reply) => group_reply_bytes(reply),
+            Self::Queue(reply) => queue_reply_bytes(reply),
+            _ => 0,
+        }
+    }
+}
+
+/// Estimate of a reply's heap bytes.
+pub fn group_reply_bytes(reply: &GroupReply) -> usize {
+    const ITEM_BYTES: usize = 1 << 10;
+    let partition_bytes = |partition: &GroupPartition| {
+        let text = partition.committed.as_ref().map_or(0, |committed| committed.text.len());
+        size_of::<GroupPartition>() + partition.topic.len() + partition.owner.len() + text
+    };
+    match reply {
+        GroupReply::Heartbeat(reply) => {
+            reply.assignment.iter().flatten().map(partition_bytes).sum()
+        }
+        GroupReply::Changed(_) => 0,
+        GroupReply::Offsets(reply) => reply.partitions.iter().map(partition_bytes).sum(),
+        GroupReply::Describe(reply) => {
+            let mut bytes = 0;
+            for subscription in reply.members.iter().flat_map(|member| &member.subscription) {
+                bytes += ITEM_BYTES + subscription.bytes() + size_of_val(&subscription.topics[..]);
+            }
+            bytes
+        }
+        GroupReply::List(reply) => reply.groups.len() * ITEM_BYTES,
+    }
+}
+
+/// Estimate of a reply's heap bytes.
+pub fn queue_reply_bytes(reply: &QueueReply) -> usize {
+    const STATUS_BYTES: usize = 1 << 10;
+    match reply {
+        QueueReply::Fetch(reply) => queue_fetch_reply_bytes(reply),
+        QueueReply::Describe(reply) => {
+            reply.queues.iter().map(|status| STATUS_BYTES + size_of_val(&status.oldest[..])).sum()
+        }
+    }
+}
+
+/// Estimate of a reply's heap bytes.
+pub fn queue_fetch_reply_bytes(reply: &QueueFetchReply) -> usize {
+    size_of_val(&reply.refused[..])
+        + reply.records.iter().map(QueueRecord::heap_bytes).sum::<usize>()
+}
