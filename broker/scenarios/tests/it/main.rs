@@ -9,3 +9,4 @@ mod planted_log_bugs;
 mod purity;
 mod shard;
 mod simulator;
+mod structure;

@@ -71,7 +71,7 @@ const PURE_CRATES: &[&str] = &[
     "testkit",
 ];
 
-fn sources(folder: &Path, into: &mut Vec<PathBuf>) {
+pub fn sources(folder: &Path, into: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(folder).expect("the source is there") {
         let path = entry.expect("an entry").path();
         if path.is_dir() {
@@ -83,7 +83,7 @@ fn sources(folder: &Path, into: &mut Vec<PathBuf>) {
 }
 
 /// Returns the line without its comment and string literals.
-fn code_of(line: &str) -> String {
+pub fn code_of(line: &str) -> String {
     let mut code = String::new();
     let mut letters = line.chars().peekable();
     let mut in_string = false;
