@@ -11,7 +11,7 @@ use super::handler::ControllerHandler;
 use super::registration::{RegistrationStep, own_record};
 use crate::Cx;
 
-/// What is left to do after a message from the controller of another broker.
+/// The work that remains after a message from the controller of another broker.
 pub(crate) enum Received {
     Done,
     /// The group has to work.

@@ -1,4 +1,4 @@
-//! What the controller does at a start, at a tick, when other brokers come and go, and at an end.
+//! The controller's steps at a start, at a tick, when other brokers come and go, and at an end.
 //!
 //! Many steps give the Raft group input. The caller then lets the group work, since that may change the view of all shards.
 

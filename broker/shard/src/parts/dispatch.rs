@@ -23,7 +23,7 @@ use crate::wire::Flow;
 enum Route {
     Here,
     Shard(ShardId),
-    /// Its partitions belong to several shards, or every shard has a part in it.
+    /// The request's partitions belong to several shards, or every shard has a part in it.
     Split,
 }
 

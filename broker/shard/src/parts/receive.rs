@@ -10,7 +10,7 @@ use super::Parts;
 use crate::wire::{Closed, Flow, Input, NextFrame, Unparsed, Wait};
 use crate::{Cx, LaneIndex};
 
-/// What a connection did with its share of a step.
+/// The result of a connection's share of a step.
 struct Resumed {
     /// Bytes that were consumed or decompressed.
     touched_bytes: i64,

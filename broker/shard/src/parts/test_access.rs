@@ -1,4 +1,4 @@
-//! What tests in the simulator need of a shard besides events: a look at its queues, and a few states that events reach
+//! Access to a shard for tests in the simulator, besides events: a look at its queues, and a few states that events reach
 //! only by rare timing. The driver uses none of this.
 
 use corelog_base::io::connection::Conn;

@@ -44,7 +44,7 @@ pub(crate) struct Part {
     pub request: Request,
 }
 
-/// What follows from the result of a part.
+/// The caller's task after the result of a part.
 pub(crate) enum Merged {
     Nothing,
     /// The fetch has something to report. These parts must answer now.

@@ -1,4 +1,4 @@
-//! What a step takes and gives: events, effects, messages between shards, and the context that all handlers get.
+//! The inputs and outputs of a step: events, effects, messages between shards, and the context that all handlers get.
 
 pub mod admission;
 pub mod config;

@@ -10,7 +10,7 @@ use corelog_base::limits::{GROUP_TICK_MS, REPLICA_TICK_MS, TICK_MS};
 use super::effect::Effect;
 use crate::Cx;
 
-/// Something that is done at intervals, for as long as there is a need.
+/// Periodic work. A tick is scheduled only while its owner wants one.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Tick {
     /// The timeouts of connections, and of batches that wait for space.

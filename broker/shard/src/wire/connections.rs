@@ -42,7 +42,7 @@ pub(crate) struct Connections {
     pub(super) warnings: Warnings,
 }
 
-/// What the rest of the shard has to do about a closed connection.
+/// The consequence of a closed connection for the rest of the shard.
 pub(crate) enum Closed {
     Quietly,
     /// A client has left requests behind. `at_hosts`: some of them are requests of groups or queues.

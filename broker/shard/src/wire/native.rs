@@ -25,7 +25,7 @@ use crate::Cx;
 const HELLO_REQUIRED: Refusal =
     Refusal::new(ErrorCode::HelloRequired, "the first request of a connection must be a hello");
 
-/// What a frame means for the rest of the shard.
+/// A decoded frame, for the rest of the shard.
 pub(crate) enum Input {
     /// A client's request, for `dispatch`.
     Request(Caller, Request),

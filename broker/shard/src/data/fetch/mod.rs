@@ -103,7 +103,7 @@ fn code_for(role: ReadRole, code: ErrorCode) -> ErrorCode {
     }
 }
 
-/// What to do about the current partition of a fetch.
+/// The decision about the current partition of a fetch.
 enum ReadPlan {
     /// Report these bounds or this error, and read nothing.
     Skip(Result<PartitionBounds, ErrorCode>),
