@@ -39,6 +39,7 @@ macro_rules! frame_kinds {
             pub const ALL: &'static [Self] = &[$( Self::$name, )*];
 
             /// Returns the kind with this number, or `None` if it is unknown to this version.
+            #[inline]
             pub const fn from_wire(value: u8) -> Option<Self> {
                 match value {
                     $( $number => Some(Self::$name), )*

@@ -30,12 +30,14 @@ macro_rules! position {
             /// # Panics
             /// At `u64::MAX`, which no log reaches: a million entries per second for 584,000 years.
             #[must_use]
+            #[inline]
             pub const fn next(self) -> Self {
                 self.advance(1)
             }
 
             /// Returns the position `count` after this one.
             #[must_use]
+            #[inline]
             pub const fn advance(self, count: u64) -> Self {
                 match self.0.checked_add(count) {
                     Some(value) => Self(value),

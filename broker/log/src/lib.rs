@@ -338,6 +338,7 @@ impl Log {
     }
 
     /// True if `on_turn` has something to do: the shard then asks for `Effect::Turn`.
+    #[inline]
     pub fn wants_turn(&self) -> bool {
         let is_offer_due = self.writer.open.as_ref().is_some_and(|open| open.is_offer_due());
         self.common.failure.is_none()
@@ -371,7 +372,11 @@ impl Log {
             (has_data && is_kept_up).then(|| self.upkeep.deadline()),
             scrub.filter(|_| self.state == State::Running),
         ];
-        deadlines.into_iter().flatten().min()
+        // Each step asks each lane. `flatten` and `min` would take three times the instructions.
+        let earliest = deadlines
+            .iter()
+            .fold(Monotonic::NEVER, |earliest, due| earliest.min(due.unwrap_or(Monotonic::NEVER)));
+        (earliest != Monotonic::NEVER).then_some(earliest)
     }
 
     /// Starts all work that has become possible. Called after every event.
@@ -499,6 +504,7 @@ impl Log {
         self.common.failure
     }
 
+    #[inline]
     pub fn poll_event(&mut self) -> Option<LogEvent> {
         self.common.events.pop_front()
     }

@@ -23,11 +23,13 @@ pub struct Piece {
 }
 
 impl Piece {
+    #[inline]
     pub fn new(slot: Slot, start: usize, len: usize) -> Self {
         let narrow = |value: usize| u32::try_from(value).expect("slots are far below 4 GiB");
         Self { slot, start: narrow(start), len: narrow(len) }
     }
 
+    #[inline]
     pub fn range(self) -> std::ops::Range<usize> {
         self.start as usize..self.start as usize + self.len as usize
     }
@@ -68,6 +70,7 @@ pub trait Memory {
         Piece::new(slot, 0, bytes.len())
     }
 
+    #[inline]
     fn piece(&self, piece: Piece) -> &[u8] {
         &self.bytes(piece.slot)[piece.range()]
     }

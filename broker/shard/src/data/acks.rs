@@ -27,6 +27,7 @@ const STORAGE_FAILED: Refusal = Refusal::new(
 
 impl ProduceHandler<'_> {
     /// Acknowledges an appended batch, now or when it reaches the requested level.
+    #[inline(always)]
     pub(crate) fn acknowledge(
         &mut self,
         cx: &mut Cx<'_>,
@@ -50,6 +51,7 @@ impl ProduceHandler<'_> {
 
     /// Acknowledges a batch that is already in the log, with the offset that it got the first time. Now, or when it
     /// reaches the requested level.
+    #[inline(never)]
     pub(crate) fn acknowledge_duplicate(
         &mut self,
         cx: &mut Cx<'_>,
@@ -145,6 +147,7 @@ impl ProduceHandler<'_> {
 
     /// Acknowledges a batch of a replicated lane now if it has reached its level, as a duplicate may have. Otherwise
     /// the batch waits.
+    #[inline]
     fn await_ack_level(
         &mut self,
         cx: &mut Cx<'_>,
@@ -222,6 +225,7 @@ impl ProduceHandler<'_> {
 }
 
 /// `bytes`: size of the stored entry. 0 for a duplicate, which added none.
+#[inline]
 fn new_pending_ack(new: &NewBatch, appended: &Appended, bytes: u32, now: Monotonic) -> PendingAck {
     PendingAck {
         lsn: appended.lsn,

@@ -47,7 +47,7 @@ pub(crate) struct ProduceHandler<'a> {
 
 impl ProduceHandler<'_> {
     /// Appends a batch, lets it wait for space in its lane, or refuses it.
-    #[inline]
+    #[inline(always)]
     pub fn on_request(&mut self, cx: &mut Cx<'_>, caller: Caller, request: ProduceRequest) -> Flow {
         let ProduceRequest { header: produce, is_query, batch } = request;
         let Some(lane) = self.partitions.get(produce.partition).map(|found| found.lane()) else {
@@ -55,16 +55,17 @@ impl ProduceHandler<'_> {
             return Flow::Done;
         };
         let outcome = match batch {
-            Batch::Received { piece: batch, first_byte_at, last_byte_at: received_at } => self
-                .check_received(cx, lane, &produce, is_query, batch, received_at)
-                .and_then(|checked| {
-                    let socket_ns = saturating_ns(received_at - first_byte_at);
-                    self.append_batch(
-                        cx,
-                        lane,
-                        &NewBatch { caller, produce, checked, batch, socket_ns, received_at },
-                    )
-                }),
+            Batch::Received { piece: batch, first_byte_at, last_byte_at: received_at } => {
+                match self.check_received(cx, lane, &produce, is_query, batch, received_at) {
+                    Ok(checked) => {
+                        let socket_ns = saturating_ns(received_at - first_byte_at);
+                        let new =
+                            NewBatch { caller, produce, checked, batch, socket_ns, received_at };
+                        self.append_batch(cx, lane, &new)
+                    }
+                    Err(not_appended) => Err(not_appended),
+                }
+            }
             Batch::Forwarded(bytes) => self
                 .queue_forwarded(cx, lane, caller, produce, is_query, &bytes)
                 .map_err(NotAppended::Refused),
@@ -82,7 +83,7 @@ impl ProduceHandler<'_> {
     }
 
     /// Checks a client's batch, if the lane and the budget can take it now.
-    #[inline]
+    #[inline(always)]
     fn check_received(
         &mut self,
         cx: &mut Cx<'_>,
@@ -111,7 +112,7 @@ impl ProduceHandler<'_> {
             .map_err(|error| NotAppended::Refused(batch_refusal(cx, error)))
     }
 
-    #[inline]
+    #[inline(always)]
     fn require_memory(
         &mut self,
         cx: &Cx<'_>,
@@ -127,6 +128,7 @@ impl ProduceHandler<'_> {
     }
 
     /// Takes a batch that another shard forwarded. It is appended now, or when the log has space, in order of arrival.
+    #[inline(never)]
     fn queue_forwarded(
         &mut self,
         cx: &mut Cx<'_>,

@@ -42,6 +42,7 @@ impl CheckedBatch {
     ///
     /// # Errors
     /// The first rule that the batch violates.
+    #[inline]
     pub fn of_request(
         is_query: bool,
         partition: PartitionId,

@@ -230,7 +230,7 @@ impl Lane {
     }
 
     /// A batch is in the log, and waits for its commit.
-    #[inline]
+    #[inline(always)]
     pub fn push_pending(&mut self, pending: PendingAck) {
         self.pending.push(pending, self.log.open_commit_first_lsn());
     }

@@ -79,7 +79,7 @@ impl PendingAcks {
     }
 
     /// `open_commit`: the first LSN of the log's open commit, if it has one.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(&mut self, pending: PendingAck, open_commit: Option<Lsn>) {
         if let Some(last) = self.batches.back_mut() {
             assert!(pending.lsn >= last.lsn);

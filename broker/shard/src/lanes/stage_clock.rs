@@ -64,7 +64,7 @@ impl<T: Copy> Milestones<T> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn of(&self, lsn: Lsn) -> Option<T> {
         // Two cases need no binary search: a batch that is acknowledged at once, and the oldest pending batch.
         self.0.back().filter(|(end, _)| lsn < *end)?;

@@ -29,18 +29,23 @@ enum Route {
 
 impl Parts {
     /// Handles a request. Unless the result is `Flow::Wait`, the caller gets exactly one reply, now or later.
-    #[inline]
+    ///
+    /// This and its steps are inlined into the receive loop, since every batch passes them.
+    #[inline(always)]
     pub(super) fn dispatch(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Request) -> Flow {
         let within_limit = self.connections.begin_request(cx, caller);
-        let admitted = match request.validate() {
-            Ok(()) => self.admit(cx, caller, &request, within_limit),
+        let route = match request.validate() {
+            Ok(()) => match self.admit(cx, caller, &request, within_limit) {
+                Ok(()) => self.route(cx, caller, &request),
+                Err(refusal) => Err(refusal),
+            },
             Err(Invalid::Refused(refusal)) => Err(refusal),
             Err(Invalid::Malformed(reason)) => {
                 self.connections.refuse_malformed(cx, caller, reason);
                 return Flow::Done;
             }
         };
-        match admitted.and_then(|()| self.route(cx, caller, &request)) {
+        match route {
             Ok(Route::Here) => return self.execute(cx, caller, request),
             Ok(Route::Shard(shard)) => self.forward(cx, caller, shard, request),
             Ok(Route::Split) => self.fan_out(cx, caller, request),
@@ -50,7 +55,7 @@ impl Parts {
     }
 
     /// Checks whether this shard takes the request in its present state.
-    #[inline]
+    #[inline(always)]
     fn admit(
         &self,
         cx: &mut Cx<'_>,
@@ -88,20 +93,16 @@ impl Parts {
     }
 
     /// Finds the shards that own the subject of a request. A request is forwarded only once.
-    #[inline]
+    #[inline(always)]
     fn route(&self, cx: &Cx<'_>, caller: Caller, request: &Request) -> Result<Route, Refusal> {
         if !caller.is_client() {
             return Ok(Route::Here);
         }
         let is_here = |partition| self.partitions.get(partition).is_some();
-        let owner = |partition: PartitionId| match is_here(partition) {
-            true => Ok(Route::Here),
-            false => partition_owner(cx, partition).map(Route::Shard),
-        };
         let split_unless = |are_all_here| if are_all_here { Route::Here } else { Route::Split };
         match request {
-            Request::Produce(produce) => owner(produce.header.partition),
-            Request::DeleteRecords(deletion) => owner(deletion.partition),
+            Request::Produce(produce) => self.route_to_owner(cx, produce.header.partition),
+            Request::DeleteRecords(deletion) => self.route_to_owner(cx, deletion.partition),
             Request::Fetch(fetch) => {
                 Ok(split_unless(fetch.partitions.iter().all(|wanted| is_here(wanted.partition))))
             }
@@ -109,10 +110,12 @@ impl Parts {
                 Ok(split_unless(queries.iter().all(|query| is_here(query.partition))))
             }
             // Members and workers look up the metadata again after `NotLeader`, whatever the reason was.
-            Request::Group(request) => {
-                owner(self.groups.home_of(request).ok_or(NOT_LEADER)?).or(Err(NOT_LEADER))
+            Request::Group(request) => self
+                .route_to_owner(cx, self.groups.home_of(request).ok_or(NOT_LEADER)?)
+                .or(Err(NOT_LEADER)),
+            Request::Queue(request) => {
+                self.route_to_owner(cx, request.partition()).or(Err(NOT_LEADER))
             }
-            Request::Queue(request) => owner(request.partition()).or(Err(NOT_LEADER)),
             Request::Admin(request) => Ok(match **request {
                 AdminRequest::TopicList(_)
                 | AdminRequest::TopicDescribe(_)
@@ -134,8 +137,16 @@ impl Parts {
         }
     }
 
+    #[inline(always)]
+    fn route_to_owner(&self, cx: &Cx<'_>, partition: PartitionId) -> Result<Route, Refusal> {
+        match self.partitions.get(partition) {
+            Some(_) => Ok(Route::Here),
+            None => partition_owner(cx, partition).map(Route::Shard),
+        }
+    }
+
     /// Passes a request to its handler on this shard.
-    #[inline]
+    #[inline(always)]
     fn execute(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Request) -> Flow {
         match request {
             Request::Produce(produce) => {
@@ -155,6 +166,7 @@ impl Parts {
         Flow::Done
     }
 
+    #[inline(never)]
     fn execute_admin(&mut self, cx: &mut Cx<'_>, caller: Caller, request: AdminRequest) {
         let result = match request {
             AdminRequest::TopicList(list) => topics::list(cx, &list),
@@ -195,6 +207,7 @@ impl Parts {
         self.connections.reply(cx, caller, result);
     }
 
+    #[inline(never)]
     fn forward(&mut self, cx: &mut Cx<'_>, caller: Caller, shard: ShardId, request: Request) {
         let request = match request {
             Request::Produce(produce) => {
@@ -208,6 +221,7 @@ impl Parts {
         }
     }
 
+    #[inline(never)]
     fn fan_out(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Request) {
         let parts = match request {
             Request::Fetch(fetch) => Ok(self.fan_outs.split_fetch(cx, caller, fetch)),

@@ -43,7 +43,7 @@ pub(super) fn ticket_of(header: &FrameHeader) -> Ticket {
 /// Decoding.
 impl Connections {
     /// Decodes a complete frame whose control part matches its checksum.
-    #[inline]
+    #[inline(always)]
     pub fn decode(&mut self, cx: &mut Cx<'_>, conn: Conn, frame: &Frame) -> Input {
         let Some(session) = self.sessions.answerable(conn) else { return Input::Handled };
         let header = &frame.header;
@@ -72,6 +72,7 @@ impl Connections {
     }
 
     /// Decodes any frame but a client's batch.
+    #[inline(never)]
     fn decode_other(
         &mut self,
         cx: &mut Cx<'_>,
@@ -236,7 +237,7 @@ fn decode_request(kind: FrameKind, control: &[u8]) -> Result<Request, MalformedE
 /// Encoding.
 impl Connections {
     /// Encodes the result of a request into the send queue of its connection.
-    #[inline]
+    #[inline(always)]
     pub(super) fn send_result(
         &mut self,
         cx: &mut Cx<'_>,
@@ -262,6 +263,7 @@ impl Connections {
         }
     }
 
+    #[inline(never)]
     fn send_reply(&mut self, cx: &mut Cx<'_>, conn: Conn, correlation: u64, reply: Reply) {
         macro_rules! send {
             ($message:expr) => {

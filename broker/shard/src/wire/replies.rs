@@ -59,7 +59,7 @@ impl Connections {
 
     /// Sends the result of a request to its caller. Each request gets exactly one. If the caller is gone, the result is
     /// dropped.
-    #[inline]
+    #[inline(always)]
     pub fn reply(&mut self, cx: &mut Cx<'_>, caller: Caller, result: Result<Reply, Refusal>) {
         match caller {
             Caller::Client(client) => {
@@ -75,6 +75,7 @@ impl Connections {
     }
 
     /// Short for a [`reply`](Self::reply) with a refusal.
+    #[inline(never)]
     pub fn refuse(&mut self, cx: &mut Cx<'_>, caller: Caller, refusal: Refusal) {
         self.reply(cx, caller, Err(refusal));
     }
@@ -110,6 +111,7 @@ impl Connections {
     }
 }
 
+#[inline(never)]
 fn reply_to_shard(cx: &mut Cx<'_>, to: ShardId, token: Token, result: Result<Reply, Refusal>) {
     let result = match result {
         // Each shard has a pool of its own, so the entries must be copied.

@@ -53,9 +53,14 @@ impl StageHistograms {
 impl Histogram {
     #[inline]
     fn record(&mut self, ns: u64) {
-        let multiples = ns.saturating_sub(1) / (FIRST_BOUND_US * 1_000);
-        self.buckets[((u64::BITS - multiples.leading_zeros()) as usize).min(BOUNDS)] += 1;
         self.sum_ns += u128::from(ns);
+        // Most stages of a request take no time at all, and need no division.
+        if ns <= FIRST_BOUND_US * 1_000 {
+            self.buckets[0] += 1;
+            return;
+        }
+        let multiples = (ns - 1) / (FIRST_BOUND_US * 1_000);
+        self.buckets[((u64::BITS - multiples.leading_zeros()) as usize).min(BOUNDS)] += 1;
     }
 
     fn values(&self) -> impl Iterator<Item = u64> {
