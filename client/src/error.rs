@@ -47,7 +47,7 @@ pub enum Error {
     NotAssigned { topic: Arc<str>, partition: u32 },
     /// The answer to a job changed nothing: its lease had expired, was answered before, or ended with a change of leaders.
     #[error(
-        "the lease on offset {offset} in partition {partition} of topic {topic:?} has ended: the job is finished, or will be delivered again"
+        "the lease on offset {offset} in partition {partition} of topic {topic:?} has ended, or the receipt is wrong: the job is finished, or will be delivered again"
     )]
     LeaseEnded { topic: Arc<str>, partition: u32, offset: Offset },
     /// The topic was deleted and recreated while it was read, so the position belongs to the old topic. Seek to

@@ -20,7 +20,7 @@ use crate::report::{Table, thousands};
 
 #[derive(Args, Debug)]
 pub struct Arguments {
-    /// `own` (the broker linked into the bench), the path of a corelogd, a shipped scenario, or a file that ends in .toml
+    /// `own` (the broker linked into the bench), the path of a corelogd, a shipped scenario, or a scenario file that ends in .toml
     a: String,
     /// The same for the other side
     b: String,

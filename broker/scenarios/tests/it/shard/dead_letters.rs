@@ -138,8 +138,10 @@ fn topic_created_after_the_queue_is_not_grown_and_its_job_waits_through_a_restar
     scene.world.crash_and_restart(1);
     scene.client = scene.world.client(0);
     scene.alter_topic("users", |changes| changes.partitions = Some(2));
-    // A request loads the queues again. The first one may be refused meanwhile.
-    scene.configure("users", false);
+    // A request loads the queues of its partition again, and may be refused meanwhile.
+    for &partition in &scene.partitions {
+        scene.world.call(scene.client, 1, &QueueDescribe { partition, ..Default::default() });
+    }
     scene.assert_waiting("users", 0);
 }
 
