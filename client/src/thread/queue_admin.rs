@@ -131,6 +131,10 @@ impl AsyncAdmin {
     /// A queue `redrive-…` on the dead-letter topic remembers which letters were sent back. An interrupted call may send
     /// some twice. Truncated letters are skipped.
     ///
+    /// The letters are sent with this client's compression. If jobs fit the batch limit only when compressed, connect with
+    /// [`Compression::Zstd`](crate::Compression::Zstd). Otherwise the call ends with [`Error::RecordTooLarge`], and the
+    /// letter stays.
+    ///
     /// # Errors
     /// As for [`queue_settings`](Self::queue_settings), or the error of a record.
     pub async fn redrive(&self, topic: &str, queue: &str) -> Result<u64, Error> {

@@ -5,7 +5,7 @@ mod arguments;
 use std::time::Duration;
 
 use corelog::queue::{Ack, Due, Job, QueueConfig, QueueSettings, QueueStart};
-use corelog::{Error, ErrorCode, Position};
+use corelog::{Compression, Error, ErrorCode, Position};
 use serde_json::{Map, Value, json};
 
 use crate::consume::format::{insert, object};
@@ -73,8 +73,12 @@ pub fn run(context: &Context, output: &mut Output, command: QueueCommand) -> Res
         QueueCommand::Describe(name) => describe(context, output, &name),
         QueueCommand::Peek { name, count } => peek(context, output, &name, count),
         QueueCommand::Redrive(name) => {
-            let count =
-                admin()?.redrive(&name.topic, &name.queue).map_err(of_queue(context, &name))?;
+            // A job may fit the batch limit only when compressed, as its dead letter did.
+            let client = context.connect_with(|builder| builder.compression(Compression::Zstd))?;
+            let count = context
+                .admin(&client)
+                .redrive(&name.topic, &name.queue)
+                .map_err(of_queue(context, &name))?;
             report(
                 output,
                 &json!({ "redriven": count }),

@@ -567,3 +567,19 @@ fn queue_commands_lease_answer_peek_and_redrive() {
     ok("queue delete t --yes");
     assert_eq!(run("queue describe t").code, Some(4));
 }
+
+#[test]
+fn redrive_sends_back_a_job_that_fits_only_when_compressed() {
+    let Some(host) = Host::start() else { return };
+    let ok = |line: &str| host.ok(&line.split(' ').collect::<Vec<_>>(), "");
+    let job = format!("{}\n", "a".repeat(2_000_000));
+    ok("queue create t");
+    host.ok(&["queue", "send", "t", "--compression", "lz4"], &job);
+    let printed = ok("queue receive t --wait 1m");
+    ok(&format!("queue ack t {} --reject broken", printed.split_once('\t').unwrap().0));
+    let begin = Instant::now();
+    while ok("queue redrive t") != "dead letters sent back: 1\n" {
+        assert!(begin.elapsed() < PATIENCE, "no dead letter");
+    }
+    assert!(ok("queue receive t --accept --wait 1m") == job, "the job has changed");
+}
