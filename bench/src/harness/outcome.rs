@@ -415,7 +415,13 @@ fn ratios(scenario: &Scenario, figures: &Figures, floor: &Floor) -> Vec<Ratio> {
     let capacity = "the bare loop's capacity, one message to a batch";
     ratios.extend([
         rate("throughput", per_second, floor.capacity, "/s", capacity),
-        rate("disk bandwidth", megabytes, floor.sequential_write / 1e6, "MB/s", "sequential writes"),
+        rate(
+            "disk bandwidth",
+            megabytes,
+            floor.sequential_write / 1e6,
+            "MB/s",
+            "sequential writes",
+        ),
         rate("network bandwidth", megabytes, floor.stream / 1e6, "MB/s", "a loopback stream"),
     ]);
     ratios
