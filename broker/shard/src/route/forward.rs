@@ -24,6 +24,10 @@ use crate::wire::Connections;
 /// Estimate of a forwarded request without its lists, in bytes.
 const REQUEST_BYTES: usize = 512;
 
+const TOO_MANY_FORWARDS: Refusal = Refusal::retry_soon(
+    ErrorCode::Overloaded,
+    "too many requests wait for other shards: connect to the shard that has the partition",
+);
 const REPLY_DROPPED: Refusal = Refusal::retry_soon(
     ErrorCode::OutcomeUnknown,
     "the shard's memory budget has no room for the reply: the request may have taken effect",
@@ -66,10 +70,13 @@ impl Forwards {
         // These kinds may be large. The others are small, or had their room checked when they were admitted.
         let needs_room =
             matches!(request, Request::Produce(_) | Request::Group(_) | Request::Queue(_));
-        // Watches wait for seconds, and must leave room for the requests that end their wait.
-        let count_max =
-            if request.class() == RequestClass::Watch { FORWARDS_MAX / 2 } else { FORWARDS_MAX };
-        if self.jobs.len() >= count_max || needs_room && !cx.can_hold(held_bytes) {
+        // Fetches and watches wait for seconds, and must leave room for the requests that end their wait.
+        let may_wait_long =
+            matches!(request, Request::Fetch(_)) || request.class() == RequestClass::Watch;
+        if self.jobs.len() >= if may_wait_long { FORWARDS_MAX / 2 } else { FORWARDS_MAX } {
+            return connections.refuse(cx, caller, TOO_MANY_FORWARDS);
+        }
+        if needs_room && !cx.can_hold(held_bytes) {
             return connections.refuse(cx, caller, OVERLOADED);
         }
         cx.hold(held_bytes);
@@ -129,7 +136,7 @@ impl Forwards {
         if bytes > 0 {
             cx.send_to_shard(from, ShardMessage::ReplyTaken { bytes });
             // Many replies can arrive at once, for a client that reads none of them.
-            if !cx.can_hold(bytes) {
+            if !cx.can_hold(bytes) || connections.has_used_its_share(cx, token.conn) {
                 result = result.and_then(|reply| without_contents(reply, forward.is_read_only));
             }
         }

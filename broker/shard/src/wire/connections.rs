@@ -126,6 +126,12 @@ impl Connections {
         Some(&mut session.outgoing)
     }
 
+    /// Whether a connection's unsent replies take so much that more would crowd out other connections.
+    pub fn has_used_its_share(&self, cx: &Cx<'_>, conn: Conn) -> bool {
+        let share = SEND_BYTES_MAX.max(cx.config.memory_bytes / 16);
+        self.sessions.get(conn).is_some_and(|session| session.outgoing.pending_bytes() > share)
+    }
+
     /// Sends a complete frame.
     pub(super) fn send_bytes(&mut self, cx: &mut Cx<'_>, conn: Conn, frame: &[u8]) {
         if let Some(outgoing) = self.outgoing(cx, conn) {

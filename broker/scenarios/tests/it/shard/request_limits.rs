@@ -4,10 +4,11 @@ use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::{FORWARDS_MAX, small_requests_per_session_max};
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::PartitionId;
+use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
-    CommittedOffset, Encoder, GROUPS_TOPIC, GroupOffsets, GroupReset, QueueConfigure, QueueFetch,
-    QueueFetchReply, QueueSettings, QueueWatch, TopicDescribe, group_home,
+    CommittedOffset, Encoder, Fetch, FetchPartition, GROUPS_TOPIC, GroupOffsets, GroupReset,
+    QueueConfigure, QueueFetch, QueueFetchReply, QueueSettings, QueueWatch, TopicDescribe,
+    group_home,
 };
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_shard::event::Event;
@@ -42,6 +43,15 @@ fn watch(partition: PartitionId) -> QueueWatch {
 
 fn fetch(partition: PartitionId) -> QueueFetch {
     QueueFetch { partition, queue: "q".into(), records_max: 1, ..QueueFetch::default() }
+}
+
+/// The frames of 256 fetches that wait for the first record of a partition.
+fn long_polls(partition: PartitionId) -> Vec<u8> {
+    let bytes_max = 1 << 20;
+    let partitions = vec![FetchPartition { partition, offset: Offset(0), bytes_max }];
+    let fetch =
+        Fetch { wait_max_ms: 30_000, bytes_min: 1, bytes_max, any_replica: false, partitions };
+    (0..256).flat_map(|correlation| Encoder::new().encode(&fetch, correlation).to_vec()).collect()
 }
 
 /// Sends watches, and returns how many of them wait. All others must be refused.
@@ -132,6 +142,34 @@ fn forwarded_watches_leave_room_for_other_forwarded_requests() {
     let greedy = world.client(0);
     assert_eq!(park_watches(&mut world, greedy, partition, FORWARDS_MAX), FORWARDS_MAX / 2);
     assert_eq!(world.call(greedy, u64::MAX, &fetch(partition)).kind, FrameKind::QueueFetchReply);
+}
+
+#[test]
+fn forwarded_fetches_leave_room_for_the_record_that_ends_their_wait() {
+    let mut world = World::with(2, |config| config.memory_bytes = 256 << 20);
+    let (producer, partitions) = world.orders(2);
+    for _ in 0..FORWARDS_MAX.div_ceil(256) {
+        let greedy = world.client(0);
+        world.send(greedy, &long_polls(partitions[1]));
+    }
+    world.send(producer, &produce(partitions[1], Durability::QuorumDurable, 2, &batch("x", 1)));
+    assert!(world.counter(0, "requests_forwarded") > FORWARDS_MAX as u64 / 2);
+    assert_eq!(world.take_one(producer).kind, FrameKind::ProduceAck);
+}
+
+#[test]
+fn client_that_does_not_read_its_forwarded_fetches_leaves_room_for_producers() {
+    let (mut world, client, partition) = world_with_queue(2);
+    world.commit(client, partition, &batch(&"x".repeat(1_000_000), 1));
+    let places = world.describe(client, "jobs").places;
+    let local = places.iter().find(|place| place.shard.0 == 0).unwrap().partition;
+    let (stalled, producer) = (world.client(0), world.client(0));
+    world.link(stalled).is_stalled = true;
+    world.send(stalled, &long_polls(partition));
+    world.pass(Nanos::from_secs(1));
+    world.send(producer, &produce(local, Durability::QuorumDurable, 2, &batch("y", 1)));
+    assert_eq!(world.take_one(producer).kind, FrameKind::ProduceAck);
+    assert!(world.nodes[0].shard.held_bytes() < MEMORY_BYTES / 4);
 }
 
 #[test]
