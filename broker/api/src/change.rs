@@ -35,6 +35,7 @@ impl Request {
             Self::Produce(_) | Self::Fetch(_) | Self::Offsets(_) => None,
             Self::DeleteRecords(deletion) => Some(describe_trim(view, deletion)),
             Self::Group(request) => describe_group_change(view, request),
+            Self::KafkaGroup(_) => None,
             Self::Queue(request) => describe_queue_change(view, request),
             Self::Admin(request) => describe_admin_change(request),
         }

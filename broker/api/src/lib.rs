@@ -14,6 +14,7 @@
 
 mod caller;
 mod change;
+pub mod kafka_group;
 pub mod refusal;
 mod reply;
 mod reply_bytes;

@@ -9,6 +9,8 @@ use corelog_protocol::message::{
 };
 use corelog_protocol::produce::ProduceAck;
 
+use crate::kafka_group::KafkaGroupReply;
+
 /// The result of a request that was not refused. Large and rare kinds are boxed.
 #[derive(Debug)]
 pub enum Reply {
@@ -25,6 +27,7 @@ pub enum Reply {
     /// The committed log start.
     RecordsDeleted(Offset),
     Group(Box<GroupReply>),
+    KafkaGroup(Box<KafkaGroupReply>),
     Queue(Box<QueueReply>),
     TopicList(TopicListReply),
     TopicDescribed(Box<TopicInfo>),

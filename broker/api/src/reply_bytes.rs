@@ -13,6 +13,7 @@ impl Reply {
         match self {
             Self::Fetched { payload: Payload::Copied(bytes), .. } => bytes.len(),
             Self::Group(reply) => group_reply_bytes(reply),
+            Self::KafkaGroup(reply) => reply.heap_bytes(),
             Self::Queue(reply) => queue_reply_bytes(reply),
             _ => 0,
         }

@@ -11,6 +11,8 @@ use corelog_protocol::message::{
 };
 use corelog_protocol::produce::Produce;
 
+use crate::kafka_group::KafkaGroupRequest;
+
 /// A request to a broker. Large and rare kinds are boxed, so that a produce request moves few bytes.
 #[derive(Debug)]
 pub enum Request {
@@ -19,6 +21,7 @@ pub enum Request {
     Offsets(Vec<OffsetsQuery>),
     DeleteRecords(DeleteRecords),
     Group(Box<GroupRequest>),
+    KafkaGroup(Box<KafkaGroupRequest>),
     Queue(Box<QueueRequest>),
     Admin(Box<AdminRequest>),
 }
@@ -94,7 +97,7 @@ impl Request {
             Self::Queue(request) if matches!(**request, QueueRequest::Watch(_)) => {
                 RequestClass::Watch
             }
-            Self::Group(_) | Self::Queue(_) => RequestClass::Coordination,
+            Self::Group(_) | Self::KafkaGroup(_) | Self::Queue(_) => RequestClass::Coordination,
             Self::Fetch(_) | Self::Offsets(_) | Self::DeleteRecords(_) | Self::Admin(_) => {
                 RequestClass::General
             }

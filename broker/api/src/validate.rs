@@ -39,6 +39,7 @@ impl Request {
             Self::Fetch(fetch) => validate_fetch(fetch),
             Self::Offsets(queries) => validate_partition_count(queries.len()),
             Self::Group(request) => Ok(validate_group(request)?),
+            Self::KafkaGroup(request) => request.check().map_err(Invalid::Malformed),
             Self::Queue(request) => Ok(validate_queue(request)?),
             Self::Admin(request) => validate_admin(request),
         }

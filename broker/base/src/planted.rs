@@ -100,6 +100,8 @@ pub enum Bug {
     CommitOneTooHigh,
     /// A coordinator answers before the group's records are committed.
     GroupAnswerBeforeCommit,
+    /// A member of a classic group gets its assignment before the generation is committed.
+    SyncAnsweredBeforeCommit,
     /// A new coordinator forgets the owners of partitions.
     OwnersNotReplayed,
     /// A new coordinator forgets committed offsets.

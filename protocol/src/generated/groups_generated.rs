@@ -1872,6 +1872,8 @@ impl<'a> GroupMember<'a> {
   pub const VT_TARGET: ::flatbuffers::VOffsetT = 18;
   pub const VT_SESSION_TIMEOUT_MS: ::flatbuffers::VOffsetT = 20;
   pub const VT_IS_DISCONNECTED: ::flatbuffers::VOffsetT = 22;
+  pub const VT_CLIENT_ID: ::flatbuffers::VOffsetT = 24;
+  pub const VT_CLIENT_HOST: ::flatbuffers::VOffsetT = 26;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -1883,6 +1885,8 @@ impl<'a> GroupMember<'a> {
     args: &'args GroupMemberArgs<'args>
   ) -> ::flatbuffers::WIPOffset<GroupMember<'bldr>> {
     let mut builder = GroupMemberBuilder::new(_fbb);
+    if let Some(x) = args.client_host { builder.add_client_host(x); }
+    if let Some(x) = args.client_id { builder.add_client_id(x); }
     builder.add_session_timeout_ms(args.session_timeout_ms);
     builder.add_target(args.target);
     builder.add_revoking(args.revoking);
@@ -1967,6 +1971,20 @@ impl<'a> GroupMember<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(GroupMember::VT_IS_DISCONNECTED, Some(false)).unwrap()}
   }
+  #[inline]
+  pub fn client_id(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupMember::VT_CLIENT_ID, None)}
+  }
+  #[inline]
+  pub fn client_host(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupMember::VT_CLIENT_HOST, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for GroupMember<'_> {
@@ -1985,6 +2003,8 @@ impl ::flatbuffers::Verifiable for GroupMember<'_> {
      .visit_field::<u32>("target", Self::VT_TARGET, false)?
      .visit_field::<u32>("session_timeout_ms", Self::VT_SESSION_TIMEOUT_MS, false)?
      .visit_field::<bool>("is_disconnected", Self::VT_IS_DISCONNECTED, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("client_id", Self::VT_CLIENT_ID, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("client_host", Self::VT_CLIENT_HOST, false)?
      .finish();
     Ok(())
   }
@@ -2000,6 +2020,8 @@ pub struct GroupMemberArgs<'a> {
     pub target: u32,
     pub session_timeout_ms: u32,
     pub is_disconnected: bool,
+    pub client_id: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub client_host: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
 impl<'a> Default for GroupMemberArgs<'a> {
   #[inline]
@@ -2015,6 +2037,8 @@ impl<'a> Default for GroupMemberArgs<'a> {
       target: 0,
       session_timeout_ms: 0,
       is_disconnected: false,
+      client_id: None,
+      client_host: None,
     }
   }
 }
@@ -2065,6 +2089,14 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupMemberBuilder<'a, 'b, A>
     self.fbb_.push_slot::<bool>(GroupMember::VT_IS_DISCONNECTED, is_disconnected, false);
   }
   #[inline]
+  pub fn add_client_id(&mut self, client_id: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupMember::VT_CLIENT_ID, client_id);
+  }
+  #[inline]
+  pub fn add_client_host(&mut self, client_host: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupMember::VT_CLIENT_HOST, client_host);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupMemberBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     GroupMemberBuilder {
@@ -2092,6 +2124,8 @@ impl ::core::fmt::Debug for GroupMember<'_> {
       ds.field("target", &self.target());
       ds.field("session_timeout_ms", &self.session_timeout_ms());
       ds.field("is_disconnected", &self.is_disconnected());
+      ds.field("client_id", &self.client_id());
+      ds.field("client_host", &self.client_host());
       ds.finish()
   }
 }
@@ -2411,6 +2445,8 @@ impl<'a> GroupDescribeReply<'a> {
   pub const VT_MISSING_TOPICS: ::flatbuffers::VOffsetT = 10;
   pub const VT_STANDSTILL: ::flatbuffers::VOffsetT = 12;
   pub const VT_LOSS: ::flatbuffers::VOffsetT = 14;
+  pub const VT_PROTOCOL_TYPE: ::flatbuffers::VOffsetT = 16;
+  pub const VT_PROTOCOL: ::flatbuffers::VOffsetT = 18;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -2422,6 +2458,8 @@ impl<'a> GroupDescribeReply<'a> {
     args: &'args GroupDescribeReplyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<GroupDescribeReply<'bldr>> {
     let mut builder = GroupDescribeReplyBuilder::new(_fbb);
+    if let Some(x) = args.protocol { builder.add_protocol(x); }
+    if let Some(x) = args.protocol_type { builder.add_protocol_type(x); }
     if let Some(x) = args.loss { builder.add_loss(x); }
     if let Some(x) = args.standstill { builder.add_standstill(x); }
     if let Some(x) = args.missing_topics { builder.add_missing_topics(x); }
@@ -2474,6 +2512,20 @@ impl<'a> GroupDescribeReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<GroupLoss>>(GroupDescribeReply::VT_LOSS, None)}
   }
+  #[inline]
+  pub fn protocol_type(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupDescribeReply::VT_PROTOCOL_TYPE, None)}
+  }
+  #[inline]
+  pub fn protocol(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupDescribeReply::VT_PROTOCOL, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for GroupDescribeReply<'_> {
@@ -2488,6 +2540,8 @@ impl ::flatbuffers::Verifiable for GroupDescribeReply<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("missing_topics", Self::VT_MISSING_TOPICS, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<GroupStandstill>>("standstill", Self::VT_STANDSTILL, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<GroupLoss>>("loss", Self::VT_LOSS, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("protocol_type", Self::VT_PROTOCOL_TYPE, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("protocol", Self::VT_PROTOCOL, false)?
      .finish();
     Ok(())
   }
@@ -2499,6 +2553,8 @@ pub struct GroupDescribeReplyArgs<'a> {
     pub missing_topics: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>,
     pub standstill: Option<::flatbuffers::WIPOffset<GroupStandstill<'a>>>,
     pub loss: Option<::flatbuffers::WIPOffset<GroupLoss<'a>>>,
+    pub protocol_type: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub protocol: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
 impl<'a> Default for GroupDescribeReplyArgs<'a> {
   #[inline]
@@ -2510,6 +2566,8 @@ impl<'a> Default for GroupDescribeReplyArgs<'a> {
       missing_topics: None,
       standstill: None,
       loss: None,
+      protocol_type: None,
+      protocol: None,
     }
   }
 }
@@ -2544,6 +2602,14 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupDescribeReplyBuilder<'a,
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<GroupLoss>>(GroupDescribeReply::VT_LOSS, loss);
   }
   #[inline]
+  pub fn add_protocol_type(&mut self, protocol_type: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupDescribeReply::VT_PROTOCOL_TYPE, protocol_type);
+  }
+  #[inline]
+  pub fn add_protocol(&mut self, protocol: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupDescribeReply::VT_PROTOCOL, protocol);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupDescribeReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     GroupDescribeReplyBuilder {
@@ -2567,6 +2633,8 @@ impl ::core::fmt::Debug for GroupDescribeReply<'_> {
       ds.field("missing_topics", &self.missing_topics());
       ds.field("standstill", &self.standstill());
       ds.field("loss", &self.loss());
+      ds.field("protocol_type", &self.protocol_type());
+      ds.field("protocol", &self.protocol());
       ds.finish()
   }
 }
@@ -2702,6 +2770,7 @@ impl<'a> GroupSummary<'a> {
   pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
   pub const VT_STATE: ::flatbuffers::VOffsetT = 6;
   pub const VT_MEMBERS: ::flatbuffers::VOffsetT = 8;
+  pub const VT_PROTOCOL_TYPE: ::flatbuffers::VOffsetT = 10;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -2713,6 +2782,7 @@ impl<'a> GroupSummary<'a> {
     args: &'args GroupSummaryArgs<'args>
   ) -> ::flatbuffers::WIPOffset<GroupSummary<'bldr>> {
     let mut builder = GroupSummaryBuilder::new(_fbb);
+    if let Some(x) = args.protocol_type { builder.add_protocol_type(x); }
     builder.add_members(args.members);
     if let Some(x) = args.name { builder.add_name(x); }
     builder.add_state(args.state);
@@ -2741,6 +2811,13 @@ impl<'a> GroupSummary<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(GroupSummary::VT_MEMBERS, Some(0)).unwrap()}
   }
+  #[inline]
+  pub fn protocol_type(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupSummary::VT_PROTOCOL_TYPE, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for GroupSummary<'_> {
@@ -2752,6 +2829,7 @@ impl ::flatbuffers::Verifiable for GroupSummary<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
      .visit_field::<u8>("state", Self::VT_STATE, false)?
      .visit_field::<u32>("members", Self::VT_MEMBERS, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("protocol_type", Self::VT_PROTOCOL_TYPE, false)?
      .finish();
     Ok(())
   }
@@ -2760,6 +2838,7 @@ pub struct GroupSummaryArgs<'a> {
     pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub state: u8,
     pub members: u32,
+    pub protocol_type: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
 impl<'a> Default for GroupSummaryArgs<'a> {
   #[inline]
@@ -2768,6 +2847,7 @@ impl<'a> Default for GroupSummaryArgs<'a> {
       name: None,
       state: 0,
       members: 0,
+      protocol_type: None,
     }
   }
 }
@@ -2790,6 +2870,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupSummaryBuilder<'a, 'b, A
     self.fbb_.push_slot::<u32>(GroupSummary::VT_MEMBERS, members, 0);
   }
   #[inline]
+  pub fn add_protocol_type(&mut self, protocol_type: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupSummary::VT_PROTOCOL_TYPE, protocol_type);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupSummaryBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     GroupSummaryBuilder {
@@ -2810,6 +2894,7 @@ impl ::core::fmt::Debug for GroupSummary<'_> {
       ds.field("name", &self.name());
       ds.field("state", &self.state());
       ds.field("members", &self.members());
+      ds.field("protocol_type", &self.protocol_type());
       ds.finish()
   }
 }

@@ -291,6 +291,10 @@ tables! {
         session_timeout_ms: u32,
         /// The connection of the member's last heartbeat has closed.
         is_disconnected: bool,
+        /// The name that a Kafka client gives itself. Empty for a native member.
+        client_id: String,
+        /// Address from which a Kafka client has joined. Empty for a native member.
+        client_host: String,
     };
 
     /// An offset that a group does not get past, because the owners of its partition keep getting removed.
@@ -331,6 +335,10 @@ tables! {
         standstill: Option<GroupStandstill>,
         /// The losses that members have reported, until there has been none for 10 minutes.
         loss: Option<GroupLoss>,
+        /// As in [`GroupSummary::protocol_type`].
+        protocol_type: String,
+        /// The protocol that the members of a classic group have chosen, such as `range`. Empty: none.
+        protocol: String,
     };
 
     /// Request for the groups of one home.
@@ -351,6 +359,8 @@ tables! {
         state: GroupState,
         /// Number of members.
         members: u32,
+        /// Set for a group with Kafka's classic protocol, such as `consumer` or `connect`. Empty: the coordinator assigns.
+        protocol_type: String,
     };
 
     /// One page of a home's groups.

@@ -104,6 +104,7 @@ pub fn group_describe_reply() -> GroupDescribeReply {
         target: 3,
         session_timeout_ms: 45_000,
         is_disconnected: true,
+        ..GroupMember::default()
     };
     let standstill = GroupStandstill {
         topic: "orders".into(),
@@ -119,6 +120,22 @@ pub fn group_describe_reply() -> GroupDescribeReply {
         missing_topics: vec!["ordres".into()],
         standstill: Some(standstill),
         loss: Some(GroupLoss { topic: "orders".into(), index: 2, records: 9 }),
+        ..GroupDescribeReply::default()
+    }
+}
+
+pub fn group_describe_reply_classic() -> GroupDescribeReply {
+    let member = GroupMember {
+        id: "m".into(),
+        client_id: "worker".into(),
+        client_host: "/10.0.0.7".into(),
+        ..GroupMember::default()
+    };
+    GroupDescribeReply {
+        members: vec![member],
+        protocol_type: "connect".into(),
+        protocol: "sessioned".into(),
+        ..GroupDescribeReply::default()
     }
 }
 
@@ -127,8 +144,22 @@ pub fn group_list() -> GroupList {
 }
 
 pub fn group_list_reply() -> GroupListReply {
-    let group = GroupSummary { name: "billing".into(), state: GroupState::Stuck, members: 2 };
+    let group = GroupSummary {
+        name: "billing".into(),
+        state: GroupState::Stuck,
+        members: 2,
+        ..GroupSummary::default()
+    };
     GroupListReply { groups: vec![group], more: true }
+}
+
+pub fn group_list_reply_classic() -> GroupListReply {
+    let group = GroupSummary {
+        name: "workers".into(),
+        protocol_type: "connect".into(),
+        ..GroupSummary::default()
+    };
+    GroupListReply { groups: vec![group], more: false }
 }
 
 pub fn group_page_with_shortest_names() -> GroupOffsetsReply {

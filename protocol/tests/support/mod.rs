@@ -615,9 +615,9 @@ macro_rules! for_each_message {
         $call!(GroupOffsets: group_offsets);
         $call!(GroupOffsetsReply: group_offsets_reply);
         $call!(GroupDescribe: group_describe);
-        $call!(GroupDescribeReply: group_describe_reply);
+        $call!(GroupDescribeReply: group_describe_reply, group_describe_reply_classic);
         $call!(GroupList: group_list);
-        $call!(GroupListReply: group_list_reply);
+        $call!(GroupListReply: group_list_reply, group_list_reply_classic);
         $call!(QueueFetch: queue_fetch, queue_fetch_pipelined);
         $call!(QueueFetchReply: queue_fetch_reply, queue_fetch_reply_pipelined);
         $call!(QueueWatch: queue_watch);

@@ -33,7 +33,7 @@ impl Group {
 
     pub fn summary(&self, cx: &Context<'_>) -> GroupSummary {
         let (name, members) = (self.name.to_string(), self.members.len() as u32);
-        GroupSummary { name, state: self.state(cx), members }
+        GroupSummary { name, state: self.state(cx), members, protocol_type: String::new() }
     }
 
     pub fn describe(&self, cx: &Context<'_>) -> GroupDescribeReply {
@@ -48,6 +48,8 @@ impl Group {
             target: member.target.len() as u32,
             session_timeout_ms: Timing::of(&member.registration, cx).session.as_millis() as u32,
             is_disconnected: member.contact == Contact::Closed || member.registration.is_away,
+            client_id: String::new(),
+            client_host: String::new(),
         });
         let lacking = self.members.values().filter(|member| member.lacks_topics);
         let missing: BTreeSet<_> = lacking
@@ -63,6 +65,8 @@ impl Group {
             missing_topics: missing.into_iter().take(MISSING_TOPICS_MAX).cloned().collect(),
             standstill: self.setbacks.standstill(cx.metadata),
             loss: self.setbacks.loss(cx.metadata),
+            protocol_type: String::new(),
+            protocol: String::new(),
         }
     }
 

@@ -27,6 +27,7 @@ mod assign;
 mod describe;
 mod handler;
 mod heartbeat;
+mod kafka;
 mod record;
 mod setbacks;
 mod settings;

@@ -161,14 +161,19 @@ impl Parts {
             }
             Request::DeleteRecords(deletion) => led(deletion.partition).into_iter().collect(),
             Request::Group(request) if !is_of_member(request) => {
-                self.groups.home_of(request).and_then(led).into_iter().collect()
+                self.groups.home(request.home()).and_then(led).into_iter().collect()
+            }
+            Request::KafkaGroup(request) if !request.is_of_member() => {
+                self.groups.home(request.home()).and_then(led).into_iter().collect()
             }
             Request::Queue(request) if !is_of_worker(request) => {
                 led(request.partition()).into_iter().collect()
             }
-            Request::Produce(_) | Request::Group(_) | Request::Queue(_) | Request::Admin(_) => {
-                Vec::new()
-            }
+            Request::Produce(_)
+            | Request::Group(_)
+            | Request::KafkaGroup(_)
+            | Request::Queue(_)
+            | Request::Admin(_) => Vec::new(),
         };
         lanes.sort_unstable();
         lanes.dedup();

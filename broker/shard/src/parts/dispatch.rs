@@ -121,7 +121,10 @@ impl Parts {
             }
             // Members and workers look up the metadata again after `NotLeader`, whatever the reason was.
             Request::Group(request) => self
-                .route_to_owner(cx, self.groups.home_of(request).ok_or(NOT_LEADER)?)
+                .route_to_owner(cx, self.groups.home(request.home()).ok_or(NOT_LEADER)?)
+                .or(Err(NOT_LEADER)),
+            Request::KafkaGroup(request) => self
+                .route_to_owner(cx, self.groups.home(request.home()).ok_or(NOT_LEADER)?)
                 .or(Err(NOT_LEADER)),
             Request::Queue(request) => {
                 self.route_to_owner(cx, request.partition()).or(Err(NOT_LEADER))
@@ -182,6 +185,7 @@ impl Parts {
             Request::Offsets(queries) => self.offsets().start(cx, caller, queries),
             Request::DeleteRecords(deletion) => self.deletions().start(cx, caller, deletion),
             Request::Group(request) => self.groups().on_request(cx, caller, *request),
+            Request::KafkaGroup(request) => self.groups().on_kafka_request(cx, caller, *request),
             Request::Queue(request) => self.queues().on_request(cx, caller, *request),
             Request::Admin(request) => self.execute_admin(cx, caller, *request),
         }

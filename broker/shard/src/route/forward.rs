@@ -71,8 +71,10 @@ impl Forwards {
         assert!(shard != cx.config.shard, "a shard asks itself nothing");
         let held_bytes = held_bytes(&request);
         // These kinds may be large. The other kinds are small, or had their room checked when they were admitted.
-        let needs_room =
-            matches!(request, Request::Produce(_) | Request::Group(_) | Request::Queue(_));
+        let needs_room = matches!(
+            request,
+            Request::Produce(_) | Request::Group(_) | Request::KafkaGroup(_) | Request::Queue(_)
+        );
         // Fetches and watches wait for seconds, and must leave room for the requests that end their wait.
         let may_wait_long =
             matches!(request, Request::Fetch(_)) || request.class() == RequestClass::Watch;
@@ -86,6 +88,7 @@ impl Forwards {
         cx.counters.requests_forwarded += u64::from(!matches!(request, Request::Admin(_)));
         let is_read_only = match &request {
             Request::Group(request) => request.is_read_only(),
+            Request::KafkaGroup(request) => request.is_read_only(),
             Request::Queue(request) => request.is_read_only(),
             Request::Admin(request) => {
                 matches!(**request, AdminRequest::TopicList(_) | AdminRequest::TopicDescribe(_))
@@ -93,7 +96,10 @@ impl Forwards {
             _ => false,
         };
         let id = self.jobs.insert(Forward { caller, shard, held_bytes, is_read_only });
-        if matches!(request, Request::Fetch(_) | Request::Group(_) | Request::Queue(_)) {
+        if matches!(
+            request,
+            Request::Fetch(_) | Request::Group(_) | Request::KafkaGroup(_) | Request::Queue(_)
+        ) {
             self.waiting.insert(caller, id);
         }
         let token = token_of(caller, id);
@@ -183,6 +189,7 @@ pub(crate) fn held_bytes(request: &Request) -> usize {
         Request::Fetch(fetch) => REQUEST_BYTES + fetch.partitions.len() * 96,
         Request::Offsets(queries) => REQUEST_BYTES + queries.len() * 64,
         Request::Group(request) => REQUEST_BYTES + group_list_bytes(request),
+        Request::KafkaGroup(request) => REQUEST_BYTES + request.heap_bytes(),
         Request::Queue(request) => match &**request {
             QueueRequest::Fetch(fetch) => {
                 REQUEST_BYTES

@@ -287,6 +287,7 @@ impl Connections {
                 GroupReply::Describe(reply) => send!(reply),
                 GroupReply::List(reply) => send!(reply),
             },
+            Reply::KafkaGroup(_) => unreachable!("no native frame makes such a request"),
             Reply::Queue(reply) => match *reply {
                 QueueReply::Fetch(reply) => send!(reply),
                 QueueReply::Describe(reply) => send!(reply),

@@ -1,17 +1,18 @@
 //! The group coordinator of one home as a hosted state machine, and the rules by which it admits requests.
 
+use corelog_api::kafka_group::KafkaGroupRequest;
 use corelog_api::refusal::{OVERLOADED, RECOVERING};
-use corelog_api::{Caller, Refusal, Reply, group_reply_bytes};
+use corelog_api::{Caller, Refusal, Reply};
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::QUORUM_LOST_AFTER_NS;
 use corelog_base::planted::Bug;
-use corelog_coordinator::group::{Context, Coordinator, Journal, Record, Room};
+use corelog_coordinator::group::{Context, Coordinator, GroupError, Journal, Record, Room};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{GroupHeartbeat, GroupReply, GroupRequest};
 
 use crate::Cx;
-use crate::hosted::held_replies::Recipient;
+use crate::hosted::held_replies::{HeldReplies, Recipient};
 use crate::hosted::host::{Host, Serving, StateMachine};
 use crate::lanes::lane::Lane;
 use crate::step::counters::ShardCounters;
@@ -26,7 +27,7 @@ pub type Home = Host<Coordinator>;
 
 impl StateMachine for Coordinator {
     type Record = Record;
-    type Reply = GroupReply;
+    type Reply = Reply;
 
     const NAME: &'static str = "consumer groups";
     const REPLY_BEFORE_COMMIT: Bug = Bug::GroupAnswerBeforeCommit;
@@ -47,8 +48,8 @@ impl StateMachine for Coordinator {
         &mut counters.group_snapshots
     }
 
-    fn on_reply_sent(&mut self, _: &mut Cx<'_>, reply: GroupReply, _: Offset) -> Reply {
-        reply.into()
+    fn on_reply_sent(&mut self, _: &mut Cx<'_>, reply: Reply, _: Offset) -> Reply {
+        reply
     }
 }
 
@@ -98,14 +99,42 @@ pub fn execute(
     {
         return Ok(result.ok());
     }
-    let bytes = result.as_ref().map_or(0, group_reply_bytes);
+    hold(cx, replies, journal, caller, result.map(Reply::from)).map(|()| None)
+}
+
+/// Executes a request of Kafka's protocol. Returns its reply if that needs no commit, and `None` if the home holds it.
+pub fn execute_kafka(
+    home: &mut Home,
+    cx: &mut Cx<'_>,
+    context: &Context<'_>,
+    caller: Caller,
+    request: KafkaGroupRequest,
+) -> Result<Option<Reply>, Refusal> {
+    let Serving { machine: coordinator, journal, appender, replies } =
+        home.serving().ok_or(LOADING)?;
+    if let Some(refusal) = appender.refusal(journal).or((!cx.can_hold(0)).then_some(OVERLOADED)) {
+        return Err(refusal);
+    }
+    let result = coordinator.handle_kafka(context, journal, request);
+    hold(cx, replies, journal, caller, result.map(Reply::from)).map(|()| None)
+}
+
+/// Holds a result until the journal is committed up to its present end.
+fn hold(
+    cx: &mut Cx<'_>,
+    replies: &mut HeldReplies<Reply>,
+    journal: &Journal,
+    caller: Caller,
+    result: Result<Reply, GroupError>,
+) -> Result<(), Refusal> {
+    let bytes = result.as_ref().map_or(0, Reply::transit_bytes);
     if !cx.can_hold(bytes) {
         return Err(NOT_COMMITTED);
     }
     let result = result.map_err(|error| Refusal::new(error.code, error.message));
     let recipient = Recipient { caller, if_uncommitted: &NOT_COMMITTED };
     replies.hold(cx, journal.end(), recipient, result, bytes);
-    Ok(None)
+    Ok(())
 }
 
 /// Returns the member's epoch if the request is a heartbeat that neither joins nor changes the subscription.

@@ -9,6 +9,7 @@ mod home;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use corelog_api::kafka_group::KafkaGroupRequest;
 use corelog_api::refusal::NOT_LEADER;
 use corelog_api::{Caller, Callers, Refusal, Reply};
 use corelog_base::io::memory::Piece;
@@ -68,9 +69,9 @@ impl Groups {
         }
     }
 
-    /// The partition that stores the group of a request. `None` until the internal topic exists.
-    pub fn home_of(&self, request: &GroupRequest) -> Option<PartitionId> {
-        self.partitions.get(request.home() as usize).copied()
+    /// The partition of the home with this number. `None` until the internal topic exists.
+    pub fn home(&self, number: u32) -> Option<PartitionId> {
+        self.partitions.get(number as usize).copied()
     }
 
     /// Whether a partition belongs to the internal topic, whose ids are consecutive.
@@ -227,7 +228,7 @@ impl GroupsHandler<'_> {
         caller: Caller,
         request: GroupRequest,
     ) -> Result<Option<GroupReply>, Refusal> {
-        let partition = self.groups.home_of(&request).ok_or(NOT_LEADER)?;
+        let partition = self.groups.home(request.home()).ok_or(NOT_LEADER)?;
         self.follow_leadership(cx, partition);
         let view = Arc::clone(cx.view);
         let context =
@@ -237,6 +238,35 @@ impl GroupsHandler<'_> {
             self.groups.member_connections.extend(context.connection);
         }
         let result = home::execute(home, cx, &context, caller, request);
+        self.groups.is_busy |= home.is_busy();
+        result
+    }
+
+    /// A closed connection says nothing about a Kafka member, so the context of these requests has none.
+    pub fn on_kafka_request(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        request: KafkaGroupRequest,
+    ) {
+        if let Some(result) = self.execute_kafka(cx, caller, request).transpose() {
+            self.connections.reply(cx, caller, result);
+        }
+    }
+
+    /// Returns the reply if it needs no commit, and `None` if the home holds it.
+    fn execute_kafka(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        request: KafkaGroupRequest,
+    ) -> Result<Option<Reply>, Refusal> {
+        let partition = self.groups.home(request.home()).ok_or(NOT_LEADER)?;
+        self.follow_leadership(cx, partition);
+        let view = Arc::clone(cx.view);
+        let context = self.groups.context(cx, &view);
+        let home = self.groups.homes.get_mut(&partition).ok_or(NOT_LEADER)?;
+        let result = home::execute_kafka(home, cx, &context, caller, request);
         self.groups.is_busy |= home.is_busy();
         result
     }

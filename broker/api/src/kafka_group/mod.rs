@@ -1,0 +1,106 @@
+//! Requests to a group's coordinator that only Kafka's protocol can make. They have no native frame.
+//!
+//! A verdict of the group's own rules travels inside the reply. A [`Refusal`](crate::Refusal) means that the coordinator
+//! could not decide: it has moved, is loading, or has no memory.
+
+use corelog_protocol::message::{GROUP_HOMES, GROUP_NAME_BYTES_MAX};
+
+use crate::{Reply, Request};
+
+#[derive(Clone, Debug)]
+pub enum KafkaGroupRequest {
+    /// One page of the groups of a home, of all kinds, with names after `after`.
+    List { home: u32, after: String },
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum KafkaGroupReply {
+    /// Ordered by name. `more`: further groups follow the last one.
+    Listed { groups: Vec<ListedGroup>, more: bool },
+}
+
+/// A group in a list.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ListedGroup {
+    pub name: String,
+    /// Such as `consumer` or `connect`. Empty for a group that has only ever had offsets.
+    pub protocol_type: String,
+    pub is_classic: bool,
+    /// Kafka's name of the state, such as `PreparingRebalance`.
+    pub state: &'static str,
+}
+
+impl KafkaGroupRequest {
+    /// Name of the group. Empty for a list.
+    pub fn group(&self) -> &str {
+        match self {
+            Self::List { .. } => "",
+        }
+    }
+
+    /// The partition of the internal topic whose leader answers the request.
+    pub fn home(&self) -> u32 {
+        match self {
+            Self::List { home, .. } => *home,
+        }
+    }
+
+    pub fn is_read_only(&self) -> bool {
+        match self {
+            Self::List { .. } => true,
+        }
+    }
+
+    /// Whether a member sends this request while it works. Other requests wait until a quorum has confirmed the coordinator.
+    pub fn is_of_member(&self) -> bool {
+        match self {
+            Self::List { .. } => false,
+        }
+    }
+
+    /// Estimate of the heap bytes of the request's lists and opaque data.
+    pub fn heap_bytes(&self) -> usize {
+        match self {
+            Self::List { .. } => 0,
+        }
+    }
+
+    /// # Errors
+    /// The first rule that the request violates. A translation checks these rules first, to answer with Kafka's own error.
+    pub fn check(&self) -> Result<(), &'static str> {
+        match self {
+            Self::List { home, after } => {
+                require(*home < GROUP_HOMES, "group list: no such home")?;
+                require(after.len() <= GROUP_NAME_BYTES_MAX, "a group name has at most 249 bytes")
+            }
+        }
+    }
+}
+
+impl KafkaGroupReply {
+    /// Estimate of the reply's heap bytes.
+    pub fn heap_bytes(&self) -> usize {
+        match self {
+            Self::Listed { groups, .. } => {
+                let texts = groups.iter().map(|group| group.name.len() + group.protocol_type.len());
+                size_of_val(&groups[..]) + texts.sum::<usize>()
+            }
+        }
+    }
+}
+
+fn require(is_obeyed: bool, rule: &'static str) -> Result<(), &'static str> {
+    if is_obeyed { Ok(()) } else { Err(rule) }
+}
+
+impl From<KafkaGroupRequest> for Request {
+    fn from(request: KafkaGroupRequest) -> Self {
+        Self::KafkaGroup(Box::new(request))
+    }
+}
+
+impl From<KafkaGroupReply> for Reply {
+    fn from(reply: KafkaGroupReply) -> Self {
+        Self::KafkaGroup(Box::new(reply))
+    }
+}
