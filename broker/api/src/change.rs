@@ -115,6 +115,7 @@ fn describe_admin_change(request: &AdminRequest) -> Option<String> {
         AdminRequest::TopicList(_)
         | AdminRequest::TopicDescribe(_)
         | AdminRequest::ClusterStatus
+        | AdminRequest::LiveView
         | AdminRequest::Health
         | AdminRequest::Status(_)
         | AdminRequest::SlowRequests(_)

@@ -1,7 +1,10 @@
 //! [`Reply`]: the result of a request that was not refused.
 
+use std::sync::Arc;
+
 use corelog_base::io::memory::{Memory, Piece};
-use corelog_protocol::ids::{Offset, TopicId};
+use corelog_controller::View;
+use corelog_protocol::ids::{BrokerId, ClusterId, Offset, TopicId};
 use corelog_protocol::message::{
     ClusterStatusReply, FailedPrecondition, FetchedPartition, GroupReply, HealthReply,
     OffsetsAnswer, QueueReply, SlowRequestsReply, SpaceReply, StatusReply, TopicInfo,
@@ -38,10 +41,26 @@ pub enum Reply {
     /// The version of the metadata with which the operation started, or the precondition that failed.
     Operated(Result<u64, FailedPrecondition>),
     ClusterStatus(Box<ClusterStatusReply>),
+    LiveView(LiveView),
     Health(Box<HealthReply>),
     Status(Box<StatusReply>),
     SlowRequests(SlowRequestsReply),
     Space(Box<SpaceReply>),
+}
+
+/// A view with every change that was committed before the request, so a topic that it lacks does not exist.
+#[derive(Debug)]
+pub struct LiveView {
+    pub cluster: ClusterId,
+    pub view: Arc<View>,
+    /// The brokers that are alive, as far as this one knows. Sorted.
+    pub live_brokers: Vec<BrokerId>,
+}
+
+impl LiveView {
+    pub fn is_live(&self, broker: BrokerId) -> bool {
+        self.live_brokers.binary_search(&broker).is_ok()
+    }
 }
 
 /// The stored entries of a fetch.

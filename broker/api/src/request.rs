@@ -54,6 +54,8 @@ pub enum AdminRequest {
     TopicDelete(TopicDelete),
     Operate(Operate),
     ClusterStatus,
+    /// Asks for the current view, and for the brokers that are alive. It has no native frame.
+    LiveView,
     Health,
     Status(Status),
     SlowRequests(SlowRequests),

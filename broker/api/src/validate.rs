@@ -144,6 +144,7 @@ fn validate_admin(request: &AdminRequest) -> Result<(), Invalid> {
         AdminRequest::TopicList(_)
         | AdminRequest::TopicDescribe(_)
         | AdminRequest::ClusterStatus
+        | AdminRequest::LiveView
         | AdminRequest::Health
         | AdminRequest::Status(_)
         | AdminRequest::SlowRequests(_)

@@ -9,6 +9,8 @@ use corelog_protocol::ids::{BrokerId, Incarnation};
 /// Upper limit of a rack name.
 pub use corelog_protocol::message::RACK_BYTES_MAX;
 
+use crate::nodes::KafkaEndpoint;
+
 /// A broker as it registered itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BrokerRecord {
@@ -22,6 +24,8 @@ pub struct BrokerRecord {
     pub address: SocketAddr,
     /// Failure domain, up to `RACK_BYTES_MAX` bytes. Empty: not configured.
     pub rack: Box<str>,
+    /// Where Kafka's clients reach it. `None`: it does not listen for them.
+    pub kafka: Option<KafkaEndpoint>,
     /// 1 to `SHARDS_MAX`. Can change when the process restarts.
     pub shards: u16,
     /// 1 to `DIRECTORIES_MAX`, fixed at the first registration: replicas were placed on that many.
@@ -45,6 +49,7 @@ impl BrokerRecord {
             life: 1,
             address: ([127, 0, 0, 1], 7421).into(),
             rack: "".into(),
+            kafka: None,
             shards,
             directories: 1,
             age: 0,
@@ -62,6 +67,7 @@ impl BrokerRecord {
             && self.rack.len() <= RACK_BYTES_MAX
             && (1..=SHARDS_MAX).contains(&self.shards)
             && (1..=DIRECTORIES_MAX).contains(&self.directories)
+            && self.kafka.as_ref().is_none_or(|kafka| kafka.check(self.id, self.shards).is_ok())
     }
 }
 
@@ -72,6 +78,7 @@ impl Field for BrokerRecord {
         writer.u64(self.life);
         writer.address(self.address);
         writer.text(&self.rack);
+        KafkaEndpoint::write(self.kafka.as_ref(), writer);
         writer.u16(self.shards);
         match self.age {
             0 => writer.u16(self.directories),
@@ -89,6 +96,7 @@ impl Field for BrokerRecord {
             life: reader.u64()?,
             address: reader.address()?,
             rack: reader.text()?.into(),
+            kafka: KafkaEndpoint::read(reader)?,
             shards: reader.u16()?,
             directories: reader.u16()?,
             age: 0,

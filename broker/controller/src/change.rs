@@ -1,7 +1,7 @@
 //! A change of the metadata as it travels from any broker to the controller leader, and the reply.
 //!
 //! ```text
-//! crc32c u32 (of all that follows) | format u8 = 1 | tag u8 | 0 u16 | token u64 | fields
+//! crc32c u32 (of all that follows) | format u8 = 2 | tag u8 | 0 u16 | token u64 | fields
 //! tag 1 TopicCreate:    name, settings
 //! tag 2 TopicDelete:    name
 //! tag 3 TopicAlter:     name, changes
@@ -33,7 +33,7 @@ use super::operation::{self, LiveCluster};
 use super::state::{Outcome, State};
 use super::topic::{KeyConflict, TopicChanges, TopicSettings};
 
-const FORMAT: u8 = 1;
+const FORMAT: u8 = 2;
 
 /// A change that a user, an operator or a broker requests. The leader turns it into a [`Command`].
 #[derive(Clone, PartialEq, Eq, Debug)]

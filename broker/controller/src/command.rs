@@ -1,7 +1,7 @@
 //! Commands of the replicated state machine, and their encoding in an entry of the Raft log.
 //!
 //! ```text
-//! crc32c u32 (of all that follows) | format u8 = 3 | tag u8 | 0 u16 | fields
+//! crc32c u32 (of all that follows) | format u8 = 4 | tag u8 | 0 u16 | fields
 //! tag 1 Boot:               count u32, count x set              lanes 1, 2, 3, ...
 //! tag 2 TopicCreate:        name, settings, partitions x lane u32
 //! tag 3 TopicDelete:        name
@@ -24,10 +24,11 @@
 //! changes:  for each of the settings: 0 u8, or 1 u8 and the new value; then force u8
 //! set:      count u8, count x (broker u32, directory u16)
 //! position: epoch u64, end u64
-//! broker:   id u32, incarnation u64, life u64, address, rack, shards u16, directories u16 (bit 15: an age follows), age u32
+//! broker:   id u32, incarnation u64, life u64, address, rack, kafka, shards u16, directories u16 (bit 15: an age follows), age u32
+//! kafka:    0 u8   or   layout u8 (1: a node per broker, 2: per shard), host, port u16
 //! address:  4 u8, 4 bytes, port u16   or   6 u8, 16 bytes, port u16, flow u32, scope u32
 //! ```
-//! A name or rack is its length as u16, then its bytes. An absent setting is 0.
+//! A name, rack or host is its length as u16, then its bytes. An absent setting is 0.
 
 use std::sync::Arc;
 
@@ -38,7 +39,7 @@ use super::broker::BrokerRecord;
 use super::lane::{LaneReplica, is_valid_replica_set};
 use super::topic::{TopicChanges, TopicSettings, is_valid_name};
 
-pub const FORMAT: u8 = 3;
+pub const FORMAT: u8 = 4;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Command {
@@ -200,6 +201,7 @@ mod tests {
     use corelog_protocol::ids::{Incarnation, Lsn};
 
     use super::*;
+    use crate::nodes::{KafkaEndpoint, NodeLayout};
 
     fn set(replicas: &[(u32, u16)]) -> Arc<[LaneReplica]> {
         let replica = |&(broker, directory): &(u32, u16)| LaneReplica {
@@ -267,6 +269,11 @@ mod tests {
             life: 12,
             address: address.parse().unwrap(),
             rack: "r1".into(),
+            kafka: Some(KafkaEndpoint {
+                host: "b4".into(),
+                port: 9092,
+                layout: NodeLayout::Shards,
+            }),
             shards: 2,
             directories: 3,
             age: 70_000,
@@ -284,6 +291,7 @@ mod tests {
             BrokerRecord { id: BrokerId(0), ..good.clone() },
             BrokerRecord { shards: 0, ..good.clone() },
             BrokerRecord { shards: u16::MAX, ..good.clone() },
+            BrokerRecord { shards: 1001, ..good.clone() },
             BrokerRecord { directories: 0, ..good.clone() },
             BrokerRecord { directories: 1 << 15, ..good.clone() },
             BrokerRecord { rack: "x".repeat(300).into(), ..good.clone() },

@@ -25,6 +25,7 @@ mod lag;
 mod lane;
 pub mod membership;
 pub mod metadata;
+pub mod nodes;
 mod operation;
 pub mod placement;
 pub mod raft;

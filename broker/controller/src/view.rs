@@ -22,6 +22,8 @@ pub struct View {
     is_incomplete: bool,
     /// Other brokers have reported that this broker was removed. Its own state may not have that command yet.
     is_notified_of_removal: bool,
+    /// The record of a broker without a cluster, which never registers. It comes from the configuration.
+    single_broker: Option<BrokerRecord>,
 }
 
 /// Lane, broker and shard that serve a partition.
@@ -48,6 +50,15 @@ impl View {
     /// The last view of a broker whose removal was reported by another broker.
     pub fn removed(me: BrokerId, state: State) -> Self {
         Self { me, state, is_notified_of_removal: true, ..Self::default() }
+    }
+
+    /// Adds the record of this broker, which has no cluster.
+    pub fn with_single_broker(self, own: BrokerRecord) -> Self {
+        Self { single_broker: Some(own), ..self }
+    }
+
+    pub(crate) fn single_broker(&self) -> Option<&BrokerRecord> {
+        self.single_broker.as_ref()
     }
 
     /// True if this broker was removed from the cluster. It must not serve clients any more.

@@ -90,6 +90,7 @@ fn cluster() -> Vec<Command> {
             life: 1,
             address: ([127, 0, 0, 1], 7420).into(),
             rack: "r".into(),
+            kafka: None,
             shards: 1,
             age: 9,
             directories: 1,

@@ -153,6 +153,7 @@ pub(super) mod tests {
             life: 1,
             address: ([10, 0, 0, id as u8], 7421).into(),
             rack: "r".into(),
+            kafka: None,
             shards: 1,
             age: 0,
             directories: 2,

@@ -1,7 +1,7 @@
 //! Encodes the state as the image of a Raft snapshot, and decodes it.
 //!
 //! ```text
-//! crc32c u32 (of all that follows) | format u8 = 8 | tag u8 = 0x49 | 0 u16
+//! crc32c u32 (of all that follows) | format u8 = 9 | tag u8 = 0x49 | 0 u16
 //! version u64 | next_topic u32 | next_partition u32
 //! count u32, count x broker | count u32, count x id u32          removed brokers
 //! count u32, count x id u32                                      draining brokers
@@ -24,7 +24,7 @@ use super::State;
 use crate::lane::{LaneRecord, LaneReplica};
 use crate::topic::{LaneAssignment, PartitionRange, Topic, TopicSettings, is_valid_name};
 
-const IMAGE_FORMAT: u8 = 8;
+const IMAGE_FORMAT: u8 = 9;
 const IMAGE_TAG: u8 = 0x49;
 
 /// Upper limit of the version. Commands are counted one by one, so a higher value is corrupt.

@@ -32,7 +32,8 @@ pub(crate) fn needs_confirmed_view(cx: &Cx<'_>, request: &AdminRequest) -> bool 
     cx.config.is_clustered()
         && matches!(
             request,
-            AdminRequest::TopicList(_)
+            AdminRequest::LiveView
+                | AdminRequest::TopicList(_)
                 | AdminRequest::TopicDescribe(_)
                 | AdminRequest::TopicCreate(_)
                 | AdminRequest::TopicAlter(_)
@@ -50,7 +51,7 @@ pub(crate) fn check(
     let needs_confirmation = needs_confirmed_view(cx, request);
     let needs_view = match request {
         _ if needs_confirmation => true,
-        AdminRequest::TopicList(_) | AdminRequest::ClusterStatus => true,
+        AdminRequest::LiveView | AdminRequest::TopicList(_) | AdminRequest::ClusterStatus => true,
         // A single broker has the only copy: topics that survive damaged metadata must stay readable.
         AdminRequest::TopicDescribe(describe) => cx.view.topic(&describe.name).is_none(),
         // Counters that are asked for by name are true in any state, and help to find the cause.

@@ -72,6 +72,7 @@ pub(crate) fn own_record(config: &ShardConfig) -> BrokerRecord {
         life: config.life,
         address: config.advertise,
         rack: config.rack.clone(),
+        kafka: config.kafka_endpoint.clone(),
         shards: config.shards,
         directories: config.directories,
         age: config.age,

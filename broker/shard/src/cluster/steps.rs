@@ -14,6 +14,7 @@ use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_replica::LaneReport;
 
+use super::registration::own_record;
 use super::{ControllerHandler, LANE, NotProposed, Proposer};
 use crate::Cx;
 use crate::lanes::lane::LaneState;
@@ -62,8 +63,9 @@ impl ControllerHandler<'_> {
     }
 
     /// Returns the view to publish.
-    pub fn next_view(&mut self) -> View {
-        self.controller.metadata.next_view()
+    pub fn next_view(&mut self, cx: &Cx<'_>) -> View {
+        let view = self.controller.metadata.next_view();
+        if cx.config.is_clustered() { view } else { view.with_single_broker(own_record(cx.config)) }
     }
 
     pub fn on_view_applied(&mut self, cx: &mut Cx<'_>, shard: ShardId, version: u64) {

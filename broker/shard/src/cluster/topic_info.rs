@@ -180,6 +180,7 @@ mod tests {
                 life: 1,
                 address: ([127, 0, 0, id as u8], 7421).into(),
                 rack: "".into(),
+                kafka: None,
                 shards: id as u16,
                 age: 0,
                 directories: 1,

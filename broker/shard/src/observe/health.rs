@@ -20,12 +20,17 @@ const OUTDATED: Refusal = Refusal {
     ..RECOVERING
 };
 
+/// A broker sends a report every second. After this time without one, it counts as paused or cut off.
+const SILENCE_MAX: Nanos = Nanos::from_secs(3);
+
 #[derive(Debug, Default)]
 pub(crate) struct HealthExchange {
     /// The latest result and its arrival time. `None` until the first evaluation.
     reply: Option<(Monotonic, HealthReply)>,
     /// The newest report of each other broker and its arrival time, until the next observation takes it.
     inbox: BTreeMap<BrokerId, (Wall, Vec<u8>)>,
+    /// Arrival of the newest report of each other broker that has sent one.
+    reported_at: BTreeMap<BrokerId, Monotonic>,
 }
 
 impl HealthExchange {
@@ -34,7 +39,14 @@ impl HealthExchange {
             cx.counters.peer_frames_dropped += 1;
         } else {
             self.inbox.insert(from, (cx.now.wall, report.to_vec()));
+            self.reported_at.retain(|broker, _| cx.view.broker(*broker).is_some());
+            self.reported_at.insert(from, cx.now.monotonic);
         }
+    }
+
+    /// Whether this broker has sent reports, and has ceased to.
+    pub fn has_fallen_silent(&self, broker: BrokerId, now: Monotonic) -> bool {
+        self.reported_at.get(&broker).is_some_and(|at| now > *at + SILENCE_MAX)
     }
 
     /// Takes the reports that have arrived since the last call.

@@ -119,7 +119,7 @@ impl Parts {
     /// Sends a view of the current state to all shards.
     pub(super) fn publish_view(&mut self, cx: &mut Cx<'_>) {
         let Some(mut handler) = self.controller() else { return };
-        let view = Arc::new(handler.next_view());
+        let view = Arc::new(handler.next_view(cx));
         for shard in cx.other_shards() {
             cx.send_to_shard(shard, ShardMessage::View(Arc::clone(&view)));
         }

@@ -17,7 +17,7 @@ use corelog_protocol::ids::{PartitionId, ShardId};
 
 use super::Parts;
 use crate::Cx;
-use crate::admin::{freshness, space, topics};
+use crate::admin::{freshness, live_view, space, topics};
 use crate::route::{Merged, Part, partition_owner};
 use crate::wire::Flow;
 
@@ -131,7 +131,9 @@ impl Parts {
             }
             Request::Admin(request) => Ok(match **request {
                 AdminRequest::Health => Route::Here,
-                AdminRequest::TopicList(_) | AdminRequest::TopicDescribe(_)
+                AdminRequest::LiveView
+                | AdminRequest::TopicList(_)
+                | AdminRequest::TopicDescribe(_)
                     if !cx.config.is_clustered() =>
                 {
                     Route::Here
@@ -147,6 +149,7 @@ impl Parts {
                 | AdminRequest::TopicAlter(_)
                 | AdminRequest::TopicDelete(_)
                 | AdminRequest::Operate(_)
+                | AdminRequest::LiveView
                 | AdminRequest::ClusterStatus => match cx.config.shard {
                     ShardId(0) => Route::Here,
                     _ => Route::Shard(ShardId(0)),
@@ -216,6 +219,7 @@ impl Parts {
                 return self.on_change(cx, caller, topics::operation(operate));
             }
             AdminRequest::ClusterStatus => return self.on_cluster_status_request(cx, caller),
+            AdminRequest::LiveView => Ok(live_view::reply(cx, &self.connections, &self.health)),
             AdminRequest::Health => self.health.latest(cx.now.monotonic),
             AdminRequest::Status(status) => {
                 Ok(Reply::Status(Box::new(self.counters().status(cx, &status.prefix))))
@@ -317,6 +321,9 @@ impl Parts {
 fn is_always_admitted(request: &AdminRequest) -> bool {
     matches!(
         request,
-        AdminRequest::Health | AdminRequest::TopicList(_) | AdminRequest::TopicDescribe(_)
+        AdminRequest::Health
+            | AdminRequest::LiveView
+            | AdminRequest::TopicList(_)
+            | AdminRequest::TopicDescribe(_)
     )
 }

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use corelog_base::io::time::Nanos;
 use corelog_base::limits;
 use corelog_controller::balance::BalanceConfig;
+use corelog_controller::nodes::KafkaEndpoint;
 use corelog_coordinator::group::GroupSettings;
 use corelog_protocol::ids::{BrokerId, ClusterId, Incarnation, ShardId};
 
@@ -61,6 +62,8 @@ pub struct ShardConfig {
     pub accepts_lost_files: bool,
     /// Address that other brokers and clients connect to.
     pub advertise: SocketAddr,
+    /// Where Kafka's clients reach this broker. `None`: it does not listen for them, and is no node to them.
+    pub kafka_endpoint: Option<KafkaEndpoint>,
     /// Rack of this broker. The replicas of a lane are spread over racks. Empty: no preference.
     pub rack: Box<str>,
     /// Replicas per lane, an odd number. Fewer if the cluster has fewer brokers.
@@ -102,6 +105,7 @@ impl ShardConfig {
             join: false,
             accepts_lost_files: false,
             advertise: SocketAddr::from((Ipv4Addr::LOCALHOST, limits::PORT_DEFAULT)),
+            kafka_endpoint: None,
             rack: "".into(),
             replicas_default: limits::REPLICAS_DEFAULT,
             detect: Nanos::from_millis(limits::DETECT_MS_DEFAULT),
@@ -172,6 +176,6 @@ impl ShardConfig {
                 self.broker
             ));
         }
-        Ok(())
+        self.kafka_endpoint.as_ref().map_or(Ok(()), |kafka| kafka.check(self.broker, self.shards))
     }
 }

@@ -299,6 +299,7 @@ impl Connections {
             Reply::TopicDeleted(id) => send!(TopicDeleteReply { id }),
             Reply::Operated(result) => send!(OperateReply { result }),
             Reply::ClusterStatus(reply) => send!(*reply),
+            Reply::LiveView(_) => unreachable!("no native frame asks for it"),
             Reply::Health(reply) => send!(*reply),
             Reply::Status(reply) => send!(*reply),
             Reply::SlowRequests(reply) => send!(reply),
