@@ -96,6 +96,8 @@ pub enum Bug {
     StaleEpochCommits,
     /// A commit replaces a higher offset.
     CommitGoesBack,
+    /// A Kafka client's commit of a lower offset is confirmed, and changes nothing.
+    LowerKafkaCommitIgnored,
     /// A commit stores the offset after the requested one.
     CommitOneTooHigh,
     /// A coordinator answers before the group's records are committed.

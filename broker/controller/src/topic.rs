@@ -146,6 +146,17 @@ impl Topic {
         None
     }
 
+    /// The partition with this number in the topic.
+    pub fn partition(&self, mut index: u32) -> Option<PartitionId> {
+        for range in &self.ranges {
+            if index < range.count {
+                return range.first.0.checked_add(index).map(PartitionId);
+            }
+            index -= range.count;
+        }
+        None
+    }
+
     /// The first partition that a lane stores.
     pub fn partition_in(&self, lane: LaneId) -> Option<PartitionId> {
         self.partitions().find(|(_, it)| it.lane == lane).map(|(id, _)| id)

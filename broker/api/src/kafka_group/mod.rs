@@ -3,20 +3,29 @@
 //! A verdict of the group's own rules travels inside the reply. A [`Refusal`](crate::Refusal) means that the coordinator
 //! could not decide: it has moved, is loading, or has no memory.
 
-use corelog_protocol::message::{GROUP_HOMES, GROUP_NAME_BYTES_MAX};
+mod consumer;
+
+pub use consumer::*;
+use corelog_protocol::message::{GROUP_HOMES, GROUP_NAME_BYTES_MAX, group_home};
 
 use crate::{Reply, Request};
 
 #[derive(Clone, Debug)]
 pub enum KafkaGroupRequest {
+    /// About committed offsets, or of KIP-848.
+    Consumer { group: String, request: ConsumerRequest },
     /// One page of the groups of a home, of all kinds, with names after `after`.
     List { home: u32, after: String },
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum KafkaGroupReply {
+    Consumer(ConsumerReply),
     /// Ordered by name. `more`: further groups follow the last one.
-    Listed { groups: Vec<ListedGroup>, more: bool },
+    Listed {
+        groups: Vec<ListedGroup>,
+        more: bool,
+    },
 }
 
 /// A group in a list.
@@ -34,6 +43,7 @@ impl KafkaGroupRequest {
     /// Name of the group. Empty for a list.
     pub fn group(&self) -> &str {
         match self {
+            Self::Consumer { group, .. } => group,
             Self::List { .. } => "",
         }
     }
@@ -41,12 +51,14 @@ impl KafkaGroupRequest {
     /// The partition of the internal topic whose leader answers the request.
     pub fn home(&self) -> u32 {
         match self {
+            Self::Consumer { group, .. } => group_home(group),
             Self::List { home, .. } => *home,
         }
     }
 
     pub fn is_read_only(&self) -> bool {
         match self {
+            Self::Consumer { request, .. } => request.is_read_only(),
             Self::List { .. } => true,
         }
     }
@@ -54,6 +66,7 @@ impl KafkaGroupRequest {
     /// Whether a member sends this request while it works. Other requests wait until a quorum has confirmed the coordinator.
     pub fn is_of_member(&self) -> bool {
         match self {
+            Self::Consumer { request, .. } => request.is_of_member(),
             Self::List { .. } => false,
         }
     }
@@ -61,6 +74,7 @@ impl KafkaGroupRequest {
     /// Estimate of the heap bytes of the request's lists and opaque data.
     pub fn heap_bytes(&self) -> usize {
         match self {
+            Self::Consumer { request, .. } => request.heap_bytes(),
             Self::List { .. } => 0,
         }
     }
@@ -69,6 +83,11 @@ impl KafkaGroupRequest {
     /// The first rule that the request violates. A translation checks these rules first, to answer with Kafka's own error.
     pub fn check(&self) -> Result<(), &'static str> {
         match self {
+            Self::Consumer { group, request } => {
+                let is_name = (1..=GROUP_NAME_BYTES_MAX).contains(&group.len());
+                require(is_name, "a group name has 1 to 249 bytes")?;
+                request.check()
+            }
             Self::List { home, after } => {
                 require(*home < GROUP_HOMES, "group list: no such home")?;
                 require(after.len() <= GROUP_NAME_BYTES_MAX, "a group name has at most 249 bytes")
@@ -81,6 +100,7 @@ impl KafkaGroupReply {
     /// Estimate of the reply's heap bytes.
     pub fn heap_bytes(&self) -> usize {
         match self {
+            Self::Consumer(reply) => reply.heap_bytes(),
             Self::Listed { groups, .. } => {
                 let texts = groups.iter().map(|group| group.name.len() + group.protocol_type.len());
                 size_of_val(&groups[..]) + texts.sum::<usize>()

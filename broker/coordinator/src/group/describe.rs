@@ -14,7 +14,7 @@ use super::state::{Contact, Group, Rebalance};
 use super::timing::Timing;
 use super::{Context, GroupError, PAGE, Problem, topics};
 
-const METADATA_BEHIND: GroupError = GroupError::new(
+pub const METADATA_BEHIND: GroupError = GroupError::new(
     ErrorCode::Recovering,
     "the coordinator does not know all partitions of the group yet: try again",
 );
@@ -48,8 +48,18 @@ impl Group {
             target: member.target.len() as u32,
             session_timeout_ms: Timing::of(&member.registration, cx).session.as_millis() as u32,
             is_disconnected: member.contact == Contact::Closed || member.registration.is_away,
-            client_id: String::new(),
-            client_host: String::new(),
+            client_id: member
+                .registration
+                .kafka
+                .as_ref()
+                .map_or("", |client| &client.client_id)
+                .into(),
+            client_host: member
+                .registration
+                .kafka
+                .as_ref()
+                .map_or("", |client| &client.host)
+                .into(),
         });
         let lacking = self.members.values().filter(|member| member.lacks_topics);
         let missing: BTreeSet<_> = lacking

@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use corelog_api::kafka_group::Assignor;
 use corelog_base::io::time::{Nanos, Wall};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::message::{CommittedOffset, GroupCommit};
 
 use super::assign::{Candidate, assign};
+use super::range::{self, Subscriber};
 use super::record::{Beginning, Header, Ownership, Record};
 use super::setbacks::{Removal, Setbacks};
 use super::state::{Group, Rebalance};
@@ -22,7 +24,9 @@ pub const NO_MEMORY: GroupError = GroupError::new(
     ErrorCode::LimitReached,
     "groups fill their share of the shard's memory: delete some, or raise memory.shard_bytes",
 );
-const NOT_EMPTY: GroupError =
+pub const STALE_EPOCH: GroupError =
+    GroupError::new(ErrorCode::StaleMemberEpoch, "the member has a newer epoch");
+pub const NOT_EMPTY: GroupError =
     GroupError::new(ErrorCode::GroupNotEmpty, "the group has members: stop or remove them first");
 
 /// Borrows what a request about one group may change.
@@ -190,6 +194,7 @@ impl GroupHandler<'_> {
     }
 
     fn compute_targets(&mut self) {
+        let assignor = self.group.assignor();
         let (metadata, members) = (self.cx.metadata, &mut self.group.members);
         let subscriptions: BTreeSet<_> =
             members.values().map(|member| &member.registration.subscription).collect();
@@ -201,15 +206,28 @@ impl GroupHandler<'_> {
         let subscribed = topic_ids.into_iter().filter_map(|id| metadata.topic_with_id(*id));
         let partitions =
             subscribed.flat_map(|topic| topic.partitions().map(|(id, _)| (id, topic.id))).collect();
-        let candidates = members.values().map(|member| Candidate {
-            topics: &resolved[&member.registration.subscription],
-            rack: &member.registration.rack,
-            assigned: member.partitions(Ownership::Assigned).collect(),
-            may_gain: member.late_at.is_some() && !member.registration.is_away,
-        });
-        let candidates: Vec<_> = candidates.collect();
-        let targets =
-            assign(&candidates, &partitions, |id, rack| topics::is_in_rack(metadata, id, rack));
+        let targets = match assignor {
+            Assignor::Uniform => {
+                let candidates = members.values().map(|member| Candidate {
+                    topics: &resolved[&member.registration.subscription],
+                    rack: &member.registration.rack,
+                    assigned: member.partitions(Ownership::Assigned).collect(),
+                    may_gain: member.late_at.is_some() && !member.registration.is_away,
+                });
+                let candidates: Vec<_> = candidates.collect();
+                assign(&candidates, &partitions, |id, rack| topics::is_in_rack(metadata, id, rack))
+            }
+            Assignor::Range => {
+                let subscribers = members.iter().map(|(id, member)| {
+                    let instance = &member.registration.instance;
+                    Subscriber {
+                        topics: &resolved[&member.registration.subscription],
+                        name: if instance.is_empty() { id } else { instance },
+                    }
+                });
+                range::assign(&subscribers.collect::<Vec<_>>(), &partitions)
+            }
+        };
         for (member, target) in members.values_mut().zip(targets) {
             member.target = target;
             member.lacks_topics =
@@ -217,7 +235,7 @@ impl GroupHandler<'_> {
         }
     }
 
-    /// I11: only the owner commits, in its current epoch, and only forwards.
+    /// I11: in the native protocol only the owner commits, in its current epoch, and only forwards.
     pub fn commit(&mut self, mut commit: GroupCommit) -> Result<(), GroupError> {
         let memory = self.check_memory(&commit.offsets);
         if commit.member.is_empty() {
@@ -228,10 +246,7 @@ impl GroupHandler<'_> {
             let member =
                 member.filter(|member| !member.registration.is_away).ok_or(UNKNOWN_MEMBER)?;
             if commit.epoch != member.registration.epoch && !is_planted(Bug::StaleEpochCommits) {
-                return Err(GroupError::new(
-                    ErrorCode::StaleMemberEpoch,
-                    "the member has a newer epoch",
-                ));
+                return Err(STALE_EPOCH);
             }
             if !commit.offsets.iter().all(|offset| member.owned.contains_key(&offset.partition)) {
                 return Err(GroupError::new(
@@ -310,7 +325,7 @@ impl GroupHandler<'_> {
     }
 
     /// Whether the offset replaces one that takes at least as much memory.
-    fn fits(&self, new: &CommittedOffset) -> bool {
+    pub fn fits(&self, new: &CommittedOffset) -> bool {
         self.group.offsets.get(&new.partition).is_some_and(|old| new.text.len() <= old.text.len())
     }
 

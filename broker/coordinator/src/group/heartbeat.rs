@@ -20,7 +20,7 @@ use corelog_protocol::message::{
 };
 
 use super::handler::{GroupHandler, NO_MEMORY, UNKNOWN_MEMBER};
-use super::record::{Ownership, Record, Registration};
+use super::record::{KafkaClient, Ownership, Record, Registration};
 use super::setbacks::Removal;
 use super::state::{Contact, Member, Rebalance};
 use super::timing::Timing;
@@ -32,6 +32,11 @@ const REBALANCE_SPEEDUP: u64 = 4;
 const LATE_AFTER: Nanos = Nanos::from_millis(500);
 /// Different subscriptions with a pattern in one group. A rebalance matches each against all topic names.
 const PATTERNS_MAX: usize = 8;
+
+pub const INVALID_PATTERN: GroupError =
+    GroupError::new(ErrorCode::InvalidConfig, "the topic pattern is invalid or too complex");
+pub const FENCED_EPOCH: GroupError =
+    GroupError::new(ErrorCode::FencedMemberEpoch, "the epoch is outdated: join again");
 
 impl GroupHandler<'_> {
     pub fn heartbeat(
@@ -49,10 +54,7 @@ impl GroupHandler<'_> {
         let pattern =
             request.subscription.as_ref().map_or("", |subscription| &subscription.pattern);
         if !pattern.is_empty() && topics::compile(pattern).is_none() {
-            return Err(GroupError::new(
-                ErrorCode::InvalidConfig,
-                "the topic pattern is invalid or too complex",
-            ));
+            return Err(INVALID_PATTERN);
         }
         let (id, registration) = match known {
             None if request.epoch == GroupHeartbeat::JOIN => return self.join(request),
@@ -63,10 +65,7 @@ impl GroupHandler<'_> {
             if ![GroupHeartbeat::JOIN, registration.previous_epoch].contains(&request.epoch)
                 || !self.may_catch_up(&id)
             {
-                return Err(GroupError::new(
-                    ErrorCode::FencedMemberEpoch,
-                    "the epoch is outdated: join again",
-                ));
+                return Err(FENCED_EPOCH);
             }
             // The member has missed an answer.
             self.renew_session(&id);
@@ -90,13 +89,13 @@ impl GroupHandler<'_> {
     }
 
     /// A member with an outdated epoch releases nothing, so it may renew its session for one session timeout only.
-    fn may_catch_up(&mut self, id: &str) -> bool {
+    pub fn may_catch_up(&mut self, id: &str) -> bool {
         let now = self.cx.now.monotonic;
         let since = *self.member(id).outdated_since.get_or_insert(now);
         now - since <= self.timing(id).session
     }
 
-    fn check_patterns(&self, new: &Subscription) -> Result<(), GroupError> {
+    pub fn check_patterns(&self, new: &Subscription) -> Result<(), GroupError> {
         if new.pattern.is_empty() {
             return Ok(());
         }
@@ -113,6 +112,17 @@ impl GroupHandler<'_> {
     }
 
     fn join(&mut self, request: GroupHeartbeat) -> Result<GroupHeartbeatReply, GroupError> {
+        let id = self.add_member(request, None)?;
+        self.reconcile(&id, &[]);
+        Ok(self.reply(&id, None))
+    }
+
+    /// Registers a new member. It replaces a member with its instance id, and inherits that one's partitions.
+    pub fn add_member(
+        &mut self,
+        request: GroupHeartbeat,
+        kafka: Option<KafkaClient>,
+    ) -> Result<Arc<str>, GroupError> {
         let GroupHeartbeat {
             instance,
             rack,
@@ -178,15 +188,15 @@ impl GroupHandler<'_> {
             session_timeout_ms,
             reconnect_grace_ms,
             subscription,
+            kafka,
             ..Registration::default()
         };
         self.write(Record::Member(Arc::clone(&id), Arc::new(registration)));
         self.set_ownership(&id, inherited, Some(Ownership::Assigned));
-        self.reconcile(&id, &[]);
-        Ok(self.reply(&id, None))
+        Ok(id)
     }
 
-    fn leave(&mut self, id: Arc<str>, registration: &Registration, request: &GroupHeartbeat) {
+    pub fn leave(&mut self, id: Arc<str>, registration: &Registration, request: &GroupHeartbeat) {
         if request.epoch == GroupHeartbeat::STALLED {
             self.remove_member_at(id, Removal::Stalled, request.stalled_at.as_ref());
         } else if request.epoch == GroupHeartbeat::LEAVE || registration.instance.is_empty() {
@@ -204,7 +214,7 @@ impl GroupHandler<'_> {
         Timing::of(&self.group.members[id].registration, self.cx)
     }
 
-    fn renew_session(&mut self, id: &str) {
+    pub fn renew_session(&mut self, id: &str) {
         let (now, Timing { session, lease, .. }) = (self.cx.now.monotonic, self.timing(id));
         let deadline = now + session;
         let contact = self
@@ -228,7 +238,7 @@ impl GroupHandler<'_> {
     }
 
     /// Moves a member towards its target. `reported`: the partitions that it has not released.
-    fn reconcile(&mut self, id: &Arc<str>, reported: &[PartitionId]) {
+    pub fn reconcile(&mut self, id: &Arc<str>, reported: &[PartitionId]) {
         self.renew_session(id);
         self.rebalance();
         let member = self.member(id);
@@ -277,17 +287,22 @@ impl GroupHandler<'_> {
             return;
         }
         if !is_planted(Bug::GrantKeepsEpoch) {
-            let epoch = self.next_epoch();
-            self.amend(id, |registration| {
-                registration.previous_epoch = registration.epoch;
-                registration.epoch = epoch;
-            });
+            self.raise_epoch(id);
         }
         self.set_ownership(id, free.into_iter().take(room).collect(), Some(Ownership::Assigned));
     }
 
-    /// Builds the answer. It has the assignment unless the member has reported exactly that.
-    fn reply(&mut self, id: &str, reported: Option<&[PartitionId]>) -> GroupHeartbeatReply {
+    /// Gives a member a new epoch. At most once per heartbeat, since the member must know its previous epoch.
+    pub fn raise_epoch(&mut self, id: &Arc<str>) {
+        let epoch = self.next_epoch();
+        self.amend(id, |registration| {
+            registration.previous_epoch = registration.epoch;
+            registration.epoch = epoch;
+        });
+    }
+
+    /// Decides when a member's next heartbeat is due. Returns the time until then, in milliseconds.
+    pub fn schedule_heartbeat(&mut self, id: &str) -> u32 {
         let (now, timing) = (self.cx.now.monotonic, self.timing(id));
         let short = Nanos(timing.interval.0 / REBALANCE_SPEEDUP);
         // If another member is about to expire, this one returns just in time to take over.
@@ -299,6 +314,13 @@ impl GroupHandler<'_> {
             Rebalance::Due | Rebalance::Running => short,
         };
         self.member(id).late_at = Some(now + interval + LATE_AFTER);
+        interval.0.div_ceil(1_000_000) as u32
+    }
+
+    /// Builds the answer. It has the assignment unless the member has reported exactly that.
+    fn reply(&mut self, id: &str, reported: Option<&[PartitionId]>) -> GroupHeartbeatReply {
+        let (now, timing) = (self.cx.now.monotonic, self.timing(id));
+        let interval_ms = self.schedule_heartbeat(id);
         let member = &self.group.members[id];
         let assigned = || member.partitions(Ownership::Assigned);
         let is_known = reported.is_some_and(|reported| assigned().eq(reported.iter().copied()));
@@ -319,7 +341,7 @@ impl GroupHandler<'_> {
         }
         GroupHeartbeatReply {
             epoch: member.registration.epoch,
-            interval_ms: interval.0.div_ceil(1_000_000) as u32,
+            interval_ms,
             session_timeout_ms: session.as_millis() as u32,
             lease_ms: lease.as_millis() as u32,
             began_ms: self.group.header.beginning.at.0,
@@ -352,7 +374,7 @@ impl GroupHandler<'_> {
         }
     }
 
-    fn member(&mut self, id: &str) -> &mut Member {
+    pub fn member(&mut self, id: &str) -> &mut Member {
         self.group.members.get_mut(id).expect("the heartbeat has found or added the member")
     }
 }

@@ -3,6 +3,7 @@
 use corelog_api::kafka_group::{KafkaGroupReply, KafkaGroupRequest, ListedGroup};
 use corelog_protocol::message::GroupState;
 
+use super::handler::GroupHandler;
 use super::state::Group;
 use super::{Context, Coordinator, GroupError, Journal, PAGE};
 
@@ -11,10 +12,15 @@ impl Coordinator {
     pub fn handle_kafka(
         &mut self,
         cx: &Context<'_>,
-        _journal: &mut Journal,
+        journal: &mut Journal,
         request: KafkaGroupRequest,
     ) -> Result<KafkaGroupReply, GroupError> {
         match request {
+            KafkaGroupRequest::Consumer { group, request } => self.change(&group, |group| {
+                let mut handler = GroupHandler { group, journal, cx };
+                handler.refresh();
+                handler.on_consumer_request(request).map(KafkaGroupReply::Consumer)
+            }),
             KafkaGroupRequest::List { after, .. } => {
                 let names = self.names_after(&after, PAGE + 1);
                 let page = names.iter().take(PAGE).filter_map(|name| self.groups.get(name));

@@ -16,7 +16,8 @@
 //! | To read about | see |
 //! | --- | --- |
 //! | the state and its records | `state`, `record` |
-//! | joining, leaving, moving partitions | `heartbeat`; `assign` for the targets |
+//! | joining, leaving, moving partitions | `heartbeat`; `assign` and `range` for the targets |
+//! | members of KIP-848; Kafka's commits | `consumer`; `kafka_offsets` |
 //! | deadlines, commits, resets | `handler`; `timing` for the times of a member |
 //! | failing members and lost records | `setbacks` |
 //!
@@ -24,10 +25,15 @@
 //! its start are no longer needed.
 
 mod assign;
+mod consumer;
+#[cfg(test)]
+mod consumer_tests;
 mod describe;
 mod handler;
 mod heartbeat;
 mod kafka;
+mod kafka_offsets;
+mod range;
 mod record;
 mod setbacks;
 mod settings;

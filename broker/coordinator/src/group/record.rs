@@ -2,11 +2,12 @@
 //!
 //! ```text
 //! key:   name of the group
-//! value: crc32c u32 | format u8 = 1 | tag u8 | 0 u16 | fields
+//! value: crc32c u32 | format u8 = 2 | tag u8 | 0 u16 | fields
 //! tag 1 Header:        epoch u32, assigner u8, used_at u64, began_at u64, first new partition u32
 //! tag 2 Deleted
 //! tag 3 Member:        id, epoch u32, previous epoch u32, is_away u8, instance, rack, rebalance timeout u32,
-//!                      session timeout u32, reconnect grace u32, pattern, count u32, count x topic
+//!                      session timeout u32, reconnect grace u32, pattern, count u32, count x topic,
+//!                      is_kafka u8, and if so: client id, host, assignor u8 (0 none, 1 uniform, 2 range)
 //! tag 4 MemberRemoved: id
 //! tag 5 Ownership:     member, partition u32, u8 (0 released, 1 assigned, 2 revoking)
 //! tag 6 Offset:        partition u32, offset u64, leader epoch u64, text, lost records u64
@@ -15,6 +16,7 @@
 
 use std::sync::Arc;
 
+use corelog_api::kafka_group::Assignor;
 use corelog_base::codec::{DecodeError, Reader, Writer};
 use corelog_base::io::time::Wall;
 use corelog_protocol::ids::{Epoch, Offset, PartitionId};
@@ -22,7 +24,7 @@ use corelog_protocol::message::{Assigner, CommittedOffset, Subscription};
 
 use crate::journal::JournalRecord;
 
-const FORMAT: u8 = 1;
+const FORMAT: u8 = 2;
 
 /// One change of a group.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -74,6 +76,43 @@ pub struct Registration {
     pub session_timeout_ms: u32,
     pub reconnect_grace_ms: u32,
     pub subscription: Subscription,
+    /// Set for a member that speaks KIP-848.
+    pub kafka: Option<KafkaClient>,
+}
+
+/// The values that only a member of KIP-848 has.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct KafkaClient {
+    pub client_id: String,
+    /// Address from which the member has joined.
+    pub host: String,
+    /// The member's vote for the group's assignor.
+    pub assignor: Option<Assignor>,
+}
+
+impl KafkaClient {
+    fn encode(&self, out: &mut Writer) {
+        out.text(&self.client_id);
+        out.text(&self.host);
+        out.u8(match self.assignor {
+            None => 0,
+            Some(Assignor::Uniform) => 1,
+            Some(Assignor::Range) => 2,
+        });
+    }
+
+    fn decode(fields: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self {
+            client_id: fields.text()?.into(),
+            host: fields.text()?.into(),
+            assignor: match fields.u8()? {
+                0 => None,
+                1 => Some(Assignor::Uniform),
+                2 => Some(Assignor::Range),
+                _ => return Err(DecodeError),
+            },
+        })
+    }
 }
 
 /// How a member owns a partition. It may commit in both states.
@@ -109,6 +148,8 @@ impl JournalRecord for Record {
                 out.text(&member.subscription.pattern);
                 out.u32(member.subscription.topics.len() as u32);
                 member.subscription.topics.iter().for_each(|topic| out.text(topic));
+                out.u8(member.kafka.is_some().into());
+                member.kafka.iter().for_each(|client| client.encode(&mut out));
             }
             Self::MemberRemoved(id) => out.text(id),
             Self::Ownership(id, partition, ownership) => {
@@ -155,6 +196,10 @@ impl JournalRecord for Record {
                     subscription: Subscription {
                         pattern: fields.text()?.into(),
                         topics: fields.list(|fields| fields.text().map(String::from))?,
+                    },
+                    kafka: match fields.get()? {
+                        true => Some(KafkaClient::decode(&mut fields)?),
+                        false => None,
                     },
                 }),
             ),

@@ -122,6 +122,11 @@ impl Setbacks {
         }
     }
 
+    /// The group's offset was lowered or removed, so earlier failures say nothing about its position.
+    pub fn on_reset(&mut self, partition: PartitionId) {
+        self.failures.remove(&partition);
+    }
+
     /// A member has lived for a whole session. That ends the crashes in its partitions, even if they have no record to commit.
     pub fn on_survived(&mut self, owned: impl Iterator<Item = PartitionId>) {
         if self.failures.is_empty() {

@@ -15,8 +15,8 @@ use super::setbacks::{Removal, Setbacks};
 
 /// Estimates of heap bytes, with the nodes of maps and without strings.
 const GROUP_BYTES: usize = 1_024;
-const MEMBER_BYTES: usize = 576;
-const OWNERSHIP_BYTES: usize = 24;
+const MEMBER_BYTES: usize = 656;
+const OWNERSHIP_BYTES: usize = 32;
 const OFFSET_BYTES: usize = 120;
 const TOPIC_NAME_BYTES: usize = 48;
 
@@ -51,6 +51,8 @@ pub enum Rebalance {
 pub struct Member {
     pub registration: Arc<Registration>,
     pub owned: BTreeMap<PartitionId, Ownership>,
+    /// The partitions that a member of KIP-848 has gained in its current epoch. After the replay of a snapshot: all.
+    gained: BTreeSet<PartitionId>,
     /// The partitions that the member will own after the rebalance, ascending.
     pub target: Vec<PartitionId>,
     /// When the next heartbeat is overdue. `None`: it is, so free partitions go to other members.
@@ -87,6 +89,11 @@ impl Member {
         self.owned.iter().filter(move |(_, ownership)| **ownership == state).map(|(id, _)| *id)
     }
 
+    /// Whether a member of KIP-848 owns the partition, and has done so in its previous epoch.
+    pub fn has_kept(&self, partition: PartitionId) -> bool {
+        self.owned.contains_key(&partition) && !self.gained.contains(&partition)
+    }
+
     pub fn is_at_target(&self) -> bool {
         self.owned.len() == self.target.len()
             && self.partitions(Ownership::Assigned).eq(self.target.iter().copied())
@@ -109,9 +116,10 @@ impl Member {
     }
 
     fn bytes(&self, id: &str) -> usize {
-        let Registration { instance, rack, subscription, .. } = &*self.registration;
+        let Registration { instance, rack, subscription, kafka, .. } = &*self.registration;
         let names = subscription.bytes() + subscription.topics.len() * TOPIC_NAME_BYTES;
-        let strings = id.len() + instance.len() + rack.len() + names;
+        let client = kafka.as_ref().map_or(0, |client| client.client_id.len() + client.host.len());
+        let strings = id.len() + instance.len() + rack.len() + names + client;
         MEMBER_BYTES + strings + self.owned.len() * OWNERSHIP_BYTES
     }
 }
@@ -161,6 +169,9 @@ impl Group {
             Record::Member(id, registration) => {
                 self.bytes -= self.members.get(id).map_or(0, |member| member.bytes(id));
                 let member = self.members.entry(Arc::clone(id)).or_default();
+                if member.registration.epoch != registration.epoch {
+                    member.gained.clear();
+                }
                 member.registration = Arc::clone(registration);
                 self.bytes += member.bytes(id);
             }
@@ -172,9 +183,17 @@ impl Group {
                 let Some(member) = self.members.get_mut(id) else { return };
                 self.bytes -= member.owned.len() * OWNERSHIP_BYTES;
                 match ownership {
-                    Some(ownership) => member.owned.insert(*partition, *ownership),
-                    None => member.owned.remove(partition),
-                };
+                    Some(ownership) => {
+                        let is_new = member.owned.insert(*partition, *ownership).is_none();
+                        if is_new && member.registration.kafka.is_some() {
+                            member.gained.insert(*partition);
+                        }
+                    }
+                    None => {
+                        member.owned.remove(partition);
+                        member.gained.remove(partition);
+                    }
+                }
                 self.bytes += member.owned.len() * OWNERSHIP_BYTES;
             }
             Record::Offset(committed) => {

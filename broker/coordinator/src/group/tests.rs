@@ -1,5 +1,6 @@
 //! Rules of a coordinator that depend on exact times or limits. The simulator checks the rest.
 
+use corelog_api::kafka_group::{KafkaGroupReply, KafkaGroupRequest};
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::{Monotonic, Wall};
 use corelog_controller::command::Command;
@@ -13,19 +14,19 @@ use corelog_protocol::message::{
 use super::*;
 
 /// A coordinator with the default settings, and a topic with six partitions.
-struct Scene {
-    coordinator: Coordinator,
-    metadata: State,
-    ms: u64,
-    room: Room,
+pub struct Scene {
+    pub coordinator: Coordinator,
+    pub metadata: State,
+    pub ms: u64,
+    pub room: Room,
 }
 
 impl Scene {
-    fn new() -> Self {
+    pub fn new() -> Self {
         Self::with_partitions(6)
     }
 
-    fn with_partitions(partitions: u32) -> Self {
+    pub fn with_partitions(partitions: u32) -> Self {
         let mut metadata = State::default();
         let lane = [LaneReplica { broker: BrokerId(1), directory: DirectoryId(0) }].into();
         metadata.apply(&Command::Boot { lanes: vec![lane] });
@@ -39,7 +40,7 @@ impl Scene {
         Self { coordinator: Coordinator::default(), metadata, ms: 0, room: Room::Plenty }
     }
 
-    fn ask(&mut self, request: GroupRequest) -> Result<GroupReply, ErrorCode> {
+    fn run<R>(&mut self, work: impl FnOnce(&mut Coordinator, &Context<'_>) -> R) -> R {
         let now = Now { monotonic: Monotonic(self.ms * 1_000_000), wall: Wall(1) };
         let (metadata, room, settings) = (&self.metadata, self.room, GroupSettings::default());
         let cx = Context {
@@ -51,11 +52,26 @@ impl Scene {
             is_wall_trusted: true,
             connection: None,
         };
-        self.coordinator.handle(&cx, &mut Journal::default(), request).map_err(|error| error.code)
+        work(&mut self.coordinator, &cx)
+    }
+
+    fn ask(&mut self, request: GroupRequest) -> Result<GroupReply, ErrorCode> {
+        self.run(|coordinator, cx| coordinator.handle(cx, &mut Journal::default(), request))
+            .map_err(|error| error.code)
+    }
+
+    pub fn ask_kafka(&mut self, request: KafkaGroupRequest) -> Result<KafkaGroupReply, ErrorCode> {
+        self.run(|coordinator, cx| coordinator.handle_kafka(cx, &mut Journal::default(), request))
+            .map_err(|error| error.code)
+    }
+
+    /// Ends a replay.
+    pub fn start(&mut self) {
+        self.run(|coordinator, cx| coordinator.start(cx, Nanos(0)));
     }
 
     /// Sends a heartbeat, and adopts the answer for the next one.
-    fn beat(&mut self, member: &mut GroupHeartbeat) -> Result<GroupHeartbeatReply, ErrorCode> {
+    pub fn beat(&mut self, member: &mut GroupHeartbeat) -> Result<GroupHeartbeatReply, ErrorCode> {
         let GroupReply::Heartbeat(reply) = self.ask(GroupRequest::Heartbeat(member.clone()))?
         else {
             panic!("another reply")
@@ -67,14 +83,14 @@ impl Scene {
         Ok(reply)
     }
 
-    fn stable<const N: usize>(&mut self, ids: [&str; N]) -> [GroupHeartbeat; N] {
+    pub fn stable<const N: usize>(&mut self, ids: [&str; N]) -> [GroupHeartbeat; N] {
         let mut members = ids.map(member);
         (0..5 * N).for_each(|turn| drop(self.beat(&mut members[turn % N]).unwrap()));
         members
     }
 }
 
-fn member(id: &str) -> GroupHeartbeat {
+pub fn member(id: &str) -> GroupHeartbeat {
     let subscription = Some(Subscription { topics: vec!["t".into()], pattern: String::new() });
     GroupHeartbeat {
         group: "g".into(),
@@ -85,7 +101,7 @@ fn member(id: &str) -> GroupHeartbeat {
     }
 }
 
-fn owned(member: &GroupHeartbeat) -> &[PartitionId] {
+pub fn owned(member: &GroupHeartbeat) -> &[PartitionId] {
     member.owned.as_deref().unwrap_or_default()
 }
 

@@ -1,7 +1,8 @@
 //! Looks up subscriptions and partitions in the cluster's metadata.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use corelog_api::kafka_group::AssignedTopic;
 use corelog_controller::State;
 use corelog_protocol::ids::{PartitionId, TopicId};
 use corelog_protocol::message::{GROUPS_TOPIC, GroupPartition, Subscription};
@@ -12,7 +13,9 @@ const COMPILED_BYTES_MAX: usize = 12 << 10;
 
 /// Compiles a pattern that must match whole names. `None` if it is invalid or too large.
 pub fn compile(pattern: &str) -> Option<Regex> {
-    RegexBuilder::new(&format!("^(?:{pattern})$")).size_limit(COMPILED_BYTES_MAX).build().ok()
+    let build = |text: &str| RegexBuilder::new(text).size_limit(COMPILED_BYTES_MAX).build().ok();
+    // The brackets would make `a)(b` valid, so the pattern is also compiled by itself.
+    build(pattern).and_then(|_| build(&format!("^(?:{pattern})$")))
 }
 
 /// The existing topics of a subscription.
@@ -45,6 +48,24 @@ pub fn name_partition(metadata: &State, id: PartitionId) -> Option<GroupPartitio
     let topic = metadata.topic_of(id)?;
     let index = topic.index_of(id)?;
     Some(GroupPartition { id, topic: topic.name.to_string(), index, ..GroupPartition::default() })
+}
+
+/// Groups ascending partitions by their topics. Leaves out those that do not exist.
+pub fn by_topic(
+    metadata: &State,
+    partitions: impl Iterator<Item = PartitionId>,
+) -> Vec<AssignedTopic> {
+    let mut topics = BTreeMap::new();
+    for partition in partitions {
+        let Some(topic) = metadata.topic_of(partition) else { continue };
+        let assigned = topics.entry(topic.id).or_insert_with(|| AssignedTopic {
+            id: topic.id,
+            name: topic.name.to_string(),
+            indexes: Vec::new(),
+        });
+        assigned.indexes.extend(topic.index_of(partition));
+    }
+    topics.into_values().collect()
 }
 
 /// The listed topics of a subscription that do not exist.

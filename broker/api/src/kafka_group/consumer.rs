@@ -1,0 +1,330 @@
+//! Requests of Kafka's consumers and tools: committed offsets, and the heartbeats of KIP-848.
+
+use corelog_protocol::ids::{PartitionId, TopicId};
+use corelog_protocol::message::{
+    CommittedOffset, GROUP_NAME_BYTES_MAX, GROUP_PAGE_MAX, GroupHeartbeat, MEMBER_PARTITIONS_MAX,
+    OFFSET_TEXT_BYTES_MAX, RACK_BYTES_MAX, SUBSCRIPTION_BYTES_MAX, Subscription,
+};
+
+use super::require;
+
+/// Maximum length of the client id and of the host that a group stores for a member.
+pub const CLIENT_TEXT_BYTES_MAX: usize = 249;
+
+/// Estimate of the heap bytes of a request's or a member's ids and names.
+const NAMES_BYTES: usize = 1 << 10;
+
+#[derive(Clone, Debug)]
+pub enum ConsumerRequest {
+    Commit(OffsetCommit),
+    FetchOffsets(OffsetFetch),
+    /// Removes the offsets of these partitions, unless members subscribe to their topics.
+    DeleteOffsets(Vec<PartitionId>),
+    Heartbeat(ConsumerHeartbeat),
+    Describe,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ConsumerReply {
+    /// The changes are durable, except in the `refused` partitions, ascending. A commit has no memory for those. For a
+    /// deletion, members subscribe to them.
+    OffsetsChanged {
+        refused: Vec<PartitionId>,
+    },
+    /// Ordered by partition. `more`: the reply is full, and further offsets follow the last one.
+    Offsets {
+        offsets: Vec<CommittedOffset>,
+        more: bool,
+    },
+    Heartbeat(ConsumerHeartbeatReply),
+    Described(ConsumerGroup),
+}
+
+/// The member in whose name a client commits or fetches offsets.
+#[derive(Clone, Debug)]
+pub struct MemberClaim {
+    pub id: String,
+    pub instance: Option<String>,
+    /// The member's epoch, or the generation of a classic group. Negative: the client is no member.
+    pub epoch: i32,
+}
+
+/// Replaces committed offsets, also by lower ones.
+#[derive(Clone, Debug)]
+pub struct OffsetCommit {
+    pub member: MemberClaim,
+    /// Applied in this order.
+    pub changes: Vec<OffsetChange>,
+}
+
+#[derive(Clone, Debug)]
+pub enum OffsetChange {
+    /// The coordinator keeps its own count of lost records.
+    Set(CommittedOffset),
+    Remove(PartitionId),
+}
+
+/// Asks for one page of committed offsets.
+#[derive(Clone, Debug)]
+pub struct OffsetFetch {
+    /// A member of KIP-848 names itself, and gets offsets only in its current epoch.
+    pub member: Option<MemberClaim>,
+    /// Ascending. `None`: all partitions.
+    pub partitions: Option<Vec<PartitionId>>,
+    /// Lowest partition to return.
+    pub first: PartitionId,
+}
+
+/// A heartbeat of KIP-848. `None` always means that the value has not changed.
+#[derive(Clone, Debug, Default)]
+pub struct ConsumerHeartbeat {
+    pub member: String,
+    /// As [`GroupHeartbeat::epoch`], without [`GroupHeartbeat::STALLED`].
+    pub epoch: i32,
+    pub instance: Option<String>,
+    pub rack: Option<String>,
+    pub rebalance_timeout_ms: Option<u32>,
+    pub topics: Option<Vec<String>>,
+    /// Empty: no pattern any more.
+    pub pattern: Option<String>,
+    pub assignor: Option<Assignor>,
+    /// The partitions that the member has not released.
+    pub owned: Option<Vec<PartitionNumber>>,
+    pub client_id: String,
+    pub client_host: String,
+}
+
+/// A way to compute the targets of a group's members.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Assignor {
+    /// Balances over all topics, and moves as few partitions as possible.
+    Uniform,
+    /// Gives a member the same partition numbers in all topics of one size, as joins need.
+    Range,
+}
+
+/// A partition as Kafka's clients name it. It need not exist.
+#[derive(Clone, Copy, Debug)]
+pub struct PartitionNumber {
+    pub topic: TopicId,
+    pub index: u32,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ConsumerHeartbeatReply {
+    pub epoch: i32,
+    /// Time until the next heartbeat. 0 after a leave.
+    pub interval_ms: u32,
+    /// All partitions that the member may read. `None`: the member knows them.
+    pub assignment: Option<Vec<AssignedTopic>>,
+}
+
+/// The partitions of one topic in an assignment.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AssignedTopic {
+    pub id: TopicId,
+    pub name: String,
+    /// Ascending.
+    pub indexes: Vec<u32>,
+}
+
+/// The description of a group whose coordinator assigns the partitions.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ConsumerGroup {
+    /// Kafka's name of the state, such as `Reconciling`.
+    pub state: &'static str,
+    pub epoch: i32,
+    pub assignor: Assignor,
+    /// Native members and those of KIP-848, ordered by id.
+    pub members: Vec<ConsumerMember>,
+}
+
+/// A member in a description. A text that the member has not set is empty.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ConsumerMember {
+    pub id: String,
+    pub instance: String,
+    pub rack: String,
+    /// [`GroupHeartbeat::RESTART`] for a static member that is away.
+    pub epoch: i32,
+    pub client_id: String,
+    pub client_host: String,
+    pub subscription: Subscription,
+    pub assigned: Vec<AssignedTopic>,
+    pub target: Vec<AssignedTopic>,
+}
+
+impl Assignor {
+    pub const ALL: [Self; 2] = [Self::Uniform, Self::Range];
+
+    /// The name by which Kafka's clients ask for it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Uniform => "uniform",
+            Self::Range => "range",
+        }
+    }
+}
+
+impl MemberClaim {
+    fn bytes(&self) -> usize {
+        self.id.len() + self.instance.as_ref().map_or(0, String::len)
+    }
+}
+
+impl OffsetChange {
+    pub fn partition(&self) -> PartitionId {
+        match self {
+            Self::Set(offset) => offset.partition,
+            Self::Remove(partition) => *partition,
+        }
+    }
+
+    fn text_bytes(&self) -> usize {
+        match self {
+            Self::Set(offset) => offset.text.len(),
+            Self::Remove(_) => 0,
+        }
+    }
+}
+
+impl ConsumerRequest {
+    pub(super) fn is_read_only(&self) -> bool {
+        matches!(self, Self::FetchOffsets(_) | Self::Describe)
+    }
+
+    /// A member's commit needs no confirmation of the coordinator, since it is always written.
+    pub(super) fn is_of_member(&self) -> bool {
+        match self {
+            Self::Commit(commit) => commit.member.epoch >= 0,
+            Self::Heartbeat(_) => true,
+            Self::FetchOffsets(_) | Self::DeleteOffsets(_) | Self::Describe => false,
+        }
+    }
+
+    pub(super) fn heap_bytes(&self) -> usize {
+        let lists = match self {
+            Self::Commit(commit) => {
+                let texts: usize = commit.changes.iter().map(OffsetChange::text_bytes).sum();
+                size_of_val(&commit.changes[..]) + texts + commit.member.bytes()
+            }
+            Self::FetchOffsets(fetch) => {
+                fetch.partitions.as_deref().map_or(0, size_of_val)
+                    + fetch.member.as_ref().map_or(0, MemberClaim::bytes)
+            }
+            Self::DeleteOffsets(partitions) => size_of_val(&partitions[..]),
+            Self::Heartbeat(heartbeat) => {
+                heartbeat.owned.as_deref().map_or(0, size_of_val)
+                    + heartbeat.topics.as_deref().map_or(0, names_bytes)
+                    + heartbeat.pattern.as_ref().map_or(0, String::len)
+            }
+            Self::Describe => 0,
+        };
+        NAMES_BYTES + lists
+    }
+
+    pub(super) fn check(&self) -> Result<(), &'static str> {
+        let partitions = match self {
+            Self::Commit(commit) => {
+                let fits = |change: &OffsetChange| change.text_bytes() <= OFFSET_TEXT_BYTES_MAX;
+                require(
+                    commit.changes.iter().all(fits),
+                    "the text of an offset has at most 4 KiB",
+                )?;
+                commit.changes.len()
+            }
+            Self::FetchOffsets(fetch) => {
+                let partitions = fetch.partitions.as_deref().unwrap_or_default();
+                require(partitions.is_sorted(), "offset fetch: partitions out of order")?;
+                partitions.len()
+            }
+            Self::DeleteOffsets(partitions) => partitions.len(),
+            Self::Heartbeat(heartbeat) => return heartbeat.check(),
+            Self::Describe => 0,
+        };
+        require(partitions <= GROUP_PAGE_MAX, "a request names at most 1,024 offsets")
+    }
+}
+
+impl ConsumerHeartbeat {
+    /// Whether the heartbeat has a value that the group stores for its member.
+    pub fn has_settings(&self) -> bool {
+        self.topics.is_some()
+            || self.pattern.is_some()
+            || self.rack.is_some()
+            || self.rebalance_timeout_ms.is_some()
+            || self.assignor.is_some()
+    }
+
+    /// # Errors
+    /// The first rule that the heartbeat violates. The coordinator checks the pattern, and the subscription as a whole.
+    pub fn check(&self) -> Result<(), &'static str> {
+        let is_name = |name: &String| (1..=GROUP_NAME_BYTES_MAX).contains(&name.len());
+        require(is_name(&self.member), "a member id has 1 to 249 bytes")?;
+        require(self.instance.iter().all(is_name), "an instance id has 1 to 249 bytes")?;
+        require(
+            self.rack.iter().all(|rack| (1..=RACK_BYTES_MAX).contains(&rack.len())),
+            "a rack name has 1 to 249 bytes",
+        )?;
+        require(
+            self.client_id.len().max(self.client_host.len()) <= CLIENT_TEXT_BYTES_MAX,
+            "a client id and a host have at most 249 bytes",
+        )?;
+        require(
+            self.topics.iter().flatten().map(String::len).sum::<usize>() <= SUBSCRIPTION_BYTES_MAX,
+            "the topic names of a subscription have at most 12 KiB",
+        )?;
+        require(
+            self.owned.iter().all(|owned| owned.len() <= MEMBER_PARTITIONS_MAX),
+            "a member owns at most 12,000 partitions",
+        )?;
+        match self.epoch {
+            GroupHeartbeat::JOIN => {
+                require(self.rebalance_timeout_ms.is_some(), "a join needs a rebalance timeout")?;
+                require(
+                    self.owned.as_ref().is_some_and(Vec::is_empty),
+                    "a join needs an empty list of owned partitions",
+                )?;
+                require(
+                    self.topics.is_some() || self.pattern.is_some(),
+                    "a join needs topic names or a regular expression",
+                )
+            }
+            GroupHeartbeat::RESTART => {
+                require(self.instance.is_some(), "only a static member leaves with epoch -2")
+            }
+            epoch => require(epoch >= GroupHeartbeat::LEAVE, "a member epoch is at least -2"),
+        }
+    }
+}
+
+impl ConsumerReply {
+    pub(super) fn heap_bytes(&self) -> usize {
+        match self {
+            Self::OffsetsChanged { refused } => size_of_val(&refused[..]),
+            Self::Offsets { offsets, .. } => {
+                let texts: usize = offsets.iter().map(|offset| offset.text.len()).sum();
+                size_of_val(&offsets[..]) + texts
+            }
+            Self::Heartbeat(reply) => reply.assignment.as_deref().map_or(0, assignment_bytes),
+            Self::Described(group) => {
+                let member_bytes = |member: &ConsumerMember| {
+                    NAMES_BYTES
+                        + names_bytes(&member.subscription.topics)
+                        + assignment_bytes(&member.assigned)
+                        + assignment_bytes(&member.target)
+                };
+                group.members.iter().map(member_bytes).sum()
+            }
+        }
+    }
+}
+
+fn names_bytes(names: &[String]) -> usize {
+    size_of_val(names) + names.iter().map(String::len).sum::<usize>()
+}
+
+fn assignment_bytes(topics: &[AssignedTopic]) -> usize {
+    let topic_bytes = |topic: &AssignedTopic| topic.name.len() + size_of_val(&topic.indexes[..]);
+    size_of_val(topics) + topics.iter().map(topic_bytes).sum::<usize>()
+}

@@ -1,0 +1,313 @@
+//! Members that speak Kafka's consumer protocol, KIP-848. They move to their targets like native members (`heartbeat`), and
+//! may share a group with those. The differences:
+//!
+//! | | native | KIP-848 |
+//! | --- | --- | --- |
+//! | a closed connection | shortens the session | means nothing |
+//! | a join with the instance id of a running member | replaces that member | is refused |
+//! | a new epoch | when the member gains partitions | also when it has released all revoked ones |
+//! | rack, rebalance timeout, assignor | fixed at the join | may change with any heartbeat |
+//!
+//! The epoch at a release fences the commits that the member has sent before it. Kafka checks no ownership otherwise.
+
+use std::sync::Arc;
+
+use corelog_api::kafka_group::{
+    Assignor, ConsumerGroup, ConsumerHeartbeat, ConsumerHeartbeatReply, ConsumerMember,
+    ConsumerReply, ConsumerRequest, PartitionNumber,
+};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::PartitionId;
+use corelog_protocol::message::{GroupHeartbeat, PATTERN_BYTES_MAX, Subscription};
+
+use super::describe::METADATA_BEHIND;
+use super::handler::{GroupHandler, NO_MEMORY, UNKNOWN_GROUP, UNKNOWN_MEMBER};
+use super::heartbeat::{FENCED_EPOCH, INVALID_PATTERN};
+use super::record::{KafkaClient, Ownership, Record, Registration};
+use super::setbacks::Removal;
+use super::state::{Group, Rebalance};
+use super::{Context, GroupError, topics};
+
+const INSTANCE_IN_USE: GroupError = GroupError::new(
+    ErrorCode::FencedInstance,
+    "another member has this instance id: stop that one, or give each its own id",
+);
+const NO_CONSUMER_GROUP: GroupError =
+    GroupError::new(ErrorCode::UnknownGroup, "the group is a classic group, not a consumer group");
+
+impl GroupHandler<'_> {
+    pub fn on_consumer_request(
+        &mut self,
+        request: ConsumerRequest,
+    ) -> Result<ConsumerReply, GroupError> {
+        match request {
+            ConsumerRequest::Commit(commit) => self.commit_kafka(commit),
+            ConsumerRequest::FetchOffsets(fetch) => self.group.fetch_offsets(&fetch),
+            ConsumerRequest::DeleteOffsets(partitions) => self.delete_offsets(partitions),
+            ConsumerRequest::Heartbeat(heartbeat) => {
+                self.consumer_heartbeat(&heartbeat).map(ConsumerReply::Heartbeat)
+            }
+            ConsumerRequest::Describe => {
+                self.group.describe_consumers(self.cx).map(ConsumerReply::Described)
+            }
+        }
+    }
+
+    fn consumer_heartbeat(
+        &mut self,
+        request: &ConsumerHeartbeat,
+    ) -> Result<ConsumerHeartbeatReply, GroupError> {
+        let is_join = request.epoch == GroupHeartbeat::JOIN;
+        if self.group.is_void() && !is_join {
+            return Err(UNKNOWN_GROUP);
+        }
+        self.check_instance(request)?;
+        let known = self.group.members.get_key_value(&*request.member);
+        let known = known.map(|(id, member)| (Arc::clone(id), Arc::clone(&member.registration)));
+        match known {
+            Some((_, registration)) if registration.kafka.is_none() => Err(UNKNOWN_MEMBER),
+            Some((id, registration)) if request.epoch < GroupHeartbeat::JOIN => {
+                let leave = GroupHeartbeat { epoch: request.epoch, ..GroupHeartbeat::default() };
+                self.leave(id, &registration, &leave);
+                Ok(ConsumerHeartbeatReply {
+                    epoch: request.epoch,
+                    interval_ms: 0,
+                    assignment: None,
+                })
+            }
+            Some((id, registration)) if !registration.is_away => {
+                self.continue_consumer(&id, &registration, request)
+            }
+            _ if is_join => self.join_consumer(request),
+            _ => Err(UNKNOWN_MEMBER),
+        }
+    }
+
+    /// An instance id passes to a new member only after the old one has left for its restart, or has expired.
+    fn check_instance(&self, request: &ConsumerHeartbeat) -> Result<(), GroupError> {
+        let Some(instance) = &request.instance else { return Ok(()) };
+        let members = &self.group.members;
+        let sender = members.get(&*request.member);
+        if sender.is_some_and(|sender| sender.registration.instance == *instance) {
+            return Ok(());
+        }
+        let holder = members.values().find(|member| member.registration.instance == *instance);
+        match holder {
+            Some(old) if old.registration.is_away && request.epoch == GroupHeartbeat::JOIN => {
+                Ok(())
+            }
+            Some(_) => Err(INSTANCE_IN_USE),
+            None if request.epoch == GroupHeartbeat::JOIN => Ok(()),
+            None => Err(UNKNOWN_MEMBER),
+        }
+    }
+
+    fn join_consumer(
+        &mut self,
+        request: &ConsumerHeartbeat,
+    ) -> Result<ConsumerHeartbeatReply, GroupError> {
+        let instance = request.instance.clone().unwrap_or_default();
+        let join = GroupHeartbeat {
+            member: request.member.clone(),
+            rack: request.rack.clone().unwrap_or_default(),
+            rebalance_timeout_ms: request.rebalance_timeout_ms.unwrap_or_default(),
+            subscription: Some(changed_subscription(&Subscription::default(), request)?),
+            instance,
+            ..GroupHeartbeat::default()
+        };
+        // The id may be that of a member which is away. It hands over its partitions only to its own instance.
+        if let Some((id, away)) = self.group.members.get_key_value(&*request.member)
+            && away.registration.instance != join.instance
+        {
+            self.remove_member(Arc::clone(id), Removal::Left);
+        }
+        let client = KafkaClient {
+            client_id: request.client_id.clone(),
+            host: request.client_host.clone(),
+            assignor: request.assignor,
+        };
+        let id = self.add_member(join, Some(client))?;
+        self.reconcile(&id, &[]);
+        Ok(self.consumer_reply(&id, false))
+    }
+
+    fn continue_consumer(
+        &mut self,
+        id: &Arc<str>,
+        registration: &Registration,
+        request: &ConsumerHeartbeat,
+    ) -> Result<ConsumerHeartbeatReply, GroupError> {
+        let metadata = self.cx.metadata;
+        let owned: Vec<_> = self.member(id).owned.keys().copied().collect();
+        // The member's report could not be read, and would seem to release the partitions that are unknown here.
+        if owned.last().is_some_and(|last| *last >= metadata.next_partition()) {
+            return Err(METADATA_BEHIND);
+        }
+        let is_current = request.epoch == registration.epoch;
+        let is_recent =
+            [GroupHeartbeat::JOIN, registration.previous_epoch].contains(&request.epoch);
+        if !(is_current || is_recent && self.may_catch_up(id)) {
+            return Err(FENCED_EPOCH);
+        }
+        // A client sends a change only once, so it counts in an outdated epoch too.
+        self.update_consumer(id, registration, request)?;
+        if !is_current {
+            // The member has missed an answer.
+            self.renew_session(id);
+            return Ok(self.consumer_reply(id, false));
+        }
+        self.member(id).outdated_since = None;
+
+        let reported = match &request.owned {
+            Some(numbers) => resolve_partitions(self.cx, numbers),
+            None => owned.iter().copied().filter(|id| !metadata.is_deleted(*id)).collect(),
+        };
+        self.reconcile(id, &reported);
+        let member = self.member(id);
+        let has_released_all = member.owned.len() < owned.len() && member.revoke_deadline.is_none();
+        if has_released_all && member.registration.epoch == request.epoch {
+            self.raise_epoch(id);
+        }
+
+        // A client repeats all its fields after an error, and then expects its assignment.
+        let is_full = request.rebalance_timeout_ms.is_some() && request.owned.is_some();
+        let member = self.member(id);
+        let is_known = !is_full
+            && member.registration.epoch == request.epoch
+            && member.partitions(Ownership::Assigned).eq(reported);
+        Ok(self.consumer_reply(id, is_known))
+    }
+
+    /// Stores the values that a heartbeat changes.
+    fn update_consumer(
+        &mut self,
+        id: &Arc<str>,
+        old: &Registration,
+        request: &ConsumerHeartbeat,
+    ) -> Result<(), GroupError> {
+        if !request.has_settings() {
+            return Ok(());
+        }
+        let mut new = old.clone();
+        if request.epoch == GroupHeartbeat::JOIN {
+            new.subscription = Subscription::default();
+        }
+        new.subscription = changed_subscription(&new.subscription, request)?;
+        new.rack = request.rack.clone().unwrap_or(new.rack);
+        new.rebalance_timeout_ms = request.rebalance_timeout_ms.unwrap_or(new.rebalance_timeout_ms);
+        if let Some(client) = &mut new.kafka {
+            client.assignor = request.assignor.or(client.assignor);
+        }
+        if new == *old {
+            return Ok(());
+        }
+        if new.subscription != old.subscription {
+            if !self.may_grow() {
+                return Err(NO_MEMORY);
+            }
+            self.check_patterns(&new.subscription)?;
+        }
+        self.write(Record::Member(Arc::clone(id), Arc::new(new)));
+        self.group.rebalance = Rebalance::Due;
+        Ok(())
+    }
+
+    /// `is_known`: the member needs no assignment.
+    fn consumer_reply(&mut self, id: &str, is_known: bool) -> ConsumerHeartbeatReply {
+        let (interval_ms, metadata) = (self.schedule_heartbeat(id), self.cx.metadata);
+        let member = self.member(id);
+        let assigned = || topics::by_topic(metadata, member.partitions(Ownership::Assigned));
+        let assignment = (!is_known).then(assigned);
+        ConsumerHeartbeatReply { epoch: member.registration.epoch, interval_ms, assignment }
+    }
+}
+
+impl Group {
+    /// Whether the coordinator assigns the group's partitions. Kafka calls a group that has only ever had offsets classic.
+    pub fn is_consumer_group(&self) -> bool {
+        self.header.epoch != 0
+    }
+
+    /// The assignor that most members ask for. `range` wins a tie, since its members depend on it.
+    pub fn assignor(&self) -> Assignor {
+        let clients = self.members.values().filter_map(|member| member.registration.kafka.as_ref());
+        let votes =
+            |assignor| clients.clone().filter(|client| client.assignor == Some(assignor)).count();
+        if votes(Assignor::Range) >= votes(Assignor::Uniform).max(1) {
+            Assignor::Range
+        } else {
+            Assignor::Uniform
+        }
+    }
+
+    /// Kafka's name for the state of a group whose coordinator assigns.
+    pub fn consumer_state(&self) -> &'static str {
+        match self.rebalance {
+            _ if self.members.is_empty() => "Empty",
+            Rebalance::Done => "Stable",
+            Rebalance::Due | Rebalance::Running => "Reconciling",
+        }
+    }
+
+    fn describe_consumers(&self, cx: &Context<'_>) -> Result<ConsumerGroup, GroupError> {
+        if !self.is_consumer_group() {
+            return Err(if self.is_void() { UNKNOWN_GROUP } else { NO_CONSUMER_GROUP });
+        }
+        let members = self.members.iter().map(|(id, member)| {
+            let registration = &member.registration;
+            let client = registration.kafka.clone().unwrap_or_default();
+            let is_away = registration.is_away;
+            ConsumerMember {
+                id: id.to_string(),
+                instance: registration.instance.clone(),
+                rack: registration.rack.clone(),
+                epoch: if is_away { GroupHeartbeat::RESTART } else { registration.epoch },
+                client_id: client.client_id,
+                client_host: client.host,
+                subscription: registration.subscription.clone(),
+                assigned: topics::by_topic(cx.metadata, member.partitions(Ownership::Assigned)),
+                target: topics::by_topic(cx.metadata, member.target.iter().copied()),
+            }
+        });
+        Ok(ConsumerGroup {
+            state: self.consumer_state(),
+            epoch: self.header.epoch,
+            assignor: self.assignor(),
+            members: members.collect(),
+        })
+    }
+}
+
+/// The subscription after a heartbeat, which may replace the names, the pattern or both.
+fn changed_subscription(
+    old: &Subscription,
+    request: &ConsumerHeartbeat,
+) -> Result<Subscription, GroupError> {
+    if let Some(pattern) = request.pattern.as_ref().filter(|pattern| **pattern != old.pattern)
+        && (pattern.len() > PATTERN_BYTES_MAX || topics::compile(pattern).is_none())
+    {
+        return Err(INVALID_PATTERN);
+    }
+    let mut new = Subscription {
+        topics: request.topics.as_ref().unwrap_or(&old.topics).clone(),
+        pattern: request.pattern.as_ref().unwrap_or(&old.pattern).clone(),
+    };
+    // Kafka accepts any name. One that no topic can have is left out, since native descriptions must not contain it.
+    new.topics.retain(|name| corelog_controller::topic::is_valid_name(name));
+    new.topics.sort_unstable();
+    new.topics.dedup();
+    match new.check() {
+        Ok(()) => Ok(new),
+        Err(error) => Err(GroupError::new(ErrorCode::Malformed, error.reason)),
+    }
+}
+
+/// The ids of the partitions that exist, ascending.
+fn resolve_partitions(cx: &Context<'_>, numbers: &[PartitionNumber]) -> Vec<PartitionId> {
+    let resolve =
+        |number: &PartitionNumber| cx.metadata.topic_with_id(number.topic)?.partition(number.index);
+    let mut ids: Vec<_> = numbers.iter().filter_map(resolve).collect();
+    ids.sort_unstable();
+    ids.dedup();
+    ids
+}

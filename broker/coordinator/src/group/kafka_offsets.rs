@@ -1,0 +1,159 @@
+//! Offsets as Kafka's clients commit, fetch and delete them. The last commit wins, also if its offset is lower (I11).
+//!
+//! | The client is | It may commit |
+//! | --- | --- |
+//! | no member | any partition, while the group has no members |
+//! | a classic member | any partition, in the current generation |
+//! | a member of KIP-848, in its current epoch | any partition |
+//! | a member of KIP-848, in its previous epoch | the partitions that it has owned since then |
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use corelog_api::kafka_group::{
+    ConsumerReply, MemberClaim, OffsetChange, OffsetCommit, OffsetFetch,
+};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ids::{PartitionId, TopicId};
+use corelog_protocol::message::CommittedOffset;
+
+use super::handler::{GroupHandler, STALE_EPOCH, UNKNOWN_GROUP, UNKNOWN_MEMBER};
+use super::record::Record;
+use super::state::{Group, Member};
+use super::{GroupError, topics};
+
+/// A page of offsets ends when it has reached this size.
+const PAGE_BYTES: usize = 256 << 10;
+
+impl GroupHandler<'_> {
+    pub fn commit_kafka(&mut self, commit: OffsetCommit) -> Result<ConsumerReply, GroupError> {
+        let OffsetCommit { member, mut changes } = commit;
+        let is_outsider = member.epoch < 0 && self.group.members.is_empty();
+        if !is_outsider {
+            if self.group.is_void() {
+                return Err(UNKNOWN_GROUP);
+            }
+            self.group.check_consumer_commit(&member, &changes)?;
+        }
+        changes.retain(|change| !self.cx.metadata.is_deleted(change.partition()));
+
+        // Decided before the first record, after which a new group would count as an existing one.
+        let may_grow = self.may_grow();
+        let (accepted, refused): (Vec<_>, Vec<_>) =
+            changes.into_iter().partition(|change| match change {
+                OffsetChange::Set(offset) => may_grow || self.fits(offset),
+                OffsetChange::Remove(_) => may_grow || !self.group.is_void(),
+            });
+        if is_outsider && !accepted.is_empty() {
+            self.mark_used();
+        }
+        // An unchanged offset is written too. Otherwise a deposed coordinator could confirm an offset that is replaced by now.
+        for change in accepted {
+            match change {
+                OffsetChange::Set(offset) => self.replace_offset(offset),
+                OffsetChange::Remove(partition) => self.remove_offset(partition),
+            }
+        }
+        let refused: BTreeSet<_> = refused.iter().map(OffsetChange::partition).collect();
+        Ok(ConsumerReply::OffsetsChanged { refused: refused.into_iter().collect() })
+    }
+
+    fn replace_offset(&mut self, mut new: CommittedOffset) {
+        let old = self.group.offsets.get(&new.partition);
+        new.lost = old.map_or(0, |old| old.lost);
+        if old.is_some_and(|old| new.offset < old.offset) {
+            if is_planted(Bug::LowerKafkaCommitIgnored) {
+                return;
+            }
+            self.group.setbacks.on_reset(new.partition);
+        }
+        self.group.setbacks.on_committed(new.partition, new.offset);
+        self.write(Record::Offset(Arc::new(new)));
+    }
+
+    fn remove_offset(&mut self, partition: PartitionId) {
+        self.group.setbacks.on_reset(partition);
+        self.write(Record::OffsetRemoved(partition));
+    }
+
+    pub fn delete_offsets(
+        &mut self,
+        partitions: Vec<PartitionId>,
+    ) -> Result<ConsumerReply, GroupError> {
+        if self.group.is_void() {
+            return Err(UNKNOWN_GROUP);
+        }
+        let subscribed = self.subscribed_topics();
+        let mut refused = BTreeSet::new();
+        for partition in partitions {
+            let topic = self.cx.metadata.topic_of(partition);
+            if topic.is_some_and(|topic| subscribed.contains(&topic.id)) {
+                refused.insert(partition);
+            } else if self.group.offsets.contains_key(&partition) {
+                self.remove_offset(partition);
+            }
+        }
+        Ok(ConsumerReply::OffsetsChanged { refused: refused.into_iter().collect() })
+    }
+
+    fn subscribed_topics(&self) -> BTreeSet<TopicId> {
+        let members = self.group.members.values();
+        let distinct: BTreeSet<_> =
+            members.map(|member| &member.registration.subscription).collect();
+        let resolve = |subscription| topics::resolve(self.cx.metadata, subscription);
+        distinct.into_iter().flat_map(resolve).collect()
+    }
+}
+
+impl Group {
+    pub fn fetch_offsets(&self, fetch: &OffsetFetch) -> Result<ConsumerReply, GroupError> {
+        // Kafka checks no member in a group that is classic or unknown.
+        if let Some(claim) = &fetch.member
+            && self.is_consumer_group()
+            && self.kafka_member(&claim.id)?.registration.epoch != claim.epoch
+        {
+            return Err(STALE_EPOCH);
+        }
+        Ok(match &fetch.partitions {
+            Some(partitions) => {
+                let wanted = partitions.iter().filter(|partition| **partition >= fetch.first);
+                page_of(wanted.filter_map(|partition| self.offsets.get(partition)))
+            }
+            None => page_of(self.offsets.range(fetch.first..).map(|(_, offset)| offset)),
+        })
+    }
+
+    fn check_consumer_commit(
+        &self,
+        claim: &MemberClaim,
+        changes: &[OffsetChange],
+    ) -> Result<(), GroupError> {
+        if is_planted(Bug::FencedMemberCommits) {
+            return Ok(());
+        }
+        let member = self.kafka_member(&claim.id)?;
+        // A commit that was sent just before the member got its new epoch is as good as before, for partitions that stay.
+        let is_allowed = claim.epoch == member.registration.epoch
+            || claim.epoch == member.registration.previous_epoch
+                && changes.iter().all(|change| member.has_kept(change.partition()));
+        if is_allowed || is_planted(Bug::StaleEpochCommits) { Ok(()) } else { Err(STALE_EPOCH) }
+    }
+
+    /// The member of KIP-848 with this id, unless it is away.
+    fn kafka_member(&self, id: &str) -> Result<&Member, GroupError> {
+        let member = self.members.get(id).ok_or(UNKNOWN_MEMBER)?;
+        let is_present = member.registration.kafka.is_some() && !member.registration.is_away;
+        if is_present { Ok(member) } else { Err(UNKNOWN_MEMBER) }
+    }
+}
+
+fn page_of<'a>(mut all: impl Iterator<Item = &'a Arc<CommittedOffset>>) -> ConsumerReply {
+    let (mut offsets, mut bytes) = (Vec::new(), 0);
+    while bytes < PAGE_BYTES
+        && let Some(offset) = all.next()
+    {
+        bytes += size_of::<CommittedOffset>() + offset.text.len();
+        offsets.push(CommittedOffset::clone(offset));
+    }
+    ConsumerReply::Offsets { offsets, more: all.next().is_some() }
+}

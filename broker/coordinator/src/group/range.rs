@@ -1,0 +1,76 @@
+//! Kafka's assignor `range`. It cuts each topic into consecutive ranges, one for each subscriber.
+//!
+//! The subscribers have the same order in every topic. So topics with equal sizes and subscribers are *co-partitioned*: one
+//! member gets partition n of all of them. Owners and racks play no part.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use corelog_protocol::ids::{PartitionId, TopicId};
+
+/// A member, as the assignment sees it.
+#[derive(Debug)]
+pub struct Subscriber<'a> {
+    pub topics: &'a BTreeSet<TopicId>,
+    /// The instance id of a static member, which so keeps its place after a restart. Else the member id.
+    pub name: &'a str,
+}
+
+/// Returns the partitions of each member, ascending. The ids of a topic's partitions ascend with their numbers.
+pub fn assign(
+    members: &[Subscriber<'_>],
+    partitions: &BTreeMap<PartitionId, TopicId>,
+) -> Vec<Vec<PartitionId>> {
+    let mut topics: BTreeMap<TopicId, Vec<PartitionId>> = BTreeMap::new();
+    for (partition, topic) in partitions {
+        topics.entry(*topic).or_default().push(*partition);
+    }
+    let mut by_name: Vec<usize> = (0..members.len()).collect();
+    by_name.sort_by_key(|&member| members[member].name);
+    let mut subscribers: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
+    for member in by_name {
+        for topic in members[member].topics {
+            subscribers.entry(*topic).or_default().push(member);
+        }
+    }
+
+    let mut targets = vec![Vec::new(); members.len()];
+    for (topic, subscribers) in subscribers {
+        let mut rest = topics.get(&topic).map_or(&[][..], Vec::as_slice);
+        for (served, &member) in subscribers.iter().enumerate() {
+            // Rounding up gives the first subscribers one partition more.
+            let share = rest.len().div_ceil(subscribers.len() - served);
+            let (range, after) = rest.split_at(share);
+            targets[member].extend_from_slice(range);
+            rest = after;
+        }
+    }
+    targets.iter_mut().for_each(|target| target.sort_unstable());
+    targets
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Topic 0 has the partitions 0 to 4, topic 1 has 10 to 14.
+    fn targets(members: &[Subscriber<'_>]) -> Vec<Vec<u32>> {
+        let partitions = (0..5).chain(10..15).map(|id| (PartitionId(id), TopicId(id / 10)));
+        let targets = assign(members, &partitions.collect());
+        targets.iter().map(|target| target.iter().map(|id| id.0).collect()).collect()
+    }
+
+    #[test]
+    fn members_get_the_same_numbers_in_topics_of_one_size() {
+        let topics = &[TopicId(0), TopicId(1)].into();
+        let members = ["c", "a", "b"].map(|name| Subscriber { topics, name });
+        assert_eq!(targets(&members), [vec![4, 14], vec![0, 1, 10, 11], vec![2, 3, 12, 13]]);
+    }
+
+    #[test]
+    fn topic_is_divided_among_its_own_subscribers() {
+        let (both, second) = ([TopicId(0), TopicId(1)].into(), [TopicId(1)].into());
+        let members =
+            [Subscriber { topics: &both, name: "a" }, Subscriber { topics: &second, name: "b" }];
+        assert_eq!(targets(&members), [vec![0, 1, 2, 3, 4, 10, 11, 12], vec![13, 14]]);
+    }
+}
