@@ -82,6 +82,8 @@ pub enum Bug {
     ResentFirstBatchAccepted,
     /// A batch is appended under its new sequence although the log has it under its previous sequence.
     PreviousSequenceIgnored,
+    /// A lookup by timestamp compares append times.
+    LookupByAppendTime,
     /// A member of a group gains a partition that another member still owns.
     OwnedPartitionGranted,
     /// A revoked partition counts as released before its owner reports that.

@@ -25,8 +25,8 @@ use corelog_protocol::ids::{ClusterId, Incarnation};
 use crate::start_error::StartError;
 
 /// The format of data directories that this version supports. Since 2, local entries of a log have no LSN. Since 3,
-/// segments contain epochs. Since 4, batches have Kafka's format.
-pub const FORMAT: u32 = 4;
+/// segments contain epochs. Since 4, batches have Kafka's format. Since 5, indexes contain the timestamps of records.
+pub const FORMAT: u32 = 5;
 
 pub const FILE: &str = "corelog.meta";
 

@@ -360,8 +360,9 @@ impl Asked {
                     error: None,
                     log_start: Offset(0),
                     committed_end: Offset(9),
-                    offset_at: query.timestamp.map(|_| Offset(4)),
+                    offset_at: query.search.map(|_| Offset(4)),
                     age_ms: None,
+                    timestamp: None,
                 };
                 let partitions = asked.partitions.iter().map(answer).collect();
                 frame_of(&OffsetsReply { partitions }, correlation)

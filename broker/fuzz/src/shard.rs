@@ -11,8 +11,9 @@ use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId};
 use corelog_protocol::message::{
-    ClusterStatus, Encoder, Fetch, FetchPartition, Hello, Message, Offsets, OffsetsQuery, Operate,
-    Operation, Status, TopicCreate, TopicDelete, TopicDescribe, TopicList, TopicSettings,
+    ClusterStatus, Encoder, Fetch, FetchPartition, Hello, Message, OffsetSearch, Offsets,
+    OffsetsQuery, Operate, Operation, Status, TopicCreate, TopicDelete, TopicDescribe, TopicList,
+    TopicSettings,
 };
 use corelog_protocol::produce::Produce;
 use corelog_shard::event::Event;
@@ -75,9 +76,16 @@ impl Play {
             5 => self.fetch(tape),
             6 => {
                 let partition = self.partition(tape);
-                let timestamp = Some(tape.u64().cast_signed()).filter(|time| *time != 0);
-                let search_start = Offset(timestamp.unwrap_or(0).cast_unsigned() % 16);
-                let query = OffsetsQuery { partition, timestamp, search_start };
+                let time = tape.u64().cast_signed();
+                let search = match time.rem_euclid(5) {
+                    0 => None,
+                    1 => Some(OffsetSearch::AppendTime(time)),
+                    2 => Some(OffsetSearch::Timestamp(time)),
+                    3 => Some(OffsetSearch::HighestTimestamp),
+                    _ => Some(OffsetSearch::LogEnd),
+                };
+                let search_start = Offset(time.cast_unsigned() % 16);
+                let query = OffsetsQuery { partition, search, search_start };
                 self.ask(tape, &Offsets { partitions: vec![query] });
             }
             7 => {

@@ -3,6 +3,7 @@
 //!
 //! No allocation per append or commit in steady state: slots come from the pool, and lists are reused.
 
+use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Nanos;
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::entry::{ENTRY_BODY_BYTES_MIN, EntryHeader, EntryKind, entry_bytes};
@@ -181,7 +182,7 @@ impl Log {
         self.common.counters.entries_appended += 1;
         let needs_attestation = kind != EntryKind::Padding;
         self.writer.on_appended(&self.common, io.now.monotonic, needs_attestation);
-        self.register_entry(&header, at, start);
+        self.register_entry(io.memory, &header, at, start);
         let EntryHeader { lsn, epoch, append_time, .. } = header;
         let partition_at = at.unwrap_or_default();
         Ok(Appended { lsn, partition_at, base_offset, epoch, append_time })
@@ -189,7 +190,13 @@ impl Log {
 
     /// Adds an entry, which starts at `start` in the open commit, to the index, the tail cache and its partition. `at`:
     /// the partition's index, if the entry is a batch.
-    pub(super) fn register_entry(&mut self, header: &EntryHeader, at: Option<u32>, start: usize) {
+    pub(super) fn register_entry(
+        &mut self,
+        memory: &dyn Memory,
+        header: &EntryHeader,
+        at: Option<u32>,
+        start: usize,
+    ) {
         let (Some(commit), Some(active)) = (&mut self.writer.open, &mut self.segments.active)
         else {
             unreachable!("an entry is in a commit, and that in a segment");
@@ -203,7 +210,8 @@ impl Log {
         };
         let partition = &mut self.partitions.list[at as usize];
         let bytes = header.entry_bytes();
-        active.index(at, partition, Indexed::of(header, commit.position + start as u64));
+        let body = commit.body(memory, header, start);
+        active.index(at, partition, Indexed::of(header, body, commit.position + start as u64));
         let next = header.next_offset();
         partition.next_offset = next;
         partition.cached.push_back(CachedEntry {

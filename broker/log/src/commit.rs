@@ -148,6 +148,12 @@ impl OpenCommit {
         start
     }
 
+    /// The body of the entry that [`Self::push`] has put at `start`.
+    #[inline]
+    pub fn body<'m>(&self, memory: &'m dyn Memory, header: &EntryHeader, start: usize) -> &'m [u8] {
+        &memory.bytes(self.slot)[start + ENTRY_HEADER_BYTES..][..header.body_len as usize]
+    }
+
     /// Called after `push`. `awaited`: a client waits for the entry, so the commit must not linger. Otherwise a new
     /// commit lingers until the given time.
     pub fn set_linger(&mut self, awaited: bool, patient_until: Monotonic) {

@@ -152,11 +152,10 @@ pub enum LaneRead {
     Failed,
 }
 
-/// The answer to the question which offset is the first with a given append time or a later one.
+/// The answer to [`super::Log::offset_at_time`] and [`super::Log::skip_by_timestamp`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lookup {
-    /// First offset of the first entry whose append time is not earlier than the requested one. `None`: there is no
-    /// such entry yet.
+    /// `None`: there is no such record yet.
     Found(Option<Located>),
     /// [`LogEvent::LookupDone`] follows.
     Waiting(ReadId),
@@ -169,7 +168,7 @@ pub enum Lookup {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Located {
     pub offset: Offset,
-    /// In ms since the Unix epoch, corrected for later jumps of the clock. `None`: the entry is unreadable.
+    /// In ms since the Unix epoch, corrected for later jumps of the clock. `None`: the entry is unreadable, or was not read.
     pub append_time: Option<i64>,
 }
 

@@ -100,6 +100,7 @@ use partitions::Partitions;
 use producers::Producers;
 pub use producers::{DedupResult, KnownBatch, ProducerCounts, ProducerInfo};
 use read::Reads;
+pub use read::TimestampFilter;
 pub use recover::walk::{Item, WalkedCommit, Walker};
 use recover::{Recovered, Recovery, RecoveryContext};
 use refused::RefusedAppends;

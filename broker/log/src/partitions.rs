@@ -33,6 +33,7 @@ pub struct ActivePart {
     pub next_offset: u64,
     pub bytes: u64,
     pub time_max: i64,
+    pub timestamp_max: i64,
     /// Latest point in the segment's list. Each point names the one before.
     pub last_point: u32,
     pub points: u32,
@@ -44,7 +45,7 @@ pub struct ActivePart {
 }
 
 /// Summary of a partition's data in a sealed segment: offsets from `first` up to `next`, stored bytes, latest append
-/// time.
+/// time, highest timestamp of a record.
 #[derive(Clone, Copy, Debug)]
 pub struct Part {
     pub partition: PartitionId,
@@ -54,6 +55,7 @@ pub struct Part {
     /// Share of `bytes` below the log start, when that was last counted.
     pub expired_bytes: u64,
     pub time_max: i64,
+    pub timestamp_max: i64,
 }
 
 /// How much of a partition has expired.

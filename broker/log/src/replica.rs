@@ -436,8 +436,7 @@ impl Log {
             return Err(CopyError::Entry(EntryError::BodyCrc { stored, computed }));
         }
         let start = commit.push(io.memory, &header);
-        let body = start + ENTRY_HEADER_BYTES..start + ENTRY_HEADER_BYTES + len;
-        let slot = commit.slot;
+        let body = commit.body(io.memory, &header, start);
         self.tail.next_lsn = header.next_lsn();
         self.tail.epoch = header.epoch;
         self.tail.epochs.note(header.epoch, header.lsn);
@@ -451,13 +450,12 @@ impl Log {
             self.segments.reserved_bytes += bytes as u64;
         }
         self.writer.on_appended(&self.common, io.now.monotonic, true);
-        self.register_entry(&header, at, start);
+        self.register_entry(io.memory, &header, at, start);
         if let Some(at) = at.filter(|_| is_lost)
             && let Some(cached) = self.partitions.list[at as usize].cached.back_mut()
         {
             cached.is_lost = true;
         }
-        let body = &io.memory.bytes(slot)[body];
         match header.kind {
             EntryKind::Batch => {
                 if let Some(info) = ProducerInfo::read(header.partition, body) {

@@ -217,7 +217,13 @@ impl Retainer {
                 (None, _) => return Some(sealed.sequence),
             };
             let (offset, lsn) = (part.first, sealed.first_lsn.0);
-            let whole = [IndexPoint { offset, lsn, position: 0, time: part.time_max }];
+            let whole = [IndexPoint {
+                offset,
+                lsn,
+                position: 0,
+                time: part.time_max,
+                timestamp_max: part.timestamp_max,
+            }];
             let points = index.find(partition.id.0).map_or(&whole[..], |it| index.points_of(it));
             let end = PartEnd { offset: part.next, lsn: sealed.end_lsn };
             if !self.expire_points(partition, points, end, cutoff, time) {

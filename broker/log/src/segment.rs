@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use corelog_base::io::disk::FileId;
 use corelog_base::io::time::Monotonic;
+use corelog_protocol::batch::highest_timestamp;
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Lsn, PartitionId};
 
@@ -17,7 +18,7 @@ use super::partitions::{ActivePart, Part, Partition, Partitions};
 /// Bytes between two points of a partition in the index.
 pub const POINT_EVERY_BYTES: u64 = 64 << 10;
 /// Up to this number of points in a segment, all bytes of the file count as distance. So a reader of a small partition
-/// need not scan the large ones in between. Afterwards only the partition's own bytes count. 1 MiB of the footer.
+/// need not scan the large ones in between. Afterwards only the partition's own bytes count. 1.25 MiB of the footer.
 const DENSE_POINTS_MAX: usize = 32_768;
 
 /// Time between two points of a partition, in ms, which is the precision of retention by age. It grows with the number
@@ -72,10 +73,13 @@ pub struct Indexed {
     pub position: u64,
     pub bytes: u64,
     pub time: i64,
+    /// Highest timestamp of its records. `i64::MIN`: it has none, or they are lost.
+    pub timestamp_max: i64,
 }
 
 impl Indexed {
-    pub fn of(header: &EntryHeader, position: u64) -> Self {
+    /// `head`: the body of the entry, at least up to the end of the batch header. Empty if the body is corrupt.
+    pub fn of(header: &EntryHeader, head: &[u8], position: u64) -> Self {
         Self {
             base: header.base_offset.0,
             next: header.next_offset().0,
@@ -83,6 +87,7 @@ impl Indexed {
             position,
             bytes: header.entry_bytes() as u64,
             time: header.append_time,
+            timestamp_max: highest_timestamp(head).unwrap_or(i64::MIN),
         }
     }
 }
@@ -155,6 +160,7 @@ impl ActiveSegment {
                 stamp,
                 first_offset: entry.base,
                 time_max: entry.time,
+                timestamp_max: entry.timestamp_max,
                 ..ActivePart::default()
             };
             self.touched.push(at);
@@ -170,6 +176,7 @@ impl ActiveSegment {
                 lsn: entry.lsn,
                 position: entry.position,
                 time: entry.time,
+                timestamp_max: entry.timestamp_max,
             };
             let previous = state.last_point;
             state.last_point = self.points.len() as u32;
@@ -183,8 +190,10 @@ impl ActiveSegment {
         state.bytes_since_point += entry.bytes;
         state.next_offset = entry.next;
         state.time_max = state.time_max.max(entry.time);
+        state.timestamp_max = state.timestamp_max.max(entry.timestamp_max);
         let point = &mut self.points[state.last_point as usize].point;
         point.time = point.time.max(entry.time);
+        point.timestamp_max = point.timestamp_max.max(entry.timestamp_max);
     }
 
     /// The points of a partition, latest first.
@@ -242,6 +251,7 @@ impl ActiveSegment {
                 next_offset: state.next_offset,
                 bytes: state.bytes,
                 time_max: state.time_max,
+                timestamp_max: state.timestamp_max,
             });
         }
         index
@@ -372,6 +382,7 @@ impl SealedSegment {
             bytes: entry.bytes,
             expired_bytes: 0,
             time_max: entry.time_max,
+            timestamp_max: entry.timestamp_max,
         };
         let is_empty = index.commits_end == COMMITS_START;
         Self {

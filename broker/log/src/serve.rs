@@ -10,7 +10,7 @@ use super::compact::Compactor;
 use super::damage::GapState;
 use super::event::{LaneRead, LogEvent, Lookup, Read, ReadId};
 use super::format::name;
-use super::read::{ReadContext, ReadOutcome, Reads};
+use super::read::{ReadContext, ReadOutcome, Reads, TimestampFilter};
 use super::repair::{Repair, RepairContext};
 use super::scrub::SCRUB_READ_BYTES;
 use super::segment::{IndexLocation, SealedSegment};
@@ -89,6 +89,19 @@ impl Log {
         };
         let (reads, _, mut cx) = self.reading(io);
         reads.find_time(&mut cx, at, start, time)
+    }
+
+    /// Finds an offset below which no record passes the filter, by the index alone. The caller reads on from there, and
+    /// checks the records. `Found(None)`: no record passes.
+    pub fn skip_by_timestamp(&mut self, io: &mut Io<'_>, filter: TimestampFilter) -> Lookup {
+        if !self.is_recovered || self.is_closing() {
+            return Lookup::Failed;
+        }
+        let Some(at) = self.partitions.find_existing(filter.partition, 0) else {
+            return Lookup::UnknownPartition;
+        };
+        let (reads, _, mut cx) = self.reading(io);
+        reads.skip_by_timestamp(&mut cx, at, filter)
     }
 
     /// Reads entries from LSN `from` on, for a follower: about `bytes_max` bytes, and at least one entry. Includes

@@ -344,10 +344,17 @@ fn seek_by_time_finds_the_first_record_at_or_after_it() {
     let mut consumer = client.consumer();
     consumer.assign("t", 0, Position::Beginning);
     for (number, report) in (0..).zip(&reports) {
-        consumer.seek("t", 0, Position::Time(report.append_time_ms));
+        consumer.seek("t", 0, Position::AppendTime(report.append_time_ms));
         let record = consumer.next_record(PATIENCE).expect("sound data").expect("it is there");
         assert_eq!(record.offset(), Offset(number));
     }
+    client.admin().create_topic("old", 1).expect("created");
+    let old = Record { timestamp_ms: Some(5), ..Record::to("old").value("x") };
+    producer.send(&old).expect("accepted").wait().expect("stored");
+    let found = |at| client.admin().offsets("old", 0, at).expect("answered");
+    assert_eq!(found(Position::HighestTimestamp).timestamp_ms, Some(5));
+    assert_eq!(found(Position::Time(6)).found, Offset(1));
+    assert_eq!(found(Position::AppendTime(6)).found, Offset(0));
     // A time after all records means the end.
     consumer.seek("t", 0, Position::Time(reports[2].append_time_ms + 3_600_000));
     assert!(consumer.next_record(Duration::from_millis(100)).expect("sound data").is_none());

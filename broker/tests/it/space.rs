@@ -240,7 +240,7 @@ fn times_and_retention_heal_after_the_leaders_clock_ran_ahead() {
                 site.read("kept").iter().map(ConsumedRecord::append_time_ms).collect();
             assert!(times[2] < since && (since..=wall_ms()).contains(&times[3]), "{times:?}");
             assert_eq!(
-                [times[0], since].map(|time| site.offset("kept", Position::Time(time))),
+                [times[0], since].map(|time| site.offset("kept", Position::AppendTime(time))),
                 [0, 3]
             );
             site.crash_and_restart();

@@ -16,8 +16,8 @@ use crate::{Error, Offset, Refusal};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::message::{
-    ClusterStatus, DeleteRecords, Health, Offsets, OffsetsQuery, Operate, Status, TopicAlter,
-    TopicCreate, TopicDelete, TopicDescribe, TopicInfo, TopicList, TopicSummary,
+    ClusterStatus, DeleteRecords, Health, OffsetSearch, Offsets, OffsetsQuery, Operate, Status,
+    TopicAlter, TopicCreate, TopicDelete, TopicDescribe, TopicInfo, TopicList, TopicSummary,
 };
 use request::{Answer, read_answer};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -257,12 +257,12 @@ impl Context {
             }
             AdminRequest::Offsets { partition, at, .. } => {
                 let Some(partition) = id_of(*partition) else { return false };
-                let (timestamp, search_start) = match *at {
-                    Position::Time(time) => (Some(time), Offset(0)),
-                    Position::Offset(offset) => (Some(i64::MIN), offset),
-                    Position::Beginning | Position::End => (None, Offset(0)),
+                let (search, search_start) = match *at {
+                    // Asks for the age of the record.
+                    Position::Offset(offset) => (Some(OffsetSearch::AppendTime(i64::MIN)), offset),
+                    at => (at.search(), Offset(0)),
                 };
-                Offsets { partitions: vec![OffsetsQuery { partition, timestamp, search_start }] }
+                Offsets { partitions: vec![OffsetsQuery { partition, search, search_start }] }
                     .encode(correlation, out);
             }
             AdminRequest::DeleteRecords { partition, before, .. } => {

@@ -12,7 +12,7 @@ use super::time::Monotonic;
 use super::topics::{Partition, Topics};
 use crate::{Error, Refusal};
 use corelog_protocol::ids::{Epoch, Offset};
-use corelog_protocol::message::{Offsets, OffsetsAnswer, OffsetsQuery};
+use corelog_protocol::message::{OffsetSearch, Offsets, OffsetsAnswer, OffsetsQuery};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -29,8 +29,42 @@ pub enum Position {
     End,
     /// This offset, which must be in the partition or its end.
     Offset(Offset),
-    /// The first record at this time or later, ms since the Unix epoch. The end if there is none.
+    /// The first record whose timestamp is this time or later, ms since the Unix epoch. The end if there is none.
+    /// Producers choose timestamps, so older ones may follow.
     Time(i64),
+    /// The first record that the leader appended at this time or later, ms since the Unix epoch. The end if there is none.
+    AppendTime(i64),
+    /// The first of the records with the highest timestamp. The end if the partition is empty.
+    HighestTimestamp,
+}
+
+impl Position {
+    /// The search with which the leader finds this position, unless the bounds of the partition are enough.
+    pub(super) fn search(self) -> Option<OffsetSearch> {
+        match self {
+            Self::Beginning | Self::End | Self::Offset(_) => None,
+            Self::Time(time) => Some(OffsetSearch::Timestamp(time)),
+            Self::AppendTime(time) => Some(OffsetSearch::AppendTime(time)),
+            Self::HighestTimestamp => Some(OffsetSearch::HighestTimestamp),
+        }
+    }
+
+    /// The offset of this position, by the leader's answer.
+    pub(super) fn offset_in(self, answer: &OffsetsAnswer) -> Offset {
+        match self {
+            Self::Beginning => answer.log_start,
+            Self::End => answer.committed_end,
+            Self::Offset(offset) => offset,
+            Self::Time(_) | Self::AppendTime(_) | Self::HighestTimestamp => {
+                answer.offset_at.unwrap_or(answer.committed_end)
+            }
+        }
+    }
+
+    /// Whether new records may change the offset of this position. A group stores that offset before it reads.
+    pub(super) fn moves_with_appends(self) -> bool {
+        !matches!(self, Self::Beginning | Self::Offset(_))
+    }
 }
 
 #[derive(Debug)]
@@ -327,15 +361,10 @@ impl Consumers {
             return false;
         };
         let Some(partition) = at.partition_in(topics).map(|it| it.id) else { return false };
-        let timestamp = match at.stage {
-            Stage::ResolvingOffset(Position::Time(time)) => Some(time),
-            Stage::ResolvingOffset(_) => None,
-            _ => return false,
-        };
-        Offsets {
-            partitions: vec![OffsetsQuery { partition, timestamp, search_start: Offset(0) }],
-        }
-        .encode(correlation, out);
+        let Stage::ResolvingOffset(position) = at.stage else { return false };
+        let search = position.search();
+        Offsets { partitions: vec![OffsetsQuery { partition, search, search_start: Offset(0) }] }
+            .encode(correlation, out);
         true
     }
 
@@ -353,18 +382,13 @@ impl Consumers {
             return;
         }
         match answer {
-            Ok(OffsetsAnswer { error: None, log_start, committed_end, offset_at, .. }) => {
-                at.next_offset = match position {
-                    Position::Beginning => log_start,
-                    Position::End => committed_end,
-                    Position::Time(_) => offset_at.unwrap_or(committed_end),
-                    Position::Offset(offset) => offset,
-                };
+            Ok(answer @ OffsetsAnswer { error: None, committed_end, .. }) => {
+                at.next_offset = position.offset_in(&answer);
                 at.stage = Stage::Fetching;
                 at.leader.redirects.count = 0;
                 at.follower_fetch.on_leader_end(committed_end);
                 at.offset_confirmed = !matches!(position, Position::Offset(_));
-                if matches!(position, Position::End | Position::Time(_)) {
+                if position.moves_with_appends() {
                     cx.requests.wake_member(at.consumer);
                 }
                 self.schedule_fetch(cx, id);

@@ -122,7 +122,7 @@ pub struct BatchHeader {
     pub record_count: u32,
     /// Timestamp of the first record that was produced, ms since 1970. The records store their difference to it.
     pub base_timestamp: i64,
-    /// The greatest timestamp of the records that were produced, ms since 1970.
+    /// The greatest timestamp of the records, ms since 1970. Meaningless if compaction has left none.
     pub max_timestamp: i64,
     /// The producer, for deduplication. With [`ProducerId::NONE`], sequence and epoch have no meaning.
     pub producer_id: ProducerId,
@@ -130,6 +130,15 @@ pub struct BatchHeader {
     pub base_sequence: u32,
     /// Epoch of the producer id. At most [`PRODUCER_EPOCH_MAX`].
     pub producer_epoch: u16,
+}
+
+/// Returns the highest timestamp in the batch that begins with `head`, without any check. `None`: the batch has no
+/// records, or `head` is shorter than a header.
+#[inline]
+pub fn highest_timestamp(head: &[u8]) -> Option<i64> {
+    let header = head.first_chunk::<BATCH_HEADER_BYTES>()?;
+    let record_count = u32::from_be_bytes(field(header, 40));
+    (record_count > 0).then(|| i64::from_be_bytes(field(header, 18)))
 }
 
 /// Replaces the producer of a finished batch, and updates its checksum.
@@ -218,9 +227,6 @@ impl BatchHeader {
         }
         if offsets == 0 || offsets > RECORDS_PER_BATCH_MAX || count > offsets {
             return Err(BatchError::Offsets { count, offsets });
-        }
-        if header.max_timestamp < header.base_timestamp {
-            return Err(BatchError::Timestamps);
         }
         Ok(header)
     }

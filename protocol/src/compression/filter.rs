@@ -20,7 +20,8 @@ impl Codec {
 
     /// Returns a stored batch with only the records that `keep` accepts: `batch` itself if it accepts all.
     ///
-    /// The kept records are copied byte for byte, and the header keeps its offsets, timestamps and producer. The codec
+    /// The kept records are copied byte for byte, and the header keeps its offsets, base timestamp and producer. Its
+    /// highest timestamp becomes that of the kept records, if there are any. The codec
     /// stays the same, unless the records are shorter uncompressed; so an empty batch is never compressed. The result can
     /// be longer than `batch` if the producer compressed better, but never longer than the uncompressed batch.
     ///
@@ -47,16 +48,19 @@ impl Codec {
     ) -> Result<Cow<'a, [u8]>, PackFault> {
         let mut kept = vec![0; BATCH_HEADER_BYTES];
         let mut record_count = 0;
+        let mut highest = None;
         let header = self.walk(batch, |record, encoded| {
             if keep(record) {
                 kept.extend_from_slice(encoded);
                 record_count += 1;
+                highest = highest.max(Some(record.timestamp));
             }
         })?;
         if record_count == header.record_count {
             return Ok(Cow::Borrowed(batch));
         }
-        BatchHeader { record_count, ..header }.seal(Compression::None, &mut kept);
+        let max_timestamp = highest.unwrap_or(header.max_timestamp);
+        BatchHeader { record_count, max_timestamp, ..header }.seal(Compression::None, &mut kept);
         self.pack(header.compression, &mut kept);
         Ok(Cow::Owned(kept))
     }

@@ -525,10 +525,10 @@ impl Default for OffsetsQuery {
 impl ::core::fmt::Debug for OffsetsQuery {
   fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
     f.debug_struct("OffsetsQuery")
-      .field("timestamp", &self.timestamp())
+      .field("time", &self.time())
       .field("search_start", &self.search_start())
       .field("partition", &self.partition())
-      .field("flags", &self.flags())
+      .field("search", &self.search())
       .finish()
   }
 }
@@ -573,20 +573,20 @@ impl<'a> ::flatbuffers::Verifiable for OffsetsQuery {
 impl<'a> OffsetsQuery {
   #[allow(clippy::too_many_arguments)]
   pub fn new(
-    timestamp: i64,
+    time: i64,
     search_start: u64,
     partition: u32,
-    flags: u32,
+    search: u32,
   ) -> Self {
     let mut s = Self([0; 24]);
-    s.set_timestamp(timestamp);
+    s.set_time(time);
     s.set_search_start(search_start);
     s.set_partition(partition);
-    s.set_flags(flags);
+    s.set_search(search);
     s
   }
 
-  pub fn timestamp(&self) -> i64 {
+  pub fn time(&self) -> i64 {
     let mut mem = ::core::mem::MaybeUninit::<<i64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
     // Created from a valid Table for this object
@@ -601,7 +601,7 @@ impl<'a> OffsetsQuery {
     })
   }
 
-  pub fn set_timestamp(&mut self, x: i64) {
+  pub fn set_time(&mut self, x: i64) {
     let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
     // Safety:
     // Created from a valid Table for this object
@@ -673,7 +673,7 @@ impl<'a> OffsetsQuery {
     }
   }
 
-  pub fn flags(&self) -> u32 {
+  pub fn search(&self) -> u32 {
     let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
     // Created from a valid Table for this object
@@ -688,7 +688,7 @@ impl<'a> OffsetsQuery {
     })
   }
 
-  pub fn set_flags(&mut self, x: u32) {
+  pub fn set_search(&mut self, x: u32) {
     let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
     // Safety:
     // Created from a valid Table for this object
@@ -719,7 +719,7 @@ impl ::core::fmt::Debug for OffsetsAnswer {
       .field("log_start", &self.log_start())
       .field("committed_end", &self.committed_end())
       .field("offset_at", &self.offset_at())
-      .field("age_ms", &self.age_ms())
+      .field("time", &self.time())
       .field("partition", &self.partition())
       .field("error", &self.error())
       .field("flags", &self.flags())
@@ -770,7 +770,7 @@ impl<'a> OffsetsAnswer {
     log_start: u64,
     committed_end: u64,
     offset_at: u64,
-    age_ms: u64,
+    time: i64,
     partition: u32,
     error: u16,
     flags: u16,
@@ -779,7 +779,7 @@ impl<'a> OffsetsAnswer {
     s.set_log_start(log_start);
     s.set_committed_end(committed_end);
     s.set_offset_at(offset_at);
-    s.set_age_ms(age_ms);
+    s.set_time(time);
     s.set_partition(partition);
     s.set_error(error);
     s.set_flags(flags);
@@ -873,8 +873,8 @@ impl<'a> OffsetsAnswer {
     }
   }
 
-  pub fn age_ms(&self) -> u64 {
-    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+  pub fn time(&self) -> i64 {
+    let mut mem = ::core::mem::MaybeUninit::<<i64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
     // Created from a valid Table for this object
     // Which contains a valid value in this slot
@@ -882,13 +882,13 @@ impl<'a> OffsetsAnswer {
       ::core::ptr::copy_nonoverlapping(
         self.0[24..].as_ptr(),
         mem.as_mut_ptr() as *mut u8,
-        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+        ::core::mem::size_of::<<i64 as ::flatbuffers::EndianScalar>::Scalar>(),
       );
       mem.assume_init()
     })
   }
 
-  pub fn set_age_ms(&mut self, x: u64) {
+  pub fn set_time(&mut self, x: i64) {
     let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
     // Safety:
     // Created from a valid Table for this object
@@ -897,7 +897,7 @@ impl<'a> OffsetsAnswer {
       ::core::ptr::copy_nonoverlapping(
         &x_le as *const _ as *const u8,
         self.0[24..].as_mut_ptr(),
-        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+        ::core::mem::size_of::<<i64 as ::flatbuffers::EndianScalar>::Scalar>(),
       );
     }
   }

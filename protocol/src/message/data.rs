@@ -111,9 +111,10 @@ pub struct FetchedPartition {
     pub corrupt: Option<Range<Offset>>,
 }
 
-/// Bit 0 of the flags of a `FetchedPartition`, an `OffsetsQuery` and an `OffsetsAnswer`: the optional value is present.
+/// Bit 0 of the flags of a `FetchedPartition` and an `OffsetsAnswer`: the optional value is present.
 const HAS_VALUE: u16 = 1;
 const HAS_VALUE_AND_AGE: u16 = 3;
+const HAS_VALUE_AND_TIMESTAMP: u16 = 5;
 
 impl FetchReply {
     /// Reads a control part.
@@ -212,10 +213,54 @@ pub struct Offsets {
 pub struct OffsetsQuery {
     /// The partition.
     pub partition: PartitionId,
-    /// Also return the first offset with an append time at or after this, ms since 1970.
-    pub timestamp: Option<i64>,
-    /// The search for `timestamp` skips lower offsets. With the earliest timestamp, it finds the age of this offset.
+    /// An offset to find, besides the bounds of the partition.
+    pub search: Option<OffsetSearch>,
+    /// The search skips lower offsets. With the earliest append time, it finds the age of this offset.
     pub search_start: Offset,
+}
+
+impl OffsetsQuery {
+    /// A query for the log start and the high watermark alone.
+    pub const fn bounds(partition: PartitionId) -> Self {
+        Self { partition, search: None, search_start: Offset(0) }
+    }
+}
+
+/// An offset that a query asks for. Times are in ms since 1970.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OffsetSearch {
+    /// The first record that the leader appended at this time or later.
+    AppendTime(i64),
+    /// The first record with this timestamp or a later one. Producers choose timestamps, in any order.
+    Timestamp(i64),
+    /// The first of the records with the highest timestamp.
+    HighestTimestamp,
+    /// The end of the leader's log, with its uncommitted records. No replica has served this offset.
+    LogEnd,
+}
+
+impl OffsetSearch {
+    fn from_wire(search: u32, time: i64) -> Result<Option<Self>, MalformedError> {
+        match (search, time) {
+            (0, 0) => Ok(None),
+            (1, _) => Ok(Some(Self::AppendTime(time))),
+            (2, _) => Ok(Some(Self::Timestamp(time))),
+            (3, 0) => Ok(Some(Self::HighestTimestamp)),
+            (4, 0) => Ok(Some(Self::LogEnd)),
+            (0..=4, _) => Err(MalformedError::new("offsets: time without a search by time")),
+            _ => Err(MalformedError::new("offsets: search")),
+        }
+    }
+
+    /// Returns the fields `search` and `time`.
+    fn to_wire(self) -> (u32, i64) {
+        match self {
+            Self::AppendTime(time) => (1, time),
+            Self::Timestamp(time) => (2, time),
+            Self::HighestTimestamp => (3, 0),
+            Self::LogEnd => (4, 0),
+        }
+    }
 }
 
 impl Offsets {
@@ -228,19 +273,10 @@ impl Offsets {
         let partitions = partitions
             .iter()
             .map(|query| {
-                let timestamp = match query.flags() {
-                    0 => {
-                        check(query.timestamp() == 0, "offsets: timestamp without its flag")?;
-                        None
-                    }
-                    flags if flags == u32::from(HAS_VALUE) => Some(query.timestamp()),
-                    _ => return Err(MalformedError::new("offsets: flags")),
-                };
-                let search_start = Offset(query.search_start());
                 Ok(OffsetsQuery {
                     partition: PartitionId(query.partition()),
-                    timestamp,
-                    search_start,
+                    search: OffsetSearch::from_wire(query.search(), query.time())?,
+                    search_start: Offset(query.search_start()),
                 })
             })
             .collect::<Result<_, _>>()?;
@@ -251,13 +287,8 @@ impl Offsets {
 impl sealed::Table for Offsets {
     fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
         let partitions = builder.create_vector_from_iter(self.partitions.iter().map(|query| {
-            let flags = if query.timestamp.is_some() { u32::from(HAS_VALUE) } else { 0 };
-            wire::OffsetsQuery::new(
-                query.timestamp.unwrap_or(0),
-                query.search_start.0,
-                query.partition.0,
-                flags,
-            )
+            let (search, time) = query.search.map_or((0, 0), OffsetSearch::to_wire);
+            wire::OffsetsQuery::new(time, query.search_start.0, query.partition.0, search)
         }));
         let args = wire::OffsetsArgs { partitions: Some(partitions) };
         wire::Offsets::create(builder, &args).as_union_value()
@@ -282,10 +313,13 @@ pub struct OffsetsAnswer {
     pub log_start: Offset,
     /// High watermark: the offset after the last committed record.
     pub committed_end: Offset,
-    /// The first offset at or after the requested time. `None`: not requested, or all records are older.
+    /// The offset that the search has found. `None`: no search was requested, or no record matches.
     pub offset_at: Option<Offset>,
-    /// Time since the append of the record at `offset_at`, by the leader's clock. `None` also if that record is corrupt.
+    /// After a search by append time: time since the append of the record at `offset_at`, by the leader's clock. `None`
+    /// also if that record is corrupt.
     pub age_ms: Option<u64>,
+    /// After a search by timestamp: that of the record at `offset_at`. `None` also if that record is unreadable.
+    pub timestamp: Option<i64>,
 }
 
 impl OffsetsReply {
@@ -302,14 +336,15 @@ impl OffsetsReply {
                         check(answer.offset_at() == 0, "offsets reply: offset without its flag")?;
                         None
                     }
-                    HAS_VALUE | HAS_VALUE_AND_AGE => Some(Offset(answer.offset_at())),
+                    HAS_VALUE | HAS_VALUE_AND_AGE | HAS_VALUE_AND_TIMESTAMP => {
+                        Some(Offset(answer.offset_at()))
+                    }
                     _ => return Err(MalformedError::new("offsets reply: flags")),
                 };
-                let age_ms = (answer.flags() == HAS_VALUE_AND_AGE).then_some(answer.age_ms());
-                check(
-                    answer.age_ms() == age_ms.unwrap_or(0),
-                    "offsets reply: age without its flag",
-                )?;
+                let (flags, time) = (answer.flags(), answer.time());
+                let age_ms = (flags == HAS_VALUE_AND_AGE).then_some(time.cast_unsigned());
+                let timestamp = (flags == HAS_VALUE_AND_TIMESTAMP).then_some(time);
+                check(time == 0 || flags > HAS_VALUE, "offsets reply: time without its flag")?;
                 check(answer.log_start() <= answer.committed_end(), "offsets reply: bounds")?;
                 Ok(OffsetsAnswer {
                     partition: PartitionId(answer.partition()),
@@ -318,6 +353,7 @@ impl OffsetsReply {
                     committed_end: Offset(answer.committed_end()),
                     offset_at,
                     age_ms,
+                    timestamp,
                 })
             })
             .collect::<Result<_, _>>()?;
@@ -328,16 +364,17 @@ impl OffsetsReply {
 impl sealed::Table for OffsetsReply {
     fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
         let partitions = builder.create_vector_from_iter(self.partitions.iter().map(|answer| {
-            let (flags, age_ms) = match (answer.offset_at, answer.age_ms) {
-                (None, _) => (0, 0),
-                (Some(_), None) => (HAS_VALUE, 0),
-                (Some(_), Some(age_ms)) => (HAS_VALUE_AND_AGE, age_ms),
+            let (flags, time) = match (answer.offset_at, answer.age_ms, answer.timestamp) {
+                (None, _, _) => (0, 0),
+                (Some(_), None, None) => (HAS_VALUE, 0),
+                (Some(_), Some(age_ms), _) => (HAS_VALUE_AND_AGE, age_ms.cast_signed()),
+                (Some(_), None, Some(timestamp)) => (HAS_VALUE_AND_TIMESTAMP, timestamp),
             };
             wire::OffsetsAnswer::new(
                 answer.log_start.0,
                 answer.committed_end.0,
                 answer.offset_at.map_or(0, |offset| offset.0),
-                age_ms,
+                time,
                 answer.partition.0,
                 ErrorCode::option_to_wire(answer.error),
                 flags,

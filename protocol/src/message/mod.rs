@@ -37,8 +37,8 @@ pub use cluster::{
     LANES_MAX, LaneLoad, LaneStatus, Operate, OperateReply, Operation, ReplicaStatus,
 };
 pub use data::{
-    FETCH_PARTITIONS_MAX, Fetch, FetchPartition, FetchReply, FetchedPartition, Offsets,
-    OffsetsAnswer, OffsetsQuery, OffsetsReply,
+    FETCH_PARTITIONS_MAX, Fetch, FetchPartition, FetchReply, FetchedPartition, OffsetSearch,
+    Offsets, OffsetsAnswer, OffsetsQuery, OffsetsReply,
 };
 pub use groups::*;
 pub use health::{FINDINGS_MAX, Finding, Health, HealthReply, Peer, Severity};

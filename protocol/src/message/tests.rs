@@ -123,8 +123,7 @@ fn messages_above_a_limit_are_malformed() {
     for count in [0, FETCH_PARTITIONS_MAX + 1] {
         let fetch = Fetch { partitions: vec![wanted; count], ..Fetch::default() };
         assert!(Fetch::decode(&control_of(&fetch)).is_err());
-        let query =
-            OffsetsQuery { partition: PartitionId(1), timestamp: Some(1), search_start: Offset(0) };
+        let query = OffsetsQuery::bounds(PartitionId(1));
         assert!(Offsets::decode(&control_of(&Offsets { partitions: vec![query; count] })).is_err());
     }
     let topic = TopicSummary { id: TopicId(1), name: "x".into(), partitions: 1, replicas: 1 };

@@ -230,14 +230,29 @@ pub fn fetch_reply() -> FetchReply {
 pub fn offsets() -> Offsets {
     Offsets {
         partitions: vec![
-            OffsetsQuery { partition: PartitionId(7), timestamp: None, search_start: Offset(0) },
+            OffsetsQuery::bounds(PartitionId(7)),
             OffsetsQuery {
                 partition: PartitionId(8),
-                timestamp: Some(-1),
+                search: Some(OffsetSearch::AppendTime(-1)),
                 search_start: Offset(3),
             },
         ],
     }
+}
+
+pub fn offsets_by_timestamp() -> Offsets {
+    use OffsetSearch::{HighestTimestamp, LogEnd, Timestamp};
+    let query =
+        |search| OffsetsQuery { search: Some(search), ..OffsetsQuery::bounds(PartitionId(7)) };
+    Offsets {
+        partitions: [Timestamp(1_600_000_000_000), HighestTimestamp, LogEnd].map(query).into(),
+    }
+}
+
+pub fn offsets_reply_with_timestamp() -> OffsetsReply {
+    let (offset_at, timestamp) = (Some(Offset(17)), Some(1_600_000_000_005));
+    let answer = OffsetsAnswer { offset_at, timestamp, ..offsets_reply().partitions[0] };
+    OffsetsReply { partitions: vec![answer] }
 }
 
 pub fn offsets_reply() -> OffsetsReply {
@@ -250,6 +265,7 @@ pub fn offsets_reply() -> OffsetsReply {
                 committed_end: Offset(52),
                 offset_at: None,
                 age_ms: None,
+                timestamp: None,
             },
             OffsetsAnswer {
                 partition: PartitionId(8),
@@ -258,6 +274,7 @@ pub fn offsets_reply() -> OffsetsReply {
                 committed_end: Offset(9),
                 offset_at: Some(Offset(0)),
                 age_ms: Some(1_500),
+                timestamp: None,
             },
         ],
     }
@@ -583,8 +600,8 @@ macro_rules! for_each_message {
         $call!(ErrorReply: error, error_bare);
         $call!(Fetch: fetch, fetch_any_replica);
         $call!(FetchReply: fetch_reply);
-        $call!(Offsets: offsets);
-        $call!(OffsetsReply: offsets_reply);
+        $call!(Offsets: offsets, offsets_by_timestamp);
+        $call!(OffsetsReply: offsets_reply, offsets_reply_with_timestamp);
         $call!(TopicCreate: topic_create, topic_create_compacted);
         $call!(TopicCreateReply: topic_create_reply);
         $call!(TopicList: topic_list);

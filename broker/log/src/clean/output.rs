@@ -108,7 +108,7 @@ impl Output {
         let commit = self.open.get_or_insert_with(open);
         commit.make_room(memory, bytes);
         commit.copy_body(memory, body, true).expect("a body begins with its checksum");
-        let position = position + commit.push(memory, header) as u64;
+        let start = commit.push(memory, header);
         self.next = header.next_lsn();
         self.segment.note(header);
         if header.kind == EntryKind::Batch {
@@ -116,7 +116,7 @@ impl Output {
             self.segment.index(
                 at,
                 &mut self.partitions.list[at as usize],
-                Indexed::of(header, position),
+                Indexed::of(header, commit.body(memory, header, start), position + start as u64),
             );
         }
     }

@@ -12,7 +12,7 @@ use super::checkpoint::{self, CHECKPOINT_EPOCH_BYTES, EpochImage, PartitionImage
 use super::{COMMITS_START, POSITION_MAX, blocks, put, u32_at, u64_at};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"CRLGFOOT");
-const VERSION: u32 = 2;
+const VERSION: u32 = 3;
 pub const TRAILER_BYTES: usize = 64;
 const CRC_COVERED_BYTES: usize = 60;
 
@@ -32,6 +32,8 @@ pub struct IndexPartition {
     pub bytes: u64,
     /// Latest append time, in ms since the Unix epoch.
     pub time_max: i64,
+    /// Highest timestamp of its records. `i64::MIN`: it has none.
+    pub timestamp_max: i64,
 }
 
 /// An entry from which a reader can start. A partition gets a new one after 64 KiB of the file, or two seconds.
@@ -43,6 +45,8 @@ pub struct IndexPoint {
     pub position: u64,
     /// Latest append time of the partition's batches from here up to its next point, in ms since the Unix epoch.
     pub time: i64,
+    /// Highest timestamp of the records in these batches. `i64::MIN`: they have none.
+    pub timestamp_max: i64,
 }
 
 /// The index of a sealed segment, for readers, retention and recovery.
@@ -111,8 +115,8 @@ impl SegmentIndex {
 
 /// Upper bound of a footer's size on disk, in bytes.
 pub const fn bytes_bound(partitions: u64, points: u64, states: u64, epochs: u64) -> u64 {
-    256 + 48 * partitions
-        + 32 * points
+    256 + 56 * partitions
+        + 40 * points
         + 24 * states
         + CHECKPOINT_EPOCH_BYTES as u64 * epochs
         + TRAILER_BYTES as u64
@@ -205,10 +209,11 @@ mod tests {
                 next_offset: 120,
                 bytes: 9_000,
                 time_max: 77,
+                timestamp_max: 60,
             }],
             points: vec![
-                IndexPoint { offset: 100, lsn: 10, position: 8256, time: 70 },
-                IndexPoint { offset: 110, lsn: 20, position: 16_448, time: 75 },
+                IndexPoint { offset: 100, lsn: 10, position: 8256, time: 70, timestamp_max: 60 },
+                IndexPoint { offset: 110, lsn: 20, position: 16_448, time: 75, timestamp_max: 50 },
             ],
             states: vec![PartitionImage {
                 partition: 4,

@@ -157,6 +157,7 @@ impl Reads {
             return None;
         }
         match &mut job.target {
+            Target::Index(_) => unreachable!("this read ends with the footer"),
             Target::Partition(selection) => {
                 let pieces = &mut job.pieces;
                 match job.cursor.feed(selection, cx.io.memory, job.part, pieces) {
@@ -206,6 +207,7 @@ impl Reads {
                 self.finish_failed(cx, at);
                 Some(ReadOutcome::Damage { sequence })
             }
+            Target::Index(_) => self.finish_failed(cx, at),
             Target::Lane(_) if job.needs_index => {
                 job.is_retried = false;
                 self.start_at(cx, at, None);
@@ -230,13 +232,20 @@ impl Reads {
             let image = &cx.io.memory.bytes(job.part.slot)[..trailer.image_bytes as usize];
             sealed.index = footer::decode(trailer, image, sealed.file_bytes).map(Rc::new);
         }
-        if sealed.index.is_none() {
-            // The footer was damaged after it was written. Without an index, the cursor starts at the first commit.
-            cx.common.counters.footers_unreadable += 1;
-            return self.start_at(cx, at, None);
+        let index = sealed.index.clone();
+        match index {
+            Some(_) => self.keep_index(cx.segments, sequence),
+            // The footer was damaged after it was written.
+            None => cx.common.counters.footers_unreadable += 1,
         }
-        self.keep_index(cx.segments, sequence);
-        self.begin(cx, at);
+        if let Target::Index(filter) = &mut self.jobs[at].target {
+            let answer = filter.skip_in_index(index.as_deref());
+            self.finish_lookup(cx, at, answer);
+        } else if index.is_some() {
+            self.begin(cx, at);
+        } else {
+            self.start_at(cx, at, None);
+        }
     }
 
     /// Keeps the indexes that were loaded last, and drops older ones.
@@ -328,10 +337,11 @@ impl Reads {
     }
 
     fn finish_failed(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) -> Option<ReadOutcome> {
-        if matches!(self.jobs[at].target, Target::Lane(_)) {
-            return self.finish_lane(cx, at, LaneRead::Failed);
+        match self.jobs[at].target {
+            Target::Lane(_) => return self.finish_lane(cx, at, LaneRead::Failed),
+            Target::Partition(_) => self.finish_partition(cx, at, Read::Failed),
+            Target::Index(_) => self.finish_lookup(cx, at, Lookup::Failed),
         }
-        self.finish_partition(cx, at, Read::Failed);
         None
     }
 

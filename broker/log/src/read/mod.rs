@@ -16,6 +16,7 @@ mod partition;
 mod place;
 mod seek;
 mod span;
+mod timestamps;
 
 use std::ops::RangeInclusive;
 
@@ -27,6 +28,7 @@ use cursor::{FilePart, SegmentCursor};
 use entries::{EntrySelection, Scope};
 use partition::{PartitionSelection, Question};
 use place::{ReadableSegment, locate, locate_time, segment_with, skip_compacted};
+pub use timestamps::TimestampFilter;
 
 use super::common::Common;
 use super::event::{LaneRead, Located, LogEvent, Lookup, Read, ReadId};
@@ -51,6 +53,8 @@ const READ_ENDS_MAX: usize = 4;
 enum Target {
     Partition(PartitionSelection),
     Lane(EntrySelection),
+    /// Only the footer is read.
+    Index(TimestampFilter),
 }
 
 /// A read that waits for the disk.

@@ -164,6 +164,7 @@ pub fn point_in_active(
             near.or_else(|| selection.start_point(&active.points_of(&part)))
         }
         Target::Lane(selection) => active.point_before(selection.from()),
+        Target::Index(_) => None,
     }
 }
 
@@ -178,5 +179,6 @@ pub fn point_in_index(index: &SegmentIndex, target: &Target) -> Option<IndexPoin
             let points = index.points.iter().filter(|point| point.lsn <= selection.from().0);
             points.max_by_key(|point| point.lsn).copied()
         }
+        Target::Index(_) => None,
     }
 }

@@ -287,12 +287,21 @@ impl LogReplay {
                 self.lost.on_states();
                 self.epochs.load(&image.epochs);
             }
-            _ if header.kind == EntryKind::Batch => self.on_batch(partitions, header, position),
+            _ if header.kind == EntryKind::Batch => {
+                self.on_batch(partitions, header, body.unwrap_or_default(), position)
+            }
             _ => self.replay(header, body),
         }
     }
 
-    fn on_batch(&mut self, partitions: &mut Partitions, header: &EntryHeader, position: u64) {
+    /// `head`: the beginning of the body. Empty if the body is corrupt.
+    fn on_batch(
+        &mut self,
+        partitions: &mut Partitions,
+        header: &EntryHeader,
+        head: &[u8],
+        position: u64,
+    ) {
         let at = partitions.ensure_at(header.partition);
         let partition = &mut partitions.list[at as usize];
         if header.base_offset > partition.next_offset.max(partition.log_start)
@@ -309,7 +318,7 @@ impl LogReplay {
         }
         partition.bytes += bytes;
         partition.seen_lsn = header.lsn;
-        let entry = Indexed::of(header, position);
+        let entry = Indexed::of(header, head, position);
         if let Some(segment) = &mut self.segment.index {
             segment.index(at, partition, entry);
         }

@@ -24,7 +24,7 @@ pub enum Item<'a> {
     /// A commit begins.
     Commit { position: u64 },
     /// An entry with an intact header in its place. `body` is `None` if it is damaged or lost. For a batch it is only
-    /// the beginning, with the producer's information.
+    /// the beginning, with the batch header.
     Entry { header: EntryHeader, position: u64, body: Option<&'a [u8]> },
     /// The commit has ended.
     End(WalkedCommit),

@@ -6,3 +6,4 @@ pub mod delete_records;
 pub mod fetch;
 pub mod offsets;
 pub mod produce;
+mod timestamp_search;

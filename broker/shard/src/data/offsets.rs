@@ -1,40 +1,75 @@
-//! Offsets requests: bounds of partitions, and offset and age of the first record at or after a timestamp. Such a
-//! lookup may read the disk, so the queries of a request run one after the other.
+//! Offsets requests: the bounds of partitions, and searches for a record by append time or timestamp. A search may read
+//! the disk, so the queries of a request run one after the other.
 
 use std::collections::VecDeque;
 
 use corelog_api::{Caller, Reply};
 use corelog_base::io::jobs::{JobId, Jobs};
+use corelog_base::io::memory::Piece;
 use corelog_base::limits::FETCHES_MAX;
-use corelog_log::{Located, Lookup};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_log::{Lookup, Read, ReadId, TimestampFilter};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::message::{OffsetsAnswer, OffsetsQuery};
+use corelog_protocol::compression::Codec;
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{OffsetSearch, OffsetsAnswer, OffsetsQuery};
 
+use super::timestamp_search::{READ_BYTES, SearchStep, TimestampSearch};
 use crate::Cx;
 use crate::lanes::Lanes;
-use crate::lanes::lane::ReadOwner;
+use crate::lanes::lane::{Lane, ReadOwner};
 use crate::lanes::partitions::Partitions;
 use crate::route::{refused_offsets, unknown_partition};
 use crate::wire::Connections;
 
-/// Lookups by timestamp that one step does for a request. Each walks the list of the lane's segments, which may be
-/// thousands.
-const TIMES_PER_STEP: usize = 32;
+/// Bytes that the searches of all requests look at in one step. The last batch may exceed them.
+const BYTES_PER_STEP: usize = 128 << 10;
+/// Each call of the log counts as this many bytes. It walks the list of the lane's segments, which may be thousands.
+const CALL_BYTES: usize = 4 << 10;
 
 #[derive(Debug)]
 struct OffsetsJob {
     caller: Caller,
     queries: Vec<OffsetsQuery>,
     answers: Vec<OffsetsAnswer>,
+    /// The search of the first unanswered query, once it has begun.
+    searching: Option<Searching>,
     held_bytes: usize,
+}
+
+#[derive(Debug)]
+struct Searching {
+    /// Has the bounds from the beginning of the search. A client that finds no record starts at this high watermark.
+    answer: OffsetsAnswer,
+    search: Search,
+}
+
+#[derive(Debug)]
+enum Search {
+    AppendTime {
+        start: Offset,
+        time: i64,
+    },
+    Timestamp(TimestampSearch),
+    /// The answer is complete.
+    Done,
+}
+
+/// The state of a search after a call of the log.
+enum Progress {
+    Continues,
+    Waits(ReadId),
+    /// The log has too many reads in flight.
+    Busy,
 }
 
 /// Offsets requests in flight on this shard.
 #[derive(Debug, Default)]
 pub(crate) struct OffsetsJobs {
     jobs: Jobs<OffsetsJob>,
-    /// Requests that continue in the next turn.
+    /// Requests that continue at the end of this step, or in the next turn.
     ready: VecDeque<JobId>,
+    codec: Codec,
 }
 
 impl OffsetsJobs {
@@ -47,10 +82,27 @@ impl OffsetsJobs {
         !self.ready.is_empty()
     }
 
-    /// Takes the request that continues next.
-    #[inline]
-    pub fn pop_ready(&mut self) -> Option<JobId> {
-        self.ready.pop_front()
+    /// Repeats the call of the log that a request was waiting for.
+    pub fn retry(&mut self, id: JobId) {
+        self.ready.push_back(id);
+    }
+
+    /// A lookup that read the disk is complete.
+    pub fn on_lookup(&mut self, cx: &Cx<'_>, id: JobId, lookup: Lookup) {
+        if let Some(searching) = self.jobs.get_mut(id).and_then(|job| job.searching.as_mut()) {
+            searching.on_lookup(cx, lookup);
+            self.ready.push_back(id);
+        }
+    }
+
+    /// A read from the disk is complete. Releases its pieces.
+    pub fn on_read(&mut self, cx: &mut Cx<'_>, id: JobId, read: Read, pieces: Vec<Piece>) {
+        let searching = self.jobs.get_mut(id).and_then(|job| job.searching.as_mut());
+        if let Some(Searching { search: Search::Timestamp(search), .. }) = searching {
+            search.on_read(cx.memory, &mut self.codec, read, &pieces);
+            self.ready.push_back(id);
+        }
+        pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
     }
 }
 
@@ -69,111 +121,188 @@ impl OffsetsHandler<'_> {
                 queries.iter().map(|query| refused_offsets(query.partition, ErrorCode::Overloaded));
             return self.connections.reply(cx, caller, Ok(Reply::Offsets(refused.collect())));
         }
-        let held_bytes = 256 + queries.len() * 64;
+        let held_bytes =
+            256 + queries.len() * (size_of::<OffsetsQuery>() + size_of::<OffsetsAnswer>());
         cx.hold(held_bytes);
-        let job =
-            OffsetsJob { caller, answers: Vec::with_capacity(queries.len()), queries, held_bytes };
+        let answers = Vec::with_capacity(queries.len());
+        let job = OffsetsJob { caller, queries, answers, searching: None, held_bytes };
         let id = self.offsets.jobs.insert(job);
-        self.run(cx, id);
+        // Searches wait for `run_ready`, which limits the work of all requests together.
+        self.run(cx, id, 0);
     }
 
-    /// Continues with the first unanswered query.
-    pub(crate) fn run(&mut self, cx: &mut Cx<'_>, id: JobId) {
-        let mut left = TIMES_PER_STEP;
-        loop {
-            let Some(job) = self.offsets.jobs.get_mut(id) else { return };
-            let Some(&query) = job.queries.get(job.answers.len()) else { break };
-            let local = self.partitions.get(query.partition).map(|found| found.lane());
-            let Some(lane) = local else {
-                let code = unknown_partition(cx, query.partition).code;
-                self.add_answer(id, refused_offsets(query.partition, code));
-                continue;
-            };
-            let target = &mut self.lanes[lane];
-            if let Some(code) = target.read_error() {
-                self.add_answer(id, refused_offsets(query.partition, code));
-                continue;
-            }
-            let Some(bounds) = target.log().partition(query.partition) else {
-                self.add_answer(id, refused_offsets(query.partition, ErrorCode::UnknownPartition));
-                continue;
-            };
-            let mut answer = OffsetsAnswer {
-                partition: query.partition,
-                error: None,
-                log_start: bounds.log_start,
-                committed_end: bounds.committed_end,
-                offset_at: None,
-                age_ms: None,
-            };
-            if let Some(time) = query.timestamp {
-                if left == 0 {
-                    return self.offsets.ready.push_back(id);
-                }
-                left -= 1;
-                let io = &mut cx.io();
-                match target.log_mut().offset_at_time(io, query.partition, query.search_start, time)
-                {
-                    Lookup::Found(found) => {
-                        answer.offset_at = found.map(|found| found.offset);
-                        answer.age_ms = age_ms(cx, found);
-                    }
-                    Lookup::Waiting(read) => {
-                        target.await_read(read, ReadOwner::Offsets(id));
-                        return;
-                    }
-                    Lookup::Busy => {
-                        target.postpone_read(ReadOwner::Offsets(id));
-                        return;
-                    }
-                    Lookup::UnknownPartition => answer.error = Some(ErrorCode::UnknownPartition),
-                    Lookup::Failed => answer.error = Some(ErrorCode::StorageUnavailable),
-                }
-            }
-            self.add_answer(id, answer);
-        }
-        self.finish_offsets(cx, id);
-    }
-
-    fn add_answer(&mut self, id: JobId, answer: OffsetsAnswer) {
-        if let Some(job) = self.offsets.jobs.get_mut(id) {
-            job.answers.push(answer);
+    /// Continues the requests that are ready, as far as one step allows.
+    pub(crate) fn run_ready(&mut self, cx: &mut Cx<'_>) {
+        let mut bytes_left = BYTES_PER_STEP;
+        while bytes_left > 0
+            && let Some(id) = self.offsets.ready.pop_front()
+        {
+            bytes_left = self.run(cx, id, bytes_left);
         }
     }
 
-    /// A lookup that read the disk is complete.
-    pub(crate) fn on_lookup(&mut self, cx: &mut Cx<'_>, id: JobId, lookup: Lookup) {
-        let Some(job) = self.offsets.jobs.get_mut(id) else { return };
-        let query = job.queries[job.answers.len()];
-        let lane = self.partitions.get(query.partition).map(|local| local.lane());
-        let bounds = lane.and_then(|lane| self.lanes[lane].log().partition(query.partition));
-        let found = if let Lookup::Found(found) = lookup { found } else { None };
-        let answer = match (bounds, lookup) {
-            (None, _) | (_, Lookup::UnknownPartition) => {
-                refused_offsets(query.partition, ErrorCode::UnknownPartition)
+    /// Continues with the first unanswered query. Returns what remains of `bytes_left`.
+    fn run(&mut self, cx: &mut Cx<'_>, id: JobId, mut bytes_left: usize) -> usize {
+        let OffsetsJobs { jobs, ready, codec } = &mut *self.offsets;
+        let Some(job) = jobs.get_mut(id) else { return bytes_left };
+        while let Some(&query) = job.queries.get(job.answers.len()) {
+            let begun = job.searching.take();
+            let found =
+                readable_lane(cx, self.lanes, self.partitions, query.partition).and_then(|lane| {
+                    Ok((begun.map_or_else(|| Searching::new(lane, query), Ok)?, lane))
+                });
+            let (searching, lane) = match found {
+                Ok(found) => found,
+                Err(code) => {
+                    job.answers.push(refused_offsets(query.partition, code));
+                    continue;
+                }
+            };
+            if let Some(mut answer) = searching.final_answer() {
+                // The search has skipped the records that were deleted meanwhile.
+                if let Some(bounds) = lane.log().partition(query.partition) {
+                    answer.log_start = bounds.log_start.min(answer.committed_end);
+                }
+                job.answers.push(answer);
+                continue;
             }
-            (Some(bounds), lookup) => OffsetsAnswer {
-                partition: query.partition,
-                error: (!matches!(lookup, Lookup::Found(_)))
-                    .then_some(ErrorCode::StorageUnavailable),
-                log_start: bounds.log_start,
-                committed_end: bounds.committed_end,
-                offset_at: found.map(|found| found.offset),
-                age_ms: age_ms(cx, found),
-            },
-        };
-        self.add_answer(id, answer);
-        self.run(cx, id);
-    }
-
-    fn finish_offsets(&mut self, cx: &mut Cx<'_>, id: JobId) {
-        let Some(job) = self.offsets.jobs.remove(id) else { return };
-        cx.release(job.held_bytes);
-        self.connections.reply(cx, job.caller, Ok(Reply::Offsets(job.answers)));
+            let searching = job.searching.insert(searching);
+            if bytes_left == 0 {
+                ready.push_back(id);
+                return 0;
+            }
+            match searching.call_log(cx, lane, codec, &mut bytes_left) {
+                Progress::Continues => continue,
+                Progress::Waits(read) => lane.await_read(read, ReadOwner::Offsets(id)),
+                Progress::Busy => lane.postpone_read(ReadOwner::Offsets(id)),
+            }
+            return bytes_left;
+        }
+        if let Some(job) = jobs.remove(id) {
+            cx.release(job.held_bytes);
+            self.connections.reply(cx, job.caller, Ok(Reply::Offsets(job.answers)));
+        }
+        bytes_left
     }
 }
 
-/// Time since the append of a record. A record from a leader whose clock was ahead has the age 0.
-fn age_ms(cx: &Cx<'_>, found: Option<Located>) -> Option<u64> {
-    Some(cx.now.wall.0.saturating_sub(found?.append_time?).max(0).cast_unsigned())
+/// The lane of a partition, if this shard leads it.
+fn readable_lane<'a>(
+    cx: &Cx<'_>,
+    lanes: &'a mut Lanes,
+    partitions: &Partitions,
+    partition: PartitionId,
+) -> Result<&'a mut Lane, ErrorCode> {
+    let local = partitions.get(partition).ok_or_else(|| unknown_partition(cx, partition).code)?;
+    let lane = &mut lanes[local.lane()];
+    lane.read_error().map_or(Ok(lane), Err)
+}
+
+impl Searching {
+    fn new(lane: &Lane, query: OffsetsQuery) -> Result<Self, ErrorCode> {
+        let OffsetsQuery { partition, search, search_start: start } = query;
+        let bounds = lane.log().partition(partition).ok_or(ErrorCode::UnknownPartition)?;
+        let answer = OffsetsAnswer {
+            partition,
+            error: None,
+            log_start: bounds.log_start,
+            committed_end: bounds.committed_end,
+            offset_at: (search == Some(OffsetSearch::LogEnd)).then_some(bounds.next_offset),
+            age_ms: None,
+            timestamp: None,
+        };
+        let by_timestamp = |timestamp_min, wants_highest| {
+            let offsets = start.max(bounds.log_start)..bounds.committed_end;
+            let filter = TimestampFilter { partition, offsets, timestamp_min, wants_highest };
+            Search::Timestamp(TimestampSearch::new(filter))
+        };
+        let search = match search {
+            None | Some(OffsetSearch::LogEnd) => Search::Done,
+            Some(OffsetSearch::AppendTime(time)) => Search::AppendTime { start, time },
+            Some(OffsetSearch::Timestamp(time)) if is_planted(Bug::LookupByAppendTime) => {
+                Search::AppendTime { start, time }
+            }
+            Some(OffsetSearch::Timestamp(time)) => by_timestamp(time, false),
+            Some(OffsetSearch::HighestTimestamp) => by_timestamp(i64::MIN, true),
+        };
+        Ok(Self { answer, search })
+    }
+
+    /// `None` while the search goes on.
+    fn final_answer(&self) -> Option<OffsetsAnswer> {
+        match &self.search {
+            Search::Done => Some(self.answer),
+            Search::AppendTime { .. } => None,
+            Search::Timestamp(search) => match search.step() {
+                SearchStep::Skip | SearchStep::Read => None,
+                SearchStep::Done(Err(code)) => {
+                    Some(OffsetsAnswer { error: Some(code), ..self.answer })
+                }
+                SearchStep::Done(Ok(found)) => Some(OffsetsAnswer {
+                    offset_at: found.map(|found| found.offset),
+                    timestamp: found.and_then(|found| found.timestamp),
+                    ..self.answer
+                }),
+            },
+        }
+    }
+
+    /// Does the next step of the search, and subtracts its work from `bytes_left`.
+    fn call_log(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: &mut Lane,
+        codec: &mut Codec,
+        bytes_left: &mut usize,
+    ) -> Progress {
+        *bytes_left = bytes_left.saturating_sub(CALL_BYTES);
+        let (log, partition) = (lane.log_mut(), self.answer.partition);
+        let lookup = match &mut self.search {
+            Search::Done => return Progress::Continues,
+            Search::AppendTime { start, time } => {
+                log.offset_at_time(&mut cx.io(), partition, *start, *time)
+            }
+            Search::Timestamp(search) if search.step() == SearchStep::Skip => {
+                log.skip_by_timestamp(&mut cx.io(), search.filter().clone())
+            }
+            Search::Timestamp(search) => {
+                let (start, mut pieces) = (search.filter().offsets.start, Vec::new());
+                let read = log.read(&mut cx.io(), (partition, 0), start, READ_BYTES, &mut pieces);
+                *bytes_left =
+                    bytes_left.saturating_sub(search.on_read(cx.memory, codec, read, &pieces));
+                pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
+                return match read {
+                    Read::Waiting(read) => Progress::Waits(read),
+                    Read::Busy => Progress::Busy,
+                    _ => Progress::Continues,
+                };
+            }
+        };
+        self.on_lookup(cx, lookup);
+        match lookup {
+            Lookup::Waiting(read) => Progress::Waits(read),
+            Lookup::Busy => Progress::Busy,
+            _ => Progress::Continues,
+        }
+    }
+
+    fn on_lookup(&mut self, cx: &Cx<'_>, lookup: Lookup) {
+        if let Search::Timestamp(search) = &mut self.search {
+            return search.on_skipped(lookup);
+        }
+        match lookup {
+            Lookup::Waiting(_) | Lookup::Busy => return,
+            // A record that was committed during the search lies beyond the answer's high watermark.
+            Lookup::Found(Some(found)) if found.offset < self.answer.committed_end => {
+                // A record from a leader whose clock was ahead has the age 0.
+                let age_ms = |time| cx.now.wall.0.saturating_sub(time).max(0).cast_unsigned();
+                self.answer.offset_at = Some(found.offset);
+                self.answer.age_ms = found.append_time.map(age_ms);
+            }
+            Lookup::Found(_) => {}
+            Lookup::UnknownPartition => self.answer.error = Some(ErrorCode::UnknownPartition),
+            Lookup::Failed => self.answer.error = Some(ErrorCode::StorageUnavailable),
+        }
+        self.search = Search::Done;
+    }
 }

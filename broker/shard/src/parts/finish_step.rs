@@ -30,8 +30,8 @@ impl Parts {
             self.run_confirmed(cx);
         }
         has_read |= self.run_ready_fetches(cx);
-        if let Some(id) = self.offsets.pop_ready() {
-            self.offsets().run(cx, id);
+        if self.offsets.has_ready() {
+            self.offsets().run_ready(cx);
             has_read = true;
         }
         if self.groups().finish_step(cx) {
@@ -120,7 +120,8 @@ impl Parts {
                     Some(ReadOwner::Groups(partition)) => {
                         self.groups.on_read(cx, &self.lanes[lane], partition, read, answer, pieces)
                     }
-                    _ => {
+                    Some(ReadOwner::Offsets(id)) => self.offsets.on_read(cx, id, answer, pieces),
+                    None => {
                         for piece in pieces {
                             cx.memory.release(piece.slot);
                         }
@@ -129,11 +130,11 @@ impl Parts {
             }
             LogEvent::LookupDone { read, answer } => {
                 if let Some(ReadOwner::Offsets(id)) = self.lanes[lane].take_read_owner(read) {
-                    self.offsets().on_lookup(cx, id, answer);
+                    self.offsets.on_lookup(cx, id, answer);
                 }
             }
             LogEvent::ReadRoom => {
-                self.retry_reads(cx, lane);
+                self.retry_reads(lane);
                 self.replicate_lane(cx, lane);
             }
             LogEvent::Replayed(entry) => self.on_replayed(cx, lane, &entry),
@@ -262,11 +263,11 @@ impl Parts {
     }
 
     /// A read is complete: repeats the reads that the log refused for lack of capacity.
-    fn retry_reads(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
+    fn retry_reads(&mut self, lane: LaneIndex) {
         for reader in self.lanes[lane].take_postponed_reads() {
             match reader {
                 ReadOwner::Fetch(id) => self.fetches.retry_fetch(id),
-                ReadOwner::Offsets(id) => self.offsets().run(cx, id),
+                ReadOwner::Offsets(id) => self.offsets.retry(id),
                 ReadOwner::Groups(_) | ReadOwner::Queues(_) => {}
             }
         }

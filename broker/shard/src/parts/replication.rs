@@ -111,7 +111,7 @@ impl Parts {
         for read in reads {
             match read {
                 ReadOwner::Fetch(id) => self.on_fetch_read(cx, id, Read::Failed, Vec::new()),
-                ReadOwner::Offsets(id) => self.offsets().run(cx, id),
+                ReadOwner::Offsets(id) => self.offsets.retry(id),
                 // Coordinators and queues end with their leadership.
                 ReadOwner::Groups(_) | ReadOwner::Queues(_) => {}
             }

@@ -167,5 +167,6 @@ pub(crate) fn refused_offsets(partition: PartitionId, code: ErrorCode) -> Offset
         committed_end: Offset(0),
         offset_at: None,
         age_ms: None,
+        timestamp: None,
     }
 }

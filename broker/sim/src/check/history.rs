@@ -1,6 +1,7 @@
 //! I1, I3, I4, I5: acknowledgments, failures and the records that consumers read must fit together, also after crashes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use corelog_protocol::message::Cleanup;
 
@@ -328,6 +329,38 @@ impl History {
         let Some(partition) = self.partitions.get(&place) else { return 0 };
         let seen_end = partition.seen.last_key_value().map_or(0, |(offset, _)| offset + 1);
         partition.committed_end.max(seen_end)
+    }
+
+    /// The timestamp of a record that was acknowledged as durable or read.
+    pub fn timestamp_at(&self, place: PartitionRef, offset: u64) -> Option<i64> {
+        let partition = self.partitions.get(&place)?;
+        let id = partition.seen.get(&offset).or_else(|| partition.acked.get(&offset))?;
+        Some(self.sent[id.producer as usize][id.sequence as usize].wall_ms)
+    }
+
+    /// Checks the answer to a search for the first record from `time` on, which has passed over `skipped`. `found`: the
+    /// timestamp of the record behind them.
+    pub fn check_search(
+        &self,
+        place: PartitionRef,
+        time: i64,
+        skipped: Range<u64>,
+        found: Option<i64>,
+    ) -> Checked {
+        let may_vanish = self.topics[place.topic].kept.cleanup.policy.compacts();
+        let is_match =
+            |offset: &u64| self.timestamp_at(place, *offset).is_some_and(|at| at >= time);
+        let missed = skipped.clone().find(is_match).filter(|_| !may_vanish);
+        let stored = self.timestamp_at(place, skipped.end);
+        let is_wrong = |found| found < time || stored.is_some_and(|stored| stored != found);
+        if missed.is_none() && !found.is_some_and(is_wrong) {
+            return Ok(());
+        }
+        let text = format!(
+            "a search of {place:?} for {time} skips {skipped:?} and finds {found:?}; the record \
+             there has {stored:?}, and the first skipped match is {missed:?}"
+        );
+        Err(Violation::new("search", text))
     }
 
     /// The end that a partition must have by now: after all that was acknowledged or seen.

@@ -114,7 +114,7 @@ impl World {
 
     /// Where a partition of this client's shard ends.
     pub fn committed_end(&mut self, client: Client, partition: PartitionId) -> u64 {
-        let query = OffsetsQuery { partition, timestamp: None, search_start: Offset(0) };
+        let query = OffsetsQuery::bounds(partition);
         self.ask(client, 4, &Offsets { partitions: vec![query] });
         let reply = OffsetsReply::decode(&self.take_one(client).control).expect("a reply");
         reply.partitions[0].committed_end.0

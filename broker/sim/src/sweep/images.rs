@@ -93,6 +93,7 @@ pub fn samples() -> [Vec<u8>; 3] {
         lsn: 10 + number,
         position: 8192 + 64 * number,
         time: 70,
+        timestamp_max: 60,
     };
     let partition = |number: u32| IndexPartition {
         partition: 1 + number,
@@ -102,6 +103,7 @@ pub fn samples() -> [Vec<u8>; 3] {
         next_offset: 9,
         bytes: 300,
         time_max: 77,
+        timestamp_max: 60,
     };
     let epoch = |epoch: u64| EpochImage { epoch, first_lsn: 9 * epoch };
     let epochs: Vec<_> = (1..4).map(epoch).collect();

@@ -1,7 +1,8 @@
 //! I19: asks where partitions end while the faults strike. An answer may fail, but must not be out of date.
+//! Every second request also searches for a timestamp.
 
 use corelog::Error;
-use corelog::engine::{AdminReply, AdminRequest, Position, RequestId};
+use corelog::engine::{AdminReply, AdminRequest, PartitionOffsets, Position, RequestId};
 
 use super::World;
 use super::clients::topic_name;
@@ -24,6 +25,8 @@ struct Sample {
     place: PartitionRef,
     /// End of the records that were acknowledged `quorum_durable` or read before the request.
     end_min: u64,
+    /// The timestamp that is searched for.
+    time: Option<i64>,
 }
 
 impl World {
@@ -37,9 +40,14 @@ impl World {
         let place = places[self.random.below(places.len() as u64) as usize];
         let end_min = self.checks.history.high_watermark_at_least(place);
         let (topic, partition) = (topic_name(place.topic), place.partition);
-        let request = self.ask(0, AdminRequest::Offsets { topic, partition, at: Position::End });
+        // The timestamp of a record, or just after it.
+        let (offset, later) = (end_min * u64::from(count % 7) / 7, i64::from(count / 2 % 2));
+        let time = self.checks.history.timestamp_at(place, offset).filter(|_| count % 2 == 1);
+        let time = time.map(|time| time + later);
+        let at = time.map_or(Position::End, Position::Time);
+        let request = self.ask(0, AdminRequest::Offsets { topic, partition, at });
         self.sampling =
-            Sampling { count: count + 1, open: Some(Sample { request, place, end_min }) };
+            Sampling { count: count + 1, open: Some(Sample { request, place, end_min, time }) };
     }
 
     /// Checks the answer if it is that of a sample, and returns whether it is.
@@ -66,8 +74,27 @@ impl World {
             let text = format!("{place:?} had {end_min} offsets, and is then answered {answer:?}");
             self.violated(Violation::new("I19", text));
         }
+        if let (Some(time), Ok(AdminReply::Offsets(offsets))) = (sample.time, answer)
+            && !self.checks.disks.is_damaged
+        {
+            self.check_search(sample.place, time, offsets);
+        }
         let pause = 1 + self.random.below(PAUSE_NANOS_MAX);
         self.plan_work(0, pause);
         true
+    }
+
+    fn check_search(&mut self, place: PartitionRef, time: i64, offsets: &PartitionOffsets) {
+        let history = &self.checks.history;
+        let checked = history.check_search(
+            place,
+            time,
+            offsets.log_start.0..offsets.found.0,
+            offsets.timestamp_ms,
+        );
+        self.counts.one("checked searches by timestamp");
+        if let Err(violation) = checked {
+            self.violated(violation);
+        }
     }
 }

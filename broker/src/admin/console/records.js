@@ -82,7 +82,7 @@ export const records = {
     control("Partition", h("input", { name: "partition", type: "number", min: 0, placeholder: 0 }), { offset: "" }),
     control("From offset", h("input", { name: "offset", type: "number", min: 0 }), { time: "" }),
     control("Show as", select("format", { "": "Auto", text: "Text", json: "JSON", hex: "Hex" })),
-    control("From append time (local)", h("input", { name: "time", type: "datetime-local", step: 1 }), { offset: "" }),
+    control("From timestamp (local)", h("input", { name: "time", type: "datetime-local", step: 1 }), { offset: "" }),
   ],
   parameters: (query) => ({ ...query, time: query.time ? Date.parse(query.time) : "" }),
   render(data, { partition = 0, format }) {

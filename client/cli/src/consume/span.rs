@@ -75,12 +75,13 @@ impl Spans {
 
     /// Offset at which to stop, if it is in this batch or before it.
     pub fn end_in(&self, batch: &FetchedBatch) -> Option<u64> {
-        let is_late = self.until_ms.is_some_and(|until| batch.append_time_ms >= until);
+        let first_late = self
+            .until_ms
+            .and_then(|until| batch.records().find(|record| record.timestamp_ms >= until));
         match self.spans.get(&batch.partition) {
             // The batch was fetched before the partition was finished.
             None => Some(0),
-            Some(_) if is_late => Some(batch.first_offset.0),
-            Some(span) => span.end,
+            Some(span) => first_late.map(|record| record.offset.0).or(span.end),
         }
     }
 

@@ -102,9 +102,12 @@ pub struct PartitionOffsets {
     pub committed_end: Offset,
     /// Offset of the requested position.
     pub found: Offset,
-    /// For a position by offset or by time: how long ago the first record from there on was appended, by the leader's
+    /// For a position by offset or by append time: how long ago the first record from there on was appended, by the leader's
     /// clock. `None` for other positions, and if there is no readable record.
     pub age: Option<Duration>,
+    /// For a position by timestamp: that of the record found, ms since the Unix epoch. `None` for other positions, and if
+    /// there is no readable record.
+    pub timestamp_ms: Option<i64>,
 }
 
 impl AdminRequest {
@@ -224,15 +227,16 @@ pub(super) fn read_answer(
             if let Some(code) = answer.error {
                 return Ok(Answer::Refused(code));
             }
-            let found = match at {
-                Position::Beginning => answer.log_start,
-                Position::End => answer.committed_end,
-                Position::Offset(offset) => *offset,
-                Position::Time(_) => answer.offset_at.unwrap_or(answer.committed_end),
-            };
+            let (found, timestamp_ms) = (at.offset_in(&answer), answer.timestamp);
             let (log_start, committed_end) = (answer.log_start, answer.committed_end);
             let age = answer.age_ms.map(Duration::from_millis);
-            AdminReply::Offsets(PartitionOffsets { log_start, committed_end, found, age })
+            AdminReply::Offsets(PartitionOffsets {
+                log_start,
+                committed_end,
+                found,
+                age,
+                timestamp_ms,
+            })
         }
         _ => return Err("answer of the wrong kind"),
     };

@@ -162,8 +162,7 @@ impl<T> Member<'_, T> {
             .owned
             .iter()
             .filter(|(_, it)| {
-                it.returned.is_none()
-                    && (it.commits_start || matches!(it.start, Position::End | Position::Time(_)))
+                it.returned.is_none() && (it.commits_start || it.start.moves_with_appends())
             })
             .filter(|(reader, _)| !self.is_recreated(**reader))
             .filter_map(|(&reader, _)| Some((reader, self.consumers.position(reader)?)));

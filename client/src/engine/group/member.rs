@@ -325,8 +325,7 @@ impl<T> Member<'_, T> {
             let committed = committed.map(|it| it.offset);
             let configured = self.state.config.start;
             let start = committed.map_or(beginning.start_in(id, configured), Position::Offset);
-            let commits_start =
-                committed.is_none() && matches!(configured, Position::End | Position::Time(_));
+            let commits_start = committed.is_none() && configured.moves_with_appends();
             let reader =
                 self.consumers.assign(self.cx, self.id, &topic, index, start, self.effects);
             let name = TopicPartition { topic: topic.into(), partition: index };

@@ -25,8 +25,9 @@ impl Beginning {
             Position::End | Position::Offset(_) if partition >= self.first_new_partition => {
                 Position::Offset(Offset(0))
             }
-            Position::End => Position::Time(self.at_ms),
-            Position::Beginning | Position::Offset(_) | Position::Time(_) => configured,
+            // A record that comes later must not be skipped, however old its timestamp is.
+            Position::End => Position::AppendTime(self.at_ms),
+            _ => configured,
         }
     }
 }

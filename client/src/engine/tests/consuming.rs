@@ -76,6 +76,7 @@ pub fn offsets(id: u32, log_start: u64, end: u64) -> OffsetsReply {
             committed_end: Offset(end),
             offset_at: None,
             age_ms: None,
+            timestamp: None,
         }],
     }
 }

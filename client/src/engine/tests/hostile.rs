@@ -125,8 +125,9 @@ fn honest(request: &ClientRequest, random: &mut Random) -> Vec<u8> {
                     error: None,
                     log_start: Offset(0),
                     committed_end: Offset(9),
-                    offset_at: one.timestamp.map(|_| Offset(4)),
+                    offset_at: one.search.map(|_| Offset(4)),
                     age_ms: None,
+                    timestamp: None,
                 })
                 .collect();
             encoder.encode(&OffsetsReply { partitions }, correlation).to_vec()

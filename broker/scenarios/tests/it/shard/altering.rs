@@ -3,7 +3,7 @@
 use corelog_base::io::time::Nanos;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
     CleanupPolicy, Offsets, OffsetsQuery, OffsetsReply, QueueConfigure, QueueDelete, QueueSettings,
     TopicAlter, TopicAlterReply, TopicChanges, TopicInfo,
@@ -20,7 +20,7 @@ fn alter(world: &mut World, client: Client, changes: TopicChanges) -> TopicInfo 
 }
 
 fn log_start(world: &mut World, client: Client, partition: PartitionId) -> u64 {
-    let partitions = vec![OffsetsQuery { partition, timestamp: None, search_start: Offset(0) }];
+    let partitions = vec![OffsetsQuery::bounds(partition)];
     world.ask(client, 8, &Offsets { partitions });
     OffsetsReply::decode(&world.take_one(client).control).unwrap().partitions[0].log_start.0
 }

@@ -8,8 +8,8 @@ use corelog_protocol::checksum::seal_body;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
-    FETCH_PARTITIONS_MAX, Fetch, FetchPartition, Hello, Offsets, OffsetsQuery, TopicDescribe,
-    TopicList, TopicListReply,
+    FETCH_PARTITIONS_MAX, Fetch, FetchPartition, Hello, OffsetSearch, Offsets, OffsetsQuery,
+    TopicDescribe, TopicList, TopicListReply,
 };
 use corelog_protocol::{Durability, ErrorCode};
 
@@ -257,7 +257,11 @@ fn request_for_an_unknown_topic_or_partition_fails_and_creates_nothing() {
             world.send(client, &produce(partition, level, 2, &batch("x", 1)));
             assert_eq!(codes(&world.take(client)), [(2, ErrorCode::UnknownPartition)]);
         }
-        let query = OffsetsQuery { partition, timestamp: Some(i64::MIN), search_start: Offset(0) };
+        let query = OffsetsQuery {
+            partition,
+            search: Some(OffsetSearch::Timestamp(i64::MIN)),
+            search_start: Offset(0),
+        };
         let reply = world.call(client, 3, &Offsets { partitions: vec![query] });
         let reply = corelog_protocol::message::OffsetsReply::decode(&reply.control).unwrap();
         assert_eq!(reply.partitions[0].error, Some(ErrorCode::UnknownPartition));

@@ -8,8 +8,8 @@ use corelog_protocol::entry::Entries;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
-    Fetch, FetchPartition, FetchReply, FetchedPartition, Offsets, OffsetsQuery, OffsetsReply,
-    TopicDelete, TopicDescribe, TopicList, TopicListReply,
+    Fetch, FetchPartition, FetchReply, FetchedPartition, OffsetSearch, Offsets, OffsetsQuery,
+    OffsetsReply, TopicDelete, TopicDescribe, TopicList, TopicListReply,
 };
 use corelog_protocol::produce::Produce;
 use corelog_protocol::{Durability, ErrorCode};
@@ -294,7 +294,7 @@ fn batch_of_the_maximum_frame_size_is_stored_and_fetched() {
 }
 
 #[test]
-fn offsets_request_returns_bounds_and_the_offset_for_a_timestamp() {
+fn offsets_request_returns_bounds_and_the_offset_for_an_append_time() {
     let (mut world, client, partitions) = world_with_topic(1);
     let start = world.now.wall.0;
     for n in 0..3 {
@@ -306,16 +306,12 @@ fn offsets_request_returns_bounds_and_the_offset_for_a_timestamp() {
     let queries = [None, Some(start + 5_000), Some(start + 10_000_000)];
     let partitions = queries
         .into_iter()
-        .map(|timestamp| OffsetsQuery {
+        .map(|time| OffsetsQuery {
             partition: partitions[0],
-            timestamp,
+            search: time.map(OffsetSearch::AppendTime),
             search_start: Offset(0),
         })
-        .chain([OffsetsQuery {
-            partition: PartitionId(77),
-            timestamp: None,
-            search_start: Offset(0),
-        }])
+        .chain([OffsetsQuery { partition: PartitionId(77), search: None, search_start: Offset(0) }])
         .collect();
     world.ask(client, 9, &Offsets { partitions });
     let reply = OffsetsReply::decode(&world.take_one(client).control).unwrap();
@@ -334,8 +330,11 @@ fn thousand_timestamp_lookups_are_spread_over_many_turns() {
     world.send(client, &produce(partitions[0], Durability::QuorumDurable, 1, &batch("x", 2)));
     world.take(client);
     let turns = world.counter(0, "turns");
-    let query =
-        OffsetsQuery { partition: partitions[0], timestamp: Some(0), search_start: Offset(0) };
+    let query = OffsetsQuery {
+        partition: partitions[0],
+        search: Some(OffsetSearch::Timestamp(0)),
+        search_start: Offset(0),
+    };
     world.ask(client, 2, &Offsets { partitions: vec![query; 1_000] });
     let reply = OffsetsReply::decode(&world.take_one(client).control).unwrap();
     assert_eq!(reply.partitions.len(), 1_000);

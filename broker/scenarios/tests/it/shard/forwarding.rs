@@ -125,7 +125,7 @@ fn offsets_across_shards_are_returned_in_query_order() {
         .iter()
         .map(|&n| OffsetsQuery {
             partition: topic.places[n].partition,
-            timestamp: None,
+            search: None,
             search_start: Offset(0),
         })
         .collect();

@@ -34,5 +34,6 @@ mod request_limits;
 mod reserve;
 mod silence;
 mod status;
+mod timestamps;
 
 use corelog_sim::scene as world;

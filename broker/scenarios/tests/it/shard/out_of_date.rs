@@ -68,9 +68,7 @@ fn fetch(partition: PartitionId, offset: u64, wait_max_ms: u32) -> Fetch {
 }
 
 fn end_of(partition: PartitionId) -> Offsets {
-    Offsets {
-        partitions: vec![OffsetsQuery { partition, timestamp: None, search_start: Offset(0) }],
-    }
+    Offsets { partitions: vec![OffsetsQuery::bounds(partition)] }
 }
 
 fn describe(name: &str) -> TopicDescribe {

@@ -67,7 +67,7 @@ fn lane_that_failed_during_recovery_reports_an_error_instead_of_empty_partitions
     world.intervene(0, Intervention::FailRecovery(partitions[0]));
     let found = records(&world.call(client, 1, &fetch_of(&[(partitions[0], 0)], 30_000, 1)));
     assert_eq!(found[0].0.error, Some(ErrorCode::StorageUnavailable));
-    let query = OffsetsQuery { partition: partitions[0], timestamp: None, search_start: Offset(0) };
+    let query = OffsetsQuery::bounds(partitions[0]);
     world.ask(client, 2, &Offsets { partitions: vec![query] });
     let reply = OffsetsReply::decode(&world.take_one(client).control).unwrap();
     assert_eq!(reply.partitions[0].error, Some(ErrorCode::StorageUnavailable));

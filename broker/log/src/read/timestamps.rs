@@ -1,0 +1,118 @@
+//! Skips the records that cannot answer a search by timestamp, using only the index.
+//!
+//! Producers choose timestamps in any order. So the index keeps the highest one of each *stretch* of a partition: its
+//! batches in one segment, and those between two points. The log opens no batch here. It names the first stretch that may
+//! have the answer, and the caller reads it. The caller asks again if the matching records turn out to be deleted or
+//! uncommitted.
+
+use std::ops::Range;
+
+use corelog_protocol::ids::{Offset, PartitionId};
+
+use super::place::ReadableSegment;
+use super::{ReadContext, Reads, Target};
+use crate::event::{Located, Lookup};
+use crate::format::footer::{IndexPoint, SegmentIndex};
+
+/// The records that a search by timestamp is interested in.
+#[derive(Clone, Debug)]
+pub struct TimestampFilter {
+    pub partition: PartitionId,
+    /// Must lie between the log start and the high watermark.
+    pub offsets: Range<Offset>,
+    /// In ms since the Unix epoch.
+    pub timestamp_min: i64,
+    /// Also skips records if the index proves that another one in `offsets` has a higher timestamp.
+    pub wants_highest: bool,
+}
+
+struct Stretch {
+    offsets: Range<u64>,
+    timestamp_max: i64,
+}
+
+impl TimestampFilter {
+    /// For the highest timestamp: raises the bound to what the stretches have for certain. The maximum of a stretch
+    /// that reaches beyond `offsets` may belong to a record outside.
+    fn raise_bound(&mut self, stretches: impl Iterator<Item = Stretch>) {
+        if !self.wants_highest {
+            return;
+        }
+        for Stretch { offsets, timestamp_max } in stretches {
+            if self.offsets.start.0 <= offsets.start && offsets.end <= self.offsets.end.0 {
+                self.timestamp_min = self.timestamp_min.max(timestamp_max);
+            }
+        }
+    }
+
+    fn may_match(&self, stretch: &Stretch) -> bool {
+        stretch.timestamp_max >= self.timestamp_min
+            && stretch.offsets.end > self.offsets.start.0
+            && stretch.offsets.start < self.offsets.end.0
+    }
+
+    /// Returns the offset at which to read, given the partition's points in one segment and the offset behind them.
+    fn skip_points(&mut self, points: &[IndexPoint], end: u64) -> Offset {
+        let ends = points.iter().skip(1).map(|point| point.offset).chain([end]);
+        let mut stretches = points.iter().zip(ends).map(|(point, end)| Stretch {
+            offsets: point.offset..end,
+            timestamp_max: point.timestamp_max,
+        });
+        self.raise_bound(stretches.clone());
+        let first = stretches.find(|stretch| self.may_match(stretch));
+        Offset(first.map_or(end, |stretch| stretch.offsets.start)).max(self.offsets.start)
+    }
+
+    /// Answers from the index of a sealed segment. Skips nothing if the index is unreadable.
+    pub(super) fn skip_in_index(&mut self, index: Option<&SegmentIndex>) -> Lookup {
+        let skipped = index.and_then(|index| {
+            let part = index.find(self.partition.0)?;
+            Some(self.skip_points(index.points_of(part), part.next_offset))
+        });
+        read_from(skipped.unwrap_or(self.offsets.start))
+    }
+}
+
+impl Reads {
+    /// See [`crate::Log::skip_by_timestamp`]. `at`: index of the partition.
+    pub fn skip_by_timestamp(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        at: u32,
+        mut filter: TimestampFilter,
+    ) -> Lookup {
+        let partition = &cx.partitions.list[at as usize];
+        let segments = &*cx.segments;
+        let sealed = || {
+            segments.parts_from(partition).map(|(sealed, part)| {
+                let offsets = part.first..part.next;
+                (sealed, Stretch { offsets, timestamp_max: part.timestamp_max })
+            })
+        };
+        let active = segments.active.as_ref().and_then(|active| {
+            let part = active.active_part(partition)?;
+            let offsets = part.first_offset..part.next_offset;
+            Some((active, part, Stretch { offsets, timestamp_max: part.timestamp_max }))
+        });
+        filter.raise_bound(sealed().map(|(_, stretch)| stretch));
+        let Some((segment, stretch)) = sealed().find(|(_, stretch)| filter.may_match(stretch))
+        else {
+            return match active.filter(|(_, _, stretch)| filter.may_match(stretch)) {
+                Some((active, part, _)) => {
+                    read_from(filter.skip_points(&active.points_of(&part), part.next_offset))
+                }
+                None => Lookup::Found(None),
+            };
+        };
+        filter.offsets.start = filter.offsets.start.max(Offset(stretch.offsets.start));
+        if let Some(index) = &segment.index {
+            return filter.skip_in_index(Some(index));
+        }
+        let segment = ReadableSegment::from(segment);
+        self.start(cx, segment, Target::Index(filter), 0).map_or(Lookup::Busy, Lookup::Waiting)
+    }
+}
+
+fn read_from(offset: Offset) -> Lookup {
+    Lookup::Found(Some(Located { offset, append_time: None }))
+}
