@@ -119,7 +119,8 @@ fn describe_admin_change(request: &AdminRequest) -> Option<String> {
         | AdminRequest::Health
         | AdminRequest::Status(_)
         | AdminRequest::SlowRequests(_)
-        | AdminRequest::SpacePage(_) => None,
+        | AdminRequest::SpacePage(_)
+        | AdminRequest::Directories(_) => None,
         AdminRequest::TopicCreate(create) => {
             Some(format!("create topic {:?}: {:?}", create.name, create.settings))
         }

@@ -24,7 +24,7 @@ mod validate;
 pub use caller::{Caller, Callers, ClientCaller, Ticket, Token};
 pub use change::ChangeOutcome;
 pub use refusal::Refusal;
-pub use reply::{LiveView, Payload, Reply};
+pub use reply::{DirectoryReport, LiveView, Payload, ReplicaSize, Reply, Volume};
 pub use reply_bytes::{group_reply_bytes, queue_fetch_reply_bytes, queue_reply_bytes};
 pub use request::{AdminRequest, Batch, ProduceRequest, Request, RequestClass, SpacePage};
 pub use validate::{Invalid, topic_settings};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_controller::View;
-use corelog_protocol::ids::{BrokerId, ClusterId, Offset, TopicId};
+use corelog_protocol::ids::{BrokerId, ClusterId, Offset, PartitionId, TopicId};
 use corelog_protocol::message::{
     ClusterStatusReply, FailedPrecondition, FetchedPartition, GroupReply, HealthReply,
     OffsetsAnswer, QueueReply, SlowRequestsReply, SpaceReply, StatusReply, TopicInfo,
@@ -46,6 +46,36 @@ pub enum Reply {
     Status(Box<StatusReply>),
     SlowRequests(SlowRequestsReply),
     Space(Box<SpaceReply>),
+    /// In the order of the configuration.
+    Directories(Vec<DirectoryReport>),
+}
+
+/// A data directory, and the requested partitions that have a replica in it.
+#[derive(Clone, Debug)]
+pub struct DirectoryReport {
+    /// `None` if the driver has not described the directory.
+    pub volume: Option<Volume>,
+    /// Free space of the file system, as last measured.
+    pub free_bytes: Option<u64>,
+    /// A write or flush has failed here.
+    pub has_failed: bool,
+    pub replicas: Vec<ReplicaSize>,
+}
+
+/// The place of a data directory.
+#[derive(Clone, Debug)]
+pub struct Volume {
+    /// Absolute path of the directory.
+    pub path: String,
+    /// Size of its file system when the broker started.
+    pub total_bytes: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct ReplicaSize {
+    pub partition: PartitionId,
+    /// Stored batches, also those that wait for the cleaner.
+    pub bytes: u64,
 }
 
 /// A view with every change that was committed before the request, so a topic that it lacks does not exist.

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Monotonic;
-use corelog_protocol::ids::TopicId;
+use corelog_protocol::ids::{PartitionId, TopicId};
 use corelog_protocol::message::{
     DeleteRecords, Fetch, GroupRequest, OffsetsQuery, Operate, QueueRequest, SlowRequests, Space,
     Status, TopicAlter, TopicCreate, TopicDelete, TopicDescribe, TopicList,
@@ -62,6 +62,8 @@ pub enum AdminRequest {
     Space(Space),
     /// One shard's part of `Space`. No client sends this.
     SpacePage(SpacePage),
+    /// The data directories of this broker, with its replicas of at most 1,024 partitions. Has no native frame.
+    Directories(Vec<PartitionId>),
 }
 
 /// All shards report on the same page of topics, although their views may differ.
@@ -112,7 +114,11 @@ impl AdminRequest {
     pub fn is_report(&self) -> bool {
         matches!(
             self,
-            Self::Status(_) | Self::SlowRequests(_) | Self::Space(_) | Self::SpacePage(_)
+            Self::Status(_)
+                | Self::SlowRequests(_)
+                | Self::Space(_)
+                | Self::SpacePage(_)
+                | Self::Directories(_)
         )
     }
 }

@@ -141,6 +141,10 @@ fn validate_admin(request: &AdminRequest) -> Result<(), Invalid> {
                 _ => Ok(()),
             };
         }
+        // Without partitions, the request asks for the directories alone.
+        AdminRequest::Directories(partitions) => {
+            return validate_partition_count(partitions.len().max(1));
+        }
         AdminRequest::TopicList(_)
         | AdminRequest::TopicDescribe(_)
         | AdminRequest::ClusterStatus

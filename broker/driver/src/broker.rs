@@ -14,7 +14,7 @@ use corelog_base::io::random::Random;
 use corelog_base::io::time::Nanos;
 use corelog_controller::balance::BalanceConfig;
 use corelog_protocol::ids::{ClusterId, ShardId};
-use corelog_shard::{Shard, ShardConfig};
+use corelog_shard::{Shard, ShardConfig, Volume};
 
 use crate::accept::AcceptConfig;
 use crate::command::{Command, ShardHandle, ShardReport};
@@ -392,8 +392,16 @@ fn shard_configs(config: &Config, prepared: &Prepared) -> Result<Vec<ShardConfig
     let Prepared { resources, identity, addresses, connection_limits } = prepared;
     let shards = resources.sizing.cores.len();
     let process = random_u128() as u64;
+    let volume = |path: &PathBuf| Volume {
+        path: path.display().to_string(),
+        total_bytes: rustix::fs::statvfs(path)
+            .ok()
+            .map(|stat| stat.f_blocks.saturating_mul(stat.f_frsize)),
+    };
+    let volumes: Vec<_> = resources.directories.iter().map(volume).collect();
     let shard_config = |shard: usize| ShardConfig {
         directories: resources.directories.len() as u16,
+        volumes: volumes.clone(),
         lanes_per_shard: config.log.lanes_per_shard as u16,
         segment_bytes: config.log.segment_bytes,
         commits_in_flight_max: config.log.commits_in_flight as usize,

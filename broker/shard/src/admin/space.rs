@@ -2,16 +2,16 @@
 //!
 //! Each shard reports its own lanes. The shard that got the request adds the reports up, see `route`.
 
-use corelog_api::SpacePage;
+use corelog_api::{DirectoryReport, ReplicaSize, SpacePage};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::PARTITIONS_PER_TOPIC_MAX;
 use corelog_controller::Topic;
-use corelog_protocol::ids::TopicId;
+use corelog_protocol::ids::{PartitionId, TopicId};
 use corelog_protocol::message::{DirectorySpace, Space, SpaceReply, TOPIC_LIST_MAX, TopicSpace};
 
 use crate::Cx;
 use crate::lanes::Lanes;
-use crate::lanes::lane::LaneState;
+use crate::lanes::lane::{Lane, LaneState};
 
 /// The growth is averaged over one to two such periods.
 const GROWTH_PERIOD: Nanos = Nanos::from_millis(5 * 60_000);
@@ -80,6 +80,38 @@ impl DiskSpace {
             topics: topics.filter_map(|(_, topic)| topic_space(lanes, topic)).collect(),
             topics_next: Some(page.topics.end).filter(|end| *end != NO_TOPIC),
         }
+    }
+
+    /// Describes each data directory, with this shard's replicas of `partitions`.
+    pub fn report_directories(
+        &self,
+        cx: &Cx<'_>,
+        lanes: &Lanes,
+        partitions: &[PartitionId],
+    ) -> Vec<DirectoryReport> {
+        let directory_of = |lane: &Lane| usize::from(lane.log().config().directory.0);
+        let describe = |at: usize| DirectoryReport {
+            volume: cx.config.volumes.get(at).cloned(),
+            free_bytes: self.free_bytes.get(at).copied(),
+            has_failed: lanes
+                .iter()
+                .any(|lane| directory_of(lane) == at && lane.state() == LaneState::Failed),
+            replicas: Vec::new(),
+        };
+        let mut reports: Vec<_> = (0..usize::from(cx.config.directories)).map(describe).collect();
+        for &partition in partitions {
+            let topic = cx.view.state().topic_of(partition);
+            let assignment = topic.and_then(|topic| topic.assignment(partition));
+            let Some(at) = assignment.and_then(|assignment| lanes.index_of(assignment.lane)) else {
+                continue;
+            };
+            let stored = lanes[at].log().partition_bytes(partition);
+            let bytes = stored.map_or(0, |stored| stored.live + stored.dead);
+            if let Some(report) = reports.get_mut(directory_of(&lanes[at])) {
+                report.replicas.push(ReplicaSize { partition, bytes });
+            }
+        }
+        reports
     }
 
     pub fn directories(&self, cx: &Cx<'_>, lanes: &Lanes) -> Vec<DirectorySpace> {

@@ -141,7 +141,8 @@ impl Parts {
                 AdminRequest::Status(_)
                 | AdminRequest::SlowRequests(_)
                 | AdminRequest::Space(_)
-                | AdminRequest::SpacePage(_) => Route::Split,
+                | AdminRequest::SpacePage(_)
+                | AdminRequest::Directories(_) => Route::Split,
                 // The controller runs on shard 0.
                 AdminRequest::TopicList(_)
                 | AdminRequest::TopicDescribe(_)
@@ -228,6 +229,9 @@ impl Parts {
                 Ok(Reply::SlowRequests(self.recorder.slowest(cx, &query)))
             }
             AdminRequest::Space(_) => unreachable!("`fan_out` turns it into pages"),
+            AdminRequest::Directories(partitions) => {
+                Ok(Reply::Directories(self.space.report_directories(cx, &self.lanes, &partitions)))
+            }
             AdminRequest::SpacePage(page) => {
                 Ok(Reply::Space(Box::new(self.space.report(cx, &mut self.lanes, &page))))
             }

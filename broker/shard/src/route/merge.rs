@@ -127,8 +127,14 @@ fn add_report(sum: &mut Result<Reply, Refusal>, part: Result<Reply, Refusal>) {
             sum.requests.truncate(SLOW_REQUESTS_MAX);
         }
         (Ok(Reply::Space(sum)), Ok(Reply::Space(part))) => add_space(sum, *part),
+        (Ok(Reply::Directories(sum)), Ok(Reply::Directories(part))) => {
+            for (sum, part) in sum.iter_mut().zip(part) {
+                sum.has_failed |= part.has_failed;
+                sum.replicas.extend(part.replicas);
+            }
+        }
         // A sum of bytes without one shard would be wrong. The other reports omit a shard that could not be asked.
-        (Ok(Reply::Space(_)), Err(refusal)) => *sum = Err(refusal),
+        (Ok(Reply::Space(_) | Reply::Directories(_)), Err(refusal)) => *sum = Err(refusal),
         (Err(_), _) | (_, Err(_)) => {}
         (_, Ok(part)) => unreachable!("a part of a report was answered with {part:?}"),
     }

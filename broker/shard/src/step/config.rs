@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use corelog_api::Volume;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits;
 use corelog_controller::balance::BalanceConfig;
@@ -19,6 +20,8 @@ pub struct ShardConfig {
     pub incarnation: Incarnation,
     /// Number of data directories of this broker, at least 1. The metadata lane is in the first.
     pub directories: u16,
+    /// Paths and sizes of the data directories, only for reports. Empty in the simulator.
+    pub volumes: Vec<Volume>,
     /// Lanes led per shard. Recorded in the metadata at the first boot and ignored later.
     pub lanes_per_shard: u16,
     /// Size of a full segment in bytes, a multiple of `BLOCK_BYTES`.
@@ -86,6 +89,7 @@ impl ShardConfig {
             cluster,
             incarnation,
             directories: 1,
+            volumes: Vec::new(),
             lanes_per_shard: limits::LANES_PER_SHARD_DEFAULT,
             segment_bytes: limits::SEGMENT_BYTES_DEFAULT as u64,
             has_small_metadata: false,

@@ -304,6 +304,7 @@ impl Connections {
             Reply::Status(reply) => send!(*reply),
             Reply::SlowRequests(reply) => send!(reply),
             Reply::Space(reply) => send!(*reply),
+            Reply::Directories(_) => unreachable!("no native frame asks for directories"),
         }
     }
 
