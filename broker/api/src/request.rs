@@ -82,7 +82,7 @@ pub enum RequestClass {
     Batch,
     /// Watches of queues. A worker keeps one open for each partition.
     Watch,
-    /// Other requests of groups and queues. They wait for one commit at most.
+    /// Other requests of groups and queues. They wait for one commit at most, except in a classic rebalance.
     Coordination,
     /// Fetches and all other requests. Each may hold much memory.
     General,

@@ -16,6 +16,11 @@ pub trait JournalRecord: Sized {
     fn encode(&self) -> Vec<u8>;
 
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError>;
+
+    /// Heap bytes that the record does not share with the state. Only records that may be large need to count them.
+    fn own_bytes(&self) -> usize {
+        0
+    }
 }
 
 /// Reads the records of a batch that a journal has written, each with the name of its object.
@@ -35,11 +40,13 @@ pub struct Journal<R> {
     /// Offset of the first queued record.
     start: Offset,
     queue: VecDeque<(Arc<str>, R)>,
+    /// Sum of [`JournalRecord::own_bytes`] over the queue.
+    own_bytes: usize,
 }
 
 impl<R> Default for Journal<R> {
     fn default() -> Self {
-        Self { start: Offset(0), queue: VecDeque::new() }
+        Self { start: Offset(0), queue: VecDeque::new(), own_bytes: 0 }
     }
 }
 
@@ -51,6 +58,7 @@ impl<R: JournalRecord> Journal<R> {
 
     /// Queues a record that the state machine has applied to the object with this name.
     pub fn push(&mut self, name: &Arc<str>, record: R) {
+        self.own_bytes += record.own_bytes();
         self.queue.push_back((Arc::clone(name), record));
     }
 
@@ -62,6 +70,11 @@ impl<R: JournalRecord> Journal<R> {
     /// Number of queued records.
     pub fn backlog(&self) -> usize {
         self.queue.len()
+    }
+
+    /// Heap bytes of the large queued records.
+    pub fn own_bytes(&self) -> usize {
+        self.own_bytes
     }
 
     /// Builds a batch of the oldest records. There must be one.
@@ -81,7 +94,9 @@ impl<R: JournalRecord> Journal<R> {
     pub fn on_appended(&mut self, batch: &BatchBuilder, base_offset: Offset) {
         assert_eq!(base_offset, self.start, "only the journal writes to its partition");
         self.start = base_offset.advance(batch.record_count().into());
-        self.queue.drain(..batch.record_count() as usize);
+        for (_, record) in self.queue.drain(..batch.record_count() as usize) {
+            self.own_bytes -= record.own_bytes();
+        }
         if self.queue.is_empty() {
             self.queue.shrink_to(64);
         }

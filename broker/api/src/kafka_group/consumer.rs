@@ -6,6 +6,7 @@ use corelog_protocol::message::{
     OFFSET_TEXT_BYTES_MAX, RACK_BYTES_MAX, SUBSCRIPTION_BYTES_MAX, Subscription,
 };
 
+use super::classic::ClassicError;
 use super::require;
 
 /// Maximum length of the client id and of the host that a group stores for a member.
@@ -38,6 +39,8 @@ pub enum ConsumerReply {
     },
     Heartbeat(ConsumerHeartbeatReply),
     Described(ConsumerGroup),
+    /// A classic group has refused the commit.
+    CommitRefused(ClassicError),
 }
 
 /// The member in whose name a client commits or fetches offsets.
@@ -302,6 +305,7 @@ impl ConsumerReply {
     pub(super) fn heap_bytes(&self) -> usize {
         match self {
             Self::OffsetsChanged { refused } => size_of_val(&refused[..]),
+            Self::CommitRefused(_) => 0,
             Self::Offsets { offsets, .. } => {
                 let texts: usize = offsets.iter().map(|offset| offset.text.len()).sum();
                 size_of_val(&offsets[..]) + texts

@@ -3,8 +3,10 @@
 //! A verdict of the group's own rules travels inside the reply. A [`Refusal`](crate::Refusal) means that the coordinator
 //! could not decide: it has moved, is loading, or has no memory.
 
+pub mod classic;
 mod consumer;
 
+use classic::{ClassicReply, ClassicRequest};
 pub use consumer::*;
 use corelog_protocol::message::{GROUP_HOMES, GROUP_NAME_BYTES_MAX, group_home};
 
@@ -12,6 +14,8 @@ use crate::{Reply, Request};
 
 #[derive(Clone, Debug)]
 pub enum KafkaGroupRequest {
+    /// Of the classic protocol, in which a member assigns.
+    Classic { group: String, request: ClassicRequest },
     /// About committed offsets, or of KIP-848.
     Consumer { group: String, request: ConsumerRequest },
     /// One page of the groups of a home, of all kinds, with names after `after`.
@@ -20,6 +24,7 @@ pub enum KafkaGroupRequest {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum KafkaGroupReply {
+    Classic(ClassicReply),
     Consumer(ConsumerReply),
     /// Ordered by name. `more`: further groups follow the last one.
     Listed {
@@ -43,7 +48,7 @@ impl KafkaGroupRequest {
     /// Name of the group. Empty for a list.
     pub fn group(&self) -> &str {
         match self {
-            Self::Consumer { group, .. } => group,
+            Self::Classic { group, .. } | Self::Consumer { group, .. } => group,
             Self::List { .. } => "",
         }
     }
@@ -51,13 +56,14 @@ impl KafkaGroupRequest {
     /// The partition of the internal topic whose leader answers the request.
     pub fn home(&self) -> u32 {
         match self {
-            Self::Consumer { group, .. } => group_home(group),
             Self::List { home, .. } => *home,
+            _ => group_home(self.group()),
         }
     }
 
     pub fn is_read_only(&self) -> bool {
         match self {
+            Self::Classic { request, .. } => matches!(request, ClassicRequest::Describe),
             Self::Consumer { request, .. } => request.is_read_only(),
             Self::List { .. } => true,
         }
@@ -66,14 +72,27 @@ impl KafkaGroupRequest {
     /// Whether a member sends this request while it works. Other requests wait until a quorum has confirmed the coordinator.
     pub fn is_of_member(&self) -> bool {
         match self {
+            // A deposed coordinator could call a static member fenced, which ends its application.
+            Self::Classic { request, .. } => {
+                matches!(request, ClassicRequest::Heartbeat(from) if from.member.instance.is_none())
+            }
             Self::Consumer { request, .. } => request.is_of_member(),
             Self::List { .. } => false,
         }
     }
 
+    /// Whether the answer may wait for other members, and so for minutes.
+    pub fn may_be_parked(&self) -> bool {
+        matches!(
+            self,
+            Self::Classic { request: ClassicRequest::Join(_) | ClassicRequest::Sync(_), .. }
+        )
+    }
+
     /// Estimate of the heap bytes of the request's lists and opaque data.
     pub fn heap_bytes(&self) -> usize {
         match self {
+            Self::Classic { request, .. } => request.heap_bytes(),
             Self::Consumer { request, .. } => request.heap_bytes(),
             Self::List { .. } => 0,
         }
@@ -83,11 +102,8 @@ impl KafkaGroupRequest {
     /// The first rule that the request violates. A translation checks these rules first, to answer with Kafka's own error.
     pub fn check(&self) -> Result<(), &'static str> {
         match self {
-            Self::Consumer { group, request } => {
-                let is_name = (1..=GROUP_NAME_BYTES_MAX).contains(&group.len());
-                require(is_name, "a group name has 1 to 249 bytes")?;
-                request.check()
-            }
+            Self::Classic { group, request } => check_name(group).and(request.check()),
+            Self::Consumer { group, request } => check_name(group).and(request.check()),
             Self::List { home, after } => {
                 require(*home < GROUP_HOMES, "group list: no such home")?;
                 require(after.len() <= GROUP_NAME_BYTES_MAX, "a group name has at most 249 bytes")
@@ -100,6 +116,7 @@ impl KafkaGroupReply {
     /// Estimate of the reply's heap bytes.
     pub fn heap_bytes(&self) -> usize {
         match self {
+            Self::Classic(reply) => reply.heap_bytes(),
             Self::Consumer(reply) => reply.heap_bytes(),
             Self::Listed { groups, .. } => {
                 let texts = groups.iter().map(|group| group.name.len() + group.protocol_type.len());
@@ -107,6 +124,10 @@ impl KafkaGroupReply {
             }
         }
     }
+}
+
+fn check_name(group: &str) -> Result<(), &'static str> {
+    require((1..=GROUP_NAME_BYTES_MAX).contains(&group.len()), "a group name has 1 to 249 bytes")
 }
 
 fn require(is_obeyed: bool, rule: &'static str) -> Result<(), &'static str> {

@@ -22,7 +22,7 @@ use corelog_protocol::message::{GroupHeartbeat, PATTERN_BYTES_MAX, Subscription}
 
 use super::describe::METADATA_BEHIND;
 use super::handler::{GroupHandler, NO_MEMORY, UNKNOWN_GROUP, UNKNOWN_MEMBER};
-use super::heartbeat::{FENCED_EPOCH, INVALID_PATTERN};
+use super::heartbeat::{FENCED_EPOCH, HAS_CLASSIC_MEMBERS, INVALID_PATTERN};
 use super::record::{KafkaClient, Ownership, Record, Registration};
 use super::setbacks::Removal;
 use super::state::{Group, Rebalance};
@@ -60,6 +60,9 @@ impl GroupHandler<'_> {
         let is_join = request.epoch == GroupHeartbeat::JOIN;
         if self.group.is_void() && !is_join {
             return Err(UNKNOWN_GROUP);
+        }
+        if self.group.classic.has_members() {
+            return Err(if is_join { HAS_CLASSIC_MEMBERS } else { NO_CONSUMER_GROUP });
         }
         self.check_instance(request)?;
         let known = self.group.members.get_key_value(&*request.member);
@@ -225,7 +228,7 @@ impl GroupHandler<'_> {
 impl Group {
     /// Whether the coordinator assigns the group's partitions. Kafka calls a group that has only ever had offsets classic.
     pub fn is_consumer_group(&self) -> bool {
-        self.header.epoch != 0
+        self.header.epoch != 0 && !self.classic.is_in_use()
     }
 
     /// The assignor that most members ask for. `range` wins a tie, since its members depend on it.

@@ -21,6 +21,9 @@ pub const METADATA_BEHIND: GroupError = GroupError::new(
 
 impl Group {
     pub fn state(&self, cx: &Context<'_>) -> GroupState {
+        if self.classic.has_members() {
+            return self.classic.state(cx);
+        }
         let is_long_ago = |at| cx.now.monotonic - at > cx.settings.session_timeout();
         match self.rebalance {
             _ if self.setbacks.standstill(cx.metadata).is_some() => GroupState::Stuck,
@@ -32,11 +35,19 @@ impl Group {
     }
 
     pub fn summary(&self, cx: &Context<'_>) -> GroupSummary {
-        let (name, members) = (self.name.to_string(), self.members.len() as u32);
-        GroupSummary { name, state: self.state(cx), members, protocol_type: String::new() }
+        let (name, members) = (self.name.to_string(), self.member_count() as u32);
+        GroupSummary {
+            name,
+            state: self.state(cx),
+            members,
+            protocol_type: self.classic.protocol_type().into(),
+        }
     }
 
     pub fn describe(&self, cx: &Context<'_>) -> GroupDescribeReply {
+        if self.classic.is_in_use() {
+            return self.classic.describe(cx);
+        }
         let members = self.members.iter().map(|(id, member)| GroupMember {
             id: id.to_string(),
             instance: member.registration.instance.clone(),
@@ -100,6 +111,7 @@ impl Group {
         for (id, member) in &self.members {
             owners.extend(member.owned.range(first..).map(|(partition, _)| (*partition, &**id)));
         }
+        owners.extend(self.classic.owners(cx.metadata).range(first..));
         // An earlier coordinator may have had newer metadata. Without a partition's offset, the answer would be wrong.
         let mut newer = owners.range(cx.metadata.next_partition()..);
         if newer.any(|(id, _)| cx.metadata.topic_of(*id).is_none()) {

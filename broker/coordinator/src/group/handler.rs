@@ -52,6 +52,7 @@ impl GroupHandler<'_> {
         if self.group.deadline_min.is_some_and(|deadline| deadline <= next_heartbeat) {
             self.expire_members();
         }
+        self.classic().expire();
         if self.group.metadata_version != metadata.version() {
             self.group.metadata_version = metadata.version();
             let deleted = self.group.offsets.keys().filter(|id| metadata.is_deleted(**id));
@@ -66,7 +67,7 @@ impl GroupHandler<'_> {
         let idle_ms = self.cx.now.wall.0.saturating_sub(self.group.header.used_at.0);
         let is_expired = self.cx.is_wall_trusted
             && idle_ms > self.cx.settings.offsets_retention_ms.cast_signed();
-        if is_expired && self.group.members.is_empty() && !self.group.is_void() {
+        if is_expired && !self.group.has_members() && !self.group.is_void() {
             tracing::info!(group = &*self.group.name, idle_ms, "deleted an expired group");
             self.write(Record::Deleted);
         }
@@ -89,6 +90,9 @@ impl GroupHandler<'_> {
 
     /// An operator removes the member with this id or instance id.
     pub fn remove_by_name(&mut self, name: &str) -> Result<(), GroupError> {
+        if self.classic().remove_by_name(name) {
+            return Ok(());
+        }
         let mut members = self.group.members.iter();
         let found =
             members.find(|(id, member)| &***id == name || member.registration.instance == name);
@@ -299,7 +303,7 @@ impl GroupHandler<'_> {
     }
 
     pub fn delete(&mut self) -> Result<(), GroupError> {
-        if !self.group.members.is_empty() {
+        if self.group.has_members() {
             return Err(NOT_EMPTY);
         }
         self.write(Record::Deleted);
@@ -308,7 +312,7 @@ impl GroupHandler<'_> {
 
     /// Checks a change of offsets by a client that is no member.
     fn admit_outsider(&mut self, offsets: &[CommittedOffset]) -> Result<(), GroupError> {
-        if !self.group.members.is_empty() {
+        if self.group.has_members() {
             return Err(NOT_EMPTY);
         }
         if offsets.iter().any(|offset| self.cx.metadata.topic_of(offset.partition).is_none()) {

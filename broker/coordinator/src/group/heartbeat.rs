@@ -38,6 +38,11 @@ pub const INVALID_PATTERN: GroupError =
 pub const FENCED_EPOCH: GroupError =
     GroupError::new(ErrorCode::FencedMemberEpoch, "the epoch is outdated: join again");
 
+pub const HAS_CLASSIC_MEMBERS: GroupError = GroupError::new(
+    ErrorCode::UnsupportedAssigner,
+    "the group has members with Kafka's classic protocol: stop them first, or use another group",
+);
+
 impl GroupHandler<'_> {
     pub fn heartbeat(
         &mut self,
@@ -140,6 +145,9 @@ impl GroupHandler<'_> {
                 "the session timeout or the reconnect grace is outside the broker's groups.member_timeout_ms_min and \
                  groups.member_timeout_ms_max",
             ));
+        }
+        if self.group.classic.has_members() {
+            return Err(HAS_CLASSIC_MEMBERS);
         }
         if request.assigner != self.group.header.assigner {
             return Err(GroupError::new(

@@ -1,13 +1,42 @@
 //! Executes the requests that only Kafka's protocol can make.
 
+use corelog_api::Caller;
+use corelog_api::kafka_group::classic::{ClassicReply, ClassicRequest};
 use corelog_api::kafka_group::{KafkaGroupReply, KafkaGroupRequest, ListedGroup};
-use corelog_protocol::message::GroupState;
 
+use super::classic::Answer;
 use super::handler::GroupHandler;
 use super::state::Group;
 use super::{Context, Coordinator, GroupError, Journal, PAGE};
 
 impl Coordinator {
+    /// Executes a request of the classic protocol. Returns `None` if it is parked: see [`Self::take_answers`].
+    pub fn handle_classic(
+        &mut self,
+        cx: &Context<'_>,
+        journal: &mut Journal,
+        caller: Caller,
+        name: &str,
+        request: ClassicRequest,
+    ) -> Option<ClassicReply> {
+        self.change(name, |group| {
+            let mut handler = GroupHandler { group, journal, cx };
+            handler.refresh();
+            handler.classic().handle(caller, request)
+        })
+    }
+
+    /// Takes the answers to parked requests. Any call that changes a group may have made some.
+    pub fn take_answers(&mut self) -> Vec<Answer> {
+        std::mem::take(&mut self.answers)
+    }
+
+    /// Ends the coordinator. Returns the callers that still wait for an answer.
+    pub fn into_parked(self) -> Vec<Caller> {
+        let parked = self.groups.values().flat_map(|group| group.classic.parked());
+        parked.chain(self.answers.iter().map(|answer| answer.caller)).collect()
+    }
+
     /// Executes a request. The answer may be sent only once the journal is committed, even if it is an error.
     pub fn handle_kafka(
         &mut self,
@@ -16,6 +45,9 @@ impl Coordinator {
         request: KafkaGroupRequest,
     ) -> Result<KafkaGroupReply, GroupError> {
         match request {
+            KafkaGroupRequest::Classic { .. } => {
+                unreachable!("`handle_classic` takes it, with its caller")
+            }
             KafkaGroupRequest::Consumer { group, request } => self.change(&group, |group| {
                 let mut handler = GroupHandler { group, journal, cx };
                 handler.refresh();
@@ -24,7 +56,7 @@ impl Coordinator {
             KafkaGroupRequest::List { after, .. } => {
                 let names = self.names_after(&after, PAGE + 1);
                 let page = names.iter().take(PAGE).filter_map(|name| self.groups.get(name));
-                let groups = page.map(|group| group.listed(cx)).collect();
+                let groups = page.map(Group::listed).collect();
                 Ok(KafkaGroupReply::Listed { groups, more: names.len() > PAGE })
             }
         }
@@ -32,22 +64,17 @@ impl Coordinator {
 }
 
 impl Group {
-    fn listed(&self, cx: &Context<'_>) -> ListedGroup {
-        let name = self.name.to_string();
-        // Kafka calls a group that has only ever had offsets a classic one.
-        if self.header.epoch == 0 {
-            return ListedGroup {
-                name,
-                protocol_type: String::new(),
-                is_classic: true,
-                state: "Empty",
-            };
-        }
-        let state = match self.state(cx) {
-            _ if self.members.is_empty() => "Empty",
-            GroupState::Stable => "Stable",
-            GroupState::Empty | GroupState::Rebalancing | GroupState::Stuck => "Reconciling",
+    fn listed(&self) -> ListedGroup {
+        let is_classic = !self.is_consumer_group();
+        let (protocol_type, state) = match is_classic {
+            true => (self.classic.protocol_type(), self.classic.kafka_state()),
+            false => ("consumer", self.consumer_state()),
         };
-        ListedGroup { name, protocol_type: "consumer".into(), is_classic: false, state }
+        ListedGroup {
+            name: self.name.to_string(),
+            protocol_type: protocol_type.into(),
+            is_classic,
+            state,
+        }
     }
 }

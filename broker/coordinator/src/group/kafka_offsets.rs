@@ -10,6 +10,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use corelog_api::kafka_group::classic::{MemberName, Membership};
 use corelog_api::kafka_group::{
     ConsumerReply, MemberClaim, OffsetChange, OffsetCommit, OffsetFetch,
 };
@@ -17,7 +18,7 @@ use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{PartitionId, TopicId};
 use corelog_protocol::message::CommittedOffset;
 
-use super::handler::{GroupHandler, STALE_EPOCH, UNKNOWN_GROUP, UNKNOWN_MEMBER};
+use super::handler::{GroupHandler, NOT_EMPTY, STALE_EPOCH, UNKNOWN_GROUP, UNKNOWN_MEMBER};
 use super::record::Record;
 use super::state::{Group, Member};
 use super::{GroupError, topics};
@@ -28,12 +29,20 @@ const PAGE_BYTES: usize = 256 << 10;
 impl GroupHandler<'_> {
     pub fn commit_kafka(&mut self, commit: OffsetCommit) -> Result<ConsumerReply, GroupError> {
         let OffsetCommit { member, mut changes } = commit;
-        let is_outsider = member.epoch < 0 && self.group.members.is_empty();
+        let is_outsider = member.epoch < 0 && !self.group.has_members();
         if !is_outsider {
             if self.group.is_void() {
                 return Err(UNKNOWN_GROUP);
             }
-            self.group.check_consumer_commit(&member, &changes)?;
+            if self.group.is_consumer_group() {
+                self.group.check_consumer_commit(&member, &changes)?;
+            } else {
+                let MemberClaim { id, instance, epoch: generation } = member;
+                let membership = Membership { member: MemberName { id, instance }, generation };
+                if let Err(error) = self.classic().admit_commit(&membership) {
+                    return Ok(ConsumerReply::CommitRefused(error));
+                }
+            }
         }
         changes.retain(|change| !self.cx.metadata.is_deleted(change.partition()));
 
@@ -83,7 +92,7 @@ impl GroupHandler<'_> {
         if self.group.is_void() {
             return Err(UNKNOWN_GROUP);
         }
-        let subscribed = self.subscribed_topics();
+        let subscribed = self.subscribed_topics()?;
         let mut refused = BTreeSet::new();
         for partition in partitions {
             let topic = self.cx.metadata.topic_of(partition);
@@ -96,12 +105,18 @@ impl GroupHandler<'_> {
         Ok(ConsumerReply::OffsetsChanged { refused: refused.into_iter().collect() })
     }
 
-    fn subscribed_topics(&self) -> BTreeSet<TopicId> {
+    /// Fails for classic members whose data names no topics: they may be using any offset.
+    fn subscribed_topics(&self) -> Result<BTreeSet<TopicId>, GroupError> {
+        if self.group.classic.has_members() {
+            let names = self.group.classic.subscribed_topics().ok_or(NOT_EMPTY)?;
+            let existing = names.into_iter().filter_map(|name| self.cx.metadata.topic(name));
+            return Ok(existing.map(|topic| topic.id).collect());
+        }
         let members = self.group.members.values();
         let distinct: BTreeSet<_> =
             members.map(|member| &member.registration.subscription).collect();
         let resolve = |subscription| topics::resolve(self.cx.metadata, subscription);
-        distinct.into_iter().flat_map(resolve).collect()
+        Ok(distinct.into_iter().flat_map(resolve).collect())
     }
 }
 

@@ -19,12 +19,14 @@
 //! | joining, leaving, moving partitions | `heartbeat`; `assign` and `range` for the targets |
 //! | members of KIP-848; Kafka's commits | `consumer`; `kafka_offsets` |
 //! | deadlines, commits, resets | `handler`; `timing` for the times of a member |
+//! | Kafka's classic protocol, in which a member assigns | `classic` |
 //! | failing members and lost records | `setbacks` |
 //!
 //! A *snapshot* writes all groups again, a few at a time between other records. Once it is committed, the records before
 //! its start are no longer needed.
 
 mod assign;
+mod classic;
 mod consumer;
 #[cfg(test)]
 mod consumer_tests;
@@ -48,8 +50,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+pub use classic::Answer;
 use corelog_base::io::connection::Conn;
-use corelog_base::io::time::{Nanos, Now};
+use corelog_base::io::time::{Monotonic, Nanos, Now};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::State;
 use corelog_protocol::ErrorCode;
@@ -70,6 +73,8 @@ pub use wall_watch::WallWatch;
 const PAGE: usize = 200;
 /// Idle groups that one sweep looks at.
 const SWEPT_GROUPS: usize = 16;
+/// Classic groups with a passed deadline that one sweep looks at.
+const DUE_GROUPS_MAX: usize = 64;
 /// A snapshot pauses while the journal has so many records.
 const SNAPSHOT_BACKLOG: usize = 256;
 
@@ -146,6 +151,9 @@ pub struct Coordinator {
     swept: Arc<str>,
     /// Name of the last group that the snapshot in progress has written. Empty between snapshots.
     snapshot_at: Arc<str>,
+    /// The earliest deadline of each classic group that has one. Its members wait, so no request makes it act in time.
+    deadlines: BTreeSet<(Monotonic, Arc<str>)>,
+    answers: Vec<Answer>,
 }
 
 impl Coordinator {
@@ -165,6 +173,10 @@ impl Coordinator {
             member.session_deadline = cx.now.monotonic + timing.session + grace;
             member.late_at = Some(cx.now.monotonic + timing.interval + grace);
         }
+        let now = cx.now.monotonic;
+        for name in self.names_after("", usize::MAX) {
+            self.change(&name, |group| group.classic.start(now, now + grace));
+        }
     }
 
     /// Starts the grace of the members whose last heartbeat came on one of these connections. Walks all members.
@@ -183,6 +195,7 @@ impl Coordinator {
                 let members: Vec<_> = group.members.keys().cloned().collect();
                 let mut handler = GroupHandler { group, journal, cx };
                 handler.mark_used();
+                handler.classic().recover_from_loss();
                 members.into_iter().for_each(|id| handler.remove_member(id, Removal::StateLost));
             });
         }
@@ -227,9 +240,12 @@ impl Coordinator {
     }
 
     /// Expires members and offsets of the next few groups. Groups that get requests need no sweep.
+    /// Also acts on the deadlines of all classic groups.
     pub fn sweep(&mut self, cx: &Context<'_>, journal: &mut Journal) {
-        let names = self.names_after(&self.swept, SWEPT_GROUPS);
+        let mut names = self.names_after(&self.swept, SWEPT_GROUPS);
         self.swept = names.get(SWEPT_GROUPS - 1).cloned().unwrap_or_default();
+        let due = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= cx.now.monotonic);
+        names.extend(due.take(DUE_GROUPS_MAX).map(|(_, name)| Arc::clone(name)));
         for name in names {
             self.change(&name, |group| GroupHandler { group, journal, cx }.refresh());
         }
@@ -277,24 +293,33 @@ impl Coordinator {
         after.take(count).map(|(name, _)| Arc::clone(name)).collect()
     }
 
-    /// Changes a group, which is void if it does not exist, and keeps the usage up to date.
+    /// Changes a group, which is void if it does not exist, and keeps the usage and the deadlines up to date.
     fn change<R>(&mut self, name: &str, change: impl FnOnce(&mut Group) -> R) -> R {
         let group = match self.groups.get_mut(name) {
             Some(group) => {
-                self.usage.members -= group.members.len();
-                self.usage.bytes -= group.bytes + group.setbacks.bytes();
+                self.usage.members -= group.member_count();
+                self.usage.bytes -= group.total_bytes();
                 group
             }
             None => {
                 self.groups.entry(name.into()).or_insert_with_key(|name| Group::new(name.clone()))
             }
         };
+        let old_deadline = group.classic.deadline_min();
         let result = change(group);
+        self.answers.append(&mut group.classic.take_answers());
+        let deadline = group.classic.deadline_min().filter(|_| !group.is_void());
+        if deadline != old_deadline {
+            if let Some(old) = old_deadline {
+                self.deadlines.remove(&(old, Arc::clone(&group.name)));
+            }
+            self.deadlines.extend(deadline.map(|deadline| (deadline, Arc::clone(&group.name))));
+        }
         if group.is_void() {
             self.groups.remove(name);
         } else {
-            self.usage.members += group.members.len();
-            self.usage.bytes += group.bytes + group.setbacks.bytes();
+            self.usage.members += group.member_count();
+            self.usage.bytes += group.total_bytes();
         }
         result
     }

@@ -12,6 +12,8 @@
 //! tag 5 Ownership:     member, partition u32, u8 (0 released, 1 assigned, 2 revoking)
 //! tag 6 Offset:        partition u32, offset u64, leader epoch u64, text, lost records u64
 //! tag 7 OffsetRemoved: partition u32
+//! tag 16 ImagePart:    position u32, length of the image u32, bytes; see `classic/image.rs`
+//! tag 17 MemberRemoved of a classic group: id
 //! ```
 
 use std::sync::Arc;
@@ -22,6 +24,7 @@ use corelog_base::io::time::Wall;
 use corelog_protocol::ids::{Epoch, Offset, PartitionId};
 use corelog_protocol::message::{Assigner, CommittedOffset, Subscription};
 
+use super::classic::ClassicRecord;
 use crate::journal::JournalRecord;
 
 const FORMAT: u8 = 2;
@@ -39,6 +42,7 @@ pub enum Record {
     Ownership(Arc<str>, PartitionId, Option<Ownership>),
     Offset(Arc<CommittedOffset>),
     OffsetRemoved(PartitionId),
+    Classic(ClassicRecord),
 }
 
 /// The durable values of a group itself.
@@ -165,6 +169,12 @@ impl JournalRecord for Record {
                 out.u64(committed.lost);
             }
             Self::OffsetRemoved(partition) => out.u32(partition.0),
+            Self::Classic(ClassicRecord::ImagePart { position, image_bytes, bytes }) => {
+                out.u32(*position);
+                out.u32(*image_bytes);
+                out.bytes(bytes);
+            }
+            Self::Classic(ClassicRecord::MemberRemoved(id)) => out.text(id),
         }
         out.finish()
     }
@@ -222,9 +232,22 @@ impl JournalRecord for Record {
                 lost: fields.u64()?,
             })),
             7 => Self::OffsetRemoved(PartitionId(fields.u32()?)),
+            16 => Self::Classic(ClassicRecord::ImagePart {
+                position: fields.u32()?,
+                image_bytes: fields.u32()?,
+                bytes: fields.bytes()?.into(),
+            }),
+            17 => Self::Classic(ClassicRecord::MemberRemoved(fields.text()?.into())),
             _ => return Err(DecodeError),
         };
         fields.finish().map(|()| record)
+    }
+
+    fn own_bytes(&self) -> usize {
+        match self {
+            Self::Classic(ClassicRecord::ImagePart { bytes, .. }) => bytes.len(),
+            _ => 0,
+        }
     }
 }
 
@@ -238,6 +261,8 @@ impl Record {
             Self::Ownership(..) => 5,
             Self::Offset(_) => 6,
             Self::OffsetRemoved(_) => 7,
+            Self::Classic(ClassicRecord::ImagePart { .. }) => 16,
+            Self::Classic(ClassicRecord::MemberRemoved(_)) => 17,
         }
     }
 }

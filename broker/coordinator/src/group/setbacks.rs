@@ -33,6 +33,9 @@ pub enum Removal {
     NotRestarted,
     /// A static member has not left, and its instance has joined again.
     Replaced,
+    /// A classic member has missed the rebalance timeout before the new generation, or after its beginning.
+    NotRejoined,
+    NotSynced,
     ByOperator,
     /// Records of the group's home are corrupt.
     StateLost,
@@ -49,6 +52,8 @@ impl Removal {
             Self::Restarted => "restarted",
             Self::NotRestarted => "did not return from its restart",
             Self::Replaced => "replaced by a member with the same instance id",
+            Self::NotRejoined => "did not join the rebalance in time",
+            Self::NotSynced => "did not ask for its assignment in time",
             Self::ByOperator => "removed by an operator",
             Self::StateLost => "the group's state is corrupt",
         }

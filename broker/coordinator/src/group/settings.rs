@@ -19,6 +19,8 @@ pub struct GroupSettings {
     /// Bounds of the session timeout and the reconnect grace that a member may choose.
     pub member_timeout_ms_min: u32,
     pub member_timeout_ms_max: u32,
+    /// An empty classic group waits so long after each new member for further ones, before its first generation begins.
+    pub first_rebalance_delay_ms: u32,
     /// A group is deleted with its offsets after this time without members and commits.
     pub offsets_retention_ms: u64,
     /// A home gets a new snapshot after this many bytes of changes, or after the size of its groups if that is more.
@@ -34,6 +36,7 @@ impl Default for GroupSettings {
             reconnect_grace_ms: 3_000,
             member_timeout_ms_min: 1_000,
             member_timeout_ms_max: 1_800_000,
+            first_rebalance_delay_ms: 3_000,
             offsets_retention_ms: 7 * 24 * 3_600 * 1_000,
             snapshot_bytes: 64 << 10,
         }

@@ -1,5 +1,6 @@
 //! One group. Only [`Group::apply`] changes its durable values, so a replay of the records gives the same group.
-//! Targets and deadlines are not durable: a new coordinator derives them again.
+//! Targets and deadlines are not durable: a new coordinator derives them again. The classic part writes its own
+//! records, see `classic/image.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::CommittedOffset;
 
 use super::ConnectionId;
+use super::classic::Classic;
 use super::record::{Header, Ownership, Record, Registration};
 use super::setbacks::{Removal, Setbacks};
 
@@ -25,6 +27,8 @@ pub struct Group {
     pub name: Arc<str>,
     pub header: Header,
     pub members: BTreeMap<Arc<str>, Box<Member>>,
+    /// Has members only while `members` is empty.
+    pub classic: Classic,
     pub offsets: BTreeMap<PartitionId, Arc<CommittedOffset>>,
     pub rebalance: Rebalance,
     /// When the rebalance began, or a partition last moved. `None`: no rebalance is running.
@@ -34,7 +38,7 @@ pub struct Group {
     /// Lower bound of the deadlines of all members. `None`: the group had no members at the last look.
     pub deadline_min: Option<Monotonic>,
     pub setbacks: Setbacks,
-    /// Estimate of the heap bytes of this group.
+    /// Estimate of the heap bytes of this group, without `setbacks` and `classic`.
     pub bytes: usize,
 }
 
@@ -131,6 +135,7 @@ impl Group {
             name,
             header: Header::default(),
             members: BTreeMap::new(),
+            classic: Classic::default(),
             offsets: BTreeMap::new(),
             rebalance: Rebalance::Due,
             progress_at: None,
@@ -158,7 +163,21 @@ impl Group {
 
     /// Whether the group was deleted, or never written.
     pub fn is_void(&self) -> bool {
-        self.header == Header::default() && self.members.is_empty() && self.offsets.is_empty()
+        self.header == Header::default() && !self.has_members() && self.offsets.is_empty()
+    }
+
+    /// Whether the group has members of either kind.
+    pub fn has_members(&self) -> bool {
+        self.member_count() > 0
+    }
+
+    pub fn member_count(&self) -> usize {
+        self.members.len() + self.classic.member_count()
+    }
+
+    /// Estimate of the heap bytes of the group with all its parts.
+    pub fn total_bytes(&self) -> usize {
+        self.bytes + self.setbacks.bytes() + self.classic.bytes()
     }
 
     pub fn apply(&mut self, record: &Record) {
@@ -166,7 +185,9 @@ impl Group {
         match record {
             Record::Header(header) => self.header = *header,
             Record::Deleted => *self = Self::new(Arc::clone(&self.name)),
+            Record::Classic(record) => self.classic.replay(record),
             Record::Member(id, registration) => {
+                self.classic.on_kind_changed();
                 self.bytes -= self.members.get(id).map_or(0, |member| member.bytes(id));
                 let member = self.members.entry(Arc::clone(id)).or_default();
                 if member.registration.epoch != registration.epoch {
@@ -219,6 +240,9 @@ impl Group {
         });
         let offsets = self.offsets.values().filter(|_| !is_planted(Bug::SnapshotOmitsOffsets));
         let offsets = offsets.cloned().map(Record::Offset);
-        std::iter::once(Record::Header(self.header)).chain(members).chain(offsets)
+        std::iter::once(Record::Header(self.header))
+            .chain(members)
+            .chain(self.classic.image())
+            .chain(offsets)
     }
 }

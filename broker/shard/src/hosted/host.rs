@@ -305,6 +305,11 @@ impl<M: StateMachine> Host<M> {
         self.replay.as_ref()?.reader.next_deadline(now)
     }
 
+    /// Heap bytes of the large records that are not appended.
+    pub fn backlog_bytes(&self) -> usize {
+        self.journal.own_bytes()
+    }
+
     /// Heap bytes of the entries that the replay has read and not yet applied.
     pub fn read_bytes(&self) -> usize {
         self.replay.as_ref().map_or(0, |replay| replay.reader.bytes())

@@ -75,9 +75,10 @@ impl Forwards {
             request,
             Request::Produce(_) | Request::Group(_) | Request::KafkaGroup(_) | Request::Queue(_)
         );
-        // Fetches and watches wait for seconds, and must leave room for the requests that end their wait.
-        let may_wait_long =
-            matches!(request, Request::Fetch(_)) || request.class() == RequestClass::Watch;
+        // Fetches, watches and joins wait for seconds, and must leave room for the requests that end their wait.
+        let may_wait_long = matches!(request, Request::Fetch(_))
+            || request.class() == RequestClass::Watch
+            || matches!(&request, Request::KafkaGroup(request) if request.may_be_parked());
         if self.jobs.len() >= if may_wait_long { FORWARDS_MAX / 2 } else { FORWARDS_MAX } {
             return connections.refuse(cx, caller, TOO_MANY_FORWARDS);
         }

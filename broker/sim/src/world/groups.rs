@@ -39,6 +39,7 @@ pub const SETTINGS: GroupSettings = GroupSettings {
     member_timeout_ms_min: 100,
     member_timeout_ms_max: 10_000,
     session_timeout_ms: (SESSION / MILLIS) as u32,
+    first_rebalance_delay_ms: 100,
     offsets_retention_ms: 1 << 50,
     snapshot_bytes: 1 << 10,
 };

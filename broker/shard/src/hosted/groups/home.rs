@@ -1,12 +1,13 @@
 //! The group coordinator of one home as a hosted state machine, and the rules by which it admits requests.
 
-use corelog_api::kafka_group::KafkaGroupRequest;
-use corelog_api::refusal::{OVERLOADED, RECOVERING};
+use corelog_api::kafka_group::classic::{ClassicError, ClassicReply, ClassicRequest};
+use corelog_api::kafka_group::{KafkaGroupReply, KafkaGroupRequest};
+use corelog_api::refusal::{NOT_LEADER, OVERLOADED, RECOVERING};
 use corelog_api::{Caller, Refusal, Reply};
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::QUORUM_LOST_AFTER_NS;
-use corelog_base::planted::Bug;
-use corelog_coordinator::group::{Context, Coordinator, GroupError, Journal, Record, Room};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_coordinator::group::{Answer, Context, Coordinator, GroupError, Journal, Record, Room};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{GroupHeartbeat, GroupReply, GroupRequest};
@@ -16,6 +17,7 @@ use crate::hosted::held_replies::{HeldReplies, Recipient};
 use crate::hosted::host::{Host, Serving, StateMachine};
 use crate::lanes::lane::Lane;
 use crate::step::counters::ShardCounters;
+use crate::wire::Connections;
 
 const LOADING: Refusal = Refusal { message: "the coordinator is loading its groups", ..RECOVERING };
 const NOT_COMMITTED: Refusal = Refusal::new(
@@ -110,6 +112,9 @@ pub fn execute_kafka(
     caller: Caller,
     request: KafkaGroupRequest,
 ) -> Result<Option<Reply>, Refusal> {
+    if let KafkaGroupRequest::Classic { group, request } = request {
+        return execute_classic(home, cx, context, caller, &group, request);
+    }
     let Serving { machine: coordinator, journal, appender, replies } =
         home.serving().ok_or(LOADING)?;
     if let Some(refusal) = appender.refusal(journal).or((!cx.can_hold(0)).then_some(OVERLOADED)) {
@@ -117,6 +122,66 @@ pub fn execute_kafka(
     }
     let result = coordinator.handle_kafka(context, journal, request);
     hold(cx, replies, journal, caller, result.map(Reply::from)).map(|()| None)
+}
+
+/// Returns `None` also if the coordinator has parked the request.
+fn execute_classic(
+    home: &mut Home,
+    cx: &mut Cx<'_>,
+    context: &Context<'_>,
+    caller: Caller,
+    group: &str,
+    request: ClassicRequest,
+) -> Result<Option<Reply>, Refusal> {
+    let Serving { machine: coordinator, journal, appender, replies } =
+        home.serving().ok_or(LOADING)?;
+    // Members keep their sessions while the log refuses the journal, and while memory is short.
+    let is_heartbeat = matches!(request, ClassicRequest::Heartbeat(_));
+    cx.counters.group_heartbeats += u64::from(is_heartbeat);
+    if !is_heartbeat
+        && let Some(refusal) = appender.refusal(journal).or((!cx.can_hold(0)).then_some(OVERLOADED))
+    {
+        return Err(refusal);
+    }
+    let Some(reply) = coordinator.handle_classic(context, journal, caller, group, request) else {
+        return Ok(None);
+    };
+    // These two only confirm a generation that the member knows from a committed answer.
+    let needs_no_commit = matches!(
+        reply,
+        ClassicReply::Alive | ClassicReply::Failed(ClassicError::RebalanceInProgress)
+    );
+    if needs_no_commit || is_sync_with_planted_bug(&reply) {
+        return Ok(Some(KafkaGroupReply::Classic(reply).into()));
+    }
+    hold(cx, replies, journal, caller, Ok(KafkaGroupReply::Classic(reply).into())).map(|()| None)
+}
+
+/// Holds the answers to parked requests until their commit. Must follow each call that may change a group.
+pub fn hold_answers(home: &mut Home, cx: &mut Cx<'_>, connections: &mut Connections) {
+    let Some(Serving { machine: coordinator, journal, replies, .. }) = home.serving() else {
+        return;
+    };
+    for Answer { caller, reply } in coordinator.take_answers() {
+        let is_sent_early = is_sync_with_planted_bug(&reply);
+        let result = KafkaGroupReply::Classic(reply).into();
+        if is_sent_early {
+            connections.reply(cx, caller, Ok(result));
+        } else if let Err(refusal) = hold(cx, replies, journal, caller, Ok(result)) {
+            connections.refuse(cx, caller, refusal);
+        }
+    }
+}
+
+fn is_sync_with_planted_bug(reply: &ClassicReply) -> bool {
+    matches!(reply, ClassicReply::Synced(_)) && is_planted(Bug::SyncAnsweredBeforeCommit)
+}
+
+/// Ends a home. Its held replies fail, and the members with a parked request look for the next coordinator.
+pub fn close(home: Home, cx: &mut Cx<'_>, connections: &mut Connections) {
+    for caller in home.close(cx, connections).into_parked() {
+        connections.refuse(cx, caller, NOT_LEADER);
+    }
 }
 
 /// Holds a result until the journal is committed up to its present end.

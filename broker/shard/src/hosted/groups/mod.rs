@@ -238,6 +238,7 @@ impl GroupsHandler<'_> {
             self.groups.member_connections.extend(context.connection);
         }
         let result = home::execute(home, cx, &context, caller, request);
+        home::hold_answers(home, cx, self.connections);
         self.groups.is_busy |= home.is_busy();
         result
     }
@@ -267,19 +268,21 @@ impl GroupsHandler<'_> {
         let context = self.groups.context(cx, &view);
         let home = self.groups.homes.get_mut(&partition).ok_or(NOT_LEADER)?;
         let result = home::execute_kafka(home, cx, &context, caller, request);
+        home::hold_answers(home, cx, self.connections);
         self.groups.is_busy |= home.is_busy();
         result
     }
 
-    /// Ends the waiting requests of these callers. Their changes stay in the journal.
+    /// Ends the waiting requests of these callers. Their changes stay in the journal. Parked requests stay too:
+    /// their members still count as joined, and the answers are dropped.
     pub fn cancel(&mut self, cx: &mut Cx<'_>, callers: Callers) {
         self.groups.homes.values_mut().for_each(|home| home.cancel(cx, self.connections, callers));
     }
 
-    /// The shard stops: ends all homes, and fails their held replies.
+    /// The shard stops: ends all homes, and fails their held replies and parked requests.
     pub fn close_all(&mut self, cx: &mut Cx<'_>) {
         for home in std::mem::take(&mut self.groups.homes).into_values() {
-            home.close(cx, self.connections);
+            home::close(home, cx, self.connections);
         }
     }
 
@@ -323,12 +326,14 @@ impl GroupsHandler<'_> {
             }
             let lane = &mut self.lanes[home.leadership().lane];
             home::continue_load(home, cx, lane, &context);
+            home::hold_answers(home, cx, self.connections);
             home.advance(cx, self.connections, lane);
         }
         let homes = self.groups.homes.values();
         self.groups.replay_at = homes.filter_map(|home| home.next_deadline(cx.now.monotonic)).min();
         self.groups.is_busy = self.groups.homes.values().any(Home::is_busy);
-        let bytes = self.groups.usage().bytes;
+        let backlog_bytes: usize = self.groups.homes.values().map(Home::backlog_bytes).sum();
+        let bytes = self.groups.usage().bytes + backlog_bytes;
         cx.hold(bytes);
         cx.release(std::mem::replace(&mut self.groups.held_bytes, bytes));
     }
@@ -341,7 +346,7 @@ impl GroupsHandler<'_> {
             return;
         }
         if let Some(ended) = homes.remove(&partition) {
-            ended.close(cx, self.connections);
+            home::close(ended, cx, self.connections);
         }
         if let Some(leadership) = leadership {
             homes.insert(partition, Home::new(partition, leadership, ReadOwner::Groups(partition)));

@@ -1,0 +1,54 @@
+//! Reads the opaque data of groups with the protocol type `consumer`. No rebalance depends on it.
+//!
+//! All versions begin alike, and later fields are skipped. Numbers are big-endian, and a text follows its length as i16.
+//!
+//! ```text
+//! subscription: version i16 | count i32 | count x topic | ...
+//! assignment:   version i16 | count i32 | count x (topic, count i32, count x partition i32) | ...
+//! ```
+
+/// The protocol type of Kafka's consumers and of Kafka Streams.
+pub const CONSUMER: &str = "consumer";
+
+/// A partition in an assignment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Assigned<'a> {
+    pub topic: &'a str,
+    pub index: u32,
+}
+
+/// `None` if the bytes are no subscription.
+pub fn subscribed_topics(mut bytes: &[u8]) -> Option<Vec<&str>> {
+    take::<2>(&mut bytes)?;
+    (0..number(&mut bytes)?).map(|_| text(&mut bytes)).collect()
+}
+
+/// `None` if the bytes are no assignment.
+pub fn assigned_partitions(mut bytes: &[u8]) -> Option<Vec<Assigned<'_>>> {
+    take::<2>(&mut bytes)?;
+    let mut partitions = Vec::new();
+    for _ in 0..number(&mut bytes)? {
+        let topic = text(&mut bytes)?;
+        for _ in 0..number(&mut bytes)? {
+            partitions.push(Assigned { topic, index: number(&mut bytes)? });
+        }
+    }
+    Some(partitions)
+}
+
+fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    let (head, rest) = bytes.split_first_chunk()?;
+    *bytes = rest;
+    Some(*head)
+}
+
+fn number(bytes: &mut &[u8]) -> Option<u32> {
+    i32::from_be_bytes(take(bytes)?).try_into().ok()
+}
+
+fn text<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
+    let length = i16::from_be_bytes(take(bytes)?).try_into().ok()?;
+    let (text, rest) = bytes.split_at_checked(length)?;
+    *bytes = rest;
+    str::from_utf8(text).ok()
+}

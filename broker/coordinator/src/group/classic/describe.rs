@@ -1,0 +1,161 @@
+//! Describes a classic group: in Kafka's terms for its tools, and in ours for the command line, the health and the console.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use corelog_api::kafka_group::classic::{ClassicError, DescribedMember, Description, Opaque};
+use corelog_controller::State;
+use corelog_controller::topic::is_valid_name;
+use corelog_protocol::ids::PartitionId;
+use corelog_protocol::message::{
+    GroupDescribeReply, GroupMember, GroupState, MISSING_TOPICS_MAX, SUBSCRIPTION_BYTES_MAX,
+    Subscription,
+};
+
+use super::consumer_data::{self, Assigned, CONSUMER};
+use super::{Classic, Member, Phase};
+use crate::group::state::Group;
+use crate::group::{Context, topics};
+
+impl Group {
+    pub(super) fn describe_classic(&self) -> Result<Description, ClassicError> {
+        if self.is_void() {
+            return Err(ClassicError::UnknownGroup);
+        }
+        if self.is_consumer_group() {
+            return Err(ClassicError::NotClassic);
+        }
+        let classic = &self.classic;
+        let is_stable = classic.phase == Phase::Stable;
+        let if_stable =
+            |data: Option<&Opaque>| data.filter(|_| is_stable).cloned().unwrap_or_default();
+        let members = classic.members.iter().map(|(id, member)| DescribedMember {
+            name: member.name(id),
+            client_id: member.profile.client_id.clone(),
+            client_host: member.profile.client_host.clone(),
+            metadata: if_stable(member.profile.metadata(&classic.protocol)),
+            assignment: if_stable(Some(&member.assignment)),
+        });
+        Ok(Description {
+            state: classic.kafka_state(),
+            protocol_type: classic.protocol_type.clone(),
+            protocol: if is_stable { classic.protocol.clone() } else { String::new() },
+            members: members.collect(),
+        })
+    }
+}
+
+impl Classic {
+    /// Empty unless the group is classic.
+    pub fn protocol_type(&self) -> &str {
+        &self.protocol_type
+    }
+
+    /// Kafka's name of the group's state.
+    pub fn kafka_state(&self) -> &'static str {
+        match self.phase {
+            Phase::Empty => "Empty",
+            Phase::Gathering { .. } | Phase::Preparing { .. } | Phase::Overdue => {
+                "PreparingRebalance"
+            }
+            Phase::Completing => "CompletingRebalance",
+            Phase::Stable => "Stable",
+        }
+    }
+
+    /// A rebalance is stuck if it lasts longer than a dead member could hold it up.
+    pub fn state(&self, cx: &Context<'_>) -> GroupState {
+        let Some(since) = self.unstable_since else {
+            return if self.has_members() { GroupState::Stable } else { GroupState::Empty };
+        };
+        let sessions = self.members.values().map(Member::session_timeout);
+        let patience = sessions.fold(cx.settings.session_timeout(), Ord::max);
+        if cx.now.monotonic - since > patience {
+            GroupState::Stuck
+        } else {
+            GroupState::Rebalancing
+        }
+    }
+
+    pub fn describe(&self, cx: &Context<'_>) -> GroupDescribeReply {
+        let mut members = Vec::new();
+        let mut missing = BTreeSet::new();
+        for (id, member) in &self.members {
+            let subscription = self.subscription_to_show(member);
+            let lacking = topics::missing(cx.metadata, &subscription);
+            missing.extend(lacking.take(MISSING_TOPICS_MAX).cloned());
+            let assigned = self.assigned_partitions(member).len() as u32;
+            // This shows an operator for which members a rebalance is waiting.
+            let is_awaited = self.phase.awaits_joins() && !member.has_joined();
+            members.push(GroupMember {
+                id: id.to_string(),
+                instance: member.profile.instance.clone().unwrap_or_default(),
+                epoch: if member.is_new { 0 } else { self.generation },
+                subscription: Some(subscription),
+                assigned,
+                revoking: if is_awaited { assigned } else { 0 },
+                target: assigned,
+                session_timeout_ms: member.profile.session_timeout_ms,
+                client_id: member.profile.client_id.clone(),
+                client_host: member.profile.client_host.clone(),
+                ..GroupMember::default()
+            });
+        }
+        GroupDescribeReply {
+            epoch: self.generation,
+            state: self.state(cx),
+            members,
+            missing_topics: missing.into_iter().take(MISSING_TOPICS_MAX).collect(),
+            protocol_type: self.protocol_type.clone(),
+            protocol: self.protocol.clone(),
+            ..GroupDescribeReply::default()
+        }
+    }
+
+    /// The topics that the members read. `None` if they are no consumers, or a subscription cannot be decoded.
+    pub fn subscribed_topics(&self) -> Option<BTreeSet<&str>> {
+        let mut topics = BTreeSet::new();
+        for member in self.members.values() {
+            topics.extend(self.topics_of(member)?);
+        }
+        Some(topics)
+    }
+
+    /// The existing partitions that the leader has assigned, each with the id of its member.
+    pub fn owners(&self, metadata: &State) -> BTreeMap<PartitionId, &str> {
+        let mut owners = BTreeMap::new();
+        for (id, member) in &self.members {
+            for Assigned { topic, index } in self.assigned_partitions(member) {
+                let partition = metadata.topic(topic).and_then(|topic| topic.partition(index));
+                owners.extend(partition.map(|partition| (partition, &**id)));
+            }
+        }
+        owners
+    }
+
+    /// A member subscribes to the same topics in all its protocols.
+    fn topics_of<'a>(&self, member: &'a Member) -> Option<Vec<&'a str>> {
+        let protocol =
+            member.profile.protocols.first().filter(|_| self.protocol_type == CONSUMER)?;
+        consumer_data::subscribed_topics(&protocol.metadata)
+    }
+
+    /// As many of a member's topics as a native description may have.
+    fn subscription_to_show(&self, member: &Member) -> Subscription {
+        let mut subscription = Subscription::default();
+        let mut bytes = 0;
+        for topic in self.topics_of(member).unwrap_or_default() {
+            bytes += topic.len() + 2;
+            if bytes <= SUBSCRIPTION_BYTES_MAX && is_valid_name(topic) {
+                subscription.topics.push(topic.into());
+            }
+        }
+        subscription
+    }
+
+    fn assigned_partitions<'a>(&self, member: &'a Member) -> Vec<Assigned<'a>> {
+        if self.protocol_type != CONSUMER {
+            return Vec::new();
+        }
+        consumer_data::assigned_partitions(&member.assignment).unwrap_or_default()
+    }
+}
