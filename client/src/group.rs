@@ -10,3 +10,13 @@ pub use corelog_protocol::message::{
     CommittedOffset, GroupDescribeReply, GroupLoss, GroupMember, GroupPartition, GroupStandstill,
     GroupState, GroupSummary, Subscription,
 };
+
+/// Names the kind of a group, from its [`GroupSummary::protocol_type`]. The coordinator assigns the partitions of an
+/// `incremental` group. A group with Kafka's classic protocol is named with its type, such as `classic:connect`.
+#[must_use]
+pub fn kind_name(protocol_type: &str) -> String {
+    match protocol_type {
+        "" => "incremental".into(),
+        _ => format!("classic:{protocol_type}"),
+    }
+}

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use corelog::group::{GroupState, Lag, RankedGroup};
+use corelog::group::{GroupState, Lag, RankedGroup, kind_name};
 use corelog::queue::QueueStatus;
 use corelog::{Admin, Error};
 use corelog_driver::monitor::Results;
@@ -58,6 +58,7 @@ pub fn groups(site: &Arc<Site>, request: &Request) -> Result<Value, HttpError> {
         let topics: Vec<_> = worst_topics(ranked).into_iter().map(|(name, _)| name).collect();
         json!({
             "name": group.name, "state": state_name(group.state), "members": group.members, "topics": topics,
+            "kind": kind_name(&group.protocol_type),
             "lag": lag.map(|lag| lag.records), "lag_seconds": lag.map(|lag| lag.time.as_secs()),
         })
     });
@@ -71,7 +72,10 @@ pub fn group(site: &Site, request: &Request) -> Result<Value, HttpError> {
     let (session, name) = (site.clients.open()?, request.text("name"));
     let (group, lags) = (session.admin.describe_group(name)?, session.admin.group_lag(name)?);
     let members = group.members.iter().map(|it| {
-        json!({ "id": it.id, "instance": it.instance, "assigned": it.assigned, "revoking": it.revoking })
+        json!({
+            "id": it.id, "instance": it.instance, "assigned": it.assigned, "revoking": it.revoking,
+            "client_id": it.client_id, "client_host": it.client_host,
+        })
     });
     let rows = request.page(&lags)?.iter().map(|it| {
         let partition = &it.partition;
@@ -84,6 +88,7 @@ pub fn group(site: &Site, request: &Request) -> Result<Value, HttpError> {
     let lag = lags.iter().map(Lag::from).fold(Lag::default(), Lag::and);
     Ok(json!({
         "state": state_name(group.state), "lag": lag.records, "lag_seconds": lag.time.as_secs(),
+        "kind": kind_name(&group.protocol_type),
         "members": members.collect::<Value>(), "total": lags.len(), "rows": rows.collect::<Value>(),
     }))
 }

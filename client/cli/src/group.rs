@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
-use corelog::group::{GroupLoss, GroupStandstill, GroupState, GroupSummary, ResetTo};
+use corelog::group::{GroupLoss, GroupStandstill, GroupState, GroupSummary, ResetTo, kind_name};
 use corelog::{Admin, Error, ErrorCode, Position};
 use serde_json::{Value, json};
 
@@ -73,7 +73,11 @@ pub fn run(context: &Context, output: &mut Output, command: GroupCommand) -> Res
     match command {
         GroupCommand::List => {
             let groups = admin.list_groups().map_err(|error| context.of_broker(&error))?;
-            print(output, &["group", "state", "members"], groups.iter().map(summary).collect())
+            print(
+                output,
+                &["group", "state", "members", "kind"],
+                groups.iter().map(summary).collect(),
+            )
         }
         GroupCommand::Describe { group } => describe(context, output, &admin, &group),
         GroupCommand::Lag { group } => {
@@ -150,10 +154,12 @@ fn describe(
             "member": it.id, "instance": it.instance, "rack": it.rack, "epoch": it.epoch, "assigned": it.assigned,
             "revoking": it.revoking, "target": it.target, "topics": subscription.topics, "pattern": subscription.pattern,
             "connection": connection, "session_timeout_ms": it.session_timeout_ms,
+            "client_id": it.client_id, "host": it.client_host,
         })
     });
     let (members, state, epoch): (Vec<_>, _, _) =
         (members.collect(), reply.state.to_string(), reply.epoch);
+    let kind = kind_name(&reply.protocol_type);
     if output.json {
         let standstill = reply.standstill.map(|at| {
             json!({ "topic": at.topic, "partition": at.index, "offset": at.offset.0, "removals": at.removals, "reason": at.reason })
@@ -162,11 +168,17 @@ fn describe(
             |loss| json!({ "topic": loss.topic, "partition": loss.index, "records": loss.records }),
         );
         return output.json(&json!({
-            "group": group, "state": state, "epoch": epoch, "members": members,
+            "group": group, "state": state, "epoch": epoch, "members": members, "kind": kind, "protocol": reply.protocol,
             "missing_topics": reply.missing_topics, "standstill": standstill, "loss": loss,
         }));
     }
-    output.line(&format!("group {group} is {state}, in epoch {epoch}"))?;
+    let is_classic = !reply.protocol_type.is_empty();
+    output.line(&if is_classic {
+        let (kind, protocol) = (cell(&json!(kind)), cell(&json!(reply.protocol)));
+        format!("group {group} is {state}, in generation {epoch} ({kind}, protocol {protocol})")
+    } else {
+        format!("group {group} is {state}, in epoch {epoch}")
+    })?;
     for topic in &reply.missing_topics {
         output.line(&format!("topic {topic} does not exist, and members wait for it"))?;
     }
@@ -176,11 +188,15 @@ fn describe(
     if let Some(GroupLoss { topic, index, records }) = &reply.loss {
         output.line(&format!("{records} records were deleted before the group read them, most recently in topic {topic}, partition {index}"))?;
     }
-    print(
-        output,
-        &[
-            "member",
-            "instance",
+    let mut fields = vec!["member", "instance"];
+    // Only Kafka's clients have these two.
+    if members.iter().any(|member| member["host"] != "") {
+        fields.extend(["client_id", "host"]);
+    }
+    if is_classic {
+        fields.extend(["assigned", "revoking", "topics"]);
+    } else {
+        fields.extend([
             "rack",
             "connection",
             "assigned",
@@ -188,9 +204,9 @@ fn describe(
             "target",
             "topics",
             "pattern",
-        ],
-        members,
-    )
+        ]);
+    }
+    print(output, &fields, members)
 }
 
 fn reset(
@@ -265,7 +281,8 @@ pub fn print_overview(output: &mut Output, overview: &Value) -> Result<(), Failu
 }
 
 fn summary(group: &GroupSummary) -> Value {
-    json!({ "group": group.name, "state": group.state.to_string(), "members": group.members })
+    let kind = kind_name(&group.protocol_type);
+    json!({ "group": group.name, "state": group.state.to_string(), "members": group.members, "kind": kind })
 }
 
 /// Prints objects as a JSON array, or some of their fields as a table.

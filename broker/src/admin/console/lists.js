@@ -49,6 +49,7 @@ export const groups = {
     table(rows, empty("There are no groups yet. Start one with `corelog consume TOPIC --group NAME`."), {
       Group: ({ name }) => link(name, "group", { name }),
       State: (it) => badge(it.state),
+      Kind: (it) => it.kind,
       "#Members": (it) => count(it.members),
       "#Lag": (it) => count(it.lag),
       "#Behind": (it) => duration(it.lag_seconds),
@@ -62,8 +63,8 @@ export const group = {
   title: ({ name }) => `Group ${name}`,
   section: "groups",
   refreshMs: 3000,
-  render: ({ state, lag, lag_seconds, members, rows, total }) => [
-    h("section.card", figures({ State: badge(state), Members: count(members.length), Lag: count(lag), Behind: duration(lag_seconds) })),
+  render: ({ state, kind, lag, lag_seconds, members, rows, total }) => [
+    h("section.card", figures({ State: badge(state), Kind: kind, Members: count(members.length), Lag: count(lag), Behind: duration(lag_seconds) })),
     table(rows, "The group has no partitions.", {
       Partition: ({ topic, partition, committed }) => link(`${topic}/${partition}`, "records", { topic, partition, offset: committed ?? 0 }),
       "#Committed": (it) => count(it.committed),
@@ -76,6 +77,8 @@ export const group = {
     table(members, "The group has no members.", {
       Member: (it) => it.id,
       Instance: (it) => it.instance || "–",
+      Client: (it) => it.client_id || "–",
+      Host: (it) => it.client_host || "–",
       "#Assigned": (it) => count(it.assigned),
       "#Revoking": (it) => count(it.revoking),
     }),

@@ -555,7 +555,10 @@ fn group_continues_where_it_stopped_and_can_be_reset() {
     assert_eq!(host.run(&words("group delete g")).code, Some(1));
     Command::new("sh").args(["-c", &format!("kill {}", follower.id())]).status().unwrap();
     assert!(follower.wait().unwrap().success());
-    assert_eq!(ok("group list"), "GROUP  STATE  MEMBERS\ng      empty        0\n");
+    assert_eq!(
+        ok("group list"),
+        "GROUP  STATE  MEMBERS  KIND\ng      empty        0  incremental\n"
+    );
     let warning = |line| host.run(&words(line)).stderr;
     assert!(warning("group reset g t --to 9999").contains("has no offset 9999: using 3"));
     ok("group reset g t --to beginning");
