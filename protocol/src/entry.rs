@@ -1,6 +1,6 @@
 //! Entry headers: the header in front of each entry of a lane, on disk and in fetch replies.
 //!
-//! The broker writes the header. The body after it is exactly what the producer sent, and is never re-encoded. Each
+//! The broker writes the header. The body after it has the records as the producer sent them, never re-encoded. Each
 //! body starts with the CRC32C of its remaining bytes, and the header repeats this value, so header and body cannot be
 //! mixed up. Entries are aligned to 8 bytes: the next one starts after [`entry_bytes`]`(body_len)`.
 //!

@@ -100,6 +100,8 @@ error_codes! {
     RangeCorrupt = 35, definite, final_;
     /// The topic is compacted, and a record of the batch has no key. Nothing was appended.
     KeyRequired = 36, definite, final_;
+    /// The batch exceeds the size limit of its topic. Nothing was appended.
+    BatchTooLarge = 37, definite, final_;
 
     // State of the broker.
     /// The broker is short of memory or its queue is full. Retry after the suggested delay.

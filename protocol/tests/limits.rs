@@ -206,12 +206,10 @@ fn record_lengths_must_match_the_bytes() {
     assert_eq!(fault_of(0, 0), RecordFault::Length);
     assert_eq!(fault_of(0, 14), RecordFault::Length);
     assert_eq!(fault_of(0, 18), RecordFault::Truncated);
-    assert_eq!(fault_of(1, 1), RecordFault::Attributes);
-    assert_eq!(fault_of(2, 2), RecordFault::Timestamp);
     assert_eq!(fault_of(3, 2), RecordFault::OffsetDelta);
     assert_eq!(fault_of(4, 10), RecordFault::Length);
     assert_eq!(fault_of(5, 0x7e), RecordFault::Length);
-    assert_eq!(fault_of(8, 2), RecordFault::Length);
+    assert_eq!(fault_of(8, 2), RecordFault::HeaderCount);
     // Odd numbers are negative.
     assert_eq!(fault_of(0, 17), RecordFault::Truncated);
     assert_eq!(fault_of(3, 1), RecordFault::OffsetDelta);

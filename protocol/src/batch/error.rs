@@ -12,7 +12,7 @@ use crate::error_code::ErrorCode;
 pub enum BatchError {
     /// Shorter than a batch header.
     TooShort { have: usize },
-    /// An unknown compression, or an attribute bit that is not supported.
+    /// An unknown compression, an unknown attribute bit, or a flag that a producer may not set.
     Attributes { attributes: u16 },
     /// Producer id, epoch or sequence is out of range, or a batch without a producer has an epoch or a sequence.
     Producer,
@@ -20,7 +20,7 @@ pub enum BatchError {
     Offsets { count: u32, offsets: u32 },
     /// More records than `records_len` bytes can hold.
     RecordCount { count: u32, records_len: u32 },
-    /// The timestamps in the header do not match the records.
+    /// The maximum timestamp in the header is not that of the records.
     Timestamps,
     /// The checksum does not match: the batch was damaged in transit or on disk.
     Crc { stored: u32, computed: u32 },
@@ -37,17 +37,15 @@ pub enum BatchError {
 pub enum RecordFault {
     /// The record ends before it is complete.
     Truncated,
-    /// A number is too large for its field, or is not in its shortest form.
+    /// A number is too large for its field.
     Varint,
-    /// The attribute byte is not zero.
-    Attributes,
     /// The offset delta does not ascend, or exceeds the batch's last one.
     OffsetDelta,
-    /// The timestamp overflows, or exceeds the batch's maximum.
+    /// The timestamp overflows.
     Timestamp,
-    /// A header's name is not UTF-8, or is too long.
+    /// A header's name is not UTF-8.
     HeaderName,
-    /// Too many headers.
+    /// The number of headers is negative, or the record is too short for them.
     HeaderCount,
     /// A length is negative, or the parts of the record do not add up to its length.
     Length,
@@ -95,12 +93,11 @@ impl fmt::Display for RecordFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Truncated => "ends before it is complete",
-            Self::Varint => "a number is too large or not in its shortest form",
-            Self::Attributes => "its attributes are not zero",
+            Self::Varint => "a number is too large",
             Self::OffsetDelta => "offset delta out of order or out of bounds",
             Self::Timestamp => "timestamp out of bounds",
-            Self::HeaderName => "a header name is not UTF-8 or too long",
-            Self::HeaderCount => "too many headers",
+            Self::HeaderName => "a header name is not UTF-8",
+            Self::HeaderCount => "impossible number of headers",
             Self::Length => "its parts do not fill its length",
         })
     }

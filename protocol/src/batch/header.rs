@@ -109,20 +109,50 @@ impl FromStr for Compression {
     }
 }
 
+/// The attribute bits of a batch above its codec. A producer may set none of them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct BatchFlags(u8);
+
+impl BatchFlags {
+    /// No flag is set.
+    pub const NONE: Self = Self(0);
+    /// Every record has the time of the append, which is stored as the batch's maximum timestamp.
+    pub const APPEND_TIME: Self = Self(1 << 3);
+    /// The batch belongs to a transaction.
+    pub const TRANSACTIONAL: Self = Self(1 << 4);
+    /// The batch holds a marker of the broker instead of a producer's records.
+    pub const CONTROL: Self = Self(1 << 5);
+
+    const KNOWN_BITS: u8 = Self::APPEND_TIME.0 | Self::TRANSACTIONAL.0 | Self::CONTROL.0;
+
+    /// Whether [`Self::APPEND_TIME`] is set.
+    #[inline]
+    pub const fn has_append_time(self) -> bool {
+        self.0 & Self::APPEND_TIME.0 != 0
+    }
+
+    /// The attribute field of a batch with these flags.
+    const fn attributes(self, compression: Compression) -> u16 {
+        (self.0 | compression.to_wire()) as u16
+    }
+}
+
 /// The header of a batch, without its checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BatchHeader {
     /// Compression of the records.
     pub compression: Compression,
+    /// The other attributes. Compaction and compression keep them.
+    pub flags: BatchFlags,
     /// Length of the records as stored, compressed or not. Follows from the length of the frame or entry.
     pub records_len: u32,
     /// Number of offsets that the batch covers, Kafka's last offset delta + 1: 1 to [`RECORDS_PER_BATCH_MAX`].
     pub offsets: u32,
     /// Number of records. Equals `offsets` in a producer's batch; compaction may lower it, down to 0.
     pub record_count: u32,
-    /// Timestamp of the first record that was produced, ms since 1970. The records store their difference to it.
+    /// The records store their difference to this timestamp, ms since 1970. Usually that of the first record.
     pub base_timestamp: i64,
-    /// The greatest timestamp of the records, ms since 1970. Meaningless if compaction has left none.
+    /// The greatest timestamp of the records, or their append time, ms since 1970. Meaningless if compaction has left none.
     pub max_timestamp: i64,
     /// The producer, for deduplication. With [`ProducerId::NONE`], sequence and epoch have no meaning.
     pub producer_id: ProducerId,
@@ -153,6 +183,24 @@ pub fn set_producer(batch: &mut [u8], id: ProducerId, epoch: u16, base_sequence:
     seal_body(batch);
 }
 
+/// Replaces the maximum timestamp of a finished batch, and updates its checksum.
+///
+/// # Panics
+/// If `batch` is shorter than a header.
+pub fn set_max_timestamp(batch: &mut [u8], max_timestamp: i64) {
+    batch[18..26].copy_from_slice(&max_timestamp.to_be_bytes());
+    seal_body(batch);
+}
+
+/// Gives all records of a finished batch the time of its append, and updates its checksum.
+///
+/// # Panics
+/// If `batch` is shorter than a header.
+pub fn set_append_time(batch: &mut [u8], append_time: i64) {
+    batch[5] |= BatchFlags::APPEND_TIME.0;
+    set_max_timestamp(batch, append_time);
+}
+
 #[inline]
 pub(super) fn is_producer_in_range(id: ProducerId, epoch: u16, sequence: u32) -> bool {
     id <= ProducerId::MAX && epoch <= PRODUCER_EPOCH_MAX && sequence <= SEQUENCE_MAX
@@ -162,6 +210,7 @@ impl BatchHeader {
     /// The header of a batch before its first record. Kafka writes -1 into all three fields of an absent producer.
     pub(crate) const BLANK: Self = Self {
         compression: Compression::None,
+        flags: BatchFlags::NONE,
         records_len: 0,
         offsets: 0,
         record_count: 0,
@@ -179,7 +228,7 @@ impl BatchHeader {
     /// If `batch` has no room for the header.
     pub fn seal(&self, compression: Compression, batch: &mut [u8]) {
         let bytes = batch.first_chunk_mut::<BATCH_HEADER_BYTES>().expect("room for a header");
-        put(bytes, 4, u16::from(compression.to_wire()).to_be_bytes());
+        put(bytes, 4, self.flags.attributes(compression).to_be_bytes());
         put(bytes, 6, self.offsets.wrapping_sub(1).to_be_bytes());
         put(bytes, 10, self.base_timestamp.to_be_bytes());
         put(bytes, 18, self.max_timestamp.to_be_bytes());
@@ -197,14 +246,14 @@ impl BatchHeader {
         let Some((bytes, records)) = bytes.split_first_chunk::<BATCH_HEADER_BYTES>() else {
             return Err(BatchError::TooShort { have: bytes.len() });
         };
-        // The bits above the codec stand for append times and transactions, which are not supported.
         let attributes = u16::from_be_bytes(field(bytes, 4));
-        let Some(compression) = u8::try_from(attributes).ok().and_then(Compression::from_wire)
-        else {
+        let codec = attributes & !u16::from(BatchFlags::KNOWN_BITS);
+        let Some(compression) = u8::try_from(codec).ok().and_then(Compression::from_wire) else {
             return Err(BatchError::Attributes { attributes });
         };
         let header = Self {
             compression,
+            flags: BatchFlags(attributes as u8 & BatchFlags::KNOWN_BITS),
             records_len: u32::try_from(records.len()).unwrap_or(u32::MAX),
             offsets: u32::from_be_bytes(field(bytes, 6)).wrapping_add(1),
             base_timestamp: i64::from_be_bytes(field(bytes, 10)),
@@ -250,9 +299,14 @@ impl BatchHeader {
         }
     }
 
-    /// Checks that every offset has a record, as in a producer's batch.
+    /// Checks the rules for the header of a producer's batch: no flags, and a record for every offset.
     #[inline]
-    pub(super) fn check_dense(&self) -> Result<(), BatchError> {
+    pub fn check_produced(&self) -> Result<(), BatchError> {
+        if self.flags != BatchFlags::NONE {
+            return Err(BatchError::Attributes {
+                attributes: self.flags.attributes(self.compression),
+            });
+        }
         let Self { offsets, record_count: count, .. } = *self;
         if count == offsets { Ok(()) } else { Err(BatchError::Offsets { count, offsets }) }
     }

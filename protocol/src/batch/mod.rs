@@ -27,12 +27,12 @@ mod varint;
 mod view;
 
 pub use builder::{BatchBuilder, PushError};
-pub use check::RecordCheck;
+pub use check::{RecordCheck, RecordSummary};
 pub use error::{BatchError, RecordFault};
 pub use header::{
-    BATCH_FORMAT, BATCH_HEADER_BYTES, BatchHeader, Compression, PRODUCER_EPOCH_MAX,
+    BATCH_FORMAT, BATCH_HEADER_BYTES, BatchFlags, BatchHeader, Compression, PRODUCER_EPOCH_MAX,
     RECORD_BYTES_MIN, RECORDS_PER_BATCH_MAX, SEQUENCE_MAX, UnknownCompression, advance_sequence,
-    highest_timestamp, set_producer,
+    highest_timestamp, set_append_time, set_max_timestamp, set_producer,
 };
 pub use record::{
     HEADER_NAME_BYTES_MAX, HEADERS_PER_RECORD_MAX, Header, Headers, NewRecord, Record,

@@ -4,19 +4,22 @@
 //! record: length │ attributes │ timestamp delta │ offset delta │ key length │ key │ value length │ value │ headers
 //! headers: count │ name length │ name │ value length │ value │ …
 //! ```
-//! The attributes are one byte, 0. All numbers are zigzag-encoded varints. A length of -1 means null.
+//! The attributes are one unused byte. All numbers are zigzag-encoded varints. A length of -1 means null.
+//!
+//! The builder limits the headers of a record. Readers do not, since Kafka's clients have no such limits.
 
 use std::iter::FusedIterator;
 
 use super::error::RecordFault;
 use super::header::BatchHeader;
-use super::varint::{VARINT_BYTES_MAX, put_varint, take_varint, unzigzag, varint_bytes, zigzag};
+use super::varint::{
+    VARINT_BYTES_MAX, put_varint, take_short_varint, take_varint, unzigzag, varint_bytes, zigzag,
+};
 
-/// Maximum number of headers of a record.
+/// Maximum number of headers of a [`NewRecord`].
 pub const HEADERS_PER_RECORD_MAX: usize = 256;
 
-/// Maximum length of a header's name. 256 names of 255 bytes are just below 64 KiB, so that checking a single record
-/// stays within the limit of one step.
+/// Maximum length of a header's name in a [`NewRecord`].
 pub const HEADER_NAME_BYTES_MAX: usize = 255;
 
 /// The length -1, zigzag-encoded.
@@ -25,7 +28,7 @@ const NULL: u8 = 1;
 /// A header of a record: a name and an optional value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header<'a> {
-    /// UTF-8 text of at most [`HEADER_NAME_BYTES_MAX`]. Names may repeat.
+    /// Names may repeat. In a new record, a name has at most [`HEADER_NAME_BYTES_MAX`].
     pub name: &'a str,
     /// `None` is null, which differs from an empty value.
     pub value: Option<&'a [u8]>,
@@ -49,7 +52,7 @@ pub struct NewRecord<'a> {
 pub struct Record<'a> {
     /// The record's offset minus the entry's base offset. Ascends within a batch, with gaps after compaction.
     pub offset_delta: u32,
-    /// Timestamp, ms since 1970.
+    /// Timestamp, ms since 1970: the producer's, or the append time if the batch has that flag.
     pub timestamp: i64,
     /// `None` is null, which differs from an empty value.
     pub key: Option<&'a [u8]>,
@@ -61,7 +64,7 @@ pub struct Record<'a> {
 /// The headers of a record, in order.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Headers<'a> {
-    remaining: u16,
+    remaining: u32,
     /// Already checked when the record was read.
     bytes: &'a [u8],
 }
@@ -168,23 +171,19 @@ impl<'a> Record<'a> {
         self.headers
     }
 
-    /// Reads the next record from the front of `bytes`. Checks every part of it, including its headers.
+    /// Reads the next record from the front of `bytes`. Checks every part of it, including its headers. The timestamp is
+    /// the producer's.
     #[inline(always)]
     pub(crate) fn take(
         bytes: &mut &'a [u8],
         header: &BatchHeader,
         offset_delta_min: u32,
     ) -> Result<Self, RecordFault> {
-        let mut inner = match take_bytes_of_length(bytes)? {
-            [0, inner @ ..] => inner,
-            [] => return Err(RecordFault::Length),
-            _ => return Err(RecordFault::Attributes),
+        let Some((_attributes, mut inner)) = take_bytes_of_length(bytes)?.split_first() else {
+            return Err(RecordFault::Length);
         };
-        let delta = unzigzag(take_part(&mut inner)?);
-        let timestamp = match header.base_timestamp.checked_add(delta) {
-            Some(timestamp) if timestamp <= header.max_timestamp => timestamp,
-            _ => return Err(RecordFault::Timestamp),
-        };
+        let delta = unzigzag(take_varint(&mut inner).map_err(inside_record)?);
+        let timestamp = header.base_timestamp.checked_add(delta).ok_or(RecordFault::Timestamp)?;
         let offset_delta = decode_length(take_part(&mut inner)?);
         if offset_delta < offset_delta_min.into() || offset_delta >= header.offsets.into() {
             return Err(RecordFault::OffsetDelta);
@@ -192,10 +191,10 @@ impl<'a> Record<'a> {
         let key = take_nullable(&mut inner)?;
         let value = take_nullable(&mut inner)?;
         let count = decode_length(take_part(&mut inner)?);
-        if count > HEADERS_PER_RECORD_MAX as u64 {
+        if count > inner.len() as u64 {
             return Err(RecordFault::HeaderCount);
         }
-        let headers = Headers { remaining: count as u16, bytes: inner };
+        let headers = Headers { remaining: count as u32, bytes: inner };
         for _ in 0..count {
             take_header(&mut inner)?;
         }
@@ -204,20 +203,35 @@ impl<'a> Record<'a> {
         }
         Ok(Self { offset_delta: offset_delta as u32, timestamp, key, value, headers })
     }
+
+    /// Returns the record as consumers see it: with the append time, if its batch has one.
+    #[inline]
+    pub(crate) fn with_time_of(self, header: &BatchHeader) -> Self {
+        match header.flags.has_append_time() {
+            true => Self { timestamp: header.max_timestamp, ..self },
+            false => self,
+        }
+    }
 }
 
-/// Reads a number inside a record. If the record ends too early, its length field was wrong.
+/// Reads a length, a count or an offset delta inside a record.
 #[inline]
 fn take_part(inner: &mut &[u8]) -> Result<u64, RecordFault> {
-    take_varint(inner).map_err(|fault| match fault {
+    take_short_varint(inner).map_err(inside_record)
+}
+
+/// If a record ends within a number, its length field was wrong.
+#[inline]
+fn inside_record(fault: RecordFault) -> RecordFault {
+    match fault {
         RecordFault::Truncated => RecordFault::Length,
         fault => fault,
-    })
+    }
 }
 
 #[inline]
 fn take_bytes_of_length<'a>(bytes: &mut &'a [u8]) -> Result<&'a [u8], RecordFault> {
-    let len = decode_length(take_varint(bytes)?);
+    let len = decode_length(take_short_varint(bytes)?);
     split(bytes, len).ok_or(RecordFault::Truncated)
 }
 
@@ -232,9 +246,6 @@ fn take_nullable<'a>(inner: &mut &'a [u8]) -> Result<Option<&'a [u8]>, RecordFau
 #[inline]
 fn take_header<'a>(inner: &mut &'a [u8]) -> Result<Header<'a>, RecordFault> {
     let len = decode_length(take_part(inner)?);
-    if len > HEADER_NAME_BYTES_MAX as u64 {
-        return Err(RecordFault::HeaderName);
-    }
     let name = split(inner, len).ok_or(RecordFault::Length)?;
     let name = str::from_utf8(name).map_err(|_| RecordFault::HeaderName)?;
     let value = take_nullable(inner)?;
@@ -263,7 +274,7 @@ impl<'a> Iterator for Headers<'a> {
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        let remaining = usize::from(self.remaining);
+        let remaining = self.remaining as usize;
         (remaining, Some(remaining))
     }
 }

@@ -216,7 +216,7 @@ fn inconsistent_header_is_rejected_despite_valid_checksum() {
     }
     // A compressed batch that claims more offsets than records.
     assert_eq!(verdict(5, &[4, 0, 0, 0, 2]), Err(BatchError::Offsets { count: 2, offsets: 3 }));
-    // A maximum timestamp that no record has: retention would keep the batch too long.
+    // A maximum timestamp that no record has would mislead lookups by time.
     assert_eq!(verdict(18, &101i64.to_be_bytes()), Err(BatchError::Timestamps));
     assert_eq!(verdict(18, &i64::MAX.to_be_bytes()), Err(BatchError::Timestamps));
     assert_eq!(verdict(18, &99i64.to_be_bytes()), Err(BatchError::Timestamps));
@@ -224,16 +224,13 @@ fn inconsistent_header_is_rejected_despite_valid_checksum() {
     let fault = RecordFault::Timestamp;
     let overflow = verdict(10, &(i64::MIN + 49).to_be_bytes());
     assert_eq!(overflow, Err(BatchError::Record { index: 1, fault }));
-    // A base that is not the first record's timestamp.
-    let first_delta = verdict(BATCH_HEADER_BYTES + 2, &[1]);
-    assert_eq!(first_delta, Err(BatchError::Timestamps));
     for error in [BatchError::Producer, BatchError::Timestamps] {
         assert_eq!(error.code(), ErrorCode::InvalidBatch);
     }
 }
 
 #[test]
-fn record_headers_need_utf8_names_and_are_limited() {
+fn record_headers_need_utf8_names_and_must_all_be_there() {
     let headers = [Header { name: "abc", value: None }];
     let mut builder = BatchBuilder::new(1000, 1);
     builder.push(&NewRecord { headers: &headers, ..NewRecord::default() }).unwrap();
@@ -244,7 +241,7 @@ fn record_headers_need_utf8_names_and_are_limited() {
     let checked = BatchView::check_header(&bytes).unwrap().check_records();
     assert_eq!(checked, Err(BatchError::Record { index: 0, fault }));
 
-    // 256 headers are valid. A 257th is rejected.
+    // The record announces 257 headers, and has 256.
     let headers = [Header { name: "", value: None }; HEADERS_PER_RECORD_MAX];
     let mut builder = BatchBuilder::new(1000, 1);
     builder.push(&NewRecord { headers: &headers, ..NewRecord::default() }).unwrap();
@@ -252,7 +249,7 @@ fn record_headers_need_utf8_names_and_are_limited() {
     BatchView::parse(&bytes).unwrap();
     let count = bytes.windows(2).position(|window| window == [0x80, 4]).unwrap();
     bytes[count] = 0x82;
-    let fault = RecordFault::HeaderCount;
+    let fault = RecordFault::Length;
     let checked = BatchView::check_header(&bytes).unwrap().check_records();
     assert_eq!(checked, Err(BatchError::Record { index: 0, fault }));
 }
@@ -378,4 +375,53 @@ fn typical_batches_have_the_documented_bytes_per_record() {
         }
         assert_eq!(format!("{:.1}", builder.len_bytes() as f64 / count as f64), expected);
     }
+}
+
+#[test]
+fn base_timestamp_need_not_be_that_of_the_first_record() {
+    // The first record lies 1 ms before the base, and so has the maximum 99.
+    let mut bytes = doctored(BATCH_HEADER_BYTES + 2, &[1]);
+    set_max_timestamp(&mut bytes, 99);
+    let records = BatchView::parse(&bytes).unwrap().records();
+    assert!(records.map(|record| record.unwrap().timestamp).eq([99, 50]));
+}
+
+#[test]
+fn append_time_replaces_every_timestamp_and_survives_compression_and_compaction() {
+    use crate::compression::{Codec, pack_batch};
+    for compression in Compression::ALL {
+        let mut builder = BatchBuilder::new(10_000, 10);
+        for timestamp in [500, 900, 700] {
+            builder.push(&record(timestamp, &[7; 500])).unwrap();
+        }
+        let mut bytes = pack_batch(compression, builder.take(Vec::new()));
+        set_append_time(&mut bytes, 40);
+        assert!(matches!(BatchView::parse(&bytes), Err(BatchError::Attributes { .. })));
+        let mut codec = Codec::default();
+        let compacted = codec.retain(&bytes, |record| record.offset_delta > 0).unwrap();
+        let plain = codec.unpack(&compacted).unwrap();
+        let view = BatchView::parse_stored(&plain).unwrap();
+        assert_eq!(view.header().flags, BatchFlags::APPEND_TIME);
+        assert!(view.records().map(|record| record.unwrap().timestamp).eq([40, 40]));
+        assert_eq!(view.next_record(&mut RecordCursor::default()).unwrap().unwrap().timestamp, 40);
+    }
+}
+
+#[test]
+fn readers_accept_many_headers_long_names_padded_varints_and_record_attributes() {
+    // Attributes 7, a padded timestamp delta, offset delta 0, no key and no value.
+    let mut inner = vec![7, 0x80, 0x00, 0, 1, 1];
+    put_varint(&mut inner, 2 * 70_000);
+    put_varint(&mut inner, 2 * 2_000);
+    inner.extend([b'n'; 2_000]);
+    inner.push(1);
+    inner.extend([0, 1].repeat(69_999));
+    let mut bytes = vec![0; BATCH_HEADER_BYTES];
+    put_varint(&mut bytes, 2 * inner.len() as u64);
+    bytes.extend(inner);
+    let header = BatchHeader { offsets: 1, record_count: 1, ..BatchHeader::BLANK };
+    header.seal(Compression::None, &mut bytes);
+    let record = BatchView::parse(&bytes).unwrap().records().next().unwrap().unwrap();
+    assert_eq!((record.headers().len(), record.headers().count()), (70_000, 70_000));
+    assert_eq!(record.headers().next().unwrap().name.len(), 2_000);
 }

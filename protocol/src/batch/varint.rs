@@ -1,9 +1,12 @@
-//! Variable-length integers (LEB128). Only the shortest form is valid, so each number has one encoding.
+//! Variable-length integers (LEB128). Writers use the shortest form. Readers also accept longer ones, as Kafka does.
 
 use super::error::RecordFault;
 
 /// The longest encoding of a u64.
 pub(crate) const VARINT_BYTES_MAX: usize = 10;
+
+/// The longest encoding of a length, a count or an offset delta. Kafka's clients cannot read a longer one.
+const SHORT_VARINT_BYTES_MAX: usize = 5;
 
 /// Encoded length of `value`, bytes.
 #[inline]
@@ -25,34 +28,40 @@ pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
 /// Reads a number from the front of `bytes`.
 #[inline]
 pub fn take_varint(bytes: &mut &[u8]) -> Result<u64, RecordFault> {
+    take_varint_within::<VARINT_BYTES_MAX>(bytes)
+}
+
+/// Reads a number of at most 5 bytes from the front of `bytes`.
+#[inline]
+pub(crate) fn take_short_varint(bytes: &mut &[u8]) -> Result<u64, RecordFault> {
+    take_varint_within::<SHORT_VARINT_BYTES_MAX>(bytes)
+}
+
+#[inline]
+fn take_varint_within<const BYTES_MAX: usize>(bytes: &mut &[u8]) -> Result<u64, RecordFault> {
     // Two bytes cover lengths and deltas below 8,192.
     let (value, rest) = match **bytes {
         [low @ ..0x80, ref rest @ ..] => (u64::from(low), rest),
-        [low, high @ 1..0x80, ref rest @ ..] => {
-            (u64::from(low & 0x7f) | u64::from(high) << 7, rest)
-        }
-        _ => split_long_varint(bytes)?,
+        [low, high @ ..0x80, ref rest @ ..] => (u64::from(low & 0x7f) | u64::from(high) << 7, rest),
+        _ => split_long_varint::<BYTES_MAX>(bytes)?,
     };
     *bytes = rest;
     Ok(value)
 }
 
-fn split_long_varint(bytes: &[u8]) -> Result<(u64, &[u8]), RecordFault> {
+fn split_long_varint<const BYTES_MAX: usize>(bytes: &[u8]) -> Result<(u64, &[u8]), RecordFault> {
     let mut value = 0;
-    for (index, &byte) in bytes.iter().take(VARINT_BYTES_MAX).enumerate() {
+    for (index, &byte) in bytes.iter().take(BYTES_MAX).enumerate() {
         // The tenth byte has room for one bit.
         if index == VARINT_BYTES_MAX - 1 && byte > 1 {
             return Err(RecordFault::Varint);
         }
         value |= u64::from(byte & 0x7f) << (7 * index);
         if byte < 0x80 {
-            if byte == 0 {
-                return Err(RecordFault::Varint);
-            }
             return Ok((value, &bytes[index + 1..]));
         }
     }
-    Err(RecordFault::Truncated)
+    Err(if bytes.len() < BYTES_MAX { RecordFault::Truncated } else { RecordFault::Varint })
 }
 
 /// Maps signed numbers to unsigned ones, so that small absolute values stay small.
@@ -91,8 +100,12 @@ mod tests {
     }
 
     #[test]
-    fn overlong_and_overflowing_varints_are_rejected() {
-        assert_eq!(take_varint(&mut &[0x80, 0x00][..]), Err(RecordFault::Varint));
+    fn padded_varints_are_read_and_overflowing_ones_are_rejected() {
+        assert_eq!(take_varint(&mut &[0x81, 0x00][..]), Ok(1));
+        assert_eq!(take_short_varint(&mut &[0x81, 0x80, 0x80, 0x80, 0x00][..]), Ok(1));
+        let six_bytes = [0x81, 0x80, 0x80, 0x80, 0x80, 0x00];
+        assert_eq!(take_short_varint(&mut &six_bytes[..]), Err(RecordFault::Varint));
+        assert_eq!(take_varint(&mut &six_bytes[..]), Ok(1));
         let overflow = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02];
         assert_eq!(take_varint(&mut &overflow[..]), Err(RecordFault::Varint));
         assert_eq!(take_varint(&mut &[0xff; 11][..]), Err(RecordFault::Varint));

@@ -62,12 +62,13 @@ impl<'a> BatchView<'a> {
         }
     }
 
-    /// Checks the rules for a producer's batch: a record for every offset, and valid records unless they are compressed.
+    /// Checks the rules for a producer's batch: no flags, a record for every offset, and valid records unless they are
+    /// compressed.
     #[inline]
     pub fn check_produced(&self) -> Result<(), BatchError> {
         match self.header.compression {
             Compression::None => self.check_records(),
-            _ => self.header.check_dense(),
+            _ => self.header.check_produced(),
         }
     }
 
@@ -130,7 +131,7 @@ impl<'a> BatchView<'a> {
             index: cursor.index + 1,
             offset_delta_min: record.offset_delta + 1,
         };
-        Ok(Some(record))
+        Ok(Some(record.with_time_of(header)))
     }
 
     /// Iterates over the records without copying. Checks each record, and ends after the first error. The only item of
@@ -193,6 +194,7 @@ impl<'a> Iterator for Records<'a> {
             return Some(Err(BatchError::TrailingBytes { bytes: self.bytes.len() as u64 }));
         }
         let record = Record::take(&mut self.bytes, &self.header, self.offset_delta_min)
+            .map(|record| record.with_time_of(&self.header))
             .map_err(|fault| BatchError::Record { index: self.index, fault });
         match &record {
             Ok(record) => self.offset_delta_min = record.offset_delta + 1,

@@ -20,7 +20,7 @@ impl Codec {
 
     /// Returns a stored batch with only the records that `keep` accepts: `batch` itself if it accepts all.
     ///
-    /// The kept records are copied byte for byte, and the header keeps its offsets, base timestamp and producer. Its
+    /// The kept records are copied byte for byte, and the header keeps its flags, offsets, base timestamp and producer. Its
     /// highest timestamp becomes that of the kept records, if there are any. The codec
     /// stays the same, unless the records are shorter uncompressed; so an empty batch is never compressed. The result can
     /// be longer than `batch` if the producer compressed better, but never longer than the uncompressed batch.

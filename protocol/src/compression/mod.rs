@@ -1,7 +1,7 @@
-//! Compression of batches, with Kafka's codecs. Producers compress and consumers decompress. The broker appends and
-//! serves a batch without reading the compressed data.
+//! Compression of batches, with Kafka's codecs. Producers compress and consumers decompress. The broker stores and
+//! serves the compressed data unchanged. It decompresses only to check records, or to work on them.
 //!
-//! Only the producer has checked the compressed content, so this module trusts nothing in it. Output ends at
+//! The compressed content may be unchecked, so this module trusts nothing in it. Output ends at
 //! [`UNPACKED_BYTES_MAX`], the compressed data must end with the batch, and every record is validated.
 
 mod filter;
@@ -12,7 +12,7 @@ mod snappy;
 mod tests;
 mod zstd;
 
-use crate::batch::{BATCH_HEADER_BYTES, BatchError, BatchView, Compression};
+use crate::batch::{BATCH_HEADER_BYTES, BatchError, BatchView, Compression, RecordSummary};
 use std::fmt;
 
 /// Maximum decompressed bytes of the records of one batch. The client compresses no larger one, since an uncompressed
@@ -97,17 +97,52 @@ impl Codec {
         let view = BatchView::check_header(batch).map_err(PackFault::Records)?;
         // Space for the header, then the records.
         let mut plain = vec![0; BATCH_HEADER_BYTES];
-        let bytes_max = BATCH_HEADER_BYTES + UNPACKED_BYTES_MAX;
-        match view.header().compression {
-            Compression::None => plain.extend_from_slice(view.record_bytes()),
-            Compression::Gzip => gzip::unpack(view.record_bytes(), &mut plain, bytes_max)?,
-            Compression::Snappy => snappy::unpack(view.record_bytes(), &mut plain, bytes_max)?,
-            Compression::Lz4 => lz4::unpack(view.record_bytes(), &mut plain, bytes_max)?,
-            Compression::Zstd => self.zstd.unpack(view.record_bytes(), &mut plain, bytes_max)?,
-        }
+        self.append_records(&view, &mut plain)?;
         view.header().seal(Compression::None, &mut plain);
         let check = BatchView::check_header(&plain).and_then(|view| view.check_stored_records());
         check.map(|()| plain).map_err(PackFault::Records)
+    }
+
+    /// Checks the records of a producer's batch, compressed or not. Accepts any maximum timestamp in the header.
+    /// Adds the bytes that were decompressed to `unpacked_bytes`, also after a fault.
+    ///
+    /// # Errors
+    /// As [`unpack_batch`], or a rule for a producer's batch is broken.
+    pub fn summarize(
+        &mut self,
+        batch: &BatchView<'_>,
+        unpacked_bytes: &mut usize,
+    ) -> Result<RecordSummary, PackFault> {
+        let summarize =
+            |records: &[u8]| RecordSummary::of(batch.header(), records).map_err(PackFault::Records);
+        if batch.header().compression == Compression::None {
+            return summarize(batch.record_bytes());
+        }
+        let mut records = std::mem::take(&mut self.spare);
+        records.clear();
+        let summary = self.append_records(batch, &mut records).and_then(|()| summarize(&records));
+        *unpacked_bytes += records.len();
+        if records.capacity() <= SPARE_BYTES_MAX {
+            self.spare = records;
+        }
+        summary
+    }
+
+    /// Appends the decompressed records of a batch to `out`, without checking them.
+    fn append_records(
+        &mut self,
+        batch: &BatchView<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), PackFault> {
+        let (records, bytes_max) = (batch.record_bytes(), out.len() + UNPACKED_BYTES_MAX);
+        match batch.header().compression {
+            Compression::None => out.extend_from_slice(records),
+            Compression::Gzip => gzip::unpack(records, out, bytes_max)?,
+            Compression::Snappy => snappy::unpack(records, out, bytes_max)?,
+            Compression::Lz4 => lz4::unpack(records, out, bytes_max)?,
+            Compression::Zstd => self.zstd.unpack(records, out, bytes_max)?,
+        }
+        Ok(())
     }
 }
 

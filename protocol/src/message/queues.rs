@@ -7,7 +7,7 @@ use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
 use super::fields::{Field, Mirror, messages, tables};
 use super::{GROUPS_TOPIC, TABLES_MAX, check, check_topic_name, message, read_root_within, sealed};
-use crate::batch::{HEADERS_PER_RECORD_MAX, Header};
+use crate::batch::{Header, Record};
 use crate::frame::FrameKind;
 use crate::generated::queues as wire;
 use crate::ids::{Offset, PartitionId};
@@ -15,6 +15,10 @@ use crate::malformed::MalformedError;
 
 /// Maximum number of records that one request leases, acknowledges or lists.
 pub const QUEUE_RECORDS_MAX: u32 = 1_000;
+/// Estimate of a record's heap bytes besides its key, value and headers.
+const RECORD_HEAP_BYTES: usize = 224;
+/// Maximum number of headers in one reply: [`QueueRecord::heap_bytes`] of its records add up to 16 MiB at most.
+const REPLY_HEADERS_MAX: usize = (16 << 20) / size_of::<QueueHeader>();
 /// Maximum number of queues on one topic.
 pub const QUEUES_PER_TOPIC_MAX: usize = 64;
 /// Maximum length of the reason of a rejection.
@@ -315,7 +319,7 @@ messages! {
 messages! {
     /// Any answer about a queue, except an error.
     QueueReply {
-        Fetch(QueueFetchReply, QUEUE_RECORDS_MAX as usize * (1 + HEADERS_PER_RECORD_MAX)),
+        Fetch(QueueFetchReply, QUEUE_RECORDS_MAX as usize + REPLY_HEADERS_MAX),
         Describe(QueueDescribeReply, QUEUE_RECORDS_MAX as usize + 2 * QUEUES_PER_TOPIC_MAX),
     }
 }
@@ -342,7 +346,18 @@ impl QueueRecord {
             .headers
             .iter()
             .map(|header| size_of::<QueueHeader>() + header.name.len() + len(&header.value));
-        224 + len(&self.key) + len(&self.value) + headers.sum::<usize>()
+        RECORD_HEAP_BYTES + len(&self.key) + len(&self.value) + headers.sum::<usize>()
+    }
+
+    /// Returns the [`heap_bytes`](Self::heap_bytes) that a copy of this record would have. With many short headers, that
+    /// is far more than the record's length.
+    #[must_use]
+    pub fn heap_bytes_of(record: &Record<'_>) -> usize {
+        let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
+        let headers = record
+            .headers()
+            .map(|header| size_of::<QueueHeader>() + header.name.len() + len(header.value));
+        RECORD_HEAP_BYTES + len(record.key) + len(record.value) + headers.sum::<usize>()
     }
 
     /// The headers without those of [`queue_headers`].

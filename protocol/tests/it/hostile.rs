@@ -93,6 +93,7 @@ fn walk_batch(bytes: &[u8], step_bytes: usize, seen: &mut Seen) {
             let is_stricter = matches!(
                 checked,
                 Err(BatchError::Timestamps
+                    | BatchError::Attributes { .. }
                     | BatchError::Offsets { .. }
                     | BatchError::Record { fault: RecordFault::OffsetDelta, .. })
             );
