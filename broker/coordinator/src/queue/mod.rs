@@ -235,7 +235,6 @@ impl Queue {
         // The window has passed all offsets below `next`. `unfinished` is the first unfinished offset from there on.
         let mut next = covered.start;
         let mut unfinished = self.progress.finished.next_missing(next);
-        let may_be_oversized = batch.bytes().len() > cx.budget.record_bytes;
         for record in batch.records().map_while(Result::ok) {
             let offset = base.advance(record.offset_delta.into());
             if unfinished < offset {
@@ -252,9 +251,7 @@ impl Queue {
                 header.name == ONLY_QUEUE && header.value != Some(self.name.as_bytes())
             }) {
                 push_range(&mut foreign, offset..next);
-            } else if may_be_oversized
-                && copy(offset, &record).heap_bytes() > cx.budget.record_bytes
-            {
+            } else if QueueRecord::heap_bytes_of(&record) > cx.budget.record_bytes {
                 push_range(&mut oversized, offset..next);
             } else {
                 self.on_record(cx.now.wall, offset, appended, &record);
