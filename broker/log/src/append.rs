@@ -5,6 +5,7 @@
 
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Nanos;
+use corelog_base::limits::BODY_BYTES_HARD;
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::entry::{ENTRY_BODY_BYTES_MIN, EntryHeader, EntryKind, entry_bytes};
 use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId};
@@ -118,6 +119,26 @@ impl Log {
         self.make_room(io, bytes, bytes, ReserveAccess::None)
     }
 
+    /// Checks whether the log has room for a batch of `body_len` bytes now. For callers that would otherwise repeat costly
+    /// work after a refusal. They need not append the batch.
+    ///
+    /// # Errors
+    /// The reason why that append would be refused.
+    pub fn check_room_for_batch(
+        &mut self,
+        io: &mut Io<'_>,
+        body_len: usize,
+    ) -> Result<(), AppendError> {
+        self.check_open()?;
+        let bytes = entry_bytes(body_len);
+        self.make_room(io, bytes, bytes, ReserveAccess::None)?;
+        // With an empty open commit, the log would not count as idle.
+        if self.writer.begun().is_none() {
+            self.writer.drop_open(io.memory);
+        }
+        Ok(())
+    }
+
     /// Appends an entry, without regard to the state of the log.
     pub(super) fn append_entry(
         &mut self,
@@ -126,12 +147,17 @@ impl Log {
     ) -> Result<Appended, AppendError> {
         let EntrySpec { kind, partition, record_count, body, .. } = entry;
         let body_len = match body {
-            Body::Piece(piece) => piece.len as usize,
+            Body::Piece(piece) | Body::Stamped(piece) => piece.len as usize,
             Body::Bytes(bytes) => bytes.len(),
         };
         let bytes_max = self.common.config.body_bytes_max;
         if body_len > bytes_max as usize && entry.access != ReserveAccess::All {
-            return Err(AppendError::TooLarge { bytes_max });
+            // The limit of a batch is its topic's, which the shard has checked.
+            let bytes_max =
+                if kind == EntryKind::Batch { BODY_BYTES_HARD as u32 } else { bytes_max };
+            if body_len > bytes_max as usize {
+                return Err(AppendError::TooLarge { bytes_max });
+            }
         }
         if body_len < ENTRY_BODY_BYTES_MIN {
             return Err(AppendError::CorruptBody);
@@ -158,11 +184,14 @@ impl Log {
         if commit.make_room(io.memory, bytes) {
             self.common.counters.commits_regrown += 1;
         }
-        let body_crc =
+        let mut body_crc =
             commit.copy_body(io.memory, body, entry.crc_checked).ok_or(AppendError::CorruptBody)?;
         // Local entries have the time of the entry before them: a follower's clock does not count.
         if kind != EntryKind::Padding && partition != LOCAL_PARTITION {
             self.tail.advance_time(io.now);
+        }
+        if let Body::Stamped(_) = body {
+            body_crc = commit.stamp_body(io.memory, body_len, self.tail.append_time);
         }
         let base_offset = at.map_or(Offset(0), |at| self.partitions.list[at as usize].next_offset);
         let header = EntryHeader {

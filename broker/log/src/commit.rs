@@ -6,6 +6,7 @@ use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_base::io::time::Monotonic;
 use corelog_base::limits::{BLOCK_BYTES, COMMIT_BYTES_TARGET};
 use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::batch::set_append_time;
 use corelog_protocol::checksum::{Crc, crc32c};
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, GAP_LSNS_MAX};
 use corelog_protocol::ids::Lsn;
@@ -112,7 +113,7 @@ impl OpenCommit {
     ) -> Option<u32> {
         let start = self.len + ENTRY_HEADER_BYTES;
         let (target, len) = match body {
-            Body::Piece(piece) => {
+            Body::Piece(piece) | Body::Stamped(piece) => {
                 let (source, target) = memory.pair(piece.slot, self.slot);
                 let source = &source[piece.range()];
                 let target = &mut target[start..];
@@ -134,6 +135,14 @@ impl OpenCommit {
         }
         target[len..len.next_multiple_of(8)].fill(0);
         Some(crc)
+    }
+
+    /// Writes the append time into the batch of `len` bytes that was just copied. Returns its new CRC.
+    #[inline(never)]
+    pub fn stamp_body(&mut self, memory: &mut dyn Memory, len: usize, append_time: i64) -> u32 {
+        let batch = &mut memory.bytes_mut(self.slot)[self.len + ENTRY_HEADER_BYTES..][..len];
+        set_append_time(batch, append_time);
+        u32::from_be_bytes([batch[0], batch[1], batch[2], batch[3]])
     }
 
     /// Adds the header of the entry whose body was just copied. Returns where the entry starts in the slot.

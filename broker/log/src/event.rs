@@ -12,6 +12,8 @@ use super::producers::ProducerInfo;
 pub enum Body<'a> {
     /// In a slot of the pool. Copied once, from there into the open commit.
     Piece(Piece),
+    /// A batch in a slot of the pool, whose copy gets the append time as the timestamp of its records.
+    Stamped(Piece),
     Bytes(&'a [u8]),
 }
 

@@ -15,6 +15,9 @@
 //!
 //! A retry from an evicted producer must not pass as a new batch. So a batch with sequence 0 that was sent before is
 //! `Unknown`, not `New`, if its producer may be among the evicted ones (`forgotten`).
+//!
+//! For a Kafka client the shard appends an `Unknown` batch all the same. The fold takes any batch as the first one of its
+//! producer, so followers, recovery and checkpoints need no rule for that.
 
 mod forgotten;
 
@@ -34,6 +37,9 @@ use super::format::producers::{Pair, ProducersImage};
 /// End of the linked list.
 const NONE: u32 = u32::MAX;
 
+/// Stands for the checksum of a batch whose retry may have other bytes. It matches every checksum.
+const ANY_CRC: u32 = 0;
+
 /// Producer information from a batch header, and the fields that identify the batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProducerInfo {
@@ -44,7 +50,8 @@ pub struct ProducerInfo {
     pub sequence: u32,
     /// Number of records that the producer sent. Compaction does not change it.
     pub record_count: u32,
-    /// Checksum of the whole batch. Tells a retry from a different batch with the same sequence.
+    /// Checksum of the whole batch. Tells a retry from a different batch with the same sequence, unless
+    /// [`Self::without_crc`] has erased it.
     pub crc: u32,
 }
 
@@ -57,8 +64,15 @@ impl ProducerInfo {
             epoch: header.producer_epoch,
             sequence: header.base_sequence,
             record_count: header.offsets,
-            crc,
+            // The leader has sealed such a batch again, so the producer's checksum is lost.
+            crc: if header.flags.has_append_time() { ANY_CRC } else { crc },
         })
+    }
+
+    /// Returns the same batch, to be recognized by its sequence and record count alone.
+    #[must_use]
+    pub fn without_crc(self) -> Self {
+        Self { crc: ANY_CRC, ..self }
     }
 
     /// Reads the beginning of a stored batch. `None` if it names no producer.
@@ -79,6 +93,12 @@ impl KnownBatch {
     ) -> Self {
         let ProducerInfo { sequence, record_count, crc, .. } = *batch;
         Self { sequence, record_count, crc, lsn, base_offset, epoch, append_time }
+    }
+
+    /// Whether `batch`, which has the same sequence, is a retry of this one.
+    fn is_retried_by(&self, batch: &ProducerInfo) -> bool {
+        let has_same_bytes = self.crc == batch.crc || self.crc == ANY_CRC || batch.crc == ANY_CRC;
+        self.record_count == batch.record_count && has_same_bytes
     }
 
     /// The sequence that the producer's next batch has.
@@ -123,6 +143,8 @@ pub struct ProducerCounts {
     pub remembered_max: usize,
     /// Pairs that were forgotten early because the table was full, since the log was opened.
     pub evicted: u64,
+    /// Append time of the batch that caused the latest eviction, in ms since the Unix epoch.
+    pub last_eviction: Option<i64>,
 }
 
 /// The producers of a lane.
@@ -142,6 +164,7 @@ pub struct Producers {
     now: i64,
     forgotten: Forgotten,
     evicted: u64,
+    last_eviction: Option<i64>,
 }
 
 impl Producers {
@@ -158,6 +181,7 @@ impl Producers {
             now: 0,
             forgotten: Forgotten::default(),
             evicted: 0,
+            last_eviction: None,
         }
     }
 
@@ -174,6 +198,7 @@ impl Producers {
             remembered: self.len(),
             remembered_max: self.count_max,
             evicted: self.evicted,
+            last_eviction: self.last_eviction,
         }
     }
 
@@ -235,7 +260,7 @@ impl Producers {
         }
         let same = producer.batches().find(|known| known.sequence == batch.sequence);
         if let Some(known) = same {
-            let is_same = known.record_count == batch.record_count && known.crc == batch.crc;
+            let is_same = known.is_retried_by(batch);
             if is_planted(Bug::DuplicateAppended) {
                 return DedupResult::New;
             }
@@ -310,6 +335,7 @@ impl Producers {
             let oldest = &self.slots[self.oldest as usize];
             self.forgotten.on_evicted(oldest.pair.producer, oldest.time, self.idle_ms_max);
             self.evicted += 1;
+            self.last_eviction = self.last_append;
             self.forget_oldest();
         }
     }
@@ -364,7 +390,11 @@ impl Producers {
 
     /// Replaces the state with that of a checkpoint.
     pub fn load(&mut self, image: &ProducersImage) {
-        *self = Self { evicted: self.evicted, ..Self::new(self.count_max, self.idle_ms_max) };
+        *self = Self {
+            evicted: self.evicted,
+            last_eviction: self.last_eviction,
+            ..Self::new(self.count_max, self.idle_ms_max)
+        };
         self.set_count_max(image.count_max);
         for pair in image.pairs().flatten() {
             self.advance_clock(pair.latest().append_time);

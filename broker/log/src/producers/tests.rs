@@ -293,3 +293,22 @@ fn checkpoint_that_would_be_too_large_drops_older_batches_of_the_longest_idle_pr
     assert!(matches!(retry(0, 4), DedupResult::Duplicate(_)));
     assert!(matches!(retry(count - 1, 2), DedupResult::Duplicate(_)));
 }
+
+#[test]
+fn producer_that_begins_in_the_middle_of_its_sequence_is_deduplicated_also_from_a_checkpoint() {
+    let mut producers = Producers::new(10, 1_000);
+    let first = batch(1, 3, 500, 2).without_crc();
+    assert_eq!(deduplicate(&producers, &first), DedupResult::Unknown);
+    let known = KnownBatch::new(&first, Lsn(4), Offset(40), Epoch(1), 0);
+    producers.record(&first, known);
+    let mut loaded = Producers::new(10, 1_000);
+    loaded.load(&producers.image());
+    for table in [&producers, &loaded] {
+        assert_eq!(deduplicate(table, &batch(1, 3, 500, 2)), DedupResult::Duplicate(known));
+        assert_eq!(deduplicate(table, &batch(1, 3, 500, 1)), DedupResult::Mismatch);
+        assert_eq!(deduplicate(table, &batch(1, 3, 502, 1)), DedupResult::New);
+        assert_eq!(deduplicate(table, &batch(1, 3, 498, 2)), DedupResult::DuplicateForgotten);
+        assert_eq!(deduplicate(table, &batch(1, 4, 0, 1)), DedupResult::New);
+        assert_eq!(deduplicate(table, &batch(1, 2, 0, 1)), DedupResult::Fenced);
+    }
+}
