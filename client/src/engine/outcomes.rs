@@ -107,7 +107,7 @@ impl<T> Producer<T> {
         if is_gap && batch.sequence.is_some() {
             return self.on_out_of_sequence(cx, at, id, refusal, effects);
         }
-        if code == ErrorCode::KeyRequired
+        if matches!(code, ErrorCode::KeyRequired | ErrorCode::BatchTooLarge)
             && batch.record_count > 1
             && !batch.outcome_unknown
             && batch.state != BatchState::Expired

@@ -386,15 +386,20 @@ impl<T> Producer<T> {
         let bytes = self.pool.build(&mut batch.body, new, |bytes| {
             *saved += codec.pack(compression, bytes) as u64;
         });
-        let needs_keys = |error: &mut Error| matches!(error, Error::Refused(it) if it.code == ErrorCode::KeyRequired);
-        if let Some(error) = batch.refusal.take_if(needs_keys) {
+        let has_code =
+            |code| move |error: &mut Error| matches!(error, Error::Refused(it) if it.code == code);
+        if let Some(error) = batch.refusal.take_if(has_code(ErrorCode::KeyRequired)) {
             return self.fail_keyless(cx, at, batch, &bytes, error, effects);
+        }
+        if let Some(error) = batch.refusal.take_if(has_code(ErrorCode::BatchTooLarge)) {
+            return self.split_or_fail(cx, at, batch, &bytes, error, effects);
         }
         if bytes.len() + Produce::CONTROL_BYTES > frame_bytes_max {
             let is_missing = matches!(&batch.refusal, Some(Error::Refused(it)) if it.code == ErrorCode::BatchMissing);
             if !batch.outcome_unknown || is_missing {
                 let bytes_max = frame_bytes_max.saturating_sub(Produce::CONTROL_BYTES);
-                return self.split_or_fail(cx, at, batch, &bytes, bytes_max, effects);
+                let error = Error::RecordTooLarge { bytes: bytes.len(), bytes_max };
+                return self.split_or_fail(cx, at, batch, &bytes, error, effects);
             }
             // This leader may have the batch from its predecessor, and a query carries only the header.
             let queue = &mut self.queues[at];

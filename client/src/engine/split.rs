@@ -1,7 +1,7 @@
 //! Builds new batches from one that a broker does not take, so that no record fails because of its neighbors.
 //!
-//! A batch may be too large for its leader: it was filled before the client knew the limit of that broker. Or its topic
-//! is compacted, and some of its records have no key.
+//! A batch may be too large for its leader: it was filled before the client knew the limit of that broker or of its topic.
+//! Or its topic is compacted, and some of its records have no key.
 
 use super::Effects;
 use super::batch::{Batch, BatchState, Body};
@@ -22,14 +22,13 @@ impl<T> Producer<T> {
         at: usize,
         batch: Batch<T>,
         bytes: &[u8],
-        bytes_max: usize,
+        error: Error,
         effects: &mut Effects<T>,
     ) {
         let half = batch.record_count / 2;
         let parts =
             (half > 0 && !batch.outcome_unknown).then(|| split(bytes, half, |_| true)).flatten();
         let Some(parts) = parts else {
-            let error = Error::RecordTooLarge { bytes: bytes.len(), bytes_max };
             return self.conclude(cx, at, batch, Err(error), effects);
         };
         self.requeue_parts(at, batch, parts);

@@ -437,6 +437,32 @@ fn records_without_a_key_fail_alone_and_their_neighbors_keep_their_order() {
 }
 
 #[test]
+fn batch_above_the_limit_of_its_topic_is_split_until_its_parts_fit() {
+    let mut scene = lingering_scene();
+    send_mixed(&mut scene, 1..=5, LeaderDurable);
+    // The broker of a topic that takes two records at a time, and has the warm-up record.
+    let (mut stored, mut next) = (Vec::new(), (0, 1));
+    for _ in 0..20 {
+        for request in scene.requests().iter().filter(|it| !it.payload.is_empty()) {
+            let count = BatchView::parse(&request.payload).unwrap().header().record_count;
+            let (epoch, first) = sequence(request);
+            if (epoch, first) != next && (epoch <= next.0 || first > 0) {
+                scene.refuse(request, ErrorCode::OutOfOrder, 0);
+            } else if count > 2 {
+                scene.refuse(request, ErrorCode::BatchTooLarge, 0);
+            } else {
+                next = (epoch, first + count);
+                scene.ack(request, 1 + stored.len() as u64);
+                stored.extend(request.values());
+            }
+        }
+    }
+    assert_eq!(stored, ["r1", "r2", "r3", "r4", "r5"]);
+    assert!(scene.reports().iter().all(|report| matches!(report, Report::Delivered { .. })));
+    assert_eq!(scene.engine.memory_used(), 0);
+}
+
+#[test]
 fn record_without_a_key_stays_out_of_an_unacknowledged_batch_for_a_compacted_topic() {
     let mut scene = lingering_scene();
     let changes = crate::TopicChanges::default();
