@@ -69,6 +69,10 @@ groups:
         expr: max by (job) (max_over_time(corelog_health_findings{condition="connections_refused"}[5m])) > 0
         labels: { severity: warning }
         annotations: { summary: "A broker refuses connections. Run `corelog cluster status` for the next step." }
+      - alert: CorelogProducersEvicted
+        expr: max by (job) (max_over_time(corelog_health_findings{condition="producers_evicted"}[5m])) > 0
+        labels: { severity: warning }
+        annotations: { summary: "A lane forgets producers early. Run `corelog cluster status` for the next step." }
       - alert: CorelogGroupStuck
         expr: max by (job) (corelog_health_findings{condition="group_stuck"}) > 0
         for: 1m

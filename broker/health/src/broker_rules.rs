@@ -200,6 +200,14 @@ fn check_activity(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
             let advice = "close idle clients, or raise `network.connections_max` or `network.connections_per_address_max`";
             round.add(Condition::ConnectionsRefused, id, summary, advice);
         }
+        Fault::ProducersEvicted { lane } => {
+            let summary = format!(
+                "the table of producers is full in {}: a retry of a forgotten producer may fail, or be stored twice if it is a Kafka client",
+                round.lanes(&[*lane])
+            );
+            let advice = "reuse producers instead of creating new ones, add lanes, or raise `log.segment_bytes` and `memory.shard_bytes` if `producers_max` is low";
+            round.add(Condition::ProducersEvicted, lane, summary, advice);
+        }
         Fault::GroupStuck { name } => {
             let summary = format!(
                 "group {name:?} is stuck in a rebalance, coordinated by {}",

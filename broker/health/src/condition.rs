@@ -39,6 +39,7 @@ conditions! {
     DataRepairing: "data_repairing", Degraded;
     ClockOff: "clock_off", Degraded;
     ConnectionsRefused: "connections_refused", Degraded;
+    ProducersEvicted: "producers_evicted", Degraded;
     GroupStuck: "group_stuck", Degraded;
     GroupLostRecords: "group_lost_records", Degraded;
 }

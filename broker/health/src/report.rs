@@ -98,6 +98,10 @@ pub enum Fault {
         entries: u64,
     },
     RecentlyRefusedConnections,
+    /// A lane that the sender leads has just forgotten a producer early, because its table is full.
+    ProducersEvicted {
+        lane: LaneId,
+    },
     GroupStuck {
         name: Box<str>,
     },
@@ -188,6 +192,7 @@ variants!(Fault {
     7 => FollowerBehind { lane, broker, entries },
     8 => RecentlyRefusedConnections,
     9 => GroupStuck { name },
+    10 => ProducersEvicted { lane },
     20 => FileLost { lane, directory, problem },
     30 => GroupStandstill { name, topic, index, offset, removals, reason },
     31 => GroupLostRecords { name, topic, index, records },

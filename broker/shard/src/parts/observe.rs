@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corelog_base::io::memory::Memory;
-use corelog_base::io::time::{Monotonic, Nanos, Now};
+use corelog_base::io::time::{Nanos, Now};
 use corelog_controller::membership::broker_of;
 use corelog_health::observation::{ClusterFacts, Depth, Follower, Inventory, Observation, Totals};
 use corelog_health::report::{Fault, Membership};
@@ -18,6 +18,9 @@ use crate::{Cx, Shard};
 
 /// A follower answers several heartbeats in this time.
 const FOLLOWER_SILENCE: Nanos = Nanos::from_secs(2);
+
+/// An eviction of a producer is reported for this long, so that a scrape every 15 s sees it.
+const EVICTION_REPORT_MS: u64 = 16_000;
 
 impl Shard {
     /// Takes the traffic and the reports since the previous call, so a shard can have only one observer.
@@ -41,7 +44,7 @@ impl Shard {
             if parts.lanes.is_removed(lane) {
                 continue;
             }
-            observe_lane(&mut parts.lanes[lane], cx.config.broker, now.monotonic, &mut observation);
+            observe_lane(&mut parts.lanes[lane], cx.config.broker, now, &mut observation);
             if depth != Depth::Lanes {
                 partitions.extend(parts.lanes[lane].log().live_partitions());
             }
@@ -105,7 +108,8 @@ impl Parts {
     }
 }
 
-fn observe_lane(lane: &mut Lane, me: BrokerId, now: Monotonic, into: &mut Observation) {
+fn observe_lane(lane: &mut Lane, me: BrokerId, now: Now, into: &mut Observation) {
+    let Now { monotonic: now, wall } = now;
     let (id, directory) = (lane.id(), lane.log().config().directory.0);
     into.faults.extend(lane.lost_range_faults());
     if let Some(lost) = lane.log().lost_file() {
@@ -122,6 +126,11 @@ fn observe_lane(lane: &mut Lane, me: BrokerId, now: Monotonic, into: &mut Observ
     let is_incomplete = id != LaneId::METADATA && lane.log().has_incomplete_segment();
     if is_incomplete || lane.log().is_damaged() || lane.log().is_repairing() {
         into.faults.push(Fault::LogCorrupt { lane: id });
+    }
+    let last_eviction = lane.log().producer_counts().last_eviction;
+    let has_evicted = last_eviction.is_some_and(|time| wall.0.abs_diff(time) < EVICTION_REPORT_MS);
+    if has_evicted && lane.read_error().is_none() {
+        into.faults.push(Fault::ProducersEvicted { lane: id });
     }
     if id != LaneId::METADATA && lane.read_role(true, now).is_ok() {
         into.served.push(id);
