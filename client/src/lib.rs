@@ -35,9 +35,10 @@ pub use corelog_protocol::batch::{BatchError, Compression, Header};
 pub use corelog_protocol::compression::{PackFault, UNPACKED_BYTES_MAX, pack_batch, unpack_batch};
 pub use corelog_protocol::ids::{BrokerId, LaneId, Offset, ShardId, TopicId};
 pub use corelog_protocol::message::{
-    BrokerPlace, Brokers, Cleanup, CleanupChanges, CleanupPolicy, DirectorySpace,
-    PARTITIONS_PER_TOPIC_MAX, PartitionPlace, ReplicaPlace, ShardCounters, SpaceReply, StatusReply,
-    TopicChanges, TopicInfo, TopicSettings, TopicSpace, TopicSummary,
+    BrokerPlace, Brokers, Cleanup, CleanupChanges, CleanupPolicy, ConfigAction, ConfigChange,
+    DirectorySpace, PARTITIONS_PER_TOPIC_MAX, PartitionPlace, ReplicaPlace, ShardCounters,
+    SpaceReply, StatusReply, TopicChanges, TopicConfig, TopicInfo, TopicSettings, TopicSpace,
+    TopicSummary,
 };
 pub use corelog_protocol::message::{Disturbance, SlowOutcome, SlowRequest, SlowRequestsReply};
 pub use corelog_protocol::produce::StageTimes;

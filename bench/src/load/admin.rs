@@ -27,7 +27,12 @@ impl Admin {
     /// Creates a topic with unlimited retention.
     pub fn create_topic(&mut self, name: &str, partitions: u32) -> Result<()> {
         let settings = TopicSettings::unlimited(partitions);
-        let request = TopicCreate { name: name.to_owned(), settings, timeout_ms: 10_000 };
+        let request = TopicCreate {
+            name: name.to_owned(),
+            settings,
+            configs: Vec::new(),
+            timeout_ms: 10_000,
+        };
         self.ask(&request, FrameKind::TopicCreateReply).map(drop)
     }
 

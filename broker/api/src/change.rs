@@ -37,7 +37,7 @@ impl Request {
             Self::Group(request) => describe_group_change(view, request),
             Self::KafkaGroup(_) => None,
             Self::Queue(request) => describe_queue_change(view, request),
-            Self::Admin(request) => describe_admin_change(request),
+            Self::Admin(request) => describe_admin_change(view, request),
         }
     }
 }
@@ -110,10 +110,11 @@ fn describe_queue_change(view: &View, request: &QueueRequest) -> Option<String> 
     }
 }
 
-fn describe_admin_change(request: &AdminRequest) -> Option<String> {
+fn describe_admin_change(view: &View, request: &AdminRequest) -> Option<String> {
     match request {
         AdminRequest::TopicList(_)
         | AdminRequest::TopicDescribe(_)
+        | AdminRequest::TopicCheck(_)
         | AdminRequest::ClusterStatus
         | AdminRequest::LiveView
         | AdminRequest::Health
@@ -122,18 +123,28 @@ fn describe_admin_change(request: &AdminRequest) -> Option<String> {
         | AdminRequest::SpacePage(_)
         | AdminRequest::Directories(_) => None,
         AdminRequest::TopicCreate(create) => {
-            Some(format!("create topic {:?}: {:?}", create.name, create.settings))
+            let configs = describe_configs(&create.configs);
+            Some(format!("create topic {:?}: {:?}{configs}", create.name, create.settings))
         }
         AdminRequest::TopicAlter(alter) => {
-            Some(format!("alter topic {:?}: {:?}", alter.name, alter.changes))
+            let configs = describe_configs(&alter.configs);
+            Some(format!("alter topic {:?}: {:?}{configs}", alter.name, alter.changes))
         }
         AdminRequest::TopicDelete(delete) => Some(format!("delete topic {:?}", delete.name)),
+        AdminRequest::TopicDeleteById(id) => Some(match view.state().topic_with_id(*id) {
+            Some(topic) => format!("delete topic {:?}", topic.name),
+            None => format!("delete the topic with id {}", id.0),
+        }),
         AdminRequest::Operate(operate) => {
             (!operate.check_only).then(|| format!("change the cluster: {:?}", operate.operation))
         }
         AdminRequest::Space(Space { pause_cleaner, .. }) => pause_cleaner
             .map(|pauses| format!("{} the cleaner", if pauses { "pause" } else { "resume" })),
     }
+}
+
+fn describe_configs(configs: &[impl std::fmt::Debug]) -> String {
+    if configs.is_empty() { String::new() } else { format!(", {configs:?}") }
 }
 
 /// Returns `topic/number`, or the id if the view does not have the partition.

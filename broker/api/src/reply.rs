@@ -38,6 +38,8 @@ pub enum Reply {
     TopicCreated(Box<TopicInfo>),
     TopicAltered(Box<TopicInfo>),
     TopicDeleted(TopicId),
+    /// A dry run has found no reason for a refusal.
+    TopicChecked,
     /// The version of the metadata with which the operation started, or the precondition that failed.
     Operated(Result<u64, FailedPrecondition>),
     ClusterStatus(Box<ClusterStatusReply>),

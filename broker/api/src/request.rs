@@ -52,6 +52,10 @@ pub enum AdminRequest {
     TopicCreate(TopicCreate),
     TopicAlter(TopicAlter),
     TopicDelete(TopicDelete),
+    /// Never deletes a newer topic of the same name. It has no native frame.
+    TopicDeleteById(TopicId),
+    /// It has no native frame.
+    TopicCheck(TopicCheck),
     Operate(Operate),
     ClusterStatus,
     /// Asks for the current view, and for the brokers that are alive. It has no native frame.
@@ -64,6 +68,13 @@ pub enum AdminRequest {
     SpacePage(SpacePage),
     /// The data directories of this broker, with its replicas of at most 1,024 partitions. Has no native frame.
     Directories(Vec<PartitionId>),
+}
+
+/// A dry run: it is refused as the change itself would be now, and changes nothing.
+#[derive(Clone, Debug)]
+pub enum TopicCheck {
+    Create(TopicCreate),
+    Alter(TopicAlter),
 }
 
 /// All shards report on the same page of topics, although their views may differ.
@@ -110,6 +121,20 @@ impl Request {
 }
 
 impl AdminRequest {
+    /// Estimate of the memory that the request's topic configs take.
+    pub fn config_bytes(&self) -> usize {
+        let bytes = |name: &str, value: &str| 64 + name.len() + value.len();
+        match self {
+            Self::TopicCreate(create) | Self::TopicCheck(TopicCheck::Create(create)) => {
+                create.configs.iter().map(|config| bytes(&config.name, &config.value)).sum()
+            }
+            Self::TopicAlter(alter) | Self::TopicCheck(TopicCheck::Alter(alter)) => {
+                alter.configs.iter().map(|change| bytes(&change.name, &change.value)).sum()
+            }
+            _ => 0,
+        }
+    }
+
     /// Whether this is a *report*: a request of which every shard answers a part.
     pub fn is_report(&self) -> bool {
         matches!(

@@ -1,17 +1,17 @@
 //! The rules that a request must obey by itself, whatever the state of the broker. `dispatch` checks them for every
 //! request, so no handler depends on what a decoder has checked.
 
-use corelog_controller::TopicSettings;
 use corelog_controller::topic::is_valid_name;
+use corelog_controller::{ConfigEdit, ConfigError, TopicConfigs, TopicSettings};
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
-    FETCH_PARTITIONS_MAX, Fetch, GROUPS_TOPIC, GroupRequest, LANE_REPLICAS_MAX, Operation,
-    QueueRequest, TopicCreate,
+    ConfigAction, ConfigChange, FETCH_PARTITIONS_MAX, Fetch, GROUPS_TOPIC, GroupRequest,
+    LANE_REPLICAS_MAX, Operation, QueueRequest, TOPIC_CONFIGS_MAX, TopicAlter, TopicCreate,
 };
 use corelog_protocol::{ErrorCode, MalformedError};
 
 use crate::refusal::INTERNAL_TOPIC;
-use crate::{AdminRequest, Refusal, Request};
+use crate::{AdminRequest, Refusal, Request, TopicCheck};
 
 /// A rule that a request violates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,13 +46,46 @@ impl Request {
     }
 }
 
-/// The settings of a new topic, as the metadata stores them.
-pub fn topic_settings(create: &TopicCreate) -> TopicSettings {
-    TopicSettings {
+/// The configs of a new topic, as the metadata stores them.
+///
+/// # Errors
+/// If a setting or a config is invalid.
+pub fn new_topic_configs(create: &TopicCreate) -> Result<TopicConfigs, Refusal> {
+    let check = |settings: TopicSettings| match settings.broken_rule() {
+        Some(rule) => Err(Refusal::new(ErrorCode::InvalidConfig, rule)),
+        None => Ok(settings),
+    };
+    let mut configs = TopicConfigs::of(check(TopicSettings {
         partitions: create.settings.partitions,
         retention_ms: create.settings.retention_ms,
         retention_bytes: create.settings.retention_bytes,
         cleanup: create.settings.cleanup,
+    })?);
+    for config in &create.configs {
+        let edit = ConfigEdit::new(&config.name, ConfigAction::Set, &config.value);
+        edit.and_then(|edit| configs.edit(&edit)).map_err(invalid_config)?;
+    }
+    check(configs.settings(create.settings.partitions))?;
+    Ok(configs)
+}
+
+/// The changes of a topic's configs, as the controller takes them.
+///
+/// # Errors
+/// If a name is unknown, or a value invalid.
+pub fn config_edits(alter: &TopicAlter) -> Result<Vec<ConfigEdit>, Refusal> {
+    let edit = |change: &ConfigChange| ConfigEdit::new(&change.name, change.action, &change.value);
+    alter.configs.iter().map(edit).collect::<Result<_, _>>().map_err(invalid_config)
+}
+
+fn invalid_config(error: ConfigError) -> Refusal {
+    Refusal::new(ErrorCode::InvalidConfig, error.message())
+}
+
+fn validate_config_count(count: usize) -> Result<(), Invalid> {
+    match count {
+        0..=TOPIC_CONFIGS_MAX => Ok(()),
+        _ => Err(Invalid::Malformed("a request names up to 64 configs")),
     }
 }
 
@@ -119,19 +152,23 @@ fn validate_queue(request: &QueueRequest) -> Result<(), MalformedError> {
 fn validate_admin(request: &AdminRequest) -> Result<(), Invalid> {
     let refuse = |code, message| Err(Invalid::Refused(Refusal::new(code, message)));
     let changed_topic = match request {
-        AdminRequest::TopicCreate(create) => {
+        AdminRequest::TopicCreate(create)
+        | AdminRequest::TopicCheck(TopicCheck::Create(create)) => {
             if !is_valid_name(&create.name) {
                 return refuse(
                     ErrorCode::InvalidTopic,
                     "a topic name has 1 to 249 characters of [a-zA-Z0-9._-]",
                 );
             }
-            if let Some(rule) = topic_settings(create).broken_rule() {
-                return refuse(ErrorCode::InvalidConfig, rule);
-            }
+            validate_config_count(create.configs.len())?;
+            new_topic_configs(create).map_err(Invalid::Refused)?;
             &create.name
         }
-        AdminRequest::TopicAlter(alter) => &alter.name,
+        AdminRequest::TopicAlter(alter) | AdminRequest::TopicCheck(TopicCheck::Alter(alter)) => {
+            validate_config_count(alter.configs.len())?;
+            config_edits(alter).map_err(Invalid::Refused)?;
+            &alter.name
+        }
         AdminRequest::TopicDelete(delete) => &delete.name,
         AdminRequest::Operate(operate) => {
             return match &operate.operation {
@@ -147,6 +184,7 @@ fn validate_admin(request: &AdminRequest) -> Result<(), Invalid> {
         }
         AdminRequest::TopicList(_)
         | AdminRequest::TopicDescribe(_)
+        | AdminRequest::TopicDeleteById(_)
         | AdminRequest::ClusterStatus
         | AdminRequest::LiveView
         | AdminRequest::Health

@@ -45,9 +45,9 @@ pub const SCRUB_BYTES_DEFAULT: u64 = 8 << 20;
 pub const SEGMENT_BYTES_FIRST: usize = 4 << 20;
 
 /// Segment size of the metadata lane. An image of `TOPICS_MAX` topics with the longest names and `PARTITIONS_MAX`
-/// partitions, each added by its own change, takes 10 MiB.
+/// partitions, each added by its own change, takes 10.5 MiB, and `CONFIG_BYTES_MAX` more with configs.
 pub const METADATA_SEGMENT_BYTES: usize = 16 << 20;
-pub const METADATA_BODY_BYTES_MAX: usize = 12 << 20;
+pub const METADATA_BODY_BYTES_MAX: usize = 14 << 20;
 
 /// Free disk space that produced batches must leave. One third is for the metadata, which may need two more segments.
 /// Two thirds are for entries that free space, such as the deletion of a topic.
@@ -175,6 +175,9 @@ pub use corelog_protocol::message::{PARTITIONS_PER_TOPIC_MAX, TOPIC_NAME_BYTES_M
 /// the whole list in memory.
 pub const TOPICS_MAX: usize = 20_000;
 pub const PARTITIONS_MAX: u32 = 200_000;
+/// Configs of all topics together, each counted as its value and 3 bytes. That is 157 bytes for each of `TOPICS_MAX`
+/// topics, whose retention and compaction take at most 127.
+pub const CONFIG_BYTES_MAX: usize = 3 << 20;
 
 /// Pairs of producer and partition that a lane remembers for deduplication. Fewer on small segments, since they may fill an
 /// eighth of a segment, and on small memory budgets.

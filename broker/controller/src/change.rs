@@ -2,9 +2,9 @@
 //!
 //! ```text
 //! crc32c u32 (of all that follows) | format u8 = 2 | tag u8 | 0 u16 | token u64 | fields
-//! tag 1 TopicCreate:    name, settings
+//! tag 1 TopicCreate:    name, partitions u32, configs
 //! tag 2 TopicDelete:    name
-//! tag 3 TopicAlter:     name, changes
+//! tag 3 TopicAlter:     name, changes, edits
 //! tag 4 BrokerRegister: broker
 //! tag 5 Transfer:       check_only u8, lane u32, broker u32
 //! tag 6 Drain:          check_only u8, broker u32
@@ -14,13 +14,14 @@
 //! tag 10 AddLanes:      check_only u8, lane u32, broker u32
 //! tag 11 TopicExtend:   name, lane u32
 //! tag 12 TopicSetOrdered: topic u32, is_ordered u8
+//! tag 13 TopicDeleteById: topic u32
 //! tag 16 decided:       version u64, outcome u8, topic u32 (only for outcome 0, else 0), precondition (only for outcome 8)
 //! tag 17 refused:       code u16, retry_after_ms u32
 //! outcomes: 0 done, 1 applied, 2 topic exists, 3 unknown topic, 4 invalid, 5 fewer partitions, 6 limit reached,
-//!           7 dry run succeeded, 8 failed precondition, 9 to 11 keys would move
+//!           7 dry run succeeded, 8 failed precondition, 9 to 11 keys would move, 12 quorum too small
 //! precondition: number u8, lane u32, broker u32, entries u64, as in an OperateReply
 //! ```
-//! Names, settings and brokers are encoded as in commands, see `command.rs`.
+//! Names, configs, changes and brokers are encoded as in commands, see `command.rs`.
 
 use corelog_base::codec::{self, DecodeError, Field, Reader, Variants, Writer, variants};
 use corelog_protocol::ErrorCode;
@@ -29,9 +30,10 @@ use corelog_protocol::message::{FailedPrecondition, Operation};
 
 use super::broker::BrokerRecord;
 use super::command::{Command, read_name};
+use super::config::{ConfigEdit, TopicConfigs};
 use super::operation::{self, LiveCluster};
 use super::state::{Outcome, State};
-use super::topic::{KeyConflict, TopicChanges, TopicSettings};
+use super::topic::{KeyConflict, TopicChanges};
 
 const FORMAT: u8 = 2;
 
@@ -40,14 +42,20 @@ const FORMAT: u8 = 2;
 pub enum Change {
     TopicCreate {
         name: Box<str>,
-        settings: TopicSettings,
+        partitions: u32,
+        configs: TopicConfigs,
     },
     TopicDelete {
         name: Box<str>,
     },
+    /// Never deletes a newer topic of the same name.
+    TopicDeleteById {
+        topic: TopicId,
+    },
     TopicAlter {
         name: Box<str>,
         changes: TopicChanges,
+        edits: Vec<ConfigEdit>,
     },
     /// Gives a dead-letter topic a partition in this lane, and creates the topic if necessary.
     TopicExtend {
@@ -105,12 +113,19 @@ impl Change {
         live: Option<LiveCluster<'_>>,
     ) -> Result<Command, Outcome> {
         match self {
-            Self::TopicCreate { name, settings } => state.topic_create(name, *settings),
+            Self::TopicCreate { name, partitions, configs } => {
+                state.topic_create_with(name, *partitions, configs.clone())
+            }
             Self::TopicDelete { name } => match state.topic(name) {
                 Some(_) => Ok(Command::TopicDelete { name: name.clone() }),
                 None => Err(Outcome::UnknownTopic),
             },
-            Self::TopicAlter { name, changes } => state.topic_alter(name, *changes),
+            // The name cannot get another topic before this command: a creation is proposed only while the name is free.
+            Self::TopicDeleteById { topic } => match state.topic_with_id(*topic) {
+                Some(topic) => Ok(Command::TopicDelete { name: topic.name.clone() }),
+                None => Err(Outcome::UnknownTopic),
+            },
+            Self::TopicAlter { name, changes, edits } => state.topic_alter(name, *changes, edits),
             Self::TopicExtend { name, lane } => state.topic_extend(name, *lane),
             &Self::TopicSetOrdered { topic, is_ordered } => match state.topic_with_id(topic) {
                 None => Err(Outcome::UnknownTopic),
@@ -152,20 +167,24 @@ impl Variants for Change {
             Self::BrokerRegister { .. } => 4,
             Self::TopicExtend { .. } => 11,
             Self::TopicSetOrdered { .. } => 12,
+            Self::TopicDeleteById { .. } => 13,
             Self::Operate { operation, .. } => operation.tag(),
         }
     }
 
     fn write_fields(&self, writer: &mut Writer) {
         match self {
-            Self::TopicCreate { name, settings } => {
+            Self::TopicCreate { name, partitions, configs } => {
                 writer.put(name);
-                writer.put(settings);
+                writer.put(partitions);
+                writer.put(configs);
             }
             Self::TopicDelete { name } => writer.put(name),
-            Self::TopicAlter { name, changes } => {
+            Self::TopicDeleteById { topic } => writer.put(topic),
+            Self::TopicAlter { name, changes, edits } => {
                 writer.put(name);
                 writer.put(changes);
+                writer.put(edits);
             }
             Self::BrokerRegister { record } => writer.put(record),
             Self::TopicExtend { name, lane } => {
@@ -185,12 +204,21 @@ impl Variants for Change {
 
     fn read_fields(tag: u8, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Ok(match tag {
-            1 => Self::TopicCreate { name: read_name(reader)?, settings: reader.get()? },
+            1 => Self::TopicCreate {
+                name: read_name(reader)?,
+                partitions: reader.get()?,
+                configs: reader.get()?,
+            },
             2 => Self::TopicDelete { name: read_name(reader)? },
-            3 => Self::TopicAlter { name: read_name(reader)?, changes: reader.get()? },
+            3 => Self::TopicAlter {
+                name: read_name(reader)?,
+                changes: reader.get()?,
+                edits: reader.get()?,
+            },
             4 => Self::BrokerRegister { record: reader.get()? },
             11 => Self::TopicExtend { name: read_name(reader)?, lane: reader.get()? },
             12 => Self::TopicSetOrdered { topic: reader.get()?, is_ordered: reader.get()? },
+            13 => Self::TopicDeleteById { topic: reader.get()? },
             _ => Self::Operate {
                 check_only: reader.get()?,
                 operation: Operation::read_fields(tag, reader)?,
@@ -231,6 +259,7 @@ impl Field for Outcome {
             Outcome::KeysWouldMove(KeyConflict::Compacted) => (9, 0),
             Outcome::KeysWouldMove(KeyConflict::OrderedQueue) => (10, 0),
             Outcome::KeysWouldMove(KeyConflict::AlreadyMoved) => (11, 0),
+            Outcome::QuorumTooSmall => (12, 0),
         };
         writer.u8(number);
         writer.u32(topic);
@@ -263,6 +292,7 @@ impl Field for Outcome {
             (9, 0) => Outcome::KeysWouldMove(KeyConflict::Compacted),
             (10, 0) => Outcome::KeysWouldMove(KeyConflict::OrderedQueue),
             (11, 0) => Outcome::KeysWouldMove(KeyConflict::AlreadyMoved),
+            (12, 0) => Outcome::QuorumTooSmall,
             _ => return Err(DecodeError),
         })
     }
@@ -273,22 +303,20 @@ mod tests {
     use corelog_protocol::ids::BrokerId;
 
     use super::*;
+    use crate::config::tests::{configs, set};
 
     fn asked() -> Vec<ChangeRequest> {
-        let settings = TopicSettings {
-            partitions: 3,
-            retention_ms: Some(5),
-            retention_bytes: None,
-            cleanup: Default::default(),
-        };
+        let configs = configs(&[("retention.ms", "5")]);
+        let edits = vec![set("segment.ms", "7")];
         let changes =
             TopicChanges { retention_ms: Some(0), retention_bytes: Some(9), ..Default::default() };
         let record = BrokerRecord { rack: "r1".into(), ..BrokerRecord::for_test(BrokerId(4), 2) };
         let operate = |operation| Change::Operate { operation, check_only: true };
         let changes = vec![
-            Change::TopicCreate { name: "orders".into(), settings },
+            Change::TopicCreate { name: "orders".into(), partitions: 3, configs },
+            Change::TopicDeleteById { topic: TopicId(3) },
             Change::TopicDelete { name: "orders".into() },
-            Change::TopicAlter { name: "orders".into(), changes },
+            Change::TopicAlter { name: "orders".into(), changes, edits },
             Change::BrokerRegister { record },
             Change::TopicSetOrdered { topic: TopicId(3), is_ordered: true },
             operate(Operation::Transfer { lane: LaneId(3), to: BrokerId(2) }),
@@ -315,6 +343,7 @@ mod tests {
             decided(Outcome::Invalid),
             decided(Outcome::FewerPartitions),
             decided(Outcome::LimitReached),
+            decided(Outcome::QuorumTooSmall),
             decided(Outcome::CheckPassed),
             decided(Outcome::KeysWouldMove(KeyConflict::OrderedQueue)),
             decided(Outcome::PreconditionFailed(FailedPrecondition::Behind {

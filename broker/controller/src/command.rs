@@ -3,9 +3,9 @@
 //! ```text
 //! crc32c u32 (of all that follows) | format u8 = 4 | tag u8 | 0 u16 | fields
 //! tag 1 Boot:               count u32, count x set              lanes 1, 2, 3, ...
-//! tag 2 TopicCreate:        name, settings, partitions x lane u32
+//! tag 2 TopicCreate:        name, configs, count u32, count x lane u32
 //! tag 3 TopicDelete:        name
-//! tag 4 TopicAlter:         topic u32, changes, lanes_from u32, count u32, count x lane u32
+//! tag 4 TopicAlter:         topic u32, changes, edits, lanes_from u32, count u32, count x lane u32
 //! tag 5 BrokerRegister:     broker
 //! tag 6 BrokerRemove:       broker u32
 //! tag 7 LaneFence:          lane u32, epoch u64
@@ -19,25 +19,27 @@
 //! tag 15 LaneReassign:      lane u32, epoch u64, set
 //! tag 16 LanesAdd:          first u32, count u32, count x set   lanes first, first + 1, ...
 //! tag 20 TopicSetOrdered:   topic u32, is_ordered u8
-//! settings: partitions u32, retention_ms u64, retention_bytes u64, policy u8, lag_ms_min u64, lag_ms_max u64,
-//!           tombstone_ms u64
-//! changes:  for each of the settings: 0 u8, or 1 u8 and the new value; then force u8
+//! configs:  count u8, count x (key u8, value)                   the keys are in `config/key.rs`
+//! edits:    count u32, count x (action u8, key u8, value)
+//! changes:  for each setting 0 u8, or 1 u8 and the new value; then force u8. The settings: partitions u32,
+//!           retention_ms u64, retention_bytes u64, policy u8, lag_ms_min u64, lag_ms_max u64, tombstone_ms u64
 //! set:      count u8, count x (broker u32, directory u16)
 //! position: epoch u64, end u64
 //! broker:   id u32, incarnation u64, life u64, address, rack, kafka, shards u16, directories u16 (bit 15: an age follows), age u32
 //! kafka:    0 u8   or   layout u8 (1: a node per broker, 2: per shard), host, port u16
 //! address:  4 u8, 4 bytes, port u16   or   6 u8, 16 bytes, port u16, flow u32, scope u32
 //! ```
-//! A name, rack or host is its length as u16, then its bytes. An absent setting is 0.
+//! A name, value, rack or host is its length as u16, then its bytes.
 
 use std::sync::Arc;
 
-use corelog_base::codec::{self, DecodeError, Reader, Writer, variants};
+use corelog_base::codec::{self, DecodeError, Reader, variants};
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Position, TopicId};
 
 use super::broker::BrokerRecord;
+use super::config::{ConfigEdit, TopicConfigs};
 use super::lane::{LaneReplica, is_valid_replica_set};
-use super::topic::{TopicChanges, TopicSettings, is_valid_name};
+use super::topic::{TopicChanges, is_valid_name};
 
 pub const FORMAT: u8 = 4;
 
@@ -56,7 +58,7 @@ pub enum Command {
     /// another placement algorithm reads old entries the same way.
     TopicCreate {
         name: Box<str>,
-        settings: TopicSettings,
+        configs: TopicConfigs,
         lanes: Vec<LaneId>,
     },
     TopicDelete {
@@ -67,6 +69,8 @@ pub enum Command {
     TopicAlter {
         topic: TopicId,
         changes: TopicChanges,
+        /// Applied to the configs that the topic has at the commit, so that concurrent changes all take effect.
+        edits: Vec<ConfigEdit>,
         /// Partition `lanes_from + n` goes to `lanes[n]`. If another command has created some of these partitions
         /// meanwhile, their lanes are skipped.
         lanes_from: u32,
@@ -144,9 +148,6 @@ pub enum Command {
 
 impl Command {
     pub fn encode(&self) -> Vec<u8> {
-        if let Self::TopicCreate { settings, lanes, .. } = self {
-            assert!(lanes.len() == settings.partitions as usize);
-        }
         codec::encode(FORMAT, &(), self)
     }
 
@@ -158,13 +159,9 @@ impl Command {
 
 variants!(Command {
     1 => Boot { lanes(read_sets) },
-    2 => TopicCreate {
-        name(read_name),
-        settings(|reader| Reader::get_if(reader, TopicSettings::is_valid)),
-        lanes(|reader| Reader::items(reader, settings.partitions), Writer::items)
-    },
+    2 => TopicCreate { name(read_name), configs, lanes },
     3 => TopicDelete { name },
-    4 => TopicAlter { topic, changes, lanes_from, lanes },
+    4 => TopicAlter { topic, changes, edits, lanes_from, lanes },
     5 => BrokerRegister { record },
     6 => BrokerRemove { id },
     7 => LaneFence { lane, epoch },
@@ -196,11 +193,13 @@ pub(super) fn read_name(reader: &mut Reader<'_>) -> Result<Box<str>, DecodeError
 
 #[cfg(test)]
 mod tests {
+    use corelog_base::codec::Writer;
     use corelog_base::io::disk::DirectoryId;
     use corelog_base::io::random::Random;
     use corelog_protocol::ids::{Incarnation, Lsn};
 
     use super::*;
+    use crate::config;
     use crate::nodes::{KafkaEndpoint, NodeLayout};
 
     fn set(replicas: &[(u32, u16)]) -> Arc<[LaneReplica]> {
@@ -212,19 +211,14 @@ mod tests {
     }
 
     fn samples() -> Vec<Command> {
-        let settings = TopicSettings {
-            partitions: 2,
-            retention_ms: Some(60_000),
-            retention_bytes: None,
-            cleanup: Default::default(),
-        };
+        let configs = config::tests::configs(&[("retention.ms", "60000"), ("preallocate", "true")]);
         let (lane, epoch) = (LaneId(3), Epoch(9));
         let position = Position { epoch: Epoch(8), end: Lsn(1_000) };
         vec![
             Command::Boot { lanes: vec![set(&[(1, 0)]), set(&[(3, 1), (1, 0), (2, 7)])] },
             Command::TopicCreate {
                 name: "orders".into(),
-                settings,
+                configs,
                 lanes: vec![LaneId(2), LaneId(1)],
             },
             Command::TopicDelete { name: "orders".into() },
@@ -242,6 +236,7 @@ mod tests {
                         ..Default::default()
                     },
                 },
+                edits: vec![config::tests::set("cleanup.policy", "compact")],
                 lanes_from: 2,
                 lanes: vec![LaneId(1)],
             },

@@ -18,6 +18,7 @@ pub mod boot;
 mod broker;
 mod change;
 pub mod command;
+mod config;
 pub mod failover;
 pub mod fence;
 mod health;
@@ -39,8 +40,11 @@ pub mod view;
 pub use broker::{BROKERS_MAX, BrokerRecord, RACK_BYTES_MAX};
 pub use change::{Change, ChangeReply, ChangeRequest, ChangeResult};
 pub use command::Command;
+pub use config::{ConfigEdit, ConfigError, ConfigKey, ConfigType, TopicConfigs};
 pub use lane::{LaneLeader, LaneRecord, LaneReplica, REPLICAS_MAX};
 pub use operation::LiveCluster;
 pub use state::{Outcome, State};
-pub use topic::{KeyConflict, LaneAssignment, PartitionRange, Topic, TopicChanges, TopicSettings};
+pub use topic::{
+    KeyConflict, LaneAssignment, PartitionRange, TimestampType, Topic, TopicChanges, TopicSettings,
+};
 pub use view::View;

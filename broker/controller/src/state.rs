@@ -9,13 +9,14 @@ mod lanes;
 
 use std::sync::Arc;
 
-use corelog_base::limits::{PARTITIONS_MAX, TOPICS_MAX};
+use corelog_base::limits::{CONFIG_BYTES_MAX, PARTITIONS_MAX, TOPICS_MAX};
 use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, TopicId};
 use corelog_protocol::message::FailedPrecondition;
 use rpds::RedBlackTreeMapSync;
 
 use super::broker::BrokerRecord;
 use super::command::Command;
+use super::config::{ConfigEdit, ConfigKey, TopicConfigs};
 use super::lane::{LaneRecord, LaneReplica};
 use super::placement;
 use super::topic::{
@@ -38,7 +39,9 @@ pub enum Outcome {
     FewerPartitions,
     /// The change would break a promise about keys, and is not forced.
     KeysWouldMove(KeyConflict),
-    /// Limit of topics, partitions or brokers reached.
+    /// `min.insync.replicas` asks for more copies than the quorum that acknowledges a record.
+    QuorumTooSmall,
+    /// Limit of topics, partitions, configs or brokers reached.
     LimitReached,
     /// A dry run found no failed precondition. Nothing was changed.
     CheckPassed,
@@ -69,6 +72,8 @@ pub struct State {
     topic_by_range: RedBlackTreeMapSync<PartitionId, TopicId>,
     /// Number of partitions per lane without deleted ones, indexed like `lanes`.
     partition_counts: Vec<u32>,
+    /// Size of the configs of all topics in an image.
+    config_bytes: usize,
     next_topic: u32,
     next_partition: u32,
     /// Partitions of deleted topics, sorted and merged. Data is deleted only because it is listed here, never because
@@ -137,30 +142,71 @@ impl State {
         self.topics.get(id).filter(|topic| topic.assignment(partition).is_some())
     }
 
-    /// Builds the command that creates this topic, and chooses the lanes of its partitions.
+    /// Number of replicas of a new topic. Topics share the lanes, so it is the largest replica count of any lane.
+    pub fn new_topic_replicas(&self) -> u8 {
+        let most = self.lanes.iter().map(|lane| lane.replicas.len()).max();
+        u8::try_from(most.unwrap_or(1)).unwrap_or(u8::MAX).max(1)
+    }
+
+    /// Number of replicas that have a record when a quorum acknowledges it, in the lane with the fewest replicas.
+    pub fn smallest_quorum(&self) -> usize {
+        self.lanes.iter().map(|lane| lane.replicas.len() / 2 + 1).min().unwrap_or(1)
+    }
+
+    fn has_quorum_for(&self, configs: &TopicConfigs) -> bool {
+        configs.integer(ConfigKey::MIN_INSYNC_REPLICAS) <= self.smallest_quorum() as i64
+    }
+
+    /// Like [`Self::topic_create_with`], for a topic that has no other configs than these settings.
     pub fn topic_create(&self, name: &str, settings: TopicSettings) -> Result<Command, Outcome> {
+        if !settings.is_valid() {
+            return Err(Outcome::Invalid);
+        }
+        self.topic_create_with(name, settings.partitions, TopicConfigs::of(settings))
+    }
+
+    /// Builds the command that creates this topic, and chooses the lanes of its partitions.
+    pub fn topic_create_with(
+        &self,
+        name: &str,
+        partitions: u32,
+        configs: TopicConfigs,
+    ) -> Result<Command, Outcome> {
+        let settings = configs.settings(partitions);
         if !is_valid_name(name) || !settings.is_valid() || self.lanes.is_empty() {
             return Err(Outcome::Invalid);
         }
         if self.topic_by_name.contains_key(name) {
             return Err(Outcome::TopicExists);
         }
-        let lanes = self.place_partitions(&[], settings.partitions);
-        Ok(Command::TopicCreate { name: name.into(), settings, lanes })
+        if !self.has_quorum_for(&configs) {
+            return Err(Outcome::QuorumTooSmall);
+        }
+        let lanes = self.place_partitions(&[], partitions);
+        Ok(Command::TopicCreate { name: name.into(), configs, lanes })
     }
 
     /// Builds the command that alters this topic, and chooses lanes for additional partitions.
-    pub fn topic_alter(&self, name: &str, changes: TopicChanges) -> Result<Command, Outcome> {
+    pub fn topic_alter(
+        &self,
+        name: &str,
+        changes: TopicChanges,
+        edits: &[ConfigEdit],
+    ) -> Result<Command, Outcome> {
         let topic = self.topic(name).ok_or(Outcome::UnknownTopic)?;
         let lanes_from = topic.settings.partitions;
-        let settings = topic.settings.with(changes);
-        let added = settings.partitions.checked_sub(lanes_from).ok_or(Outcome::FewerPartitions)?;
-        if !settings.is_valid() {
-            return Err(Outcome::Invalid);
+        let partitions = changes.partitions.unwrap_or(lanes_from);
+        let added = partitions.checked_sub(lanes_from).ok_or(Outcome::FewerPartitions)?;
+        let (_, configs) = topic.altered(changes, edits).ok_or(Outcome::Invalid)?;
+        // A lane may have lost replicas since the config was set. That must not block other changes.
+        let sets_copies = edits.iter().any(|edit| edit.key() == ConfigKey::MIN_INSYNC_REPLICAS);
+        if sets_copies && !self.has_quorum_for(&configs) {
+            return Err(Outcome::QuorumTooSmall);
         }
         Ok(Command::TopicAlter {
             topic: topic.id,
             changes,
+            edits: edits.to_vec(),
             lanes_from,
             lanes: self.place_partitions(&topic.assignments, added),
         })
@@ -187,11 +233,12 @@ impl State {
             Some(topic) if !topic.grows_for_dead_letters() => return Err(Outcome::Invalid),
             Some(topic) => {
                 let partitions = Some(topic.settings.partitions + count);
-                self.topic_alter(name, TopicChanges { partitions, ..TopicChanges::default() })?
+                self.topic_alter(name, TopicChanges { partitions, ..TopicChanges::default() }, &[])?
             }
         };
         // The sender repeats its request, so a command that must fail would fill the log.
-        if !self.has_room_for(count) || is_new && self.topics.size() >= TOPICS_MAX {
+        let configs = TopicConfigs::of(TopicSettings::unlimited(count));
+        if !self.has_room_for(count) || is_new && !self.has_room_for_topic(&configs) {
             return Err(Outcome::LimitReached);
         }
         if let Command::TopicCreate { lanes, .. } | Command::TopicAlter { lanes, .. } = &mut command
@@ -222,10 +269,10 @@ impl State {
         match command {
             Command::Boot { lanes } => self.boot(lanes),
             Command::LanesAdd { first, lanes } => self.add_lanes(*first, lanes),
-            Command::TopicCreate { name, settings, lanes } => self.create(name, *settings, lanes),
+            Command::TopicCreate { name, configs, lanes } => self.create(name, configs, lanes),
             Command::TopicDelete { name } => self.delete(name),
-            Command::TopicAlter { topic, changes, lanes_from, lanes } => {
-                self.alter(*topic, *changes, *lanes_from, lanes)
+            Command::TopicAlter { topic, changes, edits, lanes_from, lanes } => {
+                self.alter(*topic, *changes, edits, *lanes_from, lanes)
             }
             Command::TopicSetOrdered { topic, is_ordered } => self.set_ordered(*topic, *is_ordered),
             Command::BrokerRegister { record } => self.register(record),
@@ -250,17 +297,15 @@ impl State {
         }
     }
 
-    fn create(&mut self, name: &str, settings: TopicSettings, lanes: &[LaneId]) -> Outcome {
+    fn create(&mut self, name: &str, configs: &TopicConfigs, lanes: &[LaneId]) -> Outcome {
         if self.topic_by_name.contains_key(name) {
             return Outcome::TopicExists;
         }
-        if lanes.len() != settings.partitions as usize || !self.are_known(lanes) {
+        let settings = configs.settings(u32::try_from(lanes.len()).unwrap_or(u32::MAX));
+        if !settings.is_valid() || !self.are_known(lanes) {
             return Outcome::Invalid;
         }
-        if self.topics.size() >= TOPICS_MAX
-            || self.next_topic == u32::MAX
-            || !self.has_room_for(settings.partitions)
-        {
+        if !self.has_room_for_topic(configs) || !self.has_room_for(settings.partitions) {
             return Outcome::LimitReached;
         }
         // Id 0 is never assigned: zeroed bytes are no valid topic.
@@ -272,11 +317,13 @@ impl State {
             id,
             name,
             settings,
+            configs: configs.clone(),
             ranges: vec![range],
             assignments: links,
             has_ordered_queue: false,
         };
         self.topics.insert_mut(id, Arc::new(topic));
+        self.config_bytes += configs.stored_bytes();
         self.next_topic = id.0 + 1;
         Outcome::Done(id)
     }
@@ -285,20 +332,23 @@ impl State {
         &mut self,
         id: TopicId,
         changes: TopicChanges,
+        edits: &[ConfigEdit],
         lanes_from: u32,
         lanes: &[LaneId],
     ) -> Outcome {
         let Some(topic) = self.topics.get(&id) else { return Outcome::UnknownTopic };
         let had = topic.settings.partitions;
-        let settings = topic.settings.with(changes);
-        let Some(added) = settings.partitions.checked_sub(had) else {
+        let Some(added) = changes.partitions.unwrap_or(had).checked_sub(had) else {
             return Outcome::FewerPartitions;
+        };
+        let Some((settings, configs)) = topic.altered(changes, edits) else {
+            return Outcome::Invalid;
         };
         // The topic may have got partitions since the command was proposed. They are the first ones of the list,
         // because the partition count never decreases.
         let passed = had.saturating_sub(lanes_from) as usize;
         let lanes = lanes.get(passed..).unwrap_or(&[]);
-        if lanes_from > had || !settings.is_valid() || !self.are_known(lanes) {
+        if lanes_from > had || !self.are_known(lanes) {
             return Outcome::Invalid;
         }
         let Some(lanes) = lanes.get(..added as usize) else { return Outcome::Invalid };
@@ -306,11 +356,15 @@ impl State {
         if let Some(conflict) = topic.key_conflict(settings).filter(|_| !changes.force) {
             return Outcome::KeysWouldMove(conflict);
         }
-        if !self.has_room_for(added) {
+        let config_bytes =
+            self.config_bytes - topic.configs.stored_bytes() + configs.stored_bytes();
+        if !self.has_room_for(added) || config_bytes > CONFIG_BYTES_MAX {
             return Outcome::LimitReached;
         }
         let mut topic = Topic::clone(topic);
         topic.settings = settings;
+        topic.configs = configs;
+        self.config_bytes = config_bytes;
         if !lanes.is_empty() {
             let (range, links) = self.allocate_partitions(id, lanes);
             topic.ranges.push(range);
@@ -329,6 +383,12 @@ impl State {
 
     fn are_known(&self, lanes: &[LaneId]) -> bool {
         lanes.iter().all(|lane| (1..=self.lanes.len()).contains(&(lane.0 as usize)))
+    }
+
+    fn has_room_for_topic(&self, configs: &TopicConfigs) -> bool {
+        self.topics.size() < TOPICS_MAX
+            && self.next_topic < u32::MAX
+            && self.config_bytes + configs.stored_bytes() <= CONFIG_BYTES_MAX
     }
 
     fn has_room_for(&self, partitions: u32) -> bool {
@@ -365,6 +425,7 @@ impl State {
             Arc::clone(self.topics.get(&id).expect("names and topics are changed together"));
         self.topic_by_name.remove_mut(name);
         self.topics.remove_mut(&id);
+        self.config_bytes -= topic.configs.stored_bytes();
         for link in &topic.assignments {
             self.partition_counts[link.lane.0 as usize - 1] -= 1;
         }

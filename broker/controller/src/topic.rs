@@ -1,15 +1,16 @@
 //! The metadata of one topic: settings, partitions, and the lane of each partition.
 
-use corelog_base::codec::fields;
-use corelog_base::limits::{PARTITIONS_PER_TOPIC_MAX, TOPIC_NAME_BYTES_MAX};
+use corelog_base::limits::{BODY_BYTES_HARD, PARTITIONS_PER_TOPIC_MAX, TOPIC_NAME_BYTES_MAX};
 use corelog_protocol::ids::{LaneId, Offset, PartitionId, TopicId};
 pub use corelog_protocol::message::TopicChanges;
 use corelog_protocol::message::{Cleanup, CleanupPolicy};
 
+use crate::config::{ConfigEdit, ConfigKey, TopicConfigs};
+
 /// End of the names of topics that exist for dead letters.
 pub(crate) const DEAD_LETTER_SUFFIX: &str = ".dead";
 
-/// Settings chosen when a topic is created.
+/// The number of a topic's partitions, and the retention and compaction that are in effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TopicSettings {
     /// 1 to `PARTITIONS_PER_TOPIC_MAX`.
@@ -66,7 +67,15 @@ impl TopicSettings {
     }
 }
 
-fields!(TopicSettings { partitions, retention_ms, retention_bytes, cleanup });
+/// The time that readers get as the timestamp of a record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum TimestampType {
+    /// The time that the producer has given the record.
+    #[default]
+    CreateTime,
+    /// The time at which the leader has appended the batch.
+    LogAppendTime,
+}
 
 /// Accepts 1 to 249 bytes of `[a-zA-Z0-9._-]`, except `.` and `..`.
 pub fn is_valid_name(name: &str) -> bool {
@@ -107,7 +116,9 @@ impl PartitionRange {
 pub struct Topic {
     pub id: TopicId,
     pub name: Box<str>,
+    /// Derived from `configs` and the number of partitions.
     pub settings: TopicSettings,
+    pub configs: TopicConfigs,
     /// Ranges of partition ids, at least one, none empty. Their counts add up to the length of `assignments`.
     pub ranges: Vec<PartitionRange>,
     /// Lane of each partition, in the order of `ranges`. A partition never changes its lane so far, so it has one
@@ -129,6 +140,40 @@ pub enum KeyConflict {
 }
 
 impl Topic {
+    pub fn timestamp_type(&self) -> TimestampType {
+        match self.configs.value(ConfigKey::MESSAGE_TIMESTAMP_TYPE) {
+            "LogAppendTime" => TimestampType::LogAppendTime,
+            _ => TimestampType::CreateTime,
+        }
+    }
+
+    /// Size of the largest batch that the topic accepts, with its header and after compression.
+    pub fn batch_bytes_max(&self) -> u32 {
+        self.configs.integer(ConfigKey::MAX_MESSAGE_BYTES).min(BODY_BYTES_HARD as i64) as u32
+    }
+
+    /// Whether a config limits the acknowledged records that the leader has not flushed.
+    pub fn limits_unflushed_records(&self) -> bool {
+        let is_limited = |key| self.configs.integer(key) < i64::MAX;
+        is_limited(ConfigKey::FLUSH_MESSAGES) || is_limited(ConfigKey::FLUSH_MS)
+    }
+
+    /// Returns the settings and configs after `changes` and then `edits`. `None` if they are not valid.
+    pub(crate) fn altered(
+        &self,
+        changes: TopicChanges,
+        edits: &[ConfigEdit],
+    ) -> Option<(TopicSettings, TopicConfigs)> {
+        let changed = Some(self.settings.with(changes)).filter(TopicSettings::is_valid)?;
+        let mut configs = self.configs.clone();
+        configs.adopt(changed);
+        for edit in edits {
+            configs.edit(edit).ok()?;
+        }
+        let settings = configs.settings(changed.partitions);
+        settings.is_valid().then_some((settings, configs))
+    }
+
     /// The lane that stores new records of the partition. `None` if the topic does not have this partition.
     pub fn assignment(&self, partition: PartitionId) -> Option<LaneAssignment> {
         self.assignments.get(self.index_of(partition)? as usize).copied()

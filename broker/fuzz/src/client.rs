@@ -438,6 +438,7 @@ fn topic() -> TopicInfo {
     TopicInfo {
         id: TopicId(1),
         name: "t".into(),
+        configs: Vec::new(),
         settings: TopicSettings {
             partitions: 2,
             replicas: 1,

@@ -198,7 +198,12 @@ fn data_and_topic_seeds() -> Vec<Vec<u8>> {
             any_replica: true,
         }),
         message_seed(FetchReply { partitions: vec![fetched; 2] }),
-        message_seed(TopicCreate { name: "orders".into(), settings, timeout_ms: 7 }),
+        message_seed(TopicCreate {
+            name: "orders".into(),
+            settings,
+            configs: Vec::new(),
+            timeout_ms: 7,
+        }),
         message_seed(TopicList { after: "a".into(), count_max: 5 }),
         message_seed(TopicDescribe { name: "orders".into() }),
         message_seed(TopicDelete { name: "orders".into(), timeout_ms: 0 }),

@@ -97,7 +97,7 @@ impl Play {
                     cleanup: Default::default(),
                 };
                 let (name, timeout_ms) = (TOPICS[tape.below(3)].into(), u32::from(tape.u16()));
-                self.ask(tape, &TopicCreate { name, settings, timeout_ms });
+                self.ask(tape, &TopicCreate { name, settings, configs: Vec::new(), timeout_ms });
             }
             8 => {
                 let (name, timeout_ms) = (TOPICS[tape.below(3)].into(), 0);

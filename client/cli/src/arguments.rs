@@ -6,10 +6,15 @@ use std::time::Duration;
 use clap::builder::RangedI64ValueParser;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use corelog::{CleanupPolicy, Compression, Durability, PARTITIONS_PER_TOPIC_MAX};
+use corelog::{CleanupPolicy, Compression, Durability, PARTITIONS_PER_TOPIC_MAX, TopicConfig};
 
 use crate::place::Place;
 use crate::units::{Age, Bytes, Text, header, objective, partition, separator, span};
+
+fn topic_config(text: &str) -> Result<TopicConfig, &'static str> {
+    let (name, value) = text.split_once('=').ok_or("use NAME=VALUE")?;
+    Ok(TopicConfig { name: name.into(), value: value.into() })
+}
 
 /// Parses a number of partitions within the limit of a topic.
 fn partitions() -> RangedI64ValueParser<u32> {
@@ -100,6 +105,9 @@ pub enum TopicCommand {
         partitions: u32,
         #[command(flatten)]
         retention: Retention,
+        /// Set a config under Kafka's name, as in max.message.bytes=2000000. May be repeated.
+        #[arg(long = "config", value_name = "NAME=VALUE", value_parser = topic_config)]
+        configs: Vec<TopicConfig>,
         /// Succeed if the topic exists already, whatever its settings.
         #[arg(long)]
         if_missing: bool,
@@ -120,6 +128,12 @@ pub enum TopicCommand {
         partitions: Option<u32>,
         #[command(flatten)]
         retention: Retention,
+        /// Set a config under Kafka's name, as in message.timestamp.type=LogAppendTime. May be repeated.
+        #[arg(long = "config", value_name = "NAME=VALUE", value_parser = topic_config)]
+        configs: Vec<TopicConfig>,
+        /// Return a config to its default. May be repeated.
+        #[arg(long = "delete-config", value_name = "NAME")]
+        deleted_configs: Vec<String>,
         /// Make the change although a key may then have records in two partitions, which breaks compaction and a queue's
         /// order by key.
         #[arg(long)]

@@ -4,8 +4,8 @@ use std::io::{self, BufRead, IsTerminal, Write};
 use std::time::Duration;
 
 use corelog::{
-    BrokerId, BrokerPlace, Brokers, Cleanup, CleanupChanges, CleanupPolicy, Position, TopicChanges,
-    TopicInfo, TopicSettings, TopicSummary,
+    BrokerId, BrokerPlace, Brokers, Cleanup, CleanupChanges, CleanupPolicy, ConfigChange, Position,
+    TopicChanges, TopicConfig, TopicInfo, TopicSettings, TopicSummary,
 };
 use serde_json::{Value, json};
 
@@ -21,18 +21,18 @@ const LEADER_PATIENCE: Duration = Duration::from_secs(5);
 
 pub fn run(context: &Context, output: &mut Output, command: TopicCommand) -> Result<(), Failure> {
     match command {
-        TopicCommand::Create { topic, partitions, retention, if_missing } => {
+        TopicCommand::Create { topic, partitions, retention, configs, if_missing } => {
             let settings = new_settings(partitions, &retention)?;
-            create(context, output, &topic, settings, if_missing)
+            create(context, output, &topic, settings, &configs, if_missing)
         }
         TopicCommand::List => list(context, output),
         TopicCommand::Describe { topic } => describe(context, output, &topic),
-        TopicCommand::Alter { topic, partitions, retention, force } => alter(
-            context,
-            output,
-            &topic,
-            TopicChanges { partitions, force, ..changes_of(&retention) },
-        ),
+        TopicCommand::Alter { topic, partitions, retention, configs, deleted_configs, force } => {
+            let changes = TopicChanges { partitions, force, ..changes_of(&retention) };
+            let deleted = deleted_configs.iter().map(|name| ConfigChange::delete(name));
+            let set = configs.iter().map(|config| ConfigChange::set(&config.name, &config.value));
+            alter(context, output, &topic, changes, &deleted.chain(set).collect::<Vec<_>>())
+        }
         TopicCommand::Trim { topic, before, partition, yes } => {
             confirm(&topic, "the records before this position in topic", yes)?;
             trim(context, output, &topic, before.position(), partition)
@@ -85,10 +85,11 @@ fn create(
     output: &mut Output,
     topic: &str,
     settings: TopicSettings,
+    configs: &[TopicConfig],
     if_missing: bool,
 ) -> Result<(), Failure> {
     let client = context.connect()?;
-    let made = context.admin(&client).create_topic_with(topic, settings);
+    let made = context.admin(&client).create_topic_with_configs(topic, settings, configs);
     match made.map_err(context.of_topic(topic)) {
         Ok(info) if output.json => output.json(&topic_json(&info)),
         Ok(info) => output.line(&format!("created topic {topic} with {}", settings_text(&info))),
@@ -263,13 +264,16 @@ fn alter(
     output: &mut Output,
     topic: &str,
     changes: TopicChanges,
+    configs: &[ConfigChange],
 ) -> Result<(), Failure> {
-    if changes == (TopicChanges { force: changes.force, ..TopicChanges::default() }) {
+    if configs.is_empty()
+        && changes == (TopicChanges { force: changes.force, ..TopicChanges::default() })
+    {
         return Err(Failure::new(Exit::Input, "no changes given")
-            .fix("use --retention, --retention-bytes, --policy or --partitions"));
+            .fix("use --retention, --retention-bytes, --policy, --partitions or --config"));
     }
     let client = context.connect()?;
-    let altered = context.admin(&client).alter_topic(topic, changes);
+    let altered = context.admin(&client).alter_topic_with_configs(topic, changes, configs);
     let info = altered.map_err(context.of_topic(topic))?;
     match output.json {
         true => output.json(&topic_json(&info)),
@@ -361,6 +365,7 @@ pub fn brokers_json(brokers: &Brokers) -> Value {
 }
 
 fn topic_json(info: &TopicInfo) -> Value {
+    let config = |config: &TopicConfig| (config.name.clone(), json!(config.value));
     json!({
         "name": info.name, "id": info.id.0,
         "partitions": info.settings.partitions, "replicas": info.settings.replicas,
@@ -370,10 +375,30 @@ fn topic_json(info: &TopicInfo) -> Value {
         "compaction_lag_ms_min": info.settings.cleanup.lag_ms_min,
         "compaction_lag_ms_max": info.settings.cleanup.lag_ms_max,
         "tombstone_grace_ms": info.settings.cleanup.tombstone_ms,
+        "configs": Value::Object(info.configs.iter().map(config).collect()),
     })
 }
 
+/// Describes the settings in words, followed by the other configs that are set.
 fn settings_text(info: &TopicInfo) -> String {
+    const IN_WORDS: [&str; 6] = [
+        "cleanup.policy",
+        "retention.ms",
+        "retention.bytes",
+        "delete.retention.ms",
+        "min.compaction.lag.ms",
+        "max.compaction.lag.ms",
+    ];
+    let mut parts = vec![retention_text(info)];
+    for TopicConfig { name, value } in &info.configs {
+        if !IN_WORDS.contains(&name.as_str()) {
+            parts.push(format!("{name}={value}"));
+        }
+    }
+    parts.join(", ")
+}
+
+fn retention_text(info: &TopicInfo) -> String {
     let partitions = match info.settings.partitions {
         1 => "1 partition".to_owned(),
         many => format!("{} partitions", count(u64::from(many))),

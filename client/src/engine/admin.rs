@@ -237,9 +237,14 @@ impl Context {
         let timeout_ms = remaining_ms.clamp(1, u64::from(u32::MAX)) as u32;
         let id_of = |partition| Some(self.topics.partition(pending.topic?, partition)?.id);
         match &mut pending.request {
-            AdminRequest::CreateTopic { name, settings } => {
-                TopicCreate { name: name.clone(), settings: *settings, timeout_ms }
-                    .encode(correlation, out);
+            AdminRequest::CreateTopic { name, settings, configs } => {
+                TopicCreate {
+                    name: name.clone(),
+                    settings: *settings,
+                    configs: configs.clone(),
+                    timeout_ms,
+                }
+                .encode(correlation, out);
             }
             AdminRequest::ListTopics => {
                 let after = pending.listed.last().map_or(String::new(), |last| last.name.clone());
@@ -251,9 +256,14 @@ impl Context {
             AdminRequest::DeleteTopic { name } => {
                 TopicDelete { name: name.clone(), timeout_ms }.encode(correlation, out);
             }
-            AdminRequest::AlterTopic { name, changes } => {
-                TopicAlter { name: name.clone(), changes: *changes, timeout_ms }
-                    .encode(correlation, out);
+            AdminRequest::AlterTopic { name, changes, configs } => {
+                TopicAlter {
+                    name: name.clone(),
+                    changes: *changes,
+                    configs: configs.clone(),
+                    timeout_ms,
+                }
+                .encode(correlation, out);
             }
             AdminRequest::Offsets { partition, at, .. } => {
                 let Some(partition) = id_of(*partition) else { return false };

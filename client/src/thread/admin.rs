@@ -9,8 +9,8 @@ use crate::group::{
 };
 use crate::queue::{QueueConfig, QueueSettings, QueueStart, QueueStatus};
 use crate::{
-    Error, Offset, SlowRequestsReply, SpaceReply, StatusReply, TopicChanges, TopicInfo,
-    TopicSettings, TopicSpace, TopicSummary,
+    ConfigChange, Error, Offset, SlowRequestsReply, SpaceReply, StatusReply, TopicChanges,
+    TopicConfig, TopicInfo, TopicSettings, TopicSpace, TopicSummary,
 };
 use std::sync::Arc;
 use std::thread;
@@ -69,9 +69,11 @@ impl Admin {
         create_topic(name: &str, partitions: u32) -> TopicInfo;
         create_topic_if_missing(name: &str, partitions: u32) -> TopicInfo;
         create_topic_with(name: &str, settings: TopicSettings) -> TopicInfo;
+        create_topic_with_configs(name: &str, settings: TopicSettings, configs: &[TopicConfig]) -> TopicInfo;
         list_topics() -> Vec<TopicSummary>;
         describe_topic(name: &str) -> TopicInfo;
         alter_topic(name: &str, changes: TopicChanges) -> TopicInfo;
+        alter_topic_with_configs(name: &str, changes: TopicChanges, configs: &[ConfigChange]) -> TopicInfo;
         delete_topic(name: &str) -> ();
         offsets(topic: &str, partition: u32, at: Position) -> PartitionOffsets;
         delete_records(topic: &str, partition: u32, before: Offset) -> Offset;

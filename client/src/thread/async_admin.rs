@@ -4,8 +4,8 @@ use super::{Completion, Inner};
 use crate::cluster::{ClusterStatusReply, HealthReply, Operation};
 use crate::engine::{AdminReply, AdminRequest, PartitionOffsets, Position};
 use crate::{
-    Error, ErrorCode, Offset, SpaceReply, StatusReply, TopicChanges, TopicId, TopicInfo,
-    TopicSettings, TopicSpace, TopicSummary,
+    ConfigChange, Error, ErrorCode, Offset, SpaceReply, StatusReply, TopicChanges, TopicConfig,
+    TopicId, TopicInfo, TopicSettings, TopicSpace, TopicSummary,
 };
 use corelog_protocol::message::{SlowRequests, SlowRequestsReply, Space};
 use std::sync::Arc;
@@ -66,7 +66,27 @@ impl AsyncAdmin {
         name: &str,
         settings: TopicSettings,
     ) -> Result<TopicInfo, Error> {
-        match self.ask(AdminRequest::CreateTopic { name: name.to_owned(), settings }).await? {
+        self.create_topic_with_configs(name, settings, &[]).await
+    }
+
+    /// Creates a topic with configs under Kafka's names, such as `message.timestamp.type`. They take precedence over
+    /// `settings`.
+    ///
+    /// # Errors
+    /// A refusal by the broker (`InvalidConfig` for an unknown name or an invalid value), or the reason for which no
+    /// broker could be asked.
+    pub async fn create_topic_with_configs(
+        &self,
+        name: &str,
+        settings: TopicSettings,
+        configs: &[TopicConfig],
+    ) -> Result<TopicInfo, Error> {
+        let request = AdminRequest::CreateTopic {
+            name: name.to_owned(),
+            settings,
+            configs: configs.to_vec(),
+        };
+        match self.ask(request).await? {
             AdminReply::Created(topic) => Ok(topic),
             _ => Err(WRONG_KIND),
         }
@@ -105,7 +125,22 @@ impl AsyncAdmin {
     /// [`Error::UnknownTopic`]; a refusal by the broker (`InvalidConfig` for fewer partitions or a value out of
     /// bounds, `KeysWouldMove` for a change that needs [`TopicChanges::force`]); or the reason for which no broker could be asked.
     pub async fn alter_topic(&self, name: &str, changes: TopicChanges) -> Result<TopicInfo, Error> {
-        match self.ask(AdminRequest::AlterTopic { name: name.to_owned(), changes }).await? {
+        self.alter_topic_with_configs(name, changes, &[]).await
+    }
+
+    /// Like [`Self::alter_topic`], and then changes configs under Kafka's names. The broker makes all changes, or none.
+    ///
+    /// # Errors
+    /// As for [`Self::alter_topic`]. An unknown name or an invalid value is `InvalidConfig`.
+    pub async fn alter_topic_with_configs(
+        &self,
+        name: &str,
+        changes: TopicChanges,
+        configs: &[ConfigChange],
+    ) -> Result<TopicInfo, Error> {
+        let request =
+            AdminRequest::AlterTopic { name: name.to_owned(), changes, configs: configs.to_vec() };
+        match self.ask(request).await? {
             AdminReply::Altered(topic) => Ok(topic),
             _ => Err(WRONG_KIND),
         }

@@ -202,6 +202,7 @@ fn topic() -> TopicInfo {
     TopicInfo {
         id: TopicId(1),
         name: "t".into(),
+        configs: Vec::new(),
         settings: TopicSettings {
             partitions: PARTITIONS,
             replicas: 1,

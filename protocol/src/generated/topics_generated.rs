@@ -532,6 +532,136 @@ impl ::core::fmt::Debug for Cleanup<'_> {
       ds.finish()
   }
 }
+pub enum ConfigOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct Config<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for Config<'a> {
+  type Inner = Config<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> Config<'a> {
+  pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
+  pub const VT_VALUE: ::flatbuffers::VOffsetT = 6;
+  pub const VT_ACTION: ::flatbuffers::VOffsetT = 8;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    Config { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args ConfigArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<Config<'bldr>> {
+    let mut builder = ConfigBuilder::new(_fbb);
+    if let Some(x) = args.value { builder.add_value(x); }
+    if let Some(x) = args.name { builder.add_name(x); }
+    builder.add_action(args.action);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn name(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Config::VT_NAME, None)}
+  }
+  #[inline]
+  pub fn value(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Config::VT_VALUE, None)}
+  }
+  #[inline]
+  pub fn action(&self) -> u8 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u8>(Config::VT_ACTION, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for Config<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("value", Self::VT_VALUE, false)?
+     .visit_field::<u8>("action", Self::VT_ACTION, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct ConfigArgs<'a> {
+    pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub value: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub action: u8,
+}
+impl<'a> Default for ConfigArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    ConfigArgs {
+      name: None,
+      value: None,
+      action: 0,
+    }
+  }
+}
+
+pub struct ConfigBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ConfigBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Config::VT_NAME, name);
+  }
+  #[inline]
+  pub fn add_value(&mut self, value: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Config::VT_VALUE, value);
+  }
+  #[inline]
+  pub fn add_action(&mut self, action: u8) {
+    self.fbb_.push_slot::<u8>(Config::VT_ACTION, action, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ConfigBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    ConfigBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<Config<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for Config<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("Config");
+      ds.field("name", &self.name());
+      ds.field("value", &self.value());
+      ds.field("action", &self.action());
+      ds.finish()
+  }
+}
 pub enum TopicCreateOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
@@ -555,6 +685,7 @@ impl<'a> TopicCreate<'a> {
   pub const VT_RETENTION_BYTES: ::flatbuffers::VOffsetT = 12;
   pub const VT_TIMEOUT_MS: ::flatbuffers::VOffsetT = 14;
   pub const VT_CLEANUP: ::flatbuffers::VOffsetT = 16;
+  pub const VT_CONFIGS: ::flatbuffers::VOffsetT = 18;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -568,6 +699,7 @@ impl<'a> TopicCreate<'a> {
     let mut builder = TopicCreateBuilder::new(_fbb);
     if let Some(x) = args.retention_bytes { builder.add_retention_bytes(x); }
     if let Some(x) = args.retention_ms { builder.add_retention_ms(x); }
+    if let Some(x) = args.configs { builder.add_configs(x); }
     if let Some(x) = args.cleanup { builder.add_cleanup(x); }
     builder.add_timeout_ms(args.timeout_ms);
     builder.add_partitions(args.partitions);
@@ -626,6 +758,13 @@ impl<'a> TopicCreate<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<Cleanup>>(TopicCreate::VT_CLEANUP, None)}
   }
+  #[inline]
+  pub fn configs(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config<'a>>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config>>>>(TopicCreate::VT_CONFIGS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for TopicCreate<'_> {
@@ -641,6 +780,7 @@ impl ::flatbuffers::Verifiable for TopicCreate<'_> {
      .visit_field::<u64>("retention_bytes", Self::VT_RETENTION_BYTES, false)?
      .visit_field::<u32>("timeout_ms", Self::VT_TIMEOUT_MS, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<Cleanup>>("cleanup", Self::VT_CLEANUP, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Config>>>>("configs", Self::VT_CONFIGS, false)?
      .finish();
     Ok(())
   }
@@ -653,6 +793,7 @@ pub struct TopicCreateArgs<'a> {
     pub retention_bytes: Option<u64>,
     pub timeout_ms: u32,
     pub cleanup: Option<::flatbuffers::WIPOffset<Cleanup<'a>>>,
+    pub configs: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config<'a>>>>>,
 }
 impl<'a> Default for TopicCreateArgs<'a> {
   #[inline]
@@ -665,6 +806,7 @@ impl<'a> Default for TopicCreateArgs<'a> {
       retention_bytes: None,
       timeout_ms: 0,
       cleanup: None,
+      configs: None,
     }
   }
 }
@@ -703,6 +845,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicCreateBuilder<'a, 'b, A>
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<Cleanup>>(TopicCreate::VT_CLEANUP, cleanup);
   }
   #[inline]
+  pub fn add_configs(&mut self, configs: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<Config<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicCreate::VT_CONFIGS, configs);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicCreateBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     TopicCreateBuilder {
@@ -727,6 +873,7 @@ impl ::core::fmt::Debug for TopicCreate<'_> {
       ds.field("retention_bytes", &self.retention_bytes());
       ds.field("timeout_ms", &self.timeout_ms());
       ds.field("cleanup", &self.cleanup());
+      ds.field("configs", &self.configs());
       ds.finish()
   }
 }
@@ -920,6 +1067,7 @@ impl<'a> TopicInfo<'a> {
   pub const VT_ME: ::flatbuffers::VOffsetT = 18;
   pub const VT_REPLICA_PLACES: ::flatbuffers::VOffsetT = 20;
   pub const VT_CLEANUP: ::flatbuffers::VOffsetT = 22;
+  pub const VT_CONFIGS: ::flatbuffers::VOffsetT = 24;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -933,6 +1081,7 @@ impl<'a> TopicInfo<'a> {
     let mut builder = TopicInfoBuilder::new(_fbb);
     if let Some(x) = args.retention_bytes { builder.add_retention_bytes(x); }
     if let Some(x) = args.retention_ms { builder.add_retention_ms(x); }
+    if let Some(x) = args.configs { builder.add_configs(x); }
     if let Some(x) = args.cleanup { builder.add_cleanup(x); }
     if let Some(x) = args.replica_places { builder.add_replica_places(x); }
     builder.add_me(args.me);
@@ -1015,6 +1164,13 @@ impl<'a> TopicInfo<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<Cleanup>>(TopicInfo::VT_CLEANUP, None)}
   }
+  #[inline]
+  pub fn configs(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config<'a>>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config>>>>(TopicInfo::VT_CONFIGS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for TopicInfo<'_> {
@@ -1033,6 +1189,7 @@ impl ::flatbuffers::Verifiable for TopicInfo<'_> {
      .visit_field::<u32>("me", Self::VT_ME, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ReplicaPlace>>>("replica_places", Self::VT_REPLICA_PLACES, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<Cleanup>>("cleanup", Self::VT_CLEANUP, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Config>>>>("configs", Self::VT_CONFIGS, false)?
      .finish();
     Ok(())
   }
@@ -1048,6 +1205,7 @@ pub struct TopicInfoArgs<'a> {
     pub me: u32,
     pub replica_places: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ReplicaPlace>>>,
     pub cleanup: Option<::flatbuffers::WIPOffset<Cleanup<'a>>>,
+    pub configs: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config<'a>>>>>,
 }
 impl<'a> Default for TopicInfoArgs<'a> {
   #[inline]
@@ -1063,6 +1221,7 @@ impl<'a> Default for TopicInfoArgs<'a> {
       me: 0,
       replica_places: None,
       cleanup: None,
+      configs: None,
     }
   }
 }
@@ -1113,6 +1272,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicInfoBuilder<'a, 'b, A> {
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<Cleanup>>(TopicInfo::VT_CLEANUP, cleanup);
   }
   #[inline]
+  pub fn add_configs(&mut self, configs: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<Config<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicInfo::VT_CONFIGS, configs);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicInfoBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     TopicInfoBuilder {
@@ -1140,6 +1303,7 @@ impl ::core::fmt::Debug for TopicInfo<'_> {
       ds.field("me", &self.me());
       ds.field("replica_places", &self.replica_places());
       ds.field("cleanup", &self.cleanup());
+      ds.field("configs", &self.configs());
       ds.finish()
   }
 }
@@ -2036,6 +2200,7 @@ impl<'a> TopicAlter<'a> {
   pub const VT_TIMEOUT_MS: ::flatbuffers::VOffsetT = 12;
   pub const VT_CLEANUP: ::flatbuffers::VOffsetT = 14;
   pub const VT_FORCE: ::flatbuffers::VOffsetT = 16;
+  pub const VT_CONFIGS: ::flatbuffers::VOffsetT = 18;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -2049,6 +2214,7 @@ impl<'a> TopicAlter<'a> {
     let mut builder = TopicAlterBuilder::new(_fbb);
     if let Some(x) = args.retention_bytes { builder.add_retention_bytes(x); }
     if let Some(x) = args.retention_ms { builder.add_retention_ms(x); }
+    if let Some(x) = args.configs { builder.add_configs(x); }
     if let Some(x) = args.cleanup { builder.add_cleanup(x); }
     builder.add_timeout_ms(args.timeout_ms);
     if let Some(x) = args.partitions { builder.add_partitions(x); }
@@ -2107,6 +2273,13 @@ impl<'a> TopicAlter<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(TopicAlter::VT_FORCE, Some(false)).unwrap()}
   }
+  #[inline]
+  pub fn configs(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config<'a>>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config>>>>(TopicAlter::VT_CONFIGS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for TopicAlter<'_> {
@@ -2122,6 +2295,7 @@ impl ::flatbuffers::Verifiable for TopicAlter<'_> {
      .visit_field::<u32>("timeout_ms", Self::VT_TIMEOUT_MS, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<Cleanup>>("cleanup", Self::VT_CLEANUP, false)?
      .visit_field::<bool>("force", Self::VT_FORCE, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Config>>>>("configs", Self::VT_CONFIGS, false)?
      .finish();
     Ok(())
   }
@@ -2134,6 +2308,7 @@ pub struct TopicAlterArgs<'a> {
     pub timeout_ms: u32,
     pub cleanup: Option<::flatbuffers::WIPOffset<Cleanup<'a>>>,
     pub force: bool,
+    pub configs: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config<'a>>>>>,
 }
 impl<'a> Default for TopicAlterArgs<'a> {
   #[inline]
@@ -2146,6 +2321,7 @@ impl<'a> Default for TopicAlterArgs<'a> {
       timeout_ms: 0,
       cleanup: None,
       force: false,
+      configs: None,
     }
   }
 }
@@ -2184,6 +2360,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicAlterBuilder<'a, 'b, A> 
     self.fbb_.push_slot::<bool>(TopicAlter::VT_FORCE, force, false);
   }
   #[inline]
+  pub fn add_configs(&mut self, configs: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<Config<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicAlter::VT_CONFIGS, configs);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicAlterBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     TopicAlterBuilder {
@@ -2208,6 +2388,7 @@ impl ::core::fmt::Debug for TopicAlter<'_> {
       ds.field("timeout_ms", &self.timeout_ms());
       ds.field("cleanup", &self.cleanup());
       ds.field("force", &self.force());
+      ds.field("configs", &self.configs());
       ds.finish()
   }
 }

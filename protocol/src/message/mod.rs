@@ -11,6 +11,7 @@
 mod brokers;
 mod cleanup;
 mod cluster;
+mod configs;
 mod data;
 mod fields;
 mod groups;
@@ -36,6 +37,7 @@ pub use cluster::{
     BrokerStatus, ClusterStatus, ClusterStatusReply, FailedPrecondition, LANE_REPLICAS_MAX,
     LANES_MAX, LaneLoad, LaneStatus, Operate, OperateReply, Operation, ReplicaStatus,
 };
+pub use configs::{ConfigAction, ConfigChange, TOPIC_CONFIGS_MAX, TopicConfig};
 pub use data::{
     FETCH_PARTITIONS_MAX, Fetch, FetchPartition, FetchReply, FetchedPartition, OffsetSearch,
     Offsets, OffsetsAnswer, OffsetsQuery, OffsetsReply,

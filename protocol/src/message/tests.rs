@@ -58,6 +58,7 @@ fn messages_at_all_limits_decode() {
         topic: TopicInfo {
             id: TopicId(1),
             name: "x".repeat(TOPIC_NAME_BYTES_MAX),
+            configs: Vec::new(),
             settings: TopicSettings {
                 partitions: PARTITIONS_PER_TOPIC_MAX,
                 replicas: 5,

@@ -7,6 +7,10 @@ use super::brokers::{
     replicas_to_wire,
 };
 use super::cleanup::{Cleanup, CleanupChanges, CleanupPolicy, RETENTION_MS_DEFAULT};
+use super::configs::{
+    ConfigChange, TOPIC_CONFIGS_MAX, TopicConfig, changes_from_wire, changes_to_wire,
+    configs_from_wire, configs_to_wire,
+};
 use super::{TABLES_MAX, check, message, read_root, sealed, text};
 use crate::generated::topics as wire;
 use crate::ids::{BrokerId, Epoch, LaneId, PartitionId, ShardId, TopicId};
@@ -98,6 +102,8 @@ pub struct TopicCreate {
     pub name: String,
     /// Settings of the topic. Invalid values get their own error codes, not `Malformed`.
     pub settings: TopicSettings,
+    /// Configs by name. They take precedence over `settings`.
+    pub configs: Vec<TopicConfig>,
     /// Time limit for the broker. 0: no limit.
     pub timeout_ms: u32,
 }
@@ -105,7 +111,7 @@ pub struct TopicCreate {
 impl TopicCreate {
     /// Reads a control part. Does not validate name and settings.
     pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-        let table = read_root::<wire::TopicCreate>(control, TABLES_MAX)?;
+        let table = read_root::<wire::TopicCreate>(control, TABLES_MAX + TOPIC_CONFIGS_MAX)?;
         Ok(Self {
             name: text(table.name(), "topic create: length of name")?,
             settings: TopicSettings {
@@ -115,6 +121,7 @@ impl TopicCreate {
                 retention_bytes: table.retention_bytes(),
                 cleanup: Cleanup::from_wire(table.cleanup())?,
             },
+            configs: configs_from_wire(table.configs())?,
             timeout_ms: table.timeout_ms(),
         })
     }
@@ -129,6 +136,7 @@ impl sealed::Table for TopicCreate {
             retention_ms: self.settings.retention_ms,
             retention_bytes: self.settings.retention_bytes,
             cleanup: self.settings.cleanup.to_wire(builder),
+            configs: configs_to_wire(&self.configs, builder),
             timeout_ms: self.timeout_ms,
         };
         wire::TopicCreate::create(builder, &args).as_union_value()
@@ -144,6 +152,8 @@ pub struct TopicInfo {
     pub name: String,
     /// Settings of the topic. `partitions` is the length of `places`.
     pub settings: TopicSettings,
+    /// The configs that are set, also those that stand for `settings`. All others have their defaults.
+    pub configs: Vec<TopicConfig>,
     /// The partitions, ordered by their number in the topic.
     pub places: Vec<PartitionPlace>,
     /// The answering broker, and all brokers of the cluster.
@@ -175,8 +185,8 @@ pub struct PartitionPlace {
     pub epoch: Epoch,
 }
 
-/// Tables of a reply: the reply itself, the topic, its cleanup settings, and its brokers.
-const TOPIC_TABLES_MAX: usize = 3 + BROKERS_MAX;
+/// Tables of a reply: the reply itself, the topic, its cleanup settings, its configs, and its brokers.
+const TOPIC_TABLES_MAX: usize = 3 + TOPIC_CONFIGS_MAX + BROKERS_MAX;
 
 fn topic_from_wire(topic: Option<wire::TopicInfo<'_>>) -> Result<TopicInfo, MalformedError> {
     let Some(topic) = topic else {
@@ -208,6 +218,7 @@ fn topic_from_wire(topic: Option<wire::TopicInfo<'_>>) -> Result<TopicInfo, Malf
             retention_bytes: topic.retention_bytes(),
             cleanup: Cleanup::from_wire(topic.cleanup())?,
         },
+        configs: configs_from_wire(topic.configs())?,
         places,
         brokers: brokers_from_wire(&topic)?,
         replica_places: replicas_from_wire(&topic)?,
@@ -238,6 +249,7 @@ fn topic_to_wire<'b>(
         retention_ms: topic.settings.retention_ms,
         retention_bytes: topic.settings.retention_bytes,
         cleanup: topic.settings.cleanup.to_wire(builder),
+        configs: configs_to_wire(&topic.configs, builder),
         partitions: Some(partitions),
         brokers,
         me: topic.brokers.me.0,
@@ -475,6 +487,8 @@ pub struct TopicAlter {
     pub name: String,
     /// The changes. Invalid values get their own error codes, not `Malformed`.
     pub changes: TopicChanges,
+    /// Changes of configs by name. They are made in this order after `changes`: all of them, or none.
+    pub configs: Vec<ConfigChange>,
     /// Time limit for the broker. 0: no limit.
     pub timeout_ms: u32,
 }
@@ -482,7 +496,7 @@ pub struct TopicAlter {
 impl TopicAlter {
     /// Reads a control part. Does not validate name and changes.
     pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-        let table = read_root::<wire::TopicAlter>(control, TABLES_MAX)?;
+        let table = read_root::<wire::TopicAlter>(control, TABLES_MAX + TOPIC_CONFIGS_MAX)?;
         Ok(Self {
             name: text(table.name(), "topic alter: length of name")?,
             changes: TopicChanges {
@@ -492,6 +506,7 @@ impl TopicAlter {
                 cleanup: CleanupChanges::from_wire(table.cleanup())?,
                 force: table.force(),
             },
+            configs: changes_from_wire(table.configs())?,
             timeout_ms: table.timeout_ms(),
         })
     }
@@ -506,6 +521,7 @@ impl sealed::Table for TopicAlter {
             retention_bytes: self.changes.retention_bytes,
             cleanup: self.changes.cleanup.to_wire(builder),
             force: self.changes.force,
+            configs: changes_to_wire(&self.configs, builder),
             timeout_ms: self.timeout_ms,
         };
         wire::TopicAlter::create(builder, &args).as_union_value()

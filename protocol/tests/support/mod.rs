@@ -291,6 +291,7 @@ fn topic_info() -> TopicInfo {
     TopicInfo {
         id: TopicId(5),
         name: "orders".into(),
+        configs: Vec::new(),
         settings: TopicSettings {
             partitions: 2,
             replicas: 3,
@@ -305,7 +306,12 @@ fn topic_info() -> TopicInfo {
 }
 
 pub fn topic_create() -> TopicCreate {
-    TopicCreate { name: "orders".into(), settings: topic_info().settings, timeout_ms: 5_000 }
+    TopicCreate {
+        name: "orders".into(),
+        settings: topic_info().settings,
+        configs: Vec::new(),
+        timeout_ms: 5_000,
+    }
 }
 
 pub fn topic_create_reply() -> TopicCreateReply {
@@ -383,11 +389,16 @@ pub fn topic_alter() -> TopicAlter {
         retention_bytes: Some(1 << 30),
         ..Default::default()
     };
-    TopicAlter { name: "orders".into(), changes, timeout_ms: 5_000 }
+    TopicAlter { name: "orders".into(), changes, configs: Vec::new(), timeout_ms: 5_000 }
 }
 
 pub fn topic_alter_bare() -> TopicAlter {
-    TopicAlter { name: "orders".into(), changes: TopicChanges::default(), timeout_ms: 0 }
+    TopicAlter {
+        name: "orders".into(),
+        changes: TopicChanges::default(),
+        configs: Vec::new(),
+        timeout_ms: 0,
+    }
 }
 
 pub fn topic_alter_reply() -> TopicAlterReply {
@@ -398,6 +409,24 @@ pub fn topic_create_compacted() -> TopicCreate {
     let mut settings = TopicSettings::compacted(2);
     (settings.cleanup.lag_ms_min, settings.cleanup.lag_ms_max) = (1_000, Some(60_000));
     TopicCreate { settings, ..topic_create() }
+}
+
+fn topic_configs() -> Vec<TopicConfig> {
+    vec![TopicConfig { name: "message.timestamp.type".into(), value: "LogAppendTime".into() }]
+}
+
+pub fn topic_create_configs() -> TopicCreate {
+    TopicCreate { configs: topic_configs(), ..topic_create() }
+}
+
+pub fn topic_alter_configs() -> TopicAlter {
+    let configs =
+        vec![ConfigChange::set("max.message.bytes", "2000000"), ConfigChange::delete("segment.ms")];
+    TopicAlter { configs, ..topic_alter_bare() }
+}
+
+pub fn topic_alter_reply_configs() -> TopicAlterReply {
+    TopicAlterReply { topic: TopicInfo { configs: topic_configs(), ..topic_info() } }
 }
 
 pub fn delete_records() -> DeleteRecords {
@@ -602,7 +631,7 @@ macro_rules! for_each_message {
         $call!(FetchReply: fetch_reply);
         $call!(Offsets: offsets, offsets_by_timestamp);
         $call!(OffsetsReply: offsets_reply, offsets_reply_with_timestamp);
-        $call!(TopicCreate: topic_create, topic_create_compacted);
+        $call!(TopicCreate: topic_create, topic_create_compacted, topic_create_configs);
         $call!(TopicCreateReply: topic_create_reply);
         $call!(TopicList: topic_list);
         $call!(TopicListReply: topic_list_reply);
@@ -610,8 +639,8 @@ macro_rules! for_each_message {
         $call!(TopicDescribeReply: topic_describe_reply, topic_describe_reply_cluster, topic_describe_reply_racks);
         $call!(TopicDelete: topic_delete);
         $call!(TopicDeleteReply: topic_delete_reply);
-        $call!(TopicAlter: topic_alter, topic_alter_bare);
-        $call!(TopicAlterReply: topic_alter_reply);
+        $call!(TopicAlter: topic_alter, topic_alter_bare, topic_alter_configs);
+        $call!(TopicAlterReply: topic_alter_reply, topic_alter_reply_configs);
         $call!(DeleteRecords: delete_records);
         $call!(DeleteRecordsReply: delete_records_reply);
         $call!(Space: space);

@@ -10,19 +10,21 @@
 //! count u32, count x topic | count u32, count x (first u32, count u32)      deleted partitions
 //! lane:  epoch u64 | leader u32 (0: none) | its position | replica set | previous set (empty: none)
 //!        | transfer: target u32 (0: none), number u64, makes it preferred u8 | target set (empty: none)
-//! topic: id u32 | name | settings | count u32, count x (first u32, count u32)
+//! topic: id u32 | name | configs | count u32, count x (first u32, count u32)
 //!        | count u32, count x (lane u32, first_offset u64) | has an ordered queue u8
 //! ```
-//! Brokers, settings, replica sets and positions are encoded as in commands, see `command.rs`.
+//! Brokers, configs, replica sets and positions are encoded as in commands, see `command.rs`.
 
 use std::sync::Arc;
 
 use corelog_base::codec::{DecodeError, Reader, Writer, fields};
+use corelog_base::limits::CONFIG_BYTES_MAX;
 use corelog_protocol::ids::{LaneId, TopicId};
 
 use super::State;
+use crate::config::TopicConfigs;
 use crate::lane::{LaneRecord, LaneReplica};
-use crate::topic::{LaneAssignment, PartitionRange, Topic, TopicSettings, is_valid_name};
+use crate::topic::{LaneAssignment, PartitionRange, Topic, is_valid_name};
 
 const IMAGE_FORMAT: u8 = 9;
 const IMAGE_TAG: u8 = 0x49;
@@ -47,7 +49,7 @@ impl State {
         for topic in self.topics.values() {
             writer.u32(topic.id.0);
             writer.text(&topic.name);
-            writer.put(&topic.settings);
+            writer.put(&topic.configs);
             writer.put(&topic.ranges);
             writer.put(&topic.assignments);
             writer.put(&topic.has_ordered_queue);
@@ -111,8 +113,12 @@ impl State {
             if state.topic_by_name.contains_key(&topic.name) {
                 return Err(DecodeError);
             }
+            state.config_bytes += topic.configs.stored_bytes();
             state.topic_by_name.insert_mut(topic.name.clone(), topic.id);
             state.topics.insert_mut(topic.id, Arc::new(topic));
+        }
+        if state.config_bytes > CONFIG_BYTES_MAX {
+            return Err(DecodeError);
         }
         state.deleted = reader.get()?;
         if !state.are_deleted_ranges_valid() || !state.are_ranges_disjoint() {
@@ -151,14 +157,22 @@ fields!(LaneAssignment { lane, first_offset });
 fn read_topic(reader: &mut Reader<'_>) -> Result<Topic, DecodeError> {
     let id = TopicId(reader.u32()?);
     let name: Box<str> = reader.text()?.into();
-    let settings = reader.get_if(TopicSettings::is_valid)?;
+    let configs: TopicConfigs = reader.get()?;
     let ranges: Vec<PartitionRange> = reader.get()?;
     let links: Vec<LaneAssignment> = reader.get()?;
     let partitions = u32::try_from(links.len()).map_err(|_| DecodeError)?;
     let count = ranges.iter().map(|range| u64::from(range.count)).sum::<u64>();
-    if settings.partitions != partitions || !is_valid_name(&name) || count != u64::from(partitions)
-    {
+    let settings = configs.settings(partitions);
+    if !settings.is_valid() || !is_valid_name(&name) || count != u64::from(partitions) {
         return Err(DecodeError);
     }
-    Ok(Topic { id, name, settings, ranges, assignments: links, has_ordered_queue: reader.get()? })
+    Ok(Topic {
+        id,
+        name,
+        settings,
+        configs,
+        ranges,
+        assignments: links,
+        has_ordered_queue: reader.get()?,
+    })
 }

@@ -8,6 +8,7 @@ use corelog_testkit::{assert_rejects_damage, sealed};
 
 use super::*;
 use crate::LaneReplica;
+use crate::config::tests::{configs, set};
 use crate::state::lanes::tests::cluster;
 
 impl State {
@@ -20,6 +21,8 @@ impl State {
         state
     }
 }
+
+const THROTTLED: &str = "leader.replication.throttled.replicas";
 
 fn lanes(count: u32) -> Command {
     let alone = || [LaneReplica { broker: BrokerId(1), directory: DirectoryId(0) }].into();
@@ -118,7 +121,7 @@ fn topic_is_found_by_partition_despite_deleted_topics() {
 }
 
 fn alter(state: &mut State, name: &str, changes: TopicChanges) -> Outcome {
-    state.topic_alter(name, changes).map_or_else(|no| no, |command| state.apply(&command))
+    state.topic_alter(name, changes, &[]).map_or_else(|no| no, |command| state.apply(&command))
 }
 
 fn grow(partitions: u32) -> TopicChanges {
@@ -179,9 +182,9 @@ fn added_partitions_leave_existing_ids_and_lanes_unchanged() {
 fn concurrent_alterations_do_not_add_partitions_twice() {
     let mut state = booted(2);
     create(&mut state, "a", 1);
-    let first = state.topic_alter("a", grow(3)).unwrap();
-    let second = state.topic_alter("a", grow(4)).unwrap();
-    let fewer = state.topic_alter("a", grow(2)).unwrap();
+    let first = state.topic_alter("a", grow(3), &[]).unwrap();
+    let second = state.topic_alter("a", grow(4), &[]).unwrap();
+    let fewer = state.topic_alter("a", grow(2), &[]).unwrap();
     assert_eq!(state.apply(&first), Outcome::Done(TopicId(1)));
     assert_eq!(state.apply(&second), Outcome::Done(TopicId(1)));
     assert_eq!(state.apply(&fewer), Outcome::FewerPartitions);
@@ -195,7 +198,7 @@ fn concurrent_alterations_do_not_add_partitions_twice() {
 fn late_alteration_does_not_hit_a_recreated_topic() {
     let mut state = booted(1);
     create(&mut state, "a", 1);
-    let late = state.topic_alter("a", grow(2)).unwrap();
+    let late = state.topic_alter("a", grow(2), &[]).unwrap();
     delete(&mut state, "a");
     create(&mut state, "a", 1);
     assert_eq!(state.apply(&late), Outcome::UnknownTopic);
@@ -208,8 +211,11 @@ fn second_boot_and_unknown_lanes_are_refused() {
     assert_eq!(create(&mut state, "a", 1), Outcome::Invalid, "no lanes yet");
     state.apply(&lanes(1));
     assert_eq!(state.apply(&lanes(2)), Outcome::Invalid);
-    let command =
-        Command::TopicCreate { name: "a".into(), settings: settings(1), lanes: vec![LaneId(2)] };
+    let command = Command::TopicCreate {
+        name: "a".into(),
+        configs: TopicConfigs::default(),
+        lanes: vec![LaneId(2)],
+    };
     assert_eq!(state.apply(&command), Outcome::Invalid);
     assert_eq!(state.version(), 3, "a refused command counts too");
 }
@@ -304,16 +310,16 @@ fn image_of_the_largest_state_fits_into_one_entry() {
     let link = LaneAssignment { lane: LaneId(1), first_offset: Offset(u64::MAX) };
     let range = |number: u32| PartitionRange { first: PartitionId(number), count: 1 };
     let each = PARTITIONS_MAX / TOPICS_MAX as u32;
+    let replicas: Vec<String> = (100..125).map(|partition| format!("{partition}:1")).collect();
+    let configs = configs(&[(THROTTLED, &replicas.join(",")), ("segment.ms", "10")]);
+    assert_eq!(configs.stored_bytes(), CONFIG_BYTES_MAX / TOPICS_MAX);
     for at in 0..TOPICS_MAX as u32 {
         let numbers = (at * each..(at + 1) * each).map(|number| 2 * number + 1);
         let topic = Topic {
             id: TopicId(at + 1),
             name: format!("{at:0width$}", width = TOPIC_NAME_BYTES_MAX).into(),
-            settings: TopicSettings {
-                retention_ms: Some(1),
-                retention_bytes: Some(1),
-                ..settings(each)
-            },
+            settings: configs.settings(each),
+            configs: configs.clone(),
             ranges: numbers.map(range).collect(),
             assignments: vec![link; each as usize],
             has_ordered_queue: false,
@@ -339,4 +345,72 @@ fn only_a_dead_letter_topic_without_compaction_grows_for_dead_letters() {
         let other_lane = LaneId(3 - state.topic(name).unwrap().assignments[0].lane.0);
         assert_eq!(state.topic_extend(name, other_lane).is_ok(), grows, "{name}");
     }
+}
+
+#[test]
+fn concurrent_changes_of_configs_and_settings_all_take_effect() {
+    let mut state = booted(1);
+    create(&mut state, "a", 1);
+    let none = TopicChanges::default();
+    let commands = [
+        state.topic_alter("a", none, &[set("retention.ms", "0")]),
+        state.topic_alter("a", TopicChanges { retention_bytes: Some(7), ..none }, &[]),
+        state.topic_alter("a", grow(2), &[set("message.timestamp.type", "LogAppendTime")]),
+        state.topic_alter("a", none, &[set("max.message.bytes", "2147483647")]),
+    ];
+    for command in commands {
+        assert_eq!(state.apply(&command.unwrap()), Outcome::Done(TopicId(1)));
+    }
+    let topic = state.topic("a").unwrap();
+    assert_eq!((topic.settings.retention_ms, topic.settings.retention_bytes), (Some(1), Some(7)));
+    assert_eq!(topic.configs.get(ConfigKey::RETENTION_MS), Some("0"));
+    assert_eq!(topic.timestamp_type(), crate::TimestampType::LogAppendTime);
+    assert_eq!(topic.batch_bytes_max() as usize, corelog_base::limits::BODY_BYTES_HARD);
+    refuse_flipped_bits(&state);
+}
+
+#[test]
+fn change_that_contradicts_a_concurrent_one_changes_nothing() {
+    let mut state = booted(1);
+    create(&mut state, "a", 1);
+    let propose = |edits| state.topic_alter("a", TopicChanges::default(), edits).unwrap();
+    let (low, high) = (set("max.compaction.lag.ms", "5"), set("min.compaction.lag.ms", "6"));
+    let (first, second) = ([low], [set("segment.ms", "1"), high]);
+    let (first, second) = (propose(&first), propose(&second));
+    state.apply(&first);
+    assert_eq!(state.apply(&second), Outcome::Invalid);
+    assert_eq!(state.topic("a").unwrap().configs.get(ConfigKey::SEGMENT_MS), None);
+}
+
+#[test]
+fn more_copies_than_the_quorum_are_refused() {
+    let mut state = cluster(3);
+    create(&mut state, "a", 1);
+    for (copies, refusal) in [("2", None), ("3", Some(Outcome::QuorumTooSmall))] {
+        let name = "min.insync.replicas";
+        assert_eq!(state.topic_create_with("b", 1, configs(&[(name, copies)])).err(), refusal);
+        let edits = [set(name, copies)];
+        assert_eq!(state.topic_alter("a", TopicChanges::default(), &edits).err(), refusal);
+    }
+}
+
+#[test]
+fn configs_of_all_topics_are_bounded_and_a_deletion_frees_their_room() {
+    let mut state = booted(1);
+    create(&mut state, "small", 1);
+    let replicas: Vec<String> = (100..270).map(|partition| format!("{partition}:1")).collect();
+    let large = configs(&[(THROTTLED, &replicas.join(","))]);
+    let create_large = |state: &mut State, number: usize| {
+        state.apply(&state.topic_create_with(&format!("t{number}"), 1, large.clone()).unwrap())
+    };
+    let fitting = CONFIG_BYTES_MAX / large.stored_bytes();
+    for number in 0..fitting {
+        assert!(matches!(create_large(&mut state, number), Outcome::Done(_)));
+    }
+    assert_eq!(create_large(&mut state, fitting), Outcome::LimitReached);
+    let edits = [set(THROTTLED, &replicas.join(","))];
+    let alteration = state.topic_alter("small", TopicChanges::default(), &edits).unwrap();
+    assert_eq!(state.apply(&alteration), Outcome::LimitReached);
+    delete(&mut state, "t0");
+    assert_eq!(state.apply(&alteration), Outcome::Done(TopicId(1)));
 }

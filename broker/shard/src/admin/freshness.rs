@@ -38,6 +38,8 @@ pub(crate) fn needs_confirmed_view(cx: &Cx<'_>, request: &AdminRequest) -> bool 
                 | AdminRequest::TopicCreate(_)
                 | AdminRequest::TopicAlter(_)
                 | AdminRequest::TopicDelete(_)
+                | AdminRequest::TopicDeleteById(_)
+                | AdminRequest::TopicCheck(_)
                 | AdminRequest::Operate(_)
         )
 }
@@ -51,7 +53,10 @@ pub(crate) fn check(
     let needs_confirmation = needs_confirmed_view(cx, request);
     let needs_view = match request {
         _ if needs_confirmation => true,
-        AdminRequest::LiveView | AdminRequest::TopicList(_) | AdminRequest::ClusterStatus => true,
+        AdminRequest::LiveView
+        | AdminRequest::TopicList(_)
+        | AdminRequest::TopicCheck(_)
+        | AdminRequest::ClusterStatus => true,
         // A single broker has the only copy: topics that survive damaged metadata must stay readable.
         AdminRequest::TopicDescribe(describe) => cx.view.topic(&describe.name).is_none(),
         // Counters that are asked for by name are true in any state, and help to find the cause.

@@ -4,20 +4,20 @@
 
 use std::sync::Arc;
 
-use corelog_api::refusal::{NOT_LEADER, OVERLOADED};
-use corelog_api::{Refusal, Reply, topic_settings};
+use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED};
+use corelog_api::{Refusal, Reply, TopicCheck, config_edits, new_topic_configs};
 use corelog_controller::view::View;
-use corelog_controller::{Change, Topic, TopicSettings};
+use corelog_controller::{Change, Topic, TopicConfigs, TopicSettings};
 use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::TopicId;
 use corelog_protocol::message::{
     GROUP_HOMES, GROUPS_TOPIC, Operate, TOPIC_LIST_MAX, TopicAlter, TopicCreate, TopicDelete,
     TopicList, TopicListReply, TopicSummary,
 };
 
 use crate::Cx;
-use crate::cluster::topic_info::{
-    TOPIC_BYTES, describe_topic, new_topic_replicas, replicas_of, topic_info_bytes_max,
-};
+use crate::cluster::refusal_of_outcome;
+use crate::cluster::topic_info::{TOPIC_BYTES, describe_topic, replicas_of, topic_info_bytes_max};
 use crate::lanes::Lanes;
 
 const TOPIC_PENDING: Refusal =
@@ -59,15 +59,18 @@ pub(crate) fn describe(cx: &Cx<'_>, lanes: &Lanes, name: &str) -> Result<Reply, 
 
 /// Returns the change that creates the internal topic, if a client has asked for it and it does not exist.
 pub(crate) fn internal_topic_on_demand(view: &View, name: &str) -> Option<Change> {
-    let settings = TopicSettings::unlimited(GROUP_HOMES);
     let is_missing = name == GROUPS_TOPIC && view.topic(name).is_none();
-    is_missing.then(|| Change::TopicCreate { name: name.into(), settings })
+    is_missing.then(|| Change::TopicCreate {
+        name: name.into(),
+        partitions: GROUP_HOMES,
+        configs: TopicConfigs::of(TopicSettings::unlimited(GROUP_HOMES)),
+    })
 }
 
 /// Returns the change that creates a topic, unless the view shows already that it must fail.
 pub(crate) fn creation(cx: &Cx<'_>, create: TopicCreate) -> Result<Change, Refusal> {
     let replicas = create.settings.replicas;
-    if replicas > 0 && cx.view.version() > 0 && replicas != new_topic_replicas(cx.view) {
+    if replicas > 0 && cx.view.version() > 0 && replicas != cx.view.state().new_topic_replicas() {
         return Err(Refusal::new(
             ErrorCode::InvalidConfig,
             "topics have as many replicas as lanes do",
@@ -76,11 +79,41 @@ pub(crate) fn creation(cx: &Cx<'_>, create: TopicCreate) -> Result<Change, Refus
     if cx.is_view_caught_up() && cx.view.topic(&create.name).is_some() {
         return Err(Refusal::new(ErrorCode::TopicExists, "a topic of this name exists"));
     }
-    Ok(Change::TopicCreate { settings: topic_settings(&create), name: create.name.into() })
+    Ok(Change::TopicCreate {
+        configs: new_topic_configs(&create)?,
+        partitions: create.settings.partitions,
+        name: create.name.into(),
+    })
 }
 
-pub(crate) fn alteration(alter: TopicAlter) -> Change {
-    Change::TopicAlter { name: alter.name.into(), changes: alter.changes }
+pub(crate) fn alteration(alter: TopicAlter) -> Result<Change, Refusal> {
+    Ok(Change::TopicAlter {
+        edits: config_edits(&alter)?,
+        changes: alter.changes,
+        name: alter.name.into(),
+    })
+}
+
+/// Makes a change in a copy of the view, and returns its refusal if there is one.
+pub(crate) fn check(cx: &Cx<'_>, check: TopicCheck) -> Result<Reply, Refusal> {
+    let change = match check {
+        TopicCheck::Create(create) => creation(cx, create)?,
+        TopicCheck::Alter(alter) => alteration(alter)?,
+    };
+    let mut state = cx.view.state().clone();
+    let outcome = match change.command(&state, None) {
+        Ok(command) => state.apply(&command),
+        Err(outcome) => outcome,
+    };
+    refusal_of_outcome(outcome).map_or(Ok(Reply::TopicChecked), Err)
+}
+
+pub(crate) fn deletion_by_id(view: &View, id: TopicId) -> Result<Change, Refusal> {
+    match view.state().topic_with_id(id) {
+        Some(topic) if *topic.name == *GROUPS_TOPIC => Err(INTERNAL_TOPIC),
+        Some(_) => Ok(Change::TopicDeleteById { topic: id }),
+        None => Err(Refusal::new(ErrorCode::UnknownTopic, "no topic has this id")),
+    }
 }
 
 pub(crate) fn deletion(delete: TopicDelete) -> Change {

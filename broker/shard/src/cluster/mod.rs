@@ -34,6 +34,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::BrokerId;
 pub(crate) use handler::{ControllerHandler, NotProposed, Progress};
 pub(crate) use peers::Received;
+pub(crate) use requests::refusal_of_outcome;
 pub(crate) use state::{Controller, Proposer};
 pub(crate) use view_check::ViewTicket;
 

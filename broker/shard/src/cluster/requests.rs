@@ -17,6 +17,9 @@ use crate::lanes::Lanes;
 const INVALID_SETTINGS: &str = "a topic setting is out of range, the maximum compaction lag is below the minimum, or \
     the policy compact has a retention (use compact,delete)";
 
+const QUORUM_TOO_SMALL: &str = "min.insync.replicas is above the quorum: a record is acknowledged when a majority of \
+    its replicas has it, which is 1 of 1, 2 of 3, or 3 of 5";
+
 /// Timeout of a forwarded change, in ticks of the group: 10 s.
 const CHANGE_TICKS_MAX: u32 = 200;
 /// Timeout of a status request, in ticks of the group: 1 s.
@@ -82,7 +85,6 @@ impl Decision {
             Self::Decided { outcome, version } => (outcome, version),
             Self::Refused(refusal) => return Err(refusal),
         };
-        let refused = |code, message| Err(Refusal::new(code, message));
         let describe = |id| match cx.view.state().topic_with_id(id) {
             Some(topic) => Ok(describe_topic(cx, lanes, topic)),
             None => Err(Refusal::new(
@@ -96,23 +98,33 @@ impl Decision {
                 Subject::TopicAlteration => describe(id).map(Reply::TopicAltered),
                 Subject::Other => Ok(Reply::TopicDeleted(id)),
             },
-            Outcome::Applied => Ok(Reply::Operated(Ok(version))),
             Outcome::CheckPassed => Ok(Reply::Operated(Ok(0))),
             Outcome::PreconditionFailed(precondition) => Ok(Reply::Operated(Err(precondition))),
-            Outcome::TopicExists => refused(ErrorCode::TopicExists, "a topic of this name exists"),
-            Outcome::UnknownTopic => refused(ErrorCode::UnknownTopic, "unknown topic"),
-            Outcome::Invalid => refused(ErrorCode::InvalidConfig, INVALID_SETTINGS),
-            Outcome::FewerPartitions => {
-                refused(ErrorCode::InvalidConfig, "the number of partitions can only grow")
-            }
-            Outcome::KeysWouldMove(conflict) => {
-                refused(ErrorCode::KeysWouldMove, reason_of(conflict))
-            }
-            Outcome::LimitReached => {
-                refused(ErrorCode::LimitReached, "the limit of topics or partitions is reached")
-            }
+            other => refusal_of_outcome(other).map_or(Ok(Reply::Operated(Ok(version))), Err),
         }
     }
+}
+
+/// The refusal for this outcome of a change. `None` if the client gets a reply.
+pub(crate) fn refusal_of_outcome(outcome: Outcome) -> Option<Refusal> {
+    let (code, message) = match outcome {
+        Outcome::Done(_)
+        | Outcome::Applied
+        | Outcome::CheckPassed
+        | Outcome::PreconditionFailed(_) => return None,
+        Outcome::TopicExists => (ErrorCode::TopicExists, "a topic of this name exists"),
+        Outcome::UnknownTopic => (ErrorCode::UnknownTopic, "unknown topic"),
+        Outcome::Invalid => (ErrorCode::InvalidConfig, INVALID_SETTINGS),
+        Outcome::FewerPartitions => {
+            (ErrorCode::InvalidConfig, "the number of partitions can only grow")
+        }
+        Outcome::QuorumTooSmall => (ErrorCode::InvalidConfig, QUORUM_TOO_SMALL),
+        Outcome::KeysWouldMove(conflict) => (ErrorCode::KeysWouldMove, reason_of(conflict)),
+        Outcome::LimitReached => {
+            (ErrorCode::LimitReached, "the limit of topics, partitions or topic configs is reached")
+        }
+    };
+    Some(Refusal::new(code, message))
 }
 
 fn reason_of(conflict: KeyConflict) -> &'static str {

@@ -8,7 +8,7 @@ use corelog_controller::{LaneAssignment, Topic};
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, PartitionId, ShardId};
 use corelog_protocol::message::{
     BROKERS_MAX, BrokerPlace, Brokers, PartitionPlace, RACK_BYTES_MAX, REPLICA_PLACES_MAX,
-    ReplicaPlace, TopicInfo, TopicSettings as WireSettings,
+    ReplicaPlace, TopicConfig, TopicInfo, TopicSettings as WireSettings,
 };
 
 use crate::Cx;
@@ -21,6 +21,8 @@ pub(crate) const TOPIC_BYTES: usize = 320;
 const PLACE_BYTES: usize = 64;
 const BROKER_BYTES: usize = 160 + RACK_BYTES_MAX + 8;
 const REPLICA_BYTES: usize = 8;
+/// Upper bound for a config in a reply, without its value, in bytes.
+const CONFIG_BYTES: usize = 96;
 
 /// Whether the cluster has more than one broker. If so, clients get the addresses of all.
 fn has_peers(view: &View) -> bool {
@@ -33,17 +35,13 @@ pub(crate) fn replicas_of(view: &View, topic: &Topic) -> u8 {
     lane.map_or(1, |lane| u8::try_from(lane.replicas.len()).unwrap_or(u8::MAX)).max(1)
 }
 
-/// Number of replicas of a new topic. Topics share the lanes, so it is the largest replica count of any lane.
-pub(crate) fn new_topic_replicas(view: &View) -> u8 {
-    let most = view.state().lanes().iter().map(|lane| lane.replicas.len()).max();
-    u8::try_from(most.unwrap_or(1)).unwrap_or(u8::MAX).max(1)
-}
-
 /// Upper bound for [`topic_info`] in a reply, in bytes.
 pub(crate) fn topic_info_bytes_max(view: &View, topic: &Topic) -> usize {
     let partitions = topic.settings.partitions as usize;
-    let copies = partitions * usize::from(new_topic_replicas(view));
+    let copies = partitions * usize::from(view.state().new_topic_replicas());
+    let configs: usize = topic.configs.iter().map(|(_, value)| CONFIG_BYTES + value.len()).sum();
     TOPIC_BYTES
+        + configs
         + partitions * PLACE_BYTES
         + if has_peers(view) { BROKERS_MAX * BROKER_BYTES + copies * REPLICA_BYTES } else { 0 }
 }
@@ -88,6 +86,11 @@ fn topic_info(
             retention_bytes: topic.settings.retention_bytes,
             cleanup: topic.settings.cleanup,
         },
+        configs: topic
+            .configs
+            .iter()
+            .map(|(key, value)| TopicConfig { name: key.name().into(), value: value.into() })
+            .collect(),
         places,
         brokers: if has_peers { brokers(view) } else { Brokers::default() },
         replica_places: if has_peers { replica_places(view, topic) } else { Vec::new() },

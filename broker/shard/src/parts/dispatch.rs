@@ -149,6 +149,8 @@ impl Parts {
                 | AdminRequest::TopicCreate(_)
                 | AdminRequest::TopicAlter(_)
                 | AdminRequest::TopicDelete(_)
+                | AdminRequest::TopicDeleteById(_)
+                | AdminRequest::TopicCheck(_)
                 | AdminRequest::Operate(_)
                 | AdminRequest::LiveView
                 | AdminRequest::ClusterStatus => match cx.config.shard {
@@ -210,9 +212,15 @@ impl Parts {
                 Ok(change) => return self.on_change(cx, caller, change),
                 Err(refusal) => Err(refusal),
             },
-            AdminRequest::TopicAlter(alter) => {
-                return self.on_change(cx, caller, topics::alteration(alter));
-            }
+            AdminRequest::TopicAlter(alter) => match topics::alteration(alter) {
+                Ok(change) => return self.on_change(cx, caller, change),
+                Err(refusal) => Err(refusal),
+            },
+            AdminRequest::TopicDeleteById(id) => match topics::deletion_by_id(cx.view, id) {
+                Ok(change) => return self.on_change(cx, caller, change),
+                Err(refusal) => Err(refusal),
+            },
+            AdminRequest::TopicCheck(check) => topics::check(cx, check),
             AdminRequest::TopicDelete(delete) => {
                 return self.on_change(cx, caller, topics::deletion(delete));
             }

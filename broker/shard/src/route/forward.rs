@@ -203,7 +203,8 @@ pub(crate) fn held_bytes(request: &Request) -> usize {
             _ => REQUEST_BYTES,
         },
         Request::Admin(request) if request.is_report() => REPORT_BYTES,
-        Request::Admin(_) | Request::DeleteRecords(_) => REQUEST_BYTES,
+        Request::Admin(request) => REQUEST_BYTES + request.config_bytes(),
+        Request::DeleteRecords(_) => REQUEST_BYTES,
     }
 }
 

@@ -297,6 +297,7 @@ impl Connections {
             Reply::TopicCreated(topic) => send!(TopicCreateReply { topic: *topic }),
             Reply::TopicAltered(topic) => send!(TopicAlterReply { topic: *topic }),
             Reply::TopicDeleted(id) => send!(TopicDeleteReply { id }),
+            Reply::TopicChecked => unreachable!("no native frame asks for a dry run"),
             Reply::Operated(result) => send!(OperateReply { result }),
             Reply::ClusterStatus(reply) => send!(*reply),
             Reply::LiveView(_) => unreachable!("no native frame asks for it"),

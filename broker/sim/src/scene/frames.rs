@@ -130,8 +130,11 @@ impl World {
         name: &str,
         settings: TopicSettings,
     ) -> TopicInfo {
-        let frame =
-            self.call(client, 2, &TopicCreate { name: name.into(), settings, timeout_ms: 0 });
+        let frame = self.call(
+            client,
+            2,
+            &TopicCreate { name: name.into(), settings, configs: Vec::new(), timeout_ms: 0 },
+        );
         if frame.kind == FrameKind::Error {
             panic!("{:?}", frame.error());
         }
@@ -157,7 +160,7 @@ pub fn batch(text: &str, count: u32) -> Vec<u8> {
 /// A request for a topic with default settings.
 pub fn topic_create(name: &str, partitions: u32) -> TopicCreate {
     let settings = TopicSettings::unlimited(partitions);
-    TopicCreate { name: name.into(), settings, timeout_ms: 0 }
+    TopicCreate { name: name.into(), settings, configs: Vec::new(), timeout_ms: 0 }
 }
 
 /// A frame with any content under a valid header.

@@ -27,7 +27,7 @@ impl World {
         match step {
             ChurnStep::Create => {
                 let settings = TopicSettings::unlimited(PARTITIONS);
-                asked = Some(AdminRequest::CreateTopic { name, settings });
+                asked = Some(AdminRequest::CreateTopic { name, settings, configs: Vec::new() });
             }
             ChurnStep::Fill(left) => {
                 for _ in 0..BURST {

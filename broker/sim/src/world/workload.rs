@@ -36,11 +36,11 @@ impl World {
                 retention_bytes: self.plan.topics[created].kept.bytes,
                 cleanup: self.plan.topics[created].kept.cleanup,
             };
-            AdminRequest::CreateTopic { name: topic_name(created), settings }
+            AdminRequest::CreateTopic { name: topic_name(created), settings, configs: Vec::new() }
         } else {
             let partitions = Some(self.plan.topics[grown].partitions);
             let changes = TopicChanges { partitions, force: true, ..TopicChanges::default() };
-            AdminRequest::AlterTopic { name: topic_name(grown), changes }
+            AdminRequest::AlterTopic { name: topic_name(grown), changes, configs: Vec::new() }
         };
         let id = self.ask(client, request);
         if let Role::Admin { request, .. } = &mut self.clients[client].role {

@@ -8,10 +8,11 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{
-    ClusterStatusReply, DeleteRecordsReply, FailedPrecondition, GROUPS_TOPIC, GroupReply,
-    GroupRequest, HealthReply, OperateReply, Operation, QueueReply, QueueRequest, SlowRequests,
-    SlowRequestsReply, Space, SpaceReply, StatusReply, TopicAlterReply, TopicChanges,
-    TopicCreateReply, TopicDeleteReply, TopicInfo, TopicListReply, TopicSettings, TopicSummary,
+    ClusterStatusReply, ConfigChange, DeleteRecordsReply, FailedPrecondition, GROUPS_TOPIC,
+    GroupReply, GroupRequest, HealthReply, OperateReply, Operation, QueueReply, QueueRequest,
+    SlowRequests, SlowRequestsReply, Space, SpaceReply, StatusReply, TopicAlterReply, TopicChanges,
+    TopicConfig, TopicCreateReply, TopicDeleteReply, TopicInfo, TopicListReply, TopicSettings,
+    TopicSummary,
 };
 use std::time::Duration;
 
@@ -20,15 +21,15 @@ use std::time::Duration;
 #[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum AdminRequest {
     /// Creates a topic.
-    CreateTopic { name: String, settings: TopicSettings },
+    CreateTopic { name: String, settings: TopicSettings, configs: Vec<TopicConfig> },
     /// Names, partitions and replicas of all topics.
     ListTopics,
     /// Settings, partitions and leaders of a topic.
     DescribeTopic { name: String },
     /// Deletes a topic and its data.
     DeleteTopic { name: String },
-    /// Changes the settings that `changes` contains.
-    AlterTopic { name: String, changes: TopicChanges },
+    /// Changes the settings that `changes` contains, and then the configs.
+    AlterTopic { name: String, changes: TopicChanges, configs: Vec<ConfigChange> },
     /// First and last offsets of a partition, and the offset of `at`.
     Offsets { topic: String, partition: u32, at: Position },
     /// Deletes the records of a partition below an offset.

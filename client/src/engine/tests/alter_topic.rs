@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 fn alter(scene: &mut Scene, partitions: u32) -> Vec<ClientRequest> {
     let changes = TopicChanges { partitions: Some(partitions), ..TopicChanges::default() };
-    scene.ask(AdminRequest::AlterTopic { name: "t".into(), changes });
+    scene.ask(AdminRequest::AlterTopic { name: "t".into(), changes, configs: Vec::new() });
     let requests = scene.requests();
     assert_eq!(requests.len(), 1);
     let sent = TopicAlter::decode(&requests[0].control).unwrap();

@@ -466,7 +466,7 @@ fn batch_above_the_limit_of_its_topic_is_split_until_its_parts_fit() {
 fn record_without_a_key_stays_out_of_an_unacknowledged_batch_for_a_compacted_topic() {
     let mut scene = lingering_scene();
     let changes = crate::TopicChanges::default();
-    scene.ask(AdminRequest::AlterTopic { name: "t".into(), changes });
+    scene.ask(AdminRequest::AlterTopic { name: "t".into(), changes, configs: Vec::new() });
     let (request, mut topic) = (scene.requests().remove(0), topic("t", &[0]));
     topic.settings = crate::TopicSettings::compacted(1);
     scene.answer(&request, &corelog_protocol::message::TopicAlterReply { topic });

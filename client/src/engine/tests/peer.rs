@@ -427,6 +427,7 @@ pub fn topic(name: &str, shards: &[u16]) -> TopicInfo {
     TopicInfo {
         id: TopicId(1),
         name: name.into(),
+        configs: Vec::new(),
         settings: TopicSettings {
             partitions: shards.len() as u32,
             replicas: 1,

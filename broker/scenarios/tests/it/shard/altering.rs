@@ -5,16 +5,19 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
-    CleanupPolicy, Offsets, OffsetsQuery, OffsetsReply, QueueConfigure, QueueDelete, QueueSettings,
-    TopicAlter, TopicAlterReply, TopicChanges, TopicInfo,
+    CleanupPolicy, ConfigChange, Offsets, OffsetsQuery, OffsetsReply, QueueConfigure, QueueDelete,
+    QueueSettings, TopicAlter, TopicAlterReply, TopicChanges, TopicInfo,
 };
 
 use super::data::{fetch_of, records};
 use super::world::{Client, World, batch, codes};
 
 fn alter(world: &mut World, client: Client, changes: TopicChanges) -> TopicInfo {
-    let frame =
-        world.call(client, 9, &TopicAlter { name: "orders".into(), changes, timeout_ms: 0 });
+    let frame = world.call(
+        client,
+        9,
+        &TopicAlter { name: "orders".into(), changes, configs: Vec::new(), timeout_ms: 0 },
+    );
     assert_eq!(frame.kind, FrameKind::TopicAlterReply, "{:?}", frame.error());
     TopicAlterReply::decode(&frame.control).unwrap().topic
 }
@@ -113,7 +116,11 @@ fn invalid_topic_changes_are_refused_with_a_specific_error_and_change_nothing() 
         ("orders", TopicChanges { retention_ms: Some(u64::MAX), ..none }, ErrorCode::InvalidConfig),
     ];
     for (name, changes, code) in table {
-        world.ask(client, 1, &TopicAlter { name: name.into(), changes, timeout_ms: 0 });
+        world.ask(
+            client,
+            1,
+            &TopicAlter { name: name.into(), changes, configs: Vec::new(), timeout_ms: 0 },
+        );
         assert_eq!(codes(&world.take(client)), [(1, code)], "{name} {changes:?}");
     }
     assert_eq!(alter(&mut world, client, none), before);
@@ -121,8 +128,11 @@ fn invalid_topic_changes_are_refused_with_a_specific_error_and_change_nothing() 
 
 /// Returns the reason if the change is refused because it would move keys.
 fn key_refusal(world: &mut World, client: Client, changes: TopicChanges) -> Option<String> {
-    let reply =
-        world.call(client, 9, &TopicAlter { name: "orders".into(), changes, timeout_ms: 0 });
+    let reply = world.call(
+        client,
+        9,
+        &TopicAlter { name: "orders".into(), changes, configs: Vec::new(), timeout_ms: 0 },
+    );
     let error = (reply.kind == FrameKind::Error).then(|| reply.error())?;
     assert_eq!(error.code, ErrorCode::KeysWouldMove);
     Some(error.message)
@@ -168,4 +178,30 @@ fn partitions_are_not_added_while_a_queue_is_ordered_by_key() {
     world.call(client, 1, &QueueDelete { partition, queue });
     world.pass(Nanos::from_secs(1));
     assert_eq!(key_refusal(&mut world, client, grow_to(3)), None);
+}
+
+#[test]
+fn configs_by_name_are_changed_together_or_not_at_all() {
+    let mut world = World::new(2);
+    let client = world.client(1);
+    world.create_topic(client, "orders", 1);
+    let request = |second: ConfigChange| TopicAlter {
+        name: "orders".into(),
+        changes: TopicChanges::default(),
+        configs: vec![ConfigChange::set("retention.bytes", "0"), second],
+        timeout_ms: 0,
+    };
+    for (name, value) in [("unknown", "1"), ("segment.ms", "x"), ("min.insync.replicas", "2")] {
+        let frame = world.call(client, 9, &request(ConfigChange::set(name, value)));
+        assert_eq!(codes(&[frame]), [(9, ErrorCode::InvalidConfig)], "{name}");
+    }
+    assert_eq!(alter(&mut world, client, TopicChanges::default()).settings.retention_bytes, None);
+
+    world.call(client, 9, &request(ConfigChange::set("segment.ms", "5")));
+    let changes = TopicChanges { retention_ms: Some(60_000), ..TopicChanges::default() };
+    let topic = alter(&mut world, client, changes);
+    assert_eq!(topic.settings.retention_bytes, Some(1));
+    let configs: Vec<_> =
+        topic.configs.iter().map(|config| (&*config.name, &*config.value)).collect();
+    assert_eq!(configs, [("retention.ms", "60000"), ("retention.bytes", "0"), ("segment.ms", "5")]);
 }

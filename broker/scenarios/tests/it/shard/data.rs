@@ -395,7 +395,11 @@ fn invalid_topic_settings_are_refused_with_a_specific_error() {
         ("x", TopicSettings { retention_ms: Some(0), ..good }, ErrorCode::InvalidConfig),
     ];
     for (name, settings, code) in table {
-        world.ask(client, 1, &TopicCreate { name: name.into(), settings, timeout_ms: 0 });
+        world.ask(
+            client,
+            1,
+            &TopicCreate { name: name.into(), settings, configs: Vec::new(), timeout_ms: 0 },
+        );
         assert_eq!(codes(&world.take(client)), [(1, code)], "{name} {settings:?}");
     }
 }

@@ -36,7 +36,7 @@ impl Scene {
     fn alter_topic(&mut self, name: &str, change: impl FnOnce(&mut TopicChanges)) {
         let mut changes = TopicChanges::default();
         change(&mut changes);
-        let alter = TopicAlter { name: name.into(), changes, timeout_ms: 0 };
+        let alter = TopicAlter { name: name.into(), changes, configs: Vec::new(), timeout_ms: 0 };
         assert_eq!(self.world.call(self.client, 1, &alter).kind, FrameKind::TopicAlterReply);
     }
 
@@ -168,7 +168,11 @@ fn existing_queue_reaches_a_new_partition_that_its_dead_letter_topic_cannot_serv
     };
     assert_eq!(world.call(client, 1, &create(first)).kind, FrameKind::QueueDescribeReply);
     let changes = TopicChanges { partitions: Some(4), ..TopicChanges::default() };
-    world.call(client, 2, &TopicAlter { name: "orders".into(), changes, timeout_ms: 0 });
+    world.call(
+        client,
+        2,
+        &TopicAlter { name: "orders".into(), changes, configs: Vec::new(), timeout_ms: 0 },
+    );
     let places = world.describe(client, "orders").places;
     assert_eq!(places.len(), 4);
     for place in &places[1..] {

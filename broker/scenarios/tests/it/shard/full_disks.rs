@@ -103,7 +103,11 @@ fn check_full_follower_is_freed(meanwhile: impl FnOnce(&mut Cluster, usize)) {
     assert!(committed(&cluster, full) + 100 < end);
     meanwhile(&mut cluster, full);
     let changes = TopicChanges { retention_bytes: Some(1_000_000), ..TopicChanges::default() };
-    cluster.call(0, &TopicAlter { name: "t".into(), changes, timeout_ms: 0 }, Nanos::from_secs(60));
+    cluster.call(
+        0,
+        &TopicAlter { name: "t".into(), changes, configs: Vec::new(), timeout_ms: 0 },
+        Nanos::from_secs(60),
+    );
     assert!(committed(&cluster, full) >= end);
 }
 
@@ -125,7 +129,11 @@ fn check_freed(disks: [u64; 3], restarts: usize) {
     cluster.pass(Nanos::from_secs(10));
     let client = cluster.world(0).client(0);
     let changes = TopicChanges { retention_bytes: Some(300_000), ..TopicChanges::default() };
-    cluster.world(0).ask(client, 9, &TopicAlter { name: "t".into(), changes, timeout_ms: 0 });
+    cluster.world(0).ask(
+        client,
+        9,
+        &TopicAlter { name: "t".into(), changes, configs: Vec::new(), timeout_ms: 0 },
+    );
     cluster.pass(Nanos::from_secs(30));
     let frame = cluster.world(0).take_one(client);
     TopicAlterReply::decode(&frame.control).expect("metadata finds room");

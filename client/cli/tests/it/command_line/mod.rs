@@ -105,6 +105,12 @@ fn topic_commands_create_list_describe_alter_and_delete() {
     host.ok(&["produce", "orders", "--partition", "4"], "in the new one\n");
     let printed = host.ok(&["topic", "alter", "orders", "--retention", "forever"], "");
     assert!(printed.contains("the newest 1.0 GiB of each partition kept"), "{printed}");
+    let printed = host.ok(&["topic", "alter", "orders", "--config", "segment.ms=5"], "");
+    assert!(printed.contains("kept, segment.ms=5"), "{printed}");
+    let reset = ["topic", "alter", "orders", "--delete-config", "retention.ms", "--json"];
+    let printed = host.json(&reset, "");
+    assert_eq!(printed["retention_ms"], 2_592_000_000_u64);
+    assert_eq!(printed["configs"], json!({ "retention.bytes": "1073741824", "segment.ms": "5" }));
     let fewer = host.run(&["topic", "alter", "orders", "--partitions", "2"]);
     assert_eq!(fewer.code, Some(1));
     assert!(fewer.stderr.contains("topic orders: the number of partitions can only grow"));

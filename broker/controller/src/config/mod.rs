@@ -1,0 +1,250 @@
+//! The configs that are set for a topic, under Kafka's names.
+//!
+//! The metadata stores only this list. A topic's [`TopicSettings`] are derived from it, and a change of the settings is
+//! written into it. So both protocols always see the same topic:
+//!
+//! ```text
+//! configs by name ─────────────── edit ─▶ TopicConfigs ─ settings ─▶ TopicSettings ─▶ retention, compaction
+//! settings of the native protocol ─ adopt ─▶
+//! ```
+//! `key.rs` has the names and their rules. Configs for which no code asks are stored and returned without an effect.
+
+mod key;
+
+use corelog_base::codec::{DecodeError, Field, Reader, Writer};
+use corelog_protocol::message::{Cleanup, CleanupPolicy, ConfigAction};
+use key::items;
+pub use key::{ConfigKey, ConfigType};
+
+use crate::topic::TopicSettings;
+
+/// The configs that are set for one topic. All others have their defaults.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct TopicConfigs {
+    /// Sorted by key, without duplicates. The values are valid and normalized.
+    entries: Vec<(ConfigKey, Box<str>)>,
+}
+
+/// A change of one config, with a known key and a valid value.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ConfigEdit {
+    key: ConfigKey,
+    action: ConfigAction,
+    /// Normalized. Empty for a deletion.
+    value: Box<str>,
+}
+
+/// Why a config is refused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ConfigError {
+    UnknownName,
+    /// The value breaks the rule of this key.
+    Value(ConfigKey),
+    NotAList,
+    NoRemoteStorage,
+}
+
+impl ConfigError {
+    /// The reason, as a text for the user.
+    pub fn message(self) -> &'static str {
+        match self {
+            Self::UnknownName => "no topic config has this name",
+            Self::Value(key) => key.expected(),
+            Self::NotAList => "items can be appended and subtracted only if the config is a list",
+            Self::NoRemoteStorage => {
+                "remote.storage.enable must be false: records are stored only on the brokers' disks"
+            }
+        }
+    }
+}
+
+impl ConfigEdit {
+    /// # Errors
+    /// If no topic can accept this change.
+    pub fn new(name: &str, action: ConfigAction, value: &str) -> Result<Self, ConfigError> {
+        Self::of_key(ConfigKey::with_name(name).ok_or(ConfigError::UnknownName)?, action, value)
+    }
+
+    fn of_key(key: ConfigKey, action: ConfigAction, value: &str) -> Result<Self, ConfigError> {
+        let value = match action {
+            ConfigAction::Delete => Box::default(),
+            ConfigAction::Append | ConfigAction::Subtract
+                if key.value_type() != ConfigType::List =>
+            {
+                return Err(ConfigError::NotAList);
+            }
+            _ => key.normalize(value)?,
+        };
+        Ok(Self { key, action, value })
+    }
+
+    pub fn key(&self) -> ConfigKey {
+        self.key
+    }
+}
+
+impl TopicConfigs {
+    /// The configs of a new topic with these settings. A setting that has its default is not set.
+    pub fn of(settings: TopicSettings) -> Self {
+        let mut configs = Self::default();
+        configs.adopt(settings);
+        configs
+    }
+
+    /// The value of a config, if it is set.
+    pub fn get(&self, key: ConfigKey) -> Option<&str> {
+        self.iter().find(|(set, _)| *set == key).map(|(_, value)| value)
+    }
+
+    /// The value of a config, or its default.
+    pub fn value(&self, key: ConfigKey) -> &str {
+        self.get(key).unwrap_or(key.default_value())
+    }
+
+    /// The value of a config whose type is an integer, or its default.
+    pub(crate) fn integer(&self, key: ConfigKey) -> i64 {
+        self.value(key).parse().expect("values are checked before they are stored")
+    }
+
+    /// The configs that are set, by key.
+    pub fn iter(&self) -> impl Iterator<Item = (ConfigKey, &str)> {
+        self.entries.iter().map(|(key, value)| (*key, &**value))
+    }
+
+    /// Size in an image of the metadata, without the count.
+    pub fn stored_bytes(&self) -> usize {
+        self.iter().map(|(_, value)| 3 + value.len()).sum()
+    }
+
+    /// Makes one change.
+    ///
+    /// # Errors
+    /// If a list would become invalid, for example too long. Nothing is changed then.
+    pub fn edit(&mut self, edit: &ConfigEdit) -> Result<(), ConfigError> {
+        let old = self.value(edit.key);
+        let new: Vec<&str> = match edit.action {
+            ConfigAction::Set => vec![&edit.value],
+            ConfigAction::Append => items(old).chain(items(&edit.value)).collect(),
+            ConfigAction::Subtract => items(old)
+                .filter(|item| items(&edit.value).all(|removed| removed != *item))
+                .collect(),
+            ConfigAction::Delete => {
+                self.entries.retain(|(key, _)| *key != edit.key);
+                return Ok(());
+            }
+        };
+        let value = edit.key.normalize(&new.join(","))?;
+        self.set(edit.key, value);
+        Ok(())
+    }
+
+    fn set(&mut self, key: ConfigKey, value: Box<str>) {
+        match self.entries.binary_search_by_key(&key, |(set, _)| *set) {
+            Ok(at) => self.entries[at].1 = value,
+            Err(at) => self.entries.insert(at, (key, value)),
+        }
+    }
+
+    /// The settings that are in effect for a topic with these configs.
+    pub fn settings(&self, partitions: u32) -> TopicSettings {
+        let compacts = self.has_policy("compact");
+        let deletes = self.has_policy("delete");
+        // A negative retention is unlimited. 0 keeps nothing, and the log's smallest retention is 1. Without the policy
+        // delete, a retention stays in the list and has no effect.
+        let retention = |key| {
+            let limit = u64::try_from(self.integer(key)).ok();
+            limit.filter(|_| deletes).map(|limit| limit.max(1))
+        };
+        let lag_ms_max = self.integer(ConfigKey::MAX_COMPACTION_LAG_MS);
+        TopicSettings {
+            partitions,
+            retention_ms: retention(ConfigKey::RETENTION_MS),
+            retention_bytes: retention(ConfigKey::RETENTION_BYTES),
+            cleanup: Cleanup {
+                policy: match (compacts, deletes) {
+                    (true, true) => CleanupPolicy::CompactDelete,
+                    (true, false) => CleanupPolicy::Compact,
+                    (false, _) => CleanupPolicy::Delete,
+                },
+                lag_ms_min: self.integer(ConfigKey::MIN_COMPACTION_LAG_MS).cast_unsigned(),
+                lag_ms_max: (lag_ms_max < i64::MAX).then_some(lag_ms_max.cast_unsigned()),
+                tombstone_ms: self.integer(ConfigKey::DELETE_RETENTION_MS).cast_unsigned(),
+            },
+        }
+    }
+
+    fn has_policy(&self, policy: &str) -> bool {
+        items(self.value(ConfigKey::CLEANUP_POLICY)).any(|item| item == policy)
+    }
+
+    /// Sets as few configs as possible, so that these valid settings are in effect.
+    pub(crate) fn adopt(&mut self, new: TopicSettings) {
+        // The policy comes first, since it decides whether a stored retention has an effect.
+        let policy = new.cleanup.policy;
+        let has_retention = new.retention_ms.or(new.retention_bytes).is_some();
+        if self.settings(new.partitions).cleanup.policy != policy
+            || (has_retention && !self.has_policy("delete"))
+        {
+            self.set(ConfigKey::CLEANUP_POLICY, policy.name().into());
+        }
+        let old = self.settings(new.partitions);
+        let mut update = |key, old: Option<u64>, new: Option<u64>, unlimited: i64| {
+            if old != new {
+                let number = new.map_or(unlimited, |new| i64::try_from(new).unwrap_or(i64::MAX));
+                self.set(key, number.to_string().into());
+            }
+        };
+        update(ConfigKey::RETENTION_MS, old.retention_ms, new.retention_ms, -1);
+        update(ConfigKey::RETENTION_BYTES, old.retention_bytes, new.retention_bytes, -1);
+        let (old, new) = (old.cleanup, new.cleanup);
+        update(ConfigKey::MIN_COMPACTION_LAG_MS, Some(old.lag_ms_min), Some(new.lag_ms_min), 0);
+        update(ConfigKey::MAX_COMPACTION_LAG_MS, old.lag_ms_max, new.lag_ms_max, i64::MAX);
+        update(ConfigKey::DELETE_RETENTION_MS, Some(old.tombstone_ms), Some(new.tombstone_ms), 0);
+    }
+}
+
+impl Field for TopicConfigs {
+    fn write(&self, writer: &mut Writer) {
+        writer.u8(self.entries.len() as u8);
+        for (key, value) in self.iter() {
+            writer.u8(key.number());
+            writer.text(value);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let mut entries: Vec<(ConfigKey, Box<str>)> = Vec::new();
+        for _ in 0..reader.u8()? {
+            let ConfigEdit { key, value, .. } = read_edit(reader, ConfigAction::Set)?;
+            if entries.last().is_some_and(|(previous, _)| *previous >= key) {
+                return Err(DecodeError);
+            }
+            entries.push((key, value));
+        }
+        Ok(Self { entries })
+    }
+}
+
+impl Field for ConfigEdit {
+    fn write(&self, writer: &mut Writer) {
+        writer.u8(self.action as u8);
+        writer.u8(self.key.number());
+        writer.text(&self.value);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let action = ConfigAction::from_wire(reader.u8()?).ok_or(DecodeError)?;
+        read_edit(reader, action)
+    }
+}
+
+/// Reads a key and a value. Refuses a value that is not normalized, so that each command has one encoding only.
+fn read_edit(reader: &mut Reader<'_>, action: ConfigAction) -> Result<ConfigEdit, DecodeError> {
+    let key = ConfigKey::with_number(reader.u8()?).ok_or(DecodeError)?;
+    let value = reader.text()?;
+    let edit = ConfigEdit::of_key(key, action, value).ok();
+    edit.filter(|edit| *edit.value == *value).ok_or(DecodeError)
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,128 @@
+//! Configs of a topic by name, as in Kafka: `max.message.bytes=2000000`. Only the broker knows the names and their rules.
+
+use flatbuffers::{FlatBufferBuilder, ForwardsUOffset, Vector, WIPOffset};
+
+use super::{check, text};
+use crate::generated::topics as wire;
+use crate::malformed::MalformedError;
+
+/// Maximum number of configs, or of changes of configs, in a message.
+pub const TOPIC_CONFIGS_MAX: usize = 64;
+
+/// A config that is set for a topic.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TopicConfig {
+    /// Name of the config, such as `message.timestamp.type`.
+    pub name: String,
+    /// The value as text. Commas separate the items of a list.
+    pub value: String,
+}
+
+/// A change of one config.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ConfigChange {
+    /// Name of the config.
+    pub name: String,
+    /// The kind of change.
+    pub action: ConfigAction,
+    /// The value as text. Ignored by [`ConfigAction::Delete`].
+    pub value: String,
+}
+
+/// The kind of a [`ConfigChange`]. The numbers are those of Kafka's IncrementalAlterConfigs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[repr(u8)]
+pub enum ConfigAction {
+    /// Replaces the value.
+    Set = 0,
+    /// Returns to the default.
+    Delete = 1,
+    /// Adds items to a list, unless it has them.
+    Append = 2,
+    /// Removes items from a list.
+    Subtract = 3,
+}
+
+impl ConfigAction {
+    /// Returns the action with this number, or `None` if this version does not know it.
+    pub fn from_wire(number: u8) -> Option<Self> {
+        let all = [Self::Set, Self::Delete, Self::Append, Self::Subtract];
+        all.into_iter().find(|action| *action as u8 == number)
+    }
+}
+
+impl ConfigChange {
+    /// The change that sets a config to this value.
+    #[must_use]
+    pub fn set(name: &str, value: &str) -> Self {
+        Self { name: name.into(), action: ConfigAction::Set, value: value.into() }
+    }
+
+    /// The change that returns a config to its default.
+    #[must_use]
+    pub fn delete(name: &str) -> Self {
+        Self { name: name.into(), action: ConfigAction::Delete, value: String::new() }
+    }
+}
+
+type WireConfigs<'a> = Vector<'a, ForwardsUOffset<wire::Config<'a>>>;
+
+pub(super) fn changes_from_wire(
+    list: Option<WireConfigs<'_>>,
+) -> Result<Vec<ConfigChange>, MalformedError> {
+    let list = list.unwrap_or_default();
+    check(list.len() <= TOPIC_CONFIGS_MAX, "config: too many")?;
+    let read = |table: wire::Config<'_>| {
+        Ok(ConfigChange {
+            name: text(table.name(), "config: length of name")?,
+            action: ConfigAction::from_wire(table.action())
+                .ok_or(MalformedError::new("config: action"))?,
+            value: text(table.value(), "config: length of value")?,
+        })
+    };
+    list.iter().map(read).collect()
+}
+
+pub(super) fn configs_from_wire(
+    list: Option<WireConfigs<'_>>,
+) -> Result<Vec<TopicConfig>, MalformedError> {
+    let config = |ConfigChange { name, action, value }| {
+        check(action == ConfigAction::Set, "config: action")?;
+        Ok(TopicConfig { name, value })
+    };
+    changes_from_wire(list)?.into_iter().map(config).collect()
+}
+
+pub(super) fn changes_to_wire<'b>(
+    changes: &[ConfigChange],
+    builder: &mut FlatBufferBuilder<'b>,
+) -> Option<WIPOffset<WireConfigs<'b>>> {
+    to_wire(changes.iter().map(|change| (&*change.name, change.action, &*change.value)), builder)
+}
+
+pub(super) fn configs_to_wire<'b>(
+    configs: &[TopicConfig],
+    builder: &mut FlatBufferBuilder<'b>,
+) -> Option<WIPOffset<WireConfigs<'b>>> {
+    to_wire(
+        configs.iter().map(|config| (&*config.name, ConfigAction::Set, &*config.value)),
+        builder,
+    )
+}
+
+/// Builds the list from name, action and value of each config. An empty list is left out.
+fn to_wire<'a, 'b>(
+    configs: impl Iterator<Item = (&'a str, ConfigAction, &'a str)>,
+    builder: &mut FlatBufferBuilder<'b>,
+) -> Option<WIPOffset<WireConfigs<'b>>> {
+    let mut tables = Vec::new();
+    for (name, action, value) in configs {
+        let args = wire::ConfigArgs {
+            name: Some(builder.create_string(name)),
+            value: Some(builder.create_string(value)),
+            action: action as u8,
+        };
+        tables.push(wire::Config::create(builder, &args));
+    }
+    (!tables.is_empty()).then(|| builder.create_vector(&tables))
+}
