@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::time::Wall;
+
 macro_rules! identifier {
     ($(#[$doc:meta])* $name:ident($inner:ty)) => {
         $(#[$doc])*
@@ -124,6 +126,17 @@ impl ProducerId {
 
     /// The greatest id of a producer.
     pub const MAX: Self = Self(i64::MAX as u64);
+
+    /// Returns a new id: 24 bits of the time, in units of 64 ms, and 39 bits of `random`.
+    ///
+    /// Brokers keep the ids of the producers that they had to forget as a few ranges. The time keeps a new id out of those
+    /// ranges, so that a retry of its first batch is not taken for that of a forgotten producer.
+    #[must_use]
+    pub const fn draw(now: Wall, random: u64) -> Self {
+        const RANDOM_BITS: u32 = 39;
+        let time = (now.0 as u64 / 64) << RANDOM_BITS;
+        Self((time | random >> (u64::BITS - RANDOM_BITS)) & Self::MAX.0)
+    }
 }
 
 impl ShardId {

@@ -32,7 +32,7 @@ impl Request {
     #[inline]
     pub fn describe_change(&self, view: &View) -> Option<String> {
         match self {
-            Self::Produce(_) | Self::Fetch(_) | Self::Offsets(_) => None,
+            Self::Produce(_) | Self::Fetch(..) | Self::Offsets(_) => None,
             Self::DeleteRecords(deletion) => Some(describe_trim(view, deletion)),
             Self::Group(request) => describe_group_change(view, request),
             Self::KafkaGroup(_) => None,

@@ -27,6 +27,7 @@ pub use refusal::Refusal;
 pub use reply::{DirectoryReport, LiveView, Payload, ReplicaSize, Reply, Volume};
 pub use reply_bytes::{group_reply_bytes, queue_fetch_reply_bytes, queue_reply_bytes};
 pub use request::{
-    AdminRequest, Batch, ProduceRequest, Request, RequestClass, SpacePage, TopicCheck,
+    AdminRequest, Batch, Dialect, FetchDialect, ProduceRequest, Request, RequestClass, SpacePage,
+    TopicCheck,
 };
 pub use validate::{Invalid, config_edits, new_topic_configs};

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Monotonic;
+use corelog_base::limits::FRAME_BYTES_HARD;
 use corelog_protocol::ids::{PartitionId, TopicId};
 use corelog_protocol::message::{
     DeleteRecords, Fetch, GroupRequest, OffsetsQuery, Operate, QueueRequest, SlowRequests, Space,
@@ -17,7 +18,7 @@ use crate::kafka_group::KafkaGroupRequest;
 #[derive(Debug)]
 pub enum Request {
     Produce(ProduceRequest),
-    Fetch(Fetch),
+    Fetch(Fetch, FetchDialect),
     Offsets(Vec<OffsetsQuery>),
     DeleteRecords(DeleteRecords),
     Group(Box<GroupRequest>),
@@ -32,7 +33,40 @@ pub struct ProduceRequest {
     pub header: Produce,
     /// Only the batch's header has come. The producer asks whether the batch is stored already; nothing is appended.
     pub is_query: bool,
+    pub dialect: Dialect,
     pub batch: Batch,
+}
+
+/// The rules that a batch is judged by. Kafka's clients rely on Kafka's, which are more lenient.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Dialect {
+    Native,
+    Kafka {
+        /// A compressed batch is decompressed and checked.
+        check_compressed: bool,
+        /// An earlier batch of this producer and partition, on the same connection, is open or was refused. So this batch
+        /// must not be appended as the first one that the lane knows of its producer.
+        follows_unconfirmed: bool,
+    },
+}
+
+/// The rules for a fetch that depend on the client's protocol.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum FetchDialect {
+    /// The reply must fit into one frame.
+    Native,
+    /// If a follower in the client's `rack` has caught up, the leader answers `Moved` instead of records.
+    Kafka { rack: Option<Box<str>> },
+}
+
+impl FetchDialect {
+    /// Upper bound of the whole reply, but for its first batch. `frame_bytes_max`: the limit of a native frame.
+    pub fn reply_bytes_max(&self, frame_bytes_max: usize) -> usize {
+        match self {
+            Self::Native => frame_bytes_max,
+            Self::Kafka { .. } => FRAME_BYTES_HARD,
+        }
+    }
 }
 
 /// The bytes of a produce request.
@@ -113,7 +147,7 @@ impl Request {
                 RequestClass::Watch
             }
             Self::Group(_) | Self::KafkaGroup(_) | Self::Queue(_) => RequestClass::Coordination,
-            Self::Fetch(_) | Self::Offsets(_) | Self::DeleteRecords(_) | Self::Admin(_) => {
+            Self::Fetch(..) | Self::Offsets(_) | Self::DeleteRecords(_) | Self::Admin(_) => {
                 RequestClass::General
             }
         }

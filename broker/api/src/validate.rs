@@ -1,6 +1,7 @@
 //! The rules that a request must obey by itself, whatever the state of the broker. `dispatch` checks them for every
 //! request, so no handler depends on what a decoder has checked.
 
+use corelog_base::limits::KAFKA_FETCH_PARTITIONS_MAX;
 use corelog_controller::topic::is_valid_name;
 use corelog_controller::{ConfigEdit, ConfigError, TopicConfigs, TopicSettings};
 use corelog_protocol::ids::PartitionId;
@@ -11,7 +12,7 @@ use corelog_protocol::message::{
 use corelog_protocol::{ErrorCode, MalformedError};
 
 use crate::refusal::INTERNAL_TOPIC;
-use crate::{AdminRequest, Refusal, Request, TopicCheck};
+use crate::{AdminRequest, FetchDialect, Refusal, Request, TopicCheck};
 
 /// A rule that a request violates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,7 +37,7 @@ impl Request {
         match self {
             // The handler checks the batch, and only when it can take it: a batch that waits is dispatched many times.
             Self::Produce(_) | Self::DeleteRecords(_) => Ok(()),
-            Self::Fetch(fetch) => validate_fetch(fetch),
+            Self::Fetch(fetch, dialect) => validate_fetch(fetch, dialect),
             Self::Offsets(queries) => validate_partition_count(queries.len()),
             Self::Group(request) => Ok(validate_group(request)?),
             Self::KafkaGroup(request) => request.check().map_err(Invalid::Malformed),
@@ -96,8 +97,11 @@ fn validate_partition_count(count: usize) -> Result<(), Invalid> {
     }
 }
 
-fn validate_fetch(fetch: &Fetch) -> Result<(), Invalid> {
-    validate_partition_count(fetch.partitions.len())?;
+fn validate_fetch(fetch: &Fetch, dialect: &FetchDialect) -> Result<(), Invalid> {
+    match (dialect, fetch.partitions.len()) {
+        (FetchDialect::Kafka { .. }, 1..=KAFKA_FETCH_PARTITIONS_MAX) => {}
+        (_, count) => validate_partition_count(count)?,
+    }
     let ids = || fetch.partitions.iter().map(|wanted| wanted.partition);
     // Most clients send the partitions in order, which needs no copy.
     if ids().is_sorted_by(|one, next| one < next) {

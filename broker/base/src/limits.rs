@@ -132,6 +132,19 @@ pub const CHANGES_QUEUED_MAX: usize = 1_000;
 /// Partitions in one fetch or offsets request.
 pub const PARTITIONS_PER_REQUEST_MAX: usize = 1024;
 
+/// Partitions in one fetch of a Kafka client, which cannot be told to split it.
+pub const KAFKA_FETCH_PARTITIONS_MAX: usize = 32_768;
+
+/// Largest request of a Kafka client: a Produce, which is read one batch at a time, and any other. The first is Kafka's
+/// default.
+pub const KAFKA_PRODUCE_BYTES_MAX: usize = 100 << 20;
+pub const KAFKA_REQUEST_BYTES_MAX: usize = 16 << 20;
+
+/// Batches of one Kafka connection without a result. With more, the connection is not read.
+pub const KAFKA_OPEN_BATCHES_MAX: usize = 2_048;
+const _: () =
+    assert!(KAFKA_OPEN_BATCHES_MAX < small_requests_per_session_max(SHARD_MEMORY_BYTES_MIN));
+
 /// Longest wait of a fetch, and the approximate upper limit of its reply.
 pub const FETCH_WAIT_MS_MAX: u32 = 60_000;
 pub const FETCH_BYTES_MAX: u32 = 4 << 20;

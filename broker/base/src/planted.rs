@@ -36,6 +36,10 @@ pub enum Bug {
     FollowerAppendsLogStarts,
     /// Fetches serve records that are not yet committed.
     UncommittedServed,
+    /// The responses to two Produce requests of a Kafka client change places.
+    KafkaAnswersOutOfOrder,
+    /// A Kafka producer's batch is appended behind its refused first batch, whose retry then counts as a duplicate.
+    KafkaAppendsBehindRefusedBatch,
     /// A write error is treated as success.
     WriteErrorIgnored,
     /// Acknowledgments of commits in flight are sent out of order.

@@ -169,6 +169,14 @@ impl View {
         self.replica_node(lane, self.lane(lane)?.leader_id()?)
     }
 
+    /// The node of the lane's first follower in this rack. `None` if the rack has the leader, or no replica.
+    pub fn follower_node_in_rack(&self, lane: LaneId, rack: &str) -> Option<Node<'_>> {
+        let is_in_rack = |node: &Node<'_>| node.rack == Some(rack);
+        self.leader_node(lane).filter(|leader| !is_in_rack(leader))?;
+        let replicas = self.lane(lane)?.replicas.iter();
+        replicas.filter_map(|replica| self.replica_node(lane, replica.broker)).find(is_in_rack)
+    }
+
     /// The leader epoch to report for the partitions of this lane.
     ///
     /// A lane with one replica has epoch 0 in the metadata for ever, while the epoch in its batches grows with each start.

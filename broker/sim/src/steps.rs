@@ -8,7 +8,9 @@ use corelog_shard::event::Event;
 pub fn event_number(event: &Event) -> u64 {
     match event {
         Event::Start => 1,
-        Event::Opened { conn, .. } => 2 + (u64::from(conn.index) << 8),
+        Event::Opened { conn, .. } | Event::KafkaOpened { conn, .. } => {
+            2 + (u64::from(conn.index) << 8)
+        }
         Event::Received { conn, piece } => {
             3 + (u64::from(conn.index) << 8) + (u64::from(piece.len) << 32)
         }

@@ -85,16 +85,10 @@ impl Sequencer {
         Self { producer: ProducerId::NONE, epoch: 0, next: 0, count: 0 }
     }
 
-    /// Draws the producer id, if the partition has none yet: 24 bits of the time, in units of 64 ms, and 39 random bits.
-    ///
-    /// Brokers keep the ids of the producers that they had to forget as a few ranges. The time keeps a new id out of those
-    /// ranges, so that a retry of its first batch is not taken for that of a forgotten producer.
+    /// Draws the producer id, if the partition has none yet.
     pub(super) fn ensure_id(&mut self, random: &mut Random, now: Wall) {
-        const RANDOM_BITS: u32 = 39;
         if self.producer == ProducerId::NONE {
-            let time = (now.0 as u64 / 64) << RANDOM_BITS;
-            let random = random.next_u64() >> (u64::BITS - RANDOM_BITS);
-            self.producer = ProducerId((time | random) & ProducerId::MAX.0);
+            self.producer = ProducerId::draw(now, random.next_u64());
         }
     }
 

@@ -111,6 +111,15 @@ pub struct FetchedPartition {
     pub corrupt: Option<Range<Offset>>,
 }
 
+impl FetchedPartition {
+    /// The result for a partition that was not read, and whose bounds are unknown.
+    #[must_use]
+    pub const fn refused(partition: PartitionId, code: ErrorCode) -> Self {
+        let (log_start, committed_end) = (Offset(0), Offset(0));
+        Self { partition, error: Some(code), log_start, committed_end, bytes: 0, corrupt: None }
+    }
+}
+
 /// Bit 0 of the flags of a `FetchedPartition` and an `OffsetsAnswer`: the optional value is present.
 const HAS_VALUE: u16 = 1;
 const HAS_VALUE_AND_AGE: u16 = 3;

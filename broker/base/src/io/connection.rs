@@ -1,5 +1,7 @@
 //! Connections of a shard, as the driver and the state machines name them.
 
+use std::net::{Ipv6Addr, SocketAddr};
+
 use super::memory::Piece;
 
 /// A connection of this shard. The driver chooses `index` (small, reused) and a `generation` that differs at each
@@ -15,6 +17,12 @@ pub struct Conn {
 pub struct RemoteAddr {
     pub address: [u8; 16],
     pub port: u16,
+}
+
+impl RemoteAddr {
+    pub fn socket_address(self) -> SocketAddr {
+        SocketAddr::new(Ipv6Addr::from(self.address).to_canonical(), self.port)
+    }
 }
 
 /// A connection attempt that the shard ordered with `Effect::Dial`. Never reused in a shard's life.

@@ -64,6 +64,7 @@ const PURE_CRATES: &[&str] = &[
     "controller",
     "coordinator",
     "health",
+    "kafka",
     "log",
     "replica",
     "shard",

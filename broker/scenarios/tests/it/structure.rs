@@ -91,7 +91,9 @@ fn only_wire_and_cluster_name_a_kind_of_frame() {
     let broker = repository().join("broker");
     let allowed = ["shard/src/wire", "shard/src/cluster"].map(|folder| broker.join(folder));
     let mut naming = Vec::new();
-    for name in ["api", "base", "controller", "coordinator", "health", "log", "replica", "shard"] {
+    for name in
+        ["api", "base", "controller", "coordinator", "health", "kafka", "log", "replica", "shard"]
+    {
         let files = files_below(&broker.join(name).join("src")).into_iter();
         naming.extend(
             files.filter(|(_, text)| code(text).contains("FrameKind")).map(|(path, _)| path),

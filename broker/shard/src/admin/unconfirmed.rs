@@ -103,7 +103,7 @@ impl Unconfirmed {
     pub fn finish_fetch(&mut self, caller: Caller) {
         let all = self.checked.iter_mut().chain(&mut self.unchecked).chain(&mut self.newer);
         for waiting in all.filter(|waiting| waiting.caller == caller) {
-            if let Request::Fetch(fetch) = &mut waiting.request {
+            if let Request::Fetch(fetch, _) = &mut waiting.request {
                 fetch.wait_max_ms = 0;
             }
         }

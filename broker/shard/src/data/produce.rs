@@ -49,7 +49,7 @@ impl ProduceHandler<'_> {
     /// Appends a batch, lets it wait for space in its lane, or refuses it.
     #[inline(always)]
     pub fn on_request(&mut self, cx: &mut Cx<'_>, caller: Caller, request: ProduceRequest) -> Flow {
-        let ProduceRequest { header: produce, is_query, batch } = request;
+        let ProduceRequest { header: produce, is_query, batch, .. } = request;
         let Some(lane) = self.partitions.get(produce.partition).map(|found| found.lane()) else {
             self.connections.refuse(cx, caller, unknown_partition(cx, produce.partition));
             return Flow::Done;

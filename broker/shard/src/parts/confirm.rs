@@ -153,7 +153,7 @@ impl Parts {
             (wanted.offset > bounds.committed_end).then_some(lane)
         };
         let mut lanes: Vec<LaneIndex> = match request {
-            Request::Fetch(fetch) => {
+            Request::Fetch(fetch, _) => {
                 fetch.partitions.iter().filter_map(led_if_beyond_end).collect()
             }
             Request::Offsets(queries) => {

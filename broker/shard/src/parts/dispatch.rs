@@ -95,7 +95,7 @@ impl Parts {
             return Err(REMOVED);
         }
         within_limit?;
-        if let Request::Fetch(fetch) = request {
+        if let Request::Fetch(fetch, _) = request {
             cx.counters.fetches += u64::from(caller.is_client());
             self.fetches.admit(cx, fetch)?;
         }
@@ -113,7 +113,7 @@ impl Parts {
         match request {
             Request::Produce(produce) => self.route_to_owner(cx, produce.header.partition),
             Request::DeleteRecords(deletion) => self.route_to_owner(cx, deletion.partition),
-            Request::Fetch(fetch) => {
+            Request::Fetch(fetch, _) => {
                 Ok(split_unless(fetch.partitions.iter().all(|wanted| is_here(wanted.partition))))
             }
             Request::Offsets(queries) => {
@@ -187,7 +187,7 @@ impl Parts {
     pub(super) fn execute(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Request) {
         match request {
             Request::Produce(_) => unreachable!("`dispatch` executes it"),
-            Request::Fetch(fetch) => self.fetches.start(cx, caller, fetch),
+            Request::Fetch(fetch, dialect) => self.fetches.start(cx, caller, fetch, dialect),
             Request::Offsets(queries) => self.offsets().start(cx, caller, queries),
             Request::DeleteRecords(deletion) => self.deletions().start(cx, caller, deletion),
             Request::Group(request) => self.groups().on_request(cx, caller, *request),
@@ -264,7 +264,9 @@ impl Parts {
     #[inline(never)]
     fn fan_out(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Request) {
         let parts = match request {
-            Request::Fetch(fetch) => Ok(self.fan_outs.split_fetch(cx, caller, fetch)),
+            Request::Fetch(fetch, dialect) => {
+                Ok(self.fan_outs.split_fetch(cx, caller, fetch, &dialect))
+            }
             Request::Offsets(queries) => Ok(self.fan_outs.split_offsets(cx, caller, queries)),
             Request::Admin(request) => match *request {
                 AdminRequest::Space(request) => self.fan_outs.split_report(

@@ -23,6 +23,9 @@ const PARTITIONS_PER_STEP: usize = 8 * PARTITIONS_PER_REQUEST_MAX;
 
 impl Parts {
     pub(super) fn finish_step(&mut self, cx: &mut Cx<'_>) {
+        if self.connections.runnable_exchange_count() > 0 {
+            self.run_exchanges(cx);
+        }
         // The event of one lane can cause an event of an earlier one, as when a directory fails.
         while self.handle_log_events(cx) {}
         let mut has_read = self.unconfirmed.has_work();
@@ -53,6 +56,9 @@ impl Parts {
         }
         self.deletions().answer_finished(cx);
         self.merge_parts(cx);
+        if self.connections.runnable_exchange_count() > 0 {
+            self.answer_exchanges(cx);
+        }
         self.progress_stop(cx);
         self.connections.flush_dirty(cx);
         self.recorder.on_step_end(cx, &self.lanes);
@@ -277,6 +283,7 @@ impl Parts {
         let now = cx.now.monotonic;
         self.timers.order_turn(cx, || {
             self.connections.ready_count() > 0
+                || self.connections.runnable_exchange_count() > 0
                 || self.fetches.has_ready()
                 || self.offsets.has_ready()
                 || self.unconfirmed.has_work()
@@ -304,6 +311,7 @@ impl Parts {
             earliest = earliest.min(deadline.unwrap_or(Monotonic::NEVER))
         };
         include(self.fetches.next_deadline());
+        include(self.connections.next_exchange_wake());
         include(self.lifecycle.next_deadline(now));
         // A stopping broker dials no other brokers.
         if !is_stopping {

@@ -5,6 +5,7 @@
 //! | file | subject |
 //! | --- | --- |
 //! | `receive` | the loop over the frames of a connection |
+//! | `kafka` | the same for Kafka's clients, and the turns of their exchanges |
 //! | `dispatch` | the one way in for requests |
 //! | `confirm` | requests that wait until this broker knows that it is up to date |
 //! | `finish_step` | the end of each step: events of the logs, fetches, sends, the next deadline |
@@ -18,6 +19,7 @@ mod controller;
 mod damage;
 mod dispatch;
 mod finish_step;
+mod kafka;
 mod lifecycle;
 mod links;
 mod observe;
@@ -194,6 +196,9 @@ impl Parts {
         match event {
             Event::Start => self.on_start(cx),
             Event::Opened { conn, peer } => self.on_opened(cx, conn, peer),
+            Event::KafkaOpened { conn, peer } => {
+                self.connections.on_kafka_opened(cx, conn, peer, self.lifecycle.is_stopping())
+            }
             Event::Dialed { dial, conn } => {
                 self.connections.links_mut().note_dial_result(dial, false);
                 self.connections.on_dialed(cx, dial, conn, self.lifecycle.is_stopping())
@@ -246,6 +251,7 @@ impl Parts {
         let now = cx.now.monotonic;
         self.timers.on_woken();
         self.fetches.expire(now);
+        self.connections.wake_exchanges(now);
         for lane in self.lanes.indexes() {
             self.lanes[lane].log_mut().on_wake(&mut cx.io());
             self.produce().expire_pending(cx, lane);
@@ -315,6 +321,8 @@ impl Parts {
             && self.fan_outs.is_empty()
             && self.forwards.is_empty()
             && self.connections.open_request_count() == 0
+            && self.connections.runnable_exchange_count() == 0
+            && self.connections.next_exchange_wake().is_none()
             && self.controller.as_ref().is_none_or(|controller| !controller.has_callers())
             && self.lanes.iter().all(|lane| lane.pending().is_empty())
     }

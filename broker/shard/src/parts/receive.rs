@@ -46,6 +46,9 @@ impl Parts {
 
     /// Handles frames until one has to wait or is incomplete. Returns the number of bytes consumed.
     fn handle_frames(&mut self, cx: &mut Cx<'_>, mut unparsed: Unparsed) -> usize {
+        if unparsed.is_kafka() {
+            return self.handle_kafka_bytes(cx, unparsed);
+        }
         let conn = unparsed.conn();
         loop {
             let frame = match self.connections.next_frame(cx, &mut unparsed) {
@@ -59,11 +62,8 @@ impl Parts {
             let inflated_before = self.keys.inflated_bytes();
             match self.connections.decode(cx, conn, &frame) {
                 Input::Request(caller, request) => {
-                    if let Flow::Wait(wait) = self.dispatch(cx, caller, request) {
-                        if let Wait::Lane(lane) = wait {
-                            self.lanes[lane].waiting_mut().push_connection(conn);
-                        }
-                        unparsed.wait(wait);
+                    let flow = self.dispatch(cx, caller, request);
+                    if self.waits(&mut unparsed, flow) {
                         break;
                     }
                 }
@@ -74,6 +74,17 @@ impl Parts {
             self.connections.consume(cx, &mut unparsed, &frame, inflated);
         }
         self.connections.end_parse(cx, unparsed)
+    }
+
+    /// Whether a dispatched request stays in its buffer. If so, the connection is queued for the end of the wait.
+    #[inline(always)]
+    pub(super) fn waits(&mut self, unparsed: &mut Unparsed, flow: Flow) -> bool {
+        let Flow::Wait(wait) = flow else { return false };
+        if let Wait::Lane(lane) = wait {
+            self.lanes[lane].waiting_mut().push_connection(unparsed.conn());
+        }
+        unparsed.wait(wait);
+        true
     }
 
     /// Continues sessions and forwarded batches that wait for their turn or for space in a lane. In order, each with a

@@ -4,8 +4,9 @@
 //! answers as soon as one part has found records: the other parts then return their records so far.
 
 use corelog_api::refusal::OVERLOADED;
-use corelog_api::{AdminRequest, Caller, Callers, Refusal, Request};
+use corelog_api::{AdminRequest, Caller, Callers, FetchDialect, Refusal, Request};
 use corelog_base::io::jobs::{JobId, Jobs};
+use corelog_base::limits::FETCH_BYTES_MAX;
 use corelog_protocol::ids::{PartitionId, ShardId};
 use corelog_protocol::message::{Fetch, OffsetsQuery};
 
@@ -62,17 +63,25 @@ impl FanOuts {
         self.jobs.is_empty()
     }
 
-    pub fn split_fetch(&mut self, cx: &Cx<'_>, caller: Caller, fetch: Fetch) -> Vec<Part> {
+    pub fn split_fetch(
+        &mut self,
+        cx: &Cx<'_>,
+        caller: Caller,
+        fetch: Fetch,
+        dialect: &FetchDialect,
+    ) -> Vec<Part> {
         let shares =
             shares(cx, fetch.partitions.iter().map(|wanted| wanted.partition), fetch.any_replica);
         // Each part gets an equal share of the byte limits.
         let count = shares.len() as u32;
         let bytes_min = fetch.bytes_min.div_ceil(count);
-        let bytes_max = (fetch.bytes_max.min(cx.config.frame_bytes_max as u32) / count).max(1);
-        let merge = Merge::fetch(fetch.partitions.clone());
+        let reply_bytes_max = dialect.reply_bytes_max(cx.config.frame_bytes_max);
+        let bytes_max =
+            (fetch.bytes_max.min(FETCH_BYTES_MAX).min(reply_bytes_max as u32) / count).max(1);
+        let merge = Merge::fetch(fetch.partitions.clone(), reply_bytes_max);
         self.start(caller, shares, merge, |positions| {
             let partitions = pick(&fetch.partitions, positions);
-            Request::Fetch(Fetch { partitions, bytes_min, bytes_max, ..fetch })
+            Request::Fetch(Fetch { partitions, bytes_min, bytes_max, ..fetch }, dialect.clone())
         })
     }
 

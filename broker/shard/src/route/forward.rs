@@ -76,7 +76,7 @@ impl Forwards {
             Request::Produce(_) | Request::Group(_) | Request::KafkaGroup(_) | Request::Queue(_)
         );
         // Fetches, watches and joins wait for seconds, and must leave room for the requests that end their wait.
-        let may_wait_long = matches!(request, Request::Fetch(_))
+        let may_wait_long = matches!(request, Request::Fetch(..))
             || request.class() == RequestClass::Watch
             || matches!(&request, Request::KafkaGroup(request) if request.may_be_parked());
         if self.jobs.len() >= if may_wait_long { FORWARDS_MAX / 2 } else { FORWARDS_MAX } {
@@ -99,7 +99,7 @@ impl Forwards {
         let id = self.jobs.insert(Forward { caller, shard, held_bytes, is_read_only });
         if matches!(
             request,
-            Request::Fetch(_) | Request::Group(_) | Request::KafkaGroup(_) | Request::Queue(_)
+            Request::Fetch(..) | Request::Group(_) | Request::KafkaGroup(_) | Request::Queue(_)
         ) {
             self.waiting.insert(caller, id);
         }
@@ -187,7 +187,7 @@ pub(crate) fn held_bytes(request: &Request) -> usize {
     match request {
         Request::Produce(ProduceRequest { batch: Batch::Forwarded(bytes), .. }) => bytes.len(),
         Request::Produce(_) => unreachable!("a batch is copied before it is forwarded"),
-        Request::Fetch(fetch) => REQUEST_BYTES + fetch.partitions.len() * 96,
+        Request::Fetch(fetch, _) => REQUEST_BYTES + fetch.partitions.len() * 96,
         Request::Offsets(queries) => REQUEST_BYTES + queries.len() * 64,
         Request::Group(request) => REQUEST_BYTES + group_list_bytes(request),
         Request::KafkaGroup(request) => REQUEST_BYTES + request.heap_bytes(),

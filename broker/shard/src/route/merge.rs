@@ -28,11 +28,18 @@ pub(super) struct FetchMerge {
     found: Vec<FetchedPartition>,
     pieces: Vec<Piece>,
     bytes: usize,
+    bytes_max: usize,
 }
 
 impl Merge {
-    pub fn fetch(wanted: Vec<FetchPartition>) -> Self {
-        Self::Fetch(FetchMerge { wanted, found: Vec::new(), pieces: Vec::new(), bytes: 0 })
+    pub fn fetch(wanted: Vec<FetchPartition>, bytes_max: usize) -> Self {
+        Self::Fetch(FetchMerge {
+            wanted,
+            found: Vec::new(),
+            pieces: Vec::new(),
+            bytes: 0,
+            bytes_max,
+        })
     }
 
     pub fn offsets(queries: &[OffsetsQuery]) -> Self {
@@ -55,8 +62,9 @@ impl Merge {
                 return merge.add(cx, partitions, payload);
             }
             (Self::Fetch(merge), Err(refusal)) => {
-                let refused = positions
-                    .map(|position| refused_fetch(merge.wanted[position].partition, refusal.code));
+                let refused = positions.map(|position| {
+                    FetchedPartition::refused(merge.wanted[position].partition, refusal.code)
+                });
                 return merge.add(cx, refused.collect(), Payload::Pooled(Vec::new()));
             }
             (Self::Offsets(answers), Ok(Reply::Offsets(part))) => {
@@ -102,7 +110,7 @@ impl FetchMerge {
     ) -> bool {
         let bytes: usize = partitions.iter().map(|fetched| fetched.bytes as usize).sum();
         let ends_wait = bytes > 0 || partitions.iter().any(|fetched| fetched.error.is_some());
-        if self.bytes > 0 && self.bytes + bytes > cx.config.frame_bytes_max {
+        if self.bytes > 0 && self.bytes + bytes > self.bytes_max {
             // The reply would exceed the frame limit. The client gets these records with its next fetch.
             partitions.iter_mut().for_each(|fetched| fetched.bytes = 0);
             payload.release(cx.memory);
@@ -151,17 +159,6 @@ fn add_space(sum: &mut SpaceReply, part: SpaceReply) {
             }
             Err(at) => sum.topics.insert(at, new),
         }
-    }
-}
-
-fn refused_fetch(partition: PartitionId, code: ErrorCode) -> FetchedPartition {
-    FetchedPartition {
-        partition,
-        error: Some(code),
-        log_start: Offset(0),
-        committed_end: Offset(0),
-        bytes: 0,
-        corrupt: None,
     }
 }
 

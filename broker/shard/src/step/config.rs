@@ -8,6 +8,7 @@ use corelog_base::limits;
 use corelog_controller::balance::BalanceConfig;
 use corelog_controller::nodes::KafkaEndpoint;
 use corelog_coordinator::group::GroupSettings;
+pub use corelog_kafka::Settings as KafkaSettings;
 use corelog_protocol::ids::{BrokerId, ClusterId, Incarnation, ShardId};
 
 /// Settings of a shard. A plain list that nothing changes but [`super::event::Event::DirectoriesAged`]; hence its many fields.
@@ -76,6 +77,7 @@ pub struct ShardConfig {
     /// How this broker balances lane leaders by load while it leads the metadata. `None`: not at all.
     pub balance: Option<BalanceConfig>,
     pub groups: GroupSettings,
+    pub kafka: KafkaSettings,
     /// Keep histograms of stage times, and the slowest requests.
     pub records_requests: bool,
 }
@@ -115,6 +117,7 @@ impl ShardConfig {
             detect: Nanos::from_millis(limits::DETECT_MS_DEFAULT),
             balance: None,
             groups: GroupSettings::default(),
+            kafka: KafkaSettings::default(),
             records_requests: true,
         }
     }

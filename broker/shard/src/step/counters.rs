@@ -33,6 +33,10 @@ counters! {
     frames_too_large,
     frames_unsupported,
     frames_malformed,
+    /// Requests of Kafka's clients.
+    kafka_requests,
+    /// Connections of Kafka's clients that were closed in place of a response. The log has the reasons.
+    kafka_disconnects,
     frames_in,
     frames_out,
     bytes_in,

@@ -17,6 +17,8 @@ pub enum Event {
     Start,
     /// A client or broker has connected to this shard. The driver has already read the preamble, which names the shard.
     Opened { conn: Conn, peer: RemoteAddr },
+    /// A client has connected to a port for Kafka's protocol, and this shard serves it. No byte was read yet.
+    KafkaOpened { conn: Conn, peer: RemoteAddr },
     /// Result of `Effect::Dial`; `conn` is `None` if it failed. The driver has sent the preamble and nothing else.
     Dialed { dial: DialId, conn: Option<Conn> },
     /// The remote host refused the connection: no process listens at the address.

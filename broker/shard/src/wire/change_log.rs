@@ -4,7 +4,6 @@
 //! broker has executed the change.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::net::{Ipv6Addr, SocketAddr};
 
 use corelog_api::{Caller, Callers, ChangeOutcome, Refusal, Reply};
 use corelog_base::io::connection::{Conn, RemoteAddr};
@@ -81,7 +80,7 @@ impl OpenChange {
     fn finish(self, cx: &mut Cx<'_>, outcome: ChangeOutcome) {
         let Self { origin, description, .. } = self;
         cx.release(CHANGE_BYTES + description.len());
-        let client = SocketAddr::new(Ipv6Addr::from(origin.address).to_canonical(), origin.port);
+        let client = origin.socket_address();
         let (outcome, reason) = match &outcome {
             ChangeOutcome::Done => ("done", None),
             ChangeOutcome::Begun => ("begun", None),

@@ -13,6 +13,7 @@ use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::message::Encoder;
 
 use super::change_log::ChangeLog;
+use super::kafka::Exchanges;
 use super::links::Links;
 use super::session::outgoing::Outgoing;
 use super::session::{Role, Session};
@@ -37,6 +38,7 @@ pub(crate) struct Connections {
     are_clients_dismissed: bool,
     /// Results of parts, until the step merges them into their fan-outs.
     pub(super) part_results: VecDeque<PartResult>,
+    pub(super) exchanges: Exchanges,
     pub(super) encoder: Encoder,
     /// Links to the other brokers of the cluster.
     pub(super) links: Links,
@@ -66,7 +68,24 @@ impl Connections {
         };
         // A few connections above the limit stay until their hello, whose answer tells the client the reason.
         let spare = (cx.config.connections_max / 16).clamp(2, 64);
-        let is_full = self.is_at_connection_limit(cx, peer, reserved + spare);
+        self.open(cx, Session::new(conn, peer), reserved + spare, is_stopping);
+    }
+
+    /// Accepts the new connection of a Kafka client, or closes it at once.
+    pub fn on_kafka_opened(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        peer: RemoteAddr,
+        is_stopping: bool,
+    ) {
+        self.open(cx, Session::for_kafka(conn, peer), 0, is_stopping || cx.view.is_self_removed());
+    }
+
+    /// `reserved`: the number of connections above the limits that this kind of session may use.
+    fn open(&mut self, cx: &mut Cx<'_>, session: Session, reserved: u32, is_stopping: bool) {
+        let (conn, peer) = (session.conn, session.peer);
+        let is_full = self.is_at_connection_limit(cx, peer, reserved);
         if is_full {
             self.report_connection_limit(cx, peer);
         }
@@ -76,7 +95,7 @@ impl Connections {
             return;
         }
         cx.counters.connections_opened += 1;
-        self.sessions.insert(Session::new(conn, peer));
+        self.sessions.insert(session);
         self.order_receive(cx, conn, None);
         self.watch(conn);
     }
@@ -90,6 +109,9 @@ impl Connections {
             session.incoming.release(cx.memory);
         }
         session.outgoing.release(cx.memory);
+        if let Some(kafka) = session.kafka.take() {
+            self.exchanges.on_closed(cx, conn, *kafka);
+        }
         match self.links.on_closed(cx, conn, session.role) {
             Some(peer) => Closed::LinkLost(peer),
             None if session.open_requests.total() > 0 => {
@@ -138,7 +160,7 @@ impl Connections {
     /// Sends a complete frame.
     pub(super) fn send_bytes(&mut self, cx: &mut Cx<'_>, conn: Conn, frame: &[u8]) {
         if let Some(outgoing) = self.outgoing(cx, conn) {
-            outgoing.frame(cx.memory, frame.len()).copy_from_slice(frame);
+            outgoing.copy_in(cx.memory, frame);
         }
     }
 
@@ -277,7 +299,9 @@ impl Connections {
             }
             return true;
         }
-        let is_partial = session.incoming.held_bytes() > 0 || session.incoming.skip > 0;
+        let is_partial = session.incoming.held_bytes() > 0
+            || session.incoming.skip > 0
+            || session.is_within_kafka_request();
         if is_partial && session.wait == Wait::No {
             let has_moved = session.timeouts.bytes_since_tick >= FRAME_BYTES_PER_TICK_MIN as u64;
             session.timeouts.ticks_frame += u32::from(!has_moved);

@@ -11,6 +11,7 @@
 //! | `connections` | opening, closing, timeouts |
 //! | `receive` | cuts bytes into frames, and shares a step fairly between connections |
 //! | `native` | the native protocol: frames to requests, and replies to frames |
+//! | `kafka` | Kafka's protocol: the buffers and turns of its requests |
 //! | `hello` | the first request of a client |
 //! | `replies` | the count of open requests, and [`Connections::reply`], the one way out for every result |
 //! | `change_log` | a log line for each administrative change |
@@ -19,6 +20,7 @@
 mod change_log;
 mod connections;
 mod hello;
+mod kafka;
 mod links;
 mod native;
 mod receive;
@@ -27,6 +29,7 @@ mod session;
 mod warnings;
 
 pub(crate) use connections::{Closed, Connections};
+pub(crate) use kafka::KafkaBatch;
 pub(crate) use links::{LinkInput, PeerMessage, PeerShard};
 pub(crate) use native::Input;
 pub(crate) use receive::{Flow, Frame, NextFrame, Unparsed};

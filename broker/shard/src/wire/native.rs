@@ -2,7 +2,10 @@
 //!
 //! Hello and ping concern only the connection, and are answered here.
 
-use corelog_api::{AdminRequest, Batch, Caller, ProduceRequest, Refusal, Reply, Request, Ticket};
+use corelog_api::{
+    AdminRequest, Batch, Caller, Dialect, FetchDialect, ProduceRequest, Refusal, Reply, Request,
+    Ticket,
+};
 use corelog_base::io::connection::Conn;
 use corelog_base::io::memory::Piece;
 use corelog_base::planted::{Bug, is_planted};
@@ -65,7 +68,12 @@ impl Connections {
             last_byte_at: session.incoming.last_byte_at,
         };
         let is_query = header.kind == FrameKind::ProduceQuery;
-        let request = Request::Produce(ProduceRequest { header: produce, is_query, batch });
+        let request = Request::Produce(ProduceRequest {
+            header: produce,
+            is_query,
+            dialect: Dialect::Native,
+            batch,
+        });
         // Handlers refuse a query as the produce request that it stands for.
         let ticket = Ticket { number: header.correlation, tag: FrameKind::Produce.to_wire() };
         Input::Request(Caller::client(conn, ticket, &request), request)
@@ -155,7 +163,7 @@ impl Connections {
 /// Decodes a request without a payload.
 fn decode_request(kind: FrameKind, control: &[u8]) -> Result<Request, MalformedError> {
     Ok(match kind {
-        FrameKind::Fetch => Request::Fetch(Fetch::decode(control)?),
+        FrameKind::Fetch => Request::Fetch(Fetch::decode(control)?, FetchDialect::Native),
         FrameKind::Offsets => Request::Offsets(Offsets::decode(control)?.partitions),
         FrameKind::DeleteRecords => Request::DeleteRecords(DeleteRecords::decode(control)?),
         FrameKind::GroupHeartbeat
@@ -316,16 +324,9 @@ impl Connections {
         ticket: Ticket,
         refusal: Refusal,
     ) {
-        if refusal.code == ErrorCode::Overloaded {
-            cx.counters.requests_overloaded += 1;
-            if is_planted(Bug::RefusalDropped) {
-                return;
-            }
-        }
-        if refusal.code == ErrorCode::StorageFull
-            && self.warnings.full_disk.is_due(cx.now.monotonic)
-        {
-            tracing::warn!("refusing writes: {}", refusal.message);
+        self.note_refusal(cx, &refusal);
+        if refusal.code == ErrorCode::Overloaded && is_planted(Bug::RefusalDropped) {
+            return;
         }
         let mut error = ErrorReply::new(refusal.code, ticket.tag, refusal.message);
         error.retry_after_ms = refusal.retry_after_ms;

@@ -26,7 +26,7 @@ use corelog_protocol::frame::{
 
 use super::Connections;
 use super::native::ticket_of;
-use super::session::{Phase, Reading, Role, Wait};
+use super::session::{Phase, Reading, Role, Session, Wait};
 use crate::Cx;
 use crate::step::effect::Effect;
 
@@ -65,13 +65,14 @@ pub(crate) struct Unparsed {
     piece: Option<Piece>,
     /// The bytes are in the session's own buffer. Otherwise they are in the shared one, and a rest must be copied.
     is_held: bool,
+    is_kafka: bool,
     used: usize,
     end: ParseEnd,
 }
 
 /// Why parsing stopped.
 #[derive(Clone, Copy)]
-enum ParseEnd {
+pub(super) enum ParseEnd {
     /// All bytes are consumed.
     Empty,
     /// An incomplete frame is left. The number is its full size in bytes, as far as known.
@@ -91,8 +92,16 @@ pub(crate) enum NextFrame {
 }
 
 impl Unparsed {
-    fn new(conn: Conn, piece: Option<Piece>, is_held: bool) -> Self {
-        Self { conn, piece, is_held, used: 0, end: ParseEnd::Empty }
+    #[inline]
+    fn new(session: &Session, piece: Option<Piece>, is_held: bool) -> Self {
+        let is_kafka = session.kafka.is_some();
+        Self { conn: session.conn, piece, is_held, is_kafka, used: 0, end: ParseEnd::Empty }
+    }
+
+    /// Whether the bytes are those of Kafka's protocol.
+    #[inline]
+    pub fn is_kafka(&self) -> bool {
+        self.is_kafka
     }
 
     pub fn conn(&self) -> Conn {
@@ -104,7 +113,44 @@ impl Unparsed {
         self.end = ParseEnd::Waiting(wait);
     }
 
-    fn stop(&mut self, end: ParseEnd) -> NextFrame {
+    /// Returns the bytes that are left, unless there are none or the session has to wait. Drops those of a refused frame.
+    #[inline(always)]
+    pub(super) fn next_bytes(
+        &mut self,
+        cx: &Cx<'_>,
+        session: &mut Session,
+    ) -> Result<Piece, ParseEnd> {
+        let piece = self.piece.ok_or(ParseEnd::Empty)?;
+        let len = piece.len as usize;
+        if session.incoming.skip > 0 {
+            let skipped = session.incoming.skip.min((len - self.used) as u64);
+            session.incoming.skip -= skipped;
+            self.used += skipped as usize;
+        }
+        if self.used == len {
+            return Err(ParseEnd::Empty);
+        }
+        if session.credit <= 0 {
+            return Err(ParseEnd::Waiting(Wait::Turn));
+        }
+        // When memory is short, a client that does not read its replies gets no more of them.
+        let unsent = session.outgoing.pending_bytes();
+        if unsent > SEND_BYTES_MAX || unsent > SEND_BYTES_MAX_LOW_MEMORY && !cx.can_hold(0) {
+            return Err(ParseEnd::Waiting(Wait::Sends));
+        }
+        Ok(Piece::new(piece.slot, piece.start as usize + self.used, len - self.used))
+    }
+
+    /// Consumes bytes. `inflated_bytes` were decompressed for them, and count against the session's share too.
+    #[inline]
+    pub(super) fn consume(&mut self, session: &mut Session, bytes: usize, inflated_bytes: i64) {
+        self.used += bytes;
+        session.credit -= bytes as i64 + inflated_bytes;
+        session.timeouts.ticks_frame = 0;
+        session.incoming.first_byte_at = session.incoming.last_byte_at;
+    }
+
+    pub(super) fn stop(&mut self, end: ParseEnd) -> NextFrame {
         self.end = end;
         NextFrame::Stop
     }
@@ -142,7 +188,8 @@ impl Connections {
             return None;
         }
         session.credit = RECEIVE_BYTES as i64;
-        Some(Unparsed::new(conn, if is_held { incoming.held() } else { Some(piece) }, is_held))
+        let piece = if is_held { incoming.held() } else { Some(piece) };
+        Some(Unparsed::new(session, piece, is_held))
     }
 
     /// Whether a connection still waits for this reason.
@@ -161,7 +208,7 @@ impl Connections {
             return None;
         }
         session.wait = Wait::No;
-        Some(Unparsed::new(conn, session.incoming.held(), true))
+        Some(Unparsed::new(session, session.incoming.held(), true))
     }
 
     /// Number of connections that wait for their turn.
@@ -178,35 +225,21 @@ impl Connections {
     /// Returns the next complete frame. Answers invalid frames on the way.
     #[inline]
     pub fn next_frame(&mut self, cx: &mut Cx<'_>, unparsed: &mut Unparsed) -> NextFrame {
-        let Some(piece) = unparsed.piece else { return unparsed.stop(ParseEnd::Empty) };
-        let (conn, len) = (unparsed.conn, piece.len as usize);
+        let conn = unparsed.conn;
         loop {
             let Some(session) = self.sessions.answerable(conn) else {
                 return unparsed.stop(ParseEnd::Closed);
             };
-            if session.incoming.skip > 0 {
-                let skipped = session.incoming.skip.min((len - unparsed.used) as u64);
-                session.incoming.skip -= skipped;
-                unparsed.used += skipped as usize;
-            }
-            let rest = len - unparsed.used;
-            if rest == 0 {
-                return unparsed.stop(ParseEnd::Empty);
-            }
-            if session.credit <= 0 {
-                return unparsed.stop(ParseEnd::Waiting(Wait::Turn));
-            }
-            // When memory is short, a client that does not read its replies gets no more of them.
-            let unsent = session.outgoing.pending_bytes();
-            if unsent > SEND_BYTES_MAX || unsent > SEND_BYTES_MAX_LOW_MEMORY && !cx.can_hold(0) {
-                return unparsed.stop(ParseEnd::Waiting(Wait::Sends));
-            }
+            let piece = match unparsed.next_bytes(cx, session) {
+                Ok(piece) => piece,
+                Err(end) => return unparsed.stop(end),
+            };
+            let rest = piece.len as usize;
             let frame_bytes_max = match (session.phase, session.role) {
                 (Phase::BeforeHello, _) | (_, Role::Dialed { .. }) => FRAME_BYTES_PRE_HELLO,
                 (_, Role::Client) => cx.config.frame_bytes_max,
                 (_, Role::Peer { .. }) => FRAME_BYTES_HARD,
             };
-            let piece = Piece::new(piece.slot, piece.start as usize + unparsed.used, rest);
             let bytes = cx.memory.piece(piece);
             let header = match FrameHeader::decode(bytes, frame_bytes_max as u32) {
                 Ok(header) => header,
@@ -228,7 +261,7 @@ impl Connections {
                 }
                 // There is no memory for the whole frame: refuses the request now and drops the rest of the frame.
                 session.incoming.skip = (frame_bytes - rest) as u64;
-                unparsed.used = len;
+                unparsed.used += rest;
                 self.send_refusal(cx, conn, ticket_of(&header), OVERLOADED);
                 if header.kind == FrameKind::Produce {
                     return NextFrame::BatchRefused { bytes: header.payload_len };
@@ -257,11 +290,8 @@ impl Connections {
         inflated_bytes: i64,
     ) {
         cx.counters.frames_in += 1;
-        unparsed.used += frame.piece.len as usize;
         if let Some(session) = self.sessions.get_mut(unparsed.conn) {
-            session.credit -= i64::from(frame.piece.len) + inflated_bytes;
-            session.timeouts.ticks_frame = 0;
-            session.incoming.first_byte_at = session.incoming.last_byte_at;
+            unparsed.consume(session, frame.piece.len as usize, inflated_bytes);
         }
     }
 
@@ -269,7 +299,7 @@ impl Connections {
     /// that were consumed.
     #[inline]
     pub fn end_parse(&mut self, cx: &mut Cx<'_>, unparsed: Unparsed) -> usize {
-        let Unparsed { conn, piece, is_held, used, end } = unparsed;
+        let Unparsed { conn, piece, is_held, used, end, .. } = unparsed;
         let Some(session) = self.sessions.get_mut(conn) else { return used };
         match piece {
             Some(_) if is_held => session.incoming.use_up(cx.memory, used),

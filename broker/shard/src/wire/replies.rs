@@ -2,13 +2,13 @@
 //! against its connection, and the reply ends that count.
 
 use corelog_api::refusal::OVERLOADED;
-use corelog_api::{Caller, Payload, Refusal, Reply, RequestClass, Token};
+use corelog_api::{Caller, Payload, Refusal, Reply, RequestClass, Ticket, Token};
 use corelog_base::io::jobs::JobId;
 use corelog_base::limits::{REQUESTS_PER_SESSION_MAX, small_requests_per_session_max};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::ShardId;
 
-use super::Connections;
+use super::{Connections, kafka};
 use crate::Cx;
 use crate::step::message::ShardMessage;
 
@@ -77,7 +77,12 @@ impl Connections {
                 if !self.changes.is_empty() {
                     self.changes.on_result(cx, caller, &result);
                 }
-                self.send_result(cx, client.conn(), client.ticket(), result);
+                match client.ticket() {
+                    Ticket { number, tag: kafka::TICKET_TAG } => {
+                        self.on_kafka_result(cx, client.conn(), number, result)
+                    }
+                    ticket => self.send_result(cx, client.conn(), ticket, result),
+                }
             }
             Caller::Shard { shard, token } => reply_to_shard(cx, shard, token, result),
             Caller::FanOut { id, part, .. } => {
@@ -95,11 +100,23 @@ impl Connections {
 
     /// Refuses a request that no correct client sends. A connection is closed after a few of them.
     pub fn refuse_malformed(&mut self, cx: &mut Cx<'_>, caller: Caller, reason: &'static str) {
-        let Caller::Client(client) = caller else {
-            return self.refuse(cx, caller, Refusal::new(ErrorCode::Malformed, reason));
-        };
-        self.end_request(caller);
-        self.on_malformed(cx, client.conn(), client.ticket(), reason);
+        match caller {
+            Caller::Client(client) if client.ticket().tag != kafka::TICKET_TAG => {
+                self.end_request(caller);
+                self.on_malformed(cx, client.conn(), client.ticket(), reason);
+            }
+            _ => self.refuse(cx, caller, Refusal::new(ErrorCode::Malformed, reason)),
+        }
+    }
+
+    /// Counts or logs a refusal to a client that tells of the broker's state.
+    pub(super) fn note_refusal(&mut self, cx: &mut Cx<'_>, refusal: &Refusal) {
+        cx.counters.requests_overloaded += u64::from(refusal.code == ErrorCode::Overloaded);
+        if refusal.code == ErrorCode::StorageFull
+            && self.warnings.full_disk.is_due(cx.now.monotonic)
+        {
+            tracing::warn!("refusing writes: {}", refusal.message);
+        }
     }
 
     /// Whether a reply can still reach this caller, as far as this shard knows.

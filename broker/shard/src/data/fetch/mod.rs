@@ -17,7 +17,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
 use corelog_api::refusal::OVERLOADED;
-use corelog_api::{Caller, Callers, Payload, Refusal, Reply};
+use corelog_api::{Caller, Callers, FetchDialect, Payload, Refusal, Reply};
 use corelog_base::io::jobs::{JobId, Jobs};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos};
@@ -29,7 +29,7 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{Fetch, FetchPartition, FetchedPartition};
 
 use crate::lanes::Lanes;
-use crate::lanes::lane::{ReadOwner, ReadRole};
+use crate::lanes::lane::{Lane, ReadOwner, ReadRole};
 use crate::lanes::partitions::{Partitions, Waiter};
 use crate::route::{CallerIndex, unknown_partition};
 use crate::step::lifecycle::Lifecycle;
@@ -57,6 +57,7 @@ enum FetchWait {
 struct FetchJob {
     caller: Caller,
     fetch: Fetch,
+    dialect: FetchDialect,
     deadline: Monotonic,
     waiting: FetchWait,
     /// Number of the current long poll. Waiter lists may still name an earlier one, which is then ignored.
@@ -90,6 +91,20 @@ pub(crate) struct Fetches {
 }
 
 impl FetchJob {
+    fn reply_bytes_max(&self, cx: &Cx<'_>) -> usize {
+        self.dialect.reply_bytes_max(cx.config.frame_bytes_max)
+    }
+
+    /// Whether this lane's leader sends the reader to a follower in the reader's rack. A reader that a follower turns away
+    /// comes back to the leader, so only a follower that has kept up for a while is named.
+    fn has_closer_follower(&self, cx: &Cx<'_>, lane: &Lane) -> bool {
+        let FetchDialect::Kafka { rack: Some(rack) } = &self.dialect else { return false };
+        let follower = cx.view.follower_node_in_rack(lane.id(), rack);
+        lane.leader()
+            .zip(follower)
+            .is_some_and(|(leader, node)| leader.is_ready_to_lead(node.broker))
+    }
+
     fn is_in_wait(&self, wait: u32) -> bool {
         self.waiting == FetchWait::Commit && self.wait_number == wait
     }
@@ -107,6 +122,8 @@ fn code_for(role: ReadRole, code: ErrorCode) -> ErrorCode {
 enum ReadPlan {
     /// Report these bounds or this error, and read nothing.
     Skip(Result<PartitionBounds, ErrorCode>),
+    /// Report these bounds, and that a follower is closer to the reader.
+    Redirect(PartitionBounds),
     Read(PlannedRead),
 }
 
@@ -161,6 +178,9 @@ impl FetchHandler<'_> {
             let Some(&wanted) = job.fetch.partitions.get(job.found.len()) else { break };
             match self.plan_read(cx, id, wanted)? {
                 ReadPlan::Skip(bounds) => self.add_result(id, wanted.partition, bounds, 0, None),
+                ReadPlan::Redirect(bounds) => {
+                    self.add_error(id, wanted.partition, ErrorCode::Moved, bounds, None)
+                }
                 ReadPlan::Read(planned) => match self.start_read(cx, id, wanted, &planned)? {
                     ReadStep::Done => {}
                     ReadStep::Waiting => return None,
@@ -189,12 +209,17 @@ impl FetchHandler<'_> {
             return Some(ReadPlan::Skip(Err(code_for(job.read_role, ErrorCode::UnknownPartition))));
         };
         local.set_log_index(log_index);
+        if job.has_closer_follower(cx, &self.lanes[lane])
+            && (bounds.log_start..=bounds.committed_end).contains(&wanted.offset)
+        {
+            return Some(ReadPlan::Redirect(bounds));
+        }
         // A follower may lag behind the leader, from which the client may have read further.
         let is_beyond_follower =
             job.read_role == ReadRole::Follower && wanted.offset > bounds.committed_end;
         let control = CONTROL_BYTES + job.fetch.partitions.len() * CONTROL_BYTES_PER_PARTITION;
         let reply_bytes_max =
-            (job.fetch.bytes_max as usize).min(cx.config.frame_bytes_max.saturating_sub(control));
+            (job.fetch.bytes_max as usize).min(job.reply_bytes_max(cx).saturating_sub(control));
         let room_in_reply = reply_bytes_max.saturating_sub(job.bytes);
         if is_beyond_follower || room_in_reply == 0 && job.bytes > 0 {
             return Some(ReadPlan::Skip(Ok(bounds)));
@@ -281,7 +306,7 @@ impl FetchHandler<'_> {
                 let partitions = job.fetch.partitions.len().min(job.found.len() + 1);
                 let control = CONTROL_BYTES + partitions * CONTROL_BYTES_PER_PARTITION;
                 let whole = job.bytes + bytes as usize + control;
-                if job.bytes > 0 && whole > cx.config.frame_bytes_max {
+                if job.bytes > 0 && whole > job.reply_bytes_max(cx) {
                     // The entry is too large for the rest of this reply. The next fetch starts with it.
                     for piece in job.pieces.drain(before..) {
                         cx.memory.release(piece.slot);
@@ -539,7 +564,13 @@ impl Fetches {
     }
 
     /// Queues a fetch to run. Clamps its limits to those of the broker.
-    pub fn start(&mut self, cx: &mut Cx<'_>, caller: Caller, mut fetch: Fetch) {
+    pub fn start(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        mut fetch: Fetch,
+        dialect: FetchDialect,
+    ) {
         fetch.wait_max_ms = fetch.wait_max_ms.min(FETCH_WAIT_MS_MAX);
         fetch.bytes_max = fetch.bytes_max.clamp(1, FETCH_BYTES_MAX);
         // Batches rarely fill a reply to the last byte. Rounded up, since a fetch of 0 bytes would never wait.
@@ -563,6 +594,7 @@ impl Fetches {
             held_bytes,
             read_bytes: 0,
             fetch,
+            dialect,
         };
         let id = self.jobs.insert(job);
         self.by_caller.insert(caller, id);

@@ -13,6 +13,7 @@ use corelog_protocol::ids::{BrokerId, ShardId};
 use incoming::Incoming;
 use outgoing::Outgoing;
 
+use super::kafka::KafkaSession;
 use crate::LaneIndex;
 
 /// Phase of the connection.
@@ -58,6 +59,8 @@ pub enum Wait {
     Lane(LaneIndex),
     /// The remote side has too many unread replies.
     Sends,
+    /// A Kafka client's next request must wait for the results of its earlier ones.
+    Results,
 }
 
 #[derive(Debug)]
@@ -65,6 +68,8 @@ pub struct Session {
     pub conn: Conn,
     pub peer: RemoteAddr,
     pub role: Role,
+    /// Present if the client speaks Kafka's protocol.
+    pub kafka: Option<Box<KafkaSession>>,
     pub phase: Phase,
     pub reading: Reading,
     pub wait: Wait,
@@ -133,6 +138,7 @@ impl Session {
             conn,
             peer,
             role: Role::Client,
+            kafka: None,
             phase: Phase::BeforeHello,
             reading: Reading::Paused,
             wait: Wait::No,
@@ -144,6 +150,15 @@ impl Session {
             timeouts: Timeouts::default(),
             is_dirty: false,
         }
+    }
+
+    /// The session of a Kafka client, which sends no hello.
+    pub fn for_kafka(conn: Conn, peer: RemoteAddr) -> Self {
+        Self { kafka: Some(Box::default()), phase: Phase::Open, ..Self::new(conn, peer) }
+    }
+
+    pub fn is_within_kafka_request(&self) -> bool {
+        self.kafka.as_ref().is_some_and(|kafka| kafka.is_within_request())
     }
 
     #[inline]

@@ -38,6 +38,13 @@ impl Outgoing {
         &mut memory.bytes_mut(slot)[at..at + len]
     }
 
+    /// Queues a copy of these bytes.
+    pub fn copy_in(&mut self, memory: &mut dyn Memory, bytes: &[u8]) {
+        if !bytes.is_empty() {
+            self.frame(memory, bytes.len()).copy_from_slice(bytes);
+        }
+    }
+
     /// Adds a payload behind the last frame. Takes over the caller's reference.
     pub fn payload(&mut self, memory: &mut dyn Memory, piece: Piece) {
         self.cut(memory);

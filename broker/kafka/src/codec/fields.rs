@@ -1,0 +1,196 @@
+//! The types of fields, with their encodings.
+
+use corelog_base::io::memory::Piece;
+
+use super::{DecodeError, Reader, Writer};
+
+/// The longest string, in all versions.
+const STRING_BYTES_MAX: usize = i16::MAX as usize;
+
+/// A value that can be part of a message.
+pub trait Field: Sized {
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError>;
+    fn write(&self, writer: &mut Writer);
+}
+
+/// A field whose `Option` is a field too. The provided methods are those of a struct, which follows a marker byte.
+pub trait Nullable: Field + Default {
+    fn read_nullable(reader: &mut Reader<'_>) -> Result<Option<Self>, DecodeError> {
+        let is_present = reader.read::<i8>()? >= 0;
+        is_present.then(|| reader.read()).transpose()
+    }
+
+    fn write_nullable(value: Option<&Self>, writer: &mut Writer) {
+        writer.write(&if value.is_some() { 1i8 } else { -1 });
+        value.into_iter().for_each(|value| writer.write(value));
+    }
+}
+
+/// The id of a topic. All zeros: no id.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct Uuid(pub [u8; 16]);
+
+/// Record batches, one behind the other. Null is read as no batches.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Records {
+    Bytes(Vec<u8>),
+    /// In the shard's pool, one piece for each batch. The pieces own no references.
+    Stored(Vec<Piece>),
+}
+
+impl Records {
+    /// The batches of a decoded message.
+    pub fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Bytes(bytes) => bytes,
+            Self::Stored(_) => &[],
+        }
+    }
+}
+
+impl Default for Records {
+    fn default() -> Self {
+        Self::Bytes(Vec::new())
+    }
+}
+
+impl Field for Records {
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self::Bytes(reader.read::<Option<Vec<u8>>>()?.unwrap_or_default()))
+    }
+
+    fn write(&self, writer: &mut Writer) {
+        match self {
+            Self::Bytes(bytes) => writer.write(bytes),
+            Self::Stored(batches) => {
+                writer.length(Some(batches.iter().map(|batch| batch.len as usize).sum()));
+                batches.iter().for_each(|batch| writer.put_batch(*batch));
+            }
+        }
+    }
+}
+
+macro_rules! integers {
+    ($($type:ty),*) => {$(
+        impl Field for $type {
+            fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+                reader.take_array().map(Self::from_be_bytes)
+            }
+
+            fn write(&self, writer: &mut Writer) {
+                writer.put(&self.to_be_bytes());
+            }
+        }
+    )*};
+}
+integers!(i8, i16, i32, i64);
+
+impl Field for bool {
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(reader.read::<i8>()? != 0)
+    }
+
+    fn write(&self, writer: &mut Writer) {
+        writer.write(&i8::from(*self));
+    }
+}
+
+impl Field for Uuid {
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        reader.take_array().map(Self)
+    }
+
+    fn write(&self, writer: &mut Writer) {
+        writer.put(&self.0);
+    }
+}
+
+impl<T: Nullable> Field for Option<T> {
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        T::read_nullable(reader)
+    }
+
+    fn write(&self, writer: &mut Writer) {
+        T::write_nullable(self.as_ref(), writer);
+    }
+}
+
+/// Implements [`Field`] for a type that begins with its length. A special length stands for null.
+macro_rules! not_null {
+    () => {
+        fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+            Self::read_nullable(reader)?.ok_or(DecodeError::UnexpectedNull)
+        }
+
+        fn write(&self, writer: &mut Writer) {
+            Self::write_nullable(Some(self), writer);
+        }
+    };
+}
+
+impl Field for String {
+    not_null!();
+}
+
+impl Field for Vec<u8> {
+    not_null!();
+}
+
+impl<T: Field> Field for Vec<T> {
+    not_null!();
+}
+
+impl Nullable for String {
+    /// Replaces invalid UTF-8, as Kafka does.
+    fn read_nullable(reader: &mut Reader<'_>) -> Result<Option<Self>, DecodeError> {
+        let Some(len) = reader.string_length()? else { return Ok(None) };
+        if len > STRING_BYTES_MAX {
+            return Err(DecodeError::TooLarge);
+        }
+        let text = Self::from_utf8_lossy(reader.take(len)?);
+        reader.charge(text.len())?;
+        Ok(Some(text.into_owned()))
+    }
+
+    /// Cuts a text that is too long, such as an error message that quotes a client.
+    fn write_nullable(value: Option<&Self>, writer: &mut Writer) {
+        let text = value.map(|text| &text[..text.floor_char_boundary(STRING_BYTES_MAX)]);
+        writer.string_length(text.map(str::len));
+        writer.put(text.unwrap_or_default().as_bytes());
+    }
+}
+
+impl Nullable for Vec<u8> {
+    fn read_nullable(reader: &mut Reader<'_>) -> Result<Option<Self>, DecodeError> {
+        let Some(len) = reader.length()? else { return Ok(None) };
+        let bytes = reader.take(len)?;
+        reader.charge(len)?;
+        Ok(Some(bytes.to_vec()))
+    }
+
+    fn write_nullable(value: Option<&Self>, writer: &mut Writer) {
+        writer.length(value.map(Vec::len));
+        writer.put(value.map_or(&[], Vec::as_slice));
+    }
+}
+
+impl<T: Field> Nullable for Vec<T> {
+    fn read_nullable(reader: &mut Reader<'_>) -> Result<Option<Self>, DecodeError> {
+        let Some(len) = reader.length()? else { return Ok(None) };
+        // Each element has at least one byte.
+        if len > reader.rest().len() {
+            return Err(DecodeError::Truncated);
+        }
+        reader.charge(len.saturating_mul(size_of::<T>()))?;
+        let mut elements = Vec::with_capacity(len);
+        for _ in 0..len {
+            elements.push(reader.read()?);
+        }
+        Ok(Some(elements))
+    }
+
+    fn write_nullable(value: Option<&Self>, writer: &mut Writer) {
+        writer.length(value.map(Vec::len));
+        value.into_iter().flatten().for_each(|element| writer.write(element));
+    }
+}

@@ -1,0 +1,142 @@
+//! [`Reader`]: decodes bytes from outside, in bounded memory.
+
+use std::fmt;
+use std::ops::RangeBounds;
+
+use super::{Field, Version};
+
+/// Why bytes are not a message.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DecodeError {
+    /// The bytes end within a field.
+    Truncated,
+    /// A varint has more than 32 bits.
+    Varint,
+    UnexpectedNull,
+    /// The decoded message would take more memory than the caller allows.
+    TooLarge,
+    /// The broker does not announce this API, or this version of it.
+    Unsupported {
+        key: i16,
+        version: i16,
+    },
+}
+
+impl fmt::Display for DecodeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Truncated => f.write_str("the message ends within a field"),
+            Self::Varint => f.write_str("a varint has more than 32 bits"),
+            Self::UnexpectedNull => f.write_str("a field that needs a value is null"),
+            Self::TooLarge => f.write_str("the message needs more memory than the shard has left"),
+            Self::Unsupported { key, version } => {
+                write!(f, "version {version} of API key {key} is not supported")
+            }
+        }
+    }
+}
+
+impl std::error::Error for DecodeError {}
+
+/// Reads the fields of one message.
+///
+/// Two bytes on the wire can stand for a struct of a hundred bytes. So the length of a message does not bound its
+/// memory, and each allocation is charged to `heap_bytes_left` first.
+pub struct Reader<'a> {
+    rest: &'a [u8],
+    version: Version,
+    heap_bytes_left: usize,
+}
+
+impl<'a> Reader<'a> {
+    pub fn new(bytes: &'a [u8], version: Version, heap_bytes_max: usize) -> Self {
+        Self { rest: bytes, version, heap_bytes_left: heap_bytes_max }
+    }
+
+    pub fn read<T: Field>(&mut self) -> Result<T, DecodeError> {
+        T::read(self)
+    }
+
+    /// The bytes that were not read yet.
+    pub fn rest(&self) -> &'a [u8] {
+        self.rest
+    }
+
+    pub fn heap_bytes_left(&self) -> usize {
+        self.heap_bytes_left
+    }
+
+    pub fn is_in(&self, versions: impl RangeBounds<i16>) -> bool {
+        versions.contains(&self.version.number)
+    }
+
+    pub(crate) fn set_version(&mut self, version: Version) {
+        self.version = version;
+    }
+
+    pub(super) fn charge(&mut self, bytes: usize) -> Result<(), DecodeError> {
+        self.heap_bytes_left =
+            self.heap_bytes_left.checked_sub(bytes).ok_or(DecodeError::TooLarge)?;
+        Ok(())
+    }
+
+    pub(super) fn take(&mut self, len: usize) -> Result<&'a [u8], DecodeError> {
+        self.rest.split_off(..len).ok_or(DecodeError::Truncated)
+    }
+
+    pub(super) fn take_array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+        let (first, rest) = self.rest.split_first_chunk().ok_or(DecodeError::Truncated)?;
+        self.rest = rest;
+        Ok(*first)
+    }
+
+    fn varint(&mut self) -> Result<u32, DecodeError> {
+        let mut value = 0u64;
+        for shift in [0, 7, 14, 21, 28] {
+            let [byte] = self.take_array()?;
+            value |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return u32::try_from(value).map_err(|_| DecodeError::Varint);
+            }
+        }
+        Err(DecodeError::Varint)
+    }
+
+    /// Reads the length of an array or of bytes. `None` is null.
+    pub(crate) fn length(&mut self) -> Result<Option<usize>, DecodeError> {
+        match self.version.is_flexible {
+            true => Ok((self.varint()? as usize).checked_sub(1)),
+            false => Ok(usize::try_from(self.read::<i32>()?).ok()),
+        }
+    }
+
+    /// Reads the length of a string. `None` is null.
+    pub(super) fn string_length(&mut self) -> Result<Option<usize>, DecodeError> {
+        match self.version.is_flexible {
+            true => self.length(),
+            false => Ok(usize::try_from(self.read::<i16>()?).ok()),
+        }
+    }
+
+    /// Reads the end of a struct. `read_field` gets each tag with a reader of that field, and may ignore it.
+    pub fn tagged_fields(
+        &mut self,
+        mut read_field: impl FnMut(u32, &mut Reader<'a>) -> Result<(), DecodeError>,
+    ) -> Result<(), DecodeError> {
+        if !self.version.is_flexible {
+            return Ok(());
+        }
+        for _ in 0..self.varint()? {
+            let tag = self.varint()?;
+            let len = self.varint()? as usize;
+            let mut field = Reader::new(self.take(len)?, self.version, self.heap_bytes_left);
+            read_field(tag, &mut field)?;
+            self.heap_bytes_left = field.heap_bytes_left;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn skip_tagged_fields(&mut self) -> Result<(), DecodeError> {
+        self.tagged_fields(|_, _| Ok(()))
+    }
+}

@@ -1,0 +1,127 @@
+//! [`Writer`]: encodes one message.
+
+use std::ops::RangeBounds;
+
+use corelog_base::io::memory::Piece;
+
+use super::{Field, Nullable, Version};
+
+/// A message with the length in front of it. Stored batches are not copied into it.
+#[derive(Debug, Default)]
+pub struct Encoded {
+    pub bytes: Vec<u8>,
+    /// Batches in the shard's pool, each with the position in `bytes` before which it is sent. Ascending.
+    pub batches: Vec<(usize, Piece)>,
+}
+
+pub struct Writer {
+    encoded: Encoded,
+    version: Version,
+}
+
+/// The tagged fields of one struct.
+pub struct TaggedFields {
+    count: u32,
+    writer: Writer,
+}
+
+impl Writer {
+    fn new(version: Version) -> Self {
+        Self { encoded: Encoded::default(), version }
+    }
+
+    /// Encodes a message: its length, and then the fields that `write` adds.
+    pub fn message(version: Version, write: impl FnOnce(&mut Self)) -> Encoded {
+        let mut writer = Self::new(version);
+        writer.encoded.bytes.reserve(128);
+        writer.write(&0i32);
+        write(&mut writer);
+        let mut encoded = writer.encoded;
+        let stored: usize = encoded.batches.iter().map(|(_, batch)| batch.len as usize).sum();
+        let len = i32::try_from(encoded.bytes.len() - 4 + stored).unwrap_or(i32::MAX);
+        encoded.bytes[..4].copy_from_slice(&len.to_be_bytes());
+        encoded
+    }
+
+    pub fn write(&mut self, value: &impl Field) {
+        value.write(self);
+    }
+
+    /// Writes `None` as null in these versions, and as an empty value in the others.
+    pub fn write_null_in<T: Nullable>(
+        &mut self,
+        value: &Option<T>,
+        versions: impl RangeBounds<i16>,
+    ) {
+        match value {
+            None if !self.is_in(versions) => self.write(&T::default()),
+            value => self.write(value),
+        }
+    }
+
+    pub fn is_in(&self, versions: impl RangeBounds<i16>) -> bool {
+        versions.contains(&self.version.number)
+    }
+
+    pub(crate) fn set_version(&mut self, version: Version) {
+        self.version = version;
+    }
+
+    pub(super) fn put(&mut self, bytes: &[u8]) {
+        self.encoded.bytes.extend_from_slice(bytes);
+    }
+
+    pub(super) fn put_batch(&mut self, batch: Piece) {
+        self.encoded.batches.push((self.encoded.bytes.len(), batch));
+    }
+
+    fn varint(&mut self, mut value: u32) {
+        while value >= 0x80 {
+            self.encoded.bytes.push(value as u8 | 0x80);
+            value >>= 7;
+        }
+        self.encoded.bytes.push(value as u8);
+    }
+
+    /// Writes the length of an array or of bytes. `None` is null.
+    pub(super) fn length(&mut self, len: Option<usize>) {
+        let len = len.map_or(-1, |len| i32::try_from(len).unwrap_or(i32::MAX));
+        match self.version.is_flexible {
+            true => self.varint(len.cast_unsigned().wrapping_add(1)),
+            false => self.write(&len),
+        }
+    }
+
+    /// Writes the length of a string, which is below 2^15. `None` is null.
+    pub(super) fn string_length(&mut self, len: Option<usize>) {
+        match self.version.is_flexible {
+            true => self.length(len),
+            false => self.write(&len.map_or(-1, |len| i16::try_from(len).unwrap_or(i16::MAX))),
+        }
+    }
+
+    /// Writes the end of a struct. `add` adds its tagged fields, ascending by tag.
+    pub fn tagged_fields(&mut self, add: impl FnOnce(&mut TaggedFields)) {
+        if self.version.is_flexible {
+            let mut tagged = TaggedFields { count: 0, writer: Self::new(self.version) };
+            add(&mut tagged);
+            self.varint(tagged.count);
+            self.put(&tagged.writer.encoded.bytes);
+        }
+    }
+}
+
+impl TaggedFields {
+    pub fn is_in(&self, versions: impl RangeBounds<i16>) -> bool {
+        self.writer.is_in(versions)
+    }
+
+    pub fn add(&mut self, tag: u32, value: &impl Field) {
+        let mut field = Writer::new(self.writer.version);
+        field.write(value);
+        self.count += 1;
+        self.writer.varint(tag);
+        self.writer.varint(field.encoded.bytes.len() as u32);
+        self.writer.put(&field.encoded.bytes);
+    }
+}

@@ -1,0 +1,356 @@
+//! An *exchange* is one request other than Produce, from its bytes to its response.
+//!
+//! One request of Kafka often takes several requests of the broker, in several rounds. So its translation is an
+//! `async fn`, from which the compiler makes the state machine. There is no runtime and no waker:
+//!
+//! ```text
+//! shard: Exchange::poll ─▶ translation ─ Broker::call ─▶ Exchange::take_call ─▶ dispatch
+//!             ▲                                                                    │
+//!             └──────────────────────── Exchange::on_result ◀──────────────────────┘
+//! ```
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::future::{pending, poll_fn};
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use corelog_api::{Payload, Refusal, Reply, Request};
+use corelog_base::io::memory::{Memory, Piece};
+use corelog_base::io::random::Random;
+use corelog_base::io::time::{Monotonic, Nanos, Now};
+use corelog_controller::view::View;
+use corelog_protocol::entry::{EntryHeader, EntryKind};
+
+use crate::codec::{DecodeError, Encoded};
+use crate::message::RequestHeader;
+use crate::{Identity, Settings, translate};
+
+/// Calls of [`Broker::call_all`] that are open at once. A shard lets 64 deletions of records wait.
+const OPEN_CALLS_MAX: usize = 32;
+
+/// Estimate of the heap bytes of a translation that waits, besides its request.
+const EXCHANGE_BYTES: usize = 2 << 10;
+
+/// A decoded request may always take this much memory, so that heartbeats and commits go on when memory is short.
+const SMALL_REQUEST_BYTES: usize = 16 << 10;
+
+pub(crate) type Translating = Pin<Box<dyn Future<Output = Encoded>>>;
+
+/// The state of the shard at this moment.
+#[derive(Clone, Copy)]
+pub struct Surroundings<'a> {
+    pub identity: Identity,
+    pub settings: Settings,
+    pub view: &'a Arc<View>,
+    pub now: Now,
+    /// Bytes that the shard's memory budget still admits.
+    pub room_bytes: usize,
+}
+
+/// One request that is being answered.
+pub struct Exchange {
+    translating: Translating,
+    broker: Broker,
+    /// The stored entries that a fetch has returned. The exchange owns their references.
+    pieces: Vec<Piece>,
+}
+
+/// The state of an exchange after a poll.
+#[derive(Debug)]
+pub enum Progress {
+    /// For the results of its calls, or until [`Exchange::wake_at`].
+    Waiting,
+    /// The batches of the response are valid until [`Exchange::release`].
+    Answered(Encoded),
+    /// The connection must be closed without a response, for this reason.
+    Disconnect(&'static str),
+}
+
+/// A translation's access to its shard.
+#[derive(Clone)]
+pub struct Broker(Rc<Shared>);
+
+struct Shared {
+    identity: Identity,
+    settings: Settings,
+    header: RequestHeader,
+    client_address: IpAddr,
+    mailbox: RefCell<Mailbox>,
+}
+
+/// The values that pass between the shard and the translation. Neither side borrows them across an `await`.
+struct Mailbox {
+    view: Arc<View>,
+    now: Now,
+    random: Random,
+    room_bytes: usize,
+    held_bytes: usize,
+    next_call: u64,
+    calls: VecDeque<(u64, Request)>,
+    results: BTreeMap<u64, Result<Reply, Refusal>>,
+    fetched: Vec<FetchedEntry>,
+    wake_at: Option<Monotonic>,
+    disconnect_reason: Option<&'static str>,
+}
+
+/// One stored entry of a fetch's reply.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FetchedEntry {
+    /// Its size in the reply, with header and padding.
+    pub entry_bytes: usize,
+    /// The part of it that is Kafka's record batch. `None` for an entry of another kind.
+    pub batch: Option<Piece>,
+}
+
+impl Exchange {
+    /// Decodes a request without its length. Nothing runs before the first [`Self::poll`].
+    pub fn new(
+        bytes: &[u8],
+        client_address: IpAddr,
+        random: Random,
+        shard: Surroundings<'_>,
+    ) -> Result<Self, DecodeError> {
+        // A translation makes its own copy of a request's lists, and a response of about that size.
+        let heap_bytes_max = (shard.room_bytes / 4).max(SMALL_REQUEST_BYTES);
+        let (header, mut reader) = RequestHeader::read(bytes, heap_bytes_max)?;
+        let mailbox = RefCell::new(Mailbox {
+            view: Arc::clone(shard.view),
+            now: shard.now,
+            random,
+            room_bytes: shard.room_bytes,
+            held_bytes: 0,
+            next_call: 0,
+            calls: VecDeque::new(),
+            results: BTreeMap::new(),
+            fetched: Vec::new(),
+            wake_at: None,
+            disconnect_reason: None,
+        });
+        let Surroundings { identity, settings, .. } = shard;
+        let broker =
+            Broker(Rc::new(Shared { identity, settings, header, client_address, mailbox }));
+        let translating = translate::start(&broker, &mut reader)?;
+        let decoded_bytes = heap_bytes_max - reader.heap_bytes_left();
+        broker.mailbox().held_bytes = EXCHANGE_BYTES + 3 * decoded_bytes;
+        Ok(Self { translating, broker, pieces: Vec::new() })
+    }
+
+    /// Runs the translation until it has to wait.
+    pub fn poll(&mut self, shard: Surroundings<'_>) -> Progress {
+        {
+            let mut mailbox = self.broker.mailbox();
+            mailbox.view = Arc::clone(shard.view);
+            mailbox.now = shard.now;
+            mailbox.room_bytes = shard.room_bytes;
+            mailbox.wake_at = None;
+        }
+        match self.translating.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(response) => Progress::Answered(response),
+            Poll::Pending => self
+                .broker
+                .mailbox()
+                .disconnect_reason
+                .map_or(Progress::Waiting, Progress::Disconnect),
+        }
+    }
+
+    /// Takes the next request for `dispatch`, with the number that its result must have.
+    pub fn take_call(&mut self) -> Option<(u64, Request)> {
+        self.broker.mailbox().calls.pop_front()
+    }
+
+    pub fn has_calls(&self) -> bool {
+        !self.broker.mailbox().calls.is_empty()
+    }
+
+    /// Stores the result of a call for the next poll.
+    pub fn on_result(
+        &mut self,
+        call: u64,
+        mut result: Result<Reply, Refusal>,
+        memory: &mut dyn Memory,
+    ) {
+        let mut mailbox = self.broker.mailbox();
+        // A translation can be dropped at any `await`, so it must own nothing in the pool.
+        if let Ok(Reply::Fetched { payload, .. }) = &mut result {
+            for piece in std::mem::replace(payload, Payload::Pooled(Vec::new())).into_pieces(memory)
+            {
+                list_entries(memory, piece, &mut mailbox.fetched);
+                self.pieces.push(piece);
+            }
+        }
+        mailbox.results.insert(call, result);
+    }
+
+    /// The time at which the translation wants the next poll, without a result.
+    pub fn wake_at(&self) -> Option<Monotonic> {
+        self.broker.mailbox().wake_at
+    }
+
+    /// Estimate of the heap bytes, for the shard's budget. It grows only during a poll.
+    pub fn held_bytes(&self) -> usize {
+        self.broker.mailbox().held_bytes
+    }
+
+    /// Ends the exchange, answered or not.
+    pub fn release(self, memory: &mut dyn Memory) {
+        Payload::Pooled(self.pieces).release(memory);
+    }
+}
+
+impl fmt::Debug for Exchange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.broker.0.header.fmt(f)
+    }
+}
+
+/// Lists the entries in a piece from the log. The log returns whole entries, and has verified them.
+fn list_entries(memory: &dyn Memory, piece: Piece, entries: &mut Vec<FetchedEntry>) {
+    let bytes = memory.piece(piece);
+    let mut at = 0;
+    while let Some(Ok(header)) = bytes.get(at..).map(EntryHeader::decode) {
+        let range = header.kafka_range();
+        let batch = Piece::new(piece.slot, piece.start as usize + at + range.start, range.len());
+        let entry_bytes = header.entry_bytes();
+        entries.push(FetchedEntry {
+            entry_bytes,
+            batch: (header.kind == EntryKind::Batch).then_some(batch),
+        });
+        at += entry_bytes;
+    }
+    assert!(at == bytes.len(), "a piece from the log holds whole entries");
+}
+
+impl Broker {
+    fn mailbox(&self) -> std::cell::RefMut<'_, Mailbox> {
+        self.0.mailbox.borrow_mut()
+    }
+
+    pub(crate) fn header(&self) -> &RequestHeader {
+        &self.0.header
+    }
+
+    /// The version of the request.
+    pub fn version(&self) -> i16 {
+        self.0.header.version
+    }
+
+    pub fn client_id(&self) -> &str {
+        &self.0.header.client_id
+    }
+
+    pub fn client_address(&self) -> IpAddr {
+        self.0.client_address
+    }
+
+    pub fn identity(&self) -> Identity {
+        self.0.identity
+    }
+
+    pub fn settings(&self) -> Settings {
+        self.0.settings
+    }
+
+    /// The shard's current view. It may be out of date: only the reply to a call is confirmed (I19).
+    pub fn view(&self) -> Arc<View> {
+        Arc::clone(&self.mailbox().view)
+    }
+
+    pub fn now(&self) -> Now {
+        self.mailbox().now
+    }
+
+    pub fn random(&self) -> u64 {
+        self.mailbox().random.next_u64()
+    }
+
+    /// Passes a request to `dispatch`, as if a native client had sent it on this connection.
+    pub async fn call(&self, request: impl Into<Request>) -> Result<Reply, Refusal> {
+        self.result_of(self.begin_call(request.into())).await
+    }
+
+    /// Makes many calls, a few at a time. Returns their results in the order of the requests.
+    pub async fn call_all(
+        &self,
+        requests: impl IntoIterator<Item = Request>,
+    ) -> Vec<Result<Reply, Refusal>> {
+        let mut open = VecDeque::new();
+        let mut results = Vec::new();
+        for request in requests {
+            if open.len() == OPEN_CALLS_MAX
+                && let Some(oldest) = open.pop_front()
+            {
+                results.push(self.result_of(oldest).await);
+            }
+            open.push_back(self.begin_call(request));
+        }
+        for call in open {
+            results.push(self.result_of(call).await);
+        }
+        results
+    }
+
+    fn begin_call(&self, request: Request) -> u64 {
+        assert!(!matches!(request, Request::Produce(_)), "a batch may have to wait in its buffer");
+        let mut mailbox = self.mailbox();
+        let call = mailbox.next_call;
+        mailbox.next_call += 1;
+        mailbox.calls.push_back((call, request));
+        call
+    }
+
+    async fn result_of(&self, call: u64) -> Result<Reply, Refusal> {
+        let take = || self.mailbox().results.remove(&call);
+        let result = poll_fn(|_| take().map_or(Poll::Pending, Poll::Ready)).await;
+        self.reserve(result.as_ref().map_or(0, Reply::transit_bytes)).await;
+        result
+    }
+
+    /// Takes the entries of the last fetch, in the order of its reply. That reply itself has no payload.
+    pub(crate) fn take_fetched(&self) -> Vec<FetchedEntry> {
+        std::mem::take(&mut self.mailbox().fetched)
+    }
+
+    pub async fn sleep(&self, duration: Nanos) {
+        let until = self.now().monotonic + duration;
+        poll_fn(|_| {
+            let mut mailbox = self.mailbox();
+            if mailbox.now.monotonic >= until {
+                return Poll::Ready(());
+            }
+            mailbox.wake_at = Some(until);
+            Poll::Pending
+        })
+        .await;
+    }
+
+    /// Counts heap bytes against the shard's budget until the exchange ends. Closes the connection if there is no room.
+    ///
+    /// A translation calls this before it builds a response that is much larger than the request.
+    pub async fn reserve(&self, bytes: usize) {
+        let has_room = {
+            let mut mailbox = self.mailbox();
+            let is_small = mailbox.held_bytes.saturating_add(bytes) <= 4 * SMALL_REQUEST_BYTES;
+            let has_room = is_small || bytes <= mailbox.room_bytes;
+            if has_room {
+                mailbox.held_bytes += bytes;
+                mailbox.room_bytes = mailbox.room_bytes.saturating_sub(bytes);
+            }
+            has_room
+        };
+        if !has_room {
+            self.disconnect("the shard's memory budget has no room for the response").await
+        }
+    }
+
+    /// Closes the connection instead of answering, and never returns. A client then asks again, usually another node.
+    pub async fn disconnect<T>(&self, reason: &'static str) -> T {
+        self.mailbox().disconnect_reason = Some(reason);
+        pending().await
+    }
+}

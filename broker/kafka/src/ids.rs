@@ -1,0 +1,71 @@
+//! Kafka's names for the cluster, its topics and their partitions.
+
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use corelog_controller::topic::Topic;
+use corelog_controller::view::View;
+use corelog_protocol::ids::{ClusterId, LaneId, PartitionId, TopicId};
+use corelog_protocol::message::GROUPS_TOPIC;
+
+use crate::KafkaError;
+use crate::codec::Uuid;
+
+/// A partition of a topic, and the lane that stores it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Partition {
+    pub id: PartitionId,
+    pub lane: LaneId,
+}
+
+/// Returns the cluster's id as Kafka prints it: 22 characters.
+pub fn cluster_name(cluster: ClusterId) -> String {
+    URL_SAFE_NO_PAD.encode(cluster.0.to_be_bytes())
+}
+
+/// Returns 12 bytes of the cluster's id, followed by the topic's id. No later topic of this name has the same.
+pub fn topic_uuid(cluster: ClusterId, topic: TopicId) -> Uuid {
+    let bits = (cluster.0 & !u128::from(u32::MAX)) | u128::from(topic.0);
+    // Kafka reserves the ids 0 and 1, and avoids a dash as the first character. The top bits 01 rule out all three.
+    Uuid((bits & (u128::MAX >> 2) | 1 << 126).to_be_bytes())
+}
+
+/// Finds a topic that Kafka's clients may see.
+pub fn topic_by_name<'v>(view: &'v View, name: &str) -> Result<&'v Arc<Topic>, KafkaError> {
+    let topic = view.topic(name).filter(|_| name != GROUPS_TOPIC);
+    topic.ok_or(KafkaError::UNKNOWN_TOPIC_OR_PARTITION)
+}
+
+/// Finds a topic that Kafka's clients may see.
+pub fn topic_by_uuid(
+    view: &View,
+    cluster: ClusterId,
+    uuid: Uuid,
+) -> Result<&Arc<Topic>, KafkaError> {
+    let id = TopicId(u128::from_be_bytes(uuid.0) as u32);
+    let topic = view.state().topic_with_id(id).filter(|topic| &*topic.name != GROUPS_TOPIC);
+    topic.filter(|_| topic_uuid(cluster, id) == uuid).ok_or(KafkaError::UNKNOWN_TOPIC_ID)
+}
+
+/// Finds the partition with this number.
+pub fn partition(topic: &Topic, index: i32) -> Result<Partition, KafkaError> {
+    let find = || {
+        let index = u32::try_from(index).ok()?;
+        let lane = topic.assignments.get(index as usize)?.lane;
+        Some(Partition { id: topic.partition(index)?, lane })
+    };
+    find().ok_or(KafkaError::UNKNOWN_TOPIC_OR_PARTITION)
+}
+
+/// Compares the leader epoch that a client knows with that of this view. A negative epoch on either side is unknown.
+pub fn check_leader_epoch(view: &View, lane: LaneId, of_client: i32) -> Result<(), KafkaError> {
+    let current = view.kafka_leader_epoch(lane);
+    match of_client.cmp(&current) {
+        _ if of_client < 0 || current < 0 => Ok(()),
+        Ordering::Less => Err(KafkaError::FENCED_LEADER_EPOCH),
+        Ordering::Equal => Ok(()),
+        Ordering::Greater => Err(KafkaError::UNKNOWN_LEADER_EPOCH),
+    }
+}

@@ -1,0 +1,30 @@
+//! Kafka's protocol, translated into the [requests](corelog_api::Request) that native clients make too.
+//!
+//! This crate owns Kafka's bytes, versions and error codes. It stores nothing, knows no connection and does no I/O. The
+//! shard's `wire/kafka.rs` gives it the bytes of a connection, and passes the resulting requests to `dispatch`.
+//!
+//! | module | subject |
+//! | --- | --- |
+//! | [`codec`] | integers, strings, arrays and tagged fields, decoded in bounded memory |
+//! | [`message`] | the request and the response of each API, in all versions |
+//! | `produce` | Produce: read as a stream, pipelined, and answered in order |
+//! | `exchange` | any other request: an `async fn` that the shard polls within its step |
+//! | `translate` | those functions, and the table of the APIs that the broker announces |
+//! | [`ids`] | Kafka's names for the cluster, topics and partitions |
+
+#![forbid(unsafe_code)]
+
+pub mod codec;
+mod error;
+mod exchange;
+pub mod ids;
+pub mod message;
+mod produce;
+mod settings;
+mod translate;
+
+pub use error::KafkaError;
+pub use exchange::{Broker, Exchange, Progress, Surroundings};
+pub use produce::{BatchToAppend, Finished, ProduceStep, Produces};
+pub use settings::{Identity, Settings};
+pub use translate::{Translation, translations};

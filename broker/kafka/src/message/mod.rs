@@ -1,0 +1,141 @@
+//! The request and the response of each API, with the field names of Kafka's protocol guide:
+//! <https://kafka.apache.org/protocol>.
+//!
+//! `Default` gives each field the value that it has in the versions that lack it. Both directions can be encoded and
+//! decoded, so tests and the simulator use these types as a client does.
+
+mod cluster;
+mod groups;
+mod offsets;
+mod records;
+mod topics;
+
+use std::fmt::Debug;
+use std::ops::RangeInclusive;
+
+pub use cluster::*;
+pub use groups::*;
+pub use offsets::*;
+pub use records::*;
+pub use topics::*;
+
+use crate::codec::{DecodeError, Encoded, Field, Nullable, Reader, Version, Writer};
+
+/// The encoding of the client id in each request's header, and of the header of ApiVersions' response.
+const NOT_FLEXIBLE: Version = Version { number: 0, is_flexible: false };
+
+/// Implemented by the request of each API.
+pub trait Api: Field + Default + Clone + PartialEq + Debug + 'static {
+    type Response: Field + Default + Clone + PartialEq + Debug;
+    const KEY: i16;
+    /// The name of the request's type.
+    const NAME: &'static str;
+    const VERSIONS: RangeInclusive<i16>;
+    const FIRST_FLEXIBLE: Option<i16>;
+
+    fn version(number: i16) -> Version {
+        Version { number, is_flexible: Self::FIRST_FLEXIBLE.is_some_and(|first| number >= first) }
+    }
+}
+
+macro_rules! api {
+    ($key:literal, $request:ident -> $response:ident, versions $versions:expr, flexible from $first:expr) => {
+        impl super::Api for $request {
+            type Response = $response;
+            const KEY: i16 = $key;
+            const NAME: &'static str = stringify!($request);
+            const VERSIONS: std::ops::RangeInclusive<i16> = $versions;
+            const FIRST_FLEXIBLE: Option<i16> = $first;
+        }
+    };
+}
+use api;
+
+impl Nullable for ConsumerGroupHeartbeatResponseAssignment {}
+impl Nullable for DescribeTopicPartitionsRequestCursor {}
+impl Nullable for DescribeTopicPartitionsResponseCursor {}
+
+/// The start of each request, behind its length.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RequestHeader {
+    pub key: i16,
+    pub version: i16,
+    /// Chosen by the client, and repeated in the response.
+    pub correlation: i32,
+    pub client_id: String,
+}
+
+impl RequestHeader {
+    /// Reads the fields that all versions of a header have. The reader continues with [`Self::begin_body`].
+    pub fn read(bytes: &[u8], heap_bytes_max: usize) -> Result<(Self, Reader<'_>), DecodeError> {
+        let mut reader = Reader::new(bytes, NOT_FLEXIBLE, heap_bytes_max);
+        let (key, version, correlation) = (reader.read()?, reader.read()?, reader.read()?);
+        let client_id = reader.read::<Option<String>>()?.unwrap_or_default();
+        Ok((Self { key, version, correlation, client_id }, reader))
+    }
+
+    /// Skips the rest of the header, and sets the reader to the request's version.
+    pub fn begin_body<R: Api>(&self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
+        if self.key != R::KEY || !R::VERSIONS.contains(&self.version) {
+            return Err(DecodeError::Unsupported { key: self.key, version: self.version });
+        }
+        reader.set_version(R::version(self.version));
+        reader.skip_tagged_fields()
+    }
+}
+
+/// Returns a request as a client sends it, with its length.
+pub fn encode_request<R: Api>(
+    request: &R,
+    version: i16,
+    correlation: i32,
+    client_id: &str,
+) -> Vec<u8> {
+    let encoded = Writer::message(NOT_FLEXIBLE, |writer| {
+        writer.write(&R::KEY);
+        writer.write(&version);
+        writer.write(&correlation);
+        writer.write(&client_id.to_owned());
+        writer.set_version(R::version(version));
+        writer.tagged_fields(|_| {});
+        writer.write(request);
+    });
+    encoded.bytes
+}
+
+/// Decodes a request without its length. Like Kafka, it ignores bytes behind the last field.
+pub fn decode_request<R: Api>(
+    bytes: &[u8],
+    heap_bytes_max: usize,
+) -> Result<(RequestHeader, R), DecodeError> {
+    let (header, mut reader) = RequestHeader::read(bytes, heap_bytes_max)?;
+    header.begin_body::<R>(&mut reader)?;
+    Ok((header, reader.read()?))
+}
+
+/// Returns a response as a broker sends it, with its length.
+pub fn encode_response<R: Api>(response: &R::Response, version: i16, correlation: i32) -> Encoded {
+    Writer::message(response_header_version::<R>(version), |writer| {
+        writer.write(&correlation);
+        writer.tagged_fields(|_| {});
+        writer.set_version(R::version(version));
+        writer.write(response);
+    })
+}
+
+/// Decodes a response without its length, from a broker that the caller trusts. Returns the correlation id too.
+pub fn decode_response<R: Api>(
+    bytes: &[u8],
+    version: i16,
+) -> Result<(i32, R::Response), DecodeError> {
+    let mut reader = Reader::new(bytes, response_header_version::<R>(version), usize::MAX);
+    let correlation = reader.read()?;
+    reader.skip_tagged_fields()?;
+    reader.set_version(R::version(version));
+    Ok((correlation, reader.read()?))
+}
+
+/// A client reads the response to ApiVersions before it knows the broker's versions, so that header never changes.
+fn response_header_version<R: Api>(version: i16) -> Version {
+    if R::KEY == ApiVersionsRequest::KEY { NOT_FLEXIBLE } else { R::version(version) }
+}

@@ -1,0 +1,326 @@
+//! The Produce requests of one connection. Each batch becomes one produce request of the broker, as soon as it has
+//! arrived. Several requests are open at once, and their responses leave in the order of the requests.
+//!
+//! ```text
+//! begin ─▶ read ─┬─▶ Batch ─▶ (dispatch) ─▶ pass_batch      on_result ─▶ take_finished
+//!           ▲    └─▶ Consumed ─┐                 │
+//!           └──────────────────┴─────────────────┘
+//! ```
+
+mod response;
+mod stream;
+mod unconfirmed;
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+use corelog_api::refusal::OVERLOADED;
+use corelog_api::{Dialect, Refusal, Reply};
+use corelog_base::limits::BODY_BYTES_HARD;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_controller::topic::Topic;
+use corelog_controller::view::View;
+use corelog_protocol::batch::{BATCH_FORMAT, BATCH_HEADER_BYTES, BatchHeader, Compression};
+use corelog_protocol::ids::PartitionId;
+use corelog_protocol::produce::Produce;
+pub use response::Finished;
+use response::{BatchRefusal, OpenProduce};
+use stream::{Item, Parsed, Stream, TopicName};
+use unconfirmed::{Sequenced, Unconfirmed};
+
+use crate::codec::DecodeError;
+use crate::{KafkaError, Surroundings, ids};
+
+/// Kafka's batch begins with base offset, length, leader epoch and magic byte. The log writes these by itself.
+const PREFIX_BYTES: usize = 17;
+/// The length in the prefix counts the bytes behind it.
+const LENGTH_END: usize = 12;
+/// The first version that may carry batches compressed with zstd.
+const ZSTD_FROM: i16 = 7;
+
+#[derive(Debug, Default)]
+pub struct Produces {
+    /// Oldest first. The last one may still be arriving.
+    open: VecDeque<OpenProduce>,
+    /// Number of the oldest open request. It wraps around.
+    first_number: u32,
+    arriving: Option<Arriving>,
+    unconfirmed: Unconfirmed,
+    /// The batches that have begun to arrive, and have no result.
+    open_batch_count: usize,
+    open_batch_bytes: usize,
+    /// Sum over `open`.
+    held_bytes: usize,
+}
+
+#[derive(Debug)]
+struct Arriving {
+    stream: Stream,
+    /// The topic of the partitions that come next.
+    topic: Result<Arc<Topic>, KafkaError>,
+}
+
+struct CurrentBatch {
+    /// The number of its request in the high half, and its number within that request in the low half.
+    number: u64,
+    partition: PartitionId,
+    /// `None`: the header is invalid.
+    header: Option<BatchHeader>,
+    follows_unconfirmed: bool,
+}
+
+/// The next part of a request that is arriving.
+#[derive(Debug)]
+pub enum ProduceStep {
+    /// This many bytes are dealt with. Some of them may not have arrived yet, and must be dropped when they do.
+    Consumed(usize),
+    /// The next part is incomplete, and needs a buffer of this size.
+    Need(usize),
+    /// The caller dispatches the batch, and then calls [`Produces::pass_batch`]. Until then, each read returns it again.
+    Batch(BatchToAppend),
+}
+
+#[derive(Debug)]
+pub struct BatchToAppend {
+    /// Identifies the batch to [`Produces::on_result`].
+    pub number: u64,
+    pub header: Produce,
+    pub dialect: Dialect,
+    /// Position of the batch in the bytes that were read, without its prefix. The bytes up to its end are consumed.
+    pub range: Range<usize>,
+}
+
+impl Produces {
+    /// Begins a request whose length was consumed.
+    pub fn begin(&mut self, request_bytes: usize) {
+        let topic = Err(KafkaError::UNKNOWN_TOPIC_OR_PARTITION);
+        self.arriving = Some(Arriving { stream: Stream::new(request_bytes), topic });
+    }
+
+    /// Whether a request has begun, and has not been read to its end.
+    pub fn is_arriving(&self) -> bool {
+        self.arriving.is_some()
+    }
+
+    /// Whether the next read returns a batch, or waits for its bytes.
+    pub fn is_at_batch(&self) -> bool {
+        self.arriving.as_ref().is_some_and(|arriving| arriving.stream.records_len().is_some())
+    }
+
+    /// Whether all requests are answered.
+    pub fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    pub fn open_batch_count(&self) -> usize {
+        self.open_batch_count
+    }
+
+    pub fn open_batch_bytes(&self) -> usize {
+        self.open_batch_bytes
+    }
+
+    /// Estimate of the heap bytes, for the shard's budget.
+    pub fn held_bytes(&self) -> usize {
+        self.held_bytes + self.unconfirmed.held_bytes()
+    }
+
+    /// Reads the next part of the arriving request from the start of `bytes`.
+    ///
+    /// # Errors
+    /// The request is malformed. Its earlier batches may be stored, as after any connection that breaks.
+    pub fn read(
+        &mut self,
+        bytes: &[u8],
+        shard: &Surroundings<'_>,
+    ) -> Result<ProduceStep, DecodeError> {
+        let arriving = self.arriving.as_mut().expect("a request has begun");
+        if let Some(len) = arriving.stream.records_len() {
+            return Ok(match bytes.get(..len) {
+                Some(batch) => self.read_batch(batch, shard),
+                None => ProduceStep::Need(len),
+            });
+        }
+        let (item, used) = match arriving.stream.parse(bytes)? {
+            Parsed::Item(item, used) => (item, used),
+            Parsed::Need(bytes) => return Ok(ProduceStep::Need(bytes)),
+        };
+        let mut dropped = 0;
+        match item {
+            Item::Head { header, acks, timeout_ms } => {
+                let request = OpenProduce::new(&header, acks, timeout_ms);
+                self.held_bytes += request.held_bytes();
+                self.open.push_back(request);
+            }
+            Item::Topic(name) => {
+                let topic = match &name {
+                    TopicName::Name(name) => ids::topic_by_name(shard.view, name),
+                    TopicName::Id(id) => {
+                        ids::topic_by_uuid(shard.view, shard.identity.cluster, *id)
+                    }
+                };
+                arriving.topic = topic.cloned();
+                self.extend_last(|request| request.add_topic(name));
+            }
+            Item::Partition { index, records_len } => {
+                if let Err(error) = self.begin_batch(index, records_len) {
+                    self.extend_last(|request| request.add_refused(index, error));
+                    self.pass_batch();
+                    dropped = records_len;
+                }
+            }
+            Item::Nothing => {}
+            Item::End { trailing_bytes } => {
+                self.arriving = None;
+                dropped = trailing_bytes;
+            }
+        }
+        Ok(ProduceStep::Consumed(used + dropped))
+    }
+
+    /// Changes the arriving request, and counts its growth.
+    fn extend_last(&mut self, change: impl FnOnce(&mut OpenProduce)) {
+        let request = self.open.back_mut().expect("its head was read");
+        let before = request.held_bytes();
+        change(request);
+        self.held_bytes += request.held_bytes() - before;
+    }
+
+    /// Decides whether a batch is worth a buffer, before it has arrived.
+    fn begin_batch(&mut self, index: i32, len: usize) -> Result<(), KafkaError> {
+        let arriving = self.arriving.as_ref().expect("a request has begun");
+        let topic = arriving.topic.as_ref().map_err(|error| *error)?;
+        let partition = ids::partition(topic, index)?;
+        if self.open.back().and_then(OpenProduce::durability).is_none() {
+            return Err(KafkaError::INVALID_REQUIRED_ACKS);
+        }
+        if len < PREFIX_BYTES + BATCH_HEADER_BYTES {
+            return Err(KafkaError::INVALID_RECORD);
+        }
+        if len > BODY_BYTES_HARD {
+            return Err(KafkaError::MESSAGE_TOO_LARGE);
+        }
+        let reports_append_time = false;
+        self.extend_last(|request| request.add_part(index, partition, len, reports_append_time));
+        self.open_batch_count += 1;
+        self.open_batch_bytes += len;
+        Ok(())
+    }
+
+    fn read_batch(&mut self, batch: &[u8], shard: &Surroundings<'_>) -> ProduceStep {
+        let CurrentBatch { number, partition, header, follows_unconfirmed } =
+            self.note_batch(batch);
+        let request = self.open.back().expect("its head was read");
+        let (version, timeout_ms) = (request.version(), request.timeout_ms());
+        let durability = request.durability().expect("checked when the batch began");
+        if let Err(refusal) = check_prefix(batch, header.as_ref(), version) {
+            self.enter_result(number, Err(refusal), shard.view);
+            self.pass_batch();
+            return ProduceStep::Consumed(batch.len());
+        }
+        let check_compressed = shard.settings.check_compressed;
+        ProduceStep::Batch(BatchToAppend {
+            number,
+            header: Produce {
+                partition,
+                timeout_ms,
+                durability,
+                want_stages: false,
+                sent_before: false,
+                former: None,
+            },
+            dialect: Dialect::Kafka { check_compressed, follows_unconfirmed },
+            range: PREFIX_BYTES..batch.len(),
+        })
+    }
+
+    /// Notes the producer of the current batch. `start` has at least its prefix and header.
+    fn note_batch(&mut self, start: &[u8]) -> CurrentBatch {
+        let request_number = self.first_number.wrapping_add(self.open.len() as u32 - 1);
+        let (part_number, part) = self.open.back_mut().expect("its head was read").last_part();
+        // The handler refuses an invalid header, with the exact reason.
+        let header = start.get(PREFIX_BYTES..).and_then(|batch| BatchHeader::decode(batch).ok());
+        part.sequenced = header.and_then(|header| Sequenced::of(part.partition.id, &header));
+        let follows = part.sequenced.is_some_and(|batch| self.unconfirmed.on_received(batch));
+        CurrentBatch {
+            number: u64::from(request_number) << 32 | part_number as u64,
+            partition: part.partition.id,
+            header,
+            follows_unconfirmed: follows && !is_planted(Bug::KafkaAppendsBehindRefusedBatch),
+        }
+    }
+
+    /// Moves on behind the current batch.
+    pub fn pass_batch(&mut self) {
+        self.arriving.as_mut().expect("a request has begun").stream.pass_records();
+    }
+
+    /// Refuses the current batch, for which the shard has no buffer. `start` has its first bytes. The caller drops all
+    /// its bytes.
+    pub fn refuse_batch(&mut self, start: &[u8], view: &View) {
+        let CurrentBatch { number, .. } = self.note_batch(start);
+        self.on_result(number, Err(OVERLOADED), view);
+        self.pass_batch();
+    }
+
+    /// The first bytes of a batch that [`Self::refuse_batch`] needs, to learn its producer.
+    pub const BATCH_START_BYTES: usize = PREFIX_BYTES + BATCH_HEADER_BYTES;
+
+    /// Enters the result of a batch.
+    pub fn on_result(&mut self, number: u64, result: Result<Reply, Refusal>, view: &View) {
+        self.enter_result(number, result.map_err(BatchRefusal::from), view);
+    }
+
+    fn enter_result(&mut self, number: u64, result: Result<Reply, BatchRefusal>, view: &View) {
+        let is_stored = result.is_ok();
+        let index = ((number >> 32) as u32).wrapping_sub(self.first_number) as usize;
+        let part = self.open[index].on_result(number as u32 as usize, result, view);
+        self.open_batch_count -= 1;
+        self.open_batch_bytes -= part.bytes;
+        if let Some(batch) = part.sequenced.filter(|_| is_stored) {
+            self.unconfirmed.on_stored(batch);
+        }
+    }
+
+    /// Takes the oldest request, if it has arrived completely and all its batches have a result.
+    pub fn take_finished(&mut self) -> Option<Finished> {
+        let is_last_arriving =
+            self.arriving.as_ref().is_some_and(|arriving| arriving.stream.has_read_head());
+        let arrived = self.open.len() - usize::from(is_last_arriving);
+        let finished_count = self
+            .open
+            .iter()
+            .take(arrived.min(2))
+            .take_while(|request| request.has_all_results())
+            .count();
+        if finished_count == 2 && is_planted(Bug::KafkaAnswersOutOfOrder) {
+            self.open.swap(0, 1);
+        }
+        let request = self.open.pop_front_if(|_| finished_count > 0)?;
+        self.first_number = self.first_number.wrapping_add(1);
+        self.held_bytes -= request.held_bytes();
+        Some(request.finish())
+    }
+}
+
+/// Checks the rules that only Kafka's framing of a batch has. The batch has at least a prefix and a header.
+fn check_prefix(
+    batch: &[u8],
+    header: Option<&BatchHeader>,
+    version: i16,
+) -> Result<(), BatchRefusal> {
+    let refuse = |error, message| Err(BatchRefusal { error, message });
+    let length = i32::from_be_bytes([batch[8], batch[9], batch[10], batch[11]]);
+    if batch[PREFIX_BYTES - 1] != BATCH_FORMAT {
+        refuse(KafkaError::INVALID_RECORD, "only batches with the magic byte 2 are supported")
+    } else if usize::try_from(length) != Ok(batch.len() - LENGTH_END) {
+        refuse(KafkaError::INVALID_RECORD, "the records of a partition must be exactly one batch")
+    } else if version < ZSTD_FROM
+        && header.is_some_and(|header| header.compression == Compression::Zstd)
+    {
+        refuse(KafkaError::UNSUPPORTED_COMPRESSION_TYPE, "zstd needs version 7 of Produce")
+    } else {
+        Ok(())
+    }
+}

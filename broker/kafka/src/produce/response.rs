@@ -1,0 +1,276 @@
+//! [`OpenProduce`]: collects the results of a request's batches into its response.
+
+use corelog_api::{Refusal, Reply};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_controller::view::View;
+use corelog_protocol::{Durability, ErrorCode};
+
+use super::stream::TopicName;
+use super::unconfirmed::Sequenced;
+use crate::codec::Encoded;
+use crate::message::{
+    ProduceRequest, ProduceResponse, ProduceResponseLeaderIdAndEpoch, ProduceResponseNodeEndpoint,
+    ProduceResponsePartition, ProduceResponseTopic, RequestHeader, encode_response,
+};
+use crate::{KafkaError, ids};
+
+/// Clients send timeouts that are meant for the wait for followers alone, down to 0. Ours covers the append too.
+const TIMEOUT_MS_MIN: i32 = 1_000;
+/// The first version whose clients know `KAFKA_STORAGE_ERROR`.
+const STORAGE_ERROR_FROM: i16 = 4;
+
+/// Estimates of heap bytes, with the spare capacity of the lists.
+const REQUEST_BYTES: usize = 512;
+const TOPIC_BYTES: usize = 2 * size_of::<ProduceResponseTopic>() + PARTITION_BYTES;
+const PARTITION_BYTES: usize = 2 * (size_of::<ProduceResponsePartition>() + size_of::<Part>());
+
+/// A Produce request that has no response yet.
+#[derive(Debug)]
+pub(super) struct OpenProduce {
+    version: i16,
+    correlation: i32,
+    /// `None`: the request has an invalid number of acks.
+    durability: Option<Durability>,
+    timeout_ms: u32,
+    response: ProduceResponse,
+    parts: Vec<Part>,
+    /// Number of parts without a result.
+    open_count: usize,
+    has_error: bool,
+    held_bytes: usize,
+}
+
+/// The batch for one partition that exists.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Part {
+    pub partition: ids::Partition,
+    pub bytes: usize,
+    pub sequenced: Option<Sequenced>,
+    /// The topic gives its records the time of their append, and the response tells that time.
+    reports_append_time: bool,
+    /// Index of its topic in the response, and its index in that topic.
+    position: (usize, usize),
+}
+
+impl OpenProduce {
+    pub fn new(header: &RequestHeader, acks: i16, timeout_ms: i32) -> Self {
+        let durability = match acks {
+            0 => Some(Durability::None),
+            // Kafka's leader has the batch in the page cache, which outlives its process. Our memory would not.
+            1 => Some(Durability::LeaderDurable),
+            -1 => Some(Durability::QuorumDurable),
+            _ => None,
+        };
+        Self {
+            version: header.version,
+            correlation: header.correlation,
+            durability,
+            timeout_ms: if acks == 0 { 0 } else { timeout_ms.max(TIMEOUT_MS_MIN).cast_unsigned() },
+            response: ProduceResponse::default(),
+            parts: Vec::new(),
+            open_count: 0,
+            has_error: false,
+            held_bytes: REQUEST_BYTES,
+        }
+    }
+
+    pub fn version(&self) -> i16 {
+        self.version
+    }
+
+    pub fn durability(&self) -> Option<Durability> {
+        self.durability
+    }
+
+    /// 0: no limit.
+    pub fn timeout_ms(&self) -> u32 {
+        self.timeout_ms
+    }
+
+    pub fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    pub fn has_all_results(&self) -> bool {
+        self.open_count == 0
+    }
+
+    pub fn add_topic(&mut self, name: TopicName) {
+        let topic = match name {
+            TopicName::Name(name) => ProduceResponseTopic { name, ..Default::default() },
+            TopicName::Id(topic_id) => ProduceResponseTopic { topic_id, ..Default::default() },
+        };
+        self.held_bytes += TOPIC_BYTES + topic.name.len();
+        self.response.responses.push(topic);
+    }
+
+    /// Adds a partition of the last topic, and returns its position.
+    fn add_partition(&mut self, index: i32, error_code: KafkaError) -> (usize, usize) {
+        let topic = self.response.responses.len() - 1;
+        let partitions = &mut self.response.responses[topic].partition_responses;
+        let base_offset = -1;
+        partitions.push(ProduceResponsePartition {
+            index,
+            error_code,
+            base_offset,
+            ..Default::default()
+        });
+        self.held_bytes += PARTITION_BYTES;
+        (topic, partitions.len() - 1)
+    }
+
+    /// Adds a partition whose batch is refused unread.
+    pub fn add_refused(&mut self, index: i32, error: KafkaError) {
+        self.add_partition(index, error);
+        self.has_error = true;
+    }
+
+    /// Adds a partition whose batch will get a result.
+    pub fn add_part(
+        &mut self,
+        index: i32,
+        partition: ids::Partition,
+        bytes: usize,
+        reports_append_time: bool,
+    ) {
+        let position = self.add_partition(index, KafkaError::NONE);
+        self.parts.push(Part { partition, bytes, sequenced: None, reports_append_time, position });
+        self.open_count += 1;
+    }
+
+    /// The part that was added last, with its number.
+    pub fn last_part(&mut self) -> (usize, &mut Part) {
+        let number = self.parts.len() - 1;
+        (number, &mut self.parts[number])
+    }
+
+    /// Enters the result of a part, and returns that part.
+    pub fn on_result(
+        &mut self,
+        number: usize,
+        result: Result<Reply, BatchRefusal>,
+        view: &View,
+    ) -> Part {
+        let part = self.parts[number];
+        self.open_count -= 1;
+        let (topic, partition) = part.position;
+        let answer = &mut self.response.responses[topic].partition_responses[partition];
+        match result {
+            Ok(Reply::Produced(ack)) => {
+                answer.base_offset = ack.base_offset.0.cast_signed();
+                if part.reports_append_time {
+                    answer.log_append_time_ms = ack.append_time;
+                }
+            }
+            Ok(_) => {}
+            Err(BatchRefusal { error, message }) => {
+                self.has_error = true;
+                answer.error_message = Some(message.into());
+                answer.error_code = match error {
+                    KafkaError::KAFKA_STORAGE_ERROR if self.version < STORAGE_ERROR_FROM => {
+                        KafkaError::NOT_LEADER_OR_FOLLOWER
+                    }
+                    error => error,
+                };
+                if error == KafkaError::NOT_LEADER_OR_FOLLOWER {
+                    self.name_leader(&part, view);
+                }
+            }
+        }
+        part
+    }
+
+    /// Tells a client that has asked the wrong node where the leader is. That saves it a Metadata request (KIP-951).
+    fn name_leader(&mut self, part: &Part, view: &View) {
+        let Some(leader) = view.leader_node(part.partition.lane) else { return };
+        let (topic, partition) = part.position;
+        self.response.responses[topic].partition_responses[partition].current_leader =
+            ProduceResponseLeaderIdAndEpoch {
+                leader_id: leader.id,
+                leader_epoch: view.kafka_leader_epoch(part.partition.lane),
+            };
+        if self.response.node_endpoints.iter().all(|known| known.node_id != leader.id) {
+            self.response.node_endpoints.push(ProduceResponseNodeEndpoint {
+                node_id: leader.id,
+                host: leader.host.into(),
+                port: leader.port.into(),
+                rack: leader.rack.map(Into::into),
+            });
+        }
+    }
+
+    pub fn finish(mut self) -> Finished {
+        match self.durability {
+            Some(Durability::None) if self.has_error => Finished::FailedWithoutAcks,
+            Some(Durability::None) => Finished::WithoutAcks,
+            _ => {
+                self.response.responses.retain(|topic| !topic.partition_responses.is_empty());
+                let Self { response, version, correlation, .. } = self;
+                Finished::Response(encode_response::<ProduceRequest>(
+                    &response,
+                    version,
+                    correlation,
+                ))
+            }
+        }
+    }
+}
+
+/// The end of a Produce request.
+#[derive(Debug)]
+pub enum Finished {
+    Response(Encoded),
+    /// The request had `acks=0`, and gets no response.
+    WithoutAcks,
+    /// The connection must be closed. A producer with `acks=0` has no other way to learn of an error.
+    FailedWithoutAcks,
+}
+
+/// Why a batch has failed, in Kafka's terms.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BatchRefusal {
+    pub error: KafkaError,
+    pub message: &'static str,
+}
+
+impl From<Refusal> for BatchRefusal {
+    fn from(refusal: Refusal) -> Self {
+        let error = match refusal.code {
+            ErrorCode::NotLeader
+            | ErrorCode::Moved
+            | ErrorCode::Recovering
+            | ErrorCode::Stopping
+            | ErrorCode::BrokerRemoved => KafkaError::NOT_LEADER_OR_FOLLOWER,
+            ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => {
+                KafkaError::UNKNOWN_TOPIC_OR_PARTITION
+            }
+            // Clients retry this code, and take the batch as not stored.
+            ErrorCode::Overloaded | ErrorCode::NoQuorum => KafkaError::NOT_ENOUGH_REPLICAS,
+            ErrorCode::StorageFull | ErrorCode::StorageUnavailable => {
+                KafkaError::KAFKA_STORAGE_ERROR
+            }
+            // Clients retry this code, and take the batch as possibly stored.
+            ErrorCode::OutcomeUnknown
+            | ErrorCode::DeadlineExceeded
+            | ErrorCode::Expired
+            | ErrorCode::StorageFailed => KafkaError::REQUEST_TIMED_OUT,
+            ErrorCode::InvalidBatch | ErrorCode::KeyRequired | ErrorCode::Unsupported => {
+                KafkaError::INVALID_RECORD
+            }
+            ErrorCode::CorruptBatch => KafkaError::CORRUPT_MESSAGE,
+            ErrorCode::FrameTooLarge => KafkaError::MESSAGE_TOO_LARGE,
+            ErrorCode::DuplicateForgotten if is_planted(Bug::KafkaAppendsBehindRefusedBatch) => {
+                KafkaError::DUPLICATE_SEQUENCE_NUMBER
+            }
+            // Never `DUPLICATE_SEQUENCE_NUMBER`: Java reports it as a success, and an old sequence may never have been
+            // stored.
+            ErrorCode::OutOfOrder
+            | ErrorCode::UnknownProducer
+            | ErrorCode::DuplicateMismatch
+            | ErrorCode::DuplicateForgotten => KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER,
+            ErrorCode::ProducerFenced => KafkaError::INVALID_PRODUCER_EPOCH,
+            _ => KafkaError::UNKNOWN_SERVER_ERROR,
+        };
+        Self { error, message: refusal.message }
+    }
+}

@@ -1,0 +1,177 @@
+//! Cuts a Produce request into items while it arrives. A request may have 100 MiB, and the shard holds one batch of it.
+//!
+//! ```text
+//! request = head, topic..., end
+//! topic   = topic head, partition..., end
+//! partition = partition head, records, end
+//! ```
+
+use crate::codec::{DecodeError, Reader, Uuid, Version};
+use crate::message::{Api, ProduceRequest, RequestHeader};
+
+/// Upper bound of an item other than records. A head has two strings of up to 32 KiB.
+const ITEM_BYTES_MAX: usize = 128 << 10;
+/// The first version that names topics by their ids.
+const TOPIC_IDS_FROM: i16 = 13;
+
+/// The position within a request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Stream {
+    version: Version,
+    /// Bytes of the request that are not consumed yet.
+    left_bytes: usize,
+    left_topics: usize,
+    /// Partitions of the current topic that have not begun yet.
+    left_partitions: usize,
+    next: Next,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Next {
+    Head,
+    TopicOrEnd,
+    PartitionOrEnd,
+    Records { len: usize },
+    EndOfPartition,
+}
+
+#[derive(Debug)]
+pub(super) enum Item {
+    Head {
+        header: RequestHeader,
+        acks: i16,
+        timeout_ms: i32,
+    },
+    Topic(TopicName),
+    /// The partition's records are next: see [`Stream::records_len`].
+    Partition {
+        index: i32,
+        records_len: usize,
+    },
+    /// The end of a partition or topic.
+    Nothing,
+    /// Like Kafka, the broker ignores the bytes behind the last field.
+    End {
+        trailing_bytes: usize,
+    },
+}
+
+#[derive(Debug)]
+pub(super) enum TopicName {
+    Name(String),
+    Id(Uuid),
+}
+
+pub(super) enum Parsed {
+    /// An item of this many bytes was consumed.
+    Item(Item, usize),
+    /// The item is incomplete. A buffer of this size will hold more of it.
+    Need(usize),
+}
+
+impl Stream {
+    /// Starts behind the length of a request.
+    pub fn new(request_bytes: usize) -> Self {
+        Self {
+            version: ProduceRequest::version(0),
+            left_bytes: request_bytes,
+            left_topics: 0,
+            left_partitions: 0,
+            next: Next::Head,
+        }
+    }
+
+    /// The length of the records that come next, if any do. The caller consumes them with [`Self::pass_records`].
+    pub fn records_len(&self) -> Option<usize> {
+        match self.next {
+            Next::Records { len } => Some(len),
+            _ => None,
+        }
+    }
+
+    pub fn has_read_head(&self) -> bool {
+        self.next != Next::Head
+    }
+
+    pub fn pass_records(&mut self) {
+        self.left_bytes -= self.records_len().expect("records are next");
+        self.next = Next::EndOfPartition;
+    }
+
+    /// Consumes the next item, if `bytes` begin with all of it.
+    pub fn parse(&mut self, bytes: &[u8]) -> Result<Parsed, DecodeError> {
+        let bytes_max = self.left_bytes.min(ITEM_BYTES_MAX);
+        let bytes = &bytes[..bytes.len().min(bytes_max)];
+        let mut after = *self;
+        match after.read_item(bytes) {
+            Ok((mut item, rest)) => {
+                let used = bytes.len() - rest.len();
+                after.left_bytes -= used;
+                if after.records_len().is_some_and(|len| len > after.left_bytes) {
+                    return Err(DecodeError::Truncated);
+                }
+                if let Item::End { trailing_bytes } = &mut item {
+                    *trailing_bytes = after.left_bytes;
+                }
+                *self = after;
+                Ok(Parsed::Item(item, used))
+            }
+            Err(DecodeError::Truncated) if bytes.len() < bytes_max => {
+                Ok(Parsed::Need((2 * bytes.len() + 64).min(bytes_max)))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn read_item<'b>(&mut self, bytes: &'b [u8]) -> Result<(Item, &'b [u8]), DecodeError> {
+        let mut reader = Reader::new(bytes, self.version, ITEM_BYTES_MAX);
+        let item = match self.next {
+            Next::Head => return self.read_head(bytes),
+            Next::TopicOrEnd if self.left_topics == 0 => {
+                reader.skip_tagged_fields()?;
+                Item::End { trailing_bytes: 0 }
+            }
+            Next::TopicOrEnd => {
+                let name = match reader.is_in(TOPIC_IDS_FROM..) {
+                    true => TopicName::Id(reader.read()?),
+                    false => TopicName::Name(reader.read()?),
+                };
+                self.left_topics -= 1;
+                self.left_partitions = reader.length()?.ok_or(DecodeError::UnexpectedNull)?;
+                self.next = Next::PartitionOrEnd;
+                Item::Topic(name)
+            }
+            Next::PartitionOrEnd if self.left_partitions == 0 => {
+                reader.skip_tagged_fields()?;
+                self.next = Next::TopicOrEnd;
+                Item::Nothing
+            }
+            Next::PartitionOrEnd => {
+                let index = reader.read()?;
+                let records_len = reader.length()?.unwrap_or(0);
+                self.left_partitions -= 1;
+                self.next = Next::Records { len: records_len };
+                Item::Partition { index, records_len }
+            }
+            Next::Records { .. } => unreachable!("the caller passes the records"),
+            Next::EndOfPartition => {
+                reader.skip_tagged_fields()?;
+                self.next = Next::PartitionOrEnd;
+                Item::Nothing
+            }
+        };
+        Ok((item, reader.rest()))
+    }
+
+    fn read_head<'b>(&mut self, bytes: &'b [u8]) -> Result<(Item, &'b [u8]), DecodeError> {
+        let (header, mut reader) = RequestHeader::read(bytes, ITEM_BYTES_MAX)?;
+        header.begin_body::<ProduceRequest>(&mut reader)?;
+        // A transaction shows in the attributes of its batches too, and the broker refuses those.
+        let _transactional_id: Option<String> = reader.read()?;
+        let (acks, timeout_ms) = (reader.read()?, reader.read()?);
+        self.version = ProduceRequest::version(header.version);
+        self.left_topics = reader.length()?.ok_or(DecodeError::UnexpectedNull)?;
+        self.next = Next::TopicOrEnd;
+        Ok((Item::Head { header, acks, timeout_ms }, reader.rest()))
+    }
+}

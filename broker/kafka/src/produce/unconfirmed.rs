@@ -1,0 +1,70 @@
+//! Keeps a producer's batches in order when its first batch for a partition is refused.
+//!
+//! As in Kafka, a lane appends the batch of a producer that it does not know, whatever the sequence. With pipelining
+//! that alone would be wrong: batch 0 is refused, batch 1 is appended, and the retry of batch 0 can never be stored.
+//! So a batch gets that exception only if no earlier batch of its producer on this connection is open or was refused.
+
+use std::collections::BTreeMap;
+
+use corelog_protocol::batch::{BatchHeader, SEQUENCE_MAX};
+use corelog_protocol::ids::{PartitionId, ProducerId};
+
+/// Estimate of the heap bytes of one entry.
+const ENTRY_BYTES: usize = 64;
+
+/// A batch of an idempotent producer.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sequenced {
+    key: (PartitionId, ProducerId),
+    position: Position,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Position {
+    epoch: u16,
+    sequence: u32,
+}
+
+/// For each partition and producer: the oldest batch of this connection that is not known to be stored.
+#[derive(Debug, Default)]
+pub(super) struct Unconfirmed(BTreeMap<(PartitionId, ProducerId), Position>);
+
+impl Sequenced {
+    /// `None` for a batch without a producer id.
+    pub fn of(partition: PartitionId, header: &BatchHeader) -> Option<Self> {
+        let position = Position { epoch: header.producer_epoch, sequence: header.base_sequence };
+        (header.producer_id != ProducerId::NONE)
+            .then_some(Self { key: (partition, header.producer_id), position })
+    }
+}
+
+impl Position {
+    /// Sequences wrap around, so "later" means at most half of their range ahead.
+    fn is_later_than(self, other: Self) -> bool {
+        let distance = self.sequence.wrapping_sub(other.sequence) & SEQUENCE_MAX;
+        self.epoch == other.epoch && (1..=SEQUENCE_MAX / 2).contains(&distance)
+    }
+}
+
+impl Unconfirmed {
+    /// Notes a batch that has arrived, and may be called for it again. Returns whether an earlier one is unconfirmed.
+    pub fn on_received(&mut self, batch: Sequenced) -> bool {
+        let oldest = self.0.entry(batch.key).or_insert(batch.position);
+        let follows = batch.position.is_later_than(*oldest);
+        if !follows {
+            *oldest = batch.position;
+        }
+        follows
+    }
+
+    /// The lane has stored this batch. It knows the producer now, and finds gaps by itself.
+    pub fn on_stored(&mut self, batch: Sequenced) {
+        if self.0.get(&batch.key).is_some_and(|oldest| oldest.epoch == batch.position.epoch) {
+            self.0.remove(&batch.key);
+        }
+    }
+
+    pub fn held_bytes(&self) -> usize {
+        self.0.len() * ENTRY_BYTES
+    }
+}

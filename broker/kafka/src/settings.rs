@@ -1,0 +1,32 @@
+//! The facts about a shard that never change while it runs.
+
+use corelog_protocol::ids::{BrokerId, ClusterId, ShardId};
+
+/// The operator's choices for Kafka's clients.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Settings {
+    /// Metadata creates a missing topic, if the request allows that.
+    pub auto_create_topics: bool,
+    /// Partitions of a topic whose creator names no number. At least 1.
+    pub default_partitions: u32,
+    /// A compressed batch is decompressed and checked before it is appended.
+    pub check_compressed: bool,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self { auto_create_topics: true, default_partitions: 1, check_compressed: true }
+    }
+}
+
+/// The shard that answers.
+#[derive(Clone, Copy, Debug)]
+pub struct Identity {
+    pub cluster: ClusterId,
+    pub broker: BrokerId,
+    pub shard: ShardId,
+    /// Number of shards of this broker.
+    pub shards: u16,
+    /// False for a lone broker.
+    pub is_clustered: bool,
+}

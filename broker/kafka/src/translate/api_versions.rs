@@ -1,0 +1,58 @@
+//! ApiVersions: the APIs and versions that a client may use.
+
+use std::ops::RangeInclusive;
+
+use crate::codec::Encoded;
+use crate::message::{
+    Api, ApiVersionsRequest, ApiVersionsResponse, ApiVersionsResponseApiVersion, ProduceRequest,
+    encode_response,
+};
+use crate::{Broker, KafkaError, ids};
+
+pub(super) async fn api_versions(
+    broker: &Broker,
+    request: ApiVersionsRequest,
+) -> ApiVersionsResponse {
+    if let Err(error_code) = check_destination(broker, &request) {
+        return ApiVersionsResponse { error_code, ..Default::default() };
+    }
+    // Produce is announced from version 0, as by Kafka. Older librdkafka would otherwise send without compression.
+    let mut api_keys = vec![announce(ProduceRequest::KEY, &(0..=*ProduceRequest::VERSIONS.end()))];
+    api_keys.extend(super::TRANSLATIONS.iter().map(|api| announce(api.key, &api.versions)));
+    api_keys.sort_by_key(|api| api.api_key);
+    ApiVersionsResponse { api_keys, ..Default::default() }
+}
+
+/// The response to a version of ApiVersions that is too new. Every client can read version 0, and then asks again.
+pub(super) fn unsupported_version(correlation: i32) -> Encoded {
+    let response = ApiVersionsResponse {
+        error_code: KafkaError::UNSUPPORTED_VERSION,
+        api_keys: vec![announce(ApiVersionsRequest::KEY, &ApiVersionsRequest::VERSIONS)],
+        ..Default::default()
+    };
+    encode_response::<ApiVersionsRequest>(&response, 0, correlation)
+}
+
+fn announce(api_key: i16, versions: &RangeInclusive<i16>) -> ApiVersionsResponseApiVersion {
+    ApiVersionsResponseApiVersion {
+        api_key,
+        min_version: *versions.start(),
+        max_version: *versions.end(),
+    }
+}
+
+/// A client may say which cluster and node it expects at this address (KIP-1242).
+fn check_destination(broker: &Broker, request: &ApiVersionsRequest) -> Result<(), KafkaError> {
+    let (identity, view) = (broker.identity(), broker.view());
+    let Some(cluster) = &request.cluster_id else {
+        return if request.node_id == -1 { Ok(()) } else { Err(KafkaError::INVALID_REQUEST) };
+    };
+    if request.node_id == -1 {
+        return Err(KafkaError::INVALID_REQUEST);
+    }
+    let is_other_node = view.own_node(identity.shard).is_some_and(|own| own.id != request.node_id);
+    if *cluster != ids::cluster_name(identity.cluster) || is_other_node {
+        return Err(KafkaError::REBOOTSTRAP_REQUIRED);
+    }
+    Ok(())
+}

@@ -1,0 +1,86 @@
+//! The translations: one `async fn` for each API but Produce. [`TRANSLATIONS`] is all that the broker announces.
+//!
+//! A translation decides nothing about the broker's state. It turns names into ids, makes its calls, and turns their
+//! results into Kafka's response. `exchange.rs` says how it runs.
+
+mod api_versions;
+mod fetch;
+mod producer_id;
+
+use std::ops::RangeInclusive;
+
+use crate::Broker;
+use crate::codec::{DecodeError, Reader};
+use crate::exchange::Translating;
+use crate::message::{self, Api, encode_response};
+
+/// An API that the broker answers.
+pub struct Translation {
+    pub key: i16,
+    /// The name of the request's type.
+    pub name: &'static str,
+    pub versions: RangeInclusive<i16>,
+    start: fn(&Broker, &mut Reader<'_>) -> Result<Translating, DecodeError>,
+}
+
+macro_rules! translations {
+    ($($request:ident => $answer:path,)*) => {
+        &[$(Translation {
+            key: message::$request::KEY,
+            name: message::$request::NAME,
+            versions: message::$request::VERSIONS,
+            start: |broker, reader| start_with::<message::$request>(broker, reader, $answer),
+        },)*]
+    };
+}
+
+const TRANSLATIONS: &[Translation] = translations! {
+    // Records.
+    FetchRequest => fetch::fetch,
+    InitProducerIdRequest => producer_id::init_producer_id,
+
+    // Offsets of partitions, and their files.
+
+    // The cluster.
+    ApiVersionsRequest => api_versions::api_versions,
+
+    // Topics and configs.
+
+    // Classic groups.
+
+    // Offsets of groups, and groups of KIP-848.
+};
+
+/// All APIs that the broker announces, but for Produce.
+pub fn translations() -> &'static [Translation] {
+    TRANSLATIONS
+}
+
+/// Decodes the body of the broker's current request, and returns its translation.
+pub(crate) fn start(broker: &Broker, reader: &mut Reader<'_>) -> Result<Translating, DecodeError> {
+    let (key, version) = (broker.header().key, broker.version());
+    match TRANSLATIONS.iter().find(|translation| translation.key == key) {
+        Some(translation) if translation.versions.contains(&version) => {
+            (translation.start)(broker, reader)
+        }
+        _ if key == message::ApiVersionsRequest::KEY => {
+            let response = api_versions::unsupported_version(broker.header().correlation);
+            Ok(Box::pin(std::future::ready(response)))
+        }
+        _ => Err(DecodeError::Unsupported { key, version }),
+    }
+}
+
+fn start_with<R: Api>(
+    broker: &Broker,
+    reader: &mut Reader<'_>,
+    answer: impl AsyncFnOnce(&Broker, R) -> R::Response + 'static,
+) -> Result<Translating, DecodeError> {
+    broker.header().begin_body::<R>(reader)?;
+    let request = reader.read::<R>()?;
+    let broker = broker.clone();
+    Ok(Box::pin(async move {
+        let response = answer(&broker, request).await;
+        encode_response::<R>(&response, broker.version(), broker.header().correlation)
+    }))
+}

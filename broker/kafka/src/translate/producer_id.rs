@@ -1,0 +1,25 @@
+//! InitProducerId: an id for an idempotent producer. The id is drawn as native producers draw theirs, and not stored.
+
+use corelog_protocol::ids::ProducerId;
+
+use crate::message::{InitProducerIdRequest, InitProducerIdResponse};
+use crate::{Broker, KafkaError};
+
+/// Like Kafka, it gives a producer without transactions a new id each time, whatever id it had.
+pub(super) async fn init_producer_id(
+    broker: &Broker,
+    request: InitProducerIdRequest,
+) -> InitProducerIdResponse {
+    let has_half_an_id = (request.producer_id == -1) != (request.producer_epoch == -1);
+    let error_code = match request.transactional_id.as_deref() {
+        Some("") => KafkaError::INVALID_REQUEST,
+        // Clients give up at once after this error. The broker has no transactions.
+        Some(_) => KafkaError::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+        None if has_half_an_id => KafkaError::INVALID_REQUEST,
+        None => {
+            let producer_id = ProducerId::draw(broker.now().wall, broker.random()).0.cast_signed();
+            return InitProducerIdResponse { producer_id, ..Default::default() };
+        }
+    };
+    InitProducerIdResponse { error_code, producer_epoch: -1, ..Default::default() }
+}

@@ -1,0 +1,60 @@
+//! The second door to `dispatch`: the batches of Kafka's producers, and the calls of the exchanges in `wire/kafka.rs`.
+
+use corelog_api::{Caller, Request};
+
+use super::Parts;
+use crate::Cx;
+use crate::wire::{Flow, KafkaBatch, Unparsed};
+
+/// Polls of exchanges at the start of a step's end. The rest continues in the next turn.
+const POLLS_PER_STEP: usize = 64;
+
+impl Parts {
+    /// Handles the bytes of a Kafka client until a request has to wait or is incomplete. Returns the number consumed.
+    #[inline(never)]
+    pub(super) fn handle_kafka_bytes(&mut self, cx: &mut Cx<'_>, mut unparsed: Unparsed) -> usize {
+        while let Some(KafkaBatch { caller, request, bytes }) =
+            self.connections.next_kafka_batch(cx, &mut unparsed)
+        {
+            let inflated_before = self.keys.inflated_bytes();
+            let flow = self.dispatch_kafka(cx, caller, request);
+            if self.waits(&mut unparsed, flow) {
+                break;
+            }
+            let inflated = self.keys.inflated_bytes() - inflated_before;
+            self.connections.consume_kafka_batch(&mut unparsed, bytes, inflated);
+        }
+        self.connections.end_parse(cx, unparsed)
+    }
+
+    /// Polls exchanges, and dispatches their calls.
+    #[inline(never)]
+    pub(super) fn run_exchanges(&mut self, cx: &mut Cx<'_>) {
+        for _ in 0..POLLS_PER_STEP {
+            if self.connections.runnable_exchange_count() == 0 {
+                break;
+            }
+            let Some(conn) = self.connections.poll_exchange(cx) else { continue };
+            while let Some((caller, request)) = self.connections.take_call(conn) {
+                self.dispatch_kafka(cx, caller, request);
+            }
+        }
+    }
+
+    /// Sends the responses of the exchanges that have got their results in this step. Further calls wait for the next
+    /// turn, since the handlers have finished this step.
+    #[inline(never)]
+    pub(super) fn answer_exchanges(&mut self, cx: &mut Cx<'_>) {
+        for _ in 0..self.connections.runnable_exchange_count() {
+            if let Some(conn) = self.connections.poll_exchange(cx) {
+                self.connections.make_runnable(conn);
+            }
+        }
+    }
+
+    /// One copy of the inlined `dispatch` for both callers above.
+    #[inline(never)]
+    fn dispatch_kafka(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Request) -> Flow {
+        self.dispatch(cx, caller, request)
+    }
+}

@@ -1,0 +1,442 @@
+//! Connections of Kafka's clients. The crate `corelog_kafka` knows their bytes; this file gives it buffers and turns.
+//!
+//! Kafka's responses must leave in the order of the requests. So a connection has either open Produce requests, any
+//! number of them, or one *exchange*: a request of another kind. A request that does not fit that rule waits, unread.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::fmt::Display;
+
+use corelog_api::{Batch, Caller, ProduceRequest, Refusal, Reply, Request, Ticket};
+use corelog_base::io::connection::Conn;
+use corelog_base::io::memory::Piece;
+use corelog_base::io::random::Random;
+use corelog_base::io::time::Monotonic;
+use corelog_base::limits::{
+    KAFKA_OPEN_BATCHES_MAX, KAFKA_PRODUCE_BYTES_MAX, KAFKA_REQUEST_BYTES_MAX, RECEIVE_BYTES,
+    SLOT_BYTES_MIN,
+};
+use corelog_kafka::codec::Encoded;
+use corelog_kafka::message::{self, Api};
+use corelog_kafka::{
+    BatchToAppend, Exchange, Finished, Identity, ProduceStep, Produces, Progress, Surroundings,
+};
+use corelog_protocol::frame::FrameKind;
+
+use super::receive::ParseEnd;
+use super::session::{Session, Wait};
+use super::{Connections, Unparsed};
+use crate::Cx;
+
+/// The tag of each ticket of a Kafka connection.
+pub(super) const TICKET_TAG: u8 = u8::MAX;
+const _: () = assert!(FrameKind::from_wire(TICKET_TAG).is_none());
+
+/// Each request begins with its length, and then its API key.
+const LENGTH_BYTES: usize = 4;
+const START_BYTES: usize = LENGTH_BYTES + 2;
+
+/// A stored batch below this size is copied into the response. One system call sends only 64 pieces.
+const COPIED_BATCH_BYTES_MAX: u32 = 8 << 10;
+
+/// The open requests of one connection.
+#[derive(Debug, Default)]
+pub struct KafkaSession {
+    produces: Produces,
+    exchange: Option<Exchange>,
+    /// The connection is in [`Exchanges::runnable`].
+    is_runnable: bool,
+    /// Heap bytes that count against the shard's budget.
+    held_bytes: usize,
+}
+
+/// The exchanges that need a poll: now, or at a certain time.
+#[derive(Debug, Default)]
+pub(super) struct Exchanges {
+    runnable: VecDeque<Conn>,
+    sleeping: BTreeSet<(Monotonic, Conn)>,
+}
+
+/// A batch for `dispatch`. Once it is taken, the caller calls [`Connections::consume_kafka_batch`].
+pub(crate) struct KafkaBatch {
+    pub caller: Caller,
+    pub request: Request,
+    /// Its size on the wire.
+    pub bytes: usize,
+}
+
+/// The result of a look at a connection's next bytes.
+enum Read {
+    /// As [`ProduceStep::Consumed`].
+    Consumed(usize),
+    Batch(BatchToAppend),
+    /// The next part is incomplete, and needs a buffer of this size.
+    Need(usize),
+    /// The next part must wait for the results of earlier requests.
+    WaitForResults,
+}
+
+impl KafkaSession {
+    /// Whether a part of a request has arrived, and the rest is missing.
+    pub fn is_within_request(&self) -> bool {
+        self.produces.is_arriving()
+    }
+
+    /// Brings the shard's budget up to date.
+    fn recount(&mut self, cx: &mut Cx<'_>) {
+        cx.release(self.held_bytes);
+        self.held_bytes =
+            self.produces.held_bytes() + self.exchange.as_ref().map_or(0, Exchange::held_bytes);
+        cx.hold(self.held_bytes);
+    }
+
+    /// Whether the connection is not read until some batches have their results. That slows a producer down, where
+    /// batches for other shards or slow disks would otherwise fill the budget and be refused.
+    fn has_too_many_batches(&self, cx: &Cx<'_>) -> bool {
+        self.produces.open_batch_count() >= KAFKA_OPEN_BATCHES_MAX
+            || self.produces.open_batch_bytes() >= cx.config.memory_bytes / 16
+    }
+}
+
+impl Exchanges {
+    fn make_runnable(&mut self, conn: Conn, kafka: &mut KafkaSession) {
+        if !std::mem::replace(&mut kafka.is_runnable, true) {
+            self.runnable.push_back(conn);
+        }
+    }
+
+    fn cancel_wake(&mut self, conn: Conn, exchange: &Exchange) {
+        if let Some(at) = exchange.wake_at() {
+            self.sleeping.remove(&(at, conn));
+        }
+    }
+
+    /// Releases the requests of a closed connection.
+    pub(super) fn on_closed(&mut self, cx: &mut Cx<'_>, conn: Conn, kafka: KafkaSession) {
+        cx.release(kafka.held_bytes);
+        if let Some(exchange) = kafka.exchange {
+            self.cancel_wake(conn, &exchange);
+            exchange.release(cx.memory);
+        }
+    }
+}
+
+fn surroundings<'a>(cx: &'a Cx<'_>) -> Surroundings<'a> {
+    let config = &*cx.config;
+    let identity = Identity {
+        cluster: config.cluster,
+        broker: config.broker,
+        shard: config.shard,
+        shards: config.shards,
+        is_clustered: config.is_clustered(),
+    };
+    Surroundings {
+        identity,
+        settings: config.kafka,
+        view: cx.view,
+        now: cx.now,
+        room_bytes: cx.room(),
+    }
+}
+
+/// Receiving.
+impl Connections {
+    /// Reads a connection's bytes up to the next batch, and starts the exchanges on the way. After `None` the caller
+    /// calls [`Connections::end_parse`].
+    pub fn next_kafka_batch(
+        &mut self,
+        cx: &mut Cx<'_>,
+        unparsed: &mut Unparsed,
+    ) -> Option<KafkaBatch> {
+        let conn = unparsed.conn();
+        let end = loop {
+            self.send_finished_produces(cx, conn);
+            let Some(session) = self.sessions.answerable(conn) else { break ParseEnd::Closed };
+            let rest = match unparsed.next_bytes(cx, session) {
+                Ok(rest) => Some(rest),
+                // In the older versions, the end of a Produce request has no bytes of its own.
+                Err(ParseEnd::Empty) if session.is_within_kafka_request() => None,
+                Err(end) => break end,
+            };
+            let have = rest.map_or(0, |rest| rest.len as usize);
+            match read_next(cx, session, rest, &mut self.exchanges) {
+                Ok(Read::Consumed(bytes)) => {
+                    // Only an item without bytes is read while earlier bytes are still being dropped.
+                    session.incoming.skip += bytes.saturating_sub(have) as u64;
+                    unparsed.consume(session, bytes.min(have), 0);
+                }
+                Ok(Read::Batch(batch)) => return rest.map(|rest| request_of(session, rest, batch)),
+                Ok(Read::Need(_)) if have == 0 => {
+                    self.watch(conn);
+                    break ParseEnd::Empty;
+                }
+                Ok(Read::Need(bytes)) => break ParseEnd::Partial(bytes),
+                Ok(Read::WaitForResults) => break ParseEnd::Waiting(Wait::Results),
+                Err(reason) => self.disconnect(cx, conn, reason),
+            }
+        };
+        unparsed.stop(end);
+        None
+    }
+
+    /// A batch was dispatched. `inflated_bytes` were decompressed for it.
+    pub fn consume_kafka_batch(
+        &mut self,
+        unparsed: &mut Unparsed,
+        bytes: usize,
+        inflated_bytes: i64,
+    ) {
+        let Some(session) = self.sessions.get_mut(unparsed.conn()) else { return };
+        session.incoming.frame_is_whole(bytes);
+        unparsed.consume(session, bytes, inflated_bytes);
+        if let Some(kafka) = &mut session.kafka {
+            kafka.produces.pass_batch();
+        }
+    }
+
+    /// Closes a connection in place of a response. Kafka's protocol has no other way to refuse a whole request.
+    fn disconnect(&mut self, cx: &mut Cx<'_>, conn: Conn, reason: impl Display) {
+        let Some(session) = self.sessions.answerable(conn) else { return };
+        cx.counters.kafka_disconnects += 1;
+        if self.warnings.kafka_disconnect.is_due(cx.now.monotonic) {
+            let client = session.peer.socket_address();
+            tracing::warn!(%client, "closing the connection of a Kafka client: {reason}");
+        }
+        self.close(cx, conn, true);
+    }
+}
+
+/// Reads the next part of a connection's bytes. An error is the reason to close the connection.
+fn read_next(
+    cx: &mut Cx<'_>,
+    session: &mut Session,
+    rest: Option<Piece>,
+    exchanges: &mut Exchanges,
+) -> Result<Read, String> {
+    let Session { conn, peer, kafka: Some(kafka), incoming, .. } = session else {
+        unreachable!("the connection is a Kafka client's")
+    };
+    let random = Random::new(cx.random.next_u64());
+    let bytes = rest.map_or(&[][..], |rest| cx.memory.piece(rest));
+    let mut read = if !kafka.produces.is_arriving() {
+        let new_exchange = |request: &[u8]| {
+            Exchange::new(request, peer.socket_address().ip(), random, surroundings(cx))
+        };
+        let read = begin_request(kafka, bytes, new_exchange)?;
+        if matches!(read, Read::Consumed(_)) {
+            cx.counters.kafka_requests += 1;
+            if kafka.exchange.is_some() {
+                exchanges.make_runnable(*conn, kafka);
+            }
+        }
+        read
+    } else if rest.is_some() && !kafka.produces.is_at_batch() && kafka.has_too_many_batches(cx) {
+        Read::WaitForResults
+    } else {
+        match kafka.produces.read(bytes, &surroundings(cx)).map_err(|error| error.to_string())? {
+            ProduceStep::Consumed(bytes) => Read::Consumed(bytes),
+            ProduceStep::Need(bytes) => Read::Need(bytes),
+            ProduceStep::Batch(batch) => Read::Batch(batch),
+        }
+    };
+    // The smallest buffer is always granted. The limit of connections bounds their sum.
+    if let Read::Need(need) = read
+        && let grant = incoming.grant(bytes.len(), need)
+        && grant > SLOT_BYTES_MIN
+        && !cx.can_hold(grant)
+    {
+        read = if !kafka.produces.is_at_batch() {
+            return Err("the shard's memory budget has no room for the request".into());
+        } else if bytes.len() < Produces::BATCH_START_BYTES {
+            Read::Need(Produces::BATCH_START_BYTES)
+        } else {
+            kafka.produces.refuse_batch(bytes, cx.view);
+            cx.counters.requests_overloaded += 1;
+            Read::Consumed(need)
+        };
+    }
+    kafka.recount(cx);
+    if kafka.held_bytes > RECEIVE_BYTES && cx.used_bytes() > cx.config.memory_bytes {
+        return Err("the shard's memory budget has no room for its open requests".into());
+    }
+    Ok(read)
+}
+
+/// Begins a Produce request as soon as its key has arrived, and any other request when all of it has.
+fn begin_request<E: Display>(
+    kafka: &mut KafkaSession,
+    bytes: &[u8],
+    new_exchange: impl FnOnce(&[u8]) -> Result<Exchange, E>,
+) -> Result<Read, String> {
+    let Some(&[l0, l1, l2, l3, k0, k1]) = bytes.first_chunk::<START_BYTES>() else {
+        return Ok(Read::Need(START_BYTES));
+    };
+    let len = u32::from_be_bytes([l0, l1, l2, l3]) as usize;
+    let is_produce = i16::from_be_bytes([k0, k1]) == message::ProduceRequest::KEY;
+    let len_max = if is_produce { KAFKA_PRODUCE_BYTES_MAX } else { KAFKA_REQUEST_BYTES_MAX };
+    if len > len_max {
+        return Err(format!(
+            "a request claims {len} bytes, above the limit of {len_max}; \
+             the client may be using TLS, or another protocol"
+        ));
+    }
+    if kafka.exchange.is_some() || !is_produce && !kafka.produces.is_empty() {
+        return Ok(Read::WaitForResults);
+    }
+    if is_produce {
+        kafka.produces.begin(len);
+        return Ok(Read::Consumed(LENGTH_BYTES));
+    }
+    let end = LENGTH_BYTES + len;
+    let Some(request) = bytes.get(LENGTH_BYTES..end) else { return Ok(Read::Need(end)) };
+    kafka.exchange = Some(new_exchange(request).map_err(|error| error.to_string())?);
+    Ok(Read::Consumed(end))
+}
+
+fn request_of(session: &Session, rest: Piece, batch: BatchToAppend) -> KafkaBatch {
+    let BatchToAppend { number, header, dialect, range } = batch;
+    let batch = Batch::Received {
+        piece: Piece::new(rest.slot, rest.start as usize + range.start, range.len()),
+        first_byte_at: session.incoming.first_byte_at,
+        last_byte_at: session.incoming.last_byte_at,
+    };
+    let request = Request::Produce(ProduceRequest { header, is_query: false, dialect, batch });
+    let caller = Caller::client(session.conn, Ticket { number, tag: TICKET_TAG }, &request);
+    KafkaBatch { caller, request, bytes: range.end }
+}
+
+/// Running and answering.
+impl Connections {
+    /// Takes the result of a batch, or of an exchange's call.
+    #[inline(never)]
+    pub(super) fn on_kafka_result(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        number: u64,
+        result: Result<Reply, Refusal>,
+    ) {
+        if let Err(refusal) = &result {
+            self.note_refusal(cx, refusal);
+        }
+        let Some(kafka) = self.sessions.get_mut(conn).and_then(|session| session.kafka.as_mut())
+        else {
+            return result.into_iter().for_each(|reply| reply.release(cx.memory));
+        };
+        if let Some(exchange) = &mut kafka.exchange {
+            exchange.on_result(number, result, cx.memory);
+            return self.exchanges.make_runnable(conn, kafka);
+        }
+        cx.counters.acks_out += u64::from(matches!(result, Ok(Reply::Produced(_))));
+        kafka.produces.on_result(number, result, cx.view);
+        self.send_finished_produces(cx, conn);
+        self.continue_reading(cx, conn);
+    }
+
+    fn kafka_session(&mut self, conn: Conn) -> Option<&mut KafkaSession> {
+        self.sessions.answerable(conn)?.kafka.as_deref_mut()
+    }
+
+    fn send_finished_produces(&mut self, cx: &mut Cx<'_>, conn: Conn) {
+        while let Some(kafka) = self.kafka_session(conn)
+            && let Some(finished) = kafka.produces.take_finished()
+        {
+            kafka.recount(cx);
+            match finished {
+                Finished::Response(response) => self.send_response(cx, conn, &response),
+                Finished::WithoutAcks => {}
+                Finished::FailedWithoutAcks => {
+                    self.disconnect(cx, conn, "a batch with acks=0 was refused")
+                }
+            }
+        }
+    }
+
+    /// Gives a turn to a connection that has waited for results.
+    fn continue_reading(&mut self, cx: &Cx<'_>, conn: Conn) {
+        if let Some(session) = self.sessions.answerable(conn)
+            && session.wait == Wait::Results
+            && session.kafka.as_ref().is_some_and(|kafka| !kafka.has_too_many_batches(cx))
+        {
+            session.wait = Wait::Turn;
+            self.ready.push_back(conn);
+        }
+    }
+
+    #[inline]
+    pub fn runnable_exchange_count(&self) -> usize {
+        self.exchanges.runnable.len()
+    }
+
+    /// The time at which the next sleeping exchange continues.
+    #[inline]
+    pub fn next_exchange_wake(&self) -> Option<Monotonic> {
+        self.exchanges.sleeping.first().map(|(at, _)| *at)
+    }
+
+    pub fn wake_exchanges(&mut self, now: Monotonic) {
+        while self.next_exchange_wake().is_some_and(|at| at <= now)
+            && let Some((_, conn)) = self.exchanges.sleeping.pop_first()
+        {
+            self.make_runnable(conn);
+        }
+    }
+
+    /// Queues a connection's exchange for a poll.
+    pub fn make_runnable(&mut self, conn: Conn) {
+        if let Some(kafka) = self.sessions.get_mut(conn).and_then(|session| session.kafka.as_mut())
+        {
+            self.exchanges.make_runnable(conn, kafka);
+        }
+    }
+
+    /// Polls the exchange that has been runnable for longest. Returns its connection if it has calls for `dispatch`.
+    pub fn poll_exchange(&mut self, cx: &mut Cx<'_>) -> Option<Conn> {
+        let conn = self.exchanges.runnable.pop_front()?;
+        let kafka = self.sessions.answerable(conn)?.kafka.as_mut()?;
+        kafka.is_runnable = false;
+        let exchange = kafka.exchange.as_mut()?;
+        self.exchanges.cancel_wake(conn, exchange);
+        let progress = exchange.poll(surroundings(cx));
+        let has_calls = exchange.has_calls();
+        self.exchanges.sleeping.extend(exchange.wake_at().map(|at| (at, conn)));
+        let answered = kafka.exchange.take_if(|_| matches!(progress, Progress::Answered(_)));
+        kafka.recount(cx);
+        match progress {
+            Progress::Waiting => return has_calls.then_some(conn),
+            Progress::Answered(response) => self.send_response(cx, conn, &response),
+            Progress::Disconnect(reason) => self.disconnect(cx, conn, reason),
+        }
+        if let Some(exchange) = answered {
+            exchange.release(cx.memory);
+            self.continue_reading(cx, conn);
+        }
+        None
+    }
+
+    /// Takes the next request that a connection's exchange makes.
+    pub fn take_call(&mut self, conn: Conn) -> Option<(Caller, Request)> {
+        let (number, request) = self.kafka_session(conn)?.exchange.as_mut()?.take_call()?;
+        Some((Caller::client(conn, Ticket { number, tag: TICKET_TAG }, &request), request))
+    }
+
+    /// Queues a response. Its stored batches get references of their own.
+    fn send_response(&mut self, cx: &mut Cx<'_>, conn: Conn, response: &Encoded) {
+        let Some(outgoing) = self.outgoing(cx, conn) else { return };
+        let mut gathered = Vec::new();
+        let mut sent = 0;
+        for &(position, batch) in &response.batches {
+            gathered.extend_from_slice(&response.bytes[sent..position]);
+            sent = position;
+            if batch.len <= COPIED_BATCH_BYTES_MAX {
+                gathered.extend_from_slice(cx.memory.piece(batch));
+            } else {
+                outgoing.copy_in(cx.memory, &gathered);
+                gathered.clear();
+                cx.memory.retain(batch.slot);
+                outgoing.payload(cx.memory, batch);
+            }
+        }
+        outgoing.copy_in(cx.memory, &gathered);
+        outgoing.copy_in(cx.memory, &response.bytes[sent..]);
+    }
+}
