@@ -4,7 +4,9 @@
 //! results into Kafka's response. `exchange.rs` says how it runs.
 
 mod api_versions;
+mod classic_groups;
 mod fetch;
+mod group_lists;
 mod producer_id;
 
 use std::ops::RangeInclusive;
@@ -47,6 +49,12 @@ const TRANSLATIONS: &[Translation] = translations! {
     // Topics and configs.
 
     // Classic groups.
+    JoinGroupRequest => classic_groups::join_group,
+    SyncGroupRequest => classic_groups::sync_group,
+    HeartbeatRequest => classic_groups::heartbeat,
+    LeaveGroupRequest => classic_groups::leave_group,
+    DescribeGroupsRequest => group_lists::describe_groups,
+    ListGroupsRequest => group_lists::list_groups,
 
     // Offsets of groups, and groups of KIP-848.
 };

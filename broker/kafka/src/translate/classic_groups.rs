@@ -1,0 +1,241 @@
+//! JoinGroup, SyncGroup, Heartbeat and LeaveGroup: the life of a member of a classic group.
+//!
+//! The rules are in the coordinator. Only the differences between versions are here.
+
+use corelog_api::kafka_group::classic::{
+    ClassicError, ClassicReply, ClassicRequest, Join, JoinKind, Joined, MemberData, MemberName,
+    MemberProfile, Membership, Protocol, SyncAssignments,
+};
+use corelog_api::kafka_group::{KafkaGroupReply, KafkaGroupRequest};
+use corelog_api::{Refusal, Reply};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::message::GROUP_NAME_BYTES_MAX;
+
+use crate::message::{
+    HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse,
+    JoinGroupResponseMember, LeaveGroupRequest, LeaveGroupResponse, LeaveGroupResponseMember,
+    SyncGroupRequest, SyncGroupResponse,
+};
+use crate::{Broker, KafkaError};
+
+/// First version of JoinGroup whose clients join again with the id that they are told.
+const JOIN_RESERVES_ID_FROM: i16 = 4;
+/// First version of JoinGroup that can tell a leader not to assign.
+const JOIN_SKIPS_ASSIGNMENT_FROM: i16 = 9;
+/// First version of LeaveGroup with a list of members.
+const LEAVE_HAS_LIST_FROM: i16 = 3;
+/// A member id ends with a dash and a UUID.
+const ID_SUFFIX_BYTES: usize = 37;
+
+pub(super) async fn join_group(broker: &Broker, request: JoinGroupRequest) -> JoinGroupResponse {
+    let kind = match broker.version() {
+        _ if !request.member_id.is_empty() => JoinKind::Known,
+        JOIN_RESERVES_ID_FROM.. => JoinKind::Reservation,
+        _ => JoinKind::New,
+    };
+    let member = match kind {
+        JoinKind::Known => request.member_id.clone(),
+        _ => draw_id(broker, request.group_instance_id.as_deref().unwrap_or(broker.client_id())),
+    };
+    let session_timeout_ms = request.session_timeout_ms.try_into().unwrap_or(0);
+    let protocols = request
+        .protocols
+        .into_iter()
+        .map(|protocol| Protocol { name: protocol.name, metadata: protocol.metadata.into() });
+    let profile = MemberProfile {
+        instance: request.group_instance_id,
+        client_id: shortened(broker.client_id(), GROUP_NAME_BYTES_MAX).into(),
+        client_host: format!("/{}", broker.client_address()),
+        session_timeout_ms,
+        // Version 0 has one timeout for both purposes.
+        rebalance_timeout_ms: request.rebalance_timeout_ms.try_into().unwrap_or(session_timeout_ms),
+        protocols: protocols.collect(),
+    };
+    let join = Join { member: member.clone(), kind, protocol_type: request.protocol_type, profile };
+    match ask(broker, request.group_id, ClassicRequest::Join(join)).await {
+        Ok(ClassicReply::Joined(joined)) => joined_response(broker, member, joined),
+        result => {
+            let error_code = error_of(result);
+            let is_reserved = error_code == KafkaError::MEMBER_ID_REQUIRED;
+            let member_id = if is_reserved { member } else { request.member_id };
+            JoinGroupResponse { error_code, member_id, ..Default::default() }
+        }
+    }
+}
+
+fn joined_response(broker: &Broker, member_id: String, joined: Joined) -> JoinGroupResponse {
+    let members = joined.members.into_iter().map(|entry| JoinGroupResponseMember {
+        member_id: entry.member.id,
+        group_instance_id: entry.member.instance,
+        metadata: entry.data.to_vec(),
+    });
+    let mut response = JoinGroupResponse {
+        generation_id: joined.generation,
+        protocol_type: Some(joined.protocol_type),
+        protocol_name: Some(joined.protocol),
+        leader: joined.leader,
+        member_id,
+        members: members.collect(),
+        ..Default::default()
+    };
+    if let Some(previous_id) = joined.replaced_leader {
+        if broker.version() >= JOIN_SKIPS_ASSIGNMENT_FROM {
+            response.skip_assignment = true;
+        } else {
+            // An older client assigns whenever it is the leader, so it must believe that another member is.
+            response.leader = previous_id;
+            response.members.clear();
+        }
+    }
+    response
+}
+
+/// Tools show member ids, so one begins with the name of its client, as in Kafka.
+fn draw_id(broker: &Broker, client: &str) -> String {
+    let client = shortened(client, GROUP_NAME_BYTES_MAX - ID_SUFFIX_BYTES);
+    let mut uuid = format!("{:016x}{:016x}", broker.random(), broker.random());
+    for dash_at in [8, 13, 18, 23] {
+        uuid.insert(dash_at, '-');
+    }
+    format!("{client}-{uuid}")
+}
+
+fn shortened(text: &str, bytes_max: usize) -> &str {
+    &text[..text.floor_char_boundary(bytes_max)]
+}
+
+pub(super) async fn sync_group(broker: &Broker, request: SyncGroupRequest) -> SyncGroupResponse {
+    let assignments = request.assignments.into_iter().map(|entry| MemberData {
+        member: MemberName { id: entry.member_id, instance: None },
+        data: entry.assignment.into(),
+    });
+    let member = MemberName { id: request.member_id, instance: request.group_instance_id };
+    let sync = SyncAssignments {
+        membership: Membership { member, generation: request.generation_id },
+        protocol_type: request.protocol_type,
+        protocol: request.protocol_name,
+        assignments: assignments.collect(),
+    };
+    match ask(broker, request.group_id, ClassicRequest::Sync(sync)).await {
+        Ok(ClassicReply::Synced(synced)) => SyncGroupResponse {
+            protocol_type: Some(synced.protocol_type),
+            protocol_name: Some(synced.protocol),
+            assignment: synced.assignment.to_vec(),
+            ..Default::default()
+        },
+        result => {
+            SyncGroupResponse { error_code: error_within_generation(result), ..Default::default() }
+        }
+    }
+}
+
+pub(super) async fn heartbeat(broker: &Broker, request: HeartbeatRequest) -> HeartbeatResponse {
+    let member = MemberName { id: request.member_id, instance: request.group_instance_id };
+    let membership = Membership { member, generation: request.generation_id };
+    let error_code =
+        match ask(broker, request.group_id, ClassicRequest::Heartbeat(membership)).await {
+            Ok(ClassicReply::Alive) => KafkaError::NONE,
+            result => error_within_generation(result),
+        };
+    HeartbeatResponse { error_code, ..Default::default() }
+}
+
+pub(super) async fn leave_group(broker: &Broker, request: LeaveGroupRequest) -> LeaveGroupResponse {
+    let has_list = broker.version() >= LEAVE_HAS_LIST_FROM;
+    let names: Vec<_> = if has_list {
+        let members = request.members.into_iter();
+        members
+            .map(|member| MemberName { id: member.member_id, instance: member.group_instance_id })
+            .collect()
+    } else {
+        vec![MemberName { id: request.member_id, instance: None }]
+    };
+    let results = match ask(broker, request.group_id, ClassicRequest::Leave(names.clone())).await {
+        Ok(ClassicReply::Left(results)) => results,
+        result => return LeaveGroupResponse { error_code: error_of(result), ..Default::default() },
+    };
+    let mut response = LeaveGroupResponse::default();
+    for (name, result) in names.into_iter().zip(results) {
+        let error_code = result.map_or_else(error_code, |()| KafkaError::NONE);
+        if has_list {
+            let (member_id, group_instance_id) = (name.id, name.instance);
+            response.members.push(LeaveGroupResponseMember {
+                member_id,
+                group_instance_id,
+                error_code,
+            });
+        } else {
+            response.error_code = error_code;
+        }
+    }
+    response
+}
+
+/// Passes a request to the group's coordinator.
+async fn ask(
+    broker: &Broker,
+    group: String,
+    request: ClassicRequest,
+) -> Result<ClassicReply, KafkaError> {
+    if !is_group_name(&group) {
+        return Err(KafkaError::INVALID_GROUP_ID);
+    }
+    request.check().or(Err(KafkaError::INVALID_REQUEST))?;
+    classic_reply(broker.call(KafkaGroupRequest::Classic { group, request }).await)
+}
+
+pub(super) fn is_group_name(name: &str) -> bool {
+    (1..=GROUP_NAME_BYTES_MAX).contains(&name.len())
+}
+
+pub(super) fn classic_reply(result: Result<Reply, Refusal>) -> Result<ClassicReply, KafkaError> {
+    if let Reply::KafkaGroup(reply) = result.map_err(refusal_code)?
+        && let KafkaGroupReply::Classic(reply) = *reply
+    {
+        return Ok(reply);
+    }
+    Err(KafkaError::UNKNOWN_SERVER_ERROR)
+}
+
+/// The error of a request that has not got its kind of reply.
+pub(super) fn error_of(result: Result<ClassicReply, KafkaError>) -> KafkaError {
+    match result {
+        Ok(ClassicReply::Failed(error)) => error_code(error),
+        Ok(_) => KafkaError::UNKNOWN_SERVER_ERROR,
+        Err(error) => error,
+    }
+}
+
+/// Kafka never tells a member within its generation that the coordinator is loading, and Java's client ends if it is told.
+fn error_within_generation(result: Result<ClassicReply, KafkaError>) -> KafkaError {
+    match error_of(result) {
+        KafkaError::COORDINATOR_LOAD_IN_PROGRESS => KafkaError::COORDINATOR_NOT_AVAILABLE,
+        error => error,
+    }
+}
+
+pub(super) fn error_code(error: ClassicError) -> KafkaError {
+    match error {
+        ClassicError::IllegalGeneration => KafkaError::ILLEGAL_GENERATION,
+        ClassicError::InconsistentProtocol => KafkaError::INCONSISTENT_GROUP_PROTOCOL,
+        ClassicError::UnknownMember => KafkaError::UNKNOWN_MEMBER_ID,
+        ClassicError::InvalidSessionTimeout => KafkaError::INVALID_SESSION_TIMEOUT,
+        ClassicError::RebalanceInProgress => KafkaError::REBALANCE_IN_PROGRESS,
+        ClassicError::MemberIdRequired => KafkaError::MEMBER_ID_REQUIRED,
+        ClassicError::GroupFull => KafkaError::GROUP_MAX_SIZE_REACHED,
+        ClassicError::FencedInstance => KafkaError::FENCED_INSTANCE_ID,
+        ClassicError::UnknownGroup | ClassicError::NotClassic => KafkaError::GROUP_ID_NOT_FOUND,
+        ClassicError::NoMemory => KafkaError::COORDINATOR_NOT_AVAILABLE,
+    }
+}
+
+/// Clients retry after each of these.
+fn refusal_code(refusal: Refusal) -> KafkaError {
+    match refusal.code {
+        ErrorCode::NotLeader | ErrorCode::Stopping | ErrorCode::BrokerRemoved => {
+            KafkaError::NOT_COORDINATOR
+        }
+        ErrorCode::Recovering | ErrorCode::Overloaded => KafkaError::COORDINATOR_LOAD_IN_PROGRESS,
+        _ => KafkaError::COORDINATOR_NOT_AVAILABLE,
+    }
+}

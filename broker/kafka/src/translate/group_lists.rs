@@ -1,0 +1,160 @@
+//! ListGroups, for groups of all kinds, and DescribeGroups, for classic ones.
+
+use corelog_api::kafka_group::classic::{ClassicError, ClassicReply, ClassicRequest, Description};
+use corelog_api::kafka_group::{KafkaGroupReply, KafkaGroupRequest, ListedGroup};
+use corelog_api::{AdminRequest, Reply};
+use corelog_protocol::message::GROUPS_TOPIC;
+
+use super::classic_groups::{classic_reply, error_of, is_group_name};
+use crate::message::{
+    DescribeGroupsRequest, DescribeGroupsResponse, DescribeGroupsResponseDescribedGroup,
+    DescribeGroupsResponseDescribedGroupMember, ListGroupsRequest, ListGroupsResponse,
+    ListGroupsResponseListedGroup,
+};
+use crate::{Broker, KafkaError};
+
+/// First version of DescribeGroups in which a missing group is an error.
+const DESCRIBE_REPORTS_MISSING_FROM: i16 = 6;
+/// One bit for each of read, delete, describe, describe configs and alter configs. Every client may do all that.
+const GROUP_OPERATIONS: i32 = 1 << 3 | 1 << 6 | 1 << 8 | 1 << 10 | 1 << 11;
+
+/// A client asks every node, and joins the lists.
+pub(super) async fn list_groups(broker: &Broker, request: ListGroupsRequest) -> ListGroupsResponse {
+    let listed = match list_own_groups(broker).await {
+        Ok(listed) => listed,
+        Err(error_code) => return ListGroupsResponse { error_code, ..Default::default() },
+    };
+    let mut groups = Vec::new();
+    for group in listed {
+        let group_type = if group.is_classic { "classic" } else { "consumer" };
+        if passes(&request.states_filter, group.state) && passes(&request.types_filter, group_type)
+        {
+            groups.push(ListGroupsResponseListedGroup {
+                group_id: group.name,
+                protocol_type: group.protocol_type,
+                group_state: group.state.into(),
+                group_type: group_type.into(),
+            });
+        }
+    }
+    ListGroupsResponse { groups, ..Default::default() }
+}
+
+/// An empty filter lets every value pass.
+fn passes(filter: &[String], value: &str) -> bool {
+    filter.is_empty() || filter.iter().any(|wanted| wanted.trim().eq_ignore_ascii_case(value))
+}
+
+/// Fails rather than omit a group. Clients retry after both errors.
+async fn list_own_groups(broker: &Broker) -> Result<Vec<ListedGroup>, KafkaError> {
+    let mut listed: Vec<ListedGroup> = Vec::new();
+    for home in own_homes(broker).await? {
+        let mut after = String::new();
+        loop {
+            let result = broker.call(KafkaGroupRequest::List { home, after }).await;
+            let Ok(Reply::KafkaGroup(reply)) = result else {
+                return Err(KafkaError::COORDINATOR_LOAD_IN_PROGRESS);
+            };
+            let KafkaGroupReply::Listed { groups, more } = *reply else {
+                return Err(KafkaError::UNKNOWN_SERVER_ERROR);
+            };
+            after = groups.last().map(|group| group.name.clone()).unwrap_or_default();
+            listed.extend(groups);
+            if !more {
+                break;
+            }
+        }
+    }
+    Ok(listed)
+}
+
+/// The numbers of the homes that this node leads. Fails if a home has no live leader, since no node would list its groups.
+async fn own_homes(broker: &Broker) -> Result<Vec<u32>, KafkaError> {
+    const UNAVAILABLE: KafkaError = KafkaError::COORDINATOR_NOT_AVAILABLE;
+    let Ok(Reply::LiveView(live)) = broker.call(AdminRequest::LiveView).await else {
+        return Err(UNAVAILABLE);
+    };
+    let Some(topic) = live.view.topic(GROUPS_TOPIC) else { return Ok(Vec::new()) };
+    let own = live.view.own_node(broker.identity().shard).ok_or(UNAVAILABLE)?;
+    let mut homes = Vec::new();
+    for (number, (_, assignment)) in (0..).zip(topic.partitions()) {
+        let leader = live.view.leader_node(assignment.lane);
+        let leader = leader.filter(|node| live.live_brokers.contains(&node.broker));
+        if leader.ok_or(UNAVAILABLE)?.id == own.id {
+            homes.push(number);
+        }
+    }
+    Ok(homes)
+}
+
+/// Asks for one group after the other, so that the memory of each description is counted before the next one is made.
+pub(super) async fn describe_groups(
+    broker: &Broker,
+    request: DescribeGroupsRequest,
+) -> DescribeGroupsResponse {
+    let mut groups = Vec::new();
+    for group in request.groups {
+        let result = if is_group_name(&group) {
+            let describe = KafkaGroupRequest::Classic {
+                group: group.clone(),
+                request: ClassicRequest::Describe,
+            };
+            classic_reply(broker.call(describe).await)
+        } else {
+            Ok(ClassicReply::Failed(ClassicError::UnknownGroup))
+        };
+        let mut described = match result {
+            Ok(ClassicReply::Described(description)) => described(description),
+            Ok(ClassicReply::Failed(error)) => missing(broker, &group, error),
+            result => DescribeGroupsResponseDescribedGroup {
+                error_code: error_of(result),
+                ..Default::default()
+            },
+        };
+        if request.include_authorized_operations && described.error_code == KafkaError::NONE {
+            described.authorized_operations = GROUP_OPERATIONS;
+        }
+        described.group_id = group;
+        groups.push(described);
+    }
+    DescribeGroupsResponse { groups, ..Default::default() }
+}
+
+fn described(description: Description) -> DescribeGroupsResponseDescribedGroup {
+    let members =
+        description.members.into_iter().map(|member| DescribeGroupsResponseDescribedGroupMember {
+            member_id: member.name.id,
+            group_instance_id: member.name.instance,
+            client_id: member.client_id,
+            client_host: member.client_host,
+            member_metadata: member.metadata.to_vec(),
+            member_assignment: member.assignment.to_vec(),
+        });
+    DescribeGroupsResponseDescribedGroup {
+        group_state: description.state.into(),
+        protocol_type: description.protocol_type,
+        protocol_data: description.protocol,
+        members: members.collect(),
+        ..Default::default()
+    }
+}
+
+/// Older versions only call such a group dead.
+fn missing(
+    broker: &Broker,
+    group: &str,
+    error: ClassicError,
+) -> DescribeGroupsResponseDescribedGroup {
+    let mut described =
+        DescribeGroupsResponseDescribedGroup { group_state: "Dead".into(), ..Default::default() };
+    if broker.version() >= DESCRIBE_REPORTS_MISSING_FROM {
+        described.error_code = KafkaError::GROUP_ID_NOT_FOUND;
+        described.error_message = Some(match error {
+            ClassicError::NotClassic => {
+                format!("group {group} is no classic group: ask with ConsumerGroupDescribe")
+            }
+            _ => format!("group {group} does not exist"),
+        });
+    }
+    described
+}
