@@ -5,7 +5,7 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use corelog_driver::config::{Config, ConfigError};
+use corelog_driver::config::{Config, ConfigError, KafkaSettings, Listen};
 use corelog_driver::{IDENTITY_FILE, LOCAL_CLUSTER_FILE, StartError, random_u128};
 use corelog_protocol::ids::ClusterId;
 
@@ -19,13 +19,16 @@ pub const LOCAL_BROKERS_MAX: usize = 9;
 pub struct LocalCluster {
     configs: Vec<Config>,
     brokers: Vec<Option<Broker>>,
+    /// The common settings for Kafka's clients, and the number of ports that they give each broker.
+    kafka: KafkaSettings,
+    kafka_ports: usize,
 }
 
 impl LocalCluster {
     /// Starts `count` brokers with their data in `folder/1`, `folder/2` and so on. Existing data is continued.
     ///
     /// `settings` holds the common settings; addresses, directories and `[cluster]` are filled in. With port 0 the
-    /// kernel chooses the ports; otherwise they are `listen`, the next port, and so on.
+    /// kernel chooses the ports; otherwise they are `listen`, the next port, and so on. The same holds for `kafka.listen`.
     ///
     /// # Errors
     /// As [`Broker::start`]; and if `count` is not 1 to [`LOCAL_BROKERS_MAX`].
@@ -57,7 +60,9 @@ impl LocalCluster {
         let brokers: Vec<String> = (1..).zip(&addresses).map(named).collect();
         // Each broker alone would take the whole cgroup for its own.
         let (sizing, _) = corelog_driver::check_sizing(settings, count)?;
-        let mut cluster = Self { configs: Vec::new(), brokers: Vec::new() };
+        let kafka_ports = usize::from(settings.kafka.nodes.node_count(sizing.cores.len() as u16));
+        let kafka = settings.kafka.clone();
+        let mut cluster = Self { configs: Vec::new(), brokers: Vec::new(), kafka, kafka_ports };
         for (number, address) in (1..).zip(&addresses) {
             let mut config = settings.clone();
             config.memory.shard_bytes = sizing.shard_bytes;
@@ -72,6 +77,7 @@ impl LocalCluster {
             }
             config.listen = *address;
             config.admin.listen = settings.admin.listen.shifted(number as usize - 1);
+            config.kafka = settings.kafka.shifted((number as usize - 1) * kafka_ports);
             config.data = vec![folder.join(number.to_string())];
             config.cluster.broker = number;
             config.cluster.brokers.clone_from(&brokers);
@@ -109,6 +115,7 @@ impl LocalCluster {
         config.listen = addresses(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), 1)?[0];
         config.cluster.broker = number;
         config.admin.listen = first.admin.listen.shifted(at);
+        config.kafka = self.kafka.shifted(at * self.kafka_ports);
         config.cluster.join = true;
         config.cluster.brokers.push(format!("{number}@{}", config.listen));
         self.configs.push(config);
@@ -123,7 +130,12 @@ impl LocalCluster {
     /// As [`Broker::start`].
     pub fn restart(&mut self, at: usize) -> Result<(), StartError> {
         if self.brokers[at].is_none() {
-            self.brokers[at] = Some(Broker::start(self.configs[at].clone())?);
+            let broker = Broker::start(self.configs[at].clone())?;
+            // Kafka's clients find the broker at the same address after a restart.
+            if let Some(first) = broker.kafka_addresses().first() {
+                self.configs[at].kafka.listen = Listen::At(*first);
+            }
+            self.brokers[at] = Some(broker);
         }
         Ok(())
     }
@@ -156,6 +168,15 @@ impl LocalCluster {
     /// Bootstrap addresses for clients.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.configs.iter().map(|config| config.listen).collect()
+    }
+
+    /// Bootstrap addresses for Kafka's clients: the first node of each broker that listens for them.
+    pub fn kafka_addresses(&self) -> Vec<SocketAddr> {
+        let address = |config: &Config| match config.kafka.listen {
+            Listen::At(address) => Some(address),
+            Listen::Off | Listen::Auto => None,
+        };
+        self.configs.iter().filter_map(address).collect()
     }
 
     pub fn config(&self, at: usize) -> &Config {

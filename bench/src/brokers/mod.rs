@@ -15,7 +15,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use corelog_broker::config::{AdminListen, AdminSettings, Config};
+use corelog_broker::config::{AdminSettings, Config, KafkaSettings, Listen};
 use corelog_protocol::ids::BrokerId;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -92,9 +92,10 @@ pub fn all_cores() -> &'static [usize] {
 
 /// Default settings with this many shards, which start on a nearly full disk too.
 pub fn base_config(shards: usize) -> Config {
-    // An automatic admin port could take the port of a broker that starts later.
-    let admin = AdminSettings { listen: AdminListen::Off, ..AdminSettings::default() };
-    Config { shards, admin, free_bytes_min: 0, ..Config::default() }
+    // An automatic port could take the port of a broker that starts later.
+    let admin = AdminSettings { listen: Listen::Off, ..AdminSettings::default() };
+    let kafka = KafkaSettings { listen: Listen::Off, ..KafkaSettings::default() };
+    Config { shards, admin, kafka, free_bytes_min: 0, ..Config::default() }
 }
 
 impl Brokers {

@@ -1,5 +1,5 @@
-//! Accepts connections: reads exactly the preamble, and passes the socket to the shard that the preamble names. All
-//! later bytes are read by that shard.
+//! Accepts connections. On the native port it reads exactly the preamble, and passes the socket to the shard that the
+//! preamble names. All later bytes are read by that shard. A Kafka client stays on the shard that has accepted it.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -32,6 +32,13 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// The kernel drops a connection whose data or probes are not acknowledged for this long (`TCP_USER_TIMEOUT`).
 const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_secs(60);
 
+/// The protocol of a listening socket.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Protocol {
+    Native,
+    Kafka,
+}
+
 /// Configuration of the accept loop.
 #[derive(Clone, Copy, Debug)]
 pub struct AcceptConfig {
@@ -43,9 +50,17 @@ pub struct AcceptConfig {
 }
 
 /// Accepts connections until the shard ends.
-pub async fn accept_loop(core: Rc<Core>, listener: std::net::TcpListener, config: AcceptConfig) {
+pub async fn accept_loop(
+    core: Rc<Core>,
+    listener: std::net::TcpListener,
+    protocol: Protocol,
+    config: AcceptConfig,
+) {
     let has_clone = match listener.try_clone() {
-        Ok(clone) => core.with(|inner| inner.listener.replace(clone).is_none()),
+        Ok(clone) => {
+            core.with(|inner| inner.listeners.push(clone));
+            true
+        }
         Err(error) => {
             tracing::error!(%error, "the listening socket cannot be duplicated: the port stays open until the process ends");
             false
@@ -62,13 +77,22 @@ pub async fn accept_loop(core: Rc<Core>, listener: std::net::TcpListener, config
             yield_to_io().await;
         }
         let result = listener.accept().await;
-        if core.with(|inner| has_clone && inner.listener.is_none() || inner.life() != Life::Ready) {
+        if core.with(|inner| has_clone && inner.listeners.is_empty() || inner.life() != Life::Ready)
+        {
             return;
         }
         match result {
             Ok(stream) => {
                 // The peer has already disconnected.
                 let Ok(peer) = stream.peer_addr() else { continue };
+                if protocol == Protocol::Kafka {
+                    // The shard applies its limits on connections at once.
+                    match take_socket(&stream) {
+                        Ok(socket) => core.open_kafka(socket, peer),
+                        Err(reason) => refuse(&core, peer, &reason),
+                    }
+                    continue;
+                }
                 let (per_address, total) = (config.preambles_per_address_max, config.preambles_max);
                 let register =
                     |inner: &mut Inner| inner.preambles.register(peer.ip(), per_address, total);
@@ -139,8 +163,7 @@ impl From<String> for PreambleFailure {
     }
 }
 
-/// Reads the 16 bytes of the preamble and no more. The returned socket is a duplicate with close-on-exec set, which the
-/// accepted one lacks.
+/// Reads the 16 bytes of the preamble and no more.
 async fn read_preamble(
     core: &Core,
     number: u64,
@@ -190,6 +213,11 @@ async fn read_preamble(
         }
         Err(error) => return Err(error.to_string().into()),
     };
+    Ok((preamble, take_socket(&stream)?))
+}
+
+/// Sets the options of an accepted connection. Returns a duplicate with close-on-exec set, which the accepted socket lacks.
+fn take_socket(stream: &TcpStream) -> Result<OwnedFd, String> {
     stream.set_nodelay(true).map_err(|error| error.to_string())?;
     // SAFETY: the stream owns the descriptor and lives until the end of this function.
     let borrowed = unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) };
@@ -200,7 +228,7 @@ async fn read_preamble(
     options
         .set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIME_MAX))
         .map_err(|error| error.to_string())?;
-    Ok((preamble, socket))
+    Ok(socket)
 }
 
 fn refuse(core: &Core, peer: SocketAddr, reason: &str) {

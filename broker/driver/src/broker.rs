@@ -15,14 +15,16 @@ use corelog_base::io::time::Nanos;
 use corelog_controller::balance::BalanceConfig;
 use corelog_protocol::ids::{ClusterId, ShardId};
 use corelog_shard::{Shard, ShardConfig, Volume};
+use socket2::Socket;
 
-use crate::accept::AcceptConfig;
+use crate::accept::{AcceptConfig, Protocol};
 use crate::command::{Command, ShardHandle, ShardReport};
 use crate::config::{Config, ConfigError};
 use crate::counters::{Counters, ShardCounters};
 use crate::executor::Setup;
 use crate::housekeeping::HousekeepingPin;
 use crate::identity::{self, Identity};
+use crate::kafka_ports::KafkaPorts;
 use crate::machine::Machine;
 use crate::mail::ShardChannels;
 use crate::monitor::Monitor;
@@ -51,6 +53,7 @@ const COUNTERS_TIME_MAX: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct Driver {
     address: SocketAddr,
+    kafka_addresses: Vec<SocketAddr>,
     identity: Identity,
     shards: Vec<ShardThread>,
     reports: Mutex<Receiver<(usize, ShardReport)>>,
@@ -93,7 +96,7 @@ impl Driver {
         let _pin = HousekeepingPin::enter(&config.runtime.housekeeping_cores)?;
         let shard_configs = shard_configs(config, &prepared)?;
         let Prepared { resources, identity, addresses, connection_limits } = prepared;
-        let Resources { sizing, directories, locks, listeners, address } = resources;
+        let Resources { sizing, directories, locks, listeners, address, kafka } = resources;
         let shards = sizing.cores.len();
         // A shard that is not pinned would inherit the housekeeping cores.
         let is_pinned = sizing.should_pin || !config.runtime.housekeeping_cores.is_empty();
@@ -102,6 +105,7 @@ impl Driver {
         let heartbeats: Vec<_> = (0..shards).map(|_| Arc::new(AtomicU64::new(0))).collect();
         let mut broker = Self {
             address,
+            kafka_addresses: kafka.iter().flat_map(KafkaPorts::addresses).copied().collect(),
             identity,
             shards: Vec::new(),
             reports: Mutex::new(reports),
@@ -149,10 +153,7 @@ impl Driver {
         broker.space_thread = Some(space_thread.map_err(StartError::thread)?);
         let file_thread = file_watch::start(&directories, broker.handles());
         broker.file_thread = Some(file_thread.map_err(StartError::thread)?);
-        port::check(address)?;
-        for (shard, listener) in broker.shards.iter().zip(listeners) {
-            shard.handle.send(Command::Serve(port::listen(listener, address)?));
-        }
+        broker.serve(listeners, kafka)?;
         broker.names = broker.start_name_thread(config, &addresses).map_err(StartError::thread)?;
         if !addresses.brokers.is_empty() {
             let age_thread = broker.start_age_thread(directories, config.cluster.broker);
@@ -172,6 +173,22 @@ impl Driver {
         let monitor_thread = monitor.start(broker.handles(), config.admin.series_max as usize);
         broker.monitor_thread = Some(monitor_thread.map_err(StartError::thread)?);
         Ok(broker)
+    }
+
+    /// Lets each shard accept connections on its sockets.
+    fn serve(&self, native: Vec<Socket>, kafka: Option<KafkaPorts>) -> Result<(), StartError> {
+        let failed = |error| StartError::Listen { address: self.address, error };
+        port::check(self.address).map_err(failed)?;
+        let kafka = kafka.map(KafkaPorts::listen).transpose()?;
+        for (shard, socket) in self.shards.iter().zip(native) {
+            shard
+                .handle
+                .send(Command::Serve(port::listen(socket).map_err(failed)?, Protocol::Native));
+        }
+        for (shard, listener) in self.shards.iter().zip(kafka.unwrap_or_default()) {
+            shard.handle.send(Command::Serve(listener, Protocol::Kafka));
+        }
+        Ok(())
     }
 
     fn handles(&self) -> Vec<ShardHandle> {
@@ -235,6 +252,11 @@ impl Driver {
     /// Address for clients: the configured one, with the port that the kernel chose.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Addresses on which the broker listens for Kafka's clients: one for each of its nodes. Empty if that is switched off.
+    pub fn kafka_addresses(&self) -> &[SocketAddr] {
+        &self.kafka_addresses
     }
 
     /// Number of shards.
@@ -418,6 +440,12 @@ fn shard_configs(config: &Config, prepared: &Prepared) -> Result<Vec<ShardConfig
         join: config.cluster.join,
         accepts_lost_files: config.accepts_lost_files,
         advertise: addresses.advertise,
+        kafka: corelog_shard::KafkaSettings {
+            auto_create_topics: config.kafka.auto_create_topics,
+            default_partitions: config.kafka.default_partitions,
+            check_compressed: config.kafka.check_compressed,
+        },
+        kafka_endpoint: resources.kafka.as_ref().map(|kafka| kafka.endpoint().clone()),
         rack: config.cluster.rack.as_str().into(),
         replicas_default: config.cluster.replicas as u8,
         detect: Nanos::from_millis(config.cluster.detect_ms),

@@ -12,6 +12,7 @@ use corelog_health::observation::{Depth, Observation};
 use corelog_protocol::ids::BrokerId;
 use corelog_protocol::message::HealthReply;
 
+use crate::accept::Protocol;
 use crate::counters::ShardCounters;
 use crate::file_watch::NamedFile;
 
@@ -19,7 +20,7 @@ use crate::file_watch::NamedFile;
 #[derive(Debug)]
 pub enum Command {
     /// All shards have recovered: accept connections.
-    Serve(TcpListener),
+    Serve(TcpListener, Protocol),
     /// Stop gracefully.
     Stop,
     /// All shards have stopped, or their time is up.

@@ -66,8 +66,8 @@ pub struct Inner {
     pub outboxes: Vec<Outbox>,
     pub dials: DialQueue,
     pub preambles: PendingPreambles,
-    /// The shard's listening socket, while it accepts connections.
-    pub listener: Option<std::net::TcpListener>,
+    /// The shard's listening sockets, while it accepts connections.
+    pub listeners: Vec<std::net::TcpListener>,
     /// Limits log lines about rejected connections.
     pub rejection_log: LogLimit,
     pub schedule: Schedule,
@@ -114,7 +114,7 @@ impl Core {
                 outboxes: (0..shards).map(|_| Outbox::default()).collect(),
                 dials: DialQueue::default(),
                 preambles: PendingPreambles::default(),
-                listener: None,
+                listeners: Vec::new(),
                 rejection_log: LogLimit::default(),
                 schedule: Schedule::new(),
                 counters: DriverCounters::default(),
@@ -297,13 +297,13 @@ impl Inner {
         self.dials.clear();
     }
 
-    /// Stops accepting connections. The socket is shut down rather than closed, because the ring still has an accept
-    /// pending on it.
+    /// Stops accepting connections. The sockets are shut down rather than closed, because the ring still has an accept
+    /// pending on each.
     fn stop_accepting(&mut self) {
-        if let Some(listener) = self.listener.take()
-            && let Err(error) = SockRef::from(&listener).shutdown(Shutdown::Both)
-        {
-            tracing::warn!(%error, "cannot shut down the listening socket");
+        for listener in self.listeners.drain(..) {
+            if let Err(error) = SockRef::from(&listener).shutdown(Shutdown::Both) {
+                tracing::warn!(%error, "cannot shut down the listening socket");
+            }
         }
     }
 

@@ -115,8 +115,9 @@ pub async fn run(setup: Setup) {
         open = wait_for_wake(&mut wake_socket).await;
         while let Some(command) = command_receiver.commands.pop() {
             match command {
-                Command::Serve(listener) => {
-                    let task = accept::accept_loop(Rc::clone(&core), listener, accept_config);
+                Command::Serve(listener, protocol) => {
+                    let task =
+                        accept::accept_loop(Rc::clone(&core), listener, protocol, accept_config);
                     glommio::spawn_local(task).detach();
                 }
                 // The listener stays open: until the shard has released its lanes, other brokers must still be able to

@@ -32,6 +32,7 @@ mod file_watch;
 mod housekeeping;
 mod identity;
 mod inspect;
+mod kafka_ports;
 mod log_limit;
 mod machine;
 mod mail;

@@ -1,4 +1,4 @@
-//! Binds the broker's port, once per shard. The kernel distributes new connections between the sockets
+//! Binds a port of the broker, once per shard. The kernel distributes new connections between the sockets
 //! (`SO_REUSEPORT`).
 
 use std::net::{SocketAddr, TcpListener};
@@ -6,8 +6,6 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use socket2::{Domain, Protocol, Socket, Type};
-
-use crate::start_error::StartError;
 
 /// How long binding is retried while the port is in use.
 const PORT_RETRY_TIME: Duration = Duration::from_secs(2);
@@ -35,18 +33,18 @@ pub fn bind_with_retry(
 ///
 /// # Errors
 /// If another process listens on `address`.
-pub fn check(address: SocketAddr) -> Result<(), StartError> {
-    bind_one(address, false).map(drop).map_err(|error| StartError::Listen { address, error })
+pub fn check(address: SocketAddr) -> io::Result<()> {
+    bind_one(address, false).map(drop)
 }
 
 /// Lets a bound socket accept connections.
-pub fn listen(socket: Socket, address: SocketAddr) -> Result<TcpListener, StartError> {
-    socket.listen(1024).map_err(|error| StartError::Listen { address, error })?;
+pub fn listen(socket: Socket) -> io::Result<TcpListener> {
+    socket.listen(1024)?;
     Ok(socket.into())
 }
 
 /// Binds the port once per shard.
-fn bind(address: SocketAddr, shards: usize) -> io::Result<(Vec<Socket>, SocketAddr)> {
+pub fn bind(address: SocketAddr, shards: usize) -> io::Result<(Vec<Socket>, SocketAddr)> {
     if address.port() != 0 {
         // Sockets with `SO_REUSEPORT` would silently share the port with another broker. A first attempt without it
         // detects that.

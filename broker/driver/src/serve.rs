@@ -29,6 +29,11 @@ impl Core {
         self.start_connection(socket, |conn| Event::Opened { conn, peer: remote_addr(peer) });
     }
 
+    /// Registers a connection of a Kafka client, and spawns its task.
+    pub fn open_kafka(self: &Rc<Self>, socket: OwnedFd, peer: SocketAddr) {
+        self.start_connection(socket, |conn| Event::KafkaOpened { conn, peer: remote_addr(peer) });
+    }
+
     /// Registers a connection to another broker, whose preamble was sent, and spawns its task.
     pub fn open_dialed(self: &Rc<Self>, socket: OwnedFd, dial: DialId) {
         if !self.start_connection(socket, |conn| Event::Dialed { dial, conn: Some(conn) }) {

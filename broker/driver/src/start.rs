@@ -17,6 +17,7 @@ use crate::broker::random_u128;
 use crate::config::Config;
 use crate::fatal::FatalReason;
 use crate::identity::{self, Expected, Identity};
+use crate::kafka_ports::KafkaPorts;
 use crate::name_resolution::{self, BrokerAddresses};
 use crate::open_files::ConnectionLimits;
 use crate::start_error::StartError;
@@ -46,6 +47,8 @@ pub struct Resources {
     /// One per shard, bound and not yet listening.
     pub listeners: Vec<Socket>,
     pub address: SocketAddr,
+    /// `None`: the listener for Kafka's clients is switched off.
+    pub kafka: Option<KafkaPorts>,
 }
 
 impl Prepared {
@@ -80,6 +83,15 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
          delete topics and remove brokers"
         );
     }
+    if let Some(address) = resources.kafka.as_ref().and_then(|kafka| kafka.addresses().first())
+        && !address.ip().to_canonical().is_loopback()
+    {
+        tracing::warn!(
+            %address,
+            "listening for Kafka clients beyond loopback without authentication: anybody who reaches this address can \
+             read and write records, and delete topics"
+        );
+    }
     let connections = config.network.connections_max;
     let connection_limits = ConnectionLimits::new(connections, resources.sizing.cores.len());
     Ok(Prepared { resources, identity, addresses, connection_limits })
@@ -112,7 +124,8 @@ fn acquire(config: &Config) -> Result<Resources, StartError> {
     }
     let (listeners, address) = port::bind_with_retry(config.listen, sizing.cores.len())
         .map_err(|error| StartError::Listen { address: config.listen, error })?;
-    Ok(Resources { sizing, directories, locks, listeners, address })
+    let kafka = KafkaPorts::bind(config, sizing.cores.len())?;
+    Ok(Resources { sizing, directories, locks, listeners, address, kafka })
 }
 
 /// Returns the shards that each of so many brokers in this process would get, and the warnings about them. Touches no

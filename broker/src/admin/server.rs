@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Weak};
 use std::{io, thread};
 
-use corelog_driver::config::{AdminListen, Config};
+use corelog_driver::config::{Config, Listen};
 use corelog_driver::fatal::FatalReason;
 use corelog_driver::monitor::Monitor;
 use corelog_driver::{SHORTAGE_PAUSE, StartError};
@@ -36,9 +36,9 @@ impl AdminPort {
         monitor: Arc<Monitor>,
     ) -> Result<Option<Self>, StartError> {
         let listener = Arc::new(match config.admin.listen {
-            AdminListen::Off => return Ok(None),
-            AdminListen::Auto => bind_near(config.listen.port()).map_err(StartError::thread)?,
-            AdminListen::At(address) => TcpListener::bind(address).map_err(|error| StartError::Host {
+            Listen::Off => return Ok(None),
+            Listen::Auto => bind_near(config.listen.port()).map_err(StartError::thread)?,
+            Listen::At(address) => TcpListener::bind(address).map_err(|error| StartError::Host {
                 reason: FatalReason::Listen,
                 sentence: format!("Cannot listen on {address} ({error}): set `admin.listen` to a free port of this host."),
             })?,

@@ -8,7 +8,7 @@ use std::process::exit;
 
 use clap::{Parser, Subcommand};
 use corelog_broker::config::environment::PREFIX;
-use corelog_broker::config::{Config, ConfigError, LogFormat};
+use corelog_broker::config::{Config, ConfigError, Listen, LogFormat, NodeLayout};
 use corelog_broker::{Broker, Inspection, LocalCluster, StartError, StopRequest, StopSignal};
 use sd_notify::NotifyState;
 use tracing::field::Field;
@@ -37,6 +37,15 @@ struct Arguments {
     /// Address for clients and other brokers. Overrides the file.
     #[arg(long, value_name = "HOST:PORT", value_parser = resolve)]
     listen: Option<SocketAddr>,
+    /// Address for Kafka clients, "off", or "auto": port 9092 with the default of --listen. Overrides the file.
+    #[arg(long, value_name = "HOST:PORT", value_parser = resolve_listen)]
+    kafka_listen: Option<Listen>,
+    /// Address that Kafka clients are told to connect to, for example outside a container. Overrides the file.
+    #[arg(long, value_name = "HOST[:PORT]")]
+    kafka_advertise: Option<String>,
+    /// Shows Kafka clients a node for each of the "brokers", or of the "shards", with a port each. Overrides the file.
+    #[arg(long, value_name = "LAYOUT", value_parser = node_layout)]
+    kafka_nodes: Option<NodeLayout>,
     /// Runs a cluster of this many brokers in one process, for a first look. They use `listen` and the ports above it,
     /// and keep their data in folders of the first data directory.
     #[arg(long, value_name = "BROKERS")]
@@ -129,7 +138,9 @@ fn main() {
     let shards = if broker.shards() == 1 { "shard" } else { "shards" };
     let status =
         format!("corelogd listens on {} with {} {shards}.", broker.address(), broker.shards());
-    serve(&config, &[status], &signal, reload);
+    let status: Vec<String> =
+        [status].into_iter().chain(kafka_line(broker.kafka_addresses())).collect();
+    serve(&config, &status, &signal, reload);
     broker.stop();
     tracing::info!("stopped");
 }
@@ -181,6 +192,24 @@ fn resolve(text: &str) -> std::io::Result<SocketAddr> {
     first.ok_or_else(|| std::io::Error::other("the name has no address"))
 }
 
+fn resolve_listen(text: &str) -> std::io::Result<Listen> {
+    Listen::try_from(text.to_owned()).or_else(|_| resolve(text).map(Listen::At))
+}
+
+fn node_layout(text: &str) -> Result<NodeLayout, &'static str> {
+    match text {
+        "brokers" => Ok(NodeLayout::Brokers),
+        "shards" => Ok(NodeLayout::Shards),
+        _ => Err("choose brokers or shards"),
+    }
+}
+
+/// Tells where Kafka clients are served, in the form of their `bootstrap.servers`. `None` if nowhere.
+fn kafka_line(addresses: &[SocketAddr]) -> Option<String> {
+    let addresses: Vec<String> = addresses.iter().map(SocketAddr::to_string).collect();
+    (!addresses.is_empty()).then(|| format!("Kafka clients are served on {}.", addresses.join(",")))
+}
+
 /// Prints a line to stdout, and ignores a closed pipe.
 fn say(line: &str) {
     _ = writeln!(std::io::stdout(), "{line}");
@@ -191,7 +220,9 @@ fn run_local_cluster(config: &Config, count: usize, signal: StopSignal, reload: 
     let (cluster, signal) = signal.during(|| LocalCluster::start(&folder, count, config));
     let cluster = cluster.unwrap_or_else(|error| refuse_start(config, &error));
     let line = |(number, address)| format!("broker {number} listens on {address}.");
-    let status: Vec<String> = (1..).zip(cluster.addresses()).map(line).collect();
+    let mut status: Vec<String> = (1..).zip(cluster.addresses()).map(line).collect();
+    let nodes = cluster.brokers().iter().flatten().flat_map(|broker| broker.kafka_addresses());
+    status.extend(kafka_line(&nodes.copied().collect::<Vec<_>>()));
     serve(config, &status, &signal, reload);
     cluster.stop();
     tracing::info!("stopped");
@@ -220,6 +251,15 @@ fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
     let mut config = Config::load_with_layout(&text, &layout, variables)?;
     if let Some(listen) = arguments.listen {
         config.listen = listen;
+    }
+    if let Some(listen) = arguments.kafka_listen {
+        config.kafka.listen = listen;
+    }
+    if let Some(advertise) = &arguments.kafka_advertise {
+        config.kafka.advertise.clone_from(advertise);
+    }
+    if let Some(nodes) = arguments.kafka_nodes {
+        config.kafka.nodes = nodes;
     }
     if !arguments.data.is_empty() {
         config.data.clone_from(&arguments.data);

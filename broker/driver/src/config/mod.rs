@@ -8,22 +8,28 @@
 mod admin;
 mod cluster;
 pub mod environment;
+mod kafka;
 mod layout;
+mod listen;
 mod sizes;
 mod suggest;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-pub use admin::{AdminListen, AdminSettings};
+pub use admin::AdminSettings;
 pub use cluster::{ClusterSettings, NamedBroker};
 use corelog_base::limits::{
     COMMITS_IN_FLIGHT_MAX, CONNECTIONS_DEFAULT, CONNECTIONS_PER_ADDRESS_DEFAULT,
     FRAME_BYTES_DEFAULT, FRAME_BYTES_HARD, LANES_PER_SHARD_DEFAULT, LANES_PER_SHARD_MAX,
-    PORT_DEFAULT, SCRUB_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN,
-    SHARD_MEMORY_BYTES_MIN, SHARDS_MAX,
+    PARTITIONS_PER_TOPIC_MAX, PORT_DEFAULT, SCRUB_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT,
+    SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SHARD_MEMORY_BYTES_MIN, SHARDS_MAX,
 };
+pub use corelog_controller::nodes::NodeLayout;
 pub use corelog_coordinator::group::GroupSettings;
+pub(crate) use kafka::Advertised;
+pub use kafka::KafkaSettings;
+pub use listen::Listen;
 use serde::{Deserialize, Serialize};
 
 /// The commented configuration file with the default of every key. It is shipped with the broker.
@@ -50,6 +56,7 @@ pub struct Config {
     pub log_format: LogFormat,
     pub cluster: ClusterSettings,
     pub admin: AdminSettings,
+    pub kafka: KafkaSettings,
     pub groups: GroupSettings,
     pub log: LogSettings,
     pub memory: MemorySettings,
@@ -163,6 +170,7 @@ impl Default for Config {
             log_format: LogFormat::Text,
             cluster: ClusterSettings::default(),
             admin: AdminSettings::default(),
+            kafka: KafkaSettings::default(),
             groups: GroupSettings::default(),
             log: LogSettings::default(),
             memory: MemorySettings::default(),
@@ -226,13 +234,15 @@ impl Default for RuntimeSettings {
 pub struct ConfigError(pub String);
 
 impl Config {
-    /// Settings for tests and demos: a broker on loopback with one data directory and a port chosen by the kernel.
+    /// Settings for tests and demos: a broker on loopback with one data directory and ports chosen by the kernel.
     /// It has no admin port.
     pub fn embedded(data: impl Into<PathBuf>) -> Self {
+        let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         Self {
-            listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+            listen: any_port,
+            kafka: KafkaSettings { listen: Listen::At(any_port), ..KafkaSettings::default() },
             data: vec![data.into()],
-            admin: AdminSettings { listen: AdminListen::Off, ..AdminSettings::default() },
+            admin: AdminSettings { listen: Listen::Off, ..AdminSettings::default() },
             ..Self::default()
         }
     }
@@ -325,6 +335,7 @@ impl Config {
         }
         self.level()?;
         self.cluster.check()?;
+        self.kafka.check(&self.cluster)?;
         within("shards", self.shards as u64, 0, SHARDS_MAX as u64)?;
         if !self.cores.is_empty() && self.shards > self.cores.len() {
             return Err(ConfigError(format!(
@@ -365,6 +376,7 @@ impl Config {
         within!(runtime.watchdog_ms, 1_000, 3_600_000);
         within!(runtime.stop_ms_max, 100, 3_600_000);
         within!(admin.series_max, 1, 100_000);
+        within!(kafka.default_partitions, 1, u64::from(PARTITIONS_PER_TOPIC_MAX));
         within!(groups.heartbeat_interval_ms, 10, 60_000);
         within!(groups.session_timeout_ms, 500, 3_600_000);
         within!(groups.reconnect_grace_ms, 100, 3_600_000);
