@@ -11,9 +11,10 @@ RUN install --directory --owner 7420 --group 7420 /var/lib/corelog
 COPY --from=build /installed/bin/ /usr/local/bin/
 USER 7420:7420
 ENV CORELOG_LISTEN=0.0.0.0:7420 \
+    CORELOG_KAFKA_LISTEN=0.0.0.0:9092 \
     CORELOG_ADMIN_LISTEN=0.0.0.0:9420 \
     CORELOG_DATA=/var/lib/corelog
 VOLUME /var/lib/corelog
-EXPOSE 7420 9420
+EXPOSE 7420 9092 9420
 HEALTHCHECK --interval=10s --start-period=5m CMD ["corelog", "status", "--counters", "steps"]
 ENTRYPOINT ["corelogd"]

@@ -14,6 +14,7 @@ data:
     console = false
 
     [cluster]
+    # Kafka clients are told these names too, with port 9092.
     brokers = [
       "1@corelog-1.corelog-brokers:7420",
       "2@corelog-2.corelog-brokers:7420",
@@ -31,6 +32,7 @@ spec:
   selector: { app.kubernetes.io/name: corelog }
   ports:
     - { name: broker, port: 7420 }
+    - { name: kafka, port: 9092 }
     - { name: admin, port: 9420 }
 ---
 # The first address for clients. Headless, because a client takes one address for one broker.
@@ -43,6 +45,7 @@ spec:
   selector: { app.kubernetes.io/name: corelog }
   ports:
     - { name: broker, port: 7420 }
+    - { name: kafka, port: 9092 }
 ---
 # Corelog has no authentication: only pods of this namespace may connect. Add the namespace of Prometheus for port 9420.
 apiVersion: networking.k8s.io/v1
@@ -114,6 +117,7 @@ spec:
                 fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" }
           ports:
             - { name: broker, containerPort: 7420 }
+            - { name: kafka, containerPort: 9092 }
             - { name: admin, containerPort: 9420 }
           # Whole cores with equal limits: the static CPU manager then gives the pod cores of its own.
           resources:
