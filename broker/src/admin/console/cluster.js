@@ -53,7 +53,7 @@ export const brokers = {
   refreshMs: 1000,
   controls: () => h("div.line.legend.muted", "Core idle", h("div.cells", LEVELS.map(cell)), "busy · hatched: no data"),
   render: (all) => all.map((it) => h("section.card",
-    h("div.line", h("h2", `Broker ${it.id}`), h("span.muted", it.address, it.rack && ` · rack ${it.rack}`), h("span.push", badge(it.state))),
+    h("div.line", h("h2", `Broker ${it.id}`), h("span.muted", it.address, it.kafka && ` · Kafka ${it.kafka}`, it.rack && ` · rack ${it.rack}`), h("span.push", badge(it.state))),
     figures({ "Lanes led": `${it.leads} of ${it.replicas}`, ...traffic(it.rates) }),
     heatMap(it),
     it.disks.map(disk))),
