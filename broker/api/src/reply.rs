@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_controller::View;
-use corelog_protocol::ids::{BrokerId, ClusterId, Offset, PartitionId, TopicId};
+use corelog_protocol::ids::{BrokerId, Offset, PartitionId, TopicId};
 use corelog_protocol::message::{
     ClusterStatusReply, FailedPrecondition, FetchedPartition, GroupReply, HealthReply,
     OffsetsAnswer, QueueReply, SlowRequestsReply, SpaceReply, StatusReply, TopicInfo,
@@ -83,7 +83,6 @@ pub struct ReplicaSize {
 /// A view with every change that was committed before the request, so a topic that it lacks does not exist.
 #[derive(Debug)]
 pub struct LiveView {
-    pub cluster: ClusterId,
     pub view: Arc<View>,
     /// The brokers that are alive, as far as this one knows. Sorted.
     pub live_brokers: Vec<BrokerId>,

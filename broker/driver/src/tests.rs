@@ -263,7 +263,7 @@ impl Machine for TestMachine {
             Event::Start => effects.push(Effect::Ready),
             Event::Stop if self.stays => {}
             Event::Stop => effects.push(Effect::Stopped),
-            Event::Opened { conn, .. } => {
+            Event::Opened { conn, .. } | Event::KafkaOpened { conn, .. } => {
                 self.lines.insert(conn, Vec::new());
                 effects.push(Effect::Receive { conn, target: None });
             }

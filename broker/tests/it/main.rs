@@ -7,6 +7,7 @@ mod corelogd;
 mod end_to_end;
 mod groups;
 mod kafka_batches;
+mod kafka_nodes;
 mod lost_files;
 mod nearest;
 mod replicated;

@@ -7,6 +7,8 @@ mod api_versions;
 mod classic_groups;
 mod fetch;
 mod group_lists;
+mod metadata;
+mod placement;
 mod producer_id;
 
 use std::ops::RangeInclusive;
@@ -45,6 +47,9 @@ const TRANSLATIONS: &[Translation] = translations! {
 
     // The cluster.
     ApiVersionsRequest => api_versions::api_versions,
+    MetadataRequest => metadata::metadata,
+    DescribeClusterRequest => metadata::describe_cluster,
+    DescribeTopicPartitionsRequest => metadata::describe_topic_partitions,
 
     // Topics and configs.
 

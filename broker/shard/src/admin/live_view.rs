@@ -20,9 +20,5 @@ pub(crate) fn reply(cx: &Cx<'_>, connections: &Connections, health: &HealthExcha
     live_brokers.push(cx.config.broker);
     live_brokers.sort_unstable();
     live_brokers.dedup();
-    Reply::LiveView(LiveView {
-        cluster: cx.config.cluster,
-        view: Arc::clone(cx.view),
-        live_brokers,
-    })
+    Reply::LiveView(LiveView { view: Arc::clone(cx.view), live_brokers })
 }

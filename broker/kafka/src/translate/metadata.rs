@@ -1,0 +1,368 @@
+//! Metadata, DescribeCluster and DescribeTopicPartitions: the nodes, the topics, and where their partitions are.
+
+use std::collections::BTreeSet;
+
+use corelog_api::AdminRequest;
+use corelog_controller::Topic;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::message::{GROUPS_TOPIC, TopicCreate, TopicSettings};
+
+use super::placement::{Cluster, NO_NODE, Placement};
+use crate::codec::Uuid;
+use crate::message::{
+    DescribeClusterRequest, DescribeClusterResponse, DescribeClusterResponseBroker,
+    DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse,
+    DescribeTopicPartitionsResponseCursor, DescribeTopicPartitionsResponsePartition,
+    DescribeTopicPartitionsResponseTopic, MetadataRequest, MetadataRequestTopic, MetadataResponse,
+    MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
+};
+use crate::{Broker, KafkaError};
+
+/// Every client may do everything. The bits have the numbers of Kafka's operations: read, write, create, delete, alter
+/// and describe (3 to 8), describe and alter configs (10, 11).
+const TOPIC_OPERATIONS: i32 = 0b1101_1111_1000;
+/// Create (5), alter, describe, cluster action, describe and alter configs, idempotent write (7 to 12).
+const CLUSTER_OPERATIONS: i32 = 0b1_1111_1010_0000;
+/// In place of the operations, if the client has not asked for them.
+const OPERATIONS_OMITTED: i32 = i32::MIN;
+
+/// Topics that one Metadata request creates. Each takes a commit. The client asks again for the rest.
+const CREATIONS_MAX: usize = 32;
+
+/// Clients know these as internal topics. An ordinary topic under such a name would mislead them.
+const INTERNAL_TOPICS: [&str; 4] =
+    [GROUPS_TOPIC, "__consumer_offsets", "__transaction_state", "__share_group_state"];
+
+/// Partitions in one page of DescribeTopicPartitions, as with Kafka's default.
+const PAGE_PARTITIONS_MAX: i32 = 2_000;
+
+/// The kinds of endpoint that DescribeCluster can ask for.
+const ENDPOINT_BROKERS: i8 = 1;
+const ENDPOINT_CONTROLLERS: i8 = 2;
+
+/// The topics of a Metadata request, each once.
+enum Wanted<'a> {
+    All,
+    Names(BTreeSet<&'a str>),
+    Ids(BTreeSet<Uuid>),
+}
+
+impl<'a> Wanted<'a> {
+    /// `None` if the request is invalid.
+    fn of(request: &'a MetadataRequest, version: i16) -> Option<Self> {
+        let topics = match request.topics.as_deref() {
+            None => return Some(Self::All),
+            // Version 0 has no null.
+            Some([]) if version == 0 => return Some(Self::All),
+            Some(topics) => topics,
+        };
+        let ids = topics.iter().map(|topic| topic.topic_id);
+        let ids: BTreeSet<Uuid> = ids.filter(|id| *id != Uuid::default()).collect();
+        if ids.is_empty() {
+            let names = topics.iter().map(|topic| topic.name.as_deref());
+            return names.collect::<Option<_>>().map(Self::Names);
+        }
+        // Versions 10 and 11 have the field, but may not use it. As in Kafka, names beside ids are ignored.
+        (version >= 12).then_some(Self::Ids(ids))
+    }
+
+    /// Estimate of the bytes that describe the wanted topics that exist.
+    fn response_bytes(&self, cluster: &Cluster) -> usize {
+        let bytes = |topic: &Topic| description_bytes(&topic.name, topic.assignments.len());
+        match self {
+            Self::All => cluster.topics_from("").map(bytes).sum(),
+            Self::Names(names) => {
+                names.iter().flat_map(|name| cluster.topic(name)).map(bytes).sum()
+            }
+            Self::Ids(ids) => ids.iter().flat_map(|id| cluster.topic_by_uuid(*id)).map(bytes).sum(),
+        }
+    }
+}
+
+/// Estimate of the encoded size of a topic with up to five replicas. The structs live only within one step.
+fn description_bytes(name: &str, partitions: usize) -> usize {
+    32 + name.len() + 64 * partitions
+}
+
+pub(super) async fn metadata(broker: &Broker, request: MetadataRequest) -> MetadataResponse {
+    let Some(wanted) = Wanted::of(&request, broker.version()) else {
+        return invalid_metadata(request.topics.as_deref().unwrap_or_default());
+    };
+    let mut cluster = Cluster::confirmed(broker).await;
+    let mut pending = BTreeSet::new();
+    if let Wanted::Names(names) = &wanted
+        && request.allow_auto_topic_creation
+        && broker.settings().auto_create_topics
+    {
+        let is_missing = |name: &&str| {
+            matches!(cluster.topic(name), Err(KafkaError::UNKNOWN_TOPIC_OR_PARTITION))
+                && !INTERNAL_TOPICS.contains(name)
+        };
+        pending = names.iter().copied().filter(is_missing).collect();
+    }
+    if !pending.is_empty() {
+        create_missing(broker, &mut pending).await;
+        cluster = Cluster::confirmed(broker).await;
+    }
+
+    broker.reserve(wanted.response_bytes(&cluster)).await;
+    let mut topics = metadata_topics(&cluster, &wanted, &pending, broker.version());
+    if request.include_topic_authorized_operations {
+        for topic in topics.iter_mut().filter(|topic| topic.name.is_some()) {
+            topic.topic_authorized_operations = TOPIC_OPERATIONS;
+        }
+    }
+    let live_nodes = cluster.nodes().filter(|node| cluster.is_live(node));
+    let brokers = live_nodes.map(|node| MetadataResponseBroker {
+        node_id: node.id,
+        host: node.host.into(),
+        port: node.port.into(),
+        rack: node.rack.map(String::from),
+    });
+    MetadataResponse {
+        brokers: brokers.collect(),
+        cluster_id: Some(cluster.name()),
+        controller_id: cluster.controller(),
+        topics,
+        cluster_authorized_operations: cluster_operations(
+            request.include_cluster_authorized_operations,
+        ),
+        ..MetadataResponse::default()
+    }
+}
+
+/// Creates topics with the default settings. Leaves in `pending` those that exist now, or may exist at the next request.
+///
+/// One follows the other, so that the controller places each on the lanes that are then least used.
+async fn create_missing(broker: &Broker, pending: &mut BTreeSet<&str>) {
+    let first: Vec<&str> = pending.iter().copied().take(CREATIONS_MAX).collect();
+    for name in first {
+        let settings = TopicSettings::new(broker.settings().default_partitions);
+        let create =
+            TopicCreate { name: name.into(), settings, configs: Vec::new(), timeout_ms: 0 };
+        match broker.call(AdminRequest::TopicCreate(create)).await {
+            Ok(_) => {}
+            Err(refusal) if refusal.code == ErrorCode::TopicExists => {}
+            Err(refusal) if refusal.code == ErrorCode::LimitReached => return pending.clear(),
+            // The other topics would fail for the same reason.
+            Err(_) => return,
+        }
+    }
+}
+
+/// `pending`: topics whose creation may not be complete.
+fn metadata_topics(
+    cluster: &Cluster,
+    wanted: &Wanted<'_>,
+    pending: &BTreeSet<&str>,
+    version: i16,
+) -> Vec<MetadataResponseTopic> {
+    let describe = |topic: &Topic| {
+        let partitions = cluster.partitions(topic);
+        MetadataResponseTopic {
+            name: Some(topic.name.to_string()),
+            topic_id: cluster.uuid_of(topic),
+            partitions: partitions
+                .map(|(index, placement)| metadata_partition(index, placement, version))
+                .collect(),
+            ..MetadataResponseTopic::default()
+        }
+    };
+    let by_name = |name: &&str| match cluster.topic(name) {
+        Ok(topic) => describe(topic),
+        Err(error) => MetadataResponseTopic {
+            error_code: if pending.contains(name) {
+                KafkaError::LEADER_NOT_AVAILABLE
+            } else {
+                error
+            },
+            name: Some((*name).into()),
+            ..MetadataResponseTopic::default()
+        },
+    };
+    let by_id = |id: &Uuid| match cluster.topic_by_uuid(*id) {
+        Ok(topic) => describe(topic),
+        Err(error_code) => MetadataResponseTopic {
+            error_code,
+            name: None,
+            topic_id: *id,
+            ..MetadataResponseTopic::default()
+        },
+    };
+    match wanted {
+        Wanted::All => cluster.topics_from("").map(describe).collect(),
+        Wanted::Names(names) => names.iter().map(by_name).collect(),
+        Wanted::Ids(ids) => ids.iter().map(by_id).collect(),
+    }
+}
+
+fn metadata_partition(
+    index: i32,
+    placement: &Placement,
+    version: i16,
+) -> MetadataResponsePartition {
+    // A client of version 0 expects to find every replica among the brokers of the response.
+    let hides_replicas = version == 0 && !placement.offline.is_empty();
+    let error_code = if placement.leader == NO_NODE {
+        KafkaError::LEADER_NOT_AVAILABLE
+    } else if hides_replicas {
+        KafkaError::REPLICA_NOT_AVAILABLE
+    } else {
+        KafkaError::NONE
+    };
+    let replicas = if hides_replicas { &placement.in_sync } else { &placement.replicas };
+    MetadataResponsePartition {
+        error_code,
+        partition_index: index,
+        leader_id: placement.leader,
+        leader_epoch: placement.leader_epoch,
+        replica_nodes: replicas.clone(),
+        isr_nodes: placement.in_sync.clone(),
+        offline_replicas: placement.offline.clone(),
+    }
+}
+
+fn invalid_metadata(topics: &[MetadataRequestTopic]) -> MetadataResponse {
+    let refuse = |topic: &MetadataRequestTopic| MetadataResponseTopic {
+        error_code: KafkaError::INVALID_REQUEST,
+        name: Some(topic.name.clone().unwrap_or_default()),
+        topic_id: topic.topic_id,
+        ..MetadataResponseTopic::default()
+    };
+    MetadataResponse {
+        error_code: KafkaError::INVALID_REQUEST,
+        topics: topics.iter().map(refuse).collect(),
+        ..MetadataResponse::default()
+    }
+}
+
+fn cluster_operations(are_wanted: bool) -> i32 {
+    if are_wanted { CLUSTER_OPERATIONS } else { OPERATIONS_OMITTED }
+}
+
+pub(super) async fn describe_cluster(
+    broker: &Broker,
+    request: DescribeClusterRequest,
+) -> DescribeClusterResponse {
+    if request.endpoint_type != ENDPOINT_BROKERS {
+        let error_code = match request.endpoint_type {
+            ENDPOINT_CONTROLLERS => KafkaError::MISMATCHED_ENDPOINT_TYPE,
+            _ => KafkaError::UNSUPPORTED_ENDPOINT_TYPE,
+        };
+        let error_message = Some("this is a broker, and there are no other endpoints".into());
+        return DescribeClusterResponse { error_code, error_message, ..Default::default() };
+    }
+    let cluster = Cluster::confirmed(broker).await;
+    let nodes = cluster.nodes().map(|node| DescribeClusterResponseBroker {
+        broker_id: node.id,
+        host: node.host.into(),
+        port: node.port.into(),
+        rack: node.rack.map(String::from),
+        is_fenced: !cluster.is_live(&node),
+    });
+    DescribeClusterResponse {
+        error_message: None,
+        cluster_id: cluster.name(),
+        controller_id: cluster.controller(),
+        brokers: nodes.filter(|node| !node.is_fenced || request.include_fenced_brokers).collect(),
+        cluster_authorized_operations: cluster_operations(
+            request.include_cluster_authorized_operations,
+        ),
+        ..DescribeClusterResponse::default()
+    }
+}
+
+pub(super) async fn describe_topic_partitions(
+    broker: &Broker,
+    request: DescribeTopicPartitionsRequest,
+) -> DescribeTopicPartitionsResponse {
+    let page = partitions_page(&Cluster::confirmed(broker).await, &request);
+    // A page is small enough to be built first. Its bytes may wait long for a slow client.
+    let topic_bytes = |topic: &DescribeTopicPartitionsResponseTopic| {
+        description_bytes(topic.name.as_deref().unwrap_or_default(), topic.partitions.len())
+    };
+    broker.reserve(page.topics.iter().map(topic_bytes).sum()).await;
+    page
+}
+
+/// Describes the topics in the order of their names, from the request's cursor up to its limit. No names mean all topics.
+fn partitions_page(
+    cluster: &Cluster,
+    request: &DescribeTopicPartitionsRequest,
+) -> DescribeTopicPartitionsResponse {
+    let mut page = DescribeTopicPartitionsResponse { next_cursor: None, ..Default::default() };
+    let names: BTreeSet<&str> = request.topics.iter().map(|topic| topic.name.as_str()).collect();
+    let cursor = request.cursor.as_ref();
+    let (first_name, first_index) =
+        cursor.map_or(("", 0), |cursor| (cursor.topic_name.as_str(), cursor.partition_index));
+    let is_cursor_foreign = cursor.is_some() && !names.is_empty() && !names.contains(first_name);
+    if is_cursor_foreign || first_index < 0 {
+        let refused = request.topics.iter();
+        page.topics =
+            refused.map(|topic| failed_topic(&topic.name, KafkaError::INVALID_REQUEST)).collect();
+        return page;
+    }
+
+    let all = cluster.topics_from(first_name).take_while(|_| names.is_empty());
+    let mut room = request.response_partition_limit.clamp(1, PAGE_PARTITIONS_MAX) as usize;
+    for name in all.map(|topic| &*topic.name).chain(names.range(first_name..).copied()) {
+        let continue_at = |partition_index| {
+            Some(DescribeTopicPartitionsResponseCursor { topic_name: name.into(), partition_index })
+        };
+        if room == 0 {
+            page.next_cursor = continue_at(0);
+            break;
+        }
+        let topic = match cluster.topic(name) {
+            Ok(topic) => topic,
+            Err(error) => {
+                let failed = failed_topic(name, error);
+                page.topics.push(DescribeTopicPartitionsResponseTopic {
+                    topic_authorized_operations: TOPIC_OPERATIONS,
+                    ..failed
+                });
+                continue;
+            }
+        };
+        let skipped = if name == first_name { first_index as usize } else { 0 };
+        let mut rest = cluster.partitions(topic).skip(skipped);
+        let partitions: Vec<_> = rest.by_ref().take(room).map(described_partition).collect();
+        room -= partitions.len();
+        page.topics.push(DescribeTopicPartitionsResponseTopic {
+            name: Some(name.into()),
+            topic_id: cluster.uuid_of(topic),
+            partitions,
+            topic_authorized_operations: TOPIC_OPERATIONS,
+            ..DescribeTopicPartitionsResponseTopic::default()
+        });
+        if let Some((index, _)) = rest.next() {
+            page.next_cursor = continue_at(index);
+            break;
+        }
+    }
+    page
+}
+
+fn failed_topic(name: &str, error_code: KafkaError) -> DescribeTopicPartitionsResponseTopic {
+    DescribeTopicPartitionsResponseTopic {
+        error_code,
+        name: Some(name.into()),
+        ..Default::default()
+    }
+}
+
+fn described_partition(
+    (index, placement): (i32, &Placement),
+) -> DescribeTopicPartitionsResponsePartition {
+    DescribeTopicPartitionsResponsePartition {
+        error_code: KafkaError::NONE,
+        partition_index: index,
+        leader_id: placement.leader,
+        leader_epoch: placement.leader_epoch,
+        replica_nodes: placement.replicas.clone(),
+        isr_nodes: placement.in_sync.clone(),
+        eligible_leader_replicas: Some(Vec::new()),
+        last_known_elr: Some(Vec::new()),
+        offline_replicas: placement.offline.clone(),
+    }
+}

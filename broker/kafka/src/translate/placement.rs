@@ -1,0 +1,123 @@
+//! Which nodes are alive, and which of them have each partition, for the requests that describe the cluster.
+//!
+//! All of it comes from a view that a quorum has just confirmed. A client takes "unknown topic" as final, and a list of
+//! topics as complete.
+
+use corelog_api::{AdminRequest, LiveView, Reply};
+use corelog_controller::nodes::Node;
+use corelog_controller::topic::is_valid_name;
+use corelog_controller::{LaneRecord, Topic};
+use corelog_protocol::ids::{ClusterId, ShardId};
+use corelog_protocol::message::GROUPS_TOPIC;
+
+use crate::codec::Uuid;
+use crate::{Broker, KafkaError, ids};
+
+/// The node id that stands for no node.
+pub(super) const NO_NODE: i32 = -1;
+
+/// The nodes of the partitions of one lane.
+pub(super) struct Placement {
+    /// [`NO_NODE`] during an election, or if the leader is dead.
+    pub leader: i32,
+    pub leader_epoch: i32,
+    /// The preferred leader comes first.
+    pub replicas: Vec<i32>,
+    /// The replicas on live brokers. Only the controller knows which of them have caught up.
+    pub in_sync: Vec<i32>,
+    pub offline: Vec<i32>,
+}
+
+/// The cluster at one moment.
+pub(super) struct Cluster {
+    id: ClusterId,
+    live: LiveView,
+    /// By lane, from lane 1 on. Many partitions share a lane, so each is worked out once.
+    placements: Vec<Placement>,
+}
+
+impl Cluster {
+    /// Asks shard 0. If this broker is out of date, closes the connection: the client then asks another one.
+    pub async fn confirmed(broker: &Broker) -> Self {
+        let live = match broker.call(AdminRequest::LiveView).await {
+            Ok(Reply::LiveView(live)) => live,
+            Ok(reply) => unreachable!("{reply:?} answers another request"),
+            Err(refusal) => broker.disconnect(refusal.message).await,
+        };
+        let placements = live.view.state().lanes().iter().map(|lane| place(&live, lane)).collect();
+        Self { id: broker.identity().cluster, live, placements }
+    }
+
+    pub fn name(&self) -> String {
+        ids::cluster_name(self.id)
+    }
+
+    /// The node for administrative requests. Every broker passes them on to the controller, from its shard 0.
+    pub fn controller(&self) -> i32 {
+        self.live.view.own_node(ShardId(0)).map_or(NO_NODE, |node| node.id)
+    }
+
+    /// All nodes, dead ones included.
+    pub fn nodes(&self) -> impl Iterator<Item = Node<'_>> {
+        self.live.view.nodes()
+    }
+
+    pub fn is_live(&self, node: &Node<'_>) -> bool {
+        self.live.is_live(node.broker)
+    }
+
+    /// The topics that clients may see, sorted by name, from `first` on.
+    pub fn topics_from<'a>(&'a self, first: &'a str) -> impl Iterator<Item = &'a Topic> {
+        let state = self.live.view.state();
+        let topics = state.topic(first).into_iter().chain(state.topics_after(first));
+        topics.map(|topic| &**topic).filter(|topic| &*topic.name != GROUPS_TOPIC)
+    }
+
+    pub fn topic(&self, name: &str) -> Result<&Topic, KafkaError> {
+        if !is_valid_name(name) {
+            return Err(KafkaError::INVALID_TOPIC_EXCEPTION);
+        }
+        ids::topic_by_name(&self.live.view, name).map(|topic| &**topic)
+    }
+
+    pub fn topic_by_uuid(&self, uuid: Uuid) -> Result<&Topic, KafkaError> {
+        ids::topic_by_uuid(&self.live.view, self.id, uuid).map(|topic| &**topic)
+    }
+
+    pub fn uuid_of(&self, topic: &Topic) -> Uuid {
+        ids::topic_uuid(self.id, topic.id)
+    }
+
+    /// Index and placement of each partition of a topic.
+    pub fn partitions<'a>(
+        &'a self,
+        topic: &'a Topic,
+    ) -> impl Iterator<Item = (i32, &'a Placement)> {
+        (0..).zip(&topic.assignments).filter_map(|(index, assignment)| {
+            let lane = (assignment.lane.0 as usize).checked_sub(1)?;
+            Some((index, self.placements.get(lane)?))
+        })
+    }
+}
+
+fn place(live: &LiveView, lane: &LaneRecord) -> Placement {
+    let view = &live.view;
+    let leader = view.leader_node(lane.id).filter(|node| live.is_live(node.broker));
+    let mut placement = Placement {
+        leader: leader.map_or(NO_NODE, |node| node.id),
+        leader_epoch: view.kafka_leader_epoch(lane.id),
+        replicas: Vec::new(),
+        in_sync: Vec::new(),
+        offline: Vec::new(),
+    };
+    for replica in lane.replicas.iter() {
+        let Some(node) = view.replica_node(lane.id, replica.broker) else { continue };
+        placement.replicas.push(node.id);
+        if live.is_live(node.broker) {
+            placement.in_sync.push(node.id);
+        } else {
+            placement.offline.push(node.id);
+        }
+    }
+    placement
+}
