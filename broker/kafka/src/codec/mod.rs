@@ -5,6 +5,8 @@
 
 mod fields;
 mod reader;
+#[cfg(test)]
+mod tests;
 mod writer;
 
 pub use fields::{Field, Nullable, Records, Uuid};

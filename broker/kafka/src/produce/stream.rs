@@ -175,3 +175,62 @@ impl Stream {
         Ok((Item::Head { header, acks, timeout_ms }, reader.rest()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::Records;
+    use crate::message::{ProduceRequestPartition, ProduceRequestTopic, encode_request};
+
+    /// Two topics with the partitions 0 and 1, whose records have 3 and 300 bytes.
+    fn request_bytes(version: i16) -> Vec<u8> {
+        let partition =
+            |(index, len)| ProduceRequestPartition { index, records: Records::Bytes(vec![9; len]) };
+        let partition_data = [(0, 3), (1, 300)].map(partition).to_vec();
+        let topic = ProduceRequestTopic { name: "t".into(), partition_data, ..Default::default() };
+        let request = ProduceRequest { topic_data: vec![topic; 2], ..Default::default() };
+        encode_request(&request, version, 1, "client").split_off(4)
+    }
+
+    /// Reads a request whose bytes arrive one at a time. Returns each partition with the length of its records.
+    fn read_slowly(bytes: &[u8]) -> Result<Vec<(i32, usize)>, DecodeError> {
+        let mut stream = Stream::new(bytes.len());
+        let (mut start, mut end, mut partitions) = (0, 0, Vec::new());
+        loop {
+            match stream.parse(&bytes[start..end])? {
+                Parsed::Need(need) => {
+                    assert!(need > end - start);
+                    end += 1;
+                }
+                Parsed::Item(Item::End { trailing_bytes }, used) => {
+                    assert_eq!(start + used + trailing_bytes, bytes.len());
+                    return Ok(partitions);
+                }
+                Parsed::Item(Item::Partition { index, records_len }, used) => {
+                    partitions.push((index, records_len));
+                    stream.pass_records();
+                    start += used + records_len;
+                    end = start;
+                }
+                Parsed::Item(_, used) => start += used,
+            }
+        }
+    }
+
+    #[test]
+    fn request_of_each_version_is_read_from_single_bytes() {
+        for version in ProduceRequest::VERSIONS {
+            let partitions = [(0, 3), (1, 300), (0, 3), (1, 300)].to_vec();
+            assert_eq!(read_slowly(&request_bytes(version)), Ok(partitions), "version {version}");
+        }
+    }
+
+    #[test]
+    fn request_that_ends_early_is_malformed_wherever_it_ends() {
+        for bytes in [request_bytes(3), request_bytes(13)] {
+            for len in 0..bytes.len() {
+                assert_eq!(read_slowly(&bytes[..len]), Err(DecodeError::Truncated), "{len} bytes");
+            }
+        }
+    }
+}

@@ -68,3 +68,32 @@ impl Unconfirmed {
         self.0.len() * ENTRY_BYTES
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn batch(epoch: u16, sequence: u32) -> Sequenced {
+        Sequenced { key: (PartitionId(1), ProducerId(1)), position: Position { epoch, sequence } }
+    }
+
+    #[test]
+    fn later_batches_follow_a_refused_one_until_its_retry_is_stored() {
+        let mut unconfirmed = Unconfirmed::default();
+        assert!(!unconfirmed.on_received(batch(0, SEQUENCE_MAX)));
+        assert!(unconfirmed.on_received(batch(0, 4)), "the sequence has wrapped around");
+        assert!(!unconfirmed.on_received(batch(0, SEQUENCE_MAX)), "the retry");
+        unconfirmed.on_stored(batch(0, SEQUENCE_MAX));
+        assert_eq!(unconfirmed.held_bytes(), 0);
+        assert!(!unconfirmed.on_received(batch(0, 4)));
+    }
+
+    #[test]
+    fn new_epoch_starts_afresh_and_is_not_confirmed_by_a_batch_of_the_old_one() {
+        let mut unconfirmed = Unconfirmed::default();
+        unconfirmed.on_received(batch(0, 0));
+        assert!(!unconfirmed.on_received(batch(1, 5)));
+        unconfirmed.on_stored(batch(0, 0));
+        assert!(unconfirmed.on_received(batch(1, 6)));
+    }
+}
