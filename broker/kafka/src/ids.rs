@@ -32,6 +32,12 @@ pub fn topic_uuid(cluster: ClusterId, topic: TopicId) -> Uuid {
     Uuid((bits & (u128::MAX >> 2) | 1 << 126).to_be_bytes())
 }
 
+/// Reverses [`topic_uuid`]. `None` for the id of another cluster's topic.
+pub fn topic_id(cluster: ClusterId, uuid: Uuid) -> Option<TopicId> {
+    let id = TopicId(u128::from_be_bytes(uuid.0) as u32);
+    (topic_uuid(cluster, id) == uuid).then_some(id)
+}
+
 /// Finds a topic that Kafka's clients may see.
 pub fn topic_by_name<'v>(view: &'v View, name: &str) -> Result<&'v Arc<Topic>, KafkaError> {
     let topic = view.topic(name).filter(|_| name != GROUPS_TOPIC);
@@ -44,9 +50,8 @@ pub fn topic_by_uuid(
     cluster: ClusterId,
     uuid: Uuid,
 ) -> Result<&Arc<Topic>, KafkaError> {
-    let id = TopicId(u128::from_be_bytes(uuid.0) as u32);
-    let topic = view.state().topic_with_id(id).filter(|topic| &*topic.name != GROUPS_TOPIC);
-    topic.filter(|_| topic_uuid(cluster, id) == uuid).ok_or(KafkaError::UNKNOWN_TOPIC_ID)
+    let topic = topic_id(cluster, uuid).and_then(|id| view.state().topic_with_id(id));
+    topic.filter(|topic| &*topic.name != GROUPS_TOPIC).ok_or(KafkaError::UNKNOWN_TOPIC_ID)
 }
 
 /// Finds the partition with this number.

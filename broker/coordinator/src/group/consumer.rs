@@ -204,10 +204,10 @@ impl GroupHandler<'_> {
         if new == *old {
             return Ok(());
         }
+        if !self.may_grow() {
+            return Err(NO_MEMORY);
+        }
         if new.subscription != old.subscription {
-            if !self.may_grow() {
-                return Err(NO_MEMORY);
-            }
             self.check_patterns(&new.subscription)?;
         }
         self.write(Record::Member(Arc::clone(id), Arc::new(new)));

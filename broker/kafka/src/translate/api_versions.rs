@@ -4,10 +4,15 @@ use std::ops::RangeInclusive;
 
 use crate::codec::Encoded;
 use crate::message::{
-    Api, ApiVersionsRequest, ApiVersionsResponse, ApiVersionsResponseApiVersion, ProduceRequest,
+    Api, ApiVersionsRequest, ApiVersionsResponse, ApiVersionsResponseApiVersion,
+    ApiVersionsResponseFinalizedFeatureKey, ApiVersionsResponseSupportedFeatureKey, ProduceRequest,
     encode_response,
 };
 use crate::{Broker, KafkaError, ids};
+
+/// This level of this feature says that the broker has the groups of KIP-848.
+const GROUP_FEATURE: &str = "group.version";
+const GROUP_FEATURE_LEVEL: i16 = 1;
 
 pub(super) async fn api_versions(
     broker: &Broker,
@@ -20,7 +25,22 @@ pub(super) async fn api_versions(
     let mut api_keys = vec![announce(ProduceRequest::KEY, &(0..=*ProduceRequest::VERSIONS.end()))];
     api_keys.extend(super::TRANSLATIONS.iter().map(|api| announce(api.key, &api.versions)));
     api_keys.sort_by_key(|api| api.api_key);
-    ApiVersionsResponse { api_keys, ..Default::default() }
+    ApiVersionsResponse {
+        api_keys,
+        supported_features: vec![ApiVersionsResponseSupportedFeatureKey {
+            name: GROUP_FEATURE.into(),
+            min_version: GROUP_FEATURE_LEVEL,
+            max_version: GROUP_FEATURE_LEVEL,
+        }],
+        // The features never change.
+        finalized_features_epoch: 0,
+        finalized_features: vec![ApiVersionsResponseFinalizedFeatureKey {
+            name: GROUP_FEATURE.into(),
+            min_version_level: GROUP_FEATURE_LEVEL,
+            max_version_level: GROUP_FEATURE_LEVEL,
+        }],
+        ..Default::default()
+    }
 }
 
 /// The response to a version of ApiVersions that is too new. Every client can read version 0, and then asks again.

@@ -5,8 +5,11 @@
 
 mod api_versions;
 mod classic_groups;
+mod consumer_groups;
+mod coordinator;
 mod fetch;
 mod group_lists;
+mod group_offsets;
 mod metadata;
 mod placement;
 mod producer_id;
@@ -62,6 +65,13 @@ const TRANSLATIONS: &[Translation] = translations! {
     ListGroupsRequest => group_lists::list_groups,
 
     // Offsets of groups, and groups of KIP-848.
+    FindCoordinatorRequest => coordinator::find_coordinator,
+    DeleteGroupsRequest => coordinator::delete_groups,
+    OffsetCommitRequest => group_offsets::offset_commit,
+    OffsetFetchRequest => group_offsets::offset_fetch,
+    OffsetDeleteRequest => group_offsets::offset_delete,
+    ConsumerGroupHeartbeatRequest => consumer_groups::consumer_group_heartbeat,
+    ConsumerGroupDescribeRequest => consumer_groups::consumer_group_describe,
 };
 
 /// All APIs that the broker announces, but for Produce.

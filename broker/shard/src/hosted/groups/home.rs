@@ -1,7 +1,9 @@
 //! The group coordinator of one home as a hosted state machine, and the rules by which it admits requests.
 
 use corelog_api::kafka_group::classic::{ClassicError, ClassicReply, ClassicRequest};
-use corelog_api::kafka_group::{KafkaGroupReply, KafkaGroupRequest};
+use corelog_api::kafka_group::{
+    ConsumerReply, ConsumerRequest, KafkaGroupReply, KafkaGroupRequest,
+};
 use corelog_api::refusal::{NOT_LEADER, OVERLOADED, RECOVERING};
 use corelog_api::{Caller, Refusal, Reply};
 use corelog_base::io::time::Nanos;
@@ -117,10 +119,43 @@ pub fn execute_kafka(
     }
     let Serving { machine: coordinator, journal, appender, replies } =
         home.serving().ok_or(LOADING)?;
-    if let Some(refusal) = appender.refusal(journal).or((!cx.can_hold(0)).then_some(OVERLOADED)) {
-        return Err(refusal);
+    // The epoch of a member that stays, and whether its heartbeat has values that must become durable.
+    let (mut renewed_epoch, mut has_settings) = (None, false);
+    match &request {
+        KafkaGroupRequest::Consumer { request: ConsumerRequest::Heartbeat(heartbeat), .. } => {
+            cx.counters.group_heartbeats += 1;
+            renewed_epoch = Some(heartbeat.epoch).filter(|epoch| *epoch > 0);
+            has_settings = heartbeat.has_settings();
+        }
+        KafkaGroupRequest::Consumer { request: ConsumerRequest::Commit(_), .. } => {
+            cx.counters.group_commits += 1;
+        }
+        _ => {}
     }
-    let result = coordinator.handle_kafka(context, journal, request);
+    let shortage = appender.refusal(journal).or((!cx.can_hold(0)).then_some(OVERLOADED));
+    let mut context = *context;
+    match shortage {
+        Some(refusal) if renewed_epoch.is_none() => return Err(refusal),
+        // Like native members, those of KIP-848 keep their sessions, and gain nothing.
+        Some(_) => context.room = Room::None,
+        None => {}
+    }
+    let result = coordinator.handle_kafka(&context, journal, request);
+    match (&result, shortage) {
+        // The same epoch without an assignment repeats a committed reply.
+        (Ok(KafkaGroupReply::Consumer(ConsumerReply::Heartbeat(reply))), _)
+            if Some(reply.epoch) == renewed_epoch
+                && reply.assignment.is_none()
+                && !has_settings =>
+        {
+            return Ok(result.ok().map(Reply::from));
+        }
+        // A Kafka client gives up at a limit, but this shortage will pass.
+        (Err(error), Some(refusal)) if error.code == ErrorCode::LimitReached => {
+            return Err(refusal);
+        }
+        _ => {}
+    }
     hold(cx, replies, journal, caller, result.map(Reply::from)).map(|()| None)
 }
 

@@ -1,0 +1,205 @@
+//! ConsumerGroupHeartbeat and ConsumerGroupDescribe: Kafka's consumer protocol, KIP-848.
+
+use corelog_api::Refusal;
+use corelog_api::kafka_group::{
+    AssignedTopic, Assignor, CLIENT_TEXT_BYTES_MAX, ConsumerGroup, ConsumerHeartbeat,
+    ConsumerHeartbeatReply, ConsumerMember, ConsumerReply, ConsumerRequest, PartitionNumber,
+};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::message::GroupHeartbeat;
+
+use super::coordinator::{Failure, WRONG_REPLY, ask_coordinator, is_group_name};
+use crate::message::{
+    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse,
+    ConsumerGroupDescribeResponseAssignment, ConsumerGroupDescribeResponseDescribedGroup,
+    ConsumerGroupDescribeResponseMember, ConsumerGroupDescribeResponseTopicPartitions,
+    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatRequestTopicPartitions,
+    ConsumerGroupHeartbeatResponse, ConsumerGroupHeartbeatResponseAssignment,
+    ConsumerGroupHeartbeatResponseTopicPartitions,
+};
+use crate::{Broker, KafkaError, ids};
+
+/// The first version of the heartbeat in which the client must choose its member id.
+const CLIENT_CHOOSES_ID_FROM: i16 = 1;
+/// The type of a member that speaks the consumer protocol. Native members are shown as such too.
+const MEMBER_TYPE_CONSUMER: i8 = 1;
+/// The bits of the operations on a group: read, delete, describe, describe configs, alter configs. Every client may do all.
+const GROUP_OPERATIONS: i32 = 1 << 3 | 1 << 6 | 1 << 8 | 1 << 10 | 1 << 11;
+
+const INVALID_NAME: Failure =
+    Failure::new(KafkaError::INVALID_GROUP_ID, "a group name has 1 to 249 bytes");
+
+pub(super) async fn consumer_group_heartbeat(
+    broker: &Broker,
+    mut request: ConsumerGroupHeartbeatRequest,
+) -> ConsumerGroupHeartbeatResponse {
+    if request.member_id.is_empty()
+        && request.member_epoch == GroupHeartbeat::JOIN
+        && broker.version() < CLIENT_CHOOSES_ID_FROM
+    {
+        request.member_id = format!("{:016x}{:016x}", broker.random(), broker.random());
+    }
+    let member_id = request.member_id.clone();
+    let reply = match send_heartbeat(broker, request).await {
+        Ok(reply) => reply,
+        Err(failure) => {
+            return ConsumerGroupHeartbeatResponse {
+                error_code: failure.error,
+                error_message: Some(failure.message.into()),
+                ..Default::default()
+            };
+        }
+    };
+    let assignment = reply.assignment.map(|topics| {
+        let topics =
+            topics.into_iter().map(|topic| ConsumerGroupHeartbeatResponseTopicPartitions {
+                topic_id: ids::topic_uuid(broker.identity().cluster, topic.id),
+                partitions: topic.indexes.into_iter().map(u32::cast_signed).collect(),
+            });
+        ConsumerGroupHeartbeatResponseAssignment { topic_partitions: topics.collect() }
+    });
+    ConsumerGroupHeartbeatResponse {
+        member_id: Some(member_id),
+        member_epoch: reply.epoch,
+        heartbeat_interval_ms: reply.interval_ms.cast_signed(),
+        assignment,
+        ..Default::default()
+    }
+}
+
+async fn send_heartbeat(
+    broker: &Broker,
+    request: ConsumerGroupHeartbeatRequest,
+) -> Result<ConsumerHeartbeatReply, Failure> {
+    let (group, epoch) = (request.group_id, request.member_epoch);
+    if group.is_empty() {
+        return Err(Failure { error: KafkaError::INVALID_REQUEST, ..INVALID_NAME });
+    }
+    if !is_group_name(&group) {
+        return Err(INVALID_NAME);
+    }
+    let client_id = broker.client_id();
+    let heartbeat = ConsumerHeartbeat {
+        member: request.member_id,
+        epoch,
+        instance: request.instance_id,
+        rack: request.rack_id,
+        rebalance_timeout_ms: u32::try_from(request.rebalance_timeout_ms).ok(),
+        topics: request.subscribed_topic_names,
+        pattern: request.subscribed_topic_regex,
+        assignor: request.server_assignor.as_deref().map(find_assignor).transpose()?,
+        owned: request.topic_partitions.map(|topics| partition_numbers(broker, &topics)),
+        client_id: client_id[..client_id.floor_char_boundary(CLIENT_TEXT_BYTES_MAX)].to_owned(),
+        client_host: format!("/{}", broker.client_address()),
+    };
+    heartbeat.check().map_err(|rule| Failure::new(KafkaError::INVALID_REQUEST, rule))?;
+    match ask_coordinator(broker, &group, ConsumerRequest::Heartbeat(heartbeat)).await {
+        Ok(ConsumerReply::Heartbeat(reply)) => Ok(reply),
+        Ok(_) => Err(WRONG_REPLY.into()),
+        Err(refusal) => Err(heartbeat_failure(refusal, epoch)),
+    }
+}
+
+fn find_assignor(name: &str) -> Result<Assignor, Failure> {
+    let found = Assignor::ALL.into_iter().find(|assignor| assignor.name() == name);
+    found.ok_or(Failure::new(
+        KafkaError::UNSUPPORTED_ASSIGNOR,
+        "the assignors are uniform and range",
+    ))
+}
+
+/// Leaves out the numbers that no partition of this cluster can have.
+fn partition_numbers(
+    broker: &Broker,
+    topics: &[ConsumerGroupHeartbeatRequestTopicPartitions],
+) -> Vec<PartitionNumber> {
+    let mut numbers = Vec::new();
+    for owned in topics {
+        let Some(topic) = ids::topic_id(broker.identity().cluster, owned.topic_id) else {
+            continue;
+        };
+        let indexes = owned.partitions.iter().filter_map(|index| u32::try_from(*index).ok());
+        numbers.extend(indexes.map(|index| PartitionNumber { topic, index }));
+    }
+    numbers
+}
+
+fn heartbeat_failure(refusal: Refusal, epoch: i32) -> Failure {
+    let error = match refusal.code {
+        ErrorCode::FencedInstance if epoch == GroupHeartbeat::JOIN => {
+            KafkaError::UNRELEASED_INSTANCE_ID
+        }
+        ErrorCode::InvalidConfig => KafkaError::INVALID_REGULAR_EXPRESSION,
+        _ => return refusal.into(),
+    };
+    Failure::new(error, refusal.message)
+}
+
+pub(super) async fn consumer_group_describe(
+    broker: &Broker,
+    request: ConsumerGroupDescribeRequest,
+) -> ConsumerGroupDescribeResponse {
+    let mut groups = Vec::new();
+    for group_id in request.group_ids {
+        let mut described = ConsumerGroupDescribeResponseDescribedGroup::default();
+        match describe(broker, &group_id).await {
+            Ok(group) => {
+                described.group_state = group.state.into();
+                // Targets are computed at once, so they are never older than the group.
+                (described.group_epoch, described.assignment_epoch) = (group.epoch, group.epoch);
+                described.assignor_name = group.assignor.name().into();
+                let members = group.members.into_iter();
+                described.members = members.map(|member| describe_member(broker, member)).collect();
+                if request.include_authorized_operations {
+                    described.authorized_operations = GROUP_OPERATIONS;
+                }
+            }
+            // After `GROUP_ID_NOT_FOUND`, tools ask with DescribeGroups for a classic group.
+            Err(failure) => {
+                described.error_code = failure.error;
+                described.error_message = Some(failure.message.into());
+            }
+        }
+        groups.push(ConsumerGroupDescribeResponseDescribedGroup { group_id, ..described });
+    }
+    ConsumerGroupDescribeResponse { groups, ..Default::default() }
+}
+
+async fn describe(broker: &Broker, group: &str) -> Result<ConsumerGroup, Failure> {
+    if !is_group_name(group) {
+        return Err(INVALID_NAME);
+    }
+    match ask_coordinator(broker, group, ConsumerRequest::Describe).await? {
+        ConsumerReply::Described(group) => Ok(group),
+        _ => Err(WRONG_REPLY.into()),
+    }
+}
+
+fn describe_member(broker: &Broker, member: ConsumerMember) -> ConsumerGroupDescribeResponseMember {
+    let unless_empty = |text: String| Some(text).filter(|text| !text.is_empty());
+    ConsumerGroupDescribeResponseMember {
+        member_id: member.id,
+        instance_id: unless_empty(member.instance),
+        rack_id: unless_empty(member.rack),
+        member_epoch: member.epoch,
+        client_id: member.client_id,
+        client_host: member.client_host,
+        subscribed_topic_names: member.subscription.topics,
+        subscribed_topic_regex: Some(member.subscription.pattern),
+        assignment: describe_assignment(broker, member.assigned),
+        target_assignment: describe_assignment(broker, member.target),
+        member_type: MEMBER_TYPE_CONSUMER,
+    }
+}
+
+fn describe_assignment(
+    broker: &Broker,
+    topics: Vec<AssignedTopic>,
+) -> ConsumerGroupDescribeResponseAssignment {
+    let topics = topics.into_iter().map(|topic| ConsumerGroupDescribeResponseTopicPartitions {
+        topic_id: ids::topic_uuid(broker.identity().cluster, topic.id),
+        topic_name: topic.name,
+        partitions: topic.indexes.into_iter().map(u32::cast_signed).collect(),
+    });
+    ConsumerGroupDescribeResponseAssignment { topic_partitions: topics.collect() }
+}

@@ -1,0 +1,207 @@
+//! FindCoordinator and DeleteGroups, and what all translations about groups share: the call and its errors.
+
+use std::collections::BTreeSet;
+
+use corelog_api::kafka_group::{
+    ConsumerReply, ConsumerRequest, KafkaGroupReply, KafkaGroupRequest,
+};
+use corelog_api::{AdminRequest, LiveView, Refusal, Reply, Request};
+use corelog_base::io::time::Nanos;
+use corelog_controller::nodes::Node;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::message::{
+    GROUP_NAME_BYTES_MAX, GROUPS_TOPIC, GroupDelete, GroupRequest, TopicDescribe, group_home,
+};
+
+use crate::message::{
+    DeleteGroupsRequest, DeleteGroupsResponse, DeleteGroupsResponseDeletableGroupResult,
+    FindCoordinatorRequest, FindCoordinatorResponse, FindCoordinatorResponseCoordinator,
+};
+use crate::{Broker, KafkaError};
+
+/// The types of FindCoordinator's keys.
+const KEY_GROUP: i8 = 0;
+const KEY_TRANSACTION: i8 = 1;
+const KEY_SHARE: i8 = 2;
+/// The first version of FindCoordinator with a list of keys.
+const BATCHED_FROM: i16 = 4;
+/// Upper estimate of the heap bytes of the answer for one key, with the longest host.
+const ANSWER_BYTES: usize = 512;
+
+/// The first FindCoordinator of a cluster waits up to 2 s for the internal topic. Some clients give up after a few errors.
+const CREATION_POLLS_MAX: u32 = 100;
+const CREATION_POLL_INTERVAL: Nanos = Nanos::from_millis(20);
+
+/// A coordinator has answered with a reply of another request's kind. That would be a bug in the broker.
+pub(super) const WRONG_REPLY: Refusal =
+    Refusal::new(ErrorCode::Internal, "the coordinator's reply does not fit the request");
+
+/// An error of Kafka's protocol, with the reason for people.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Failure {
+    pub error: KafkaError,
+    pub message: &'static str,
+}
+
+impl Failure {
+    pub const fn new(error: KafkaError, message: &'static str) -> Self {
+        Self { error, message }
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        Self::new(coordinator_error(refusal), refusal.message)
+    }
+}
+
+/// The error for a request that a group's coordinator has refused, or has not got.
+pub(super) fn coordinator_error(refusal: Refusal) -> KafkaError {
+    match refusal.code {
+        ErrorCode::NotLeader | ErrorCode::Stopping | ErrorCode::BrokerRemoved => {
+            KafkaError::NOT_COORDINATOR
+        }
+        ErrorCode::Recovering | ErrorCode::Overloaded => KafkaError::COORDINATOR_LOAD_IN_PROGRESS,
+        ErrorCode::UnknownGroup => KafkaError::GROUP_ID_NOT_FOUND,
+        ErrorCode::GroupNotEmpty => KafkaError::NON_EMPTY_GROUP,
+        ErrorCode::UnknownMember => KafkaError::UNKNOWN_MEMBER_ID,
+        ErrorCode::FencedMemberEpoch => KafkaError::FENCED_MEMBER_EPOCH,
+        ErrorCode::StaleMemberEpoch => KafkaError::STALE_MEMBER_EPOCH,
+        ErrorCode::FencedInstance => KafkaError::FENCED_INSTANCE_ID,
+        ErrorCode::UnsupportedAssigner => KafkaError::INCONSISTENT_GROUP_PROTOCOL,
+        ErrorCode::LimitReached => KafkaError::GROUP_MAX_SIZE_REACHED,
+        ErrorCode::Malformed => KafkaError::INVALID_REQUEST,
+        ErrorCode::Internal => KafkaError::UNKNOWN_SERVER_ERROR,
+        // The group's state could not be committed. The client finds the coordinator again, and repeats the request.
+        _ => KafkaError::COORDINATOR_NOT_AVAILABLE,
+    }
+}
+
+/// Whether a group can have this name.
+pub(super) fn is_group_name(name: &str) -> bool {
+    (1..=GROUP_NAME_BYTES_MAX).contains(&name.len())
+}
+
+/// Sends a request to the coordinator of a group, whose name must be valid.
+pub(super) async fn ask_coordinator(
+    broker: &Broker,
+    group: &str,
+    request: ConsumerRequest,
+) -> Result<ConsumerReply, Refusal> {
+    let request = KafkaGroupRequest::Consumer { group: group.to_owned(), request };
+    match broker.call(request).await? {
+        Reply::KafkaGroup(reply) => match *reply {
+            KafkaGroupReply::Consumer(reply) => Ok(reply),
+            _ => Err(WRONG_REPLY),
+        },
+        _ => Err(WRONG_REPLY),
+    }
+}
+
+/// The metadata as a quorum has just confirmed it (I19). Otherwise the client is told to look for its coordinator again.
+pub(super) async fn confirmed_view(broker: &Broker) -> Result<LiveView, Failure> {
+    match broker.call(AdminRequest::LiveView).await {
+        Ok(Reply::LiveView(live)) => Ok(live),
+        Ok(_) => Err(WRONG_REPLY.into()),
+        Err(refusal) => Err(Failure::new(KafkaError::COORDINATOR_NOT_AVAILABLE, refusal.message)),
+    }
+}
+
+pub(super) async fn find_coordinator(
+    broker: &Broker,
+    request: FindCoordinatorRequest,
+) -> FindCoordinatorResponse {
+    let cluster = match request.key_type {
+        KEY_GROUP => view_with_homes(broker).await,
+        KEY_TRANSACTION => {
+            Err(Failure::new(KafkaError::UNSUPPORTED_VERSION, "Corelog has no transactions"))
+        }
+        KEY_SHARE => {
+            Err(Failure::new(KafkaError::UNSUPPORTED_VERSION, "Corelog has no share groups"))
+        }
+        _ => Err(Failure::new(KafkaError::INVALID_REQUEST, "unknown type of coordinator")),
+    };
+    let answer = |key: String| {
+        let cluster = cluster.as_ref().map_err(|failure| *failure);
+        match cluster.and_then(|cluster| coordinator_node(cluster, &key)) {
+            Ok(node) => FindCoordinatorResponseCoordinator {
+                key,
+                node_id: node.id,
+                host: node.host.to_owned(),
+                port: node.port.into(),
+                ..Default::default()
+            },
+            Err(failure) => FindCoordinatorResponseCoordinator {
+                key,
+                node_id: -1,
+                host: String::new(),
+                port: -1,
+                error_code: failure.error,
+                error_message: Some(failure.message.into()),
+            },
+        }
+    };
+    if broker.version() >= BATCHED_FROM {
+        broker.reserve(request.coordinator_keys.len() * ANSWER_BYTES).await;
+        let coordinators = request.coordinator_keys.into_iter().map(answer).collect();
+        return FindCoordinatorResponse { coordinators, ..Default::default() };
+    }
+    let FindCoordinatorResponseCoordinator {
+        node_id, host, port, error_code, error_message, ..
+    } = answer(request.key);
+    FindCoordinatorResponse { error_code, error_message, node_id, host, port, ..Default::default() }
+}
+
+/// The current metadata. If the internal topic is missing, starts its creation and waits briefly for it.
+async fn view_with_homes(broker: &Broker) -> Result<LiveView, Failure> {
+    let has_homes = || broker.view().topic(GROUPS_TOPIC).is_some();
+    if !has_homes() {
+        // The description starts the creation, and is refused meanwhile.
+        let describe = TopicDescribe { name: GROUPS_TOPIC.into() };
+        _ = broker.call(AdminRequest::TopicDescribe(describe)).await;
+        for _ in 0..CREATION_POLLS_MAX {
+            if has_homes() {
+                break;
+            }
+            broker.sleep(CREATION_POLL_INTERVAL).await;
+        }
+    }
+    confirmed_view(broker).await
+}
+
+fn coordinator_node<'a>(cluster: &'a LiveView, group: &str) -> Result<Node<'a>, Failure> {
+    let unavailable = |message| Failure::new(KafkaError::COORDINATOR_NOT_AVAILABLE, message);
+    let homes = cluster.view.topic(GROUPS_TOPIC);
+    let home = homes.and_then(|topic| topic.assignments.get(group_home(group) as usize));
+    let home = home.ok_or(unavailable("the topic __groups is being created"))?;
+    let node = cluster.view.leader_node(home.lane);
+    node.filter(|node| cluster.is_live(node.broker))
+        .ok_or(unavailable("the group's partition of __groups has no leader with a Kafka listener"))
+}
+
+pub(super) async fn delete_groups(
+    broker: &Broker,
+    request: DeleteGroupsRequest,
+) -> DeleteGroupsResponse {
+    let mut names = request.groups_names;
+    let mut seen = BTreeSet::new();
+    names.retain(|name| seen.insert(name.clone()));
+    let deletions = names.iter().filter(|name| is_group_name(name)).map(|name| {
+        Request::Group(Box::new(GroupRequest::Delete(GroupDelete { group: name.clone() })))
+    });
+    let mut deleted = broker.call_all(deletions).await.into_iter();
+
+    let mut results = Vec::new();
+    for group_id in names {
+        let failure = match is_group_name(&group_id) {
+            true => deleted.next().unwrap_or(Err(WRONG_REPLY)).err().map(Failure::from),
+            false => Some(Failure::new(KafkaError::GROUP_ID_NOT_FOUND, "no group of this name")),
+        };
+        results.push(DeleteGroupsResponseDeletableGroupResult {
+            group_id,
+            error_code: failure.map_or(KafkaError::NONE, |failure| failure.error),
+            error_message: failure.map(|failure| failure.message.into()),
+        });
+    }
+    DeleteGroupsResponse { results, ..Default::default() }
+}

@@ -1,0 +1,447 @@
+//! OffsetCommit, OffsetFetch and OffsetDelete: the committed offsets of groups of all kinds.
+//!
+//! The coordinator knows partitions by their ids, and takes a page of them at a time. So these translations look up the
+//! names, and divide large requests. Only a confirmed view says that a partition does not exist (I19).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use corelog_api::Refusal;
+use corelog_api::kafka_group::{
+    ConsumerReply, ConsumerRequest, MemberClaim, OffsetChange, OffsetCommit, OffsetFetch,
+};
+use corelog_controller::Topic;
+use corelog_controller::view::View;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::{Epoch, Offset, PartitionId};
+use corelog_protocol::message::{CommittedOffset, GROUP_PAGE_MAX, OFFSET_TEXT_BYTES_MAX};
+
+use super::classic_groups;
+use super::coordinator::{
+    WRONG_REPLY, ask_coordinator, confirmed_view, coordinator_error, is_group_name,
+};
+use crate::codec::Uuid;
+use crate::message::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+    OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+    OffsetDeleteRequest, OffsetDeleteResponse, OffsetDeleteResponsePartition,
+    OffsetDeleteResponseTopic, OffsetFetchRequest, OffsetFetchRequestGroup,
+    OffsetFetchRequestTopics, OffsetFetchResponse, OffsetFetchResponseGroup,
+    OffsetFetchResponsePartition, OffsetFetchResponsePartitions, OffsetFetchResponseTopic,
+    OffsetFetchResponseTopics,
+};
+use crate::{Broker, KafkaError, ids};
+
+/// The first version of OffsetCommit and OffsetFetch that knows KIP-848 and its errors.
+const MEMBER_EPOCHS_FROM: i16 = 9;
+/// The first version of both that names topics by their ids.
+const TOPIC_IDS_FROM: i16 = 10;
+/// The first versions of OffsetFetch with an error for the whole group, and with several groups.
+const GROUP_ERROR_FROM: i16 = 2;
+const BATCHED_FROM: i16 = 8;
+
+/// The offset and the leader epoch of a partition without a committed offset.
+const NO_OFFSET: i64 = -1;
+const NO_EPOCH: i32 = -1;
+
+/// Finds a topic by its id or by its name, whichever the version of the request has.
+fn find_topic<'a>(
+    broker: &Broker,
+    view: &'a View,
+    name: &str,
+    id: Uuid,
+) -> Result<&'a Arc<Topic>, KafkaError> {
+    match broker.version() >= TOPIC_IDS_FROM {
+        true => ids::topic_by_uuid(view, broker.identity().cluster, id),
+        false => ids::topic_by_name(view, name),
+    }
+}
+
+fn find_partition(topic: &Topic, index: i32) -> Result<PartitionId, KafkaError> {
+    ids::partition(topic, index).map(|partition| partition.id)
+}
+
+pub(super) async fn offset_commit(
+    broker: &Broker,
+    request: OffsetCommitRequest,
+) -> OffsetCommitResponse {
+    let member = MemberClaim {
+        id: request.member_id,
+        instance: request.group_instance_id,
+        epoch: request.generation_id_or_member_epoch,
+    };
+    let view = view_for_commit(broker, &request.topics).await;
+
+    // For each partition of the request: its id if it goes to the coordinator, else its error.
+    let mut changes = Vec::new();
+    let mut outcomes = Vec::new();
+    for topic in &request.topics {
+        let view = view.as_ref().map_err(|error| *error);
+        let found = view.and_then(|view| find_topic(broker, view, &topic.name, topic.topic_id));
+        for partition in &topic.partitions {
+            let change = found.and_then(|topic| offset_change(topic, partition));
+            outcomes.push(change.as_ref().map(OffsetChange::partition).map_err(|error| *error));
+            changes.extend(change);
+        }
+    }
+    let errors = commit_pages(broker, &request.group_id, &member, changes).await;
+
+    let mut outcomes = outcomes.into_iter();
+    let mut topics = Vec::new();
+    for OffsetCommitRequestTopic { name, topic_id, partitions } in request.topics {
+        let answers = partitions.iter().zip(&mut outcomes).map(|(partition, outcome)| {
+            let error_code = match outcome {
+                Ok(id) => errors.get(&id).copied().unwrap_or(KafkaError::NONE),
+                Err(error) => error,
+            };
+            OffsetCommitResponsePartition { partition_index: partition.partition_index, error_code }
+        });
+        topics.push(OffsetCommitResponseTopic { name, topic_id, partitions: answers.collect() });
+    }
+    OffsetCommitResponse { topics, ..Default::default() }
+}
+
+/// The shard's view if it has all partitions of the commit, which is the rule. Else a confirmed view.
+async fn view_for_commit(
+    broker: &Broker,
+    topics: &[OffsetCommitRequestTopic],
+) -> Result<Arc<View>, KafkaError> {
+    let view = broker.view();
+    let is_known = |wanted: &OffsetCommitRequestTopic| {
+        find_topic(broker, &view, &wanted.name, wanted.topic_id).is_ok_and(|topic| {
+            let mut indexes = wanted.partitions.iter().map(|partition| partition.partition_index);
+            indexes.all(|index| find_partition(topic, index).is_ok())
+        })
+    };
+    if topics.iter().all(is_known) {
+        return Ok(view);
+    }
+    confirmed_view(broker).await.map(|live| live.view).map_err(|failure| failure.error)
+}
+
+fn offset_change(
+    topic: &Topic,
+    wanted: &OffsetCommitRequestPartition,
+) -> Result<OffsetChange, KafkaError> {
+    let partition = find_partition(topic, wanted.partition_index)?;
+    let text = wanted.committed_metadata.as_deref().unwrap_or_default();
+    if text.len() > OFFSET_TEXT_BYTES_MAX {
+        return Err(KafkaError::OFFSET_METADATA_TOO_LARGE);
+    }
+    // Kafka stores a negative offset, and its clients read that as no offset.
+    let Ok(offset) = u64::try_from(wanted.committed_offset) else {
+        return Ok(OffsetChange::Remove(partition));
+    };
+    Ok(OffsetChange::Set(CommittedOffset {
+        partition,
+        offset: Offset(offset),
+        leader_epoch: Epoch(u64::try_from(wanted.committed_leader_epoch).unwrap_or(0)),
+        text: text.to_owned(),
+        lost: 0,
+    }))
+}
+
+/// Commits page after page, and stops at the first that fails. Returns the errors of the partitions that have one.
+async fn commit_pages(
+    broker: &Broker,
+    group: &str,
+    member: &MemberClaim,
+    changes: Vec<OffsetChange>,
+) -> BTreeMap<PartitionId, KafkaError> {
+    let mut errors = BTreeMap::new();
+    let mut failure = (!is_group_name(group)).then_some(KafkaError::INVALID_GROUP_ID);
+    let mut rest = changes.into_iter().peekable();
+    while rest.peek().is_some() {
+        let changes: Vec<_> = rest.by_ref().take(GROUP_PAGE_MAX).collect();
+        let partitions: Vec<_> = changes.iter().map(OffsetChange::partition).collect();
+        if failure.is_none() {
+            let commit = ConsumerRequest::Commit(OffsetCommit { member: member.clone(), changes });
+            match ask_coordinator(broker, group, commit).await {
+                Ok(ConsumerReply::OffsetsChanged { refused }) => {
+                    let too_large = KafkaError::INVALID_COMMIT_OFFSET_SIZE;
+                    errors.extend(refused.into_iter().map(|partition| (partition, too_large)));
+                }
+                Ok(ConsumerReply::CommitRefused(error)) => {
+                    failure = Some(classic_groups::error_code(error))
+                }
+                Ok(_) => failure = Some(coordinator_error(WRONG_REPLY)),
+                Err(refusal) => failure = Some(commit_error(refusal, broker.version())),
+            }
+        }
+        if let Some(error) = failure {
+            errors.extend(partitions.into_iter().map(|partition| (partition, error)));
+        }
+    }
+    errors
+}
+
+fn commit_error(refusal: Refusal, version: i16) -> KafkaError {
+    match refusal.code {
+        ErrorCode::UnknownGroup | ErrorCode::StaleMemberEpoch if version < MEMBER_EPOCHS_FROM => {
+            KafkaError::ILLEGAL_GENERATION
+        }
+        _ => coordinator_error(refusal),
+    }
+}
+
+pub(super) async fn offset_fetch(
+    broker: &Broker,
+    request: OffsetFetchRequest,
+) -> OffsetFetchResponse {
+    // An outdated view would have no offset for a new topic, or the offset of a deleted topic with the same name.
+    let view = confirmed_view(broker).await.map(|live| live.view).map_err(|failure| failure.error);
+    let view = view.as_deref().map_err(|error| *error);
+    if broker.version() >= BATCHED_FROM {
+        let mut groups = Vec::new();
+        for wanted in request.groups {
+            groups.push(fetch_group(broker, view, wanted).await);
+        }
+        return OffsetFetchResponse { groups, ..Default::default() };
+    }
+
+    let topics = request.topics.map(|topics| {
+        let topics = topics.into_iter().map(|topic| OffsetFetchRequestTopics {
+            name: topic.name,
+            partition_indexes: topic.partition_indexes,
+            ..Default::default()
+        });
+        topics.collect()
+    });
+    let wanted =
+        OffsetFetchRequestGroup { group_id: request.group_id, topics, ..Default::default() };
+    let group = fetch_group(broker, view, wanted).await;
+    let topics = group.topics.into_iter().map(|topic| {
+        let partitions = topic.partitions.into_iter().map(|answer| OffsetFetchResponsePartition {
+            partition_index: answer.partition_index,
+            committed_offset: answer.committed_offset,
+            committed_leader_epoch: answer.committed_leader_epoch,
+            metadata: answer.metadata,
+            error_code: answer.error_code,
+        });
+        OffsetFetchResponseTopic { name: topic.name, partitions: partitions.collect() }
+    });
+    OffsetFetchResponse {
+        topics: topics.collect(),
+        error_code: group.error_code,
+        ..Default::default()
+    }
+}
+
+async fn fetch_group(
+    broker: &Broker,
+    view: Result<&View, KafkaError>,
+    wanted: OffsetFetchRequestGroup,
+) -> OffsetFetchResponseGroup {
+    let listed = wanted.topics.iter().flatten();
+    let partitions: usize = listed.clone().map(|topic| topic.partition_indexes.len()).sum();
+    broker.reserve(partitions * size_of::<OffsetFetchResponsePartitions>()).await;
+    let result = match view {
+        Ok(view) => fetch_topics(broker, view, &wanted).await,
+        Err(error) => Err(error),
+    };
+    let group_id = wanted.group_id;
+    match result {
+        Ok(topics) => OffsetFetchResponseGroup { group_id, topics, error_code: KafkaError::NONE },
+        Err(error_code) => {
+            // The oldest version has errors only in partitions.
+            let listed = listed.filter(|_| broker.version() < GROUP_ERROR_FROM);
+            let topics =
+                listed.map(|topic| answer_topic(topic, |index| without_offset(index, error_code)));
+            OffsetFetchResponseGroup { group_id, topics: topics.collect(), error_code }
+        }
+    }
+}
+
+async fn fetch_topics(
+    broker: &Broker,
+    view: &View,
+    wanted: &OffsetFetchRequestGroup,
+) -> Result<Vec<OffsetFetchResponseTopics>, KafkaError> {
+    let member = (wanted.member_id.is_some() || wanted.member_epoch >= 0).then(|| MemberClaim {
+        id: wanted.member_id.clone().unwrap_or_default(),
+        instance: None,
+        epoch: wanted.member_epoch,
+    });
+    let mut reader = OffsetReader::new(broker, &wanted.group_id, member);
+    let Some(listed) = &wanted.topics else {
+        reader.read(None).await?;
+        return Ok(answer_all(broker, view, &reader.offsets));
+    };
+
+    let mut partitions = BTreeSet::new();
+    for topic in listed {
+        let Ok(found) = find_topic(broker, view, &topic.name, topic.topic_id) else { continue };
+        let indexes = topic.partition_indexes.iter();
+        partitions.extend(indexes.filter_map(|index| find_partition(found, *index).ok()));
+    }
+    // Also a request without partitions learns whether this broker is the coordinator.
+    let mut rest = partitions.into_iter().peekable();
+    loop {
+        reader.read(Some(rest.by_ref().take(GROUP_PAGE_MAX).collect())).await?;
+        if rest.peek().is_none() {
+            break;
+        }
+    }
+
+    let mut topics = Vec::new();
+    for topic in listed {
+        let found = find_topic(broker, view, &topic.name, topic.topic_id);
+        let committed = |index| reader.offsets.get(&find_partition(found.ok()?, index).ok()?);
+        // A request may name a partition with a long text any number of times.
+        let texts = topic.partition_indexes.iter().filter_map(|index| committed(*index));
+        broker.reserve(texts.map(|offset| offset.text.len()).sum()).await;
+        // An unknown name is no error.
+        let error = found.err().filter(|error| *error == KafkaError::UNKNOWN_TOPIC_ID);
+        topics.push(answer_topic(topic, |index| match committed(index) {
+            Some(offset) => with_offset(index, offset),
+            None => without_offset(index, error.unwrap_or_default()),
+        }));
+    }
+    Ok(topics)
+}
+
+/// Collects offsets of one group from its coordinator.
+struct OffsetReader<'a> {
+    broker: &'a Broker,
+    group: &'a str,
+    member: Option<MemberClaim>,
+    offsets: BTreeMap<PartitionId, CommittedOffset>,
+}
+
+impl<'a> OffsetReader<'a> {
+    fn new(broker: &'a Broker, group: &'a str, member: Option<MemberClaim>) -> Self {
+        Self { broker, group, member, offsets: BTreeMap::new() }
+    }
+
+    /// Reads all pages for these partitions. `None`: for all of the group's.
+    async fn read(&mut self, partitions: Option<Vec<PartitionId>>) -> Result<(), KafkaError> {
+        if !is_group_name(self.group) {
+            return Ok(());
+        }
+        let mut first = PartitionId(0);
+        loop {
+            let fetch =
+                OffsetFetch { member: self.member.clone(), partitions: partitions.clone(), first };
+            let request = ConsumerRequest::FetchOffsets(fetch);
+            let reply = ask_coordinator(self.broker, self.group, request).await;
+            let ConsumerReply::Offsets { offsets, more } = reply.map_err(coordinator_error)? else {
+                return Err(coordinator_error(WRONG_REPLY));
+            };
+            let next = offsets.last().and_then(|last| last.partition.0.checked_add(1));
+            self.offsets.extend(offsets.into_iter().map(|offset| (offset.partition, offset)));
+            match next {
+                Some(next) if more => first = PartitionId(next),
+                _ => return Ok(()),
+            }
+        }
+    }
+}
+
+/// All offsets by topic. A partition that the confirmed view lacks is deleted, or is newer than the request.
+fn answer_all(
+    broker: &Broker,
+    view: &View,
+    offsets: &BTreeMap<PartitionId, CommittedOffset>,
+) -> Vec<OffsetFetchResponseTopics> {
+    let mut topics = BTreeMap::new();
+    for (id, offset) in offsets {
+        let Some(topic) = view.state().topic_of(*id) else { continue };
+        let Some(index) = topic.index_of(*id) else { continue };
+        let answer = topics.entry(topic.id).or_insert_with(|| OffsetFetchResponseTopics {
+            name: topic.name.to_string(),
+            topic_id: ids::topic_uuid(broker.identity().cluster, topic.id),
+            partitions: Vec::new(),
+        });
+        answer.partitions.push(with_offset(index.cast_signed(), offset));
+    }
+    topics.into_values().collect()
+}
+
+fn answer_topic(
+    topic: &OffsetFetchRequestTopics,
+    answer: impl FnMut(i32) -> OffsetFetchResponsePartitions,
+) -> OffsetFetchResponseTopics {
+    OffsetFetchResponseTopics {
+        name: topic.name.clone(),
+        topic_id: topic.topic_id,
+        partitions: topic.partition_indexes.iter().copied().map(answer).collect(),
+    }
+}
+
+fn with_offset(partition_index: i32, committed: &CommittedOffset) -> OffsetFetchResponsePartitions {
+    // A stored 0 means unknown.
+    let epoch = i32::try_from(committed.leader_epoch.0).ok().filter(|epoch| *epoch > 0);
+    OffsetFetchResponsePartitions {
+        partition_index,
+        committed_offset: i64::try_from(committed.offset.0).unwrap_or(i64::MAX),
+        committed_leader_epoch: epoch.unwrap_or(NO_EPOCH),
+        metadata: Some(committed.text.clone()),
+        error_code: KafkaError::NONE,
+    }
+}
+
+fn without_offset(partition_index: i32, error_code: KafkaError) -> OffsetFetchResponsePartitions {
+    OffsetFetchResponsePartitions {
+        partition_index,
+        committed_offset: NO_OFFSET,
+        committed_leader_epoch: NO_EPOCH,
+        metadata: Some(String::new()),
+        error_code,
+    }
+}
+
+pub(super) async fn offset_delete(
+    broker: &Broker,
+    request: OffsetDeleteRequest,
+) -> OffsetDeleteResponse {
+    match delete_offsets(broker, request).await {
+        Ok(topics) => OffsetDeleteResponse { topics, ..Default::default() },
+        Err(error_code) => OffsetDeleteResponse { error_code, ..Default::default() },
+    }
+}
+
+async fn delete_offsets(
+    broker: &Broker,
+    request: OffsetDeleteRequest,
+) -> Result<Vec<OffsetDeleteResponseTopic>, KafkaError> {
+    if !is_group_name(&request.group_id) {
+        return Err(KafkaError::INVALID_GROUP_ID);
+    }
+    let view = confirmed_view(broker).await.map_err(|failure| failure.error)?.view;
+    let find = |name: &str, index| find_partition(ids::topic_by_name(&view, name)?, index);
+    let mut partitions = BTreeSet::new();
+    for topic in &request.topics {
+        let indexes = topic.partitions.iter().map(|partition| partition.partition_index);
+        partitions.extend(indexes.filter_map(|index| find(&topic.name, index).ok()));
+    }
+
+    // Also a request without partitions learns whether the group exists.
+    let mut subscribed = BTreeSet::new();
+    let mut rest = partitions.into_iter().peekable();
+    loop {
+        let page = ConsumerRequest::DeleteOffsets(rest.by_ref().take(GROUP_PAGE_MAX).collect());
+        match ask_coordinator(broker, &request.group_id, page).await.map_err(coordinator_error)? {
+            ConsumerReply::OffsetsChanged { refused } => subscribed.extend(refused),
+            _ => return Err(coordinator_error(WRONG_REPLY)),
+        }
+        if rest.peek().is_none() {
+            break;
+        }
+    }
+
+    let mut topics = Vec::new();
+    for topic in request.topics {
+        let partitions = topic.partitions.iter().map(|partition| {
+            let partition_index = partition.partition_index;
+            let error_code = match find(&topic.name, partition_index) {
+                Ok(id) if subscribed.contains(&id) => KafkaError::GROUP_SUBSCRIBED_TO_TOPIC,
+                Ok(_) => KafkaError::NONE,
+                Err(error) => error,
+            };
+            OffsetDeleteResponsePartition { partition_index, error_code }
+        });
+        let partitions = partitions.collect();
+        topics.push(OffsetDeleteResponseTopic { name: topic.name, partitions });
+    }
+    Ok(topics)
+}
