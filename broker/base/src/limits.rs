@@ -45,9 +45,9 @@ pub const SCRUB_BYTES_DEFAULT: u64 = 8 << 20;
 pub const SEGMENT_BYTES_FIRST: usize = 4 << 20;
 
 /// Segment size of the metadata lane. An image of `TOPICS_MAX` topics with the longest names and `PARTITIONS_MAX`
-/// partitions, each added by its own change, takes 10.5 MiB, and `CONFIG_BYTES_MAX` more with configs.
+/// partitions, each added by its own change, takes 10.8 MiB, and `CONFIG_BYTES_MAX` more with configs.
 pub const METADATA_SEGMENT_BYTES: usize = 16 << 20;
-pub const METADATA_BODY_BYTES_MAX: usize = 14 << 20;
+pub const METADATA_BODY_BYTES_MAX: usize = (14 << 20) + (512 << 10);
 
 /// Free disk space that produced batches must leave. One third is for the metadata, which may need two more segments.
 /// Two thirds are for entries that free space, such as the deletion of a topic.
