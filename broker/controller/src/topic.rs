@@ -154,7 +154,8 @@ impl Topic {
 
     /// Whether a config limits the acknowledged records that the leader has not flushed.
     pub fn limits_unflushed_records(&self) -> bool {
-        let is_limited = |key| self.configs.integer(key) < i64::MAX;
+        let is_limited =
+            |key| self.configs.get(key).is_some_and(|value| value != key.default_value());
         is_limited(ConfigKey::FLUSH_MESSAGES) || is_limited(ConfigKey::FLUSH_MS)
     }
 

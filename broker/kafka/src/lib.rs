@@ -26,5 +26,5 @@ mod translate;
 pub use error::KafkaError;
 pub use exchange::{Broker, Exchange, Progress, Surroundings};
 pub use produce::{BatchToAppend, Finished, ProduceStep, Produces};
-pub use settings::{Identity, Settings};
+pub use settings::{GroupTimes, Identity, Settings};
 pub use translate::{Translation, translations};

@@ -29,4 +29,13 @@ pub struct Identity {
     pub shards: u16,
     /// False for a lone broker.
     pub is_clustered: bool,
+    pub groups: GroupTimes,
+}
+
+/// The broker's settings for consumer groups that DescribeConfigs reports.
+#[derive(Clone, Copy, Debug)]
+pub struct GroupTimes {
+    pub session_timeout_ms: u32,
+    pub heartbeat_interval_ms: u32,
+    pub offsets_retention_ms: u64,
 }

@@ -3,16 +3,21 @@
 //! A translation decides nothing about the broker's state. It turns names into ids, makes its calls, and turns their
 //! results into Kafka's response. `exchange.rs` says how it runs.
 
+mod acls;
+mod alter_configs;
 mod api_versions;
+mod changes;
 mod classic_groups;
 mod consumer_groups;
 mod coordinator;
+mod describe_configs;
 mod fetch;
 mod group_lists;
 mod group_offsets;
 mod metadata;
 mod placement;
 mod producer_id;
+mod topics;
 
 use std::ops::RangeInclusive;
 
@@ -55,6 +60,15 @@ const TRANSLATIONS: &[Translation] = translations! {
     DescribeTopicPartitionsRequest => metadata::describe_topic_partitions,
 
     // Topics and configs.
+    CreateTopicsRequest => topics::create_topics,
+    DeleteTopicsRequest => topics::delete_topics,
+    CreatePartitionsRequest => topics::create_partitions,
+    DescribeConfigsRequest => describe_configs::describe_configs,
+    AlterConfigsRequest => alter_configs::alter_configs,
+    IncrementalAlterConfigsRequest => alter_configs::incremental_alter_configs,
+    DescribeAclsRequest => acls::describe_acls,
+    CreateAclsRequest => acls::create_acls,
+    DeleteAclsRequest => acls::delete_acls,
 
     // Classic groups.
     JoinGroupRequest => classic_groups::join_group,

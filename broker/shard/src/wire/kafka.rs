@@ -18,7 +18,8 @@ use corelog_base::limits::{
 use corelog_kafka::codec::Encoded;
 use corelog_kafka::message::{self, Api};
 use corelog_kafka::{
-    BatchToAppend, Exchange, Finished, Identity, ProduceStep, Produces, Progress, Surroundings,
+    BatchToAppend, Exchange, Finished, GroupTimes, Identity, ProduceStep, Produces, Progress,
+    Surroundings,
 };
 use corelog_protocol::frame::FrameKind;
 
@@ -128,6 +129,11 @@ fn surroundings<'a>(cx: &'a Cx<'_>) -> Surroundings<'a> {
         shard: config.shard,
         shards: config.shards,
         is_clustered: config.is_clustered(),
+        groups: GroupTimes {
+            session_timeout_ms: config.groups.session_timeout_ms,
+            heartbeat_interval_ms: config.groups.heartbeat_interval_ms,
+            offsets_retention_ms: config.groups.offsets_retention_ms,
+        },
     };
     Surroundings {
         identity,

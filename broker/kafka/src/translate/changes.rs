@@ -1,0 +1,145 @@
+//! The common steps of the requests that change topics. Each topic of such a request has its own call and its own result.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use corelog_api::{AdminRequest, Refusal, Reply};
+use corelog_base::io::time::Nanos;
+use corelog_controller::View;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::TopicId;
+
+use crate::{Broker, KafkaError};
+
+/// Changes that are made together. They share a flush of the metadata.
+const CHANGES_AT_ONCE: usize = 32;
+
+/// A call that is refused for a passing reason is repeated for 2 s, which outlasts an election of the controller. Clients
+/// can only repeat a whole request, and would then find some of its changes made.
+const RETRIES_MAX: usize = 20;
+const RETRY_DELAY: Nanos = Nanos::from_millis(100);
+
+/// The error of one topic or resource.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Failure {
+    pub code: KafkaError,
+    pub message: String,
+}
+
+impl Failure {
+    pub fn new(code: KafkaError, message: impl Into<String>) -> Self {
+        Self { code, message: message.into() }
+    }
+
+    pub fn invalid_request(message: &str) -> Self {
+        Self::new(KafkaError::INVALID_REQUEST, message)
+    }
+
+    pub fn unknown_topic() -> Self {
+        Self::new(KafkaError::UNKNOWN_TOPIC_OR_PARTITION, "no topic has this name")
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        let code = match refusal.code {
+            ErrorCode::TopicExists => KafkaError::TOPIC_ALREADY_EXISTS,
+            ErrorCode::UnknownTopic => KafkaError::UNKNOWN_TOPIC_OR_PARTITION,
+            ErrorCode::InvalidTopic => KafkaError::INVALID_TOPIC_EXCEPTION,
+            ErrorCode::InvalidConfig => KafkaError::INVALID_CONFIG,
+            ErrorCode::LimitReached | ErrorCode::KeysWouldMove => KafkaError::POLICY_VIOLATION,
+            ErrorCode::StorageFull | ErrorCode::StorageUnavailable => {
+                KafkaError::KAFKA_STORAGE_ERROR
+            }
+            code if !code.is_definite() => KafkaError::REQUEST_TIMED_OUT,
+            // Nothing was changed. The client reads the metadata again, and repeats its request.
+            _ => KafkaError::NOT_CONTROLLER,
+        };
+        Self::new(code, refusal.message)
+    }
+}
+
+/// Returns the error code and the error message of a response.
+pub(super) fn error_of<T>(result: Result<T, Failure>) -> (KafkaError, Option<String>) {
+    match result {
+        Ok(_) => (KafkaError::NONE, None),
+        Err(Failure { code, message }) => (code, Some(message)),
+    }
+}
+
+/// Returns the keys that occur more than once.
+pub(super) fn repeated<K: Ord + Clone>(keys: impl IntoIterator<Item = K>) -> BTreeSet<K> {
+    let mut seen = BTreeSet::new();
+    keys.into_iter().filter(|key| !seen.insert(key.clone())).collect()
+}
+
+/// Returns a view that has every change which was acknowledged before this call (I19).
+pub(super) async fn confirmed_view(broker: &Broker) -> Result<Arc<View>, Failure> {
+    match call_with_retries(broker, &[Ok(AdminRequest::LiveView)]).await.pop() {
+        Some(Ok(Reply::LiveView(live))) => Ok(live.view),
+        Some(Err(failure)) => Err(failure),
+        other => unreachable!("{other:?} answers no request for the view"),
+    }
+}
+
+/// Makes the changes that have not failed already. Returns the id of each changed topic, or `None` after a dry run.
+pub(super) async fn make_changes(
+    broker: &Broker,
+    mut changes: impl Iterator<Item = Result<AdminRequest, Failure>>,
+) -> Vec<Result<Option<TopicId>, Failure>> {
+    // A reply may describe thousands of partitions, so only the id is kept.
+    let topic_of = |reply| match reply {
+        Reply::TopicCreated(topic) | Reply::TopicAltered(topic) => Some(topic.id),
+        Reply::TopicDeleted(id) => Some(id),
+        _ => None,
+    };
+    let mut results = Vec::new();
+    loop {
+        let next: Vec<_> = changes.by_ref().take(CHANGES_AT_ONCE).collect();
+        if next.is_empty() {
+            return results;
+        }
+        for result in call_with_retries(broker, &next).await {
+            broker
+                .reserve(result.as_ref().err().map_or(0, |failure| 2 * failure.message.len()))
+                .await;
+            results.push(result.map(topic_of));
+        }
+    }
+}
+
+/// Returns one result for each request, in their order.
+async fn call_with_retries(
+    broker: &Broker,
+    requests: &[Result<AdminRequest, Failure>],
+) -> Vec<Result<Reply, Failure>> {
+    let mut results = Vec::new();
+    let mut open = Vec::new();
+    for (at, request) in requests.iter().enumerate() {
+        match request {
+            Ok(request) => open.push((at, request)),
+            Err(failure) => results.push((at, Err(failure.clone()))),
+        }
+    }
+    let mut retries_left = RETRIES_MAX;
+    loop {
+        let replies =
+            broker.call_all(open.iter().map(|&(_, request)| request.clone().into())).await;
+        for ((at, request), reply) in std::mem::take(&mut open).into_iter().zip(replies) {
+            match reply {
+                Err(Refusal { code, .. })
+                    if retries_left > 0 && code.is_definite() && code.may_retry() =>
+                {
+                    open.push((at, request));
+                }
+                reply => results.push((at, reply.map_err(Failure::from))),
+            }
+        }
+        if open.is_empty() {
+            results.sort_by_key(|(at, _)| *at);
+            return results.into_iter().map(|(_, result)| result).collect();
+        }
+        retries_left -= 1;
+        broker.sleep(RETRY_DELAY).await;
+    }
+}

@@ -1,0 +1,259 @@
+//! DescribeConfigs: the configs of topics, and a read-only excerpt of the broker's settings under Kafka's names.
+
+use corelog_controller::{ConfigKey, ConfigType, TopicConfigs, View};
+use corelog_protocol::ids::ShardId;
+use corelog_protocol::message::RETENTION_MS_DEFAULT;
+
+use super::changes::{Failure, confirmed_view, error_of};
+use super::topics::check_name;
+use crate::message::{
+    DescribeConfigsRequest, DescribeConfigsRequestResource, DescribeConfigsResponse,
+    DescribeConfigsResponseResourceResult, DescribeConfigsResponseResult,
+    DescribeConfigsResponseSynonym,
+};
+use crate::{Broker, ids};
+
+/// Kafka's types of resources that have configs.
+pub(super) const TOPIC: i8 = 2;
+pub(super) const BROKER: i8 = 4;
+pub(super) const BROKER_LOGGER: i8 = 8;
+pub(super) const CLIENT_METRICS: i8 = 16;
+pub(super) const GROUP: i8 = 32;
+
+/// Estimate of the memory of a config or a synonym in a response, decoded and encoded, if its value is short.
+pub(super) const CONFIG_BYTES: usize = 200;
+
+/// The names under which Kafka's brokers have the defaults of topic configs.
+const BROKER_NAMES: &[(ConfigKey, &str)] = &[
+    (ConfigKey::CLEANUP_POLICY, "log.cleanup.policy"),
+    (ConfigKey::RETENTION_MS, "log.retention.ms"),
+    (ConfigKey::RETENTION_BYTES, "log.retention.bytes"),
+    (ConfigKey::DELETE_RETENTION_MS, "log.cleaner.delete.retention.ms"),
+    (ConfigKey::MIN_COMPACTION_LAG_MS, "log.cleaner.min.compaction.lag.ms"),
+    (ConfigKey::MAX_COMPACTION_LAG_MS, "log.cleaner.max.compaction.lag.ms"),
+    (ConfigKey::MAX_MESSAGE_BYTES, "message.max.bytes"),
+    (ConfigKey::MESSAGE_TIMESTAMP_TYPE, "log.message.timestamp.type"),
+    (ConfigKey::MIN_INSYNC_REPLICAS, "min.insync.replicas"),
+    (ConfigKey::FLUSH_MESSAGES, "log.flush.interval.messages"),
+    (ConfigKey::COMPRESSION_TYPE, "compression.type"),
+    (ConfigKey::SEGMENT_BYTES, "log.segment.bytes"),
+    (ConfigKey::UNCLEAN_LEADER_ELECTION_ENABLE, "unclean.leader.election.enable"),
+];
+
+/// The origin of a value, with Kafka's number. Tools that copy topics take only the values that were set for the topic.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Source {
+    Topic = 1,
+    BrokerFile = 4,
+    Default = 5,
+}
+
+/// A config with its current value.
+pub(super) struct Config {
+    pub name: &'static str,
+    pub value: Option<String>,
+    pub source: Source,
+    value_type: ConfigType,
+    /// `None` for the read-only configs of brokers and groups.
+    key: Option<ConfigKey>,
+}
+
+pub(super) async fn describe_configs(
+    broker: &Broker,
+    request: DescribeConfigsRequest,
+) -> DescribeConfigsResponse {
+    let Ok(view) = confirmed_view(broker).await else {
+        return broker.disconnect("this broker's metadata may be out of date").await;
+    };
+    let mut response = DescribeConfigsResponse::default();
+    for resource in request.resources {
+        let mut found = configs_of(broker, &view, &resource);
+        let mut configs = found.as_mut().map(std::mem::take).unwrap_or_default();
+        if let Some(wanted) = resource.configuration_keys.filter(|wanted| !wanted.is_empty()) {
+            configs.retain(|config| wanted.iter().any(|name| name == config.name));
+        }
+        let copies = if request.include_synonyms { 2 } else { 1 };
+        let bytes =
+            |config: &Config| CONFIG_BYTES + 2 * config.value.as_ref().map_or(0, String::len);
+        broker.reserve(CONFIG_BYTES + copies * configs.iter().map(bytes).sum::<usize>()).await;
+        let (error_code, error_message) = error_of(found);
+        response.results.push(DescribeConfigsResponseResult {
+            error_code,
+            error_message,
+            resource_type: resource.resource_type,
+            resource_name: resource.resource_name,
+            configs: configs
+                .into_iter()
+                .map(|config| describe(&view, config, request.include_synonyms))
+                .collect(),
+        });
+    }
+    response
+}
+
+fn configs_of(
+    broker: &Broker,
+    view: &View,
+    resource: &DescribeConfigsRequestResource,
+) -> Result<Vec<Config>, Failure> {
+    let name = resource.resource_name.as_str();
+    match resource.resource_type {
+        TOPIC => {
+            check_name(name)?;
+            let topic = ids::topic_by_name(view, name).map_err(|_| Failure::unknown_topic())?;
+            Ok(topic_configs(view, &topic.configs).collect())
+        }
+        // The empty name stands for the values that were set for all brokers while they run. There are none.
+        BROKER if name.is_empty() => Ok(Vec::new()),
+        BROKER => broker_configs(broker, view, name),
+        GROUP if name.is_empty() => Err(Failure::invalid_request("the group's name is empty")),
+        GROUP => Ok(group_configs(broker).into()),
+        BROKER_LOGGER | CLIENT_METRICS => Ok(Vec::new()),
+        _ => Err(Failure::invalid_request("unknown type of resource")),
+    }
+}
+
+/// Returns all configs of a topic, set or not.
+pub(super) fn topic_configs(view: &View, configs: &TopicConfigs) -> impl Iterator<Item = Config> {
+    ConfigKey::all().filter_map(move |key| {
+        let (value, source) = match configs.get(key) {
+            Some(value) => (value.into(), Source::Topic),
+            // Kafka hides this config unless it is set.
+            None if key == ConfigKey::INTERNAL_SEGMENT_BYTES => return None,
+            None => (default_value(view, key), Source::Default),
+        };
+        Some(Config {
+            name: key.name(),
+            value: Some(value),
+            source,
+            value_type: key.value_type(),
+            key: Some(key),
+        })
+    })
+}
+
+fn default_value(view: &View, key: ConfigKey) -> String {
+    match key {
+        ConfigKey::MIN_INSYNC_REPLICAS => view.state().smallest_quorum().to_string(),
+        _ => key.default_value().into(),
+    }
+}
+
+fn read_only(
+    name: &'static str,
+    value_type: ConfigType,
+    source: Source,
+    value: impl ToString,
+) -> Config {
+    Config { name, value: Some(value.to_string()), source, value_type, key: None }
+}
+
+/// Like Kafka, a broker describes only itself. With a node per shard, that is any of its nodes.
+fn broker_configs(broker: &Broker, view: &View, node_id: &str) -> Result<Vec<Config>, Failure> {
+    let mut own_nodes =
+        (0..broker.identity().shards).filter_map(|shard| view.own_node(ShardId(shard)));
+    let wanted = node_id.parse::<i32>().ok();
+    let Some(node) = own_nodes.find(|node| Some(node.id) == wanted) else {
+        return Err(Failure::invalid_request("the name is not the id of the node that was asked"));
+    };
+    let (settings, groups) = (broker.settings(), broker.identity().groups);
+    let replicas = view.state().new_topic_replicas();
+    let listener = match node.host.contains(':') {
+        true => format!("PLAINTEXT://[{}]:{}", node.host, node.port),
+        false => format!("PLAINTEXT://{}:{}", node.host, node.port),
+    };
+    use ConfigType::{Boolean, Int, List};
+    use Source::BrokerFile;
+    let mut configs = vec![
+        read_only("node.id", Int, BrokerFile, node.id),
+        read_only("broker.id", Int, BrokerFile, node.id),
+        Config {
+            value: node.rack.map(String::from),
+            ..read_only("broker.rack", ConfigType::String, BrokerFile, "")
+        },
+        read_only("advertised.listeners", List, BrokerFile, listener),
+        read_only("auto.create.topics.enable", Boolean, BrokerFile, settings.auto_create_topics),
+        read_only("num.partitions", Int, BrokerFile, settings.default_partitions),
+        read_only("default.replication.factor", Int, BrokerFile, replicas),
+        read_only("offsets.topic.replication.factor", Int, BrokerFile, replicas),
+        read_only(
+            "offsets.retention.minutes",
+            Int,
+            BrokerFile,
+            groups.offsets_retention_ms / 60_000,
+        ),
+        read_only("group.consumer.session.timeout.ms", Int, BrokerFile, groups.session_timeout_ms),
+        read_only(
+            "group.consumer.heartbeat.interval.ms",
+            Int,
+            BrokerFile,
+            groups.heartbeat_interval_ms,
+        ),
+        read_only("delete.topic.enable", Boolean, Source::Default, true),
+        read_only("log.retention.hours", Int, Source::Default, RETENTION_MS_DEFAULT / 3_600_000),
+    ];
+    for &(key, name) in BROKER_NAMES {
+        configs.push(read_only(name, key.value_type(), Source::Default, default_value(view, key)));
+    }
+    Ok(configs)
+}
+
+/// All groups have the broker's settings.
+pub(super) fn group_configs(broker: &Broker) -> [Config; 2] {
+    let groups = broker.identity().groups;
+    [
+        read_only(
+            "consumer.session.timeout.ms",
+            ConfigType::Int,
+            Source::Default,
+            groups.session_timeout_ms,
+        ),
+        read_only(
+            "consumer.heartbeat.interval.ms",
+            ConfigType::Int,
+            Source::Default,
+            groups.heartbeat_interval_ms,
+        ),
+    ]
+}
+
+fn describe(
+    view: &View,
+    config: Config,
+    include_synonyms: bool,
+) -> DescribeConfigsResponseResourceResult {
+    DescribeConfigsResponseResourceResult {
+        name: config.name.into(),
+        synonyms: if include_synonyms { synonyms(view, &config) } else { Vec::new() },
+        value: config.value,
+        read_only: config.key.is_none(),
+        config_source: config.source as i8,
+        is_sensitive: false,
+        config_type: match config.value_type {
+            ConfigType::Boolean => 1,
+            ConfigType::String => 2,
+            ConfigType::Int => 3,
+            ConfigType::Long => 5,
+            ConfigType::Double => 6,
+            ConfigType::List => 7,
+        },
+        documentation: None,
+    }
+}
+
+/// Lists the values that a config has at each level, the effective one first.
+fn synonyms(view: &View, config: &Config) -> Vec<DescribeConfigsResponseSynonym> {
+    let synonym = |name: &str, value, source: Source| DescribeConfigsResponseSynonym {
+        name: name.into(),
+        value,
+        source: source as i8,
+    };
+    let mut synonyms = Vec::new();
+    if config.key.is_none() || config.source == Source::Topic {
+        synonyms.push(synonym(config.name, config.value.clone(), config.source));
+    }
+    if let Some(&(key, name)) = BROKER_NAMES.iter().find(|(key, _)| Some(*key) == config.key) {
+        synonyms.push(synonym(name, Some(default_value(view, key)), Source::Default));
+    }
+    synonyms
+}

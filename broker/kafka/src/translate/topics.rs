@@ -1,0 +1,346 @@
+//! CreateTopics, DeleteTopics and CreatePartitions.
+//!
+//! The checks here come in Kafka's order, so a request with two mistakes gets the error that its client expects. The
+//! controller has the last word. A response is sent when the changes are in force, whatever the request's timeout.
+
+use std::collections::BTreeSet;
+
+use corelog_api::{AdminRequest, TopicCheck, new_topic_configs};
+use corelog_controller::{TopicConfigs, View};
+use corelog_protocol::ids::TopicId;
+use corelog_protocol::message::{
+    ConfigAction, GROUPS_TOPIC, PARTITIONS_PER_TOPIC_MAX, TopicAlter, TopicChanges, TopicConfig,
+    TopicCreate, TopicDelete, TopicSettings, check_topic_name,
+};
+
+use super::alter_configs::check_config;
+use super::changes::{Failure, confirmed_view, error_of, make_changes, repeated};
+use super::describe_configs::{CONFIG_BYTES, topic_configs};
+use crate::codec::Uuid;
+use crate::message::{
+    CreatePartitionsRequest, CreatePartitionsRequestTopic, CreatePartitionsResponse,
+    CreatePartitionsResponseTopicResult, CreateTopicsRequest, CreateTopicsRequestCreatableTopic,
+    CreateTopicsResponse, CreateTopicsResponseCreatableTopicConfigs,
+    CreateTopicsResponseCreatableTopicResult, DeleteTopicsRequest,
+    DeleteTopicsRequestDeleteTopicState, DeleteTopicsResponse,
+    DeleteTopicsResponseDeletableTopicResult,
+};
+use crate::{Broker, KafkaError, ids};
+
+/// Stands for the broker's default, as a number of partitions or replicas.
+const DEFAULT: i32 = -1;
+
+/// A topic that has passed the checks.
+struct NewTopic {
+    create: TopicCreate,
+    configs: TopicConfigs,
+}
+
+/// Returns the request that creates a topic which a client has only named.
+pub(super) fn creation_with_defaults(broker: &Broker, name: &str) -> TopicCreate {
+    let settings = TopicSettings::new(broker.settings().default_partitions);
+    TopicCreate { name: name.into(), settings, configs: Vec::new(), timeout_ms: 0 }
+}
+
+pub(super) async fn create_topics(
+    broker: &Broker,
+    request: CreateTopicsRequest,
+) -> CreateTopicsResponse {
+    let view = confirmed_view(broker).await;
+    let (topics, duplicates) = without_duplicates(request.topics, |topic| topic.name.clone());
+    let check = |topic: &CreateTopicsRequestCreatableTopic| {
+        let view = view.as_ref().map_err(Failure::clone)?;
+        check_unique(&duplicates, &topic.name)?;
+        check_new_topic(broker, view, topic)
+    };
+    let checked: Vec<Result<NewTopic, Failure>> = topics.iter().map(check).collect();
+    // The memory of the response is reserved before any topic is created.
+    let lists_configs = broker.version() >= 5;
+    if let (true, Ok(view)) = (lists_configs, &view) {
+        let per_topic = CONFIG_BYTES * topic_configs(view, &TopicConfigs::default()).count();
+        broker.reserve(per_topic * checked.iter().flatten().count()).await;
+    }
+    let changes = checked.iter().map(|topic| {
+        let create = topic.as_ref().map_err(Failure::clone)?.create.clone();
+        Ok(match request.validate_only {
+            true => AdminRequest::TopicCheck(TopicCheck::Create(create)),
+            false => AdminRequest::TopicCreate(create),
+        })
+    });
+    let results = make_changes(broker, changes).await;
+
+    let mut response = CreateTopicsResponse::default();
+    for ((topic, checked), result) in topics.iter().zip(checked).zip(results) {
+        let mut answer = CreateTopicsResponseCreatableTopicResult {
+            name: topic.name.clone(),
+            configs: Some(Vec::new()),
+            ..Default::default()
+        };
+        if let (Ok(view), Ok(new), Ok(id)) = (&view, checked, &result) {
+            answer.num_partitions = new.create.settings.partitions.cast_signed();
+            answer.replication_factor = view.state().new_topic_replicas().into();
+            if lists_configs {
+                answer.configs = Some(created_configs(view, &new.configs));
+            }
+            if let Some(id) = *id {
+                answer.topic_id = ids::topic_uuid(broker.identity().cluster, id);
+                warn_of_missing_replicas(topic, answer.replication_factor);
+            }
+        }
+        (answer.error_code, answer.error_message) = error_of(result);
+        response.topics.push(answer);
+    }
+    response
+}
+
+fn check_new_topic(
+    broker: &Broker,
+    view: &View,
+    topic: &CreateTopicsRequestCreatableTopic,
+) -> Result<NewTopic, Failure> {
+    check_name(&topic.name)?;
+    if topic.name == GROUPS_TOPIC {
+        return Err(corelog_api::refusal::INTERNAL_TOPIC.into());
+    }
+    if view.topic(&topic.name).is_some() {
+        // Kafka's own tools and some clients look for these words.
+        let message = format!("Topic '{}' already exists.", topic.name);
+        return Err(Failure::new(KafkaError::TOPIC_ALREADY_EXISTS, message));
+    }
+    let mut create = creation_with_defaults(broker, &topic.name);
+    for config in &topic.configs {
+        let Some(value) = &config.value else {
+            return Err(Failure::new(KafkaError::INVALID_CONFIG, "a config's value is null"));
+        };
+        check_config(&config.name, ConfigAction::Set, value)?;
+        // The last value of a name counts.
+        create.configs.retain(|earlier| earlier.name != config.name);
+        create.configs.push(TopicConfig { name: config.name.clone(), value: value.clone() });
+    }
+    let configs = new_topic_configs(&create)?;
+    let partitions = match topic.assignments.is_empty() {
+        true => {
+            check_replicas(broker, view, topic.replication_factor).map(|()| topic.num_partitions)?
+        }
+        false => count_assigned_partitions(view, topic)?,
+    };
+    create.settings.partitions = match u32::try_from(partitions) {
+        _ if partitions == DEFAULT => create.settings.partitions,
+        Ok(count @ 1..=PARTITIONS_PER_TOPIC_MAX) => count,
+        Ok(1..) => return Err(Failure::new(KafkaError::POLICY_VIOLATION, partition_limit())),
+        _ => return Err(Failure::new(KafkaError::INVALID_PARTITIONS, partition_limit())),
+    };
+    Ok(NewTopic { create, configs })
+}
+
+pub(super) fn check_name(name: &str) -> Result<(), Failure> {
+    check_topic_name(name)
+        .map_err(|error| Failure::new(KafkaError::INVALID_TOPIC_EXCEPTION, error.to_string()))
+}
+
+fn partition_limit() -> String {
+    format!("a topic has 1 to {PARTITIONS_PER_TOPIC_MAX} partitions")
+}
+
+/// Every topic gets the replicas of the lanes. A client may ask for fewer. It may ask a lone broker for more, since
+/// applications such as Kafka Connect ask for 3 by default, and could not be tried out otherwise.
+fn check_replicas(broker: &Broker, view: &View, wanted: i16) -> Result<(), Failure> {
+    let real = i32::from(view.state().new_topic_replicas());
+    match i32::from(wanted) {
+        DEFAULT => Ok(()),
+        wanted @ 1.. if wanted <= real || !broker.identity().is_clustered => Ok(()),
+        _ => Err(Failure::new(
+            KafkaError::INVALID_REPLICATION_FACTOR,
+            format!(
+                "the replication factor must be -1, or 1 to {real}: each topic of this cluster has {real} replicas"
+            ),
+        )),
+    }
+}
+
+fn warn_of_missing_replicas(topic: &CreateTopicsRequestCreatableTopic, replicas: i16) {
+    if topic.replication_factor > replicas {
+        tracing::warn!(
+            topic = topic.name,
+            requested = topic.replication_factor,
+            "created a topic with one replica, although its client asked for more: this broker has no cluster"
+        );
+    }
+}
+
+fn count_assigned_partitions(
+    view: &View,
+    topic: &CreateTopicsRequestCreatableTopic,
+) -> Result<i32, Failure> {
+    if topic.num_partitions != DEFAULT || i32::from(topic.replication_factor) != DEFAULT {
+        return Err(Failure::invalid_request(
+            "with assignments, the number of partitions and the replication factor must be -1",
+        ));
+    }
+    let mut numbers: Vec<i32> =
+        topic.assignments.iter().map(|assignment| assignment.partition_index).collect();
+    numbers.sort_unstable();
+    if !numbers.iter().zip(0..).all(|(number, expected)| *number == expected) {
+        let message = "assignments must name each partition once, from 0 on";
+        return Err(Failure::new(KafkaError::INVALID_REPLICA_ASSIGNMENT, message));
+    }
+    check_assignments(view, topic.assignments.iter().map(|assignment| &assignment.broker_ids[..]))?;
+    Ok(i32::try_from(numbers.len()).unwrap_or(i32::MAX))
+}
+
+/// The controller places partitions. So an assignment is accepted only where it has no choice: on the only node.
+fn check_assignments<'a>(
+    view: &View,
+    mut assignments: impl Iterator<Item = &'a [i32]>,
+) -> Result<(), Failure> {
+    let nodes: Vec<i32> = view.nodes().take(2).map(|node| node.id).collect();
+    if assignments.all(|assigned| nodes.len() == 1 && assigned == nodes) {
+        return Ok(());
+    }
+    let message =
+        "replicas cannot be assigned by hand: partitions share lanes, which the controller places";
+    Err(Failure::new(KafkaError::INVALID_REPLICA_ASSIGNMENT, message))
+}
+
+fn created_configs(
+    view: &View,
+    configs: &TopicConfigs,
+) -> Vec<CreateTopicsResponseCreatableTopicConfigs> {
+    let mut created = Vec::new();
+    for config in topic_configs(view, configs) {
+        created.push(CreateTopicsResponseCreatableTopicConfigs {
+            name: config.name.into(),
+            value: config.value,
+            config_source: config.source as i8,
+            ..Default::default()
+        });
+    }
+    created
+}
+
+pub(super) async fn delete_topics(
+    broker: &Broker,
+    request: DeleteTopicsRequest,
+) -> DeleteTopicsResponse {
+    let view = confirmed_view(broker).await;
+    let cluster = broker.identity().cluster;
+    let by_name =
+        |name| DeleteTopicsRequestDeleteTopicState { name: Some(name), ..Default::default() };
+    let topics = request.topic_names.into_iter().map(by_name).chain(request.topics).collect();
+    let key = |topic: &DeleteTopicsRequestDeleteTopicState| (topic.name.clone(), topic.topic_id.0);
+    let (topics, duplicates) = without_duplicates(topics, key);
+    let deletion = |topic: &DeleteTopicsRequestDeleteTopicState| {
+        let view = view.as_ref().map_err(Failure::clone)?;
+        check_unique(&duplicates, &key(topic))?;
+        match (&topic.name, topic.topic_id != Uuid::default()) {
+            (Some(name), false) => {
+                ids::topic_by_name(view, name).map_err(|_| Failure::unknown_topic())?;
+                Ok(AdminRequest::TopicDelete(TopicDelete { name: name.clone(), timeout_ms: 0 }))
+            }
+            (None, true) => match ids::topic_by_uuid(view, cluster, topic.topic_id) {
+                Ok(found) => Ok(AdminRequest::TopicDeleteById(found.id)),
+                Err(code) => Err(Failure::new(code, "no topic has this id")),
+            },
+            _ => Err(Failure::invalid_request("name a topic either by its name or by its id")),
+        }
+    };
+    let results = make_changes(broker, topics.iter().map(deletion)).await;
+
+    let name_of =
+        |id: TopicId| Some(view.as_ref().ok()?.state().topic_with_id(id)?.name.to_string());
+    let mut response = DeleteTopicsResponse::default();
+    for (topic, result) in topics.into_iter().zip(results) {
+        let deleted = result.as_ref().ok().copied().flatten();
+        let (mut error_code, error_message) = error_of(result);
+        if topic.name.is_none() && error_code == KafkaError::UNKNOWN_TOPIC_OR_PARTITION {
+            error_code = KafkaError::UNKNOWN_TOPIC_ID;
+        }
+        response.responses.push(DeleteTopicsResponseDeletableTopicResult {
+            name: topic.name.or_else(|| name_of(deleted?)),
+            topic_id: deleted.map_or(topic.topic_id, |id| ids::topic_uuid(cluster, id)),
+            error_code,
+            error_message,
+        });
+    }
+    response
+}
+
+pub(super) async fn create_partitions(
+    broker: &Broker,
+    request: CreatePartitionsRequest,
+) -> CreatePartitionsResponse {
+    let view = confirmed_view(broker).await;
+    let (topics, duplicates) = without_duplicates(request.topics, |topic| topic.name.clone());
+    let changes = topics.iter().map(|topic| {
+        let view = view.as_ref().map_err(Failure::clone)?;
+        check_unique(&duplicates, &topic.name)?;
+        let alter = check_new_partitions(view, topic)?;
+        Ok(match request.validate_only {
+            true => AdminRequest::TopicCheck(TopicCheck::Alter(alter)),
+            false => AdminRequest::TopicAlter(alter),
+        })
+    });
+    let results = make_changes(broker, changes).await;
+
+    let mut response = CreatePartitionsResponse::default();
+    for (topic, result) in topics.into_iter().zip(results) {
+        let (mut error_code, error_message) = error_of(result);
+        // The controller's refusal, if a concurrent request has added more partitions.
+        if error_code == KafkaError::INVALID_CONFIG {
+            error_code = KafkaError::INVALID_PARTITIONS;
+        }
+        response.results.push(CreatePartitionsResponseTopicResult {
+            name: topic.name,
+            error_code,
+            error_message,
+        });
+    }
+    response
+}
+
+fn check_new_partitions(
+    view: &View,
+    wanted: &CreatePartitionsRequestTopic,
+) -> Result<TopicAlter, Failure> {
+    let topic = ids::topic_by_name(view, &wanted.name).map_err(|_| Failure::unknown_topic())?;
+    let current = topic.settings.partitions;
+    let invalid = |message| Failure::new(KafkaError::INVALID_PARTITIONS, message);
+    let count = match u32::try_from(wanted.count) {
+        Ok(count) if count > PARTITIONS_PER_TOPIC_MAX => return Err(invalid(partition_limit())),
+        Ok(count) if count > current => count,
+        _ => {
+            return Err(invalid(format!(
+                "the topic already has {current} partitions, and their number can only grow"
+            )));
+        }
+    };
+    if let Some(assignments) = &wanted.assignments {
+        if assignments.len() != (count - current) as usize {
+            let message = "each new partition needs exactly one assignment";
+            return Err(Failure::new(KafkaError::INVALID_REPLICA_ASSIGNMENT, message));
+        }
+        check_assignments(view, assignments.iter().map(|assignment| &assignment.broker_ids[..]))?;
+    }
+    // Kafka adds partitions to a compacted topic, and its clients cannot force a change. A queue's order stays protected.
+    let force = !topic.has_ordered_queue;
+    let changes = TopicChanges { partitions: Some(count), force, ..TopicChanges::default() };
+    Ok(TopicAlter { name: wanted.name.clone(), changes, configs: Vec::new(), timeout_ms: 0 })
+}
+
+/// Keeps the first topic of each key, since a response has one result for each. Returns the repeated keys too.
+fn without_duplicates<T, K: Ord + Clone>(
+    mut topics: Vec<T>,
+    key: impl Fn(&T) -> K,
+) -> (Vec<T>, BTreeSet<K>) {
+    let duplicates = repeated(topics.iter().map(&key));
+    let mut seen = BTreeSet::new();
+    topics.retain(|topic| seen.insert(key(topic)));
+    (topics, duplicates)
+}
+
+fn check_unique<K: Ord>(duplicates: &BTreeSet<K>, key: &K) -> Result<(), Failure> {
+    match duplicates.contains(key) {
+        true => Err(Failure::invalid_request("the request names this topic more than once")),
+        false => Ok(()),
+    }
+}
