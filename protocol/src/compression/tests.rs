@@ -236,6 +236,7 @@ fn retained_records_keep_their_offsets_times_producer_and_codec() {
                 compression: if wanted.is_empty() { Compression::None } else { compression },
                 record_count: wanted.len() as u32,
                 records_len: header.records_len,
+                max_timestamp: original.base_timestamp + i64::from(*wanted.last().unwrap_or(&2)),
                 ..original
             };
             assert_eq!(header, expected);
