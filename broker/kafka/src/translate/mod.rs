@@ -10,11 +10,16 @@ mod changes;
 mod classic_groups;
 mod consumer_groups;
 mod coordinator;
+mod delete_records;
 mod describe_configs;
 mod fetch;
 mod group_lists;
 mod group_offsets;
+mod leader_epochs;
+mod list_offsets;
+mod log_dirs;
 mod metadata;
+mod partitions;
 mod placement;
 mod producer_id;
 mod topics;
@@ -52,6 +57,10 @@ const TRANSLATIONS: &[Translation] = translations! {
     InitProducerIdRequest => producer_id::init_producer_id,
 
     // Offsets of partitions, and their files.
+    ListOffsetsRequest => list_offsets::list_offsets,
+    OffsetForLeaderEpochRequest => leader_epochs::offset_for_leader_epoch,
+    DeleteRecordsRequest => delete_records::delete_records,
+    DescribeLogDirsRequest => log_dirs::describe_log_dirs,
 
     // The cluster.
     ApiVersionsRequest => api_versions::api_versions,

@@ -78,6 +78,14 @@ impl World {
         client
     }
 
+    /// A connection to the port for Kafka's protocol.
+    pub fn connect_kafka(&mut self, shard: usize) -> Client {
+        let (client, conn) = self.new_link(shard);
+        let peer = RemoteAddr { address: [1; 16], port: 1000 + client.link as u16 };
+        self.tell(shard, Event::KafkaOpened { conn, peer });
+        client
+    }
+
     /// Returns the dials of the shards since the last call.
     pub fn take_dials(&mut self) -> Vec<Dial> {
         std::mem::take(&mut self.dials)

@@ -15,6 +15,7 @@ mod full_disks;
 mod groups;
 mod held_replies;
 mod idempotence;
+mod kafka_partitions;
 mod leadership_transfer;
 mod lifecycle;
 mod lost_files;

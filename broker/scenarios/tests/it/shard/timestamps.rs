@@ -18,7 +18,7 @@ use corelog_sim::scene::{Client, Frame, World, produce, topic_create};
 type Found = Option<(u64, i64)>;
 
 /// A batch with these timestamps. Records with the same last digit have the same key.
-fn stamped(timestamps: &[i64], value: &[u8]) -> Vec<u8> {
+pub fn stamped(timestamps: &[i64], value: &[u8]) -> Vec<u8> {
     let mut builder = BatchBuilder::new(1 << 20, 1_000);
     for &timestamp in timestamps {
         let key = [(timestamp % 10) as u8];

@@ -1,0 +1,140 @@
+//! ListOffsets: the bounds of partitions, and records by their timestamps.
+
+use std::collections::BTreeMap;
+
+use corelog_protocol::message::{OffsetSearch, OffsetsAnswer, OffsetsQuery};
+
+use super::partitions::{Resolver, query_offsets};
+use crate::message::{
+    ListOffsetsRequest, ListOffsetsRequestPartition, ListOffsetsResponse,
+    ListOffsetsResponsePartition, ListOffsetsResponseTopic,
+};
+use crate::{Broker, KafkaError, ids};
+
+/// The meaning of a request's timestamp.
+#[derive(Clone, Copy)]
+enum Wanted {
+    LogStart,
+    /// Without transactions, this is the last stable offset too.
+    HighWatermark,
+    FirstFrom(i64),
+    HighestTimestamp,
+    /// An offset in tiered storage, which no partition has.
+    Tiered,
+}
+
+impl Wanted {
+    /// Each negative timestamp is a name, which came with a certain version.
+    fn of(timestamp: i64, version: i16) -> Result<Self, KafkaError> {
+        match (timestamp, version) {
+            (0.., _) => Ok(Self::FirstFrom(timestamp)),
+            (-1, _) => Ok(Self::HighWatermark),
+            // -4 is the start of the local part of the log.
+            (-2, _) | (-4, 8..) => Ok(Self::LogStart),
+            (-3, 7..) => Ok(Self::HighestTimestamp),
+            // The last offset that was uploaded, and the first one that is still to be uploaded.
+            (-5, 9..) | (-6, 11..) => Ok(Self::Tiered),
+            _ => Err(KafkaError::UNSUPPORTED_VERSION),
+        }
+    }
+
+    fn search(self) -> Option<OffsetSearch> {
+        match self {
+            Self::FirstFrom(timestamp) => Some(OffsetSearch::Timestamp(timestamp)),
+            Self::HighestTimestamp => Some(OffsetSearch::HighestTimestamp),
+            Self::LogStart | Self::HighWatermark | Self::Tiered => None,
+        }
+    }
+}
+
+/// A partition whose leader is asked.
+struct Asked {
+    /// Index of its topic in the response, and its index in that topic.
+    position: (usize, usize),
+    wanted: Wanted,
+    leader_epoch: i32,
+}
+
+pub(super) async fn list_offsets(
+    broker: &Broker,
+    request: ListOffsetsRequest,
+) -> ListOffsetsResponse {
+    let mut mentions: BTreeMap<(&str, i32), usize> = BTreeMap::new();
+    for topic in &request.topics {
+        for partition in &topic.partitions {
+            *mentions.entry((&topic.name, partition.partition_index)).or_default() += 1;
+        }
+    }
+    let resolver = Resolver::new(broker, mentions.keys().copied()).await;
+    let plan = |name: &str,
+                asked: &ListOffsetsRequestPartition|
+     -> Result<(Wanted, ids::Partition), KafkaError> {
+        if mentions.get(&(name, asked.partition_index)) != Some(&1) {
+            return Err(KafkaError::INVALID_REQUEST);
+        }
+        let wanted = Wanted::of(asked.timestamp, broker.version())?;
+        Ok((
+            wanted,
+            resolver.find_in_epoch(name, asked.partition_index, asked.current_leader_epoch)?,
+        ))
+    };
+
+    let (mut topics, mut queries, mut asked) = (Vec::new(), Vec::new(), Vec::new());
+    for topic in &request.topics {
+        let mut partitions = Vec::with_capacity(topic.partitions.len());
+        for named in &topic.partitions {
+            let planned = plan(&topic.name, named);
+            if let Ok((wanted, partition)) = planned {
+                let leader_epoch = resolver.view().kafka_leader_epoch(partition.lane);
+                queries.push(OffsetsQuery {
+                    search: wanted.search(),
+                    ..OffsetsQuery::bounds(partition.id)
+                });
+                asked.push(Asked {
+                    position: (topics.len(), partitions.len()),
+                    wanted,
+                    leader_epoch,
+                });
+            }
+            partitions.push(ListOffsetsResponsePartition {
+                partition_index: named.partition_index,
+                error_code: planned.err().unwrap_or_default(),
+                ..Default::default()
+            });
+        }
+        topics.push(ListOffsetsResponseTopic { name: topic.name.clone(), partitions });
+    }
+
+    for (asked, result) in asked.iter().zip(query_offsets(broker, &queries).await) {
+        let response = &mut topics[asked.position.0].partitions[asked.position.1];
+        match result {
+            Ok(answer) => fill(response, asked, &answer),
+            Err(error) => response.error_code = error,
+        }
+    }
+    ListOffsetsResponse { topics, ..Default::default() }
+}
+
+/// Fields that are not set here stay -1.
+///
+/// The response's leader epoch is that of the record at the offset, so only the high watermark has the current one. A
+/// client that got it for an older record would take the epochs of the following records for a step back.
+fn fill(response: &mut ListOffsetsResponsePartition, asked: &Asked, answer: &OffsetsAnswer) {
+    match (asked.wanted, answer.offset_at) {
+        (Wanted::LogStart, _) => response.offset = answer.log_start.0.cast_signed(),
+        (Wanted::HighWatermark, _) => {
+            response.offset = answer.committed_end.0.cast_signed();
+            response.leader_epoch = asked.leader_epoch;
+        }
+        (Wanted::FirstFrom(time), Some(offset)) => {
+            response.offset = offset.0.cast_signed();
+            // An unreadable record has no timestamp, and Java's consumer throws an exception for -1.
+            response.timestamp = answer.timestamp.unwrap_or(time);
+        }
+        (Wanted::HighestTimestamp, Some(offset)) => {
+            response.offset = offset.0.cast_signed();
+            response.timestamp = answer.timestamp.unwrap_or(-1);
+        }
+        (Wanted::Tiered, _) | (_, None) => {}
+    }
+}

@@ -1,0 +1,94 @@
+//! Shared steps of the translations that ask the leaders of many partitions for offsets.
+
+use std::sync::Arc;
+
+use corelog_api::{AdminRequest, Reply, Request};
+use corelog_base::limits::PARTITIONS_PER_REQUEST_MAX;
+use corelog_controller::topic::Topic;
+use corelog_controller::view::View;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::message::{OffsetsAnswer, OffsetsQuery};
+
+use crate::{Broker, KafkaError, ids};
+
+/// A view in which the partitions of one request are looked up.
+pub(super) struct Resolver {
+    view: Arc<View>,
+    /// The answer for a partition that the view lacks.
+    if_missing: KafkaError,
+}
+
+impl Resolver {
+    /// Takes the shard's view if it has all `named` partitions. Only a confirmed view may deny that one exists (I19).
+    pub async fn new<'a>(broker: &Broker, mut named: impl Iterator<Item = (&'a str, i32)>) -> Self {
+        let own = Self { view: broker.view(), if_missing: KafkaError::NOT_LEADER_OR_FOLLOWER };
+        if named.all(|(name, index)| own.find(name, index).is_ok()) {
+            return own;
+        }
+        match broker.call(AdminRequest::LiveView).await {
+            Ok(Reply::LiveView(live)) => {
+                Self { view: live.view, if_missing: KafkaError::UNKNOWN_TOPIC_OR_PARTITION }
+            }
+            _ => own,
+        }
+    }
+
+    pub fn view(&self) -> &View {
+        &self.view
+    }
+
+    pub fn find(&self, name: &str, index: i32) -> Result<(&Topic, ids::Partition), KafkaError> {
+        let topic = ids::topic_by_name(&self.view, name).or(Err(self.if_missing))?;
+        Ok((topic, ids::partition(topic, index).or(Err(self.if_missing))?))
+    }
+
+    /// Finds a partition, and compares its leader epoch with the one that the client knows.
+    pub fn find_in_epoch(
+        &self,
+        name: &str,
+        index: i32,
+        leader_epoch: i32,
+    ) -> Result<ids::Partition, KafkaError> {
+        let (_, partition) = self.find(name, index)?;
+        ids::check_leader_epoch(&self.view, partition.lane, leader_epoch)?;
+        Ok(partition)
+    }
+}
+
+/// Asks the leaders on this broker. Returns one result for each query, in their order.
+pub(super) async fn query_offsets(
+    broker: &Broker,
+    queries: &[OffsetsQuery],
+) -> Vec<Result<OffsetsAnswer, KafkaError>> {
+    broker.reserve(queries.len() * (size_of::<OffsetsQuery>() + size_of::<OffsetsAnswer>())).await;
+    let mut results = Vec::with_capacity(queries.len());
+    for chunk in queries.chunks(PARTITIONS_PER_REQUEST_MAX) {
+        match broker.call(Request::Offsets(chunk.to_vec())).await {
+            Ok(Reply::Offsets(answers)) => {
+                results.extend(answers.into_iter().map(|answer| {
+                    answer.error.map_or(Ok(answer), |code| Err(partition_error(code)))
+                }))
+            }
+            Ok(reply) => unreachable!("a request for offsets was answered with {reply:?}"),
+            Err(refusal) => {
+                results.extend(chunk.iter().map(|_| Err(partition_error(refusal.code))))
+            }
+        }
+    }
+    results
+}
+
+/// Clients retry after each of these errors, except for an offset out of range.
+pub(super) fn partition_error(code: ErrorCode) -> KafkaError {
+    match code {
+        ErrorCode::UnknownPartition => KafkaError::UNKNOWN_TOPIC_OR_PARTITION,
+        ErrorCode::OffsetOutOfRange => KafkaError::OFFSET_OUT_OF_RANGE,
+        ErrorCode::StorageUnavailable
+        | ErrorCode::StorageFailed
+        | ErrorCode::StorageFull
+        | ErrorCode::RangeCorrupt => KafkaError::KAFKA_STORAGE_ERROR,
+        ErrorCode::DeadlineExceeded => KafkaError::REQUEST_TIMED_OUT,
+        // Also for an overload: every client knows this code, and pauses before its retry.
+        _ => KafkaError::NOT_LEADER_OR_FOLLOWER,
+    }
+}
