@@ -49,7 +49,8 @@ pub struct LogConfig {
     pub segment_bytes: u64,
     /// Size of the first segment after a start, in bytes. Each next one is twice as large, up to `segment_bytes`.
     pub segment_bytes_first: u64,
-    /// Largest body that `append` takes, in bytes. A body that does not fit `segment_bytes` gets a larger segment.
+    /// Largest body for which segments are prepared, in bytes. Only a batch may be larger. A body that does not fit the
+    /// next segment gets a larger one.
     pub body_bytes_max: u32,
     /// Largest `record_count` that `append` takes.
     pub records_per_entry_max: u32,

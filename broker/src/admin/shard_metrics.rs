@@ -19,6 +19,7 @@ const METRICS: &[(&str, &str, &str)] = &[
     ("records_in", "produced_records_total", "Records appended as leader."),
     ("batch_bytes_in", "produced_bytes_total", "Bytes of batches appended as leader."),
     ("batches_duplicate", "duplicate_batches_total", "Retries that were recognized, and not stored again."),
+    ("batches_unknown_producer", "unknown_producer_batches_total", "Batches of Kafka clients that were stored although their producer was forgotten. Each may be a duplicate."),
     ("batches_invalid", "invalid_batches_total", "Batches that failed validation."),
     ("batches_pending", "pending_batches", "Batches that are appended and not committed."),
     ("batches_waiting", "waiting_batches", "Batches that wait for room in a log."),

@@ -19,7 +19,7 @@ use corelog_api::refusal::OVERLOADED;
 use corelog_api::{Dialect, Refusal, Reply};
 use corelog_base::limits::BODY_BYTES_HARD;
 use corelog_base::planted::{Bug, is_planted};
-use corelog_controller::topic::Topic;
+use corelog_controller::topic::{TimestampType, Topic};
 use corelog_controller::view::View;
 use corelog_protocol::Durability;
 use corelog_protocol::batch::{BATCH_FORMAT, BATCH_HEADER_BYTES, BatchHeader, Compression};
@@ -202,7 +202,7 @@ impl Produces {
         if len > BODY_BYTES_HARD {
             return Err(KafkaError::MESSAGE_TOO_LARGE);
         }
-        let reports_append_time = false;
+        let reports_append_time = topic.timestamp_type() == TimestampType::LogAppendTime;
         self.extend_last(|request| request.add_part(index, partition, len, reports_append_time));
         self.open_batch_count += 1;
         self.open_batch_bytes += len;

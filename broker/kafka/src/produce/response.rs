@@ -258,7 +258,7 @@ impl From<Refusal> for BatchRefusal {
                 KafkaError::INVALID_RECORD
             }
             ErrorCode::CorruptBatch => KafkaError::CORRUPT_MESSAGE,
-            ErrorCode::FrameTooLarge => KafkaError::MESSAGE_TOO_LARGE,
+            ErrorCode::BatchTooLarge => KafkaError::MESSAGE_TOO_LARGE,
             ErrorCode::DuplicateForgotten if is_planted(Bug::KafkaAppendsBehindRefusedBatch) => {
                 KafkaError::DUPLICATE_SEQUENCE_NUMBER
             }

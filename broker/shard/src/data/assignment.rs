@@ -8,6 +8,7 @@ use corelog_protocol::ids::LaneId;
 use super::fetch::Fetches;
 use crate::Cx;
 use crate::lanes::Lanes;
+use crate::lanes::inspection::BatchRules;
 use crate::lanes::partitions::{Partitions, open_in_log};
 
 /// Borrows what changes when partitions come and go.
@@ -23,18 +24,20 @@ impl Assignment<'_> {
         let Some(lane) = self.lanes.index_of(id) else { return };
         let view = Arc::clone(cx.view);
         for topic in view.state().topics().values() {
+            let rules = BatchRules::of(topic, cx.config);
             for (partition, _) in topic.partitions().filter(|(_, link)| link.lane == id) {
-                self.partitions.open(partition, lane, topic.settings.cleanup.policy);
+                self.partitions.open(partition, lane, rules);
             }
         }
         self.lanes[lane].open_partitions(cx);
     }
 
     /// Starts to serve new partitions of a topic, and applies its settings to all.
-    pub fn open_partitions(&mut self, topic: &Topic) {
+    pub fn open_partitions(&mut self, cx: &Cx<'_>, topic: &Topic) {
+        let rules = BatchRules::of(topic, cx.config);
         for (partition, link) in topic.partitions() {
             if let Some(lane) = self.lanes.index_of(link.lane) {
-                self.partitions.open(partition, lane, topic.settings.cleanup.policy);
+                self.partitions.open(partition, lane, rules);
                 open_in_log(self.lanes[lane].log_mut(), partition, topic);
             }
         }

@@ -1,15 +1,21 @@
 //! Produce requests: check the batch once, append it once. The acknowledgment is in `acks`.
 //!
 //! Every refusal in this file is definite: the batch was not appended.
+//!
+//! The dialect of a Kafka client differs in three rules:
+//! - Its records are checked just before the append, compressed ones too. A wrong maximum timestamp is corrected.
+//! - Its retry is recognized by sequence and record count alone, since some clients build the batch again.
+//! - Its batch is appended even if the lane has forgotten the producer, since some clients cannot recover from a refusal.
+//!   That does not hold behind an unconfirmed batch of the same connection, which could never be stored afterwards.
 
-use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED};
-use corelog_api::{Batch, Caller, ProduceRequest, Refusal};
+use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION};
+use corelog_api::{Batch, Caller, Dialect, ProduceRequest, Refusal};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Monotonic;
 use corelog_base::limits::{PRODUCERS_MAX, RETRY_AFTER_MS, SESSION_QUANTUM_BYTES};
-use corelog_log::{AppendError, Body, DedupResult, NewEntry};
+use corelog_log::{AppendError, Body, DedupResult, NewEntry, ProducerInfo};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::batch::BatchError;
+use corelog_protocol::batch::{BatchError, set_max_timestamp};
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::produce::Produce;
 use corelog_replica::Leader;
@@ -18,7 +24,8 @@ use super::fetch::Fetches;
 use crate::hosted::groups::Groups;
 use crate::hosted::queues::Queues;
 use crate::lanes::Lanes;
-use crate::lanes::batch::{CheckedBatch, KeyCheck, NewBatch, deadline_of};
+use crate::lanes::batch::{CheckedBatch, NewBatch, deadline_of};
+use crate::lanes::inspection::{BATCH_TOO_LARGE, Inspector, storable_bytes_max};
 use crate::lanes::own_batch::append_refusal;
 use crate::lanes::partitions::Partitions;
 use crate::lanes::stage_clock::saturating_ns;
@@ -33,6 +40,12 @@ enum NotAppended {
     Refused(Refusal),
 }
 
+impl From<Refusal> for NotAppended {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
 /// Handles produce requests and their acknowledgments.
 pub(crate) struct ProduceHandler<'a> {
     pub groups: &'a Groups,
@@ -41,7 +54,7 @@ pub(crate) struct ProduceHandler<'a> {
     pub lanes: &'a mut Lanes,
     pub partitions: &'a mut Partitions,
     pub fetches: &'a mut Fetches,
-    pub keys: &'a mut KeyCheck,
+    pub inspector: &'a mut Inspector,
     pub recorder: &'a mut Recorder,
 }
 
@@ -49,26 +62,54 @@ impl ProduceHandler<'_> {
     /// Appends a batch, lets it wait for space in its lane, or refuses it.
     #[inline(always)]
     pub fn on_request(&mut self, cx: &mut Cx<'_>, caller: Caller, request: ProduceRequest) -> Flow {
-        let ProduceRequest { header: produce, is_query, batch, .. } = request;
+        let ProduceRequest { header: produce, is_query, dialect, batch } = request;
         let Some(lane) = self.partitions.get(produce.partition).map(|found| found.lane()) else {
             self.connections.refuse(cx, caller, unknown_partition(cx, produce.partition));
             return Flow::Done;
         };
         let outcome = match batch {
             Batch::Received { piece: batch, first_byte_at, last_byte_at: received_at } => {
-                match self.check_received(cx, lane, &produce, is_query, batch, received_at) {
-                    Ok(checked) => {
-                        let socket_ns = saturating_ns(received_at - first_byte_at);
-                        let new =
-                            NewBatch { caller, produce, checked, batch, socket_ns, received_at };
-                        self.append_batch(cx, lane, &new)
-                    }
-                    Err(not_appended) => Err(not_appended),
-                }
+                self.admit_received(cx, lane, &produce, batch, received_at).and_then(|()| {
+                    let checked = CheckedBatch::of_request(
+                        dialect,
+                        is_query,
+                        produce.partition,
+                        cx.memory.piece(batch),
+                    )
+                    .map_err(|error| batch_refusal(cx, dialect, error))?;
+                    let socket_ns = saturating_ns(received_at - first_byte_at);
+                    let new = NewBatch {
+                        caller,
+                        produce,
+                        dialect,
+                        checked,
+                        batch,
+                        socket_ns,
+                        received_at,
+                    };
+                    self.append_batch(cx, lane, &new)
+                })
             }
-            Batch::Forwarded(bytes) => self
-                .queue_forwarded(cx, lane, caller, produce, is_query, &bytes)
-                .map_err(NotAppended::Refused),
+            Batch::Forwarded(bytes) => {
+                CheckedBatch::of_forwarded(is_query, produce.partition, &bytes)
+                    .map_err(|error| batch_refusal(cx, dialect, error))
+                    .and_then(|checked| {
+                        self.require_memory(cx, &produce, bytes.len() as u32, 2)?;
+                        let (batch, received_at) = (cx.memory.copy_in(&bytes), cx.now.monotonic);
+                        let new = NewBatch {
+                            caller,
+                            produce,
+                            dialect,
+                            checked,
+                            batch,
+                            socket_ns: 0,
+                            received_at,
+                        };
+                        self.queue_forwarded(cx, lane, new);
+                        Ok(())
+                    })
+                    .map_err(NotAppended::Refused)
+            }
         };
         match outcome {
             Ok(()) => {}
@@ -82,17 +123,16 @@ impl ProduceHandler<'_> {
         Flow::Done
     }
 
-    /// Checks a client's batch, if the lane and the budget can take it now.
+    /// Checks whether the lane and the budget can take a client's batch now.
     #[inline(always)]
-    fn check_received(
+    fn admit_received(
         &mut self,
         cx: &mut Cx<'_>,
         lane: LaneIndex,
         produce: &Produce,
-        is_query: bool,
         batch: Piece,
         received_at: Monotonic,
-    ) -> Result<CheckedBatch, NotAppended> {
+    ) -> Result<(), NotAppended> {
         if self.lanes[lane].is_led_elsewhere() {
             return Err(NotAppended::Refused(NOT_LEADER));
         }
@@ -108,8 +148,7 @@ impl ProduceHandler<'_> {
         if is_busy {
             return Err(NotAppended::Wait);
         }
-        CheckedBatch::of_request(is_query, produce.partition, cx.memory.piece(batch))
-            .map_err(|error| NotAppended::Refused(batch_refusal(cx, error)))
+        Ok(())
     }
 
     #[inline(always)]
@@ -123,33 +162,18 @@ impl ProduceHandler<'_> {
         if cx.can_hold(copies * bytes as usize) {
             return Ok(());
         }
+        // A retry would fail again.
+        if bytes as usize > storable_bytes_max(cx.config) {
+            return Err(BATCH_TOO_LARGE);
+        }
         self.recorder.on_memory_refusal(cx, Some(produce.partition), bytes);
         Err(OVERLOADED)
     }
 
     /// Takes a batch that another shard forwarded. It is appended now, or when the log has space, in order of arrival.
     #[inline(never)]
-    fn queue_forwarded(
-        &mut self,
-        cx: &mut Cx<'_>,
-        lane: LaneIndex,
-        caller: Caller,
-        produce: Produce,
-        is_query: bool,
-        bytes: &[u8],
-    ) -> Result<(), Refusal> {
-        self.require_memory(cx, &produce, bytes.len() as u32, 2)?;
-        let checked = CheckedBatch::of_forwarded(is_query, produce.partition, bytes)
-            .map_err(|error| batch_refusal(cx, error))?;
-        let (batch, received_at) = (cx.memory.copy_in(bytes), cx.now.monotonic);
-        self.lanes[lane].waiting_mut().push_forwarded(NewBatch {
-            caller,
-            produce,
-            checked,
-            batch,
-            socket_ns: 0,
-            received_at,
-        });
+    fn queue_forwarded(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, new: NewBatch) {
+        self.lanes[lane].waiting_mut().push_forwarded(new);
         let mut bytes_left = SESSION_QUANTUM_BYTES as i64;
         while bytes_left > 0
             && !self.lanes[lane].is_busy()
@@ -157,15 +181,14 @@ impl ProduceHandler<'_> {
         {
             bytes_left -= self.append_next_forwarded(cx, lane);
         }
-        Ok(())
     }
 
     /// Appends the oldest forwarded batch. Returns the bytes touched.
     pub fn append_next_forwarded(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) -> i64 {
         let Some(forwarded) = self.lanes[lane].waiting().oldest_forwarded() else { return 0 };
-        let inflated_before = self.keys.inflated_bytes();
+        let inflated_before = self.inspector.inflated_bytes();
         let outcome = self.append_batch(cx, lane, &forwarded);
-        let inflated = self.keys.inflated_bytes() - inflated_before;
+        let inflated = self.inspector.inflated_bytes() - inflated_before;
         match outcome {
             Ok(()) => {}
             Err(NotAppended::Wait) => return inflated,
@@ -187,6 +210,7 @@ impl ProduceHandler<'_> {
     ) -> Result<(), NotAppended> {
         let NewBatch {
             produce,
+            dialect,
             checked: CheckedBatch { record_count, producer, is_query },
             batch,
             ..
@@ -213,11 +237,16 @@ impl ProduceHandler<'_> {
         if self.lanes[lane].is_commit_backlog_full() {
             return Err(NotAppended::Refused(COMMIT_BACKLOG_FULL));
         }
+        let mut is_producer_unknown = false;
         if let Some(producer) = &producer {
             let log = self.lanes[lane].log();
-            let result = match produce.former {
-                Some(previous) => log.deduplicate_resequenced(producer, previous),
-                None => log.deduplicate(producer, produce.sent_before),
+            let result = match (dialect, produce.former) {
+                (Dialect::Native, None) => log.deduplicate(producer, produce.sent_before),
+                (Dialect::Native, Some(previous)) => {
+                    log.deduplicate_resequenced(producer, previous)
+                }
+                // A Kafka client does not say whether it has sent the batch before.
+                (Dialect::Kafka { .. }, _) => log.deduplicate(&producer.without_crc(), true),
             };
             match result {
                 DedupResult::New => {}
@@ -225,6 +254,11 @@ impl ProduceHandler<'_> {
                     cx.counters.batches_duplicate += 1;
                     self.acknowledge_duplicate(cx, lane, new, &known);
                     return Ok(());
+                }
+                DedupResult::Unknown
+                    if matches!(dialect, Dialect::Kafka { follows_unconfirmed: false, .. }) =>
+                {
+                    is_producer_unknown = true
                 }
                 // No checksum covers the header of a query, so only the whole batch is refused for its sequence.
                 _ if is_query => {}
@@ -240,12 +274,6 @@ impl ProduceHandler<'_> {
         if self.lanes[lane].leader().is_some_and(Leader::quorum_lacks_disk_space) {
             return Err(NotAppended::Refused(FOLLOWER_DISKS_FULL));
         }
-        if found.is_some_and(|found| found.requires_keys())
-            && let Err(refusal) = self.keys.check(cx.memory.piece(batch))
-        {
-            cx.counters.batches_invalid += 1;
-            return Err(NotAppended::Refused(refusal));
-        }
         let has_waiters = found.is_some_and(|found| found.waiter_count() > 0);
 
         let entry = NewEntry {
@@ -258,14 +286,75 @@ impl ProduceHandler<'_> {
             producer,
             awaited: produce.durability.is_durable() || has_waiters,
         };
+        if dialect == Dialect::Native
+            && found.is_some_and(|found| found.rules().allows_plain_append(batch.len))
+        {
+            return self.append_entry(cx, lane, new, entry);
+        }
+        self.inspect_and_append(cx, lane, new, entry)?;
+        cx.counters.batches_unknown_producer += u64::from(is_producer_unknown);
+        Ok(())
+    }
+
+    /// Applies the rules of the topic and of the dialect to a new batch, and appends it.
+    #[inline(never)]
+    fn inspect_and_append(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        new: &NewBatch,
+        entry: NewEntry<'_>,
+    ) -> Result<(), NotAppended> {
+        let NewBatch { dialect, batch, .. } = *new;
+        let rules = *self.partitions.get(entry.partition).ok_or(UNKNOWN_PARTITION)?.rules();
+        if !rules.allows_size(batch.len) {
+            cx.counters.batches_invalid += 1;
+            return Err(NotAppended::Refused(BATCH_TOO_LARGE));
+        }
+        // A batch that has to wait comes here again. It is inspected only when it can be appended.
+        let room =
+            self.lanes[lane].log_mut().check_room_for_batch(&mut cx.io(), batch.len as usize);
+        room.map_err(|error| self.on_append_error(lane, error))?;
+        cx.counters.batches_inspected += 1;
+        let inspected = self.inspector.inspect(cx.memory.piece(batch), rules, dialect);
+        let corrected_max = inspected.inspect_err(|_| cx.counters.batches_invalid += 1)?;
+
+        // The producer's entry must be the one that followers and recovery derive from the stored batch.
+        let mut patched;
+        let (body, producer) = if rules.stamps_append_time() {
+            (Body::Stamped(batch), entry.producer.map(ProducerInfo::without_crc))
+        } else if let Some(max_timestamp) = corrected_max {
+            patched = cx.memory.piece(batch).to_vec();
+            set_max_timestamp(&mut patched, max_timestamp);
+            (Body::Bytes(&patched), ProducerInfo::read(entry.partition, &patched))
+        } else {
+            (entry.body, entry.producer)
+        };
+        self.append_entry(cx, lane, new, NewEntry { body, producer, ..entry })
+    }
+
+    fn on_append_error(&mut self, lane: LaneIndex, error: AppendError) -> NotAppended {
+        if error != AppendError::Busy {
+            return NotAppended::Refused(append_refusal(error));
+        }
+        self.lanes[lane].mark_busy();
+        NotAppended::Wait
+    }
+
+    /// Appends the entry of a batch that has passed all checks, and counts it.
+    #[inline(always)]
+    fn append_entry(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        new: &NewBatch,
+        entry: NewEntry<'_>,
+    ) -> Result<(), NotAppended> {
+        let NewBatch { produce, checked: CheckedBatch { record_count, .. }, batch, .. } = *new;
         let target = &mut self.lanes[lane];
         let appended = match target.log_mut().append(&mut cx.io(), entry) {
             Ok(appended) => appended,
-            Err(AppendError::Busy) => {
-                target.mark_busy();
-                return Err(NotAppended::Wait);
-            }
-            Err(error) => return Err(NotAppended::Refused(append_refusal(error))),
+            Err(error) => return Err(self.on_append_error(lane, error)),
         };
         target.count_appended(u64::from(batch.len), u64::from(record_count));
         if let Some(found) = self.partitions.get_active(produce.partition) {
@@ -295,14 +384,24 @@ pub(crate) fn copy_for_forwarding(
     request: ProduceRequest,
 ) -> Result<ProduceRequest, Refusal> {
     let Batch::Received { piece, .. } = request.batch else { return Ok(request) };
-    CheckedBatch::of_request(request.is_query, request.header.partition, cx.memory.piece(piece))
-        .map_err(|error| batch_refusal(cx, error))?;
+    let ProduceRequest { header, is_query, dialect, .. } = request;
+    if piece.len as usize > storable_bytes_max(cx.config) {
+        return Err(BATCH_TOO_LARGE);
+    }
+    CheckedBatch::of_request(dialect, is_query, header.partition, cx.memory.piece(piece))
+        .map_err(|error| batch_refusal(cx, dialect, error))?;
     Ok(ProduceRequest { batch: Batch::Forwarded(cx.memory.piece(piece).to_vec()), ..request })
 }
 
-fn batch_refusal(cx: &mut Cx<'_>, error: BatchError) -> Refusal {
+fn batch_refusal(cx: &mut Cx<'_>, dialect: Dialect, error: BatchError) -> Refusal {
     cx.counters.batches_invalid += 1;
-    Refusal::new(error.code(), "the batch is invalid; nothing was appended")
+    match (dialect, error) {
+        (Dialect::Kafka { .. }, BatchError::Attributes { .. }) => Refusal::new(
+            ErrorCode::InvalidBatch,
+            "the batch is transactional, is a control batch, or has other attributes that a producer may not set",
+        ),
+        _ => Refusal::new(error.code(), "the batch is invalid; nothing was appended"),
+    }
 }
 
 const EXPIRED: Refusal =

@@ -1,16 +1,15 @@
 //! A batch on its way into a lane. The shard that receives it checks it once.
 //!
 //! The result of the check travels with the batch. A shard to which the batch is forwarded reads only its header again.
+//! The records of a Kafka client are checked later, in `inspection`.
 
-use corelog_api::{Caller, Refusal};
+use corelog_api::{Caller, Dialect};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_log::ProducerInfo;
-use corelog_protocol::ErrorCode;
-use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchError, BatchView, Compression};
+use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchError, BatchView};
 use corelog_protocol::checksum::crc32c;
-use corelog_protocol::compression::{Codec, PackFault, UNPACKED_BYTES_MAX};
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::produce::Produce;
 
@@ -25,16 +24,19 @@ pub struct CheckedBatch {
 }
 
 impl CheckedBatch {
-    /// Checks header, checksum and records, each once.
+    /// Checks header and checksum, and the uncompressed records of a native client.
     ///
     /// # Errors
     /// The first rule that the batch violates.
-    fn check(partition: PartitionId, bytes: &[u8]) -> Result<Self, BatchError> {
+    fn check(dialect: Dialect, partition: PartitionId, bytes: &[u8]) -> Result<Self, BatchError> {
         let batch = BatchView::check_header(bytes)?;
         if !is_planted(Bug::BodyChecksumNotChecked) {
             batch.check_crc()?;
         }
-        batch.check_produced()?;
+        match dialect {
+            Dialect::Native => batch.check_produced()?,
+            Dialect::Kafka { .. } => batch.header().check_produced()?,
+        }
         Ok(Self::of_view(partition, &batch))
     }
 
@@ -44,13 +46,14 @@ impl CheckedBatch {
     /// The first rule that the batch violates.
     #[inline]
     pub fn of_request(
+        dialect: Dialect,
         is_query: bool,
         partition: PartitionId,
         payload: &[u8],
     ) -> Result<Self, BatchError> {
         if !is_query {
             // Damage in transit may also break the header. The producer must then retry, as after any wrong checksum.
-            return Self::check(partition, payload)
+            return Self::check(dialect, partition, payload)
                 .map_err(|error| wrong_checksum(payload).unwrap_or(error));
         }
         Ok(Self::of_query(partition, payload))
@@ -93,56 +96,12 @@ fn wrong_checksum(batch: &[u8]) -> Option<BatchError> {
     (stored != computed).then_some(BatchError::Crc { stored, computed })
 }
 
-/// Checks the keys of batches for compacted topics, and counts the work.
-#[derive(Default)]
-pub struct KeyCheck {
-    codec: Codec,
-    /// Bytes decompressed so far. Sessions and steps are charged for them as for received bytes.
-    inflated_bytes: i64,
-}
-
-impl KeyCheck {
-    #[inline]
-    pub fn inflated_bytes(&self) -> i64 {
-        self.inflated_bytes
-    }
-
-    fn has_keys(&mut self, batch: &[u8]) -> Result<bool, PackFault> {
-        let view = BatchView::check_header(batch).map_err(PackFault::Records)?;
-        let mut plain = None;
-        if view.header().compression != Compression::None {
-            let unpacked = self.codec.unpack(batch);
-            // A fault may have shown only in the last byte.
-            self.inflated_bytes += unpacked.as_ref().map_or(UNPACKED_BYTES_MAX, Vec::len) as i64;
-            plain = Some(unpacked?);
-        }
-        let mut has_keys = true;
-        self.codec
-            .visit(plain.as_deref().unwrap_or(batch), |record| has_keys &= record.key.is_some())?;
-        Ok(has_keys)
-    }
-
-    /// Checks that every record has a key. Decompresses the batch if need be.
-    pub fn check(&mut self, batch: &[u8]) -> Result<(), Refusal> {
-        match self.has_keys(batch) {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(Refusal::new(
-                ErrorCode::KeyRequired,
-                "the topic is compacted, and takes no record without a key",
-            )),
-            Err(_) => Err(Refusal::new(
-                ErrorCode::InvalidBatch,
-                "the batch cannot be decompressed; nothing was appended",
-            )),
-        }
-    }
-}
-
 /// A batch for a lane of this shard, about to be appended or waiting for space.
 #[derive(Clone, Copy, Debug)]
 pub struct NewBatch {
     pub caller: Caller,
     pub produce: Produce,
+    pub dialect: Dialect,
     pub checked: CheckedBatch,
     pub batch: Piece,
     pub socket_ns: u32,

@@ -1,6 +1,7 @@
 //! The lanes with a replica on this shard.
 
 pub mod batch;
+pub mod inspection;
 pub mod lane;
 mod latency;
 pub mod leaderless;

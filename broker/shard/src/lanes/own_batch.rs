@@ -10,6 +10,7 @@ use corelog_protocol::entry::EntryKind;
 use corelog_protocol::ids::PartitionId;
 use corelog_replica::Leader;
 
+use super::inspection::BATCH_TOO_LARGE;
 use super::lane::Lane;
 use crate::Cx;
 
@@ -91,9 +92,7 @@ pub(crate) fn append_refusal(error: AppendError) -> Refusal {
         AppendError::Recovering => RECOVERING,
         AppendError::Stopping => STOPPING,
         AppendError::UnknownPartition => UNKNOWN_PARTITION,
-        AppendError::TooLarge { .. } => {
-            refusal(ErrorCode::InvalidBatch, "the batch is too large for `network.frame_bytes_max`")
-        }
+        AppendError::TooLarge { .. } => BATCH_TOO_LARGE,
         AppendError::TooManyRecords { .. } => {
             refusal(ErrorCode::InvalidBatch, "the batch has too many records")
         }

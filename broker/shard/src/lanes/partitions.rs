@@ -7,9 +7,10 @@ use corelog_base::io::jobs::JobId;
 use corelog_controller::{Topic, TopicSettings};
 use corelog_log::{Compaction, Log, Retention};
 use corelog_protocol::ids::PartitionId;
-use corelog_protocol::message::{Cleanup, CleanupPolicy, GROUPS_TOPIC};
+use corelog_protocol::message::{Cleanup, GROUPS_TOPIC};
 use corelog_replica::Traffic;
 
+use super::inspection::BatchRules;
 use crate::LaneIndex;
 
 const PAGE: usize = 256;
@@ -34,8 +35,7 @@ pub struct Partition {
     lane: LaneIndex,
     /// Index of the partition in the log's own table, as of the last access. Only a hint.
     log_index: u32,
-    /// The topic is compacted, so every record needs a key.
-    requires_keys: bool,
+    rules: BatchRules,
     /// Long polls for new records. Contains invalid entries: a fetch does not search all lists when its long poll ends.
     waiters: Vec<Waiter>,
     /// Length of `waiters` at which invalid entries are removed.
@@ -59,8 +59,8 @@ impl Partition {
     }
 
     #[inline]
-    pub fn requires_keys(&self) -> bool {
-        self.requires_keys
+    pub fn rules(&self) -> &BatchRules {
+        &self.rules
     }
 
     #[inline]
@@ -159,12 +159,12 @@ impl Partitions {
         taken
     }
 
-    /// Adds a partition unless it is served already, and applies its topic's policy.
-    pub fn open(&mut self, id: PartitionId, lane: LaneIndex, policy: CleanupPolicy) {
+    /// Adds a partition unless it is served already, and applies its topic's rules.
+    pub fn open(&mut self, id: PartitionId, lane: LaneIndex, rules: BatchRules) {
         if self.slot(id).is_none() {
             self.insert(id, lane);
         }
-        self.get_mut(id).expect("inserted above").requires_keys = policy.compacts();
+        self.get_mut(id).expect("inserted above").rules = rules;
     }
 
     fn insert(&mut self, id: PartitionId, lane: LaneIndex) {
@@ -173,7 +173,7 @@ impl Partitions {
             traffic: Traffic::default(),
             lane,
             log_index: 0,
-            requires_keys: false,
+            rules: BatchRules::default(),
             waiters: Vec::new(),
             compact_at: WAITERS_MIN,
         };

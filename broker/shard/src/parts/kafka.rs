@@ -16,12 +16,12 @@ impl Parts {
         while let Some(KafkaBatch { caller, request, bytes }) =
             self.connections.next_kafka_batch(cx, &mut unparsed)
         {
-            let inflated_before = self.keys.inflated_bytes();
+            let inflated_before = self.inspector.inflated_bytes();
             let flow = self.dispatch_kafka(cx, caller, request);
             if self.waits(&mut unparsed, flow) {
                 break;
             }
-            let inflated = self.keys.inflated_bytes() - inflated_before;
+            let inflated = self.inspector.inflated_bytes() - inflated_before;
             self.connections.consume_kafka_batch(&mut unparsed, bytes, inflated);
         }
         self.connections.end_parse(cx, unparsed)

@@ -105,7 +105,7 @@ impl Parts {
                 (Some(was), None) => self.assignment().close_partitions(was),
                 // Unchanged topics are shared between versions.
                 (Some(was), Some(is)) if Arc::ptr_eq(was, is) => {}
-                (_, Some(is)) => self.assignment().open_partitions(is),
+                (_, Some(is)) => self.assignment().open_partitions(cx, is),
                 (None, None) => {}
             }
         }

@@ -45,7 +45,7 @@ use crate::data::produce::ProduceHandler;
 use crate::hosted::groups::{Groups, GroupsHandler};
 use crate::hosted::queues::{Queues, QueuesHandler};
 use crate::lanes::Lanes;
-use crate::lanes::batch::KeyCheck;
+use crate::lanes::inspection::Inspector;
 use crate::lanes::partitions::Partitions;
 use crate::lanes::replication::lane_of_vote;
 use crate::observe::health::HealthExchange;
@@ -71,7 +71,7 @@ pub(crate) struct Parts {
     unconfirmed: Unconfirmed,
     space: DiskSpace,
     health: HealthExchange,
-    keys: KeyCheck,
+    inspector: Inspector,
     recorder: Recorder,
     /// The latest counters of the driver, for status replies.
     driver_counters: Vec<(&'static str, u64)>,
@@ -90,7 +90,7 @@ impl Parts {
     /// Borrows what produce requests may change.
     fn produce(&mut self) -> ProduceHandler<'_> {
         ProduceHandler {
-            keys: &mut self.keys,
+            inspector: &mut self.inspector,
             recorder: &mut self.recorder,
             queues: &mut self.queues,
             groups: &self.groups,

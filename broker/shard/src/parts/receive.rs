@@ -59,7 +59,7 @@ impl Parts {
                 }
                 NextFrame::Stop => break,
             };
-            let inflated_before = self.keys.inflated_bytes();
+            let inflated_before = self.inspector.inflated_bytes();
             match self.connections.decode(cx, conn, &frame) {
                 Input::Request(caller, request) => {
                     let flow = self.dispatch(cx, caller, request);
@@ -70,7 +70,7 @@ impl Parts {
                 Input::Link(input) => self.on_link_input(cx, input),
                 Input::Handled => {}
             }
-            let inflated = self.keys.inflated_bytes() - inflated_before;
+            let inflated = self.inspector.inflated_bytes() - inflated_before;
             self.connections.consume(cx, &mut unparsed, &frame, inflated);
         }
         self.connections.end_parse(cx, unparsed)
@@ -119,10 +119,10 @@ impl Parts {
         if !self.connections.is_waiting(conn, wait) {
             return Resumed { touched_bytes: 0, has_consumed: false };
         }
-        let inflated_before = self.keys.inflated_bytes();
+        let inflated_before = self.inspector.inflated_bytes();
         let consumed =
             self.connections.resume(conn).map_or(0, |unparsed| self.handle_frames(cx, unparsed));
-        let inflated = self.keys.inflated_bytes() - inflated_before;
+        let inflated = self.inspector.inflated_bytes() - inflated_before;
         // Counts at least 1 byte, so that a long list of sessions without progress ends the step, too.
         Resumed { touched_bytes: consumed.max(1) as i64 + inflated, has_consumed: consumed > 0 }
     }

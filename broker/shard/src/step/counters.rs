@@ -51,6 +51,11 @@ counters! {
     batches_invalid,
     batches_duplicate,
     batches_out_of_sequence,
+    /// Batches of Kafka clients that were appended although the lane may have forgotten their producer. Each may be a
+    /// duplicate.
+    batches_unknown_producer,
+    /// Batches that had to meet the rules of their topic or of Kafka's protocol just before the append.
+    batches_inspected,
     acks_out,
     errors_out,
     /// Requests that waited in vain for a quorum to confirm this broker's leadership or metadata.

@@ -3,6 +3,7 @@
 mod altering;
 mod bad_input;
 mod balancing;
+mod batch_rules;
 mod controller;
 mod conversation;
 mod data;

@@ -5,6 +5,9 @@ use corelog_coordinator::queue::Budget;
 
 use crate::Cx;
 
+/// A copy of a record counts more bytes than its batch has. This covers the largest batch with one record and 256 headers.
+const RECORD_OVERHEAD_BYTES: usize = 16 << 10;
+
 /// The number of loaded queues, and estimates of their heap bytes. For one partition, or for the whole shard.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
@@ -46,6 +49,7 @@ impl Usage {
         let eighth = memory_bytes / 8;
         let share = eighth / self.queues.max(1);
         let state_bytes = if self.state_bytes < eighth { eighth } else { share / 2 };
-        Budget { window_bytes: share, state_bytes, record_bytes: eighth.min(BODY_BYTES_HARD) }
+        let record_bytes = eighth.min(BODY_BYTES_HARD) + RECORD_OVERHEAD_BYTES;
+        Budget { window_bytes: share, state_bytes, record_bytes }
     }
 }

@@ -1,0 +1,139 @@
+//! The rules of a topic for its batches, and the check that opens a batch for them.
+//!
+//! The shard that leads the partition inspects a batch just before the append. So a retry, or a batch that is forwarded or
+//! has to wait, is not decompressed for nothing. An ordinary batch of a native client needs no inspection.
+
+use corelog_api::{Dialect, Refusal};
+use corelog_base::limits::BODY_BYTES_HARD;
+use corelog_controller::{ConfigKey, TimestampType, Topic};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::batch::{BatchView, Compression};
+use corelog_protocol::compression::{Codec, PackFault};
+
+use crate::ShardConfig;
+
+/// Kafka counts these bytes in the size of a batch. Here they are part of the entry header.
+const KAFKA_PREFIX_BYTES: usize = 17;
+
+pub(crate) const BATCH_TOO_LARGE: Refusal = Refusal::new(
+    ErrorCode::BatchTooLarge,
+    "the batch exceeds the topic's `max.message.bytes`, or an eighth of `memory.shard_bytes`; nothing was appended",
+);
+const UNPACKS_TOO_LARGE: Refusal = Refusal::new(
+    ErrorCode::BatchTooLarge,
+    "the records of the batch exceed 16 MiB when they are decompressed; nothing was appended",
+);
+const NOT_UNPACKED: Refusal =
+    Refusal::new(ErrorCode::InvalidBatch, "the batch cannot be decompressed; nothing was appended");
+const INVALID_RECORDS: Refusal = Refusal::new(
+    ErrorCode::InvalidBatch,
+    "the records of the batch are invalid; nothing was appended",
+);
+const KEY_REQUIRED: Refusal = Refusal::new(
+    ErrorCode::KeyRequired,
+    "the topic is compacted, and takes no record without a key",
+);
+
+/// The demands of a topic on the batches of producers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct BatchRules {
+    /// Largest batch, without Kafka's prefix.
+    bytes_max: u32,
+    /// The topic is compacted, so every record needs a key.
+    requires_keys: bool,
+    /// The append time replaces the producer's timestamps.
+    stamps_append_time: bool,
+}
+
+impl BatchRules {
+    pub fn of(topic: &Topic, config: &ShardConfig) -> Self {
+        let mut bytes_max = (topic.batch_bytes_max() as usize).saturating_sub(KAFKA_PREFIX_BYTES);
+        // An operator who allows larger frames does so for larger batches.
+        if topic.configs.get(ConfigKey::MAX_MESSAGE_BYTES).is_none() {
+            bytes_max = bytes_max.max(config.frame_bytes_max);
+        }
+        Self {
+            bytes_max: bytes_max.min(storable_bytes_max(config)) as u32,
+            requires_keys: topic.settings.cleanup.policy.compacts(),
+            stamps_append_time: topic.timestamp_type() == TimestampType::LogAppendTime,
+        }
+    }
+
+    /// Whether any valid batch of this size can be appended as it is.
+    #[inline]
+    pub fn allows_plain_append(&self, bytes: u32) -> bool {
+        self.allows_size(bytes) && !self.requires_keys && !self.stamps_append_time
+    }
+
+    #[inline]
+    pub fn allows_size(&self, bytes: u32) -> bool {
+        bytes <= self.bytes_max
+    }
+
+    pub fn stamps_append_time(&self) -> bool {
+        self.stamps_append_time
+    }
+}
+
+/// Largest batch that a shard takes for any topic. It must fit into one frame to a follower or a consumer, and a queue
+/// holds records of up to an eighth of the memory.
+pub(crate) fn storable_bytes_max(config: &ShardConfig) -> usize {
+    (config.memory_bytes / 8).max(config.frame_bytes_max).min(BODY_BYTES_HARD)
+}
+
+/// Checks the records of batches, and counts the work.
+#[derive(Default)]
+pub struct Inspector {
+    codec: Codec,
+    /// Bytes decompressed so far. Sessions and steps are charged for them as for received bytes.
+    inflated_bytes: i64,
+}
+
+impl Inspector {
+    #[inline]
+    pub fn inflated_bytes(&self) -> i64 {
+        self.inflated_bytes
+    }
+
+    /// Checks the records of a batch whose header and checksum are valid, as far as the topic and the dialect demand.
+    /// Returns the maximum timestamp of the records, if the header of a Kafka client has another one.
+    ///
+    /// # Errors
+    /// The first rule that the records violate.
+    pub fn inspect(
+        &mut self,
+        batch: &[u8],
+        rules: BatchRules,
+        dialect: Dialect,
+    ) -> Result<Option<i64>, Refusal> {
+        let batch = BatchView::check_header(batch).map_err(|_| INVALID_RECORDS)?;
+        let header = batch.header();
+        let must_open = match dialect {
+            Dialect::Native => false,
+            // A maximum below the base is wrong, and only the records have the right one.
+            Dialect::Kafka { check_compressed, .. } => {
+                check_compressed
+                    || header.compression == Compression::None
+                    || header.max_timestamp < header.base_timestamp
+            }
+        };
+        if !must_open && !rules.requires_keys {
+            return Ok(None);
+        }
+        let mut unpacked_bytes = 0;
+        let summary = self.codec.summarize(&batch, &mut unpacked_bytes);
+        self.inflated_bytes += unpacked_bytes as i64;
+        let summary = summary.map_err(|fault| match fault {
+            PackFault::TooLarge => UNPACKS_TOO_LARGE,
+            PackFault::Garbage => NOT_UNPACKED,
+            PackFault::Records(_) => INVALID_RECORDS,
+        })?;
+        if rules.requires_keys && !summary.has_keys {
+            return Err(KEY_REQUIRED);
+        }
+        // A native batch keeps its checksum, by which its retry is recognized.
+        let needs_patch =
+            dialect != Dialect::Native && summary.max_timestamp != header.max_timestamp;
+        Ok(needs_patch.then_some(summary.max_timestamp))
+    }
+}
