@@ -1,0 +1,179 @@
+"""Clusters of Corelog and of Kafka on loopback, a process per broker, with the same settings where both have them."""
+
+import json
+from dataclasses import dataclass, field
+
+from . import java, processes, wire
+from .processes import Failure, Process, wait_until
+
+SHARDS = 2
+
+
+@dataclass
+class Layout:
+    brokers: int
+    nodes: str
+    first_port: int
+    default_partitions: int = 1
+    auto_create_topics: bool = True
+    session_timeout_ms: int = 45_000  # of members with the protocol `consumer`; classic members choose their own
+    first_advertised_port: int | None = None  # for proxies in front of the brokers
+    java_options: list = field(default_factory=lambda: java.QUICK_START)
+    kafka_settings: dict = field(default_factory=dict)
+
+
+class Cluster:
+    """Brokers are numbered from 1. A subclass has `prepare`, `command` and `nodes_per_broker`."""
+
+    def __init__(self, name, folder, layout):
+        self.name = name
+        self.layout = layout
+        self.numbers = range(1, layout.brokers + 1)
+        self.replicas = min(layout.brokers, 3)
+        self.bootstrap = ",".join(f"127.0.0.1:{self.advertised_port(number)}" for number in self.numbers)
+        self._folder = folder
+        self._processes = {}
+
+    def port(self, number):
+        return self.layout.first_port + 10 * number
+
+    def advertised_port(self, number):
+        first = self.layout.first_advertised_port
+        return first + number - 1 if first else self.port(number)
+
+    def inner_port(self, number):
+        """Corelog's own protocol, or the traffic between Kafka's brokers."""
+        return self.layout.first_port + 100 + number
+
+    def data(self, number):
+        return self._folder / "data" / f"{self.name}-{number}"
+
+    def settings_file(self, number):
+        return self._folder / f"{self.name}-{number}.settings"
+
+    def start(self):
+        for number in self.numbers:
+            if wire.count_nodes(self.port(number)):
+                raise Failure(f"another broker listens on port {self.port(number)}: choose other ports with --port")
+            self.data(number).mkdir(parents=True)
+            self.prepare(number)
+        for number in self.numbers:
+            self.start_broker(number)
+        self.wait_until_complete()
+        return self
+
+    def start_broker(self, number):
+        self._processes[number] = Process(self.command(number), self._folder / f"{self.name}-{number}.log")
+
+    def kill_broker(self, number):
+        self.check_running()
+        self._processes.pop(number).kill()
+
+    def kill(self):
+        for number in list(self._processes):
+            self.kill_broker(number)
+
+    def check_running(self):
+        for number, process in self._processes.items():
+            if not process.is_running():
+                raise Failure(f"broker {number} of {self.name} has ended:\n{process.output()[-2000:]}")
+
+    def wait_until_complete(self):
+        def is_complete():
+            self.check_running()
+            nodes = self.layout.brokers * self.nodes_per_broker()
+            return all(wire.count_nodes(self.port(number)) == nodes for number in self.numbers)
+
+        wait_until(is_complete, 300, f"every broker of {self.name} lists all nodes")
+
+    def create_topic(self, name, partitions, configs=None):
+        wire.create_topic(self.port(1), name, partitions, configs or {})
+
+    def processor_seconds(self):
+        return sum(process.processor_seconds() for process in self._processes.values())
+
+
+class Corelog(Cluster):
+    def __init__(self, name, folder, layout, corelogd):
+        super().__init__(name, folder, layout)
+        self._corelogd = corelogd
+
+    def nodes_per_broker(self):
+        return SHARDS if self.layout.nodes == "shards" else 1
+
+    def prepare(self, number):
+        layout = self.layout
+        settings = {
+            "listen": f"127.0.0.1:{self.inner_port(number)}",
+            "data": [str(self.data(number))],
+            "shards": SHARDS,
+            "admin.listen": "off",
+            "kafka.listen": f"127.0.0.1:{self.port(number)}",
+            "kafka.advertise": f"127.0.0.1:{self.advertised_port(number)}",
+            "kafka.nodes": layout.nodes,
+            "kafka.auto_create_topics": layout.auto_create_topics,
+            "kafka.default_partitions": layout.default_partitions,
+            "groups.session_timeout_ms": layout.session_timeout_ms,
+            "groups.first_rebalance_delay_ms": 0,
+        }
+        if layout.brokers > 1:
+            settings |= {
+                "cluster.id": "5f0c6bb2e1d94c0b8a4c2f9d7e631a08",
+                "cluster.broker": number,
+                "cluster.rack": str(number),
+                "cluster.brokers": [f"{other}@127.0.0.1:{self.inner_port(other)}" for other in self.numbers],
+                "cluster.detect_ms": 2000,  # brokers and clients share the cores, so pauses are normal
+            }
+        self.settings_file(number).write_text("".join(f"{name} = {json.dumps(value)}\n" for name, value in settings.items()))
+
+    def command(self, number):
+        return [self._corelogd, "--config", self.settings_file(number)]
+
+    def native(self, *arguments, stdin="", number=1):
+        """Runs the command `corelog`, and returns its output."""
+        broker = {"CORELOG_BROKER": f"127.0.0.1:{self.inner_port(number)}"}
+        return processes.run([self._corelogd.with_name("corelog"), *arguments], stdin, broker)
+
+
+class Kafka(Cluster):
+    def nodes_per_broker(self):
+        return 1
+
+    def controller_port(self, number):
+        return self.layout.first_port + 110 + number
+
+    def prepare(self, number):
+        layout = self.layout
+        inner = f"INNER://127.0.0.1:{self.inner_port(number)}"
+        settings = {
+            "process.roles": "broker,controller",
+            "node.id": number,
+            "log.dirs": self.data(number),
+            "controller.quorum.voters": ",".join(f"{other}@127.0.0.1:{self.controller_port(other)}" for other in self.numbers),
+            "controller.quorum.append.linger.ms": 0,
+            "listeners": f"PLAINTEXT://127.0.0.1:{self.port(number)},{inner},CONTROLLER://127.0.0.1:{self.controller_port(number)}",
+            "advertised.listeners": f"PLAINTEXT://127.0.0.1:{self.advertised_port(number)},{inner}",
+            "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,INNER:PLAINTEXT,CONTROLLER:PLAINTEXT",
+            "controller.listener.names": "CONTROLLER",
+            "inter.broker.listener.name": "INNER",
+            "auto.create.topics.enable": layout.auto_create_topics,
+            "num.partitions": layout.default_partitions,
+            "default.replication.factor": self.replicas,
+            "min.insync.replicas": self.replicas // 2 + 1,
+            "offsets.topic.replication.factor": self.replicas,
+            "offsets.topic.num.partitions": 4,
+            "transaction.state.log.replication.factor": self.replicas,
+            "transaction.state.log.min.isr": 1,
+            "group.initial.rebalance.delay.ms": 0,
+            "group.consumer.session.timeout.ms": layout.session_timeout_ms,
+            "group.consumer.min.session.timeout.ms": 6000,
+            "group.consumer.heartbeat.interval.ms": 1000,
+            "group.consumer.min.heartbeat.interval.ms": 1000,
+        }
+        if layout.brokers > 1:
+            settings |= {"broker.rack": number, "replica.selector.class": "org.apache.kafka.common.replica.RackAwareReplicaSelector"}
+        file = java.write_properties(self.settings_file(number), settings | layout.kafka_settings)
+        processes.run(java.command("kafka.tools.StorageTool", "format", "--cluster-id", "MkU3OEVBNTcwNTJENDM2Qk", "--config", file))
+
+    def command(self, number):
+        return java.command("kafka.Kafka", self.settings_file(number), options=self.layout.java_options)

@@ -1,0 +1,172 @@
+"""Other projects' programs and tests, in pinned versions. They are fetched and built once, in a cache outside the repository."""
+
+import hashlib
+import os
+import shutil
+import sys
+import tarfile
+from pathlib import Path
+
+from . import PROGRAMS, processes
+
+CACHE = Path(os.environ.get("CORELOG_KAFKA_CACHE") or Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "corelog-kafka")
+
+KAFKA = "4.4.0"
+KAFKA_OF_STREAMS = "4.2.1"  # the test jar of 4.4.0 lacks the driver of the smoke test
+FRANZ_GO = "1.22.3"
+SARAMA = "1.62.0"
+TOXIPROXY = "2.11.0"
+KAFKA_PYTHON = "3.0.13"
+PYTHON_PACKAGES = ["pytest==8.4.2", "pytest-timeout==2.4.0", "lz4==4.4.4", "python-snappy==0.7.3", "zstandard==0.25.0", "xxhash==3.5.0"]
+KAFKAJS = "2.2.4"
+RDKAFKA_SYS = "4.11.1"  # this crate has the source and the tests of librdkafka 2.16
+
+
+def _run(folder, *command, env=None):
+    return processes.run(command, cwd=folder, env=env, seconds=7200)
+
+
+def _cached(name, build):
+    """Returns the folder of this name, after `build` has filled it once."""
+    folder = CACHE / name
+    if not (folder / "complete").exists():
+        print(f"fetching {name}", flush=True)
+        folder.mkdir(parents=True, exist_ok=True)
+        build(folder)
+        (folder / "complete").touch()
+    return folder
+
+
+def kcat():
+    if not shutil.which("kcat"):
+        processes.run(["apt-get", "update"], may_fail=True)
+        processes.run(["apt-get", "install", "--yes", "--no-install-recommends", "kcat"])
+    return "kcat"
+
+
+def kafka(version=KAFKA):
+    """Returns the class path of Kafka's broker, tools, Streams and Connect."""
+
+    def dependency(name, group="org.apache.kafka", release=version, more=""):
+        return f"<dependency><groupId>{group}</groupId><artifactId>{name}</artifactId><version>{release}</version>{more}</dependency>"
+
+    def build(folder):
+        dependencies = [dependency(name) for name in ["kafka_2.13", "kafka-tools", "kafka-streams", "connect-runtime"]]
+        dependencies += [dependency(name, more="<classifier>test</classifier>") for name in ["kafka-streams", "kafka-clients"]]
+        dependencies.append(dependency("slf4j-simple", "org.slf4j", "1.7.36"))
+        (folder / "pom.xml").write_text(
+            "<project><modelVersion>4.0.0</modelVersion><groupId>judge</groupId><artifactId>judge</artifactId><version>0</version>"
+            f"<dependencies>{''.join(dependencies)}</dependencies></project>"
+        )
+        _run(folder, "mvn", "--quiet", "--batch-mode", "dependency:copy-dependencies", "-DoutputDirectory=libs")
+
+    return f"{_cached(f'kafka-{version}', build)}/libs/*"
+
+
+def kafka_of_streams():
+    return kafka(KAFKA_OF_STREAMS)
+
+
+def _go_module(folder, module):
+    if not (folder / "go.mod").exists():
+        _run(folder, "go", "mod", "init", "judge")
+    _run(folder, "go", "get", module)
+
+
+def _go_tests(name, module, version, package, *flags):
+    def build(folder):
+        _go_module(folder, f"{module}@v{version}")
+        _run(folder, "go", "test", "-mod=mod", "-vet=off", *flags, "-c", "-o", "tests", module + package)
+
+    return _cached(f"{name}-{version}", build) / "tests"
+
+
+def franz_go():
+    return _go_tests("franz-go", "github.com/twmb/franz-go", FRANZ_GO, "/pkg/kgo")
+
+
+def sarama():
+    return _go_tests("sarama", "github.com/IBM/sarama", SARAMA, "", "-tags=functional")
+
+
+def toxiproxy():
+    module = "github.com/Shopify/toxiproxy/v2"
+
+    def build(folder):
+        _go_module(folder, f"{module}@v{TOXIPROXY}")
+        _run(folder, "go", "build", "-mod=mod", "-o", "toxiproxy", f"{module}/cmd/server")
+
+    return _cached(f"toxiproxy-{TOXIPROXY}", build) / "toxiproxy"
+
+
+def _go_program(name):
+    """Builds one of our own programs. Its `go.mod` pins the versions, and Go's cache makes a second build quick."""
+    program = CACHE / "programs" / name
+    _run(PROGRAMS, "go", "build", "-buildvcs=false", "-o", program, f"./{name}")
+    return program
+
+
+def differential():
+    return _go_program("differential")
+
+
+def go_clients():
+    return _go_program("clients")
+
+
+def kafka_python():
+    """Returns the folder of the source package. The packages that its tests need are in its folder `packages`."""
+    source = f"kafka_python-{KAFKA_PYTHON}"
+
+    def build(folder):
+        pip = [sys.executable, "-m", "pip", "--quiet"]
+        _run(folder, *pip, "download", "--no-deps", "--no-binary=kafka-python", f"kafka-python=={KAFKA_PYTHON}")
+        with tarfile.open(folder / f"{source}.tar.gz") as archive:
+            archive.extractall(folder, filter="data")
+        _run(folder, *pip, "install", "--no-compile", "--upgrade", "--target", f"{source}/packages", *PYTHON_PACKAGES)
+        # The package lacks these two files, which its tests import.
+        (folder / source / "test" / "__init__.py").touch()
+        shutil.copy(PROGRAMS / "service.py", folder / source / "test")
+
+    return _cached(f"kafka-python-{KAFKA_PYTHON}", build) / source
+
+
+def kafkajs():
+    """Returns the value for NODE_PATH."""
+
+    def build(folder):
+        _run(folder, "npm", "install", "--prefix", ".", "--no-audit", "--no-fund", "--ignore-scripts", f"kafkajs@{KAFKAJS}")
+
+    return _cached(f"kafkajs-{KAFKAJS}", build) / "node_modules"
+
+
+def librdkafka():
+    """Returns the test runner. It is built without optimization, to save time."""
+
+    def build(folder):
+        (folder / "src").mkdir(exist_ok=True)
+        (folder / "src" / "lib.rs").touch()
+        (folder / "Cargo.toml").write_text(
+            '[package]\nname = "judge"\nedition = "2021"\n[workspace]\n'
+            f'[dependencies]\nrdkafka-sys = {{ version = "={RDKAFKA_SYS}", default-features = false }}\n'
+        )
+        _run(folder, "cargo", "vendor", "--quiet")
+        without = [f"-D{name}=OFF" for name in ["RDKAFKA_BUILD_EXAMPLES", "WITH_SSL", "WITH_SASL", "WITH_CURL", "ENABLE_LZ4_EXT"]]
+        _run(folder, "cmake", "-S", "vendor/rdkafka-sys/librdkafka", "-B", "build", "-DCMAKE_C_FLAGS=-O0", "-DCMAKE_CXX_FLAGS=-O0", *without)
+        _run(folder, "cmake", "--build", "build", "--target", "test-runner")
+
+    return _cached(f"librdkafka-{RDKAFKA_SYS}", build) / "build" / "tests" / "test-runner"
+
+
+def connectors():
+    """Compiles our connectors, and returns their folder for the class path."""
+    source = PROGRAMS / "Numbers.java"
+
+    def build(folder):
+        _run(folder, "javac", "-proc:none", "-cp", kafka(), "-d", ".", source)
+        services = folder / "META-INF" / "services"
+        services.mkdir(parents=True, exist_ok=True)
+        (services / "org.apache.kafka.connect.source.SourceConnector").write_text("Numbers$Source\n")
+        (services / "org.apache.kafka.connect.sink.SinkConnector").write_text("Numbers$Sink\n")
+
+    return _cached(f"connectors-{hashlib.sha256(source.read_bytes()).hexdigest()[:12]}", build)

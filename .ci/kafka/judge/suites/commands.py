@@ -1,0 +1,110 @@
+"""Kafka's own commands. The tests build on each other, in the order in which an operator would type them."""
+
+import json
+import re
+
+from .. import downloads, java, processes
+from ..processes import Failure, Process, expect, wait_until
+from ..trial import needs
+from .clients import kcat
+
+GROUPS = "consumer.group.ConsumerGroupCommand"
+
+
+class Commands:
+    def __init__(self, trial, cluster):
+        self._trial = trial
+        self._cluster = cluster
+
+    def line(self, tool, arguments):
+        return java.tool(tool, "--bootstrap-server", self._cluster.bootstrap, *arguments.split())
+
+    def output(self, tool, arguments):
+        # Several commands report an error with exit code 0, so the tests go by the output alone.
+        return processes.run(self.line(tool, arguments), may_fail=True)
+
+    def check(self, name, tool, arguments, *patterns, absent=r"Exception|Error"):
+        """A test: the output matches all patterns, and does not match `absent`."""
+        with self._trial.test(name):
+            output = self.output(tool, arguments)
+            for pattern in patterns:
+                if not re.search(pattern, output, re.MULTILINE):
+                    raise Failure(f"{tool} {arguments} did not print {pattern}:\n{output[:2000]}")
+            if absent and re.search(absent, output, re.MULTILINE):
+                raise Failure(f"{tool} {arguments} printed {absent}:\n{output[:2000]}")
+
+
+def test_topics(check, cluster):
+    tool, replicas = "TopicCommand", cluster.replicas
+    create = f"--create --topic orders --partitions 2 --replication-factor {replicas} --config retention.ms=86400000"
+    check("create a topic", tool, create, "Created topic orders")
+    check("create it again", tool, create, "already exists", absent=None)
+    check("add partitions", tool, "--alter --topic orders --partitions 3")
+    nodes = ",".join([r"\d+"] * replicas)
+    summary = rf"PartitionCount: 3\s+ReplicationFactor: {replicas}\s+Configs: .*retention.ms=86400000"
+    check("describe a topic", tool, "--describe --topic orders", summary, rf"Partition: 2\s+Leader: \d+\s+Replicas: {nodes}\s+Isr: {nodes}\s")
+    check("list topics", tool, "--list", "^orders$", absent="__groups|Exception")
+    check("no partition lacks replicas", tool, "--describe --under-replicated-partitions", absent="orders|Exception")
+
+
+def test_configs(check):
+    tool, topic = "ConfigCommand", "--entity-type topics --entity-name orders"
+    alter = f"{topic} --alter --add-config max.message.bytes=500000,segment.ms=3600000 --delete-config retention.ms"
+    check("alter configs", tool, alter, "Completed updating config")
+    check("describe set configs", tool, f"{topic} --describe", "^  max.message.bytes=500000 ", "^  segment.ms=3600000 ", absent="^  retention.ms|Exception")
+    check("describe all configs", tool, f"{topic} --describe --all", "^  cleanup.policy=delete ", "^  message.timestamp.type=CreateTime ")
+    check("refuse an unknown config", tool, f"{topic} --alter --add-config no.such=1", "InvalidConfigurationException|Unknown topic config", absent=None)
+    check("describe the brokers' configs", tool, "--entity-type brokers --describe --all", "^  auto.create.topics.enable=true ")
+
+
+def test_offsets(check, cluster, folder):
+    for partition in range(3):
+        kcat(cluster, "-P", "-t", "orders", "-p", str(partition), stdin="record\n" * (100 + partition))
+    check("latest offsets", "GetOffsetShell", "--topic orders", "^orders:0:100$", "^orders:2:102$")
+    check("offsets by time", "GetOffsetShell", "--topic orders --time 1000", "^orders:1:0$")
+    file = folder / "delete.json"
+    partitions = [{"topic": "orders", "partition": 0, "offset": 40}, {"topic": "orders", "partition": 1, "offset": -1}]
+    file.write_text(json.dumps({"version": 1, "partitions": partitions}))
+    check("delete records", "DeleteRecordsCommand", f"--offset-json-file {file}", r"orders-0\s+low_watermark: 40$", r"orders-1\s+low_watermark: 101$")
+    check("earliest offsets", "GetOffsetShell", "--topic orders --time earliest", "^orders:0:40$", "^orders:1:101$", "^orders:2:0$")
+    check("log directories", "LogDirsCommand", "--describe --topic-list orders", r'"partition":"orders-2","size":[1-9]')
+
+
+def test_group(trial, commands, protocol):
+    def check(name, arguments, *patterns):
+        commands.check(f"{name}, {protocol}", GROUPS, arguments, *patterns)
+
+    group = f"--group {protocol}"
+    settings = {"group.protocol": protocol, "client.id": "console", "auto.commit.interval.ms": 200}
+    file = java.write_properties(trial.folder / f"{protocol}.properties", settings)
+    line = commands.line("consumer.ConsoleConsumer", f"--topic orders {group} --from-beginning --command-config {file}")
+    consumer = Process(line, trial.folder / f"console-{protocol}.log")
+    with trial.test(f"console consumer, {protocol}"):
+        wait_until(lambda: consumer.output().count("record\n") >= 162, 120, "the records that were not deleted are read")
+        expect(consumer.output().count("record\n"), 162, "number of records")
+    check("list groups", "--list --state --type", rf"(?i)^{protocol}\s+{protocol}\s+Stable")
+    check("describe a group", f"--describe {group}", rf"^{protocol}\s+orders\s+2\s+102\s+102\s+0\s+\S+\s+/127.0.0.1\s+console")
+    check("describe members", f"--describe {group} --members --verbose", r"console\s+3\s.*orders:0,1,2")
+    commands.check(f"keep a group with members, {protocol}", GROUPS, f"--delete {group}", "GroupNotEmptyException", absent=None)
+    consumer.stop()
+    check("state of an empty group", f"--describe {group} --state", r"Empty\s+0")
+    check("reset offsets", f"--reset-offsets {group} --topic orders:2 --shift-by -30 --execute", r"orders\s+2\s+72")
+    check("lag after the reset", f"--describe {group}", r"orders\s+2\s+72\s+102\s+30\s")
+    check("delete offsets", f"--delete-offsets {group} --topic orders:0", r"orders\s+0\s+Successful")
+    check("delete a group", f"--delete {group}", "was successful")
+
+
+@needs(downloads.kafka, downloads.kcat)
+def suite(trial):
+    """Kafka's commands for topics, configs, offsets, log directories, deleting records and groups"""
+    with trial.cluster() as cluster:
+        commands = Commands(trial, cluster)
+        check = commands.check
+        check("versions", "BrokerApiVersionsCommand", "", r"Produce\(0\): 0 to 13", r"ConsumerGroupHeartbeat\(68\): 0 to 1")
+        test_topics(check, cluster)
+        test_configs(check)
+        test_offsets(check, cluster, trial.folder)
+        for protocol in ["classic", "consumer"]:
+            test_group(trial, commands, protocol)
+        check("delete a topic", "TopicCommand", "--delete --topic orders")
+        check("the topic is gone", "TopicCommand", "--list", absent="orders|Exception")

@@ -1,0 +1,180 @@
+"""Kafka's verifiable producer and consumers, while brokers and consumers are killed.
+
+The clients print each acknowledgment, record, assignment and commit. Afterwards those events are compared with the topic.
+"""
+
+import json
+import random
+import time
+from collections import Counter
+
+from .. import downloads, java
+from ..processes import Failure, Process, expect, kill_all, wait_until
+from ..trial import needs
+from .clients import kcat
+
+PARTITIONS = 12
+CONSUMERS = 3
+RECORDS_PER_SECOND = 100
+SESSION_TIMEOUT_MS = 10_000
+
+
+class Client:
+    """A process whose output is a growing list of events."""
+
+    def __init__(self, command, log):
+        self.process = Process(command, log)
+        self._events = []
+        self._bytes_read = 0
+
+    def events(self, *names):
+        with open(self.process.log, "rb") as file:
+            file.seek(self._bytes_read)
+            for line in file:
+                if not line.endswith(b"\n"):
+                    break
+                self._bytes_read += len(line)
+                if line.startswith(b"{"):
+                    self._events.append(json.loads(line))
+        return [event for event in self._events if event["name"] in names]
+
+
+class Workload:
+    def __init__(self, trial, cluster, protocol):
+        self._trial = trial
+        self._cluster = cluster
+        self._protocol = protocol
+        self.all_consumers = []
+        cluster.create_topic(protocol, PARTITIONS)
+        # This tool turns retries off unless the file turns them on.
+        settings = {"enable.idempotence": True, "retries": 2**31 - 1, "delivery.timeout.ms": 600_000, "max.block.ms": 600_000}
+        arguments = ["--acks", "-1", "--throughput", RECORDS_PER_SECOND, "--repeating-keys", 1000]
+        self.producer = self._start("VerifiableProducer", "producer", settings, arguments)
+        self._consumers = [self._start_consumer() for _ in range(CONSUMERS)]
+
+    def _start(self, tool, name, settings, arguments):
+        path = self._trial.folder / f"{self._protocol}-{name}"
+        file = java.write_properties(path.with_suffix(".properties"), settings)
+        common = ["--bootstrap-server", self._cluster.bootstrap, "--topic", self._protocol, "--command-config", file]
+        return Client(java.tool(tool, *common, *arguments), path.with_suffix(".log"))
+
+    def _start_consumer(self):
+        arguments = ["--group-id", self._protocol, "--group-protocol", self._protocol, "--verbose", "--reset-policy", "earliest"]
+        settings = {"session.timeout.ms": SESSION_TIMEOUT_MS, "heartbeat.interval.ms": 1000} if self._protocol == "classic" else {}
+        self.all_consumers.append(self._start("VerifiableConsumer", f"consumer-{len(self.all_consumers)}", settings, arguments))
+        return self.all_consumers[-1]
+
+    def replace_consumer(self, index):
+        self._consumers[index].process.kill()
+        self._consumers[index] = self._start_consumer()
+
+    def _wait_until(self, condition, subject):
+        def check():
+            self._cluster.check_running()
+            for client in self._consumers:
+                if not client.process.is_running():
+                    raise Failure(f"a consumer has ended: see {client.process.log.name}")
+            return condition()
+
+        wait_until(check, 300, subject)
+
+    def consumer_events(self, name):
+        return [event for client in self.all_consumers for event in client.events(name)]
+
+    def wait_for_progress(self):
+        """Waits until a record of each partition that is acknowledged from now on has been consumed."""
+        known = len(self.producer.events("producer_send_success"))
+
+        def has_progressed():
+            new = {event["value"] for event in self.producer.events("producer_send_success")[known:]}
+            return len({event["partition"] for event in self.consumer_events("record_data") if event["value"] in new}) == PARTITIONS
+
+        self._wait_until(has_progressed, "all partitions make progress")
+
+    def finish(self):
+        """Stops the clients once everything is consumed. Returns the topic's values by partition and offset."""
+        expect(self.producer.process.is_running(), True, "the producer runs")
+        self.producer.process.stop(300)
+        output = kcat(self._cluster, "-C", "-t", self._protocol, "-e", "-f", "%p %o %s\n")
+        rows = [line.split() for line in output.splitlines()]
+        stored = {(int(partition), int(offset)): value for partition, offset, value in rows}
+        expect(len(stored), len(rows), "number of distinct offsets")
+        last_offsets = {partition: offset for partition, offset in sorted(stored)}
+        last_places = set(last_offsets.items())
+        self._wait_until(lambda: last_places <= set(map(place, self.consumer_events("record_data"))), "the consumers reach the end")
+        for client in self._consumers:
+            client.process.stop()
+        return stored
+
+
+def place(event):
+    return event["partition"], event["offset"]
+
+
+def check_producer(workload, stored):
+    acknowledged = workload.producer.events("producer_send_success")
+    expect(workload.producer.events("producer_send_error"), [], "failed sends")
+    expect([event for event in acknowledged if stored.get(place(event)) != event["value"]], [], "lost records")
+    expect([value for value, count in Counter(stored.values()).items() if count > 1], [], "records that are stored twice")
+    for partition in range(PARTITIONS):
+        values = [int(value) for (owner, _), value in sorted(stored.items()) if owner == partition]
+        expect(values, sorted(values), f"order of partition {partition}")
+
+
+def check_consumers(workload, stored):
+    consumed = workload.consumer_events("record_data")
+    expect([event for event in consumed if stored.get(place(event)) != event["value"]], [], "consumed records that are not stored")
+    expect(sorted(stored.keys() - set(map(place, consumed))), [], "skipped records")
+
+
+def check_commits(workload):
+    """A consumer that gets a partition must not start before an offset whose commit was acknowledged earlier."""
+    commits = [event for event in workload.consumer_events("offsets_committed") if event["success"]]
+    expect(bool(commits), True, "some commit succeeded")
+    for client in workload.all_consumers:
+        assigned_at = {}
+        for event in client.events("partitions_assigned", "record_data"):
+            if event["name"] == "partitions_assigned":
+                assigned_at |= {assigned["partition"]: event["timestamp"] for assigned in event["partitions"]}
+            elif (since := assigned_at.pop(event["partition"], None)) is not None:
+                earlier = [place(offset) for commit in commits if commit["timestamp"] < since for offset in commit["offsets"]]
+                committed = max((offset for partition, offset in earlier if partition == event["partition"]), default=0)
+                if event["offset"] < committed:
+                    raise Failure(f"{client.process.log.name} started at {place(event)}, although {committed} was committed")
+
+
+def run_protocol(trial, cluster, protocol):
+    chance = random.Random(f"{trial.options.seed} {protocol}")
+    victims = ["broker"] * trial.scaled(30) + ["consumer"] * trial.scaled(10)
+    chance.shuffle(victims)
+    workload = Workload(trial, cluster, protocol)
+    workload.wait_for_progress()
+    for victim in victims:
+        time.sleep(chance.uniform(0, 0.5))
+        if victim == "consumer":
+            # No wait follows, so the next kill of a broker may hit the rebalance.
+            workload.replace_consumer(chance.randrange(CONSUMERS))
+            continue
+        number = chance.choice(cluster.numbers)
+        cluster.kill_broker(number)
+        if cluster.replicas > 1 and chance.random() < 0.5:
+            workload.wait_for_progress()
+        cluster.start_broker(number)
+        cluster.wait_until_complete()
+        workload.wait_for_progress()
+    workload.wait_for_progress()
+    stored = workload.finish()
+    repeated = len(workload.consumer_events("record_data")) - len(stored)
+    print(f"{protocol}: kills {dict(Counter(victims))}, {len(stored)} records, {repeated} consumed again", flush=True)
+    check_producer(workload, stored)
+    check_consumers(workload, stored)
+    check_commits(workload)
+
+
+@needs(downloads.kafka, downloads.kcat)
+def suite(trial):
+    """a producer and three consumers with each group protocol, through 30 kills of brokers and 10 of consumers"""
+    for protocol in trial.results.select(["classic", "consumer"], trial.options.only):
+        with trial.test(protocol), trial.cluster(session_timeout_ms=SESSION_TIMEOUT_MS) as cluster:
+            run_protocol(trial, cluster, protocol)
+        kill_all()

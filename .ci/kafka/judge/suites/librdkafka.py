@@ -1,0 +1,81 @@
+"""The tests of librdkafka that need a broker. Each runs in a process of its own, since a failure often aborts the runner."""
+
+import re
+import shlex
+from concurrent.futures import ThreadPoolExecutor
+
+from .. import downloads, java
+from ..processes import Process
+from ..results import FAILED, PASSED, SKIPPED
+from ..trial import needs
+
+# Most tests wait most of the time.
+TESTS_AT_ONCE = 8
+SECONDS_PER_TEST_MAX = 900
+SCRIPTS = {"kafka-topics.sh": "TopicCommand", "kafka-configs.sh": "ConfigCommand", "kafka-acls.sh": "AclCommand"}
+
+
+def read_tests(source):
+    """Returns the scenario of each test that needs a broker, by the test's name."""
+    tests = {}
+    for entry in re.split(r"\b_TEST\(", (source / "test.c").read_text().partition("struct test tests[]")[2].partition("{NULL}")[0])[1:]:
+        name = entry.partition(",")[0].strip()
+        if not re.search("TEST_F_(LOCAL|MANUAL)", entry) and not name.endswith("_mock"):
+            tests[name] = "noautocreate" if '"noautocreate"' in entry else "default"
+    return tests
+
+
+def write_scripts(folder):
+    """Some tests call the scripts of Kafka's distribution."""
+    (folder / "bin").mkdir()
+    for name, tool in SCRIPTS.items():
+        script = folder / "bin" / name
+        script.write_text(f'#!/bin/sh\nexec {shlex.join(java.tool(tool))} "$@"\n')
+        script.chmod(0o755)
+
+
+def run_test(trial, cluster, test, scenario, protocol):
+    """Returns the outcome, and the lines that explain it."""
+    env = {
+        "TESTS": test,
+        "TEST_KAFKA_VERSION": downloads.KAFKA,
+        "TEST_CONSUMER_GROUP_PROTOCOL": protocol,
+        "KAFKA_PATH": str(trial.folder),
+        "BROKERS": cluster.bootstrap,
+    }
+    quick, not_local = "-Q", "-L"
+    process = Process([downloads.librdkafka(), quick, not_local, "-p1", "-s", scenario], trial.folder / f"{test}-{protocol}.log", env, trial.folder)
+    process.wait(SECONDS_PER_TEST_MAX)
+    output = re.sub(r"\x1b\[[0-9;]*m", "", process.output())
+    states = re.findall(rf"^\| {test} +\| +(\w+) \|", output, re.MULTILINE)
+    outcome = {"PASSED": PASSED, "SKIPPED": SKIPPED}.get(states[-1] if states else None, FAILED)
+    explanation = re.search(r"^.*(TEST FAILURE|### Test .* failed|SKIPPING TEST).*(\n.*){0,3}", output, re.MULTILINE)
+    return outcome, explanation[0] if explanation else output[-600:]
+
+
+def uses_groups(source, test):
+    return any(re.search(r"subscribe", file.read_text()) for file in source.glob(f"{test[:4]}-*"))
+
+
+@needs(downloads.librdkafka, downloads.kafka)
+def suite(trial):
+    """librdkafka's tests; those with groups run once with each group protocol"""
+    source = downloads.librdkafka().parents[2] / "vendor" / "rdkafka-sys" / "librdkafka" / "tests"
+    scenarios = read_tests(source)
+    names = [f"{test}/classic" for test in scenarios] + [f"{test}/consumer" for test in scenarios if uses_groups(source, test)]
+    runs = [name.split("/") for name in trial.results.select(names, trial.options.only)]
+    write_scripts(trial.folder)
+    for scenario in sorted({scenarios[test] for test, _ in runs}):
+        with trial.cluster(default_partitions=4, auto_create_topics=scenario == "default") as cluster:
+            (trial.folder / "test.conf").write_text(f"bootstrap.servers={cluster.bootstrap}\ntest.timeout.multiplier=2\n")
+            pool = ThreadPoolExecutor(TESTS_AT_ONCE)
+            try:
+                futures = {
+                    f"{test}/{protocol}": pool.submit(run_test, trial, cluster, test, scenario, protocol)
+                    for test, protocol in runs
+                    if scenarios[test] == scenario
+                }
+                for name, future in futures.items():
+                    trial.results.add(name, *future.result())
+            finally:
+                pool.shutdown(wait=False, cancel_futures=True)

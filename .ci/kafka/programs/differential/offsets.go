@@ -1,0 +1,136 @@
+package main
+
+// Requests about the offsets of groups, and about groups of any kind.
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+var offsetSteps = []step{
+	{10, (*episode).commitWithoutMember}, {12, (*episode).fetchOffsets}, {3, (*episode).deleteOffsets}, {1, (*episode).deleteGroups},
+	{2, (*episode).describeGroups}, {2, (*episode).listGroups}, {1, (*episode).describeConsumerGroups},
+}
+
+// The first group is the one that gets members. The second never has any.
+func (e *episode) allGroups() []string { return list(e.group(), e.prefix+"gruppe für offsets") }
+func (e *episode) group() string       { return e.prefix + "group" }
+
+var oddGroups = list("unknown group", "empty group name")
+
+func (e *episode) chooseGroup(oddity string) string {
+	switch oddity {
+	case "unknown group":
+		return e.prefix + "unknown"
+	case "empty group name":
+		return ""
+	}
+	return pick(e, e.group(), e.group(), e.allGroups()[1])
+}
+
+func (e *episode) findCoordinator() {
+	oddity := e.oddity("empty group name", "several groups", "unknown key type")
+	request := version(e, &kmsg.FindCoordinatorRequest{CoordinatorKey: e.chooseGroup(oddity)}, 0)
+	request.CoordinatorKeys = list(request.CoordinatorKey)
+	switch oddity {
+	case "several groups":
+		request.CoordinatorKeys = e.allGroups()
+	case "unknown key type":
+		request.CoordinatorType = 9
+	}
+	e.ask(request, oddity)
+}
+
+var commitOddities = append(list("long metadata", "null metadata", "negative offset", "leader epoch"), oddChoices...)
+
+func (e *episode) newCommit(oddity string, lowestVersion int16) *kmsg.OffsetCommitRequest {
+	request := version(e, kmsg.NewPtrOffsetCommitRequest(), lowestVersion)
+	request.Group = e.group()
+	for _, chosen := range e.choose(oddity) {
+		topic := kmsg.OffsetCommitRequestTopic{Topic: chosen.name, TopicID: topicAlias(chosen.name)}
+		for _, index := range chosen.partitions {
+			offset := kmsg.OffsetCommitRequestTopicPartition{Partition: index, Offset: e.Int64N(1000), LeaderEpoch: -1}
+			offset.Metadata = kmsg.StringPtr(string(e.bytes(pick(e, 0, 0, 10, 4096))))
+			switch oddity {
+			case "long metadata":
+				offset.Metadata = kmsg.StringPtr(strings.Repeat("m", 4096+e.IntN(2)))
+			case "null metadata":
+				offset.Metadata = nil
+			case "negative offset":
+				offset.Offset = -1
+			case "leader epoch":
+				offset.LeaderEpoch = 1 + e.Int32N(3)
+			}
+			topic.Partitions = append(topic.Partitions, offset)
+		}
+		request.Topics = append(request.Topics, topic)
+	}
+	return request
+}
+
+func (e *episode) commitWithoutMember() {
+	oddity := e.oddity(append(list("unknown member"), commitOddities...)...)
+	request := e.newCommit(oddity, 0)
+	request.Group = e.chooseGroup(oddity)
+	if oddity == "unknown member" {
+		request.MemberID, request.Generation = "unknown", 1
+	}
+	e.ask(request, oddity)
+}
+
+func (e *episode) fetchOffsets() {
+	oddity := e.oddity(slices.Concat(oddChoices, oddGroups, list("all topics", "all topics", "several groups"))...)
+	request := version(e, &kmsg.OffsetFetchRequest{Group: e.chooseGroup(oddity), RequireStable: e.oneIn(2)}, map[string]int16{"all topics": 2}[oddity])
+	group := kmsg.OffsetFetchRequestGroup{Group: request.Group, MemberEpoch: -1}
+	if oddity != "all topics" {
+		request.Topics, group.Topics = []kmsg.OffsetFetchRequestTopic{}, []kmsg.OffsetFetchRequestGroupTopic{}
+		for _, chosen := range e.choose(oddity) {
+			request.Topics = append(request.Topics, kmsg.OffsetFetchRequestTopic{Topic: chosen.name, Partitions: chosen.partitions})
+			group.Topics = append(group.Topics, kmsg.OffsetFetchRequestGroupTopic{Topic: chosen.name, TopicID: topicAlias(chosen.name), Partitions: chosen.partitions})
+		}
+	}
+	request.Groups = list(group)
+	if oddity == "several groups" {
+		group.Group = e.chooseGroup("unknown group")
+		request.Groups = append(request.Groups, group)
+	}
+	e.ask(request, oddity)
+}
+
+func (e *episode) deleteOffsets() {
+	oddity := e.oddity(slices.Concat(oddChoices, oddGroups)...)
+	request := version(e, &kmsg.OffsetDeleteRequest{Group: e.chooseGroup(oddity)}, 0)
+	for _, chosen := range e.choose(oddity) {
+		topic := kmsg.OffsetDeleteRequestTopic{Topic: chosen.name}
+		for _, index := range chosen.partitions {
+			topic.Partitions = append(topic.Partitions, kmsg.OffsetDeleteRequestTopicPartition{Partition: index})
+		}
+		request.Topics = append(request.Topics, topic)
+	}
+	e.ask(request, oddity)
+}
+
+func (e *episode) deleteGroups() {
+	oddity := e.oddity(oddGroups...)
+	e.ask(version(e, &kmsg.DeleteGroupsRequest{Groups: list(e.chooseGroup(oddity))}, 0), oddity)
+}
+
+func (e *episode) describeGroups() {
+	oddity := e.oddity(append(list("authorized operations"), oddGroups...)...)
+	request := &kmsg.DescribeGroupsRequest{Groups: list(e.chooseGroup(oddity)), IncludeAuthorizedOperations: oddity == "authorized operations"}
+	e.ask(version(e, request, 0), oddity)
+}
+
+func (e *episode) listGroups() {
+	oddity := e.oddity("by state", "by type")
+	request := version(e, kmsg.NewPtrListGroupsRequest(), 0)
+	switch oddity {
+	case "by state":
+		request.StatesFilter = list(pick(e, "Stable", "empty", "no state"))
+	case "by type":
+		request.TypesFilter = list(pick(e, "classic", "Consumer", "no type"))
+	}
+	e.ask(request, oddity)
+}
