@@ -8,9 +8,9 @@ use corelog_api::kafka_group::classic::{
 };
 use corelog_api::kafka_group::{KafkaGroupReply, KafkaGroupRequest};
 use corelog_api::{Refusal, Reply};
-use corelog_protocol::ErrorCode;
 use corelog_protocol::message::GROUP_NAME_BYTES_MAX;
 
+use super::coordinator::{coordinator_error, is_group_name};
 use crate::message::{
     HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse,
     JoinGroupResponseMember, LeaveGroupRequest, LeaveGroupResponse, LeaveGroupResponseMember,
@@ -184,12 +184,8 @@ async fn ask(
     classic_reply(broker.call(KafkaGroupRequest::Classic { group, request }).await)
 }
 
-pub(super) fn is_group_name(name: &str) -> bool {
-    (1..=GROUP_NAME_BYTES_MAX).contains(&name.len())
-}
-
 pub(super) fn classic_reply(result: Result<Reply, Refusal>) -> Result<ClassicReply, KafkaError> {
-    if let Reply::KafkaGroup(reply) = result.map_err(refusal_code)?
+    if let Reply::KafkaGroup(reply) = result.map_err(coordinator_error)?
         && let KafkaGroupReply::Classic(reply) = *reply
     {
         return Ok(reply);
@@ -226,16 +222,5 @@ pub(super) fn error_code(error: ClassicError) -> KafkaError {
         ClassicError::FencedInstance => KafkaError::FENCED_INSTANCE_ID,
         ClassicError::UnknownGroup | ClassicError::NotClassic => KafkaError::GROUP_ID_NOT_FOUND,
         ClassicError::NoMemory => KafkaError::COORDINATOR_NOT_AVAILABLE,
-    }
-}
-
-/// Clients retry after each of these.
-fn refusal_code(refusal: Refusal) -> KafkaError {
-    match refusal.code {
-        ErrorCode::NotLeader | ErrorCode::Stopping | ErrorCode::BrokerRemoved => {
-            KafkaError::NOT_COORDINATOR
-        }
-        ErrorCode::Recovering | ErrorCode::Overloaded => KafkaError::COORDINATOR_LOAD_IN_PROGRESS,
-        _ => KafkaError::COORDINATOR_NOT_AVAILABLE,
     }
 }

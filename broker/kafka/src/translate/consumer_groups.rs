@@ -24,7 +24,7 @@ const CLIENT_CHOOSES_ID_FROM: i16 = 1;
 /// The type of a member that speaks the consumer protocol. Native members are shown as such too.
 const MEMBER_TYPE_CONSUMER: i8 = 1;
 /// The bits of the operations on a group: read, delete, describe, describe configs, alter configs. Every client may do all.
-const GROUP_OPERATIONS: i32 = 1 << 3 | 1 << 6 | 1 << 8 | 1 << 10 | 1 << 11;
+pub(super) const GROUP_OPERATIONS: i32 = 1 << 3 | 1 << 6 | 1 << 8 | 1 << 10 | 1 << 11;
 
 const INVALID_NAME: Failure =
     Failure::new(KafkaError::INVALID_GROUP_ID, "a group name has 1 to 249 bytes");

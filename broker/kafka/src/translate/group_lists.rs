@@ -1,11 +1,13 @@
 //! ListGroups, for groups of all kinds, and DescribeGroups, for classic ones.
 
+use corelog_api::Reply;
 use corelog_api::kafka_group::classic::{ClassicError, ClassicReply, ClassicRequest, Description};
 use corelog_api::kafka_group::{KafkaGroupReply, KafkaGroupRequest, ListedGroup};
-use corelog_api::{AdminRequest, Reply};
 use corelog_protocol::message::GROUPS_TOPIC;
 
-use super::classic_groups::{classic_reply, error_of, is_group_name};
+use super::classic_groups::{classic_reply, error_of};
+use super::consumer_groups::GROUP_OPERATIONS;
+use super::coordinator::{confirmed_view, is_group_name};
 use crate::message::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribeGroupsResponseDescribedGroup,
     DescribeGroupsResponseDescribedGroupMember, ListGroupsRequest, ListGroupsResponse,
@@ -15,8 +17,8 @@ use crate::{Broker, KafkaError};
 
 /// First version of DescribeGroups in which a missing group is an error.
 const DESCRIBE_REPORTS_MISSING_FROM: i16 = 6;
-/// One bit for each of read, delete, describe, describe configs and alter configs. Every client may do all that.
-const GROUP_OPERATIONS: i32 = 1 << 3 | 1 << 6 | 1 << 8 | 1 << 10 | 1 << 11;
+/// Estimate of the heap bytes of a description, without its members and its name.
+const DESCRIPTION_BYTES: usize = 1 << 10;
 
 /// A client asks every node, and joins the lists.
 pub(super) async fn list_groups(broker: &Broker, request: ListGroupsRequest) -> ListGroupsResponse {
@@ -71,15 +73,13 @@ async fn list_own_groups(broker: &Broker) -> Result<Vec<ListedGroup>, KafkaError
 /// The numbers of the homes that this node leads. Fails if a home has no live leader, since no node would list its groups.
 async fn own_homes(broker: &Broker) -> Result<Vec<u32>, KafkaError> {
     const UNAVAILABLE: KafkaError = KafkaError::COORDINATOR_NOT_AVAILABLE;
-    let Ok(Reply::LiveView(live)) = broker.call(AdminRequest::LiveView).await else {
-        return Err(UNAVAILABLE);
-    };
+    let live = confirmed_view(broker).await.or(Err(UNAVAILABLE))?;
     let Some(topic) = live.view.topic(GROUPS_TOPIC) else { return Ok(Vec::new()) };
     let own = live.view.own_node(broker.identity().shard).ok_or(UNAVAILABLE)?;
     let mut homes = Vec::new();
     for (number, (_, assignment)) in (0..).zip(topic.partitions()) {
         let leader = live.view.leader_node(assignment.lane);
-        let leader = leader.filter(|node| live.live_brokers.contains(&node.broker));
+        let leader = leader.filter(|node| live.is_live(node.broker));
         if leader.ok_or(UNAVAILABLE)?.id == own.id {
             homes.push(number);
         }
@@ -92,6 +92,7 @@ pub(super) async fn describe_groups(
     broker: &Broker,
     request: DescribeGroupsRequest,
 ) -> DescribeGroupsResponse {
+    broker.reserve(request.groups.len() * DESCRIPTION_BYTES).await;
     let mut groups = Vec::new();
     for group in request.groups {
         let result = if is_group_name(&group) {

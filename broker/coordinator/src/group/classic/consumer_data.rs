@@ -10,6 +10,9 @@
 /// The protocol type of Kafka's consumers and of Kafka Streams.
 pub const CONSUMER: &str = "consumer";
 
+/// Data with more topics or partitions is not read, since its decoded form would be several times as large.
+const ITEMS_MAX: usize = 100_000;
+
 /// A partition in an assignment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Assigned<'a> {
@@ -20,7 +23,8 @@ pub struct Assigned<'a> {
 /// `None` if the bytes are no subscription.
 pub fn subscribed_topics(mut bytes: &[u8]) -> Option<Vec<&str>> {
     take::<2>(&mut bytes)?;
-    (0..number(&mut bytes)?).map(|_| text(&mut bytes)).collect()
+    let count = number(&mut bytes).filter(|count| *count as usize <= ITEMS_MAX)?;
+    (0..count).map(|_| text(&mut bytes)).collect()
 }
 
 /// `None` if the bytes are no assignment.
@@ -29,7 +33,8 @@ pub fn assigned_partitions(mut bytes: &[u8]) -> Option<Vec<Assigned<'_>>> {
     let mut partitions = Vec::new();
     for _ in 0..number(&mut bytes)? {
         let topic = text(&mut bytes)?;
-        for _ in 0..number(&mut bytes)? {
+        let room = ITEMS_MAX - partitions.len();
+        for _ in 0..number(&mut bytes).filter(|count| *count as usize <= room)? {
             partitions.push(Assigned { topic, index: number(&mut bytes)? });
         }
     }
