@@ -293,6 +293,8 @@ impl Parts {
             // may be waiting for these replies in turn.
             self.groups().close_all(cx);
             self.queues().close_all(cx);
+            // The results of Kafka's requests become responses only in a poll, and their connections may close below.
+            self.answer_exchanges(cx);
         }
         let is_answered = self.forwards.is_empty()
             && self.fetches.is_empty()

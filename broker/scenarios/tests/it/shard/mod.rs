@@ -4,6 +4,7 @@ mod altering;
 mod bad_input;
 mod balancing;
 mod batch_rules;
+mod classic_groups;
 mod controller;
 mod conversation;
 mod data;
