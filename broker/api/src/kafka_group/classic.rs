@@ -181,7 +181,7 @@ impl ClassicRequest {
         }
     }
 
-    /// Checks the texts that the coordinator stores. It only compares the others.
+    /// Checks the texts that the coordinator stores. Texts that are only compared need no limit.
     ///
     /// # Errors
     /// The first rule that the request violates.

@@ -14,7 +14,7 @@ use crate::{Reply, Request};
 
 #[derive(Clone, Debug)]
 pub enum KafkaGroupRequest {
-    /// Of the classic protocol, in which a member assigns.
+    /// A request of the classic protocol, in which a member assigns.
     Classic { group: String, request: ClassicRequest },
     /// About committed offsets, or of KIP-848.
     Consumer { group: String, request: ConsumerRequest },

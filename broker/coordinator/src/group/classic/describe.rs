@@ -139,7 +139,7 @@ impl Classic {
         consumer_data::subscribed_topics(&protocol.metadata)
     }
 
-    /// As many of a member's topics as a native description may have.
+    /// Returns a member's topics, cut to the size that a native description allows.
     fn subscription_to_show(&self, member: &Member) -> Subscription {
         let mut subscription = Subscription::default();
         let mut bytes = 0;
