@@ -15,7 +15,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use corelog_broker::config::{AdminSettings, Config, KafkaSettings, Listen};
+use corelog_broker::config::{AdminSettings, Config, KafkaSettings, Listen, NodeLayout};
 use corelog_protocol::ids::BrokerId;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -64,6 +64,8 @@ pub struct Brokers {
     // In this order: processes end before their network and file systems go.
     nodes: Vec<Node>,
     pub network: Network,
+    /// Holds a port for the Kafka clients of each broker, if they were asked for.
+    kafka_ports: Option<Network>,
     program: Program,
     /// Has a folder for each broker.
     pub folder: PathBuf,
@@ -145,6 +147,7 @@ impl Brokers {
         Ok(Self {
             nodes: (0..network.len()).map(node).collect(),
             network,
+            kafka_ports: None,
             program,
             folder: folder.to_owned(),
             last_id: count as u32,
@@ -158,6 +161,26 @@ impl Brokers {
         os::keep_mounts()?;
         self.has_volumes = true;
         Ok(())
+    }
+
+    /// Lets each broker listen for Kafka clients on a reserved port of loopback. Call it before the first start.
+    pub fn open_kafka_ports(&mut self) -> Result<()> {
+        let ports = Network::loopback(self.nodes.len())?;
+        for (at, node) in self.nodes.iter_mut().enumerate() {
+            ensure!(
+                node.config.kafka.nodes == NodeLayout::Brokers,
+                "`kafka.nodes`: the bench reserves one port per broker; start the brokers yourself, and name them with --broker"
+            );
+            node.config.kafka.listen = Listen::At(ports.address(at));
+        }
+        self.kafka_ports = Some(ports);
+        Ok(())
+    }
+
+    /// The addresses from [`Self::open_kafka_ports`].
+    pub fn kafka_addresses(&self) -> Vec<SocketAddr> {
+        let Some(ports) = &self.kafka_ports else { return Vec::new() };
+        self.members().into_iter().map(|at| ports.address(at)).collect()
     }
 
     /// Fills a broker's disk until only this many bytes are free; `None` removes the filling.

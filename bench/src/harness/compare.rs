@@ -98,7 +98,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     ensure!(
         driver == Kind::Corelog,
         "`compare` starts both sides, which it can do with Corelog only: for {} use `run` on each server, and compare the \
-             ratios to the floor",
+             ratios to the floor; for Kafka there is `beside-kafka`",
         driver.name()
     );
     let mut sides =
@@ -175,7 +175,8 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     Ok(is_clean)
 }
 
-fn quiet(disturbed: usize, all: usize) -> String {
+/// Says whether the machine disturbed too many of all measurements.
+pub(super) fn quiet(disturbed: usize, all: usize) -> String {
     match disturbed * 5 > all {
         true => format!(
             "DISTURBED by the machine in {disturbed} of {all} measurements: a small difference cannot be found."

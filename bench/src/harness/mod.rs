@@ -6,6 +6,7 @@
 //! verifies every message. [`floors`] measures the machine in the same run, and [`outcome`] reports first how much
 //! the machine disturbed the run.
 
+mod beside_kafka;
 mod clock;
 mod compare;
 pub mod drivers;
@@ -53,6 +54,8 @@ pub enum Command {
     Sweep(sweep::Arguments),
     /// Measure two brokers in turns, and report whether they differ
     Compare(compare::Arguments),
+    /// Run a scenario against Corelog's native port, its Kafka port and your Kafka, and write one report
+    BesideKafka(beside_kafka::Arguments),
     /// Repeat a stored run, and report for each figure whether it is the same
     ///
     /// Exits with 0 if every message was verified and no figure differs, else with 1: also if the figures differ only
@@ -106,6 +109,7 @@ pub fn run(command: Command) -> Result<bool> {
         Command::Trial(arguments) => trial::run(&arguments),
         Command::Sweep(arguments) => sweep::run(&arguments),
         Command::Compare(arguments) => compare::run(&arguments),
+        Command::BesideKafka(arguments) => beside_kafka::run(&arguments),
         Command::Verify(arguments) => verify::run(&arguments),
         Command::Page { result, out } => {
             let out = out.unwrap_or_else(|| result.join("report.html"));

@@ -42,6 +42,8 @@ pub struct Target {
 pub enum Kind {
     #[default]
     Corelog,
+    /// Kafka's protocol: any broker with --broker, or else Corelog's Kafka port
+    Kafka,
     /// NATS JetStream
     Nats,
     /// Redis Streams
@@ -53,6 +55,7 @@ impl Kind {
     pub fn name(self) -> &'static str {
         match self {
             Self::Corelog => "corelog",
+            Self::Kafka => "kafka protocol",
             Self::Nats => "nats jetstream",
             Self::Redis => "redis streams",
         }
@@ -60,8 +63,9 @@ impl Kind {
 
     /// # Errors
     /// If this build does not include the driver.
-    fn check(self) -> Result<()> {
+    pub fn check(self) -> Result<()> {
         let feature = match self {
+            Self::Kafka if !cfg!(feature = "kafka") => "kafka",
             Self::Nats if !cfg!(feature = "nats") => "nats",
             Self::Redis if !cfg!(feature = "redis") => "redis",
             _ => return Ok(()),
@@ -157,12 +161,15 @@ impl Session {
     pub fn start(target: &Target, scenario: &Scenario) -> Result<Self> {
         target.driver.check()?;
         let folder = place::temporary_folder(target.dir.as_deref())?;
-        if target.driver != Kind::Corelog && target.broker.is_empty() {
+        if matches!(target.driver, Kind::Nats | Kind::Redis) && target.broker.is_empty() {
             bail!("--driver needs a broker that runs already: --broker HOST:PORT");
         }
         let (brokers, addresses, label) = if target.broker.is_empty() {
             let (brokers, label) = start_brokers(target, scenario, folder.path())?;
-            let addresses = brokers.addresses();
+            let addresses = match target.driver {
+                Kind::Kafka => brokers.kafka_addresses(),
+                _ => brokers.addresses(),
+            };
             (Some(brokers), addresses, label)
         } else {
             let addresses =
@@ -190,6 +197,8 @@ impl Session {
 
     pub fn driver(&self, scenario: &Scenario) -> Result<Box<dyn Driver>> {
         Ok(match self.kind {
+            #[cfg(feature = "kafka")]
+            Kind::Kafka => Box::new(drivers::kafka::Kafka::connect(&self.addresses, scenario)?),
             #[cfg(feature = "nats")]
             Kind::Nats => Box::new(drivers::nats::Nats::connect(self.addresses[0])?),
             #[cfg(feature = "redis")]
@@ -238,6 +247,9 @@ fn start_brokers(target: &Target, scenario: &Scenario, folder: &Path) -> Result<
         if target.layout.is_some() {
             brokers.config_mut(at).cores.clone_from(&cores.broker);
         }
+    }
+    if target.driver == Kind::Kafka {
+        brokers.open_kafka_ports()?;
     }
     brokers.start_all()?;
     os::pin_to_any(&cores.load)?;

@@ -4,6 +4,8 @@
 mod brokers;
 mod freeze;
 mod idle_topics;
+#[cfg(feature = "kafka")]
+mod kafka;
 mod machine;
 mod report;
 mod space;

@@ -13,10 +13,10 @@ use corelog::{
 
 use super::{
     About, Acknowledged, Deliveries, Delivery, Driver, Failure, Message, Producer, Reader, Record,
-    ShardWork, TopicPlan,
+    ShardWork, TopicPlan, id_of, tag_of,
 };
 use crate::harness::scenario::Messages;
-use crate::history::{Partition, RecordId};
+use crate::history::Partition;
 use crate::load;
 
 pub struct Corelog {
@@ -37,9 +37,6 @@ struct Topics {
     names: Vec<String>,
     plan: TopicPlan,
 }
-
-/// The upper bits of a delivery tag are the stream, the lower ones the message's sequence number.
-const SEQUENCE_BITS: u32 = 40;
 
 /// How long a client may take to find the topics.
 const FINDING_TIME_MAX: Duration = Duration::from_secs(60);
@@ -185,15 +182,13 @@ impl Driver for Corelog {
         let client = prepared.map_or_else(|| self.sender(&topics.names), Ok)?;
         let producer = client.producer().on_delivery(move |tag, result| {
             let at = deliveries.clock.now();
-            let sequence = tag & ((1 << SEQUENCE_BITS) - 1);
-            let first = RecordId { stream: (tag >> SEQUENCE_BITS) as u32, sequence };
             let result = result.map_err(failure).map(|report| Acknowledged {
                 partition: report.partition,
                 offset: report.offset.map(|offset| offset.0),
                 core: report.leader.map_or(0, core_of),
                 stages: report.stages,
             });
-            deliveries.push(Delivery { first, count: 1, at, result });
+            deliveries.push(Delivery { first: id_of(tag), count: 1, at, result });
         });
         Ok(Box::new(Sender { producer, topics, _client: client }))
     }
@@ -284,9 +279,8 @@ impl Producer for Sender {
         let &Message { id, partition, key, level, .. } = message;
         let topic = &self.topics.names[message.topic as usize];
         let record = Sending::to(topic).value(message.value).level(level).stages();
-        let tag = u64::from(id.stream) << SEQUENCE_BITS | id.sequence;
         self.producer
-            .send(&Sending { key, partition, ..record }, tag)
+            .send(&Sending { key, partition, ..record }, tag_of(id))
             .map_err(|error| failure(&error))
     }
 }

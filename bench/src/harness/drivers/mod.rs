@@ -4,6 +4,8 @@
 //! The harness decides when a message is sent. The driver stamps an answer when it arrives ([`Deliveries::push`]).
 
 pub mod corelog;
+#[cfg(feature = "kafka")]
+pub mod kafka;
 #[cfg(feature = "nats")]
 pub mod nats;
 pub mod null;
@@ -100,6 +102,19 @@ pub struct Message<'a> {
     pub key: Option<&'a [u8]>,
     pub value: &'a [u8],
     pub level: Durability,
+}
+
+/// The upper bits of a delivery tag are the stream, the lower ones the message's sequence number.
+const SEQUENCE_BITS: u32 = 40;
+
+/// The number that a client returns with the outcome of this message.
+fn tag_of(id: RecordId) -> u64 {
+    u64::from(id.stream) << SEQUENCE_BITS | id.sequence
+}
+
+/// Inverse of [`tag_of`].
+fn id_of(tag: u64) -> RecordId {
+    RecordId { stream: (tag >> SEQUENCE_BITS) as u32, sequence: tag & ((1 << SEQUENCE_BITS) - 1) }
 }
 
 pub trait Producer: Send {

@@ -163,12 +163,8 @@ fn percentiles(outcome: &Outcome) -> Chart {
     let figures = &outcome.figures;
     let floor = outcome.floor.as_ref().map(|floor| &floor.same_load.curve);
     let count = figures.response.as_ref().map_or(figures.service.count, |spread| spread.count);
-    let most = (count.max(10) as f64).log10().ceil() as u32;
-    let points = |curve: &[(f64, u64)]| {
-        // The slowest message is at the right end.
-        let across = |at: f64| if at < 1.0 { nines(at) } else { f64::from(most) };
-        curve.iter().map(|(at, nanos)| (across(*at), *nanos as f64)).collect()
-    };
+    let most = nines_max(count);
+    let points = |curve: &[(f64, u64)]| percentile_points(curve, most);
     let lines = [
         figures.response.as_ref().map(|it| line("response", 0, points(&it.curve))),
         Some(line("service", 2, points(&figures.service.curve))),
@@ -183,6 +179,37 @@ fn percentiles(outcome: &Outcome) -> Chart {
         y: time_axis(&lines),
         lines,
     }
+}
+
+/// The percentiles of several brokers in one chart. `count`: messages of the longest curve.
+pub fn percentiles_of_sides<'a>(
+    time_name: &str,
+    count: u64,
+    curves: impl Iterator<Item = (&'a str, &'a [(f64, u64)])>,
+) -> Chart {
+    let most = nines_max(count);
+    let lines: Vec<Line> = curves
+        .enumerate()
+        .map(|(color, (name, curve))| line(name, color, percentile_points(curve, most)))
+        .collect();
+    Chart {
+        title: format!("Percentiles of the {time_name}"),
+        note: "In the last round of each side.".into(),
+        x: Axis::quantiles(most),
+        y: time_axis(&lines),
+        lines,
+    }
+}
+
+/// Nines of the highest percentile that so many messages have.
+fn nines_max(count: u64) -> u32 {
+    (count.max(10) as f64).log10().ceil() as u32
+}
+
+fn percentile_points(curve: &[(f64, u64)], nines_max: u32) -> Vec<(f64, f64)> {
+    // The slowest message is at the right end.
+    let across = |at: f64| if at < 1.0 { nines(at) } else { f64::from(nines_max) };
+    curve.iter().map(|(at, nanos)| (across(*at), *nanos as f64)).collect()
 }
 
 fn over_time(outcome: &Outcome) -> Chart {
@@ -329,7 +356,8 @@ fn cores(outcome: &Outcome) -> String {
     paragraphs(html, &text::catch_up(outcome))
 }
 
-fn paragraphs(html: String, sentences: &[String]) -> String {
+/// Adds a paragraph for each sentence.
+pub fn paragraphs(html: String, sentences: &[String]) -> String {
     sentences.iter().fold(html, |html, sentence| html + &format!("<p>{}</p>\n", escape(sentence)))
 }
 

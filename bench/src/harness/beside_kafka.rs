@@ -1,0 +1,287 @@
+//! Runs one scenario against Corelog's native port, Corelog's Kafka port and other Kafka brokers, and writes one report.
+//!
+//! All sides run all the time and are measured in turns, so that a disturbance by the machine affects all of them.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use corelog_protocol::Durability;
+use serde::Serialize;
+
+use super::drivers::About;
+use super::host::Host;
+use super::outcome::is_disturbed;
+use super::run::{Measured, Progress};
+use super::scenario::{self, Scenario};
+use super::target::{Kind, Session, Target};
+use super::{compare, floors, folder, page, results_folder, unix_seconds};
+use crate::latency::{median, show};
+use crate::report::{Table, thousands};
+
+#[derive(Args, Debug)]
+pub struct Arguments {
+    /// TOML file, or name of a shipped scenario
+    scenario: String,
+    /// Addresses of the Kafka to compare with (default: only Corelog's two ports)
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    kafka: Vec<String>,
+    /// Native addresses of a Corelog that already runs (default: start brokers as the scenario says)
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', requires = "corelog_kafka")]
+    corelog: Vec<String>,
+    /// Kafka addresses of that Corelog
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', requires = "corelog")]
+    corelog_kafka: Vec<String>,
+    /// Start this corelogd instead of the broker that is linked into the bench
+    #[arg(long, value_name = "PATH", conflicts_with = "corelog")]
+    binary: Option<PathBuf>,
+    /// Measurements of each side, after one that warms it up
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Run this many times as long as the scenario says
+    #[arg(long, default_value_t = 1.0)]
+    scale: f64,
+    /// Folder on the disk to use (default: under target/)
+    #[arg(long)]
+    dir: Option<PathBuf>,
+    /// Folder for the result (default: bench-results/beside-kafka)
+    #[arg(long)]
+    out: Option<PathBuf>,
+}
+
+/// One broker, reached by one protocol.
+struct Side {
+    session: Session,
+    scenario: Scenario,
+    result: SideResult,
+}
+
+#[derive(Serialize)]
+struct SideResult {
+    name: &'static str,
+    about: About,
+    brokers: String,
+    /// Every message of every round was acknowledged and verified, also in the warm-up.
+    is_verified: bool,
+    rounds: Vec<Round>,
+}
+
+/// The figures of one measurement.
+#[derive(Serialize)]
+struct Round {
+    is_disturbed: bool,
+    acknowledged: u64,
+    per_second: f64,
+    /// Response times, or service times in a closed loop.
+    p50_ns: u64,
+    p99_ns: u64,
+    /// `None` in a closed loop.
+    end_to_end_p50_ns: Option<u64>,
+    /// `None` for brokers that the bench has not started.
+    cpu_seconds_per_million: Option<f64>,
+    /// Quantile and nanoseconds.
+    curve: Vec<(f64, u64)>,
+}
+
+#[derive(Serialize)]
+struct Report {
+    scenario: Scenario,
+    began_unix_seconds: u64,
+    host: Host,
+    /// How many of the measurements the machine disturbed.
+    quiet: String,
+    sides: Vec<SideResult>,
+}
+
+/// Returns whether all messages were verified on all sides.
+pub fn run(arguments: &Arguments) -> Result<bool> {
+    Kind::Kafka.check()?;
+    let scenario = scenario::read(&arguments.scenario)?.scaled(arguments.scale);
+    scenario
+        .check()
+        .with_context(|| format!("{} with --scale {}", arguments.scenario, arguments.scale))?;
+    ensure!(
+        scenario.faults.is_empty(),
+        "`faults` cannot strike all sides alike: use `run`, which with `--driver kafka` measures Corelog's Kafka port"
+    );
+    let began_unix_seconds = unix_seconds();
+    let mut sides = start_sides(arguments, &scenario)?;
+    // Round 0 warms up, which a JVM needs. Each round begins with another side.
+    for round in 0..=arguments.rounds as usize {
+        for turn in 0..sides.len() {
+            let at = (round + turn) % sides.len();
+            let Side { session, scenario, result } = &mut sides[at];
+            eprintln!("round {round} of {}: {}", arguments.rounds, result.name);
+            let measured = session.measure(scenario, Progress::Hidden).context(result.name)?;
+            result.is_verified &= measured.checked.is_clean() && measured.totals.failed == 0;
+            if round > 0 {
+                result.rounds.push(Round::of(scenario, &measured));
+            }
+        }
+    }
+    let host = Host::look(sides[0].session.folder());
+    let sides: Vec<_> = sides.into_iter().map(|side| side.result).collect();
+    let rounds = || sides.iter().flat_map(|side| &side.rounds);
+    let quiet =
+        compare::quiet(rounds().filter(|round| round.is_disturbed).count(), rounds().count());
+    let report = Report { scenario, began_unix_seconds, host, quiet, sides };
+    let out = arguments.out.clone().unwrap_or_else(|| results_folder("beside-kafka"));
+    folder::write_report(&out, "beside-kafka.json", &report, &report.page())?;
+    println!("{}\n\n{}\n{}", report.quiet, report.scenario.title, report.table());
+    report.notes().iter().for_each(|note| println!("{note}"));
+    println!("{}\n{}", report.verification(), out.join("report.html").display());
+    Ok(report.is_verified())
+}
+
+/// Corelog comes first: its start divides the cores, so that all sides have the same ones for their load.
+fn start_sides(arguments: &Arguments, scenario: &Scenario) -> Result<Vec<Side>> {
+    let start = |name: &'static str, driver, addresses: &[String], level| -> Result<Side> {
+        let (dir, binary) = (arguments.dir.clone(), arguments.binary.clone());
+        let target =
+            Target { dir, binary, driver, broker: addresses.to_vec(), ..Target::default() };
+        let mut scenario = scenario.clone();
+        scenario.messages.level = level;
+        let session = Session::start(&target, &scenario).context(name)?;
+        let about = session.driver(&scenario).context(name)?.about();
+        let brokers = session.label.text.clone();
+        let result = SideResult { name, about, brokers, is_verified: true, rounds: Vec::new() };
+        Ok(Side { session, scenario, result })
+    };
+    let level = scenario.messages.level;
+    let mut sides = vec![
+        start("Corelog, native port", Kind::Corelog, &arguments.corelog, level)?,
+        start("Corelog, Kafka port", Kind::Kafka, &arguments.corelog_kafka, level)?,
+    ];
+    if arguments.kafka.is_empty() {
+        return Ok(sides);
+    }
+    // Kafka usually runs without flushes. So a durable scenario has one side with the same promise, and one as usual.
+    if level.is_durable() {
+        sides.push(start("Kafka, flushing", Kind::Kafka, &arguments.kafka, level)?);
+    }
+    let in_memory =
+        if level.is_quorum() { Durability::QuorumMemory } else { Durability::LeaderMemory };
+    sides.push(start("Kafka, as configured", Kind::Kafka, &arguments.kafka, in_memory)?);
+    Ok(sides)
+}
+
+impl Round {
+    fn of(scenario: &Scenario, measured: &Measured) -> Self {
+        let (totals, is_open) = (&measured.totals, scenario.schedule.is_open());
+        let times = if is_open { &totals.response } else { &totals.service };
+        let millions = measured.checked.total().sent.max(1) as f64 / 1e6;
+        Self {
+            is_disturbed: is_disturbed(scenario, &measured.conditions),
+            acknowledged: totals.acknowledged,
+            per_second: measured.per_second(scenario),
+            p50_ns: times.at(0.5),
+            p99_ns: times.at(0.99),
+            end_to_end_p50_ns: is_open.then(|| totals.end_to_end.at(0.5)),
+            cpu_seconds_per_million: measured.broker_cpu_seconds.map(|seconds| seconds / millions),
+            curve: floors::curve(times),
+        }
+    }
+}
+
+impl SideResult {
+    /// The median of a figure over the rounds, with the lowest and the highest value. Empty if the figure is unknown.
+    fn cell(&self, figure: fn(&Round) -> Option<f64>, show: fn(f64) -> String) -> String {
+        let mut values: Vec<f64> = self.rounds.iter().filter_map(figure).collect();
+        values.sort_by(f64::total_cmp);
+        match values[..] {
+            [] => String::new(),
+            [only] => show(only),
+            [lowest, .., highest] => {
+                format!("{} ({} to {})", show(median(values)), show(lowest), show(highest))
+            }
+        }
+    }
+}
+
+impl Report {
+    fn is_verified(&self) -> bool {
+        self.sides.iter().all(|side| side.is_verified)
+    }
+
+    fn time_name(&self) -> &'static str {
+        if self.scenario.schedule.is_open() { "response time" } else { "service time" }
+    }
+
+    /// One row for each figure, one column for each side.
+    fn table(&self) -> Table {
+        let names: Vec<_> = self.sides.iter().map(|side| side.name).collect();
+        let mut table = Table::new(&format!("| {}", names.join(" | ")));
+        let mut add = |name: &str, figure: fn(&Round) -> Option<f64>, show: fn(f64) -> String| {
+            let cells: Vec<_> = self.sides.iter().map(|side| side.cell(figure, show)).collect();
+            if cells.iter().any(|cell| !cell.is_empty()) {
+                table.rows.push([vec![name.to_owned()], cells].concat());
+            }
+        };
+        let nanos: fn(f64) -> String = |value| show(value as u64);
+        add("acknowledged per second", |round| Some(round.per_second), thousands);
+        add(&format!("{} p50", self.time_name()), |round| Some(round.p50_ns as f64), nanos);
+        add(&format!("{} p99", self.time_name()), |round| Some(round.p99_ns as f64), nanos);
+        add("producer to reader p50", |round| Some(round.end_to_end_p50_ns? as f64), nanos);
+        add(
+            "broker's processor time per million",
+            |round| round.cpu_seconds_per_million,
+            |seconds| format!("{seconds:.1} s"),
+        );
+        table
+    }
+
+    /// How to read the table, and what an acknowledgment of each side means.
+    fn notes(&self) -> Vec<String> {
+        let rounds = self.sides.first().map_or(0, |side| side.rounds.len());
+        let mut notes = vec![format!(
+            "Median of {rounds} round(s) in turns, with the lowest and the highest value."
+        )];
+        for SideResult { name, about, brokers, .. } in &self.sides {
+            notes.push(format!(
+                "{name}: {} {}, {brokers}. An acknowledgment means {}.",
+                about.name, about.version, about.ack
+            ));
+        }
+        if !self.scenario.schedule.is_open() {
+            notes.push(super::text::CLOSED.to_owned());
+        }
+        notes
+    }
+
+    fn verification(&self) -> String {
+        let failed: Vec<_> =
+            self.sides.iter().filter(|side| !side.is_verified).map(|side| side.name).collect();
+        match failed.is_empty() {
+            true => "Every message was verified on every side.".into(),
+            false => format!(
+                "FAILED: messages were refused, lost, duplicated, reordered or changed by: {}. `run` gives the details.",
+                failed.join("; ")
+            ),
+        }
+    }
+
+    fn page(&self) -> String {
+        let title = format!("{}, beside Kafka", self.scenario.title);
+        let mut body = page::banner(&self.quiet, self.quiet.starts_with("DISTURBED"));
+        body += &format!(
+            "<h1>{}</h1>\n<p>{}</p>\n",
+            page::escape(&title),
+            page::escape(&self.scenario.about)
+        );
+        body += &page::banner(&self.verification(), !self.is_verified());
+        body += &page::table(&self.table());
+        body = page::paragraphs(body, &self.notes());
+        let last_rounds =
+            self.sides.iter().filter_map(|side| Some((side.name, side.rounds.last()?)));
+        let count = last_rounds.clone().map(|(_, round)| round.acknowledged).max().unwrap_or(0);
+        let curves = last_rounds.map(|(name, round)| (name, &round.curve[..]));
+        let chart = page::percentiles_of_sides(self.time_name(), count, curves);
+        body += &format!("<h2>Curves</h2>\n<div class=\"charts\">{}</div>\n", chart.render());
+        let load =
+            format!("The load ran on {}, commit {}.", self.host.describe(), self.host.commit);
+        body = page::paragraphs(body, &[load]);
+        let scenario = toml::to_string(&self.scenario).unwrap_or_default();
+        body += &format!("<h2>Scenario</h2><pre>{}</pre>\n", page::escape(&scenario));
+        page::document(&title, &body)
+    }
+}

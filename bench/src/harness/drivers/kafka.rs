@@ -1,0 +1,315 @@
+//! Any broker that speaks Kafka's protocol, through librdkafka.
+//!
+//! | level | producer | topic |
+//! | --- | --- | --- |
+//! | `quorum_durable` | `acks=all`, idempotent | `flush.messages=1` |
+//! | `quorum_memory` | `acks=all`, idempotent | |
+//! | `leader_durable` | `acks=1`, no retries | `flush.messages=1` |
+//! | `leader_memory` | `acks=1`, no retries | |
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use corelog_protocol::ids::BrokerId;
+use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
+use rdkafka::client::DefaultClientContext;
+use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
+use rdkafka::metadata::MetadataTopic;
+use rdkafka::producer::{
+    BaseRecord, DeliveryResult, Producer as _, ProducerContext, ThreadedProducer,
+};
+use rdkafka::util::get_rdkafka_version;
+use rdkafka::{ClientConfig, ClientContext, Message as _, Offset, TopicPartitionList};
+
+use super::{
+    About, Acknowledged, Deliveries, Delivery, Driver, Failure, Message, Producer, Reader, Record,
+    TopicPlan, id_of, tag_of,
+};
+use crate::harness::scenario::{Messages, Scenario};
+
+/// Limit of each request, and of the delivery of a message.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long new topics may be without leaders.
+const ELECTION_TIME_MAX: Duration = Duration::from_secs(120);
+
+/// Topics and partitions of one request that creates topics. Kafka's controller takes 10,000 at most.
+const CREATION_SIZE_MAX: usize = 1_000;
+
+/// Most replicas of a topic: as many as a lane of Corelog has by default.
+const REPLICAS_MAX: usize = 3;
+
+/// Records that one poll passes on.
+const READ_MAX: usize = 1_000;
+
+/// librdkafka 2.2.0, as a number. Older versions pause their fetches for a second when a consumer's queue is full.
+const VERSION_WITH_FETCH_BACKOFF: i32 = 0x0202_0000;
+
+pub struct Kafka {
+    /// The settings that all clients share.
+    config: ClientConfig,
+    messages: Messages,
+    replicas: usize,
+    admin: AdminClient<DefaultClientContext>,
+    /// Name of the run's first topic.
+    first_topic: OnceLock<String>,
+    /// Clients for the next producers, connected before the run begins.
+    senders: Mutex<Vec<ThreadedProducer<Reports>>>,
+}
+
+impl Kafka {
+    pub fn connect(addresses: &[SocketAddr], scenario: &Scenario) -> Result<Self> {
+        let servers: Vec<_> = addresses.iter().map(ToString::to_string).collect();
+        let servers = servers.join(",");
+        let mut config = ClientConfig::new();
+        config
+            .set("bootstrap.servers", &servers)
+            .set("client.id", "corelog-bench")
+            .set("socket.nagle.disable", "true")
+            // Connects to all brokers at once, and not at the first message for each.
+            .set("enable.sparse.connections", "false");
+        let admin: AdminClient<DefaultClientContext> = config.create()?;
+        let answer = admin.inner().fetch_metadata(None, TIMEOUT);
+        answer.with_context(|| format!("no Kafka broker answers at {servers}"))?;
+        Ok(Self {
+            config,
+            messages: scenario.messages.clone(),
+            replicas: scenario.broker.count.min(REPLICAS_MAX),
+            admin,
+            first_topic: OnceLock::new(),
+            senders: Mutex::default(),
+        })
+    }
+
+    fn create_topics(&self, names: &[String], plan: &TopicPlan) -> Result<()> {
+        let retention_bytes = plan.retention_bytes.map(|bytes| bytes.to_string());
+        let mut configs = Vec::new();
+        configs.extend(retention_bytes.as_deref().map(|bytes| ("retention.bytes", bytes)));
+        if self.messages.level.is_durable() {
+            configs.push(("flush.messages", "1"));
+        }
+        let options = AdminOptions::new().operation_timeout(Some(TIMEOUT));
+        for names in names.chunks((CREATION_SIZE_MAX / (1 + plan.partitions as usize)).max(1)) {
+            let mut topics = Vec::new();
+            for name in names {
+                let replication = TopicReplication::Fixed(self.replicas as i32);
+                let topic = NewTopic::new(name, plan.partitions as i32, replication);
+                topics.push(NewTopic { config: configs.clone(), ..topic });
+            }
+            for result in
+                futures_lite::future::block_on(self.admin.create_topics(&topics, &options))?
+            {
+                result
+                    .map_err(|(name, code)| anyhow!("the topic {name} was not created: {code}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until all partitions of `count` topics with this prefix have leaders.
+    fn wait_for_leaders(&self, prefix: &str, count: usize) -> Result<()> {
+        let is_led = |topic: &&MetadataTopic| {
+            let partitions = topic.partitions();
+            !partitions.is_empty() && partitions.iter().all(|partition| partition.leader() >= 0)
+        };
+        let begin = Instant::now();
+        loop {
+            let metadata = self.admin.inner().fetch_metadata(None, TIMEOUT)?;
+            let own = metadata.topics().iter().filter(|topic| topic.name().starts_with(prefix));
+            if own.filter(is_led).count() >= count {
+                return Ok(());
+            }
+            ensure!(begin.elapsed() <= ELECTION_TIME_MAX, "the topics {prefix}* get no leaders");
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+
+    /// A client for a producer, which knows the topics and has its producer id.
+    fn sender(&self, plan: &TopicPlan) -> Result<ThreadedProducer<Reports>> {
+        let mut config = self.config.clone();
+        config
+            .set("linger.ms", (self.messages.linger_us as f64 / 1e3).to_string())
+            .set("message.timeout.ms", TIMEOUT.as_millis().to_string())
+            // The partitioner of Kafka's Java client and of Corelog's.
+            .set("partitioner", "murmur2_random");
+        match self.messages.level.is_quorum() {
+            true => config.set("acks", "all").set("enable.idempotence", "true"),
+            // Idempotence needs `acks=all`. Without it, a retry could store a message twice.
+            false => config.set("acks", "1").set("retries", "0"),
+        };
+        let producer: ThreadedProducer<Reports> = config.create_with_context(Reports::default())?;
+        producer.client().fetch_metadata(None, TIMEOUT)?;
+        // The client asks for its producer id in the background. Only a delivery shows that it has one.
+        let topic = warm_up_topic(plan);
+        let record = BaseRecord::<[u8], [u8], _>::with_opaque_to(&topic, 0);
+        producer.send(record).map_err(|(error, _)| error)?;
+        producer.flush(2 * TIMEOUT).context("a first message gets no answer")?;
+        Ok(producer)
+    }
+}
+
+/// A topic for the first message of each producer, which is not part of the run.
+fn warm_up_topic(plan: &TopicPlan) -> String {
+    format!("{}-warm-up", plan.prefix)
+}
+
+fn topic_names(plan: &TopicPlan) -> Vec<String> {
+    (0..plan.count).map(|topic| plan.name(topic)).collect()
+}
+
+impl Driver for Kafka {
+    fn about(&self) -> About {
+        let level = self.messages.level;
+        let acks = if level.is_quorum() { "acks=all" } else { "acks=1" };
+        let flush = match level.is_durable() {
+            true => "flush.messages=1",
+            false => "the broker's own setting for flushes, which for Kafka is none by default",
+        };
+        About {
+            name: "kafka protocol".into(),
+            version: format!("through librdkafka {}", get_rdkafka_version().1),
+            ack: format!("{acks}, with replication factor {} and {flush}", self.replicas),
+        }
+    }
+
+    fn make_topics(&self, plan: &TopicPlan) -> Result<()> {
+        let names = topic_names(plan);
+        self.create_topics(&names, plan)?;
+        self.create_topics(&[warm_up_topic(plan)], &TopicPlan { partitions: 1, ..plan.clone() })?;
+        self.wait_for_leaders(&format!("{}-", plan.prefix), names.len() + 1)?;
+        let senders = (0..self.messages.clients()).map(|_| self.sender(plan));
+        let senders = senders.collect::<Result<Vec<_>>>()?;
+        self.senders.lock().unwrap_or_else(PoisonError::into_inner).extend(senders);
+        self.first_topic.set(plan.name(0)).map_err(|_| anyhow!("topics are created once"))
+    }
+
+    fn producer(&self, plan: &TopicPlan, deliveries: Arc<Deliveries>) -> Result<Box<dyn Producer>> {
+        let prepared = self.senders.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let producer = prepared.map_or_else(|| self.sender(plan), Ok)?;
+        producer.context().deliveries.get_or_init(|| deliveries);
+        Ok(Box::new(Sender { producer, names: topic_names(plan) }))
+    }
+
+    fn reader(&self, plan: &TopicPlan) -> Result<Box<dyn Reader>> {
+        let mut config = self.config.clone();
+        // The client demands a group, although it joins none and commits nothing.
+        config
+            .set("group.id", &plan.prefix)
+            .set("enable.auto.commit", "false")
+            .set("auto.offset.reset", "error");
+        if get_rdkafka_version().0 >= VERSION_WITH_FETCH_BACKOFF {
+            config.set("fetch.queue.backoff.ms", "1");
+        }
+        let consumer: BaseConsumer = config.create()?;
+        consumer.fetch_metadata(None, TIMEOUT)?;
+        let names = topic_names(plan);
+        let mut partitions = TopicPartitionList::new();
+        for (topic, partition) in plan.partitions() {
+            partitions.add_partition_offset(
+                &names[topic as usize],
+                partition as i32,
+                Offset::Offset(0),
+            )?;
+        }
+        let numbers = names.into_iter().zip(0..).collect();
+        Ok(Box::new(Receiver { consumer, unassigned: Some(partitions), numbers }))
+    }
+
+    fn leader(&self) -> Result<Option<BrokerId>> {
+        let name = self.first_topic.get().context("there are no topics yet")?;
+        let metadata = self.admin.inner().fetch_metadata(Some(name), TIMEOUT)?;
+        let mut partitions = metadata.topics().iter().flat_map(MetadataTopic::partitions);
+        let first = partitions.find(|partition| partition.id() == 0);
+        Ok(first.and_then(|partition| u32::try_from(partition.leader()).ok()).map(BrokerId))
+    }
+}
+
+/// Passes the delivery reports of one client on to the run, from the client's polling thread.
+#[derive(Default)]
+struct Reports {
+    /// Set when the client becomes a producer of the run.
+    deliveries: OnceLock<Arc<Deliveries>>,
+}
+
+impl ClientContext for Reports {}
+
+impl ProducerContext for Reports {
+    type DeliveryOpaque = usize;
+
+    fn delivery(&self, result: &DeliveryResult<'_>, tag: usize) {
+        let Some(deliveries) = self.deliveries.get() else { return };
+        let at = deliveries.clock.now();
+        let result = match result {
+            Ok(message) => Ok(Acknowledged {
+                partition: message.partition() as u32,
+                offset: u64::try_from(message.offset()).ok(),
+                core: 0,
+                stages: None,
+            }),
+            // The error does not say whether an earlier attempt was stored.
+            Err((error, _)) => Err(Failure { definite: false, text: error.to_string().into() }),
+        };
+        deliveries.push(Delivery { first: id_of(tag as u64), count: 1, at, result });
+    }
+}
+
+struct Sender {
+    producer: ThreadedProducer<Reports>,
+    names: Vec<String>,
+}
+
+impl Producer for Sender {
+    fn send(&mut self, message: &Message<'_>) -> Result<(), Failure> {
+        let topic = &self.names[message.topic as usize];
+        let mut record =
+            BaseRecord::with_opaque_to(topic, tag_of(message.id) as usize).payload(message.value);
+        record.key = message.key;
+        record.partition = message.partition.map(|partition| partition as i32);
+        loop {
+            match self.producer.send(record) {
+                Ok(()) => return Ok(()),
+                // Room comes with the next deliveries, or when messages time out.
+                Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), refused)) => {
+                    record = refused;
+                    std::thread::sleep(Duration::from_micros(200));
+                }
+                Err((error, _)) => {
+                    return Err(Failure { definite: true, text: error.to_string().into() });
+                }
+            }
+        }
+    }
+}
+
+struct Receiver {
+    consumer: BaseConsumer,
+    /// The partitions, until the first poll. An assigned client fetches at once, which a catch-up reader must not do.
+    unassigned: Option<TopicPartitionList>,
+    /// Topics by name.
+    numbers: BTreeMap<String, u32>,
+}
+
+impl Reader for Receiver {
+    fn poll(&mut self, mut timeout: Duration, take: &mut dyn FnMut(Record<'_>)) -> Result<()> {
+        if let Some(partitions) = self.unassigned.take() {
+            self.consumer.assign(&partitions)?;
+        }
+        for _ in 0..READ_MAX {
+            let Some(message) = self.consumer.poll(timeout).transpose()? else { break };
+            let topic = self.numbers.get(message.topic());
+            take(Record {
+                topic: *topic.with_context(|| format!("{} was not assigned", message.topic()))?,
+                partition: message.partition() as u32,
+                offset: message.offset() as u64,
+                key: message.key(),
+                value: message.payload(),
+            });
+            timeout = Duration::ZERO;
+        }
+        Ok(())
+    }
+}
