@@ -313,7 +313,7 @@ impl ControllerHandler<'_> {
 impl ControllerHandler<'_> {
     /// Writes the next checkpoint, or proposes the next queued change.
     pub fn run_next_request(&mut self, cx: &mut Cx<'_>) -> Progress {
-        let Controller { metadata, group, requests, .. } = &*self.controller;
+        let Controller { group, requests, .. } = &*self.controller;
         if group.records.is_checkpoint_due() {
             // The image is complete only without proposals in flight.
             let is_possible = !group.has_proposals() && !self.lifecycle.is_stopping();
@@ -324,8 +324,10 @@ impl ControllerHandler<'_> {
         }
         let next = requests.queue.front().filter(|_| !group.records.are_waiting());
         let Some((requester, change)) = next else { return Progress::Wait };
-        let requester = *requester;
-        let decision = match self.controller.command_of(change) {
+        let (requester, change) = (*requester, change.clone());
+        let command = self.controller.command_of(&change);
+        let Controller { metadata, group, .. } = &*self.controller;
+        let decision = match command {
             // This answer passes no commit, so the state must have all commits before it.
             Err(_) if group.node().is_some_and(RaftNode::is_leading_behind) => {
                 return Progress::Wait;

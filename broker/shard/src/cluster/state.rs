@@ -16,7 +16,7 @@ use corelog_controller::raft::{
 use corelog_controller::state::Outcome;
 use corelog_controller::status::ReplicationStatus;
 use corelog_controller::supervisor::Supervisor;
-use corelog_controller::{Change, Command, LiveCluster};
+use corelog_controller::{Change, Command, LiveCluster, State};
 use corelog_log::RecoveryReport;
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::ids::BrokerId;
@@ -54,6 +54,8 @@ pub(crate) struct Controller {
     /// Supervises lanes while this broker is the controller leader. `None` without a cluster.
     pub(super) supervisor: Option<Supervisor>,
     view_check: ViewCheck,
+    /// A copy of the metadata that also has the topics whose creation is in flight. It serves only to place new topics.
+    with_proposed_topics: Option<State>,
     /// Ticks of the group since the start.
     ticks: u64,
     /// The last controller leader other than this broker.
@@ -85,6 +87,7 @@ impl Controller {
             rejoin: None,
             supervisor: config.is_clustered().then(supervisor),
             view_check: ViewCheck::new(config.life),
+            with_proposed_topics: None,
             ticks: 0,
             last_leader: None,
             members_changed: false,
@@ -301,7 +304,7 @@ impl Controller {
     }
 
     /// Builds the command for a change, or returns the result if no command is needed.
-    pub(super) fn command_of(&self, change: &Change) -> Result<Command, Outcome> {
+    pub(super) fn command_of(&mut self, change: &Change) -> Result<Command, Outcome> {
         let live = match (&self.supervisor, self.group.members()) {
             (Some(supervisor), Some(members)) => {
                 let failover = &supervisor.failover;
@@ -309,7 +312,23 @@ impl Controller {
             }
             _ => None,
         };
-        change.command(self.metadata.state(), live)
+        let command = change.command(self.metadata.state(), live)?;
+        Ok(self.place_behind_proposals(change).unwrap_or(command))
+    }
+
+    /// Builds the command for a new topic as if the creations in flight were committed. Otherwise all topics that are
+    /// created at once would choose the same emptiest lane.
+    fn place_behind_proposals(&mut self, change: &Change) -> Option<Command> {
+        if !self.group.has_proposals() {
+            self.with_proposed_topics = None;
+        }
+        if !matches!(change, Change::TopicCreate { .. }) {
+            return None;
+        }
+        let state = self.with_proposed_topics.get_or_insert_with(|| self.metadata.state().clone());
+        let command = change.command(state, None).ok()?;
+        state.apply(&command);
+        Some(command)
     }
 
     /// True if this broker was removed from the cluster, and then from the group.
@@ -457,7 +476,7 @@ fn node_config(config: &ShardConfig) -> RaftNodeConfig {
 #[cfg(test)]
 mod tests {
     use corelog_controller::boot::boot_command;
-    use corelog_controller::{BrokerRecord, State, TopicSettings};
+    use corelog_controller::{BrokerRecord, TopicSettings};
     use corelog_protocol::ids::{ClusterId, Incarnation, ShardId};
 
     use super::*;
