@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use corelog_api::AdminRequest;
 use corelog_controller::Topic;
 use corelog_protocol::ErrorCode;
-use corelog_protocol::message::{GROUPS_TOPIC, TopicCreate, TopicSettings};
+use corelog_protocol::message::GROUPS_TOPIC;
 
 use super::placement::{Cluster, NO_NODE, Placement};
+use super::topics::creation_with_defaults;
 use crate::codec::Uuid;
 use crate::message::{
     DescribeClusterRequest, DescribeClusterResponse, DescribeClusterResponseBroker,
@@ -132,15 +133,10 @@ pub(super) async fn metadata(broker: &Broker, request: MetadataRequest) -> Metad
 }
 
 /// Creates topics with the default settings. Leaves in `pending` those that exist now, or may exist at the next request.
-///
-/// One follows the other, so that the controller places each on the lanes that are then least used.
 async fn create_missing(broker: &Broker, pending: &mut BTreeSet<&str>) {
     let first: Vec<&str> = pending.iter().copied().take(CREATIONS_MAX).collect();
     for name in first {
-        let settings = TopicSettings::new(broker.settings().default_partitions);
-        let create =
-            TopicCreate { name: name.into(), settings, configs: Vec::new(), timeout_ms: 0 };
-        match broker.call(AdminRequest::TopicCreate(create)).await {
+        match broker.call(AdminRequest::TopicCreate(creation_with_defaults(broker, name))).await {
             Ok(_) => {}
             Err(refusal) if refusal.code == ErrorCode::TopicExists => {}
             Err(refusal) if refusal.code == ErrorCode::LimitReached => return pending.clear(),

@@ -18,6 +18,7 @@ mod groups;
 mod held_replies;
 mod idempotence;
 mod kafka_partitions;
+mod kafka_topics;
 mod leadership_transfer;
 mod lifecycle;
 mod lost_files;
