@@ -152,13 +152,6 @@ impl Topic {
         self.configs.integer(ConfigKey::MAX_MESSAGE_BYTES).min(BODY_BYTES_HARD as i64) as u32
     }
 
-    /// Whether a config limits the acknowledged records that the leader has not flushed.
-    pub fn limits_unflushed_records(&self) -> bool {
-        let is_limited =
-            |key| self.configs.get(key).is_some_and(|value| value != key.default_value());
-        is_limited(ConfigKey::FLUSH_MESSAGES) || is_limited(ConfigKey::FLUSH_MS)
-    }
-
     /// Returns the settings and configs after `changes` and then `edits`. `None` if they are not valid.
     pub(crate) fn altered(
         &self,

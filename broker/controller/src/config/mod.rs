@@ -18,7 +18,7 @@ pub use key::{ConfigKey, ConfigType};
 
 use crate::topic::TopicSettings;
 
-/// The configs that are set for one topic. All others have their defaults.
+/// The configs that are set for one topic. Every other config has its default.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TopicConfigs {
     /// Sorted by key, without duplicates. The values are valid and normalized.

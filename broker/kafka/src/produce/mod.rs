@@ -21,7 +21,6 @@ use corelog_base::limits::BODY_BYTES_HARD;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::topic::{TimestampType, Topic};
 use corelog_controller::view::View;
-use corelog_protocol::Durability;
 use corelog_protocol::batch::{BATCH_FORMAT, BATCH_HEADER_BYTES, BatchHeader, Compression};
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::produce::Produce;
@@ -214,13 +213,7 @@ impl Produces {
             self.note_batch(batch);
         let request = self.open.back().expect("its head was read");
         let (version, timeout_ms) = (request.version(), request.timeout_ms());
-        let durability = match request.durability().expect("checked when the batch began") {
-            // The log counts no unflushed records. Waiting for the flush keeps any limit on them.
-            Durability::LeaderMemory if self.limits_unflushed_records() => {
-                Durability::LeaderDurable
-            }
-            asked => asked,
-        };
+        let durability = request.durability().expect("checked when the batch began");
         if let Err(refusal) = check_prefix(batch, header.as_ref(), version) {
             self.enter_result(number, Err(refusal), shard.view);
             self.pass_batch();
@@ -240,12 +233,6 @@ impl Produces {
             dialect: Dialect::Kafka { check_compressed, follows_unconfirmed },
             range: PREFIX_BYTES..batch.len(),
         })
-    }
-
-    /// Whether the topic of the current batch has a limit in `flush.messages` or `flush.ms`.
-    fn limits_unflushed_records(&self) -> bool {
-        let topic = self.arriving.as_ref().and_then(|arriving| arriving.topic.as_ref().ok());
-        topic.is_some_and(|topic| topic.limits_unflushed_records())
     }
 
     /// Notes the producer of the current batch. `start` has at least its prefix and header.
