@@ -4,8 +4,9 @@
 mod deployment;
 mod running;
 
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
@@ -133,6 +134,31 @@ fn start_fails_if_the_port_is_in_use() {
     let lines = format!("listen = \"{}\"", taken.local_addr().expect("bound"));
     let Some(sentence) = refused(&lines, FatalReason::Listen) else { return };
     assert!(sentence.contains("is in use by another process"), "{sentence}");
+}
+
+#[test]
+fn start_fails_if_the_named_kafka_port_is_in_use() {
+    let Some(directory) = real_directory() else { return };
+    let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = taken.local_addr().expect("bound").to_string();
+    let mut command = corelogd(&write_config(directory.path(), ""));
+    let output = command.args(["--kafka-listen", &address]).output().expect("it runs");
+    let sentence = refusal(&output, FatalReason::Listen);
+    assert!(sentence.contains(&address) && sentence.contains("`kafka.listen`"), "{sentence}");
+}
+
+#[test]
+fn local_cluster_prints_a_kafka_address_for_each_broker() {
+    let Some(directory) = real_directory() else { return };
+    let mut command = corelogd(&write_config(directory.path(), "log.segment_bytes = 1048576"));
+    let mut child = command.args(["--local-cluster", "3"]).spawn().expect("it runs");
+    let line = BufReader::new(child.stdout.take().expect("piped")).lines().nth(3);
+    let line = line.and_then(Result::ok).unwrap_or_default();
+    let list = line.trim_start_matches("Kafka clients are served on ").trim_end_matches('.');
+    let open: BTreeSet<&str> =
+        list.split(',').filter(|at| TcpStream::connect(at).is_ok()).collect();
+    child.kill().and_then(|()| child.wait()).expect("ended");
+    assert_eq!(open.len(), 3, "{line}");
 }
 
 #[test]

@@ -185,7 +185,7 @@ fn listener_takes_a_host_name_and_an_ipv6_address() {
 }
 
 #[test]
-fn listener_beyond_loopback_warns_once() {
+fn each_listener_beyond_loopback_warns_once() {
     let Some(directory) = real_directory() else { return };
     // The broker gets a network of its own, which no other host reaches.
     if !Command::new("unshare").args(["--net", "true"]).status().is_ok_and(|it| it.success()) {
@@ -199,7 +199,8 @@ fn listener_beyond_loopback_warns_once() {
                 _ => Err(std::io::Error::last_os_error()),
             })
         });
-    assert_eq!(broker.logged("beyond loopback without authentication"), 1);
+    assert_eq!(broker.logged("listening beyond loopback without authentication"), 1);
+    assert_eq!(broker.logged("for Kafka clients beyond loopback without authentication"), 1);
 }
 
 #[test]

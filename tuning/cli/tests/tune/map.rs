@@ -22,6 +22,15 @@ fn terminal_map_shows_every_shard_in_straight_frames_at_two_widths() {
 }
 
 #[test]
+fn layout_may_have_settings_for_kafka_clients() {
+    let folder = Folder::of("laptop");
+    let without = folder.run("map latency.toml --host host.toml");
+    let kafka = "[kafka]\nlisten = '0.0.0.0:19092'\nnodes = 'shards'\n\n[runtime]\n";
+    folder.edit("latency.toml", "[runtime]\n", kafka);
+    assert_eq!(folder.run("map latency.toml --host host.toml"), without);
+}
+
+#[test]
 fn page_is_complete_self_contained_and_escaped() {
     let folder = Folder::of("numa-nvme");
     folder.edit("host.toml", "eth0-TxRx-0", "\"><script>");
