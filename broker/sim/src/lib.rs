@@ -1,7 +1,7 @@
 //! The simulator: brokers and their clients on one thread, on a virtual clock, from one seed.
 //!
 //! Enter at [`world::run`]: a seed's plan, one broker or several, from the start to the comparison of all records and disks.
-//! [`check`] has the invariants, [`disk`] the disks, which lose unflushed data. The
+//! `workload/` has the applications, [`check`] the invariants, [`disk`] the disks, which lose unflushed data. The
 //! simulator carries out the effects of shards as the driver does, and delivers events at the times and with the faults of the plan.
 //!
 //! The rest works without chance. [`sweep`] crashes small logs after each step. [`scene`] is a broker for tests and fuzz targets,
@@ -22,4 +22,5 @@ pub mod sweep;
 pub mod threads;
 pub mod trace;
 pub mod wiretap;
+mod workload;
 pub mod world;

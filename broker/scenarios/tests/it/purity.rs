@@ -46,7 +46,7 @@ const BANNED: &[(&str, &str)] = &[
 /// Exceptions: path prefix below `broker/`, allowed words, and reason.
 const ALLOWED: &[(&str, &[&str], &str)] = &[
     (
-        "sim/src/world/groups.rs",
+        "sim/src/workload/groups.rs",
         &["std::time"],
         "the settings of a member are durations, which read no clock",
     ),

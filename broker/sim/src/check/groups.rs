@@ -5,7 +5,7 @@
 //! - [`Offsets`]: I11. Committed offsets and counts of lost records never go back, and a stale member commits nothing.
 //! - [`Processing`]: a group that commits after processing skips no record. Its beginning never moves.
 //!
-//! `world/groups.rs` checks that no group is stuck after the faults.
+//! `workload/groups.rs` checks that no group is stuck after the faults.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};

@@ -51,9 +51,9 @@ impl World {
         while let Some((header, frame)) = tap.frame() {
             let checked = self.checks.answers.on_request(stream as u64, self.now, &header, frame);
             self.check(checked);
-            self.record_honest(header.kind, frame);
-            self.overhear_group_request(stream, &header, frame);
-            self.overhear_queue_request(stream, &header, frame);
+            self.with_workloads(|workloads, cx| {
+                workloads.overhear_request(cx, stream, &header, frame)
+            });
         }
         self.streams[stream].ways[0].tap_arrived = tap;
     }
@@ -74,8 +74,9 @@ impl World {
             let payload = header.payload(frame).unwrap_or_default();
             if is_client {
                 self.overhear_answer(stream, (broker, shard), &header, control, payload);
-                self.overhear_group_answer(stream, (broker, shard), &header, control);
-                self.overhear_queue_answer(stream, &header, control);
+                self.with_workloads(|workloads, cx| {
+                    workloads.overhear_answer(cx, stream, (broker, shard), &header, control)
+                });
             } else if end == 0 {
                 let to = self.streams[stream].ends[1].host;
                 self.overhear_peer((broker, life), to, header.kind, control, payload);

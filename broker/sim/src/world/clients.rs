@@ -1,87 +1,27 @@
-//! The clients: real engines, and the workloads on top of them.
+//! The clients: real engines, whose effects the world carries out.
 
 use std::collections::BTreeMap;
 
-use corelog::Durability;
 use corelog::engine::{
-    AssignmentId, Config, ConsumerId, Effect, Effects, Engine, Event, LinkId, Monotonic, Now,
-    RequestId, Wall,
+    AdminReply, Config, Effect, Effects, Engine, Event, LinkId, Monotonic, Now, RequestId, Wall,
 };
-use corelog_protocol::ids::ShardId;
+use corelog::{Durability, Error};
 
 use super::machine::address;
 use super::network::host_name;
-use super::operations::Operator;
-use super::plan::{ConsumerPlan, ProducerPlan, Theme};
+use super::plan::Theme;
 use super::streams::Owner;
 use super::{Action, WALL_START_MS, World};
-use crate::check::history::{PartitionRef, ReadBack};
+use crate::check::history::PartitionRef;
 use crate::check::record::RecordId;
+use crate::workload::{Role, topic_number};
 
-/// The workload of a client.
+/// The answer to a client's request, for its workload.
 #[derive(Debug)]
-pub enum Role {
-    /// Makes the topics, and adds partitions to them; at the end, asks for bounds.
-    Admin {
-        created: usize,
-        grown: usize,
-        request: Option<RequestId>,
-    },
-    Producer {
-        plan: ProducerPlan,
-        number: u32,
-        left: u32,
-    },
-    Consumer {
-        plan: ConsumerPlan,
-        consumer: Option<ConsumerId>,
-        reads: BTreeMap<AssignmentId, Reader>,
-    },
-    /// Makes a topic, fills and deletes it, again and again.
-    Churn {
-        number: u32,
-        topic: Option<usize>,
-        request: Option<RequestId>,
-        step: ChurnStep,
-    },
-    /// Breaks the protocol, on so many more connections.
-    Hostile {
-        left: u32,
-    },
-    /// Has lanes and brokers moved about.
-    Operator(Operator),
-    /// Starts and disturbs the members of groups, and reads their offsets.
-    Auditor,
-    /// The member of a group.
-    Member,
-    /// Starts and disturbs the workers of queues, and reads the status of the queues.
-    Supervisor,
-    /// The worker of a queue.
-    Worker,
-    /// Writes to each partition after the faults.
-    Probe {
-        number: u32,
-    },
-    /// Reads everything, at the end.
-    Verifier {
-        consumer: ConsumerId,
-        reads: BTreeMap<AssignmentId, (PartitionRef, ReadBack)>,
-    },
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ChurnStep {
-    Create,
-    /// The number of records still to be written.
-    Fill(u32),
-    Delete,
-}
-
-/// How far an assignment has come.
-#[derive(Debug)]
-pub struct Reader {
-    pub place: PartitionRef,
-    pub next: Option<u64>,
+pub struct Notice {
+    client: usize,
+    request: RequestId,
+    answer: Result<AdminReply, Error>,
 }
 
 pub struct Client {
@@ -93,57 +33,7 @@ pub struct Client {
     work_planned: bool,
 }
 
-pub fn topic_name(topic: usize) -> String {
-    format!("topic-{topic}")
-}
-
-pub fn topic_number(name: &str) -> Option<usize> {
-    name.strip_prefix("topic-")?.parse().ok()
-}
-
 impl World {
-    pub(super) fn add_clients(&mut self) {
-        self.add_client(Role::Admin { created: 0, grown: 0, request: None }, |_| {});
-        for plan in self.plan.producers.clone() {
-            let number = self.checks.history.add_producer();
-            if plan.levels[0] == 0 {
-                self.checks.order.demand_strictly(number);
-            }
-            let shard = self.random.below(2) as u16;
-            self.add_client(Role::Producer { plan, number, left: plan.records }, |config| {
-                config.producer.window_batches = plan.window;
-                config.producer.linger_nanos = plan.linger;
-                // Producers that do not gather fill their windows more often.
-                config.producer.gather_nanos *= u64::from(shard);
-                config.producer.delivery_nanos_max = plan.delivery;
-                config.producer.batch_bytes_max = plan.batch_bytes;
-                config.insist_on_shard = plan.insists_on_shard.then_some(ShardId(shard));
-            });
-        }
-        for plan in self.plan.consumers.clone() {
-            let role = Role::Consumer { plan, consumer: None, reads: BTreeMap::new() };
-            self.add_client(role, |_| {});
-        }
-        if self.plan.churns {
-            let number = self.checks.history.add_producer();
-            let step = ChurnStep::Create;
-            self.add_client(Role::Churn { number, topic: None, request: None, step }, |_| {});
-        }
-        if self.plan.hostile > 0 {
-            self.add_client(Role::Hostile { left: self.plan.hostile }, |_| {});
-        }
-        if self.plan.brokers > 1 && self.plan.theme != Theme::Silence && self.random.chance(3, 4) {
-            self.add_client(Role::Operator(Operator::default()), |_| {});
-        }
-        if self.plan.groups > 0 {
-            self.add_client(Role::Auditor, |_| {});
-        }
-        if self.plan.queues > 0 {
-            self.add_client(Role::Supervisor, |_| {});
-        }
-        self.plan_work(0, 1);
-    }
-
     pub(super) fn add_client(&mut self, role: Role, adjust: impl FnOnce(&mut Config)) -> usize {
         // The addresses come in another order for each client. Some clients know a single address, of a broker that has
         // been there from the beginning. Clients of the end know all addresses: the operator may have removed some
@@ -180,6 +70,15 @@ impl World {
         if !std::mem::replace(&mut self.clients[client].work_planned, true) {
             self.after(delay, Action::ClientWork { client });
         }
+    }
+
+    pub(super) fn plan_reading(&mut self, client: usize) {
+        let slowness = match self.clients[client].role {
+            Role::Consumer(index) => self.plan.consumers[index].slowness,
+            _ => 0,
+        };
+        let delay = if slowness == 0 { 1 } else { 1 + self.random.below(slowness) };
+        self.plan_work(client, delay);
     }
 
     pub(super) fn client_now(&self) -> Now {
@@ -247,7 +146,7 @@ impl World {
 
     pub(super) fn client_connected(&mut self, stream: usize) {
         if self.streams[stream].is_hostile {
-            return self.hostile_connected(stream);
+            return self.with_workloads(|workloads, cx| workloads.hostile.on_connected(cx, stream));
         }
         let Some((client, link)) = self.client_of(stream) else { return };
         self.client_event(client, Event::Connected { link });
@@ -355,8 +254,11 @@ impl World {
                 }
                 self.on_probe_failed(client);
             }
-            Effect::Answered { request, answer } => self.on_answered(client, request, answer),
-            Effect::Readable { .. } => self.on_readable(client),
+            Effect::Answered { request, answer } => {
+                self.line(|| format!("client {client}: {request:?} is answered {answer:?}"));
+                self.notify(Notice { client, request, answer });
+            }
+            Effect::Readable { .. } => self.plan_reading(client),
             Effect::Flushed { .. } | Effect::Objective(_) => {}
         }
     }
@@ -364,19 +266,24 @@ impl World {
     pub(super) fn client_work(&mut self, client: usize) {
         self.clients[client].work_planned = false;
         self.trace.mix(&[self.now, 42, client as u64]);
-        match &self.clients[client].role {
-            Role::Admin { .. } => self.admin_work(client),
-            Role::Producer { .. } => self.producer_work(client),
-            Role::Consumer { .. } => self.consumer_work(client),
-            Role::Churn { .. } => self.churn_work(client),
-            Role::Hostile { .. } => self.hostile_work(client),
-            Role::Operator(_) => self.operator_work(client),
-            Role::Auditor => self.auditor_work(client),
-            Role::Member => self.member_work(client),
-            Role::Supervisor => self.supervisor_work(client),
-            Role::Worker => self.worker_work(client),
-            Role::Probe { .. } => self.probe_work(client),
-            Role::Verifier { .. } => self.verifier_work(client),
+        match self.clients[client].role {
+            Role::Probe => self.probe_work(),
+            Role::Verifier => self.verifier_work(client),
+            role => self.with_workloads(|workloads, cx| workloads.work(cx, client, role)),
+        }
+    }
+
+    /// Passes a result on to the client's workload: at once, or when the workload that acts now has returned.
+    pub(super) fn notify(&mut self, notice: Notice) {
+        if self.workloads.is_none() {
+            return self.notices.push_back(notice);
+        }
+        let Notice { client, request, answer } = notice;
+        match self.clients[client].role {
+            Role::Admin if self.ending.has_asked(request) => self.on_bounds(request, answer),
+            role => self.with_workloads(|workloads, cx| {
+                workloads.on_answered(cx, client, role, request, answer)
+            }),
         }
     }
 }

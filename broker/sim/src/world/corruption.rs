@@ -14,11 +14,11 @@ use corelog_protocol::entry::{ENTRY_ALIGNMENT, ENTRY_HEADER_BYTES, EntryHeader, 
 use corelog_protocol::ids::PartitionId;
 
 use super::World;
-use super::clients::topic_number;
 use crate::check::entries::entries;
 use crate::check::history::PartitionRef;
 use crate::disk::InodeId;
 use crate::disk::image::folder_of;
+use crate::workload::topic_number;
 
 const METADATA: &str = "lanes/0";
 /// Changes several bits: readers repair a single one in a header.

@@ -4,13 +4,12 @@
 use std::collections::BTreeMap;
 
 use corelog::engine::{
-    AdminReply, AdminRequest, AssignmentId, ConsumerConfig, Fetched, Position, RequestId,
+    AdminReply, AdminRequest, AssignmentId, ConsumerConfig, ConsumerId, Fetched, Position,
+    RequestId,
 };
 use corelog::{Durability, Error};
 use corelog_protocol::ids::Offset;
 
-use super::clients::{Role, topic_name};
-use super::consumers::compacted_partition;
 use super::machine::Machine;
 use super::plan::{CutStyle, CutWay, Left, RACKS, ROOMY_BYTES, rack_name};
 use super::streams::ANSWER;
@@ -19,6 +18,8 @@ use crate::check::Checks;
 use crate::check::history::{PartitionRef, ReadBack};
 use crate::check::logs::compare;
 use crate::trace::Violation;
+use crate::workload::records::{Sender, compacted_partition};
+use crate::workload::{ADMIN, Role, topic_name};
 
 const TICK: u64 = 20_000_000;
 /// While a request waits for longer, the run does not end: it is answered, or that is found out.
@@ -66,7 +67,8 @@ pub struct Ending {
     rounds: u32,
     /// Partitions that have taken a write.
     probed: BTreeMap<PartitionRef, bool>,
-    probe: Option<usize>,
+    probe: Option<Sender>,
+    verifier: Option<Verifier>,
     /// The partition of each request for bounds, and the least end that the answer may name.
     asked: BTreeMap<RequestId, (PartitionRef, u64)>,
     bounds: BTreeMap<PartitionRef, (u64, u64)>,
@@ -77,7 +79,20 @@ pub struct Ending {
     settled: BTreeMap<u32, usize>,
 }
 
+/// The client that reads everything back.
+#[derive(Debug)]
+struct Verifier {
+    client: usize,
+    consumer: ConsumerId,
+    reads: BTreeMap<AssignmentId, (PartitionRef, ReadBack)>,
+}
+
 impl Ending {
+    /// Whether the administrator's request is one for bounds.
+    pub fn has_asked(&self, request: RequestId) -> bool {
+        self.asked.contains_key(&request)
+    }
+
     pub fn has_begun(&self) -> bool {
         self.phase != Phase::Running
     }
@@ -109,13 +124,13 @@ impl World {
         self.heal();
         self.leave_broken();
         self.enter(Phase::Progress);
-        let number = self.checks.history.add_producer();
-        let client = self.add_client(Role::Probe { number }, |config| {
+        let producer = self.checks.history.add_producer();
+        let client = self.add_client(Role::Probe, |config| {
             config.producer.delivery_nanos_max = 30_000_000_000;
         });
-        self.ending.probe = Some(client);
-        self.ending.probed = self.places().into_iter().map(|place| (place, false)).collect();
-        if self.are_topics_there() {
+        self.ending.probe = Some(Sender { client, producer, delivery: None });
+        self.ending.probed = self.cx().places().into_iter().map(|place| (place, false)).collect();
+        if self.workloads().topics.are_created(&self.plan) {
             self.plan_work(client, 1);
         }
         self.after(TICK, Action::Ending);
@@ -235,8 +250,8 @@ impl World {
             Phase::Progress => self.watch_progress(waited),
             Phase::Settling
                 if self.is_settled()
-                    && self.have_groups_recovered(waited)
-                    && self.have_queues_recovered(waited) =>
+                    && self
+                        .with_workloads(|workloads, cx| workloads.have_recovered(cx, waited)) =>
             {
                 self.ask_bounds()
             }
@@ -258,7 +273,7 @@ impl World {
             return;
         }
         let late: Vec<_> = self.ending.probed.iter().filter(|(_, done)| !**done).collect();
-        if late.is_empty() && self.are_topics_made() {
+        if late.is_empty() && self.workloads().topics.are_grown(&self.plan) {
             self.counts.one("checked I14 progress");
             self.counts.add("I14 progress, ms", waited / 1_000_000);
             self.heal();
@@ -270,7 +285,7 @@ impl World {
                 "{:?} is left broken: after {} ms there is no write to {late:?}, topics made: {}; {}",
                 self.plan.left,
                 waited / 1_000_000,
-                self.are_topics_made(),
+                self.workloads().topics.are_grown(&self.plan),
                 self.describe_brokers()
             );
             self.violated(Violation::new("I14", text));
@@ -293,20 +308,20 @@ impl World {
         (0..self.plan.brokers).map(describe).collect::<Vec<_>>().join("; ")
     }
 
-    pub(super) fn probe_work(&mut self, client: usize) {
-        let Role::Probe { number } = self.clients[client].role else { return };
-        if self.ending.phase != Phase::Progress || Some(client) != self.ending.probe {
+    pub(super) fn probe_work(&mut self) {
+        let Some(probe) = self.ending.probe else { return };
+        if self.ending.phase != Phase::Progress {
             return;
         }
         let late = self.ending.probed.iter().filter(|(_, done)| !**done);
         for place in late.map(|(place, _)| *place).collect::<Vec<_>>() {
             let (topic, partition) = (place.topic, Some(place.partition));
-            self.produce(client, number, topic, partition, 64, Durability::QuorumDurable);
+            self.cx().produce(probe, topic, partition, 64, Durability::QuorumDurable);
         }
     }
 
     pub(super) fn on_probe_delivered(&mut self, client: usize, place: PartitionRef) {
-        if Some(client) == self.ending.probe
+        if self.clients[client].role == Role::Probe
             && let Some(done) = self.ending.probed.get_mut(&place)
         {
             *done = true;
@@ -315,14 +330,14 @@ impl World {
 
     /// The outcome is unknown: the probe writes another record.
     pub(super) fn on_probe_failed(&mut self, client: usize) {
-        if Some(client) == self.ending.probe {
+        if self.clients[client].role == Role::Probe {
             self.plan_work(client, 10_000_000);
         }
     }
 
     fn is_settled(&self) -> bool {
         self.machines.iter().all(|machine| machine.is_ready())
-            && self.are_topics_made()
+            && self.workloads().topics.are_grown(&self.plan)
             && self.checks.history.open() == 0
             && !self.checks.answers.has_waiting(self.now, WAITING)
     }
@@ -339,7 +354,8 @@ impl World {
     fn ask_bound(&mut self, place: PartitionRef) {
         let floor = self.checks.history.end_at_least(place);
         let (topic, partition) = (topic_name(place.topic), place.partition);
-        let id = self.ask(0, AdminRequest::Offsets { topic, partition, at: Position::End });
+        let id =
+            self.cx().ask(ADMIN, AdminRequest::Offsets { topic, partition, at: Position::End });
         self.ending.asked.insert(id, (place, floor));
     }
 
@@ -366,7 +382,7 @@ impl World {
 
     fn read_all(&mut self) {
         self.enter(Phase::Reading);
-        let client = self.add_client(Role::Admin { created: 0, grown: 0, request: None }, |_| {});
+        let client = self.add_client(Role::Verifier, |_| {});
         // Whatever is read, from leaders or from followers, is the same.
         let rack = self.random.chance(1, 2).then(|| rack_name(self.random.below(RACKS)));
         let config = ConsumerConfig { wait_ms_max: 10, rack, ..ConsumerConfig::default() };
@@ -374,27 +390,29 @@ impl World {
         let mut reads = BTreeMap::new();
         for (place, (log_start, committed_end)) in self.ending.bounds.clone() {
             let position = Position::Offset(Offset(log_start));
-            let assignment = self.assign(client, consumer, place, position);
+            let assignment = self.cx().assign(client, consumer, place, position);
             let read = ReadBack { log_start, committed_end, ..ReadBack::default() };
             reads.insert(assignment, (place, read));
         }
-        self.clients[client].role = Role::Verifier { consumer, reads };
+        self.ending.verifier = Some(Verifier { client, consumer, reads });
         self.plan_work(client, 1);
     }
 
     pub(super) fn verifier_work(&mut self, client: usize) {
-        let Role::Verifier { consumer, .. } = self.clients[client].role else { return };
+        // The verifier of an earlier round has no work left.
+        let verifier = self.ending.verifier.as_ref().filter(|verifier| verifier.client == client);
+        let Some(&Verifier { consumer, .. }) = verifier else { return };
         while let Some(fetched) =
             self.with_client(client, |engine, now, effects| engine.take(now, consumer, effects))
         {
             match fetched {
                 Fetched::Batch(batch) => {
-                    let Some((place, _)) = self.verified(client, batch.assignment) else {
+                    let Some((place, _)) = self.verified(batch.assignment) else {
                         continue;
                     };
                     let place = *place;
-                    let seen = self.read_batch(place, &batch);
-                    if let Some((_, read)) = self.verified(client, batch.assignment) {
+                    let seen = self.cx().read_batch(place, &batch);
+                    if let Some((_, read)) = self.verified(batch.assignment) {
                         read.records.extend(seen);
                     }
                 }
@@ -403,7 +421,7 @@ impl World {
                 }
             }
         }
-        let Role::Verifier { reads, .. } = &mut self.clients[client].role else { return };
+        let Some(Verifier { reads, .. }) = &mut self.ending.verifier else { return };
         // If the last records are compacted, no record tells that the end is reached.
         let has_waited = self.now - self.ending.since > PROGRESS;
         if has_waited || reads.values().all(|(_, read)| read.is_complete()) {
@@ -418,50 +436,43 @@ impl World {
         }
         let is_complete = reads.values().all(|(_, read)| read.is_complete());
         if is_complete && self.ending.phase == Phase::Reading {
-            self.judge(client);
+            self.judge();
         } else {
             self.plan_work(client, 1_000_000);
         }
     }
 
-    fn verified(
-        &mut self,
-        client: usize,
-        assignment: AssignmentId,
-    ) -> Option<&mut (PartitionRef, ReadBack)> {
-        match &mut self.clients[client].role {
-            Role::Verifier { reads, .. } => reads.get_mut(&assignment),
-            _ => None,
-        }
+    fn verified(&mut self, assignment: AssignmentId) -> Option<&mut (PartitionRef, ReadBack)> {
+        self.ending.verifier.as_mut()?.reads.get_mut(&assignment)
     }
 
     fn on_verifier_error(&mut self, client: usize, assignment: AssignmentId, error: &Error) {
-        let Some((place, read)) = self.verified(client, assignment) else { return };
+        let Some((place, read)) = self.verified(assignment) else { return };
         let place = *place;
         let next = read.next();
         match error {
             Error::Refused(_) => {
-                self.seek(client, assignment, Position::Offset(Offset(next)));
+                self.cx().seek(client, assignment, Position::Offset(Offset(next)));
             }
             Error::RangeCorrupt { first, end } => {
-                let checked = self.check_corrupt(place, next, first.0..end.0);
+                let checked = self.cx().check_corrupt(place, next, first.0..end.0);
                 if checked.is_ok()
-                    && let Some((_, read)) = self.verified(client, assignment)
+                    && let Some((_, read)) = self.verified(assignment)
                 {
                     // Records that were read before do not count twice.
                     read.corrupt.push((next, end.0));
                 }
                 self.check(checked);
-                self.seek(client, assignment, Position::Offset(*end));
+                self.cx().seek(client, assignment, Position::Offset(*end));
             }
             Error::OffsetOutOfRange { offset, log_start, .. } if offset < log_start => {
-                let checked = self.check_out_of_range(place, error);
+                let checked = self.cx().check_out_of_range(place, error);
                 self.check(checked);
-                if let Some((_, read)) = self.verified(client, assignment) {
+                if let Some((_, read)) = self.verified(assignment) {
                     read.log_start = log_start.0;
                     read.records.retain(|offset, _| *offset >= log_start.0);
                 }
-                self.seek(client, assignment, Position::Offset(*log_start));
+                self.cx().seek(client, assignment, Position::Offset(*log_start));
             }
             _ => {
                 let text = format!("{place:?} cannot be read back at {next}: {error}");
@@ -470,10 +481,8 @@ impl World {
         }
     }
 
-    fn judge(&mut self, client: usize) {
-        let idle = Role::Admin { created: 0, grown: 0, request: None };
-        let role = std::mem::replace(&mut self.clients[client].role, idle);
-        let Role::Verifier { reads, .. } = role else { return };
+    fn judge(&mut self) {
+        let Some(Verifier { reads, .. }) = self.ending.verifier.take() else { return };
         for (place, read) in reads.values() {
             if read.log_start > 0 {
                 self.counts.one("partitions trimmed by retention");

@@ -218,7 +218,7 @@ impl World {
         config.segment_bytes = self.plan.segment_bytes;
         config.retention_every = Nanos(self.plan.retention_every);
         config.has_small_metadata = true;
-        config.groups = super::groups::SETTINGS;
+        config.groups = crate::workload::groups::SETTINGS;
         config.gather_bytes = self.plan.gather_bytes;
         config.memory_bytes = self.plan.memory_bytes;
         config.frame_bytes_max = self.plan.frame_bytes;

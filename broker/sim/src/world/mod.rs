@@ -6,39 +6,36 @@
 //!             │                      │                                   │
 //!             └─▶ network (cuts)     └──────────── check/ listens ───────┘
 //! ```
+//! The applications on top of the clients are in `workload/`, and reach the world through `cx.rs` only.
+//!
 //! Actions happen one at a time, in the order of the queue. The faults of the plan come first. In the end (`ending`) they stop,
 //! every partition must take writes, and then all records and disks are compared.
 
 mod aim;
 mod answers;
 mod bytes;
-mod churn;
 mod clients;
-mod consumers;
 mod corruption;
 pub mod coverage;
+mod cx;
 mod damage;
 mod ending;
 mod faults;
-mod groups;
-mod hostile;
 mod lost_files;
 mod machine;
 pub mod month;
 mod network;
-mod operations;
 mod peers;
 pub mod plan;
 mod power;
-mod queues;
 pub mod run;
-mod sampling;
 mod sectors;
 mod shards;
 mod streams;
-mod workload;
 
-use clients::Client;
+use std::collections::VecDeque;
+
+use clients::{Client, Notice};
 use corelog::engine::AssignmentId;
 use corelog_base::io::connection::{Conn, DialId};
 use corelog_base::io::disk::OpId;
@@ -46,6 +43,7 @@ use corelog_base::io::random::Random;
 use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::ShardId;
 use corelog_shard::message::ShardMessage;
+pub(crate) use cx::Cx;
 use machine::Machine;
 use network::Network;
 use plan::{Aimed, FaultKind, Plan, Theme};
@@ -57,6 +55,7 @@ use crate::disk::Fault;
 use crate::queue::Queue;
 use crate::threads::caught;
 use crate::trace::{Checked, Trace, Violation};
+use crate::workload::Workloads;
 
 /// 2026-11-01, ms since 1970.
 const WALL_START_MS: i64 = 1_793_491_200_000;
@@ -131,7 +130,8 @@ enum Action {
     FreeDisk {
         broker: usize,
     },
-    HostileEnd {
+    /// A client closes its end.
+    Close {
         stream: usize,
     },
     /// A power cut that waits for disk orders which do not come.
@@ -169,17 +169,16 @@ pub struct World {
     aimed: Vec<Aimed>,
     streams: Vec<Stream>,
     clients: Vec<Client>,
-    groups: groups::Groups,
-    queues: queues::Queues,
+    /// `None` while a workload acts.
+    workloads: Option<Box<Workloads>>,
+    /// Results of clients that wait until that workload has returned.
+    notices: VecDeque<Notice>,
     ending: ending::Ending,
-    sampling: sampling::Sampling,
     curve: month::Curve,
     violation: Option<Violation>,
 
     /// Sum of the small jumps of wall clocks, ms: records may seem older by that.
     wall_slack_ms: i64,
-    /// First requests of honest clients.
-    recorded: Vec<u8>,
 }
 
 /// The result of a run.
@@ -210,15 +209,13 @@ impl World {
             aimed: Vec::new(),
             streams: Vec::new(),
             clients: Vec::new(),
-            groups: groups::Groups::default(),
-            queues: queues::Queues::default(),
+            workloads: Some(Box::default()),
+            notices: VecDeque::new(),
             ending: ending::Ending::default(),
-            sampling: sampling::Sampling::default(),
             curve: month::Curve::default(),
             violation: None,
 
             wall_slack_ms: 0,
-            recorded: Vec::new(),
             plan,
         };
         world.start();
@@ -236,7 +233,7 @@ impl World {
             self.checks.disks.remember_records();
         }
         self.checks.deliveries.limits_pauses = self.plan.theme == Theme::Silence;
-        self.add_clients();
+        self.with_workloads(Workloads::start);
         for (at, fault) in self.plan.faults.clone() {
             self.queue.at(at, Action::Fault(fault));
         }
@@ -305,14 +302,21 @@ impl World {
             Action::ClientTimer { client, at } => self.client_timer(client, at),
             Action::ClientWork { client } => self.client_work(client),
             Action::Resolved { client, name } => self.client_resolved(client, &name),
-            Action::Seek { client, assignment } => self.seek_next(client, assignment),
+            Action::Seek { client, assignment } => {
+                let role = self.clients[client].role;
+                self.with_workloads(|workloads, cx| workloads.seek_next(cx, role, assignment));
+            }
             Action::Fault(fault) => self.on_fault(fault),
             Action::Heal { ways, heals } => self.heal_ways(&ways, heals),
             Action::Resume { broker, until } => self.resume(broker, until),
             Action::Start { broker } => self.start_broker(broker),
             Action::CheckFiles { broker } => self.restore_files_if_refused(broker),
             Action::FreeDisk { broker } => self.free_disk(broker),
-            Action::HostileEnd { stream } => self.hostile_end(stream),
+            Action::Close { stream } => {
+                if !self.streams[stream].ends[0].is_over {
+                    self.client_closes(stream);
+                }
+            }
             Action::PowerCut { broker, life } => self.overdue_power_cut(broker, life),
             Action::EndOfDay => self.end_day(),
             Action::End => self.end(),

@@ -427,6 +427,10 @@ impl Plan {
             || entries * PRODUCER_IMAGE_BYTES > self.segment_bytes as usize / 8
     }
 
+    pub fn has_clock_jumps(&self) -> bool {
+        self.faults.iter().any(|(_, fault)| matches!(fault, FaultKind::WallJump { .. }))
+    }
+
     /// Number of brokers that form the cluster.
     pub fn first(&self) -> usize {
         self.brokers - self.joins.len()
@@ -476,7 +480,7 @@ impl Plan {
     }
 
     /// Lets the disks of some runs fill up to their reserves, so that groups and queues have to live on those.
-    pub(super) fn with_full_disks(mut self) -> Self {
+    pub(crate) fn with_full_disks(mut self) -> Self {
         let is_chosen = self.seed % 5 == 3 && !matches!(self.theme, Theme::Calm | Theme::Silence);
         let is_full = |(_, fault): &(u64, FaultKind)| matches!(fault, FaultKind::FullDisk { .. });
         if is_chosen && !self.faults.iter().any(is_full) {

@@ -187,7 +187,7 @@ impl World {
     }
 
     pub(super) fn pause(&mut self, broker: usize, length: u64) {
-        self.forget_group_streams();
+        self.with_workloads(|workloads, _| workloads.groups.forget_streams());
         let until = self.now + length;
         let machine = &mut self.machines[broker];
         if machine.process.is_none() || machine.paused_until.is_some() {

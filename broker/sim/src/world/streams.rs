@@ -297,7 +297,7 @@ impl World {
         self.streams[stream].ends[end].is_over = true;
         self.checks.answers.on_closed(stream as u64);
         self.pump_soon(stream, end);
-        self.on_group_stream_closed(stream);
+        self.with_workloads(|workloads, cx| workloads.groups.on_stream_closed(cx, stream));
         self.step(broker, shard, Event::Closed { conn });
     }
 

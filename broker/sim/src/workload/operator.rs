@@ -7,8 +7,7 @@ use corelog::cluster::{
 use corelog::engine::{AdminReply, AdminRequest, RequestId};
 use corelog::{BrokerId, Error, LaneId};
 
-use super::World;
-use super::clients::Role;
+use crate::world::Cx;
 
 /// The operator adds none to so many lanes.
 const LANES_GROWN_MAX: usize = 12;
@@ -26,95 +25,95 @@ pub struct Operator {
     begun: Option<(Operation, u64)>,
 }
 
-impl World {
-    pub(super) fn operator_work(&mut self, client: usize) {
-        if self.ending.has_begun() {
+impl Operator {
+    pub fn work(&mut self, cx: &mut Cx, client: usize) {
+        if cx.is_ending() {
             return;
         }
-        let brokers = self.plan.brokers as u64;
-        let Role::Operator(operator) = &mut self.clients[client].role else { return };
-        if operator.request.is_some() {
+        let brokers = cx.plan().brokers as u64;
+        if self.request.is_some() {
             return;
         }
-        let broker = BrokerId(1 + self.random.below(brokers) as u32);
-        let is_begun = operator.begun.is_some();
-        let lane = self.random.below(operator.status.lanes.len().max(1) as u64) as usize;
+        let broker = BrokerId(1 + cx.below(brokers) as u32);
+        let is_begun = self.begun.is_some();
+        let lane = cx.below(self.status.lanes.len().max(1) as u64) as usize;
         // The cluster keeps as many brokers as a lane has replicas.
-        let may_go = operator.status.brokers.len() > self.plan.replicas;
-        if operator.goes.is_none() && may_go && self.random.chance(1, 32) {
-            operator.goes = Some(broker);
+        let may_go = self.status.brokers.len() > cx.plan().replicas;
+        if self.goes.is_none() && may_go && cx.chance(1, 32) {
+            self.goes = Some(broker);
         }
         // An order to keep everything as it is would cancel a running operation.
         let begins = |steps: Vec<Operation>| {
             let first = steps.into_iter().next()?;
-            let now = standing(&first, &operator.status);
+            let now = standing(&first, &self.status);
             (!matches!(now, Standing::InProgress { .. })).then_some(first)
         };
-        let next_to_go = operator
-            .goes
-            .and_then(|goes| plan_removal(&operator.status, goes, &[]).ok())
-            .and_then(begins);
-        let request = match (self.random.below(8), operator.status.lanes.get(lane)) {
+        let next_to_go =
+            self.goes.and_then(|goes| plan_removal(&self.status, goes, &[]).ok()).and_then(begins);
+        let request = match (cx.below(8), self.status.lanes.get(lane)) {
             (0 | 1, _) | (_, None) => None,
-            _ if is_begun && self.random.chance(3, 4) => None,
-            _ if next_to_go.is_some() && self.random.chance(3, 4) => next_to_go,
-            (7, Some(_)) if may_go && self.random.chance(1, 2) => {
-                plan_balance(&operator.status).ok().and_then(begins)
+            _ if is_begun && cx.chance(3, 4) => None,
+            _ if next_to_go.is_some() && cx.chance(3, 4) => next_to_go,
+            (7, Some(_)) if may_go && cx.chance(1, 2) => {
+                plan_balance(&self.status).ok().and_then(begins)
             }
             // Another one in the place of any but the leader.
-            (2 | 3, Some(lane)) if lane.replicas.len() < self.plan.brokers => {
+            (2 | 3, Some(lane)) if lane.replicas.len() < cx.plan().brokers => {
                 let mut replicas: Vec<BrokerId> =
                     lane.replicas.iter().map(|it| it.broker).collect();
-                let leaves = self.random.below(replicas.len() as u64) as usize;
+                let leaves = cx.below(replicas.len() as u64) as usize;
                 replicas[leaves] = broker;
                 Some(Operation::Replace { lane: lane.lane, replicas })
             }
             (2..=5, Some(lane)) => Some(Operation::Transfer { lane: lane.lane, to: broker }),
-            (6, Some(_))
-                if operator.status.lanes.len() < LANES_GROWN_MAX && self.random.chance(1, 6) =>
-            {
-                let up_to = LaneId((operator.status.lanes.len() + 1) as u32);
+            (6, Some(_)) if self.status.lanes.len() < LANES_GROWN_MAX && cx.chance(1, 6) => {
+                let up_to = LaneId((self.status.lanes.len() + 1) as u32);
                 Some(Operation::AddLanes { broker, up_to })
             }
             (6, _) => Some(Operation::Drain { broker }),
             _ => Some(Operation::Undrain { broker }),
         };
-        let check_only = self.random.chance(1, 8);
-        operator.asked = request.clone().map(|operation| (operation, check_only));
+        let check_only = cx.chance(1, 8);
+        self.asked = request.clone().map(|operation| (operation, check_only));
         let request = match request {
             None => AdminRequest::Cluster,
             Some(operation) => AdminRequest::Operate { operation, check_only },
         };
-        let id = self.ask(client, request);
-        if let Role::Operator(operator) = &mut self.clients[client].role {
-            operator.request = Some(id);
-        }
+        self.request = Some(cx.ask(client, request));
     }
 
-    pub(super) fn on_operated(&mut self, client: usize, answer: Result<AdminReply, Error>) {
-        let pause = 20_000_000 + self.random.below(200_000_000);
-        self.plan_work(client, pause);
-        let Role::Operator(operator) = &mut self.clients[client].role else { return };
-        operator.request = None;
-        let name = match (answer, operator.asked.take()) {
+    pub fn on_answered(
+        &mut self,
+        cx: &mut Cx,
+        client: usize,
+        id: RequestId,
+        answer: Result<AdminReply, Error>,
+    ) {
+        if self.request != Some(id) {
+            return;
+        }
+        let pause = 20_000_000 + cx.below(200_000_000);
+        cx.plan_work(client, pause);
+        self.request = None;
+        let name = match (answer, self.asked.take()) {
             (Ok(AdminReply::Operated(version)), Some((operation, false))) => {
                 let name = begun_name(&operation);
-                operator.begun = Some((operation, version));
+                self.begun = Some((operation, version));
                 name
             }
             (Ok(AdminReply::Operated(_)), _) => "operations asked about and possible",
             (Err(Error::FailedPrecondition(_)), _) => "operations obstructed",
             (Ok(AdminReply::Cluster(status)), _) => {
-                operator.goes.take_if(|goes| status.broker(*goes).is_none());
-                operator.status = status.clone();
-                let begun = operator.begun.take_if(|(_, version)| *version <= status.version);
+                self.goes.take_if(|goes| status.broker(*goes).is_none());
+                self.status = status.clone();
+                let begun = self.begun.take_if(|(_, version)| *version <= status.version);
                 match begun
                     .map(|(operation, version)| (standing(&operation, &status), operation, version))
                 {
                     Some((Standing::Done, operation, _)) => done_name(&operation),
                     Some((Standing::Canceled, ..)) => "operations taken back",
                     Some((Standing::InProgress { .. }, operation, version)) => {
-                        operator.begun = Some((operation, version));
+                        self.begun = Some((operation, version));
                         "operations seen under way"
                     }
                     None => "cluster looked at",
@@ -123,12 +122,7 @@ impl World {
             (Ok(_), _) => "answers of the wrong kind",
             (Err(_), _) => "operations failed",
         };
-        self.counts.one(name);
-    }
-
-    /// Whether a request is the operator's.
-    pub(super) fn is_of_operator(&self, client: usize, id: RequestId) -> bool {
-        matches!(&self.clients[client].role, Role::Operator(it) if it.request == Some(id))
+        cx.count(name);
     }
 }
 

@@ -1,0 +1,96 @@
+//! Topics that are created, filled and deleted again and again, so that segments expire on every replica at once, whichever
+//! broker leads.
+
+use corelog::engine::{AdminReply, AdminRequest, RequestId};
+use corelog::{Durability, Error, ErrorCode};
+use corelog_protocol::message::TopicSettings;
+
+use super::records::Sender;
+use super::{Role, topic_name};
+use crate::world::Cx;
+
+const PARTITIONS: u32 = 2;
+const BURST: u32 = 20;
+
+#[derive(Debug)]
+pub struct Churn {
+    sender: Sender,
+    topic: Option<usize>,
+    request: Option<RequestId>,
+    step: ChurnStep,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum ChurnStep {
+    Create,
+    /// The number of records still to be written.
+    Fill(u32),
+    Delete,
+}
+
+impl Churn {
+    pub fn new(cx: &mut Cx) -> Self {
+        let producer = cx.checks_mut().history.add_producer();
+        let client = cx.add_client(Role::Churn, |_| {});
+        let sender = Sender { client, producer, delivery: None };
+        Self { sender, topic: None, request: None, step: ChurnStep::Create }
+    }
+
+    pub fn work(&mut self, cx: &mut Cx) {
+        let Self { sender, topic, request: None, step } = *self else { return };
+        let client = sender.client;
+        if cx.is_ending() {
+            return;
+        }
+        let topic = topic.unwrap_or_else(|| cx.checks_mut().history.add_topic(Default::default()));
+        let name = topic_name(topic);
+        // In a cluster, enough to fill segments.
+        let value_bytes = if cx.plan().brokers == 1 { 100 } else { 4_000 };
+        let (mut asked, mut next) = (None, step);
+        match step {
+            ChurnStep::Create => {
+                let settings = TopicSettings::unlimited(PARTITIONS);
+                asked = Some(AdminRequest::CreateTopic { name, settings, configs: Vec::new() });
+            }
+            ChurnStep::Fill(left) => {
+                for _ in 0..BURST {
+                    cx.produce(sender, topic, None, value_bytes, Durability::QuorumDurable);
+                }
+                next = match left.checked_sub(BURST) {
+                    Some(left @ 1..) => ChurnStep::Fill(left),
+                    _ => ChurnStep::Delete,
+                };
+                let pause = 1 + cx.below(200_000_000);
+                cx.plan_work(client, pause);
+            }
+            ChurnStep::Delete => {
+                cx.checks_mut().history.on_deleting(topic);
+                asked = Some(AdminRequest::DeleteTopic { name });
+            }
+        }
+        let asked = asked.map(|request| cx.ask(client, request));
+        (self.topic, self.request, self.step) = (Some(topic), asked, next);
+    }
+
+    /// A topic was made or deleted, or that is not known: then it is asked for again, which may find it done.
+    pub fn on_answered(&mut self, cx: &mut Cx, answer: &Result<AdminReply, Error>) {
+        let is_done = match answer {
+            Ok(_) | Err(Error::UnknownTopic(_)) => true,
+            Err(Error::Refused(refusal)) => refusal.code == ErrorCode::UnknownTopic,
+            Err(_) => false,
+        };
+        let records = if cx.plan().brokers == 1 { BURST } else { 3 * BURST };
+        let Self { topic, request, step, .. } = self;
+        *request = None;
+        match step {
+            ChurnStep::Create => *step = ChurnStep::Fill(records),
+            ChurnStep::Delete if is_done => {
+                (*topic, *step) = (None, ChurnStep::Create);
+                cx.count("topics deleted");
+            }
+            _ => {}
+        }
+        let pause = 1 + cx.below(500_000_000);
+        cx.plan_work(self.sender.client, pause);
+    }
+}

@@ -1,0 +1,140 @@
+//! The consumers: they check every byte, the order and the offsets, each at its own speed.
+
+use std::collections::BTreeMap;
+
+use corelog::Error;
+use corelog::engine::{AssignmentId, ConsumerConfig, ConsumerId, Fetched, FetchedBatch, Position};
+use corelog_protocol::ids::Offset;
+
+use super::records::compacted_partition;
+use crate::check::history::PartitionRef;
+use crate::trace::Violation;
+use crate::world::Cx;
+use crate::world::plan::{ConsumerPlan, rack_name};
+
+/// An application that reads every partition.
+#[derive(Debug)]
+pub struct Consumer {
+    client: usize,
+    plan: ConsumerPlan,
+    id: Option<ConsumerId>,
+    reads: BTreeMap<AssignmentId, Reader>,
+}
+
+/// How far an assignment has come.
+#[derive(Debug)]
+struct Reader {
+    place: PartitionRef,
+    next: Option<u64>,
+}
+
+impl Consumer {
+    pub fn new(client: usize, plan: ConsumerPlan) -> Self {
+        Self { client, plan, id: None, reads: BTreeMap::new() }
+    }
+
+    pub fn work(&mut self, cx: &mut Cx) {
+        let (client, plan) = (self.client, self.plan);
+        let Some(consumer) = self.id else { return self.start(cx) };
+        // A slow consumer takes one batch and rests.
+        for _ in 0..if plan.slowness > 0 { 1 } else { 64 } {
+            let fetched =
+                cx.with_client(client, |engine, now, effects| engine.take(now, consumer, effects));
+            match fetched {
+                None => return,
+                Some(Fetched::Batch(batch)) => self.on_batch(cx, &batch),
+                Some(Fetched::Error { assignment, error, .. }) => {
+                    self.on_fetch_error(cx, assignment, &error)
+                }
+            }
+        }
+        cx.plan_reading(client);
+    }
+
+    fn start(&mut self, cx: &mut Cx) {
+        let (client, plan) = (self.client, self.plan);
+        let rack = plan.rack.map(rack_name);
+        let config = ConsumerConfig {
+            ahead_bytes_max: plan.ahead_bytes,
+            wait_ms_max: plan.wait_ms,
+            bytes_min: plan.bytes_min,
+            rack,
+            ..ConsumerConfig::default()
+        };
+        let consumer = cx.with_client(client, |engine, _, _| engine.consumer(config));
+        for place in cx.places() {
+            let position = if plan.from_end { Position::End } else { Position::Beginning };
+            let assignment = cx.assign(client, consumer, place, position);
+            let next = (!plan.from_end && !cx.may_expire(place)).then_some(0);
+            self.reads.insert(assignment, Reader { place, next });
+        }
+        self.id = Some(consumer);
+        cx.plan_reading(client);
+    }
+
+    /// Continues after an error at the next offset.
+    pub fn seek_next(&mut self, cx: &mut Cx, assignment: AssignmentId) {
+        let client = self.client;
+        let next = self.reads.get_mut(&assignment).and_then(|reader| reader.next);
+        cx.seek(client, assignment, Position::Offset(Offset(next.unwrap_or_default())));
+    }
+
+    fn on_batch(&mut self, cx: &mut Cx, batch: &FetchedBatch) {
+        let client = self.client;
+        let Some(reader) = self.reads.get_mut(&batch.assignment) else { return };
+        let (place, mut next) = (reader.place, reader.next);
+        for (offset, _) in cx.read_batch(place, batch) {
+            let expired = &cx.checks().commits.expired;
+            let is_compacted = |skipped| {
+                compacted_partition(expired, place)
+                    .is_some_and(|id| expired.may_be_compacted(id, skipped))
+            };
+            if next.is_some_and(|next| next > offset || !(next..offset).all(is_compacted)) {
+                let text =
+                    format!("client {client} read {place:?} offset {offset} and expected {next:?}");
+                cx.violated(Violation::new("I3", text));
+            }
+            next = Some(offset + 1);
+        }
+        if let Some(reader) = self.reads.get_mut(&batch.assignment) {
+            reader.next = next;
+        }
+    }
+
+    fn on_fetch_error(&mut self, cx: &mut Cx, assignment: AssignmentId, error: &Error) {
+        let client = self.client;
+        cx.line(|| format!("client {client}: {assignment:?} fails: {error}"));
+        let Some(Reader { place, next }) = self.reads.get_mut(&assignment) else { return };
+        let (place, known) = (*place, *next);
+        match error {
+            Error::OffsetOutOfRange { .. } => {
+                *next = None;
+                let checked = cx.check_out_of_range(place, error);
+                cx.check(checked);
+                cx.seek(client, assignment, Position::Beginning);
+            }
+            Error::RangeCorrupt { first, end } => {
+                *next = Some(end.0);
+                let next = known.unwrap_or(first.0);
+                let checked = cx.check_corrupt(place, next, first.0..end.0);
+                cx.check(checked);
+                cx.seek(client, assignment, Position::Offset(*end));
+            }
+            Error::CorruptEntry { .. } | Error::NotDense { .. } | Error::Protocol(_) => {
+                let text = format!("a consumer was served nonsense: {error}");
+                cx.violated(Violation::new("I10", text));
+            }
+            // Consumers begin when all topics exist.
+            Error::UnknownTopic(_) if !cx.is_damaged() => {
+                cx.violated(Violation::new("I19", format!("a consumer was told: {error}")));
+            }
+            // The consumer continues by itself.
+            Error::Unreachable(_) => {}
+            // The partition may not exist yet.
+            _ => {
+                let pause = 1 + cx.below(50_000_000);
+                cx.plan_seek(client, assignment, pause);
+            }
+        }
+    }
+}

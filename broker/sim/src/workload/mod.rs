@@ -1,0 +1,178 @@
+//! The applications on top of the clients, one workload per file.
+//!
+//! A workload owns its state, and acts through a [`Cx`]. It cannot step a shard, and sees another workload only where this
+//! file passes one to it. To add a workload, give it a field of [`Workloads`] and a [`Role`].
+
+mod churn;
+mod consumers;
+pub mod groups;
+mod hostile;
+mod operator;
+mod producers;
+mod queues;
+pub mod records;
+mod sampling;
+mod topics;
+
+use corelog::Error;
+use corelog::engine::{AdminReply, AssignmentId, RequestId};
+use corelog_protocol::frame::FrameHeader;
+
+use crate::world::Cx;
+use crate::world::plan::Theme;
+
+/// The client with [`Role::Admin`].
+pub const ADMIN: usize = 0;
+
+/// The workload that a client belongs to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Role {
+    /// Creates the topics and adds partitions to them, then asks where partitions end.
+    Admin,
+    /// The producer with this index in the plan.
+    Producer(usize),
+    /// The consumer with this index in the plan.
+    Consumer(usize),
+    /// Creates, fills and deletes a topic, again and again.
+    Churn,
+    /// Breaks the protocol.
+    Hostile,
+    /// Moves lanes and drains brokers.
+    Operator,
+    /// Starts and disturbs the members of groups, and reads their offsets.
+    Auditor,
+    /// The member of a group.
+    Member,
+    /// Starts and disturbs the workers of queues, and reads the status of the queues.
+    Supervisor,
+    /// The worker of a queue.
+    Worker,
+    /// Writes to each partition after the faults. The end of the run drives it.
+    Probe,
+    /// Reads everything back. The end of the run drives it.
+    Verifier,
+}
+
+#[derive(Debug, Default)]
+pub struct Workloads {
+    pub topics: topics::Topics,
+    sampling: sampling::Sampling,
+    producers: Vec<producers::Producer>,
+    consumers: Vec<consumers::Consumer>,
+    churn: Option<churn::Churn>,
+    pub hostile: hostile::Hostile,
+    operator: operator::Operator,
+    pub groups: groups::Groups,
+    queues: queues::Queues,
+}
+
+pub fn topic_name(topic: usize) -> String {
+    format!("topic-{topic}")
+}
+
+pub fn topic_number(name: &str) -> Option<usize> {
+    name.strip_prefix("topic-")?.parse().ok()
+}
+
+impl Workloads {
+    /// Adds the clients of the plan. The administrator begins, and wakes the other clients when the topics exist.
+    pub fn start(&mut self, cx: &mut Cx) {
+        let plan = cx.plan().clone();
+        assert_eq!(cx.add_client(Role::Admin, |_| {}), ADMIN);
+        for (index, plan) in plan.producers.iter().enumerate() {
+            self.producers.push(producers::Producer::new(cx, Role::Producer(index), *plan));
+        }
+        for (index, plan) in plan.consumers.iter().enumerate() {
+            let client = cx.add_client(Role::Consumer(index), |_| {});
+            self.consumers.push(consumers::Consumer::new(client, *plan));
+        }
+        self.churn = plan.churns.then(|| churn::Churn::new(cx));
+        if plan.hostile > 0 {
+            cx.add_client(Role::Hostile, |_| {});
+        }
+        if plan.brokers > 1 && plan.theme != Theme::Silence && cx.chance(3, 4) {
+            cx.add_client(Role::Operator, |_| {});
+        }
+        if plan.groups > 0 {
+            cx.add_client(Role::Auditor, |_| {});
+        }
+        if plan.queues > 0 {
+            cx.add_client(Role::Supervisor, |_| {});
+        }
+        cx.plan_work(ADMIN, 1);
+    }
+
+    /// Does the work that [`Cx::plan_work`] has planned.
+    pub fn work(&mut self, cx: &mut Cx, client: usize, role: Role) {
+        match role {
+            Role::Admin if self.topics.are_grown(cx.plan()) => self.sampling.sample_end(cx),
+            Role::Admin => self.topics.work(cx),
+            Role::Producer(index) => self.producers[index].work(cx, &self.topics),
+            Role::Consumer(index) => self.consumers[index].work(cx),
+            Role::Churn => self.churn.iter_mut().for_each(|churn| churn.work(cx)),
+            Role::Hostile => self.hostile.work(cx, client),
+            Role::Operator => self.operator.work(cx, client),
+            Role::Auditor => self.groups.auditor_work(cx, client),
+            Role::Member => self.groups.member_work(cx, client),
+            Role::Supervisor => self.queues.supervisor_work(cx, client),
+            Role::Worker => self.queues.worker_work(cx, client),
+            Role::Probe | Role::Verifier => {}
+        }
+    }
+
+    pub fn on_answered(
+        &mut self,
+        cx: &mut Cx,
+        client: usize,
+        role: Role,
+        id: RequestId,
+        answer: Result<AdminReply, Error>,
+    ) {
+        match role {
+            Role::Admin if self.sampling.on_sample(cx, id, &answer) => {}
+            Role::Admin => self.topics.on_answered(cx, id, &answer),
+            Role::Churn => self.churn.iter_mut().for_each(|churn| churn.on_answered(cx, &answer)),
+            Role::Operator => self.operator.on_answered(cx, client, id, answer),
+            Role::Worker => self.queues.on_answer_ended(cx, client, id, answer.is_ok()),
+            _ => {}
+        }
+    }
+
+    /// Does the seek that [`Cx::plan_seek`] has planned.
+    pub fn seek_next(&mut self, cx: &mut Cx, role: Role, assignment: AssignmentId) {
+        if let Role::Consumer(index) = role {
+            self.consumers[index].seek_next(cx, assignment);
+        }
+    }
+
+    /// Reads a native frame that has arrived at a shard.
+    pub fn overhear_request(
+        &mut self,
+        cx: &mut Cx,
+        stream: usize,
+        header: &FrameHeader,
+        frame: &[u8],
+    ) {
+        self.hostile.record_honest(header.kind, frame);
+        self.groups.overhear_request(cx, stream, header, frame);
+        self.queues.overhear_request(cx, stream, header, frame);
+    }
+
+    /// Reads a native frame at the moment in which a shard sends it.
+    pub fn overhear_answer(
+        &mut self,
+        cx: &mut Cx,
+        stream: usize,
+        (broker, shard): (usize, usize),
+        header: &FrameHeader,
+        control: &[u8],
+    ) {
+        self.groups.overhear_answer(cx, stream, (broker, shard), header, control);
+        self.queues.overhear_answer(cx, stream, header, control);
+    }
+
+    /// Whether every workload has finished its work in the `waited` ns since the faults have ended.
+    pub fn have_recovered(&mut self, cx: &mut Cx, waited: u64) -> bool {
+        self.groups.have_recovered(cx, waited) && self.queues.have_recovered(cx, waited)
+    }
+}

@@ -1,0 +1,232 @@
+//! All that a workload may do with the world: draw numbers, use clients, feed the checkers, and look at the shards.
+//!
+//! No method here steps a shard or calls a workload. Results that a client has at once wait until the workload has returned.
+
+use std::ops::Range;
+
+use corelog::engine::{
+    AdminRequest, AssignmentId, Config, Effects, Engine, LinkId, Monotonic, Now, RequestId,
+};
+use corelog_base::io::random::Random;
+use corelog_shard::Shard;
+
+use super::machine::address;
+use super::plan::{CutWay, Plan};
+use super::streams::Owner;
+use super::{Action, World};
+use crate::check::Checks;
+use crate::check::record::RecordId;
+use crate::trace::{Checked, Violation};
+use crate::workload::{Role, Workloads};
+
+pub struct Cx<'a> {
+    world: &'a mut World,
+}
+
+impl World {
+    pub(super) fn cx(&mut self) -> Cx<'_> {
+        Cx { world: self }
+    }
+
+    pub(super) fn workloads(&self) -> &Workloads {
+        self.workloads.as_ref().expect("no workload acts now")
+    }
+
+    /// Lets a workload act, then passes on the results that its clients have had meanwhile.
+    pub(super) fn with_workloads<R>(
+        &mut self,
+        act: impl FnOnce(&mut Workloads, &mut Cx) -> R,
+    ) -> R {
+        let mut workloads = self.workloads.take().expect("no workload acts now");
+        let result = act(&mut workloads, &mut self.cx());
+        self.workloads = Some(workloads);
+        while let Some(notice) = self.notices.pop_front() {
+            self.notify(notice);
+        }
+        result
+    }
+}
+
+/// The run: its plan, time and chance.
+impl Cx<'_> {
+    pub fn plan(&self) -> &Plan {
+        &self.world.plan
+    }
+
+    /// Virtual time, ns.
+    pub fn now(&self) -> u64 {
+        self.world.now
+    }
+
+    /// The wall clock of all clients, ms since the Unix epoch.
+    pub fn wall_ms(&self) -> i64 {
+        self.world.client_now().wall.0
+    }
+
+    /// Whether the time of the faults is over.
+    pub fn is_ending(&self) -> bool {
+        self.world.ending.has_begun()
+    }
+
+    pub fn random(&mut self) -> &mut Random {
+        &mut self.world.random
+    }
+
+    pub fn below(&mut self, bound: u64) -> u64 {
+        self.world.random.below(bound)
+    }
+
+    pub fn chance(&mut self, cases: u64, of: u64) -> bool {
+        self.world.random.chance(cases, of)
+    }
+
+    pub fn draw_delay(&mut self, most: u64) -> u64 {
+        self.world.draw_delay(most)
+    }
+}
+
+/// Checkers, counters and the trace.
+impl Cx<'_> {
+    pub fn checks(&self) -> &Checks {
+        &self.world.checks
+    }
+
+    pub fn checks_mut(&mut self) -> &mut Checks {
+        &mut self.world.checks
+    }
+
+    /// Whether a medium has lost or changed data that it had reported as durable.
+    pub fn is_damaged(&self) -> bool {
+        self.world.checks.disks.is_damaged
+    }
+
+    pub fn check(&mut self, checked: Checked) {
+        self.world.check(checked);
+    }
+
+    pub fn violated(&mut self, violation: Violation) {
+        self.world.violated(violation);
+    }
+
+    pub fn count(&mut self, name: &'static str) {
+        self.world.counts.one(name);
+    }
+
+    pub fn count_many(&mut self, name: &'static str, count: u64) {
+        self.world.counts.add(name, count);
+    }
+
+    pub fn counted(&self, name: &str) -> u64 {
+        self.world.counts.get(name)
+    }
+
+    pub fn line(&mut self, text: impl FnOnce() -> String) {
+        self.world.line(text);
+    }
+}
+
+/// Clients and their connections.
+impl Cx<'_> {
+    pub fn add_client(&mut self, role: Role, adjust: impl FnOnce(&mut Config)) -> usize {
+        self.world.add_client(role, adjust)
+    }
+
+    pub fn client_count(&self) -> usize {
+        self.world.clients.len()
+    }
+
+    /// Calls the client's engine, then carries out its effects.
+    pub fn with_client<R>(
+        &mut self,
+        client: usize,
+        call: impl FnOnce(&mut Engine<RecordId>, Now, &mut Effects<RecordId>) -> R,
+    ) -> R {
+        self.world.with_client(client, call)
+    }
+
+    pub fn ask(&mut self, client: usize, request: AdminRequest) -> RequestId {
+        let deadline = Monotonic(self.now() + 3_000_000_000);
+        self.with_client(client, |engine, now, effects| {
+            engine.request(now, request, deadline, effects)
+        })
+    }
+
+    /// Plans the client's next work in `delay` ns, unless some is planned already.
+    pub fn plan_work(&mut self, client: usize, delay: u64) {
+        self.world.plan_work(client, delay);
+    }
+
+    /// Plans the work of a client that has something to read, at its own speed.
+    pub fn plan_reading(&mut self, client: usize) {
+        self.world.plan_reading(client);
+    }
+
+    pub fn plan_seek(&mut self, client: usize, assignment: AssignmentId, delay: u64) {
+        self.world.after(delay, Action::Seek { client, assignment });
+    }
+
+    /// Cuts the network between a client and some brokers for `length` ns.
+    pub fn cut_off(&mut self, client: usize, brokers: Range<usize>, length: u64) {
+        let host = self.world.host_of_client(client);
+        self.world.cut(World::ways_between(host, brokers, CutWay::Both, false), length);
+    }
+
+    pub fn reset_connections(&mut self, client: usize) {
+        for stream in self.world.clients[client].links.values().copied().collect::<Vec<_>>() {
+            self.world.reset_stream(stream);
+        }
+    }
+
+    /// Opens a connection that neither the client's engine nor a checker listens to.
+    pub fn open_hostile_stream(&mut self, client: usize, broker: usize) -> usize {
+        let (host, owner) =
+            (self.world.host_of_client(client), Owner::Client { client, id: LinkId(0) });
+        let stream = self.world.open_stream(host, owner, address(broker), None);
+        self.world.streams[stream].is_hostile = true;
+        stream
+    }
+
+    pub fn send(&mut self, stream: usize, bytes: &[u8]) {
+        self.world.client_sends(stream, [bytes, &[]]);
+    }
+
+    pub fn stop_reading(&mut self, stream: usize) {
+        self.world.streams[stream].faults.is_deaf = true;
+    }
+
+    pub fn plan_close(&mut self, stream: usize, delay: u64) {
+        self.world.after(delay, Action::Close { stream });
+    }
+}
+
+/// A look at the brokers. Checkers use it only to tell whether a promise applies.
+impl Cx<'_> {
+    /// The shards of all running brokers.
+    pub fn shards(&self) -> impl Iterator<Item = &Shard> {
+        (0..self.world.machines.len()).flat_map(|broker| self.shards_of(broker))
+    }
+
+    pub fn shards_of(&self, broker: usize) -> impl Iterator<Item = &Shard> {
+        let process = self.world.machines[broker].process.iter();
+        process.flat_map(|process| &process.shards).map(|sim| &sim.shard)
+    }
+
+    /// Counts the starts of a broker. `None` while it is down.
+    pub fn life(&self, broker: usize) -> Option<u64> {
+        self.world.machines[broker].life()
+    }
+
+    /// The broker, its life, and its shard that have accepted a connection.
+    pub fn server_of(&self, stream: usize) -> Option<(usize, u64, usize)> {
+        match self.world.streams[stream].ends[1].owner {
+            Owner::Shard { broker, life, shard, .. } => Some((broker, life, shard)),
+            _ => None,
+        }
+    }
+
+    /// The greatest difference between the wall clocks of two brokers.
+    pub fn clock_skew_ms(&self) -> i64 {
+        let clocks = || self.world.machines.iter().map(|machine| machine.wall_offset_ms);
+        clocks().max().unwrap_or(0) - clocks().min().unwrap_or(0)
+    }
+}
