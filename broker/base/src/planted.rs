@@ -40,6 +40,8 @@ pub enum Bug {
     KafkaAnswersOutOfOrder,
     /// A Kafka producer's batch is appended behind its refused first batch, whose retry then counts as a duplicate.
     KafkaAppendsBehindRefusedBatch,
+    /// A lane with one replica reports the leader epoch 0 to Kafka's clients, while its batches have higher ones.
+    KafkaEpochOfLoneBroker,
     /// A write error is treated as success.
     WriteErrorIgnored,
     /// Acknowledgments of commits in flight are sent out of order.

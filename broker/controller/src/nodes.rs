@@ -9,6 +9,7 @@
 //! Nothing here knows whether a broker is alive.
 
 use corelog_base::codec::{DecodeError, Reader, Writer};
+use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{BrokerId, LaneId, ShardId};
 
 use crate::broker::BrokerRecord;
@@ -183,7 +184,9 @@ impl View {
     /// A Java consumer remembers the epochs of batches, and ignores metadata with a lower one. So such a lane reports
     /// [`NO_LEADER_EPOCH`], and the epochs in requests for it must not be checked.
     pub fn kafka_leader_epoch(&self, lane: LaneId) -> i32 {
-        let replicated = self.lane(lane).filter(|lane| lane.is_replicated());
+        let replicated = self
+            .lane(lane)
+            .filter(|lane| lane.is_replicated() || is_planted(Bug::KafkaEpochOfLoneBroker));
         replicated.and_then(|lane| i32::try_from(lane.epoch.0).ok()).unwrap_or(NO_LEADER_EPOCH)
     }
 

@@ -14,7 +14,9 @@ use corelog_sim::sweep::workloads::truncation;
 use corelog_sim::threads::share_out;
 use corelog_sim::world::month::{DAYS, Day};
 use corelog_sim::world::plan::{Plan, length_default};
-use corelog_sim::world::run::{CLUSTER_BUGS, run_plan, seeds_until_caught};
+use corelog_sim::world::run::{
+    CLUSTER_BUGS, KAFKA_BUGS, RARE_KAFKA_BUGS, run_plan, seeds_until_caught,
+};
 use corelog_sim::world::{Outcome, coverage};
 use corelog_sim::{lost_acks, stories};
 
@@ -90,6 +92,9 @@ struct Options {
     /// Adds work queues to the workload. With --planted: plants the bugs of queues.
     #[arg(long)]
     queues: bool,
+    /// Adds Kafka's clients to the workload. With --planted: plants the bugs that only they can show.
+    #[arg(long)]
+    kafka: bool,
     /// Prints seed and hash of each run. A hash covers every event, effect and disk image, so two builds with equal
     /// lines behave alike.
     #[arg(long)]
@@ -123,7 +128,8 @@ impl Options {
     fn plan(&self, seed: u64, length: u64) -> Plan {
         let plan = self.kind().1(seed, self.brokers, length);
         let plan = if self.groups { plan.with_groups() } else { plan };
-        if self.queues { plan.with_queues() } else { plan }
+        let plan = if self.queues { plan.with_queues() } else { plan };
+        if self.kafka { plan.with_kafka() } else { plan }
     }
 
     /// Length of a seed's workload, virtual ns.
@@ -138,7 +144,8 @@ impl Options {
             false => {
                 let groups = if self.groups { coverage::GROUPS } else { &[] };
                 let queues = if self.queues { coverage::QUEUES } else { &[] };
-                [&coverage::minimum(self.brokers, self.decay), groups, queues].concat()
+                let kafka = if self.kafka { coverage::KAFKA } else { &[] };
+                [&coverage::minimum(self.brokers, self.decay), groups, queues, kafka].concat()
             }
         }
     }
@@ -217,10 +224,18 @@ fn exhaust(options: &Options) -> ExitCode {
 
 fn known_bugs() -> impl Iterator<Item = Bug> {
     let replicas = [Bug::REPLICA, Bug::REPLICA_LOG, Bug::READERS, Bug::CLEANING];
-    let lists =
-        [Bug::ALL, Bug::CONSENSUS, Bug::GROUPS, Bug::QUEUES, Bug::LEADERS, Bug::STALE_ANSWERS]
-            .into_iter()
-            .chain(replicas);
+    let lists = [
+        Bug::ALL,
+        Bug::CONSENSUS,
+        Bug::GROUPS,
+        Bug::QUEUES,
+        KAFKA_BUGS,
+        RARE_KAFKA_BUGS,
+        Bug::LEADERS,
+        Bug::STALE_ANSWERS,
+    ]
+    .into_iter()
+    .chain(replicas);
     lists.into_iter().flatten().copied()
 }
 
@@ -356,6 +371,7 @@ fn report(options: &Options, totals: &Totals, seconds: f64) -> ExitCode {
             options.kind().0,
             if options.groups { " --groups" } else { "" },
             if options.queues { " --queues" } else { "" },
+            if options.kafka { " --kafka" } else { "" },
         ]
         .concat();
         println!("--- again: simulate --brokers {}{kind} --seed {seed} --trace", options.brokers);
@@ -384,6 +400,7 @@ fn planted(options: &Options) -> ExitCode {
     let bound = options.seeds.unwrap_or(500);
     std::panic::set_hook(Box::new(|_| {}));
     let bugs = match options.brokers {
+        _ if options.kafka => KAFKA_BUGS,
         _ if options.groups && options.queues => &[Bug::GROUPS, Bug::QUEUES].concat()[..],
         _ if options.groups => Bug::GROUPS,
         _ if options.queues => Bug::QUEUES,

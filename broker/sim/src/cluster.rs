@@ -9,12 +9,14 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 
 use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_controller::nodes::NodeLayout;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, Incarnation};
 use corelog_protocol::message::{Message, TopicCreateReply, TopicInfo};
 use corelog_shard::event::Event;
 use corelog_shard::{Shard, ShardConfig};
 
+use super::kafka::endpoint;
 use super::scene::{Client, Dial, Frame, World, topic_create};
 use super::wiretap::Wiretap;
 
@@ -60,6 +62,7 @@ impl Member {
             shard.cluster_brokers.clone_from(&listed);
             shard.join = joins;
             shard.advertise = address(at);
+            shard.kafka_endpoint = Some(endpoint(at, NodeLayout::Brokers));
             config(shard);
         });
         world.is_networked = true;

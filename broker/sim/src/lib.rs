@@ -13,6 +13,7 @@ pub mod check;
 pub mod cluster;
 pub mod counts;
 pub mod disk;
+pub mod kafka;
 pub mod lost_acks;
 pub mod queue;
 pub mod scene;

@@ -5,10 +5,11 @@
 //! committed, with everything below it. At that moment a quorum of disks must hold the same entry at each of these LSNs.
 //! Batches among them have dense offsets, and each producer sequence is there once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_controller::State;
 use corelog_protocol::entry::{EntryHeader, EntryKind};
+use corelog_protocol::ids::ProducerId;
 
 use super::corrupt::CorruptEntries;
 use super::disks::{Disks, Id, Known, Sequence, end_of};
@@ -41,6 +42,9 @@ pub struct Commits {
     /// The next offset of each partition.
     offsets: BTreeMap<u32, u64>,
     sequences: BTreeMap<Sequence, (u32, u64)>,
+    /// The producers whose sequences may be there twice, and how often that has happened.
+    may_repeat: BTreeSet<u64>,
+    pub repeated: u64,
     /// A medium has lost entries: partitions go on behind all offsets that those may have had.
     is_damaged: bool,
     pub expired: Expired,
@@ -56,12 +60,18 @@ impl Commits {
             lanes: BTreeMap::new(),
             offsets: BTreeMap::new(),
             sequences: BTreeMap::new(),
+            may_repeat: BTreeSet::new(),
+            repeated: 0,
             is_damaged: false,
             expired: Expired::default(),
             looked: 0,
             sequences_looked: 0,
             replicas_looked: 0,
         }
+    }
+
+    pub fn allow_repetition(&mut self, producer: ProducerId) {
+        self.may_repeat.insert(producer.0);
     }
 
     pub fn see_epoch(&mut self, lane: u32, epoch: u64) {
@@ -185,6 +195,10 @@ impl Commits {
         if let Some(sequence) = known.sequence {
             self.sequences_looked += 1;
             if let Some(other) = self.sequences.insert(sequence, (lane, lsn)) {
+                if self.may_repeat.contains(&sequence.producer) {
+                    self.repeated += 1;
+                    return Ok(());
+                }
                 let text = format!("{sequence:?} is committed at {other:?} and at {lane}, {lsn}");
                 return Err(Violation::new("I6", text));
             }

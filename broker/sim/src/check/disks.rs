@@ -348,6 +348,12 @@ impl Disks {
         found.next_back()
     }
 
+    /// Whether a batch with these bytes was ever durable on a disk, or sent to a follower.
+    pub fn has_had_batch(&self, batch: &[u8]) -> bool {
+        let crc = BatchView::check_header(batch).map(|batch| batch.stored_crc());
+        self.places.keys().any(|placed| Ok(placed.body_crc) == crc)
+    }
+
     pub fn at(&self, broker: usize, lane: u32, lsn: u64) -> Option<Id> {
         self.held[broker].get(&(lane, lsn)).copied()
     }

@@ -35,6 +35,8 @@ struct Sent {
     seen: Option<(PartitionRef, u64)>,
     /// The medium lost it, and no promise about it is left. The first offset that was lost with it.
     void_from: Option<u64>,
+    /// It may be stored at several offsets of its partition.
+    may_repeat: bool,
 }
 
 impl Sent {
@@ -141,8 +143,13 @@ impl History {
             fate: Fate::Open,
             seen: None,
             void_from: None,
+            may_repeat: false,
         });
         RecordId { producer, sequence }
+    }
+
+    pub fn allow_repetition(&mut self, id: RecordId) {
+        self.sent[id.producer as usize][id.sequence as usize].may_repeat = true;
     }
 
     /// `offset`: none at level `none`. `durable`: the level reached survives a crash.
@@ -166,7 +173,7 @@ impl History {
         };
         sent.fate = Fate::Acked(place, offset);
         match sent.seen {
-            Some(seen) if seen != (place, offset) => {
+            Some(seen) if seen != (place, offset) && !sent.may_repeat => {
                 return Err(Violation::new(
                     "I4",
                     format!("{id:?} was seen at {seen:?} and acknowledged at {place:?} {offset}"),
@@ -229,11 +236,13 @@ impl History {
                 let text = format!("{id:?} failed for certain and is at {place:?} offset {offset}");
                 return Err(Violation::new("I5", text));
             }
-            (_, Some(seen)) if seen != (place, offset) => {
+            (_, Some(seen)) if seen.0 != place || seen.1 != offset && !sent.may_repeat => {
                 let text = format!("{id:?} is at {seen:?} and at {place:?} offset {offset}");
                 return Err(Violation::new("I5", text));
             }
-            (Fate::Acked(at, acked), _) if at != place || acked != offset && !is_lost_copy => {
+            (Fate::Acked(at, acked), _)
+                if at != place || acked != offset && !is_lost_copy && !sent.may_repeat =>
+            {
                 let text = format!(
                     "{id:?} was acknowledged at {at:?} {acked} and read at {place:?} {offset}"
                 );
@@ -274,7 +283,19 @@ impl History {
             let Ok(sent) = self.record(*id) else { continue };
             sent.void_from = Some(first);
             let seen = sent.seen.take();
-            for (at, offset) in seen.into_iter().chain(sent.acked()) {
+            let mut copies: Vec<_> = seen.into_iter().chain(sent.acked()).collect();
+            if sent.may_repeat {
+                for (at, partition) in &self.partitions {
+                    copies.extend(
+                        partition
+                            .seen
+                            .iter()
+                            .filter(|(_, seen)| *seen == id)
+                            .map(|(offset, _)| (*at, *offset)),
+                    );
+                }
+            }
+            for (at, offset) in copies {
                 place = Some(at);
                 let Some(partition) = self.partitions.get_mut(&at) else { continue };
                 if partition.acked.get(&offset) == Some(id) {

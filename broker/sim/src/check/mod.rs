@@ -16,6 +16,7 @@ pub mod epochs;
 pub mod expired;
 pub mod groups;
 pub mod history;
+pub mod kafka_groups;
 pub mod logs;
 pub mod medium;
 pub mod memory;
@@ -32,7 +33,7 @@ use answers::{AnswerCheck, Request};
 use commits::Commits;
 use corelog_protocol::Durability;
 use corelog_protocol::entry::EntryKind;
-use corelog_protocol::ids::{Epoch, LaneId};
+use corelog_protocol::ids::{Epoch, LaneId, Offset, ProducerId};
 use corelog_protocol::produce::ProduceAck;
 use corelog_replica::{Append, LaneMessage};
 use corrupt::CorruptEntries;
@@ -44,8 +45,10 @@ use memory::MemoryCheck;
 use metadata::MetadataCheck;
 use order::OrderCheck;
 use readers::ReaderCheck;
+use record::RecordId;
 
 use crate::counts::Counts;
+use crate::kafka::FetchedBatch;
 use crate::trace::{Checked, Violation};
 
 #[derive(Debug)]
@@ -211,6 +214,39 @@ impl Checks {
         Ok(())
     }
 
+    /// I3 and I10 for a batch that a Kafka consumer has received: the disks have it at this offset, and it is committed.
+    pub fn on_served_to_kafka(&mut self, topic: &str, index: u32, batch: &FetchedBatch) -> Checked {
+        self.served += 1;
+        let find = || {
+            let topic = self.commits.expired.state().topic(topic)?;
+            let placed = Placed {
+                partition: topic.partitions().nth(index as usize)?.0,
+                base_offset: Offset(batch.base_offset),
+                record_count: batch.view.header().offsets,
+                body_crc: batch.view.stored_crc(),
+            };
+            self.disks.find(&placed, Epoch(u64::try_from(batch.leader_epoch).ok()?))
+        };
+        let name = format!("offset {} of {topic}/{index} served to Kafka", batch.base_offset);
+        match find() {
+            Some((lane, lsn, id)) => self.commits.demand(lane, lsn, id, &self.disks, &name),
+            None => Err(Violation::new(
+                "I3",
+                format!("{name} is on no disk in epoch {}", batch.leader_epoch),
+            )),
+        }
+    }
+
+    /// The exception to I6: a Kafka producer has sent these records again, and the lane may have forgotten that producer.
+    /// They may be stored twice then, and behind later ones.
+    pub fn allow_repetition(&mut self, producer: ProducerId, records: &[RecordId]) {
+        self.commits.allow_repetition(producer);
+        for id in records {
+            self.history.allow_repetition(*id);
+            self.order.excuse(*id);
+        }
+    }
+
     /// Checks a message between the replicas of a lane.
     pub fn on_lane_message(
         &mut self,
@@ -275,6 +311,7 @@ impl Checks {
         counts.add("checked I7 entries compared", self.disks.compared);
         counts.add("checked I12 requests answered", self.answers.looked);
         counts.add("checked I12 steps within memory", self.memory.looked);
+        counts.add("retries of forgotten Kafka producers stored twice", self.commits.repeated);
         counts.add("records voided by the medium", self.history.voided);
         counts.add("checked I14 new replicas", self.commits.replicas_looked);
         counts.add("commits written again in their place", self.disks.written_again);

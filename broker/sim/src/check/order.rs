@@ -1,7 +1,8 @@
 //! I4, the part about order: the records of a producer stand in each partition in the order in which they
 //! were sent.
 //!
-//! One copy is excused, and nothing else. A batch that left whole on a connection that the client then gave
+//! Of native producers, one copy is excused, and nothing else.
+//! A batch that left whole on a connection that the client then gave
 //! up is in doubt: the client tells its user so, and goes on with the next record over another
 //! connection. The old bytes may still lie in a socket, or wait in the shard, and be appended later:
 //!
@@ -37,12 +38,19 @@ pub struct OrderCheck {
     pub excused: u64,
     /// Producers whose batches all carry sequences.
     strict: BTreeSet<u32>,
+    /// Records of Kafka's producers whose order Kafka's protocol does not promise.
+    unordered: BTreeSet<RecordId>,
 }
 
 impl OrderCheck {
     /// This producer's batches all carry sequences: nothing is excused.
     pub fn demand_strictly(&mut self, producer: u32) {
         self.strict.insert(producer);
+    }
+
+    /// Leaves this record out of the check.
+    pub fn excuse(&mut self, id: RecordId) {
+        self.unordered.insert(id);
     }
 
     /// A client has handed a whole batch with this record to a connection.
@@ -70,7 +78,7 @@ impl OrderCheck {
         place: &dyn std::fmt::Debug,
     ) -> Checked {
         let mut before: BTreeSet<RecordId> = BTreeSet::new();
-        for (offset, id) in records {
+        for (offset, id) in records.filter(|(_, id)| !self.unordered.contains(id)) {
             self.looked += 1;
             let last = RecordId { sequence: u32::MAX, ..id };
             for later in before.range(id..=last) {

@@ -3,6 +3,7 @@
 
 mod disk;
 mod frames;
+mod kafka;
 mod links;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -12,6 +13,7 @@ use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
 use corelog_base::limits::RECEIVE_BYTES;
+use corelog_controller::nodes::NodeLayout;
 use corelog_protocol::ids::{ClusterId, Incarnation, LaneId, ShardId};
 use corelog_shard::effect::{Effect, Effects};
 use corelog_shard::event::Event;
@@ -21,7 +23,10 @@ use corelog_testkit::SimMemory;
 pub use frames::{
     Frame, batch, batch_of, codes, frame, produce, produce_head, produce_with, topic_create,
 };
+pub use kafka::{kafka_fetch, kafka_produce};
 pub use links::{Client, Dial, Link};
+
+use crate::kafka::endpoint;
 
 pub const CLUSTER: ClusterId = ClusterId(0xc0de);
 pub const INCARNATION: Incarnation = Incarnation(7);
@@ -100,6 +105,7 @@ impl World {
             config.segment_bytes = 1 << 20;
             config.has_small_metadata = true;
             config.frame_bytes_max = 256 << 10;
+            config.kafka_endpoint = Some(endpoint(0, NodeLayout::Brokers));
             (self.config)(&mut config);
             let seed = 100 + u64::from(shard) + 1_000 * u64::from(config.broker.0 - 1);
             let mut memory = SimMemory::new(u64::from(shard));

@@ -7,6 +7,7 @@ mod churn;
 mod consumers;
 pub mod groups;
 mod hostile;
+pub mod kafka;
 mod operator;
 mod producers;
 mod queues;
@@ -47,6 +48,10 @@ pub enum Role {
     Supervisor,
     /// The worker of a queue.
     Worker,
+    /// Starts and disturbs Kafka's clients.
+    KafkaDirector,
+    /// A Kafka producer, consumer or member. Its native engine stays idle.
+    KafkaClient,
     /// Writes to each partition after the faults. The end of the run drives it.
     Probe,
     /// Reads everything back. The end of the run drives it.
@@ -64,6 +69,7 @@ pub struct Workloads {
     operator: operator::Operator,
     pub groups: groups::Groups,
     queues: queues::Queues,
+    pub kafka: kafka::Kafka,
 }
 
 pub fn topic_name(topic: usize) -> String {
@@ -99,6 +105,9 @@ impl Workloads {
         if plan.queues > 0 {
             cx.add_client(Role::Supervisor, |_| {});
         }
+        if plan.kafka.is_some() {
+            cx.add_client(Role::KafkaDirector, |_| {});
+        }
         cx.plan_work(ADMIN, 1);
     }
 
@@ -116,6 +125,8 @@ impl Workloads {
             Role::Member => self.groups.member_work(cx, client),
             Role::Supervisor => self.queues.supervisor_work(cx, client),
             Role::Worker => self.queues.worker_work(cx, client),
+            Role::KafkaDirector => self.kafka.director_work(cx, client),
+            Role::KafkaClient => self.kafka.client_work(cx, client),
             Role::Probe | Role::Verifier => {}
         }
     }
@@ -173,6 +184,9 @@ impl Workloads {
 
     /// Whether every workload has finished its work in the `waited` ns since the faults have ended.
     pub fn have_recovered(&mut self, cx: &mut Cx, waited: u64) -> bool {
-        self.groups.have_recovered(cx, waited) && self.queues.have_recovered(cx, waited)
+        // Kafka's clients come last, since they are closed when they have recovered.
+        self.groups.have_recovered(cx, waited)
+            && self.queues.have_recovered(cx, waited)
+            && self.kafka.have_recovered(cx, waited)
     }
 }

@@ -8,14 +8,14 @@ use corelog_protocol::message::ErrorReply;
 use corelog_protocol::produce::{Produce, ProduceAck};
 
 use super::World;
-use super::streams::Owner;
+use super::streams::{Owner, Protocol};
 use crate::check::record::record_ids;
 use crate::trace::Violation;
 
 impl World {
     /// Reads the frames that a client hands over, before they travel.
     pub(super) fn overhear_client(&mut self, stream: usize, bytes: &[u8]) {
-        if self.streams[stream].is_hostile {
+        if self.streams[stream].protocol != Protocol::Native {
             return;
         }
         let mut tap = std::mem::take(&mut self.streams[stream].ways[0].tap);
@@ -43,7 +43,7 @@ impl World {
     pub(super) fn overhear_arrival(&mut self, stream: usize, way: usize, bytes: &[u8]) {
         let state = &self.streams[stream];
         let is_client = matches!(state.ends[0].owner, Owner::Client { .. });
-        if way != 0 || !is_client || state.is_hostile {
+        if way != 0 || !is_client || state.protocol != Protocol::Native {
             return;
         }
         let mut tap = std::mem::take(&mut self.streams[stream].ways[0].tap_arrived);
@@ -63,7 +63,7 @@ impl World {
         let Owner::Shard { broker, life, shard, .. } = self.streams[stream].ends[end].owner else {
             return;
         };
-        if self.streams[stream].is_hostile {
+        if self.streams[stream].protocol != Protocol::Native {
             return;
         }
         let is_client = matches!(self.streams[stream].ends[1 - end].owner, Owner::Client { .. });

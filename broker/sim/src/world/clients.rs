@@ -10,10 +10,11 @@ use corelog::{Durability, Error};
 use super::machine::address;
 use super::network::host_name;
 use super::plan::Theme;
-use super::streams::Owner;
+use super::streams::{Owner, Protocol};
 use super::{Action, WALL_START_MS, World};
 use crate::check::history::PartitionRef;
 use crate::check::record::RecordId;
+use crate::workload::kafka::StreamEvent;
 use crate::workload::{Role, topic_number};
 
 /// The answer to a client's request, for its workload.
@@ -139,20 +140,44 @@ impl World {
     fn client_of(&self, stream: usize) -> Option<(usize, LinkId)> {
         let state = &self.streams[stream];
         match state.ends[0].owner {
-            Owner::Client { client, id } if !state.is_hostile => Some((client, id)),
+            Owner::Client { client, id } if state.protocol == Protocol::Native => {
+                Some((client, id))
+            }
             _ => None,
         }
     }
 
     pub(super) fn client_connected(&mut self, stream: usize) {
-        if self.streams[stream].is_hostile {
+        if let Protocol::Kafka { .. } = self.streams[stream].protocol {
+            // Its requests have waited for the connection.
+            return self.pump_soon(stream, 0);
+        }
+        if self.streams[stream].protocol == Protocol::Hostile {
             return self.with_workloads(|workloads, cx| workloads.hostile.on_connected(cx, stream));
         }
         let Some((client, link)) = self.client_of(stream) else { return };
         self.client_event(client, Event::Connected { link });
     }
 
+    fn kafka_client_of(&self, stream: usize) -> Option<usize> {
+        let state = &self.streams[stream];
+        match (state.ends[0].owner, state.protocol) {
+            (Owner::Client { client, .. }, Protocol::Kafka { .. }) => Some(client),
+            _ => None,
+        }
+    }
+
+    fn tell_kafka_client(&mut self, client: usize, stream: usize, event: StreamEvent) {
+        self.with_workloads(|workloads, cx| {
+            workloads.kafka.on_stream_event(cx, client, stream, event)
+        });
+    }
+
     pub(super) fn client_disconnected(&mut self, stream: usize) {
+        if let Some(client) = self.kafka_client_of(stream) {
+            self.checks.order.on_given_up(stream as u64, self.now);
+            return self.tell_kafka_client(client, stream, StreamEvent::Closed);
+        }
         let Some((client, link)) = self.client_of(stream) else { return };
         self.line(|| format!("client {client} loses {link:?}"));
         self.checks.order.on_given_up(stream as u64, self.now);
@@ -168,6 +193,9 @@ impl World {
     }
 
     pub(super) fn client_received(&mut self, stream: usize, bytes: &[u8]) {
+        if let Some(client) = self.kafka_client_of(stream) {
+            return self.tell_kafka_client(client, stream, StreamEvent::Received(bytes.to_vec()));
+        }
         let Some((client, link)) = self.client_of(stream) else { return };
         self.trace.mix(&[self.now, 41, client as u64, bytes.len() as u64]);
         self.client_event(client, Event::Received { link, bytes });

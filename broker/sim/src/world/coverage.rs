@@ -209,6 +209,24 @@ pub const QUEUES: &[&str] = &[
     "queue_snapshots",
 ];
 
+/// Further counters for runs with Kafka's clients.
+pub const KAFKA: &[&str] = &[
+    "checked Kafka responses in order",
+    "checked Kafka records read",
+    "checked Kafka ends of partitions",
+    "checked Kafka searches by time",
+    "checked Kafka offsets fetched",
+    "checked Kafka classic assignments",
+    "checked Kafka incremental assignments",
+    "checked Kafka clients not stuck",
+    "Kafka records delivered",
+    "Kafka batches retried",
+    "Kafka commits that go back",
+    "Kafka members crashed",
+    "Kafka members left",
+    "Kafka memberships lost",
+];
+
 /// Returns the counters that must be above zero.
 pub fn minimum(brokers: usize, decays: bool) -> Vec<&'static str> {
     match brokers {

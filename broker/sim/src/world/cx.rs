@@ -2,6 +2,7 @@
 //!
 //! No method here steps a shard or calls a workload. Results that a client has at once wait until the workload has returned.
 
+use std::net::SocketAddr;
 use std::ops::Range;
 
 use corelog::engine::{
@@ -12,7 +13,7 @@ use corelog_shard::Shard;
 
 use super::machine::address;
 use super::plan::{CutWay, Plan};
-use super::streams::Owner;
+use super::streams::{Owner, Protocol};
 use super::{Action, World};
 use crate::check::Checks;
 use crate::check::record::RecordId;
@@ -179,11 +180,24 @@ impl Cx<'_> {
 
     /// Opens a connection that neither the client's engine nor a checker listens to.
     pub fn open_hostile_stream(&mut self, client: usize, broker: usize) -> usize {
-        let (host, owner) =
-            (self.world.host_of_client(client), Owner::Client { client, id: LinkId(0) });
-        let stream = self.world.open_stream(host, owner, address(broker), None);
-        self.world.streams[stream].is_hostile = true;
+        self.open_stream(client, address(broker), Protocol::Hostile)
+    }
+
+    /// Opens a connection whose events go to the workload of Kafka's clients. It takes bytes at once.
+    pub fn open_kafka_stream(&mut self, client: usize, broker: usize, port: u16) -> usize {
+        self.open_stream(client, self.world.address_of(broker), Protocol::Kafka { port })
+    }
+
+    fn open_stream(&mut self, client: usize, address: SocketAddr, protocol: Protocol) -> usize {
+        let owner = Owner::Client { client, id: LinkId(0) };
+        let stream =
+            self.world.open_stream(self.world.host_of_client(client), owner, address, None);
+        self.world.streams[stream].protocol = protocol;
         stream
+    }
+
+    pub fn close(&mut self, stream: usize) {
+        self.world.client_closes(stream);
     }
 
     pub fn send(&mut self, stream: usize, bytes: &[u8]) {

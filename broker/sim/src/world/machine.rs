@@ -224,6 +224,8 @@ impl World {
         config.frame_bytes_max = self.plan.frame_bytes;
         config.broker = number(broker);
         config.advertise = self.address_of(broker);
+        config.kafka_endpoint =
+            self.plan.kafka.map(|layout| crate::kafka::endpoint(broker, layout));
         config.life = seed | 1;
         config.age = self.machines[broker].lives as u32;
         if self.plan.brokers > 1 {

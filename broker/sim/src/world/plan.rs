@@ -11,6 +11,7 @@ use std::fmt;
 use corelog_base::io::random::Random;
 use corelog_base::limits;
 use corelog_base::limits::PRODUCER_IMAGE_BYTES;
+use corelog_controller::nodes::NodeLayout;
 use faults::Faults;
 
 use crate::check::history::Kept;
@@ -378,6 +379,8 @@ pub struct Plan {
     pub groups: usize,
     /// Number of work queues, besides the one for their dead letters.
     pub queues: usize,
+    /// How the brokers appear to Kafka's clients. `None`: the run has no such clients.
+    pub kafka: Option<NodeLayout>,
     /// Slowest ordinary disk order, and network hop, ns.
     pub disk_latency: u64,
     pub net_latency: u64,
@@ -422,7 +425,9 @@ impl Plan {
     pub fn may_forget_producers(&self) -> bool {
         let partitions: usize = self.topics.iter().map(|topic| topic.partitions as usize).sum();
         // The probe writes too, and so does the client that creates and deletes topics.
-        let entries = (self.producers.len() + 1) * partitions + if self.churns { 24 } else { 0 };
+        let kafka = self.kafka.map_or(0, |_| crate::workload::kafka::PRODUCERS);
+        let entries =
+            (self.producers.len() + kafka + 1) * partitions + if self.churns { 24 } else { 0 };
         matches!(self.theme, Theme::Medium | Theme::Corruption | Theme::Decay)
             || entries * PRODUCER_IMAGE_BYTES > self.segment_bytes as usize / 8
     }
@@ -571,6 +576,7 @@ impl Plan {
             balances: false,
             groups: 0,
             queues: 0,
+            kafka: None,
             end,
         }
     }
@@ -653,6 +659,7 @@ impl Plan {
             balances: random.chance(1, 2),
             groups: 0,
             queues: 0,
+            kafka: None,
             end: QUIET_START + length,
         }
     }

@@ -22,6 +22,21 @@ pub const CLUSTER_BUGS: &[Bug] = &[
     Bug::FollowerServesUncommitted,
 ];
 
+/// Planted bugs that Kafka's clients show within a few seeds.
+pub const KAFKA_BUGS: &[Bug] = &[
+    Bug::KafkaAnswersOutOfOrder,
+    Bug::KafkaEpochOfLoneBroker,
+    Bug::LowerKafkaCommitIgnored,
+    Bug::LookupByAppendTime,
+];
+
+/// Planted bugs that need a rare moment. `scenarios/tests/it/shard/kafka_safety.rs` has one for each.
+pub const RARE_KAFKA_BUGS: &[Bug] = &[
+    Bug::KafkaAppendsBehindRefusedBatch,
+    Bug::LeadershipNotConfirmed,
+    Bug::SyncAnsweredBeforeCommit,
+];
+
 /// Runs a plan to its end or its first violation.
 pub fn run_plan(plan: Plan, bug: Bug, keep_lines: bool) -> Outcome {
     planted::with(bug, || World::new(plan, keep_lines).run())
@@ -43,6 +58,7 @@ pub fn seeds_until_caught(
         let plan = Plan::draw(first + count, brokers, length_default(brokers));
         let plan = if Bug::GROUPS.contains(&bug) { plan.with_groups() } else { plan };
         let plan = if Bug::QUEUES.contains(&bug) { plan.with_queues() } else { plan };
+        let plan = if KAFKA_BUGS.contains(&bug) { plan.with_kafka() } else { plan };
         let outcome = run_plan(plan.clone(), bug, false);
         // A violation that the seed finds without the bug is no sign of it.
         let sign = outcome.violation?;

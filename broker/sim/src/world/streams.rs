@@ -14,12 +14,14 @@ use corelog::engine::LinkId;
 use corelog_base::io::connection::{Conn, DialId, RemoteAddr};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::limits::RECEIVE_BYTES;
+use corelog_controller::nodes::NodeLayout;
 use corelog_protocol::ids::ShardId;
 use corelog_protocol::preamble::{PREAMBLE_BYTES, Preamble};
 use corelog_shard::event::Event;
 
 use super::bytes::Bytes;
 use super::{Action, BrokerAction, World};
+use crate::kafka::KAFKA_PORT;
 use crate::wiretap::Wiretap;
 
 /// More than this waiting moves as fast as the sockets allow.
@@ -119,9 +121,19 @@ pub struct Stream {
     preamble: Vec<u8>,
     wanted: Option<ShardId>,
     is_refused: bool,
-    /// The client breaks the protocol on purpose: no check listens.
-    pub is_hostile: bool,
+    pub protocol: Protocol,
     pub faults: StreamFaults,
+}
+
+/// The protocol of a connection. The checkers listen to native ones only; Kafka's clients feed them by themselves.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Protocol {
+    Native,
+    /// The client breaks the native protocol on purpose.
+    Hostile,
+    Kafka {
+        port: u16,
+    },
 }
 
 /// Independent faults of one connection.
@@ -181,7 +193,7 @@ impl World {
             preamble: Vec::new(),
             wanted,
             is_refused: false,
-            is_hostile: false,
+            protocol: Protocol::Native,
             faults: StreamFaults::default(),
         });
         let delay = self.draw_delay(self.plan.net_latency);
@@ -446,7 +458,10 @@ impl World {
                 self.client_received(stream, &bytes);
                 true
             }
-            Owner::Kernel { broker, life } => self.read_preamble(stream, broker, life),
+            Owner::Kernel { broker, life } => match state.protocol {
+                Protocol::Kafka { port } => self.accept_kafka(stream, broker, life, port),
+                _ => self.read_preamble(stream, broker, life),
+            },
             Owner::Shard { broker, shard, conn, .. } => {
                 self.carry_to_shard(stream, way, (broker, shard, conn))
             }
@@ -476,7 +491,10 @@ impl World {
         }
         let take = self.draw_chunk(have, behind);
         let mut bytes = self.streams[stream].ways[way].socket.take(take);
-        if way == 0 && std::mem::take(&mut self.streams[stream].faults.corrupts) {
+        // Kafka's requests have no checksum, and rely on that of TCP.
+        let state = &mut self.streams[stream];
+        let has_checksums = !matches!(state.protocol, Protocol::Kafka { .. });
+        if way == 0 && has_checksums && std::mem::take(&mut state.faults.corrupts) {
             let bit = self.random.below(bytes.len() as u64 * 8) as usize;
             bytes[bit / 8] ^= 1 << (bit % 8);
             self.counts.one("bits flipped on the network");
@@ -512,6 +530,30 @@ impl World {
             shard if shard < count => shard,
             _ => self.random.below(count as u64) as usize,
         };
+        self.accept(stream, (broker, life, shard))
+    }
+
+    /// The driver's part for Kafka's clients: the port names the shard, or any shard gets the socket.
+    fn accept_kafka(&mut self, stream: usize, broker: usize, life: u64, port: u16) -> bool {
+        let machine = &self.machines[broker];
+        let process = machine.process.as_ref().filter(|process| process.life == life);
+        let Some(process) = process.filter(|_| machine.paused_until.is_none()) else {
+            return false;
+        };
+        let count = process.shards.len();
+        let shard = match self.plan.kafka {
+            Some(NodeLayout::Shards) => usize::from(port - KAFKA_PORT),
+            _ => self.random.below(count as u64) as usize,
+        };
+        if shard >= count {
+            // The broker had more shards in an earlier life.
+            self.reset_stream(stream);
+            return false;
+        }
+        self.accept(stream, (broker, life, shard))
+    }
+
+    fn accept(&mut self, stream: usize, (broker, life, shard): (usize, u64, usize)) -> bool {
         let Some(conn) = self.new_conn(broker, shard, (stream, 1)) else { return false };
         self.streams[stream].ends[1].owner = Owner::Shard { broker, life, shard, conn };
         let host = self.streams[stream].ends[0].host;
@@ -520,7 +562,11 @@ impl World {
         let number = if is_broker == 0 { host as u8 + 1 } else { host as u8 };
         address[10..].copy_from_slice(&[0xff, 0xff, 10, 0, is_broker, number]);
         let peer = RemoteAddr { address, port: 1000 + (stream % 60_000) as u16 };
-        self.step(broker, shard, Event::Opened { conn, peer });
+        let event = match self.streams[stream].protocol {
+            Protocol::Kafka { .. } => Event::KafkaOpened { conn, peer },
+            _ => Event::Opened { conn, peer },
+        };
+        self.step(broker, shard, event);
         true
     }
 

@@ -1,0 +1,133 @@
+//! A client's knowledge of nodes, topics and leaders. Like Java's, it ignores a leader with a lower epoch than it has seen.
+
+use std::collections::BTreeMap;
+
+use corelog_kafka::KafkaError;
+use corelog_kafka::codec::Uuid;
+use corelog_kafka::message::{MetadataRequest, MetadataRequestTopic};
+
+use super::client::{Node, Reply};
+use crate::check::history::PartitionRef;
+use crate::workload::{topic_name, topic_number};
+use crate::world::Cx;
+
+#[derive(Debug, Default)]
+pub struct Metadata {
+    nodes: BTreeMap<i32, Node>,
+    topic_ids: BTreeMap<usize, Uuid>,
+    leaders: BTreeMap<PartitionRef, Leader>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Leader {
+    /// -1: unknown.
+    node_id: i32,
+    /// -1: the broker or the version tells no epochs.
+    epoch: i32,
+}
+
+impl Metadata {
+    pub fn request(cx: &Cx) -> MetadataRequest {
+        let topics = (0..cx.plan().topics.len()).map(|topic| MetadataRequestTopic {
+            name: Some(topic_name(topic)),
+            ..Default::default()
+        });
+        MetadataRequest {
+            topics: Some(topics.collect()),
+            allow_auto_topic_creation: false,
+            ..Default::default()
+        }
+    }
+
+    pub fn on_reply(&mut self, cx: &mut Cx, reply: &Reply) {
+        let Some(response) = reply.response::<MetadataRequest>() else { return };
+        let nodes = response.brokers.iter();
+        self.nodes = nodes.map(|node| (node.node_id, Node::at(&node.host, node.port))).collect();
+        for answer in &response.topics {
+            // I19: every topic existed before the request, so no broker may call it unknown.
+            if !matches!(answer.error_code, KafkaError::NONE | KafkaError::LEADER_NOT_AVAILABLE) {
+                reply.unexpected(cx, answer.error_code);
+            }
+            let topic = answer.name.as_deref().and_then(topic_number).expect("a requested topic");
+            if answer.error_code == KafkaError::NONE {
+                self.topic_ids.insert(topic, answer.topic_id);
+            }
+            for partition in &answer.partitions {
+                let place = PartitionRef { topic, partition: partition.partition_index as u32 };
+                self.on_leader(place, partition.leader_id, partition.leader_epoch);
+            }
+        }
+    }
+
+    fn on_leader(&mut self, place: PartitionRef, node_id: i32, epoch: i32) {
+        if epoch < 0 || epoch >= self.epoch(place) {
+            self.leaders.insert(place, Leader { node_id, epoch });
+        }
+    }
+
+    /// Takes the leader that an error of Produce or Fetch names, if it is news.
+    pub fn on_leader_hint(&mut self, place: PartitionRef, node_id: i32, epoch: i32) {
+        if node_id >= 0 && epoch > self.epoch(place) {
+            self.on_leader(place, node_id, epoch);
+        }
+    }
+
+    /// Takes the epoch of a committed offset. The leader is unknown until the metadata has reached that epoch.
+    pub fn on_committed_epoch(&mut self, place: PartitionRef, epoch: i32) {
+        if (0..epoch).contains(&self.epoch(place)) {
+            self.on_leader(place, -1, epoch);
+        }
+    }
+
+    pub fn epoch(&self, place: PartitionRef) -> i32 {
+        self.leaders.get(&place).map_or(-1, |leader| leader.epoch)
+    }
+
+    pub fn leader(&self, place: PartitionRef) -> Option<Node> {
+        self.node(self.leaders.get(&place)?.node_id)
+    }
+
+    pub fn node(&self, id: i32) -> Option<Node> {
+        self.nodes.get(&id).copied()
+    }
+
+    pub fn has_all_topics(&self, cx: &Cx) -> bool {
+        self.topic_ids.len() == cx.plan().topics.len()
+    }
+
+    /// All zeros if the client's version of Metadata has no ids.
+    pub fn topic_id(&self, topic: usize) -> Uuid {
+        self.topic_ids.get(&topic).copied().unwrap_or_default()
+    }
+
+    /// The partition that a response names. Each version has either the topic's name or its id.
+    pub fn place(&self, name: &str, id: Uuid, partition: i32) -> PartitionRef {
+        let by_id =
+            || self.topic_ids.iter().find(|(_, known)| **known == id).map(|(topic, _)| *topic);
+        let topic = topic_number(name).or_else(by_id).expect("a requested topic");
+        PartitionRef { topic, partition: partition as u32 }
+    }
+}
+
+/// Groups the parts of a request by topic.
+pub fn by_topic<T>(parts: impl IntoIterator<Item = (PartitionRef, T)>) -> BTreeMap<usize, Vec<T>> {
+    let mut topics = BTreeMap::<usize, Vec<T>>::new();
+    for (place, part) in parts {
+        topics.entry(place.topic).or_default().push(part);
+    }
+    topics
+}
+
+/// Whether Java's clients refresh their metadata after this error of a partition, and try again.
+pub fn is_retriable(error: KafkaError) -> bool {
+    matches!(
+        error,
+        KafkaError::UNKNOWN_TOPIC_OR_PARTITION
+            | KafkaError::UNKNOWN_TOPIC_ID
+            | KafkaError::NOT_LEADER_OR_FOLLOWER
+            | KafkaError::KAFKA_STORAGE_ERROR
+            | KafkaError::FENCED_LEADER_EPOCH
+            | KafkaError::UNKNOWN_LEADER_EPOCH
+            | KafkaError::OFFSET_NOT_AVAILABLE
+    )
+}

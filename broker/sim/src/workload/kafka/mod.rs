@@ -1,0 +1,272 @@
+//! The workload of Kafka's clients, on the same topics as the native ones. No real client runs in virtual time, so these
+//! imitate Java's: they retry what it retries, and any error that it would throw is a violation.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `client.rs`, `metadata.rs` | connections, versions, the order of responses; leaders and their epochs |
+//! | `producer.rs` | pipelined producers, most of them idempotent |
+//! | `reader.rs`, `lookups.rs` | positions and fetches; the ends of partitions, and searches by time |
+//! | `member.rs` | the coordinator and the offsets of a group |
+//! | `classic.rs`, `incremental.rs` | membership in the classic protocol, and in that of KIP-848 |
+//!
+//! The records pass the same checkers as native ones. After the faults, consumers and groups must reach the end of each
+//! partition. After the last power cut, new ones must do so again.
+
+mod classic;
+mod client;
+mod incremental;
+mod lookups;
+mod member;
+mod metadata;
+mod producer;
+mod reader;
+
+use std::collections::BTreeMap;
+
+use client::{Age, Client};
+use corelog_controller::nodes::NodeLayout;
+use lookups::Lookups;
+use member::{GroupKind, Member};
+use producer::Producer;
+use reader::Reader;
+
+use super::Role;
+use crate::check::history::PartitionRef;
+use crate::check::kafka_groups::KafkaGroupCheck;
+use crate::trace::Violation;
+use crate::world::Cx;
+use crate::world::plan::Plan;
+
+const MILLIS: u64 = 1_000_000;
+/// Each client looks at its timers this often.
+const TICK: u64 = 20 * MILLIS;
+/// The pause before a retry.
+const BACKOFF: u64 = 30 * MILLIS;
+/// Time after the faults in which every consumer and group must have reached the end.
+const RECOVERY: u64 = 30_000 * MILLIS;
+pub const PRODUCERS: usize = 2;
+const MEMBERS_MAX: usize = 6;
+
+#[derive(Debug, Default)]
+pub struct Kafka {
+    phase: Phase,
+    /// By the number of their client.
+    applications: BTreeMap<usize, Application>,
+    groups: BTreeMap<GroupKind, KafkaGroupCheck>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Phase {
+    /// The topics do not exist yet.
+    #[default]
+    Waiting,
+    Running,
+    /// The applications have recovered, and were closed.
+    Closed,
+}
+
+#[derive(Debug)]
+struct Application {
+    client: Client,
+    work: Work,
+}
+
+#[derive(Debug)]
+enum Work {
+    Producer(Producer),
+    /// Reads every partition, without a group.
+    Consumer(Reader, Lookups),
+    Member(Box<Member>),
+}
+
+/// An event of a connection to a Kafka port.
+#[derive(Debug)]
+pub enum StreamEvent {
+    Received(Vec<u8>),
+    Closed,
+}
+
+impl Kafka {
+    /// Starts the applications, and disturbs the groups.
+    pub fn director_work(&mut self, cx: &mut Cx, director: usize) {
+        if self.phase == Phase::Waiting {
+            self.phase = Phase::Running;
+            for index in 0..PRODUCERS {
+                let producer = Producer::new(cx, index);
+                let age = Age::draw(cx);
+                self.add(cx, age, Work::Producer(producer));
+            }
+            self.add_consumer(cx);
+        }
+        if self.phase == Phase::Running {
+            for kind in GroupKind::ALL {
+                if self.members().all(|member| member.kind() != kind) {
+                    self.add_member(cx, kind);
+                }
+            }
+        }
+        if !cx.is_ending() {
+            self.disturb(cx);
+        }
+        let pause = 1 + cx.below(150 * MILLIS);
+        cx.plan_work(director, pause);
+    }
+
+    fn add(&mut self, cx: &mut Cx, age: Age, work: Work) {
+        let client = cx.add_client(Role::KafkaClient, |_| {});
+        self.applications
+            .insert(client, Application { client: Client::new(cx, client, age), work });
+        cx.plan_work(client, 1);
+    }
+
+    fn add_consumer(&mut self, cx: &mut Cx) {
+        let mut reader = Reader::new(cx);
+        reader.assign(&cx.places().into_iter().collect());
+        for place in cx.places() {
+            reader.start_at(place, None);
+        }
+        let age = Age::draw(cx);
+        self.add(cx, age, Work::Consumer(reader, Lookups::default()));
+    }
+
+    fn add_member(&mut self, cx: &mut Cx, kind: GroupKind) {
+        let age = match Age::draw(cx) {
+            Age::BeforeTopicIds if kind == GroupKind::Incremental => Age::Latest,
+            age => age,
+        };
+        let member = Member::new(cx, kind, age);
+        self.add(cx, age, Work::Member(Box::new(member)));
+    }
+
+    fn members(&self) -> impl Iterator<Item = &Member> {
+        self.applications.values().filter_map(|application| match &application.work {
+            Work::Member(member) => Some(&**member),
+            _ => None,
+        })
+    }
+
+    fn disturb(&mut self, cx: &mut Cx) {
+        let has_room = self.members().count() < MEMBERS_MAX;
+        let chosen = cx.below(self.applications.len() as u64) as usize;
+        let Some((&number, application)) = self.applications.iter_mut().nth(chosen) else { return };
+        // Some seeds leave their groups alone for long, so that no later rebalance hides a missing one.
+        match (cx.below(12 << (2 * (cx.plan().seed / 3 % 2))), &mut application.work) {
+            (roll @ 0..=3, _) if has_room => self.add_member(cx, GroupKind::ALL[roll as usize % 2]),
+            (4 | 5, Work::Member(member)) => member.leave(),
+            (6, Work::Member(_)) => {
+                cx.count("Kafka members crashed");
+                application.client.close_all(cx);
+                self.applications.remove(&number);
+            }
+            (7, _) => application.client.close_all(cx),
+            (8, _) => {
+                let brokers = cx.below(cx.plan().brokers as u64) as usize..cx.plan().brokers;
+                let length = 1 + cx.below(1_500 * MILLIS);
+                cx.cut_off(number, brokers, length);
+            }
+            _ => {}
+        }
+    }
+
+    pub fn client_work(&mut self, cx: &mut Cx, client: usize) {
+        if self.applications.contains_key(&client) {
+            cx.plan_work(client, TICK);
+            self.advance(cx, client);
+        }
+    }
+
+    pub fn on_stream_event(
+        &mut self,
+        cx: &mut Cx,
+        client: usize,
+        stream: usize,
+        event: StreamEvent,
+    ) {
+        let Some(application) = self.applications.get_mut(&client) else { return };
+        match event {
+            StreamEvent::Received(bytes) => application.client.on_received(cx, stream, &bytes),
+            StreamEvent::Closed => application.client.on_closed(stream),
+        }
+        self.advance(cx, client);
+    }
+
+    /// Gives an application its replies, and lets it send what is due.
+    fn advance(&mut self, cx: &mut Cx, number: usize) {
+        let Some(Application { client, work }) = self.applications.get_mut(&number) else { return };
+        let replies = client.take_replies(cx);
+        match work {
+            Work::Producer(producer) => {
+                replies.iter().for_each(|reply| producer.on_reply(cx, client, reply));
+                producer.send_due(cx, client);
+            }
+            Work::Consumer(reader, lookups) => {
+                for reply in &replies {
+                    lookups.on_reply(cx, client, reply);
+                    reader.on_reply(cx, client, reply);
+                }
+                lookups.send_due(cx, client);
+                reader.send_due(cx, client);
+            }
+            Work::Member(member) => {
+                let check = self.groups.entry(member.kind()).or_default();
+                replies.iter().for_each(|reply| member.on_reply(cx, client, check, reply));
+                if member.has_ended() {
+                    client.close_all(cx);
+                    self.applications.remove(&number);
+                    return;
+                }
+                member.send_due(cx, client, check);
+            }
+        }
+        client.refresh_metadata_if_due(cx);
+    }
+
+    /// Whether the consumer has read everything, and each group has committed everything. It is a violation if that takes
+    /// too long. The applications are closed then, and the next call starts new ones.
+    pub fn have_recovered(&mut self, cx: &mut Cx, waited: u64) -> bool {
+        if cx.plan().kafka.is_none() {
+            return true;
+        }
+        if self.phase == Phase::Closed {
+            self.phase = Phase::Running;
+            self.add_consumer(cx);
+        }
+        if let Some(late) = cx.places().into_iter().find_map(|place| self.find_late(cx, place)) {
+            if waited > RECOVERY {
+                cx.violated(Violation::new("stuck", format!("{late}: {:?}", self.applications)));
+            }
+            return false;
+        }
+        cx.count("checked Kafka clients not stuck");
+        for mut application in std::mem::take(&mut self.applications).into_values() {
+            application.client.close_all(cx);
+        }
+        self.phase = Phase::Closed;
+        true
+    }
+
+    /// Names a consumer or a group that has not reached the end of this partition.
+    fn find_late(&self, cx: &Cx, place: PartitionRef) -> Option<String> {
+        let end = if cx.is_damaged() { 0 } else { cx.checks().history.end_at_least(place) };
+        let has_read = self.applications.values().any(|application| {
+            matches!(&application.work, Work::Consumer(reader, _) if reader.has_reached(place, end))
+        });
+        if !has_read {
+            return Some(format!("the Kafka consumer has not read {place:?} up to {end}"));
+        }
+        let has_finished = |kind: GroupKind| {
+            self.members().any(|member| member.kind() == kind && member.has_finished(place, end))
+        };
+        let late = GroupKind::ALL.into_iter().find(|kind| !has_finished(*kind))?;
+        Some(format!("{} has not committed {place:?} up to {end}", late.name()))
+    }
+}
+
+impl Plan {
+    /// Adds Kafka's clients to the workload.
+    #[must_use]
+    pub fn with_kafka(self) -> Self {
+        let layout = if self.seed / 2 % 3 == 2 { NodeLayout::Shards } else { NodeLayout::Brokers };
+        Self { kafka: Some(layout), ..self }
+    }
+}
