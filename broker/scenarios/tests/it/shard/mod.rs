@@ -19,6 +19,7 @@ mod held_replies;
 mod idempotence;
 mod kafka_metadata;
 mod kafka_partitions;
+mod kafka_safety;
 mod kafka_topics;
 mod leadership_transfer;
 mod lifecycle;

@@ -1,0 +1,232 @@
+//! The ways in which a door for Kafka's clients could lose or skip records without an error. Each test also plants its bug.
+
+use corelog_base::io::time::Nanos;
+use corelog_base::planted::{self, Bug};
+use corelog_kafka::KafkaError;
+use corelog_kafka::message::{
+    FetchRequest, FindCoordinatorRequest, JoinGroupRequest, JoinGroupRequestProtocol,
+    ListOffsetsRequest, ListOffsetsRequestPartition, ListOffsetsRequestTopic, MetadataRequest,
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+    OffsetFetchRequest, ProduceRequest, SyncGroupRequest, SyncGroupRequestAssignment,
+};
+use corelog_protocol::batch::{BatchBuilder, NewRecord, set_producer};
+use corelog_protocol::ids::{LaneId, ProducerId};
+use corelog_sim::cluster::{Cluster, number};
+use corelog_sim::kafka::batches_of;
+
+use super::world::{Client, World, batch, kafka_fetch, kafka_produce};
+
+const MOMENT: Nanos = Nanos::from_millis(100);
+const SECONDS: Nanos = Nanos::from_secs(4);
+
+/// A broker with the topic "orders", and a Kafka connection to it.
+fn begun(shards: u16, partitions: u32) -> (World, Client) {
+    let mut world = World::new(shards);
+    world.orders(partitions);
+    let client = world.connect_kafka(0);
+    (world, client)
+}
+
+/// Sends a batch to partition 0, and returns the error and the offset of the response.
+fn produce(world: &mut World, client: Client, batch: &[u8]) -> (KafkaError, i64) {
+    let response = world.kafka_call(client, 9, &kafka_produce("orders", 0, batch));
+    let answer = &response.responses[0].partition_responses[0];
+    (answer.error_code, answer.base_offset)
+}
+
+/// A batch of one record, from the producer 7.
+fn sequenced(sequence: u32) -> Vec<u8> {
+    let mut batch = batch("record", 1);
+    set_producer(&mut batch, ProducerId(7), 0, sequence);
+    batch
+}
+
+/// Has the topic of the groups created, and their homes replayed.
+fn prepare_groups(world: &mut World, client: Client) {
+    world.kafka_ask(
+        client,
+        3,
+        1,
+        &FindCoordinatorRequest { key: "g".into(), ..Default::default() },
+    );
+    world.pass(SECONDS);
+    world.kafka_take::<FindCoordinatorRequest>(client, 3).expect("a response");
+}
+
+#[test]
+fn response_waits_for_that_of_an_earlier_request() {
+    let run = || {
+        let (mut world, client) = begun(1, 1);
+        world.is_disk_held = true;
+        world.kafka_ask(client, 9, 1, &kafka_produce("orders", 0, &batch("waits for the disk", 1)));
+        world.kafka_ask(
+            client,
+            9,
+            2,
+            &kafka_produce("missing", 0, &batch("is refused at once", 1)),
+        );
+        assert_eq!(world.kafka_take::<ProduceRequest>(client, 9), None);
+        world.release_disk();
+        [(); 2].map(|()| world.kafka_take::<ProduceRequest>(client, 9).expect("a response").0)
+    };
+    assert_eq!(run(), [1, 2]);
+    assert_eq!(planted::with(Bug::KafkaAnswersOutOfOrder, run), [2, 1]);
+}
+
+#[test]
+fn batch_behind_a_refused_first_batch_is_not_appended() {
+    let run = || {
+        let (mut world, client) = begun(1, 1);
+        let mut damaged = sequenced(0);
+        *damaged.last_mut().unwrap() ^= 1;
+        assert_eq!(produce(&mut world, client, &damaged).0, KafkaError::CORRUPT_MESSAGE);
+        [1, 0, 1].map(|sequence| produce(&mut world, client, &sequenced(sequence)))
+    };
+    let (stored, out_of_order) = (KafkaError::NONE, KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER);
+    assert_eq!(run(), [(out_of_order, -1), (stored, 0), (stored, 1)]);
+    // Java would report the first batch as delivered, although it is nowhere.
+    let lost = [(stored, 0), (KafkaError::DUPLICATE_SEQUENCE_NUMBER, -1), (stored, 0)];
+    assert_eq!(planted::with(Bug::KafkaAppendsBehindRefusedBatch, run), lost);
+}
+
+#[test]
+fn lone_broker_reports_no_leader_epoch_below_those_of_its_batches() {
+    let run = || {
+        let (mut world, _) = begun(1, 1);
+        world.crash_and_restart(1);
+        let client = world.connect_kafka(0);
+        assert_eq!(produce(&mut world, client, &batch("record", 1)), (KafkaError::NONE, 0));
+        let fetched = world.kafka_call(client, 12, &kafka_fetch("orders", 0, 0));
+        assert!(batches_of(&fetched.responses[0].partitions[0].records)[0].leader_epoch > 0);
+        let metadata = world.kafka_call(client, 12, &MetadataRequest::default());
+        metadata.topics[0].partitions[0].leader_epoch
+    };
+    assert_eq!(run(), -1);
+    assert_eq!(planted::with(Bug::KafkaEpochOfLoneBroker, run), 0);
+}
+
+#[test]
+fn deposed_leader_does_not_call_a_newer_offset_out_of_range() {
+    let run = || {
+        let mut cluster = Cluster::with(&[1; 3], |config| config.lanes_per_shard = 1);
+        cluster.pass(SECONDS);
+        let topic = cluster.create_topic("orders", 3, None, MOMENT);
+        let index = topic.places.iter().position(|place| place.lane == LaneId(1)).unwrap() as i32;
+        cluster.freeze(0);
+        cluster.pass(SECONDS);
+        let leader = cluster.shard(1).view().lane(LaneId(1)).and_then(|lane| lane.leader_id());
+        let successor = (1..3).find(|broker| Some(number(*broker)) == leader).expect("a successor");
+        let producer = cluster.world(successor).connect_kafka(0);
+        cluster.world(successor).kafka_ask(
+            producer,
+            9,
+            1,
+            &kafka_produce("orders", index, &batch("record", 3)),
+        );
+        cluster.pass(MOMENT);
+        let (_, produced) =
+            cluster.world(successor).kafka_take::<ProduceRequest>(producer, 9).unwrap();
+        assert_eq!(produced.responses[0].partition_responses[0].error_code, KafkaError::NONE);
+
+        // This version names no leader epoch.
+        cluster.thaw(0);
+        let consumer = cluster.world(0).connect_kafka(0);
+        cluster.world(0).kafka_ask(consumer, 8, 1, &kafka_fetch("orders", index, 2));
+        cluster.pass(SECONDS);
+        let (_, fetched) = cluster.world(0).kafka_take::<FetchRequest>(consumer, 8).unwrap();
+        fetched.responses[0].partitions[0].error_code
+    };
+    assert_eq!(run(), KafkaError::NOT_LEADER_OR_FOLLOWER);
+    assert_eq!(planted::with(Bug::LeadershipNotConfirmed, run), KafkaError::OFFSET_OUT_OF_RANGE);
+}
+
+#[test]
+fn commit_that_goes_back_is_fetched_after_a_restart() {
+    let run = || {
+        let (mut world, client) = begun(2, 1);
+        prepare_groups(&mut world, client);
+        for committed_offset in [9, 4] {
+            let partitions =
+                vec![OffsetCommitRequestPartition { committed_offset, ..Default::default() }];
+            let topics = vec![OffsetCommitRequestTopic {
+                name: "orders".into(),
+                partitions,
+                ..Default::default()
+            }];
+            let commit = OffsetCommitRequest { group_id: "g".into(), topics, ..Default::default() };
+            assert_eq!(
+                world.kafka_call(client, 8, &commit).topics[0].partitions[0].error_code,
+                KafkaError::NONE
+            );
+        }
+        world.crash_and_restart(2);
+        world.pass(SECONDS);
+        let client = world.connect_kafka(1);
+        let fetch = OffsetFetchRequest { group_id: "g".into(), ..Default::default() };
+        world.kafka_call(client, 7, &fetch).topics[0].partitions[0].committed_offset
+    };
+    assert_eq!(run(), 4);
+    assert_eq!(planted::with(Bug::LowerKafkaCommitIgnored, run), 9);
+}
+
+#[test]
+fn assignment_that_a_member_has_received_survives_a_crash() {
+    // Returns the assignment that the member gets after the crash, if it got one before.
+    let run = |is_disk_held: bool| {
+        let (mut world, client) = begun(1, 1);
+        prepare_groups(&mut world, client);
+        let join = JoinGroupRequest {
+            group_id: "g".into(),
+            session_timeout_ms: 30_000,
+            rebalance_timeout_ms: 30_000,
+            protocol_type: "connect".into(),
+            protocols: vec![JoinGroupRequestProtocol { name: "p".into(), metadata: Vec::new() }],
+            ..Default::default()
+        };
+        world.kafka_ask(client, 3, 1, &join);
+        world.pass(SECONDS);
+        let (_, joined) = world.kafka_take::<JoinGroupRequest>(client, 3).expect("a generation");
+        let (member_id, generation_id) = (joined.member_id, joined.generation_id);
+        let assignments =
+            vec![SyncGroupRequestAssignment { member_id: member_id.clone(), assignment: vec![1] }];
+        let sync = SyncGroupRequest {
+            group_id: "g".into(),
+            generation_id,
+            member_id,
+            assignments,
+            ..Default::default()
+        };
+        world.is_disk_held = is_disk_held;
+        world.kafka_ask(client, 3, 2, &sync);
+        let (_, synced) = world.kafka_take::<SyncGroupRequest>(client, 3)?;
+        assert_eq!(synced.assignment, [1]);
+        world.is_disk_held = false;
+        world.crash_and_restart(1);
+        world.pass(SECONDS);
+        let client = world.connect_kafka(0);
+        let again = SyncGroupRequest { assignments: Vec::new(), ..sync };
+        Some(world.kafka_call(client, 3, &again).assignment)
+    };
+    assert_eq!((run(false), run(true)), (Some(vec![1]), None));
+    assert_eq!(planted::with(Bug::SyncAnsweredBeforeCommit, || run(true)), Some(Vec::new()));
+}
+
+#[test]
+fn search_by_time_finds_a_record_that_is_older_than_its_append() {
+    let run = || {
+        let (mut world, client) = begun(1, 1);
+        let mut builder = BatchBuilder::new(1 << 10, 10);
+        for timestamp in [1_000, 3_000, 2_000] {
+            builder.push(&NewRecord { timestamp, ..NewRecord::default() }).unwrap();
+        }
+        assert_eq!(produce(&mut world, client, builder.finish()), (KafkaError::NONE, 0));
+        [1_500, 3_001].map(|timestamp| {
+            let partitions = vec![ListOffsetsRequestPartition { timestamp, ..Default::default() }];
+            let topics = vec![ListOffsetsRequestTopic { name: "orders".into(), partitions }];
+            let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
+            world.kafka_call(client, 7, &request).topics[0].partitions[0].offset
+        })
+    };
+    assert_eq!(run(), [1, -1]);
+    assert_ne!(planted::with(Bug::LookupByAppendTime, run), [1, -1]);
+}
