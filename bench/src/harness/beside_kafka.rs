@@ -184,15 +184,19 @@ impl Round {
 }
 
 impl SideResult {
-    /// The median of a figure over the rounds, with the lowest and the highest value. Empty if the figure is unknown.
-    fn cell(&self, figure: fn(&Round) -> Option<f64>, show: fn(f64) -> String) -> String {
+    /// The median of a figure over the rounds, and its range. Each is empty if there are too few values.
+    fn cells(
+        &self,
+        figure: fn(&Round) -> Option<f64>,
+        show: fn(f64) -> String,
+    ) -> (String, String) {
         let mut values: Vec<f64> = self.rounds.iter().filter_map(figure).collect();
         values.sort_by(f64::total_cmp);
         match values[..] {
-            [] => String::new(),
-            [only] => show(only),
+            [] => (String::new(), String::new()),
+            [only] => (show(only), String::new()),
             [lowest, .., highest] => {
-                format!("{} ({} to {})", show(median(values)), show(lowest), show(highest))
+                (show(median(values)), format!("{} to {}", show(lowest), show(highest)))
             }
         }
     }
@@ -207,14 +211,17 @@ impl Report {
         if self.scenario.schedule.is_open() { "response time" } else { "service time" }
     }
 
-    /// One row for each figure, one column for each side.
+    /// Rows for each figure, and one column for each side.
     fn table(&self) -> Table {
         let names: Vec<_> = self.sides.iter().map(|side| side.name).collect();
         let mut table = Table::new(&format!("| {}", names.join(" | ")));
         let mut add = |name: &str, figure: fn(&Round) -> Option<f64>, show: fn(f64) -> String| {
-            let cells: Vec<_> = self.sides.iter().map(|side| side.cell(figure, show)).collect();
-            if cells.iter().any(|cell| !cell.is_empty()) {
-                table.rows.push([vec![name.to_owned()], cells].concat());
+            let (medians, ranges): (Vec<_>, Vec<_>) =
+                self.sides.iter().map(|side| side.cells(figure, show)).unzip();
+            for (name, cells) in [(name, medians), ("  range", ranges)] {
+                if cells.iter().any(|cell| !cell.is_empty()) {
+                    table.row(std::iter::once(name.to_owned()).chain(cells));
+                }
             }
         };
         let nanos: fn(f64) -> String = |value| show(value as u64);
@@ -276,7 +283,10 @@ impl Report {
         let count = last_rounds.clone().map(|(_, round)| round.acknowledged).max().unwrap_or(0);
         let curves = last_rounds.map(|(name, round)| (name, &round.curve[..]));
         let chart = page::percentiles_of_sides(self.time_name(), count, curves);
-        body += &format!("<h2>Curves</h2>\n<div class=\"charts\">{}</div>\n", chart.render());
+        body += &format!(
+            "<h2>Curves</h2>\n<div class=\"charts\" style=\"max-width: 560px\">{}</div>\n",
+            chart.render()
+        );
         let load =
             format!("The load ran on {}, commit {}.", self.host.describe(), self.host.commit);
         body = page::paragraphs(body, &[load]);
