@@ -1,5 +1,5 @@
-//! Fuzzes the decompression of batches with valid checksums. The broker does not check compressed records, so the
-//! consumer is the first to read them.
+//! Fuzzes the decompression of batches with valid checksums. Consumers decompress them, and so does the broker for
+//! Kafka's clients and for compacted topics.
 
 use corelog::{Compression, PackFault, UNPACKED_BYTES_MAX, pack_batch, unpack_batch};
 use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchView};
@@ -12,6 +12,16 @@ use crate::tape::repair_body;
 pub fn run(input: &[u8]) {
     let mut batch = input.to_vec();
     repair_body(&mut batch);
+    // Consumers can read every batch that the broker's check accepts.
+    if let Ok(view) = BatchView::check_header(&batch)
+        && let Ok(summary) = Codec::default().summarize(&view, &mut 0)
+    {
+        let mut highest = None;
+        let visited =
+            Codec::default().visit(&batch, |record| highest = highest.max(Some(record.timestamp)));
+        assert!(visited.is_ok());
+        assert!(highest == Some(summary.max_timestamp));
+    }
     match unpack_batch(&batch) {
         Ok(plain) => {
             assert!(plain.len() <= BATCH_HEADER_BYTES + UNPACKED_BYTES_MAX);
