@@ -48,7 +48,7 @@ pub struct BatchRules {
 impl BatchRules {
     pub fn of(topic: &Topic, config: &ShardConfig) -> Self {
         let mut bytes_max = (topic.batch_bytes_max() as usize).saturating_sub(KAFKA_PREFIX_BYTES);
-        // An operator who allows larger frames does so for larger batches.
+        // Raising `network.frame_bytes_max` also raises the default limit of topics.
         if topic.configs.get(ConfigKey::MAX_MESSAGE_BYTES).is_none() {
             bytes_max = bytes_max.max(config.frame_bytes_max);
         }
