@@ -2,7 +2,7 @@
 //!
 //! They cover three directions:
 //!
-//! - from a client to a broker: [`protocol`] and [`shard`]
+//! - from a client to a broker: [`protocol`], [`shard`] and [`kafka`]
 //! - from a broker to a client: [`client`] and [`unpack`]
 //! - from a disk or another broker: [`images`], [`metadata`], [`segment`] and [`consensus`]
 //!
@@ -16,6 +16,7 @@ pub mod client;
 pub mod consensus;
 pub mod corpus;
 pub mod images;
+pub mod kafka;
 pub mod metadata;
 pub mod protocol;
 pub mod segment;
@@ -35,7 +36,7 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 11] = [
+pub const TARGETS: [Target; 13] = [
     Target { name: "frame", run: protocol::frame, seeds: protocol::frame_seeds },
     Target { name: "message", run: protocol::message, seeds: protocol::message_seeds },
     Target { name: "batch", run: protocol::batch, seeds: protocol::batch_seeds },
@@ -45,6 +46,8 @@ pub const TARGETS: [Target; 11] = [
     Target { name: "consensus", run: consensus::run, seeds: consensus::seeds },
     Target { name: "segment", run: segment::run, seeds: segment::seeds },
     Target { name: "shard", run: shard::run, seeds: shard::seeds },
+    Target { name: "kafka-message", run: kafka::decode, seeds: kafka::decode_seeds },
+    Target { name: "kafka-shard", run: kafka::run, seeds: kafka::seeds },
     Target { name: "client", run: client::run, seeds: client::seeds },
     Target { name: "unpack", run: unpack::run, seeds: unpack::seeds },
 ];

@@ -16,6 +16,7 @@ use corelog_protocol::message::{
     TopicSettings,
 };
 use corelog_protocol::produce::Produce;
+use corelog_shard::Shard;
 use corelog_shard::event::Event;
 use corelog_sim::scene::{Client, World, frame, produce_head};
 
@@ -36,7 +37,7 @@ pub fn run(input: &[u8]) {
         play.act(&mut tape);
         play.check();
     }
-    play.end();
+    check_end(&mut play.world, play.clients, play.has_failed, Shard::is_idle);
 }
 
 struct Play {
@@ -50,13 +51,7 @@ struct Play {
 
 impl Play {
     fn new(shards: u16) -> Self {
-        let mut world = World::with(shards, |config| {
-            config.memory_bytes = SHARD_MEMORY_BYTES_MIN;
-            config.segment_bytes = SEGMENT_BYTES_MIN as u64;
-            config.frame_bytes_max = FRAME_BYTES_MAX;
-            config.lanes_per_shard = 1;
-            config.connections_per_address_max = 8;
-        });
+        let mut world = small_broker(shards);
         let owner = world.client(0);
         let topic = world.create_topic(owner, TOPICS[0], 2);
         let partitions = topic.places.iter().map(|place| place.partition).collect();
@@ -266,49 +261,64 @@ impl Play {
 
     /// Checks the invariants that hold after each action.
     fn check(&mut self) {
-        for node in &self.world.nodes {
-            let used = node.memory.used_bytes_max();
-            assert!(used <= SHARD_MEMORY_BYTES_MIN, "I12: {used} bytes of a smaller budget");
-        }
+        check_memory(&self.world);
         for &client in &self.clients {
             // Asserts that the received bytes are complete, valid frames.
             drop(self.world.take(client));
         }
     }
+}
 
-    /// Disconnects all clients. The broker must then work as before.
-    fn end(mut self) {
-        let world = &mut self.world;
-        world.disk_bytes_max = 1 << 40;
-        world.release_disk();
-        for client in self.clients {
-            if !world.is_closed(client) {
-                world.hang_up(client);
-            }
+/// A broker with the least memory and the smallest segments.
+pub(crate) fn small_broker(shards: u16) -> World {
+    World::with(shards, |config| {
+        config.memory_bytes = SHARD_MEMORY_BYTES_MIN;
+        config.segment_bytes = SEGMENT_BYTES_MIN as u64;
+        config.frame_bytes_max = FRAME_BYTES_MAX;
+        config.lanes_per_shard = 1;
+        config.connections_per_address_max = 8;
+    })
+}
+
+pub(crate) fn check_memory(world: &World) {
+    for node in &world.nodes {
+        let used = node.memory.used_bytes_max();
+        assert!(used <= SHARD_MEMORY_BYTES_MIN, "I12: {used} bytes of a smaller budget");
+    }
+}
+
+/// Disconnects all clients. The broker must then work as before.
+pub(crate) fn check_end(
+    world: &mut World,
+    clients: Vec<Client>,
+    has_failed: bool,
+    is_idle: fn(&Shard) -> bool,
+) {
+    world.disk_bytes_max = 1 << 40;
+    world.release_disk();
+    for client in clients {
+        if !world.is_closed(client) {
+            world.hang_up(client);
         }
-        world.pass(Nanos::from_secs(70));
-        for node in &world.nodes {
-            assert!(
-                node.shard.is_idle(),
-                "work is left of clients that are gone: {:?}",
-                node.shard
-            );
-        }
-        if !self.has_failed {
-            let newcomer = world.client(0);
-            world.ask(newcomer, 2, &TopicList::default());
-            assert!(world.take_one(newcomer).kind == FrameKind::TopicListReply);
-        }
-        for shard in 0..world.nodes.len() {
-            world.tell(shard, Event::Stop);
-        }
-        world.pass(Nanos::from_secs(10));
-        for node in &world.nodes {
-            assert!(node.is_stopped, "a stop does not end");
-            // The one remaining slot is the driver's receive buffer.
-            let leaks = node.memory.leaks();
-            assert!(leaks.len() == 1, "slots are left: {leaks:?}");
-        }
+    }
+    world.pass(Nanos::from_secs(70));
+    for node in &world.nodes {
+        assert!(is_idle(&node.shard), "work is left of clients that are gone: {:?}", node.shard);
+    }
+    if !has_failed {
+        let newcomer = world.client(0);
+        world.ask(newcomer, 2, &TopicList::default());
+        assert!(world.take_one(newcomer).kind == FrameKind::TopicListReply);
+    }
+    for shard in 0..world.nodes.len() {
+        world.tell(shard, Event::Stop);
+    }
+    world.pass(Nanos::from_secs(10));
+    for node in &world.nodes {
+        assert!(node.is_stopped, "a stop does not end");
+        // The one remaining slot is the driver's receive buffer.
+        let leaks = node.memory.leaks();
+        assert!(leaks.len() == 1, "slots are left: {leaks:?}");
     }
 }
 

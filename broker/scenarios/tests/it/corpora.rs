@@ -55,6 +55,8 @@ replays! {
     consensus_corpus_replays: "consensus",
     segment_corpus_replays: "segment",
     shard_corpus_replays: "shard",
+    kafka_message_corpus_replays: "kafka-message",
+    kafka_shard_corpus_replays: "kafka-shard",
     client_corpus_replays: "client",
     unpack_corpus_replays: "unpack",
 }

@@ -97,6 +97,11 @@ impl Shard {
         self.common.held_bytes()
     }
 
+    /// As [`Self::is_idle`], for a shard whose groups have members or offsets. These outlive all connections.
+    pub fn is_idle_but_for_groups(&self) -> bool {
+        self.parts.is_idle() && self.held_bytes() == self.parts.groups.held_bytes()
+    }
+
     /// Whether a link to this broker is established.
     pub fn is_linked_to(&self, broker: BrokerId) -> bool {
         self.parts.connections.links().brokers_up().contains(&broker)

@@ -59,6 +59,11 @@ pub(crate) struct Groups {
 }
 
 impl Groups {
+    /// Heap bytes of the groups' state that count against the shard's budget.
+    pub fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
     /// Learns the homes when the internal topic has been created.
     pub fn on_view(&mut self, view: &View, now: Monotonic) {
         if self.partitions.is_empty()
