@@ -1,11 +1,11 @@
-//! Groups and queues in the simulator. `simulate --groups --queues` runs more seeds, and with `--planted` the bugs from
-//! more starts.
+//! Groups, queues and Kafka's clients in the simulator. `simulate --groups --queues --kafka` runs more seeds, and with
+//! `--planted` the bugs from more starts.
 
 use corelog_base::planted::Bug;
 use corelog_sim::counts::Counts;
 use corelog_sim::world::coverage;
 use corelog_sim::world::plan::{Plan, length_default};
-use corelog_sim::world::run::{run_plan, seeds_until_caught};
+use corelog_sim::world::run::{KAFKA_BUGS, run_plan, seeds_until_caught};
 
 #[test]
 fn groups_keep_their_promises_under_faults() {
@@ -15,6 +15,11 @@ fn groups_keep_their_promises_under_faults() {
 #[test]
 fn queues_keep_their_promises_under_faults() {
     run_seeds(Plan::with_queues, coverage::QUEUES);
+}
+
+#[test]
+fn kafka_clients_lose_nothing_under_faults() {
+    run_seeds(Plan::with_kafka, coverage::KAFKA);
 }
 
 #[test]
@@ -42,6 +47,11 @@ fn planted_bugs_of_groups_are_caught() {
 #[test]
 fn planted_bugs_of_queues_are_caught() {
     catch_all(Bug::QUEUES);
+}
+
+#[test]
+fn planted_bugs_of_kafka_clients_are_caught() {
+    catch_all(KAFKA_BUGS);
 }
 
 fn catch_all(bugs: &[Bug]) {

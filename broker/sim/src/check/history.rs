@@ -35,7 +35,7 @@ struct Sent {
     seen: Option<(PartitionRef, u64)>,
     /// The medium lost it, and no promise about it is left. The first offset that was lost with it.
     void_from: Option<u64>,
-    /// It may be stored at several offsets of its partition.
+    /// The record may be stored at several offsets of its partition.
     may_repeat: bool,
 }
 

@@ -18,9 +18,9 @@ use crate::world::Cx;
 #[derive(Clone, Copy, Debug)]
 pub struct Sender {
     pub client: usize,
-    /// Its number in the history.
+    /// The producer's number in the history.
     pub producer: u32,
-    /// Its delivery timeout in ns, if the times of its results are checked.
+    /// The delivery timeout in ns, if the times of the results are checked.
     pub delivery: Option<u64>,
 }
 

@@ -149,7 +149,7 @@ impl World {
 
     pub(super) fn client_connected(&mut self, stream: usize) {
         if let Protocol::Kafka { .. } = self.streams[stream].protocol {
-            // Its requests have waited for the connection.
+            // The client's requests have waited for the connection.
             return self.pump_soon(stream, 0);
         }
         if self.streams[stream].protocol == Protocol::Hostile {

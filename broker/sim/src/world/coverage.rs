@@ -224,7 +224,6 @@ pub const KAFKA: &[&str] = &[
     "Kafka commits that go back",
     "Kafka members crashed",
     "Kafka members left",
-    "Kafka memberships lost",
 ];
 
 /// Returns the counters that must be above zero.

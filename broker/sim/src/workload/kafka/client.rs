@@ -45,7 +45,7 @@ pub enum Age {
 
 #[derive(Debug)]
 pub struct Client {
-    /// Its number among all clients of the run.
+    /// The number of this client among all clients of the run.
     number: usize,
     age: Age,
     /// Chooses the version of each API.

@@ -46,7 +46,7 @@ pub struct Member {
     committing: Option<OpenCommit>,
     /// The offsets that it has last committed or fetched for its partitions.
     stored: BTreeMap<PartitionRef, u64>,
-    /// It fetches all offsets next, for the checker.
+    /// The member fetches all offsets next, for the checker.
     wants_audit: bool,
 }
 
@@ -108,7 +108,8 @@ pub fn check_unless_lost(cx: &mut Cx, checked: Checked) {
     let has_losses = || {
         cx.counted("group_losses") > 0 || cx.shards().any(|shard| shard.counters().group_losses > 0)
     };
-    if checked.is_err() && !cx.is_damaged() && !(cx.plan().theme == Theme::Decay && has_losses()) {
+    let is_excused = cx.is_damaged() || cx.plan().theme == Theme::Decay && has_losses();
+    if !is_excused {
         cx.check(checked);
     }
 }

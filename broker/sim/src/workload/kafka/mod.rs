@@ -50,7 +50,7 @@ const MEMBERS_MAX: usize = 6;
 #[derive(Debug, Default)]
 pub struct Kafka {
     phase: Phase,
-    /// By the number of their client.
+    /// The running applications, by the number of their client.
     applications: BTreeMap<usize, Application>,
     groups: BTreeMap<GroupKind, KafkaGroupCheck>,
 }

@@ -30,7 +30,7 @@ const BURSTS: u64 = 30;
 
 #[derive(Debug)]
 pub struct Producer {
-    /// Its number in the history.
+    /// The producer's number in the history.
     number: u32,
     mode: Mode,
     delivery_timeout: u64,
