@@ -303,6 +303,9 @@ pub(super) const KINDS: &[Kind] = kinds! { |draw, request|
             draw.nullable(&mut resource.configuration_keys, |draw, key| *key = draw.config().0);
         });
     }
+    ListConfigResourcesRequest {
+        draw.list(&mut request.resource_types, |draw, wanted| *wanted = draw.int(&[2, 4, 32]) as i8);
+    }
     AlterConfigsRequest {
         draw.list(&mut request.resources, |draw, resource| {
             (resource.resource_type, resource.resource_name) = (draw.int(&[2]) as i8, draw.topic());

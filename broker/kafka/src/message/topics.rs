@@ -198,3 +198,20 @@ structs! {
         resource_name: String;
     }
 }
+
+api!(74, ListConfigResourcesRequest -> ListConfigResourcesResponse, versions 0..=1, flexible from Some(0));
+
+structs! {
+    ListConfigResourcesRequest {
+        resource_types: Vec<i8>, in 1..;
+    }
+    ListConfigResourcesResponse {
+        throttle_time_ms: i32;
+        error_code: KafkaError;
+        config_resources: Vec<ListConfigResourcesResponseResource>;
+    }
+    ListConfigResourcesResponseResource {
+        resource_name: String;
+        resource_type: i8 = 16, in 1..;
+    }
+}

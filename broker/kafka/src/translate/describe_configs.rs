@@ -1,17 +1,19 @@
-//! DescribeConfigs: the configs of topics, and a read-only excerpt of the broker's settings under Kafka's names.
+//! DescribeConfigs and ListConfigResources: the configs of topics, and a read-only excerpt of the broker's settings under
+//! Kafka's names.
 
 use corelog_controller::{ConfigKey, ConfigType, TopicConfigs, View};
 use corelog_protocol::ids::ShardId;
-use corelog_protocol::message::RETENTION_MS_DEFAULT;
+use corelog_protocol::message::{GROUPS_TOPIC, RETENTION_MS_DEFAULT};
 
 use super::changes::{Failure, confirmed_view, error_of};
 use super::topics::check_name;
 use crate::message::{
     DescribeConfigsRequest, DescribeConfigsRequestResource, DescribeConfigsResponse,
     DescribeConfigsResponseResourceResult, DescribeConfigsResponseResult,
-    DescribeConfigsResponseSynonym,
+    DescribeConfigsResponseSynonym, ListConfigResourcesRequest, ListConfigResourcesResponse,
+    ListConfigResourcesResponseResource,
 };
-use crate::{Broker, ids};
+use crate::{Broker, KafkaError, ids};
 
 /// Kafka's types of resources that have configs.
 pub(super) const TOPIC: i8 = 2;
@@ -87,6 +89,45 @@ pub(super) async fn describe_configs(
                 .map(|config| describe(&view, config, request.include_synonyms))
                 .collect(),
         });
+    }
+    response
+}
+
+/// Lists the nodes and the topics. No other resource has configs of its own.
+pub(super) async fn list_config_resources(
+    broker: &Broker,
+    request: ListConfigResourcesRequest,
+) -> ListConfigResourcesResponse {
+    const ALL: [i8; 5] = [TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP];
+    let mut response = ListConfigResourcesResponse::default();
+    let types: &[i8] = match &request.resource_types[..] {
+        // Version 0 asks only for subscriptions to the metrics of clients.
+        _ if broker.version() == 0 => return response,
+        [] => &ALL,
+        types => types,
+    };
+    if !types.iter().all(|wanted| ALL.contains(wanted)) {
+        response.error_code = KafkaError::UNSUPPORTED_VERSION;
+        return response;
+    }
+    let Ok(view) = confirmed_view(broker).await else {
+        return broker.disconnect("this broker's metadata may be out of date").await;
+    };
+    let resource = |resource_type, resource_name| ListConfigResourcesResponseResource {
+        resource_name,
+        resource_type,
+    };
+    if types.contains(&BROKER) {
+        response
+            .config_resources
+            .extend(view.nodes().map(|node| resource(BROKER, node.id.to_string())));
+    }
+    if types.contains(&TOPIC) {
+        let topics = || view.state().topics_after("").filter(|topic| &*topic.name != GROUPS_TOPIC);
+        broker.reserve(topics().map(|topic| CONFIG_BYTES + 2 * topic.name.len()).sum()).await;
+        response
+            .config_resources
+            .extend(topics().map(|topic| resource(TOPIC, topic.name.to_string())));
     }
     response
 }

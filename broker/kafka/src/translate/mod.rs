@@ -73,6 +73,7 @@ const TRANSLATIONS: &[Translation] = translations! {
     DeleteTopicsRequest => topics::delete_topics,
     CreatePartitionsRequest => topics::create_partitions,
     DescribeConfigsRequest => describe_configs::describe_configs,
+    ListConfigResourcesRequest => describe_configs::list_config_resources,
     AlterConfigsRequest => alter_configs::alter_configs,
     IncrementalAlterConfigsRequest => alter_configs::incremental_alter_configs,
     DescribeAclsRequest => acls::describe_acls,

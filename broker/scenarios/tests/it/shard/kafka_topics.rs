@@ -362,6 +362,20 @@ fn two_clients_that_change_different_configs_at_once_both_succeed() {
 }
 
 #[test]
+fn nodes_and_topics_are_listed_as_resources_by_type() {
+    let mut world = lone_broker();
+    create(&mut world, &[]);
+    for (resource_types, expected) in
+        [(vec![], &["1", "t"][..]), (vec![TOPIC], &["t"]), (vec![GROUP], &[])]
+    {
+        let listed =
+            call(&mut world, &ListConfigResourcesRequest { resource_types }).config_resources;
+        let names: Vec<&str> = listed.iter().map(|resource| &*resource.resource_name).collect();
+        assert_eq!(names, expected);
+    }
+}
+
+#[test]
 fn configs_of_brokers_and_groups_are_read_only() {
     let mut world = lone_broker();
     let configs = describe(&mut world, BROKER, "1").configs;
