@@ -148,6 +148,7 @@ pub(super) struct Ticket(u64);
 
 /// A notification for one waiting thread or task.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "an answer lives only until the lock is released")]
 pub(super) enum Answer {
     Request(Arc<Signal<Result<AdminReply, Error>>>, Result<AdminReply, Error>),
     /// A consumer has a batch or error to take, or a sender has room.
