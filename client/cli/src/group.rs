@@ -149,12 +149,14 @@ fn describe(
     let reply = admin.describe_group(group).map_err(of_group(context, group))?;
     let members = reply.members.into_iter().map(|it| {
         let subscription = it.subscription.unwrap_or_default();
-        let connection = if it.is_disconnected { "closed" } else { "open" };
+        // The coordinator does not watch the connections of Kafka's clients.
+        let is_kafka = !it.client_host.is_empty();
+        let connection = if it.is_disconnected { Some("closed") } else { (!is_kafka).then_some("open") };
         json!({
             "member": it.id, "instance": it.instance, "rack": it.rack, "epoch": it.epoch, "assigned": it.assigned,
             "revoking": it.revoking, "target": it.target, "topics": subscription.topics, "pattern": subscription.pattern,
             "connection": connection, "session_timeout_ms": it.session_timeout_ms,
-            "client_id": it.client_id, "host": it.client_host,
+            "client_id": it.client_id, "host": it.client_host, "kind": if is_kafka { "kafka" } else { "native" },
         })
     });
     let (members, state, epoch): (Vec<_>, _, _) =
@@ -196,6 +198,9 @@ fn describe(
     if is_classic {
         fields.extend(["assigned", "revoking", "topics"]);
     } else {
+        if fields.contains(&"host") {
+            fields.push("kind");
+        }
         fields.extend([
             "rack",
             "connection",
