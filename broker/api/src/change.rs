@@ -8,9 +8,10 @@ use corelog_protocol::message::{
     DeleteRecords, GroupRequest, GroupReset, QueueReply, QueueRequest, Space,
 };
 
+use crate::kafka_group::{ConsumerReply, ConsumerRequest, KafkaGroupReply, KafkaGroupRequest};
 use crate::{AdminRequest, Refusal, Reply, Request};
 
-/// Offsets of a reset that its description lists.
+/// Offsets of a reset or deletion that its description lists.
 const OFFSETS_MAX: usize = 16;
 
 /// The result of an administrative change.
@@ -35,7 +36,7 @@ impl Request {
             Self::Produce(_) | Self::Fetch(..) | Self::Offsets(_) => None,
             Self::DeleteRecords(deletion) => Some(describe_trim(view, deletion)),
             Self::Group(request) => describe_group_change(view, request),
-            Self::KafkaGroup(_) => None,
+            Self::KafkaGroup(request) => describe_kafka_group_change(view, request),
             Self::Queue(request) => describe_queue_change(view, request),
             Self::Admin(request) => describe_admin_change(view, request),
         }
@@ -50,6 +51,17 @@ impl ChangeOutcome {
             Ok(Reply::Operated(Err(reason))) => Self::Refused(reason.to_string()),
             Ok(Reply::Queue(reply)) => match &**reply {
                 QueueReply::Describe(described) if !described.changed => Self::Routine,
+                _ => Self::Done,
+            },
+            Ok(Reply::KafkaGroup(reply)) => match &**reply {
+                KafkaGroupReply::Consumer(ConsumerReply::OffsetsChanged { refused })
+                    if !refused.is_empty() =>
+                {
+                    Self::Refused(format!(
+                        "members read {} of the partitions; any other offsets are deleted",
+                        refused.len()
+                    ))
+                }
                 _ => Self::Done,
             },
             Ok(_) => Self::Done,
@@ -75,6 +87,29 @@ fn describe_group_change(view: &View, request: &GroupRequest) -> Option<String> 
         GroupRequest::Delete(delete) => Some(format!("delete group {:?}", delete.group)),
         GroupRequest::RemoveMember(removal) => {
             Some(format!("remove member {:?} from group {:?}", removal.member, removal.group))
+        }
+    }
+}
+
+fn describe_kafka_group_change(view: &View, request: &KafkaGroupRequest) -> Option<String> {
+    let (group, request) = match request {
+        KafkaGroupRequest::Consumer { group, request } => (group, request),
+        KafkaGroupRequest::Classic { .. } | KafkaGroupRequest::List { .. } => return None,
+    };
+    match request {
+        // A tool's reset looks like the commit of any consumer outside a group.
+        ConsumerRequest::Commit(_)
+        | ConsumerRequest::FetchOffsets(_)
+        | ConsumerRequest::Heartbeat(_)
+        | ConsumerRequest::Describe => None,
+        ConsumerRequest::DeleteOffsets(partitions) if partitions.is_empty() => None,
+        ConsumerRequest::DeleteOffsets(partitions) => {
+            let listed = partitions.iter().take(OFFSETS_MAX);
+            let mut parts: Vec<_> = listed.map(|id| name_partition(view, *id)).collect();
+            if partitions.len() > OFFSETS_MAX {
+                parts.push(format!("and {} more", partitions.len() - OFFSETS_MAX));
+            }
+            Some(format!("delete offsets of group {group:?}: {}", parts.join(", ")))
         }
     }
 }
