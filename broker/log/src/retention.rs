@@ -35,6 +35,8 @@ pub struct Retainer {
     footer: Footer,
     /// Footers that were read since the first of `wanted`.
     footers_read: usize,
+    /// The entry that held back `wanted` was committed, and no tick has run since.
+    is_unblocked: bool,
 }
 
 /// The footer in which the oldest records of some partitions are looked up.
@@ -113,7 +115,18 @@ impl Retainer {
 
     /// Returns the log starts of the next entry below `committed_end`.
     pub fn pop_committed(&mut self, committed_end: Lsn) -> Option<LogStarts> {
-        self.uncommitted.pop_front_if(|(lsn, _)| *lsn < committed_end).map(|(_, starts)| starts)
+        let (_, starts) = self.uncommitted.pop_front_if(|(lsn, _)| *lsn < committed_end)?;
+        self.is_unblocked |= self.has_wanted();
+        Some(starts)
+    }
+
+    /// True if log starts have waited for the previous entry, and need not wait for the regular tick too.
+    pub fn wants_tick(&self) -> bool {
+        self.is_unblocked
+    }
+
+    pub fn on_tick(&mut self) {
+        self.is_unblocked = false;
     }
 
     pub fn is_reading(&self, segment: u64) -> bool {

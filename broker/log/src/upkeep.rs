@@ -58,7 +58,11 @@ impl Upkeep {
 
     pub fn deadline(&self) -> Monotonic {
         let jobs = self.cleaner.deadline().into_iter().chain(self.compactor.deadline());
-        jobs.fold(self.tick_at, Monotonic::min)
+        jobs.fold(self.next_tick(), Monotonic::min)
+    }
+
+    fn next_tick(&self) -> Monotonic {
+        if self.retention.wants_tick() { Monotonic(0) } else { self.tick_at }
     }
 }
 
@@ -224,7 +228,8 @@ impl Log {
 
     pub(super) fn advance_upkeep(&mut self, io: &mut Io<'_>) {
         let now = io.now.monotonic;
-        if now >= self.upkeep.tick_at {
+        if now >= self.upkeep.next_tick() {
+            self.upkeep.retention.on_tick();
             self.upkeep.tick_at = now + self.common.config.ticks(1);
             self.tick(io);
         }

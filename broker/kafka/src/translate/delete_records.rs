@@ -54,7 +54,7 @@ pub(super) async fn delete_records(
         }
     }
 
-    // Only some deletions wait at once. Each of the others gets the time that is left when it starts.
+    // The deletions start a few at a time. Each gets the time that is left of the request's timeout.
     let requests = needed.iter().map(|&(deletion, before)| {
         let now = broker.now().monotonic.min(deadline);
         let timeout_ms = u32::try_from((deadline - now).as_millis()).unwrap_or(u32::MAX).max(1);

@@ -214,7 +214,10 @@ fn records_of_many_partitions_are_deleted_by_one_request_once_that_is_durable() 
     partitions.iter().for_each(|partition| _ = world.commit(client, *partition, &batch("x", 2)));
     let all_before =
         |offset| delete_request("orders", (0..200).map(|partition| (partition, offset)));
-    assert_eq!(deleted(&call(&mut world, &all_before(1), 2)), [(0, 1); 200]);
+    let client = ask(&mut world, 0, &all_before(1), 2);
+    // No deletion waits for the next round of retention.
+    world.pass(Nanos::from_millis(200));
+    assert_eq!(deleted(&response::<DeleteRecordsRequest>(&mut world, client, 2)), [(0, 1); 200]);
 
     world.is_disk_held = true;
     let client = ask(&mut world, 0, &all_before(2), 2);
