@@ -31,6 +31,14 @@ fn clusters_without_faults_elect_leaders_and_serve() {
     ] {
         assert!(counts.get(name) > 100, "{name}: {}", counts.get(name));
     }
+    assert!(counts.get("checked searches by timestamp") > 0);
+}
+
+#[test]
+fn lookup_by_append_time_is_caught() {
+    let outcome = run_plan(Plan::calm(FIRST, 3, length_default(3)), Bug::LookupByAppendTime, false);
+    let violation = outcome.violation.expect("a violation").to_string();
+    assert!(violation.contains("a search of"), "{violation}");
 }
 
 #[test]

@@ -75,6 +75,12 @@ impl Sampling {
         if let (Some(time), Ok(AdminReply::Offsets(offsets))) = (sample.time, answer)
             && !cx.is_damaged()
         {
+            if offsets.found < offsets.committed_end && offsets.timestamp_ms.is_none() {
+                let place = sample.place;
+                let text =
+                    format!("a search of {place:?} for {time} has no timestamp: {offsets:?}");
+                cx.violated(Violation::new("search", text));
+            }
             let skipped = offsets.log_start.0..offsets.found.0;
             let checked =
                 cx.checks().history.check_search(sample.place, time, skipped, offsets.timestamp_ms);

@@ -190,7 +190,7 @@ fn search_does_not_skip_a_corrupt_batch() {
 }
 
 #[test]
-fn former_follower_finds_the_records_that_it_has_copied() {
+fn new_leader_finds_records_from_its_time_as_a_follower() {
     let wait = Nanos::from_secs(3);
     let mut cluster = Cluster::with(&[1, 1, 1], |config| config.lanes_per_shard = 1);
     cluster.pass(wait);
