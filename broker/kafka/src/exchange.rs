@@ -31,7 +31,7 @@ use crate::message::RequestHeader;
 use crate::{Identity, Settings, translate};
 
 /// Calls of [`Broker::call_all`] that are open at once. A shard lets 64 deletions of records wait.
-const OPEN_CALLS_MAX: usize = 32;
+pub(crate) const OPEN_CALLS_MAX: usize = 32;
 
 /// Estimate of the heap bytes of a translation that waits, besides its request.
 const EXCHANGE_BYTES: usize = 2 << 10;

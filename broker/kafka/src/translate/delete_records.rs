@@ -6,6 +6,7 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{CleanupPolicy, DeleteRecords, OffsetsQuery};
 
 use super::partitions::{Resolver, partition_error, query_offsets};
+use crate::exchange::OPEN_CALLS_MAX;
 use crate::message::{
     DeleteRecordsRequest, DeleteRecordsRequestPartition, DeleteRecordsResponse,
     DeleteRecordsResponsePartitionResult, DeleteRecordsResponseTopicResult,
@@ -54,17 +55,23 @@ pub(super) async fn delete_records(
         }
     }
 
-    // The deletions start a few at a time. Each gets the time that is left of the request's timeout.
-    let requests = needed.iter().map(|&(deletion, before)| {
+    // Each round gets the time that is left of the request's timeout.
+    for round in needed.chunks(OPEN_CALLS_MAX) {
         let now = broker.now().monotonic.min(deadline);
         let timeout_ms = u32::try_from((deadline - now).as_millis()).unwrap_or(u32::MAX).max(1);
-        Request::DeleteRecords(DeleteRecords { partition: deletion.partition, before, timeout_ms })
-    });
-    for ((deletion, _), result) in needed.iter().zip(broker.call_all(requests).await) {
-        match result {
-            Ok(Reply::RecordsDeleted(log_start)) => answer(deletion.position, Ok(log_start)),
-            Ok(reply) => unreachable!("a deletion was answered with {reply:?}"),
-            Err(refusal) => answer(deletion.position, Err(partition_error(refusal.code))),
+        let requests = round.iter().map(|&(deletion, before)| {
+            Request::DeleteRecords(DeleteRecords {
+                partition: deletion.partition,
+                before,
+                timeout_ms,
+            })
+        });
+        for ((deletion, _), result) in round.iter().zip(broker.call_all(requests).await) {
+            match result {
+                Ok(Reply::RecordsDeleted(log_start)) => answer(deletion.position, Ok(log_start)),
+                Ok(reply) => unreachable!("a deletion was answered with {reply:?}"),
+                Err(refusal) => answer(deletion.position, Err(partition_error(refusal.code))),
+            }
         }
     }
     DeleteRecordsResponse { topics, ..Default::default() }
