@@ -25,6 +25,9 @@ pub(super) const GROUP: i8 = 32;
 /// Estimate of the memory of a config or a synonym in a response, decoded and encoded, if its value is short.
 pub(super) const CONFIG_BYTES: usize = 200;
 
+/// Tools show this text beside a config of a broker or a group, which they cannot change.
+const READ_ONLY_HELP: &str = "Read-only: Corelog's settings are in the broker's corelogd.toml.";
+
 /// The names under which Kafka's brokers have the defaults of topic configs.
 const BROKER_NAMES: &[(ConfigKey, &str)] = &[
     (ConfigKey::CLEANUP_POLICY, "log.cleanup.policy"),
@@ -67,14 +70,15 @@ pub(super) async fn describe_configs(
     let Ok(view) = confirmed_view(broker).await else {
         return broker.disconnect("this broker's metadata may be out of date").await;
     };
+    let DescribeConfigsRequest { resources, include_synonyms, include_documentation } = request;
     let mut response = DescribeConfigsResponse::default();
-    for resource in request.resources {
+    for resource in resources {
         let mut found = configs_of(broker, &view, &resource);
         let mut configs = found.as_mut().map(std::mem::take).unwrap_or_default();
         if let Some(wanted) = resource.configuration_keys.filter(|wanted| !wanted.is_empty()) {
             configs.retain(|config| wanted.iter().any(|name| name == config.name));
         }
-        let copies = if request.include_synonyms { 2 } else { 1 };
+        let copies = 1 + usize::from(include_synonyms) + usize::from(include_documentation);
         let bytes =
             |config: &Config| CONFIG_BYTES + 2 * config.value.as_ref().map_or(0, String::len);
         broker.reserve(CONFIG_BYTES + copies * configs.iter().map(bytes).sum::<usize>()).await;
@@ -86,7 +90,7 @@ pub(super) async fn describe_configs(
             resource_name: resource.resource_name,
             configs: configs
                 .into_iter()
-                .map(|config| describe(&view, config, request.include_synonyms))
+                .map(|config| describe(&view, config, include_synonyms, include_documentation))
                 .collect(),
         });
     }
@@ -262,12 +266,14 @@ fn describe(
     view: &View,
     config: Config,
     include_synonyms: bool,
+    include_documentation: bool,
 ) -> DescribeConfigsResponseResourceResult {
+    let read_only = config.key.is_none();
     DescribeConfigsResponseResourceResult {
         name: config.name.into(),
         synonyms: if include_synonyms { synonyms(view, &config) } else { Vec::new() },
         value: config.value,
-        read_only: config.key.is_none(),
+        read_only,
         config_source: config.source as i8,
         is_sensitive: false,
         config_type: match config.value_type {
@@ -278,7 +284,7 @@ fn describe(
             ConfigType::Double => 6,
             ConfigType::List => 7,
         },
-        documentation: None,
+        documentation: (include_documentation && read_only).then(|| READ_ONLY_HELP.into()),
     }
 }
 
