@@ -7,6 +7,7 @@ from . import java, processes, wire
 from .processes import Failure, Process, wait_until
 
 SHARDS = 2
+EXIT_PORT_IN_USE = 68
 
 
 @dataclass
@@ -33,6 +34,7 @@ class Cluster:
         self.bootstrap = ",".join(f"127.0.0.1:{self.advertised_port(number)}" for number in self.numbers)
         self._folder = folder
         self._processes = {}
+        self._port_retries = 3
 
     def port(self, number):
         return self.layout.first_port + 10 * number
@@ -43,7 +45,7 @@ class Cluster:
 
     def inner_port(self, number):
         """Corelog's own protocol, or the traffic between Kafka's brokers."""
-        return self.layout.first_port + 100 + number
+        return self.layout.first_port + 60 + number
 
     def data(self, number):
         return self._folder / "data" / f"{self.name}-{number}"
@@ -75,7 +77,12 @@ class Cluster:
 
     def check_running(self):
         for number, process in self._processes.items():
-            if not process.is_running():
+            if process.exit_code() == EXIT_PORT_IN_USE and self._port_retries > 0:
+                # On a busy host, the kernel may release a killed broker's ports later than the new one waits for them.
+                print(f"broker {number} found its port still in use, and is started again", flush=True)
+                self._port_retries -= 1
+                self.start_broker(number)
+            elif not process.is_running():
                 raise Failure(f"broker {number} of {self.name} has ended:\n{process.output()[-2000:]}")
 
     def wait_until_complete(self):
@@ -140,7 +147,7 @@ class Kafka(Cluster):
         return 1
 
     def controller_port(self, number):
-        return self.layout.first_port + 110 + number
+        return self.layout.first_port + 70 + number
 
     def prepare(self, number):
         layout = self.layout

@@ -151,8 +151,10 @@ def librdkafka():
             f'[dependencies]\nrdkafka-sys = {{ version = "={RDKAFKA_SYS}", default-features = false }}\n'
         )
         _run(folder, "cargo", "vendor", "--quiet")
+        # Some tests name their topics after their source file, so that name must have no folder.
+        flags = f"-O0 -fmacro-prefix-map={folder}/vendor/rdkafka-sys/librdkafka/tests/="
         without = [f"-D{name}=OFF" for name in ["RDKAFKA_BUILD_EXAMPLES", "WITH_SSL", "WITH_SASL", "WITH_CURL", "ENABLE_LZ4_EXT"]]
-        _run(folder, "cmake", "-S", "vendor/rdkafka-sys/librdkafka", "-B", "build", "-DCMAKE_C_FLAGS=-O0", "-DCMAKE_CXX_FLAGS=-O0", *without)
+        _run(folder, "cmake", "-S", "vendor/rdkafka-sys/librdkafka", "-B", "build", f"-DCMAKE_C_FLAGS={flags}", f"-DCMAKE_CXX_FLAGS={flags}", *without)
         _run(folder, "cmake", "--build", "build", "--target", "test-runner")
 
     return _cached(f"librdkafka-{RDKAFKA_SYS}", build) / "build" / "tests" / "test-runner"

@@ -69,8 +69,11 @@ class Process:
         with open(log, "ab") as file:
             self._child = _spawn(command, env, cwd=cwd, stdin=subprocess.DEVNULL, stdout=file, stderr=subprocess.STDOUT)
 
+    def exit_code(self):
+        return self._child.poll()
+
     def is_running(self):
-        return self._child.poll() is None
+        return self.exit_code() is None
 
     def output(self):
         return self.log.read_text(errors="replace")

@@ -7,7 +7,7 @@ from .processes import Failure
 from .results import FAILED, PASSED
 
 # A suite's clusters have this many ports each. Other listeners follow after the second cluster.
-CLUSTER_PORTS = 200
+CLUSTER_PORTS = 100
 
 
 class Trial:

@@ -18,7 +18,6 @@ KAFKA_SETTINGS = {
     # Kafka must neither delete nor compact the records, whose timestamps are old.
     "log.initial.task.delay.ms": 10**9,
     "log.cleaner.backoff.ms": 10**9,
-    "log.index.size.max.bytes": 65536,
     # A heartbeat computes the new assignment before it is answered.
     "group.consumer.assignment.interval.ms": 0,
     "group.consumer.assignor.offload.enable": False,

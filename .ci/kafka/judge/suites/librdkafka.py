@@ -22,7 +22,10 @@ def read_tests(source):
         name = entry.partition(",")[0].strip()
         if not re.search("TEST_F_(LOCAL|MANUAL)", entry) and not name.endswith("_mock"):
             tests[name] = "noautocreate" if '"noautocreate"' in entry else "default"
-    return tests
+    # This test covers all of administration and ends at its first failure, so each part runs alone.
+    scenario = tests.pop("0081_admin")
+    parts = re.findall(r"^ +do_test_([A-Z]\w+)\(", (source / "0081-admin.c").read_text(), re.MULTILINE)
+    return tests | {f"0081_admin.{part}": scenario for part in sorted(set(parts))}
 
 
 def write_scripts(folder):
@@ -34,8 +37,9 @@ def write_scripts(folder):
         script.chmod(0o755)
 
 
-def run_test(trial, cluster, test, scenario, protocol):
+def run_test(trial, cluster, name, scenario, protocol):
     """Returns the outcome, and the lines that explain it."""
+    test, _, part = name.partition(".")
     env = {
         "TESTS": test,
         "TEST_KAFKA_VERSION": downloads.KAFKA,
@@ -43,18 +47,24 @@ def run_test(trial, cluster, test, scenario, protocol):
         "KAFKA_PATH": str(trial.folder),
         "BROKERS": cluster.bootstrap,
     }
+    if part:
+        env["SUBTESTS"] = f"do_test_{part}:"
     quick, not_local = "-Q", "-L"
-    process = Process([downloads.librdkafka(), quick, not_local, "-p1", "-s", scenario], trial.folder / f"{test}-{protocol}.log", env, trial.folder)
+    process = Process([downloads.librdkafka(), quick, not_local, "-p1", "-s", scenario], trial.folder / f"{name}-{protocol}.log", env, trial.folder)
     process.wait(SECONDS_PER_TEST_MAX)
     output = re.sub(r"\x1b\[[0-9;]*m", "", process.output())
     states = re.findall(rf"^\| {test} +\| +(\w+) \|", output, re.MULTILINE)
     outcome = {"PASSED": PASSED, "SKIPPED": SKIPPED}.get(states[-1] if states else None, FAILED)
-    explanation = re.search(r"^.*(TEST FAILURE|### Test .* failed|SKIPPING TEST).*(\n.*){0,3}", output, re.MULTILINE)
+    if outcome == PASSED and part and f"[ do_test_{part}:" not in output:
+        return SKIPPED, "the part has not run"
+    explanation = re.search(r"### Test .* failed.*\n.*|SKIPPING TEST: (?!Filtered).*", output)
     return outcome, explanation[0] if explanation else output[-600:]
 
 
 def uses_groups(source, test):
-    return any(re.search(r"subscribe", file.read_text()) for file in source.glob(f"{test[:4]}-*"))
+    if test.startswith("0081_admin."):
+        return "Group" in test
+    return any("subscribe" in file.read_text() for file in source.glob(f"{test[:4]}-*"))
 
 
 @needs(downloads.librdkafka, downloads.kafka)

@@ -16,10 +16,10 @@ import (
 )
 
 const (
-	answerTimeout = 60 * time.Second
+	answerTimeout = 120 * time.Second
 	// Names with this prefix are left out of every comparison.
 	ignoredPrefix  = "ignored-"
-	barrierTopic   = ignoredPrefix + "barrier"
+	anchorTopic    = ignoredPrefix + "anchor"
 	mainConnection = "main"
 )
 
@@ -45,15 +45,24 @@ func (table *aliases[T]) add(alias, real T) {
 func topicAlias(name string) [16]byte { return md5.Sum([]byte(name)) }
 
 func newBroker(address string) *broker {
-	return &broker{address: address, connections: map[string]*connection{}}
+	broker := &broker{address: address, connections: map[string]*connection{}}
+	broker.nodeID = broker.call(kmsg.NewPtrMetadataRequest(), 1).(*kmsg.MetadataResponse).Brokers[0].NodeID
+	return broker
+}
+
+func (broker *broker) createTopic(name string) {
+	topic := kmsg.CreateTopicsRequestTopic{Topic: name, NumPartitions: 1, ReplicationFactor: 1}
+	broker.call(&kmsg.CreateTopicsRequest{Topics: list(topic), TimeoutMillis: timeoutMs}, 4)
+	waitUntil(broker.address+" has the topic "+name, func() bool {
+		request := &kmsg.MetadataRequest{Topics: list(kmsg.MetadataRequestTopic{Topic: &name})}
+		return broker.call(request, 4).(*kmsg.MetadataResponse).Topics[0].ErrorCode == 0
+	})
 }
 
 // prepare waits until the coordinators of groups and of producer ids are ready.
 func (broker *broker) prepare() {
-	broker.nodeID = broker.call(kmsg.NewPtrMetadataRequest(), 1).(*kmsg.MetadataResponse).Brokers[0].NodeID
-	topic := kmsg.CreateTopicsRequestTopic{Topic: barrierTopic, NumPartitions: 1, ReplicationFactor: 1}
-	broker.call(&kmsg.CreateTopicsRequest{Topics: list(topic), TimeoutMillis: timeoutMs}, 4)
-	for index := range 200 {
+	broker.createTopic(anchorTopic)
+	for index := range 50 {
 		group := fmt.Sprint(ignoredPrefix, index)
 		waitUntil("the coordinator of "+group+" is ready", func() bool {
 			found := broker.call(&kmsg.FindCoordinatorRequest{CoordinatorKey: group}, 1).(*kmsg.FindCoordinatorResponse)
@@ -127,7 +136,7 @@ func (connection *connection) receive(request kmsg.Request) (kmsg.Response, stri
 	check(connection.socket.SetReadDeadline(time.Now().Add(answerTimeout)))
 	var header struct{ Length, CorrelationID int32 }
 	if err := binary.Read(connection.socket, binary.BigEndian, &header); errors.Is(err, os.ErrDeadlineExceeded) {
-		return nil, "silence"
+		log.Fatalf("%s does not answer %s %s", connection.socket.RemoteAddr(), kmsg.NameForKey(request.Key()), showBriefly(request))
 	} else if err != nil {
 		return nil, "closed"
 	}

@@ -64,7 +64,7 @@ func (e *episode) newJoin(member *classicMember) *kmsg.JoinGroupRequest {
 func (e *episode) startJoin(member *classicMember, request *kmsg.JoinGroupRequest, oddity string) exchange {
 	learn := func(side int, response kmsg.Response) {
 		if joined := response.(*kmsg.JoinGroupResponse); joined.ErrorCode == 0 || joined.ErrorCode == memberIDRequired {
-			e.run.brokers[side].memberIDs.add(member.alias, joined.MemberID)
+			e.worker.brokers[side].memberIDs.add(member.alias, joined.MemberID)
 			member.hasID = true
 			if joined.ErrorCode == 0 {
 				e.classic.generation[side] = joined.Generation
@@ -97,7 +97,7 @@ func (e *episode) rebalance(first *classicMember, firstJoin *kmsg.JoinGroupReque
 	}
 	others := slices.DeleteFunc(slices.Clone(e.classic.members), func(member *classicMember) bool { return member == first })
 	if len(others) > 0 {
-		for _, broker := range e.run.brokers {
+		for _, broker := range e.worker.brokers {
 			waitUntil("the rebalance has begun at "+broker.address, func() bool {
 				response := broker.call(&kmsg.DescribeGroupsRequest{Groups: list(e.group())}, 0).(*kmsg.DescribeGroupsResponse)
 				return response.Groups[0].State == "PreparingRebalance"

@@ -104,7 +104,11 @@ func (c *comparison) text(side int, name string, value reflect.Value) string {
 	case value.Kind() == reflect.Pointer && value.Type().Elem().Kind() == reflect.Struct && !value.IsNil():
 		return "present"
 	}
-	return strings.ReplaceAll(show(value.Interface()), c.prefix, "")
+	text := strings.ReplaceAll(show(value.Interface()), c.prefix, "")
+	if len(text) > 100 {
+		return fmt.Sprintf("%.16s (%d bytes, sum %x)", text, len(text), crc32.ChecksumIEEE([]byte(text)))
+	}
+	return text
 }
 
 func (c *comparison) lists(path string, values [2]reflect.Value) {
@@ -126,7 +130,7 @@ func (c *comparison) lists(path string, values [2]reflect.Value) {
 
 // label names the elements that are the same in all episodes: configs, features, APIs and internal topics.
 func label(element reflect.Value) string {
-	if name := stringField(element, "Name"); name != "" {
+	if name := stringField(element, "Name"); name != "" && !episodePrefix.MatchString(name) {
 		return "[" + name + "]"
 	} else if key := element.FieldByName("ApiKey"); key.IsValid() {
 		return "[" + kmsg.NameForKey(int16(key.Int())) + "]"
@@ -148,7 +152,7 @@ func (c *comparison) byIdentity(elements reflect.Value) map[string]reflect.Value
 	found := map[string]reflect.Value{}
 	for index := range elements.Len() {
 		element := elements.Index(index)
-		name := stringField(element, "Topic") + stringField(element, "Group")
+		name := stringField(element, "Topic") + stringField(element, "Group") + stringField(element, "Name")
 		if strings.HasPrefix(name, ignoredPrefix) || episodePrefix.MatchString(name) && !strings.HasPrefix(name, c.prefix) {
 			continue
 		}
@@ -179,6 +183,22 @@ func (c *comparison) batches(path string, batches [2][]kmsg.RecordBatch) {
 		}
 		c.structs(path, [2]reflect.Value{reflect.ValueOf(ofKafka), reflect.ValueOf(ofCorelog)})
 	}
+}
+
+// joinTopics undoes that Kafka lists a topic a second time for its partitions with errors.
+func joinTopics(response *kmsg.FetchResponse) {
+	var joined []kmsg.FetchResponseTopic
+	for _, topic := range response.Topics {
+		isSame := func(other kmsg.FetchResponseTopic) bool {
+			return other.Topic == topic.Topic && other.TopicID == topic.TopicID
+		}
+		if index := slices.IndexFunc(joined, isSame); index >= 0 {
+			joined[index].Partitions = append(joined[index].Partitions, topic.Partitions...)
+		} else {
+			joined = append(joined, topic)
+		}
+	}
+	response.Topics = joined
 }
 
 // wholeBatches drops a partial batch at the end, as clients do.

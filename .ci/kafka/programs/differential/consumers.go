@@ -88,7 +88,7 @@ func (e *episode) askAs(member *consumer, request *kmsg.ConsumerGroupHeartbeatRe
 // reconcile lets the members confirm their assignments until the group is stable, and compares their shares.
 func (e *episode) reconcile() {
 	var shares [2]string
-	for side, broker := range e.run.brokers {
+	for side, broker := range e.worker.brokers {
 		// One round to learn what to give up, one to confirm it, one to get the free partitions, and one to spare.
 		for range 4 {
 			for _, member := range e.consumers.members {

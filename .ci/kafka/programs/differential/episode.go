@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	stepsPerEpisode = 150
+	stepsPerEpisode = 200
 	timeoutMs       = 30_000
 	day             = 86_400_000
 )
@@ -19,7 +19,7 @@ const (
 // episode knows what its requests have created, as far as it needs that to make further requests that mostly succeed.
 type episode struct {
 	*rand.Rand
-	run    *run
+	worker *worker
 	number int
 	prefix string
 	names  int
@@ -42,11 +42,11 @@ type step struct {
 var commonSteps = []step{{2, (*episode).metadata}, {1, (*episode).describeCluster}, {1, (*episode).apiVersions}, {1, (*episode).findCoordinator}}
 var subjects = [][]step{recordSteps, recordSteps, topicSteps, offsetSteps, classicSteps, consumerSteps}
 
-func runEpisode(run *run, number int) {
-	e := &episode{Rand: rand.New(rand.NewPCG(run.seed, uint64(number))), run: run, number: number, prefix: fmt.Sprintf("e%d-", number)}
-	run.report.Episodes++
+func runEpisode(worker *worker, number int) {
+	e := &episode{Rand: rand.New(rand.NewPCG(worker.seed, uint64(number))), worker: worker, number: number, prefix: fmt.Sprintf("e%d-", number)}
 	defer e.cleanUp()
 	e.createFirstTopics()
+	e.anchorGroups()
 	var steps []step
 	for _, step := range slices.Concat(commonSteps, subjects[number%len(subjects)]) {
 		steps = append(steps, slices.Repeat(list(step), step.weight)...)
@@ -58,11 +58,13 @@ func runEpisode(run *run, number int) {
 
 func (e *episode) cleanUp() {
 	if thrown := recover(); thrown == (diverged{}) {
-		e.run.report.EndedEarly++
+		e.worker.mutex.Lock()
+		e.worker.report.EndedEarly++
+		e.worker.mutex.Unlock()
 	} else if thrown != nil {
 		panic(thrown)
 	}
-	for _, broker := range e.run.brokers {
+	for _, broker := range e.worker.brokers {
 		broker.forget()
 		broker.call(&kmsg.DeleteGroupsRequest{Groups: e.allGroups()}, 1)
 		broker.call(&kmsg.DeleteTopicsRequest{TopicNames: e.createdTopics, TimeoutMillis: timeoutMs}, 4)
@@ -96,7 +98,7 @@ func (e *episode) bytes(length int) []byte {
 
 // version gives the request a version, at least `lowest`.
 func version[R kmsg.Request](e *episode, request R, lowest int16) R {
-	versions, isAnnounced := e.run.versions[request.Key()]
+	versions, isAnnounced := e.worker.versions[request.Key()]
 	if !isAnnounced {
 		log.Fatal("a broker does not announce ", kmsg.NameForKey(request.Key()))
 	}
@@ -124,20 +126,33 @@ var reading = list(
 	kmsg.DescribeTopicPartitions, kmsg.InitProducerID, kmsg.Heartbeat,
 )
 
+func isReadOnly(request kmsg.Request) bool {
+	validateOnly := reflect.ValueOf(request).Elem().FieldByName("ValidateOnly")
+	return slices.Contains(reading, kmsg.Key(request.Key())) || validateOnly.IsValid() && validateOnly.Bool()
+}
+
 // ask compares the answers to a request, and returns Kafka's. The result is nil if Kafka has closed the connection.
 func (e *episode) ask(request kmsg.Request, oddity string) kmsg.Response {
 	return e.finish(e.start(exchange{request: request, oddity: oddity}))
+}
+
+// mayTruncate excludes a Produce request that keeps a whole batch, which Corelog would store.
+func mayTruncate(request kmsg.Request) bool {
+	if produce, ok := request.(*kmsg.ProduceRequest); ok {
+		return !produce.IsFlexible() && len(produce.Topics) == 1 && len(produce.Topics[0].Partitions) == 1
+	}
+	return len(request.AppendTo(nil)) > 0
 }
 
 func (e *episode) start(x exchange) exchange {
 	if x.connection == "" {
 		x.connection = mainConnection
 		// Now and then a copy goes first that lacks its last byte.
-		if x.oddity == "" && e.oneIn(200) && len(x.request.AppendTo(nil)) > 0 {
+		if x.oddity == "" && e.oneIn(200) && mayTruncate(x.request) {
 			e.finish(e.start(exchange{request: x.request, oddity: "truncated", connection: "truncated"}))
 		}
 	}
-	for side, broker := range e.run.brokers {
+	for side, broker := range e.worker.brokers {
 		request := broker.withRealIDs(x.request)
 		if x.adjust != nil {
 			x.adjust(side, request)
@@ -150,7 +165,7 @@ func (e *episode) start(x exchange) exchange {
 func (e *episode) finish(x exchange) kmsg.Response {
 	var responses [2]kmsg.Response
 	var outcomes [2]string
-	for side, broker := range e.run.brokers {
+	for side, broker := range e.worker.brokers {
 		awaited := x.request
 		if produce, ok := x.request.(*kmsg.ProduceRequest); ok && produce.Acks == 0 {
 			// There is no answer. The next request shows whether the connection is still open.
@@ -165,7 +180,7 @@ func (e *episode) finish(x exchange) kmsg.Response {
 			broker.replaceIDsByAliases(responses[side])
 		}
 	}
-	c := comparison{prefix: e.prefix, nodeIDs: [2]int32{e.run.brokers[kafka].nodeID, e.run.brokers[corelog].nodeID}, alsoMasked: x.alsoMasked}
+	c := comparison{prefix: e.prefix, nodeIDs: [2]int32{e.worker.brokers[kafka].nodeID, e.worker.brokers[corelog].nodeID}, alsoMasked: x.alsoMasked}
 	if outcomes[kafka] != outcomes[corelog] {
 		c.differ("connection", outcomes[kafka], outcomes[corelog])
 		c.hasDiverged = true
@@ -173,18 +188,20 @@ func (e *episode) finish(x exchange) kmsg.Response {
 		c.structs("", [2]reflect.Value{reflect.ValueOf(responses[kafka]).Elem(), reflect.ValueOf(responses[corelog]).Elem()})
 	}
 	e.record(x, responses, c.differences)
-	if c.hasDiverged && !slices.Contains(reading, kmsg.Key(x.request.Key())) {
+	if c.hasDiverged && !isReadOnly(x.request) {
 		panic(diverged{})
 	}
 	return responses[kafka]
 }
 
 func (e *episode) record(x exchange, responses [2]kmsg.Response, differences []string) {
-	report, api, version := &e.run.report, kmsg.NameForKey(x.request.Key()), x.request.GetVersion()
+	e.worker.mutex.Lock()
+	defer e.worker.mutex.Unlock()
+	report, api, version := &e.worker.report, kmsg.NameForKey(x.request.Key()), x.request.GetVersion()
 	report.Requests++
 	report.RequestsByAPI[api]++
-	e.run.tried[[2]int16{x.request.Key(), version}] = true
-	if e.run.trace {
+	e.worker.tried[[2]int16{x.request.Key(), version}] = true
+	if e.worker.trace {
 		log.Printf("%s (%s) %s\n  Kafka   %s\n  Corelog %s", api, x.oddity, showBriefly(x.request), showBriefly(responses[kafka]), showBriefly(responses[corelog]))
 	}
 	for _, text := range differences {

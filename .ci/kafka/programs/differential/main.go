@@ -13,6 +13,7 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -22,6 +23,8 @@ const (
 	kafka = iota
 	corelog
 )
+
+const workers = 12
 
 // report is the program's output.
 type report struct {
@@ -44,14 +47,23 @@ type difference struct {
 
 type versionRange struct{ min, max int16 }
 
+// run is what all workers share.
 type run struct {
 	seed     uint64
-	brokers  [2]*broker
-	versions map[int16]versionRange
-	tried    map[[2]int16]bool
-	barriers int
 	trace    bool
-	report   report
+	versions map[int16]versionRange
+
+	mutex  sync.Mutex
+	tried  map[[2]int16]bool
+	report report
+}
+
+// worker runs one episode after the other, on connections of its own. Most of an episode's time is spent waiting for flushes.
+type worker struct {
+	*run
+	brokers      [2]*broker
+	barrierTopic string
+	barriers     int
 }
 
 func main() {
@@ -64,18 +76,32 @@ func main() {
 	flag.Parse()
 
 	run := &run{seed: *seed, tried: map[[2]int16]bool{}, trace: *only != 0}
-	run.brokers = [2]*broker{newBroker(*kafkaAddress), newBroker(*corelogAddress)}
 	run.report = report{RequestsByAPI: map[string]int{}, Differences: map[string]*difference{}}
-	run.agreeOnVersions()
-	for _, broker := range run.brokers {
+	newWorker := func(index int) *worker {
+		worker := &worker{run: run, barrierTopic: fmt.Sprint(ignoredPrefix, "barrier", index)}
+		worker.brokers = [2]*broker{newBroker(*kafkaAddress), newBroker(*corelogAddress)}
+		worker.brokers[kafka].createTopic(worker.barrierTopic)
+		return worker
+	}
+	first := newWorker(workers)
+	first.agreeOnVersions()
+	for _, broker := range first.brokers {
 		broker.prepare()
 	}
 	if *only != 0 {
-		runEpisode(run, *only)
+		runEpisode(first, *only)
+		return
 	}
-	for number := 1; *only == 0 && run.report.Requests < *requests; number++ {
-		runEpisode(run, number)
+	var running sync.WaitGroup
+	for index := range workers {
+		running.Go(func() {
+			worker := newWorker(index)
+			for number := run.nextEpisode(*requests); number != 0; number = run.nextEpisode(*requests) {
+				runEpisode(worker, number)
+			}
+		})
 	}
+	running.Wait()
 	for _, key := range slices.Sorted(maps.Keys(run.versions)) {
 		for version := run.versions[key].min; version <= run.versions[key].max; version++ {
 			if !run.tried[[2]int16{key, version}] {
@@ -84,6 +110,17 @@ func main() {
 		}
 	}
 	check(json.NewEncoder(os.Stdout).Encode(run.report))
+}
+
+// nextEpisode returns 0 once enough requests have been compared.
+func (run *run) nextEpisode(requests int) int {
+	run.mutex.Lock()
+	defer run.mutex.Unlock()
+	if run.report.Requests >= requests {
+		return 0
+	}
+	run.report.Episodes++
+	return run.report.Episodes
 }
 
 func check(err error) {
@@ -104,16 +141,16 @@ func waitUntil(subject string, condition func() bool) {
 }
 
 // agreeOnVersions keeps the versions that both brokers announce and kmsg can encode.
-func (run *run) agreeOnVersions() {
+func (worker *worker) agreeOnVersions() {
 	announced := func(side int) []kmsg.ApiVersionsResponseApiKey {
-		return run.brokers[side].call(kmsg.NewPtrApiVersionsRequest(), 0).(*kmsg.ApiVersionsResponse).ApiKeys
+		return worker.brokers[side].call(kmsg.NewPtrApiVersionsRequest(), 0).(*kmsg.ApiVersionsResponse).ApiKeys
 	}
-	run.versions = map[int16]versionRange{}
+	worker.versions = map[int16]versionRange{}
 	ofKafka := announced(kafka)
 	for _, ours := range announced(corelog) {
 		for _, theirs := range ofKafka {
 			if known := kmsg.RequestForKey(ours.ApiKey); known != nil && ours.ApiKey == theirs.ApiKey {
-				run.versions[ours.ApiKey] = versionRange{max(ours.MinVersion, theirs.MinVersion), min(ours.MaxVersion, theirs.MaxVersion, known.MaxVersion())}
+				worker.versions[ours.ApiKey] = versionRange{max(ours.MinVersion, theirs.MinVersion), min(ours.MaxVersion, theirs.MaxVersion, known.MaxVersion())}
 			}
 		}
 	}
@@ -121,18 +158,18 @@ func (run *run) agreeOnVersions() {
 
 // awaitMetadata returns when Kafka's broker has applied all changes that its controller has acknowledged. Corelog gets no such help.
 // A change of a config becomes visible before the broker has acted on earlier changes, so only the second one proves that.
-func (run *run) awaitMetadata() {
+func (worker *worker) awaitMetadata() {
 	for range 2 {
-		run.barriers++
-		value := fmt.Sprint(day + run.barriers)
+		worker.barriers++
+		value := fmt.Sprint(day + worker.barriers)
 		config := kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: "retention.ms", Value: &value}
-		resource := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: barrierTopic}
+		resource := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: worker.barrierTopic}
 		resource.Configs = append(resource.Configs, config)
-		run.brokers[kafka].call(&kmsg.IncrementalAlterConfigsRequest{Resources: list(resource)}, 1)
+		worker.brokers[kafka].call(&kmsg.IncrementalAlterConfigsRequest{Resources: list(resource)}, 1)
 
-		described := kmsg.DescribeConfigsRequestResource{ResourceType: resource.ResourceType, ResourceName: barrierTopic, ConfigNames: list(config.Name)}
+		described := kmsg.DescribeConfigsRequestResource{ResourceType: resource.ResourceType, ResourceName: worker.barrierTopic, ConfigNames: list(config.Name)}
 		waitUntil("Kafka applies its metadata", func() bool {
-			response := run.brokers[kafka].call(&kmsg.DescribeConfigsRequest{Resources: list(described)}, 1).(*kmsg.DescribeConfigsResponse)
+			response := worker.brokers[kafka].call(&kmsg.DescribeConfigsRequest{Resources: list(described)}, 1).(*kmsg.DescribeConfigsResponse)
 			configs := response.Resources[0].Configs
 			return len(configs) == 1 && *configs[0].Value == value
 		})

@@ -11,7 +11,7 @@ import (
 
 var offsetSteps = []step{
 	{10, (*episode).commitWithoutMember}, {12, (*episode).fetchOffsets}, {3, (*episode).deleteOffsets}, {1, (*episode).deleteGroups},
-	{2, (*episode).describeGroups}, {2, (*episode).listGroups}, {1, (*episode).describeConsumerGroups},
+	{2, (*episode).describeGroups}, {2, (*episode).listGroups}, {1, (*episode).describeConsumerGroups}, {1, (*episode).loseLastOffset},
 }
 
 // The first group is the one that gets members. The second never has any.
@@ -43,7 +43,7 @@ func (e *episode) findCoordinator() {
 	e.ask(request, oddity)
 }
 
-var commitOddities = append(list("long metadata", "null metadata", "negative offset", "leader epoch"), oddChoices...)
+var commitOddities = append(list("long metadata", "null metadata", "leader epoch"), oddChoices...)
 
 func (e *episode) newCommit(oddity string, lowestVersion int16) *kmsg.OffsetCommitRequest {
 	request := version(e, kmsg.NewPtrOffsetCommitRequest(), lowestVersion)
@@ -58,8 +58,6 @@ func (e *episode) newCommit(oddity string, lowestVersion int16) *kmsg.OffsetComm
 				offset.Metadata = kmsg.StringPtr(strings.Repeat("m", 4096+e.IntN(2)))
 			case "null metadata":
 				offset.Metadata = nil
-			case "negative offset":
-				offset.Offset = -1
 			case "leader epoch":
 				offset.LeaderEpoch = 1 + e.Int32N(3)
 			}
@@ -75,6 +73,7 @@ func (e *episode) commitWithoutMember() {
 	request := e.newCommit(oddity, 0)
 	request.Group = e.chooseGroup(oddity)
 	if oddity == "unknown member" {
+		request.Group = pick(e, request.Group, e.chooseGroup("unknown group"))
 		request.MemberID, request.Generation = "unknown", 1
 	}
 	e.ask(request, oddity)
@@ -115,6 +114,43 @@ func (e *episode) deleteOffsets() {
 func (e *episode) deleteGroups() {
 	oddity := e.oddity(oddGroups...)
 	e.ask(version(e, &kmsg.DeleteGroupsRequest{Groups: list(e.chooseGroup(oddity))}, 0), oddity)
+	e.fetchOffsets()
+	e.anchorGroups()
+}
+
+// anchorGroups gives each group without members an offset that is never compared or deleted.
+// Corelog forgets a group with neither members nor offsets at once, and Kafka later. Only loseLastOffset compares that.
+func (e *episode) anchorGroups() {
+	for _, broker := range e.worker.brokers {
+		for _, group := range e.allGroups() {
+			broker.call(commitOfOne(group, anchorTopic, 0), 8)
+		}
+	}
+}
+
+func commitOfOne(group, topic string, offset int64) *kmsg.OffsetCommitRequest {
+	partition := kmsg.OffsetCommitRequestTopicPartition{Offset: offset, LeaderEpoch: -1, Metadata: kmsg.StringPtr("text")}
+	request := kmsg.NewPtrOffsetCommitRequest()
+	request.Group, request.Topics = group, list(kmsg.OffsetCommitRequestTopic{Topic: topic, TopicID: topicAlias(topic), Partitions: list(partition)})
+	return request
+}
+
+// loseLastOffset creates a group by a commit, takes its only offset away, and looks at what is left.
+func (e *episode) loseLastOffset() {
+	group, topic := e.newName("group"), e.topics[0].name
+	e.ask(version(e, commitOfOne(group, topic, 5), 0), "")
+	oddity := pick(e, "negative offset", "last offset deleted")
+	if oddity == "negative offset" {
+		e.ask(version(e, commitOfOne(group, topic, -1), 0), oddity)
+	} else {
+		deleted := kmsg.OffsetDeleteRequestTopic{Topic: topic, Partitions: list(kmsg.OffsetDeleteRequestTopicPartition{})}
+		e.ask(&kmsg.OffsetDeleteRequest{Group: group, Topics: list(deleted)}, oddity)
+	}
+	e.ask(&kmsg.OffsetFetchRequest{Version: 7, Group: group}, oddity)
+	e.ask(version(e, &kmsg.DescribeGroupsRequest{Groups: list(group)}, 0), oddity)
+	for _, broker := range e.worker.brokers {
+		broker.call(&kmsg.DeleteGroupsRequest{Groups: list(group)}, 1)
+	}
 }
 
 func (e *episode) describeGroups() {

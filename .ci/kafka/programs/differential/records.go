@@ -171,7 +171,7 @@ func (partition *partition) number(batch *kmsg.RecordBatch, oddity string) {
 var batchOddities = list(
 	"null key", "many headers", "gap in the offsets", "no timestamp", "time in the future", "large batch", "huge batch", "zstd in any version",
 	"no records", "wrong highest time", "base offset", "count too high", "count too low", "unknown codec", "garbage", "append time bit",
-	"transactional bit", "control bit", "wrong checksum", "old magic", "two batches", "half a batch", "null batch",
+	"transactional bit", "control bit", "wrong checksum", "old magic", "two batches", "half a batch", "no batch",
 )
 
 func (e *episode) encode(batch *kmsg.RecordBatch, oddity string) []byte {
@@ -205,14 +205,19 @@ func (e *episode) encode(batch *kmsg.RecordBatch, oddity string) []byte {
 		return slices.Repeat(encoded, 2)
 	case "half a batch":
 		return encoded[:len(encoded)-3]
-	case "null batch":
-		return nil
+	case "no batch":
+		// Not null: Kafka never answers such a request.
+		return []byte{}
 	}
 	return encoded
 }
 
 func (e *episode) produce() {
 	oddity := e.oddity(slices.Concat(oddChoices, batchOddities, sequenceOddities, sequenceOddities, list("unknown acks", "no acks", "removed version"))...)
+	// Only one of the brokers stores these batches, which ends the episode.
+	if (oddity == "base offset" || oddity == "time in the future") && !e.oneIn(5) {
+		oddity = ""
+	}
 	request := version(e, &kmsg.ProduceRequest{Acks: pick[int16](e, -1, -1, 1), TimeoutMillis: timeoutMs}, 3)
 	switch oddity {
 	case "unknown acks":
@@ -226,6 +231,10 @@ func (e *episode) produce() {
 	batchOddity := oddity
 	sent := map[*partition]*kmsg.RecordBatch{}
 	choices := e.choose(oddity)
+	if oddity == "transactional bit" {
+		// Kafka refuses the whole request, and Corelog only this batch.
+		choices = list(choice{choices[0].name, choices[0].partitions[:1]})
+	}
 	for _, chosen := range choices {
 		topic := kmsg.ProduceRequestTopic{Topic: chosen.name, TopicID: topicAlias(chosen.name)}
 		for _, index := range chosen.partitions {
@@ -265,7 +274,7 @@ func (e *episode) refreshOffsets() {
 			}
 			request.Topics = append(request.Topics, asked)
 		}
-		answered := e.run.brokers[side].call(request, 1).(*kmsg.ListOffsetsResponse).Topics
+		answered := e.worker.brokers[side].call(request, 1).(*kmsg.ListOffsetsResponse).Topics
 		for _, topic := range e.topics {
 			partitions := answered[slices.IndexFunc(answered, func(answer kmsg.ListOffsetsResponseTopic) bool { return answer.Topic == topic.name })].Partitions
 			slices.SortFunc(partitions, func(first, second kmsg.ListOffsetsResponseTopicPartition) int {
@@ -340,7 +349,7 @@ func (e *episode) fetch() {
 		}
 		request.Topics = append(request.Topics, topic)
 	}
-	e.ask(request, oddity)
+	e.finish(e.start(exchange{request: request, oddity: oddity, learn: func(_ int, response kmsg.Response) { joinTopics(response.(*kmsg.FetchResponse)) }}))
 }
 
 func (e *episode) listOffsets() {
@@ -348,6 +357,7 @@ func (e *episode) listOffsets() {
 	special := map[string]int64{"highest time": -3, "earliest local": -4, "latest tiered": -5, "unknown special time": -20}
 	request := version(e, kmsg.NewPtrListOffsetsRequest(), 0)
 	request.IsolationLevel = int8(e.IntN(2))
+	isAfterDeletion := false
 	for _, chosen := range e.choose(oddity) {
 		topic := kmsg.ListOffsetsRequestTopic{Topic: chosen.name}
 		for _, index := range chosen.partitions {
@@ -356,8 +366,12 @@ func (e *episode) listOffsets() {
 				time = special[oddity]
 			}
 			topic.Partitions = append(topic.Partitions, kmsg.ListOffsetsRequestTopicPartition{Partition: index, Timestamp: time, CurrentLeaderEpoch: leaderEpoch(oddity)})
+			isAfterDeletion = isAfterDeletion || e.partition(chosen.name, index).start > 0
 		}
 		request.Topics = append(request.Topics, topic)
+	}
+	if oddity == "highest time" && isAfterDeletion {
+		oddity = "highest time after a deletion"
 	}
 	e.ask(request, oddity)
 }

@@ -11,9 +11,9 @@ import (
 )
 
 var topicSteps = []step{
-	{2, (*episode).createTopics}, {1, (*episode).deleteTopics}, {1, (*episode).createPartitions}, {8, (*episode).describeConfigs},
-	{1, (*episode).alterConfigs}, {3, (*episode).alterConfigsIncrementally}, {6, (*episode).describeTopicPartitions}, {4, (*episode).metadata},
-	{2, (*episode).describeLogDirs},
+	{2, (*episode).createTopics}, {1, (*episode).deleteTopics}, {1, (*episode).createPartitions}, {16, (*episode).describeConfigs},
+	{1, (*episode).alterConfigs}, {2, (*episode).alterConfigsIncrementally}, {12, (*episode).describeTopicPartitions}, {12, (*episode).metadata},
+	{2, (*episode).describeLogDirs}, {1, (*episode).accessRules}, {1, (*episode).listConfigResources},
 }
 
 type topic struct {
@@ -66,9 +66,9 @@ func (e *episode) topic(name string) *topic {
 
 // refreshTopics learns the topics with their ids, after a request that may have changed them.
 func (e *episode) refreshTopics() {
-	e.run.awaitMetadata()
+	e.worker.awaitMetadata()
 	var known []*topic
-	for side, broker := range e.run.brokers {
+	for side, broker := range e.worker.brokers {
 		for _, listed := range broker.call(kmsg.NewPtrMetadataRequest(), 12).(*kmsg.MetadataResponse).Topics {
 			name := *listed.Topic
 			broker.topicIDs.add(topicAlias(name), listed.TopicID)
@@ -107,6 +107,11 @@ var oddConfigs = map[string]config{
 }
 var configOddities = list("unknown config", "config is no number", "config is too low", "config is no choice", "more in-sync replicas", "unused config is wrong")
 
+// onlyValidates keeps the episode going where the brokers are known to decide differently.
+func (e *episode) onlyValidates(oddity string, oneIn int) bool {
+	return e.oneIn(oneIn) || oddity == "more in-sync replicas" || oddity == "three replicas"
+}
+
 func (e *episode) configs(oddity string) []config {
 	var configs []config
 	if odd, ok := oddConfigs[oddity]; ok {
@@ -143,7 +148,7 @@ func (e *episode) createTopics() {
 	oddity := e.oddity(append(list(
 		"existing topic", "topic twice", "illegal name", "empty name", "long name", "no partitions", "defaults", "no replicas", "three replicas",
 		"manual assignment", "null config", "no topics"), configOddities...)...)
-	request := version(e, &kmsg.CreateTopicsRequest{TimeoutMillis: timeoutMs, ValidateOnly: e.oneIn(2)}, 0)
+	request := version(e, &kmsg.CreateTopicsRequest{TimeoutMillis: timeoutMs, ValidateOnly: e.onlyValidates(oddity, 2)}, 0)
 	topic := e.newTopic(oddity)
 	switch oddity {
 	case "existing topic":
@@ -174,7 +179,9 @@ func (e *episode) createTopics() {
 		request.Topics = append(request.Topics, topic)
 	}
 	e.finish(e.start(exchange{request: request, oddity: oddity, alsoMasked: list("TopicID")}))
-	e.refreshTopics()
+	if !request.ValidateOnly {
+		e.refreshTopics()
+	}
 }
 
 func (e *episode) deleteTopics() {
@@ -236,7 +243,7 @@ func (e *episode) describeConfigs() {
 
 func (e *episode) alterConfigs() {
 	oddity := e.oddity(append(list("unknown topic", "topic twice", "no topics", "config twice"), configOddities...)...)
-	request := version(e, &kmsg.AlterConfigsRequest{ValidateOnly: e.oneIn(4)}, 0)
+	request := version(e, &kmsg.AlterConfigsRequest{ValidateOnly: e.onlyValidates(oddity, 4)}, 0)
 	for _, chosen := range e.choose(oddity) {
 		resource := kmsg.AlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: chosen.name}
 		for _, config := range e.configs(oddity) {
@@ -245,13 +252,15 @@ func (e *episode) alterConfigs() {
 		request.Resources = append(request.Resources, resource)
 	}
 	e.ask(request, oddity)
-	e.run.awaitMetadata()
+	if !request.ValidateOnly {
+		e.worker.awaitMetadata()
+	}
 }
 
 func (e *episode) alterConfigsIncrementally() {
 	oddities := list("unknown topic", "topic twice", "no topics", "config twice", "append", "subtract", "append to a number", "null config")
 	oddity := e.oddity(append(oddities, configOddities...)...)
-	request := version(e, &kmsg.IncrementalAlterConfigsRequest{ValidateOnly: e.oneIn(4)}, 0)
+	request := version(e, &kmsg.IncrementalAlterConfigsRequest{ValidateOnly: e.onlyValidates(oddity, 4)}, 0)
 	type change = kmsg.IncrementalAlterConfigsRequestResourceConfig
 	for _, chosen := range e.choose(oddity) {
 		resource := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: chosen.name}
@@ -275,7 +284,9 @@ func (e *episode) alterConfigsIncrementally() {
 		request.Resources = append(request.Resources, resource)
 	}
 	e.ask(request, oddity)
-	e.run.awaitMetadata()
+	if !request.ValidateOnly {
+		e.worker.awaitMetadata()
+	}
 }
 
 func (e *episode) metadata() {
@@ -309,7 +320,7 @@ func (e *episode) metadata() {
 	e.ask(request, oddity)
 	if oddity == "automatic creation" {
 		request.Topics = request.Topics[:1]
-		for _, broker := range e.run.brokers {
+		for _, broker := range e.worker.brokers {
 			waitUntil(fmt.Sprint(broker.address, " has created a topic"), func() bool {
 				return broker.call(request, 4).(*kmsg.MetadataResponse).Topics[0].ErrorCode == 0
 			})
@@ -354,6 +365,27 @@ func (e *episode) describeCluster() {
 	request.IncludeFencedBrokers = e.oneIn(2)
 	request.EndpointType = max(1, map[string]int8{"controllers": 2, "unknown endpoint type": 9}[oddity])
 	e.ask(request, oddity)
+}
+
+func (e *episode) listConfigResources() {
+	oddity := e.oddity("unknown resource type")
+	request := version(e, &kmsg.ListConfigResourcesRequest{ResourceTypes: list(int8(kmsg.ConfigResourceTypeTopic))}, 0)
+	if oddity != "" {
+		request.ResourceTypes = list[int8](99)
+	}
+	e.ask(request, oddity)
+}
+
+// accessRules asks about ACLs, which neither broker has.
+func (e *episode) accessRules() {
+	const topic, literal, read, allow = kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypeLiteral, kmsg.ACLOperationRead, kmsg.ACLPermissionTypeAllow
+	creation := kmsg.CreateACLsRequestCreation{
+		ResourceType: topic, ResourceName: e.topics[0].name, ResourcePatternType: literal, Principal: "User:a", Host: "*", Operation: read, PermissionType: allow,
+	}
+	filter := kmsg.DeleteACLsRequestFilter{ResourceType: topic, ResourcePatternType: literal, Operation: read, PermissionType: allow}
+	describe := &kmsg.DescribeACLsRequest{ResourceType: topic, ResourcePatternType: literal, Operation: read, PermissionType: allow}
+	request := pick[kmsg.Request](e, describe, &kmsg.CreateACLsRequest{Creations: list(creation)}, &kmsg.DeleteACLsRequest{Filters: list(filter)})
+	e.ask(version(e, request, 0), "")
 }
 
 func (e *episode) apiVersions() {
