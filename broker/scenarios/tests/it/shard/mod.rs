@@ -17,6 +17,7 @@ mod full_disks;
 mod groups;
 mod held_replies;
 mod idempotence;
+mod kafka_connections;
 mod kafka_consumers;
 mod kafka_metadata;
 mod kafka_partitions;

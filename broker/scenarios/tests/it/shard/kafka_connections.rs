@@ -1,0 +1,224 @@
+//! Connections of Kafka's clients: large and pipelined requests, the limits of a fetch, bad input, and memory.
+
+use corelog_base::io::time::Nanos;
+use corelog_base::limits::FRAME_TICKS_MAX;
+use corelog_kafka::KafkaError;
+use corelog_kafka::message::{
+    ApiVersionsRequest, FetchRequest, FetchRequestPartition, FetchResponsePartition,
+    ProduceRequest, ProduceRequestPartition, encode_request,
+};
+use corelog_protocol::ids::LaneId;
+use corelog_sim::cluster::Cluster;
+use corelog_sim::kafka::{batches_of, records_of};
+
+use super::world::{Client, World, batch, kafka_fetch, kafka_produce};
+
+const BUDGET_BYTES: usize = 16 << 20;
+const MOMENT: Nanos = Nanos::from_millis(100);
+
+/// A broker with two shards and the topic "orders", and a Kafka connection to it.
+fn begun(partitions: u32) -> (World, Client) {
+    let mut world = World::with(2, |config| {
+        config.memory_bytes = BUDGET_BYTES;
+        config.segment_bytes = 8 << 20;
+    });
+    world.orders(partitions);
+    let client = world.connect_kafka(0);
+    (world, client)
+}
+
+/// A request with a batch of about this size for each of these partitions.
+fn produce_to(partitions: impl Iterator<Item = i32>, bytes: usize) -> ProduceRequest {
+    let batch = batch(&"z".repeat(bytes), 1);
+    let mut request = kafka_produce("orders", 0, &batch);
+    request.topic_data[0].partition_data = partitions
+        .map(|index| ProduceRequestPartition { index, records: records_of(&batch) })
+        .collect();
+    request
+}
+
+/// A request for the first partitions of "orders", each from the same offset.
+fn fetch_from(partitions: i32, offset: i64, partition_max_bytes: i32) -> FetchRequest {
+    let mut request = kafka_fetch("orders", 0, 0);
+    request.topics[0].partitions = (0..partitions)
+        .map(|partition| FetchRequestPartition {
+            partition,
+            fetch_offset: offset,
+            partition_max_bytes,
+            ..Default::default()
+        })
+        .collect();
+    request
+}
+
+/// Error and offset of each partition.
+fn produced(world: &mut World, client: Client, version: i16) -> Vec<(KafkaError, i64)> {
+    let (_, response) = world.kafka_take::<ProduceRequest>(client, version).expect("a response");
+    let partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+    partitions.map(|partition| (partition.error_code, partition.base_offset)).collect()
+}
+
+fn batch_counts(partitions: &[FetchResponsePartition]) -> Vec<usize> {
+    partitions.iter().map(|partition| batches_of(&partition.records).len()).collect()
+}
+
+#[test]
+fn request_larger_than_the_memory_budget_is_stored_in_order_although_the_disk_stalls() {
+    let (mut world, client) = begun(4);
+    world.is_disk_held = true;
+    world.kafka_ask(client, 9, 1, &produce_to((0..100).map(|n| n % 4), 200 << 10));
+    assert!(world.take_bytes(client).is_empty());
+    world.release_disk();
+    world.pass(MOMENT);
+    let expected: Vec<_> = (0..100).map(|n| (KafkaError::NONE, n / 4)).collect();
+    assert_eq!(produced(&mut world, client, 9), expected);
+    assert!(world.counter(0, "requests_forwarded") > 0);
+    assert!(world.nodes.iter().all(|node| node.memory.used_bytes_max() <= BUDGET_BYTES));
+}
+
+#[test]
+fn requests_that_arrive_byte_by_byte_are_answered_and_refused_batches_are_skipped() {
+    for version in [3, 9] {
+        let (mut world, client) = begun(2);
+        let request = produce_to([0, 7, 1, 7].into_iter(), 10);
+        let bytes = encode_request(&request, version, 1, "test").repeat(2);
+        bytes.chunks(1).for_each(|byte| world.send(client, byte));
+        let unknown = (KafkaError::UNKNOWN_TOPIC_OR_PARTITION, -1);
+        for stored in [(KafkaError::NONE, 0), (KafkaError::NONE, 1)] {
+            assert_eq!(produced(&mut world, client, version), [stored, unknown, stored, unknown]);
+        }
+    }
+}
+
+#[test]
+fn producer_without_acks_gets_no_response_and_is_disconnected_after_an_error() {
+    let (mut world, client) = begun(1);
+    let without_acks = |index| ProduceRequest { acks: 0, ..produce_to(index..index + 1, 10) };
+    world.kafka_ask(client, 9, 1, &without_acks(0));
+    world.kafka_ask(client, 9, 2, &produce_to(0..1, 10));
+    world.pass(MOMENT);
+    assert_eq!(produced(&mut world, client, 9), [(KafkaError::NONE, 1)]);
+    world.kafka_ask(client, 9, 3, &without_acks(5));
+    assert!(world.take_bytes(client).is_empty());
+    assert!(world.is_closed(client));
+}
+
+#[test]
+fn only_the_first_batch_of_a_response_may_exceed_the_limits() {
+    let (mut world, client) = begun(4);
+    world.kafka_call(client, 9, &produce_to((0..8).map(|n| n % 4), 10_000));
+    let mut counts = |request: FetchRequest| {
+        batch_counts(&world.kafka_call(client, 12, &request).responses[0].partitions)
+    };
+    assert_eq!(counts(fetch_from(4, 0, 1 << 20)), [2, 2, 2, 2]);
+    assert_eq!(counts(fetch_from(4, 0, 15_000)), [1, 1, 1, 1]);
+    assert_eq!(counts(fetch_from(4, 0, 1)), [1, 0, 0, 0]);
+    assert_eq!(counts(FetchRequest { max_bytes: 1, ..fetch_from(4, 0, 1 << 20) }), [1, 0, 0, 0]);
+}
+
+#[test]
+fn long_poll_over_more_partitions_than_a_native_fetch_has_ends_with_the_first_record() {
+    let (mut world, consumer) = begun(1_500);
+    let request =
+        FetchRequest { max_wait_ms: 9_000, min_bytes: 1, ..fetch_from(1_500, 0, 1 << 20) };
+    world.kafka_ask(consumer, 12, 1, &request);
+    world.pass(MOMENT);
+    assert!(world.take_bytes(consumer).is_empty());
+    let producer = world.connect_kafka(1);
+    world.kafka_call(producer, 9, &produce_to(1_499..1_500, 10));
+    let (_, response) = world.kafka_take::<FetchRequest>(consumer, 12).expect("a response");
+    let counts = batch_counts(&response.responses[0].partitions);
+    assert_eq!((counts.len(), counts[1_499], counts.iter().sum::<usize>()), (1_500, 1, 1));
+}
+
+#[test]
+fn closed_connection_leaves_nothing_of_its_open_requests() {
+    let (mut world, consumer) = begun(4);
+    let request = FetchRequest { max_wait_ms: 9_000, min_bytes: 1, ..fetch_from(4, 0, 1 << 20) };
+    world.kafka_ask(consumer, 12, 1, &request);
+    let producer = world.connect_kafka(0);
+    let half = encode_request(&produce_to([7, 7, 0].into_iter(), 100_000), 9, 1, "test");
+    world.send(producer, &half[..half.len() - 9]);
+    world.hang_up(consumer);
+    world.hang_up(producer);
+    world.pass(MOMENT);
+    for node in &world.nodes {
+        assert!(node.shard.is_idle());
+        assert_eq!(node.shard.held_bytes(), 0);
+    }
+}
+
+#[test]
+fn idle_connection_stays_open_and_one_that_stops_within_a_request_is_closed() {
+    let (mut world, idle) = begun(1);
+    let stalled = world.connect_kafka(0);
+    // The length and the head of a request, which leave no byte in the connection's buffer.
+    let bytes = encode_request(&produce_to(0..1, 10), 3, 1, "");
+    world.send(stalled, &bytes[..26]);
+    world.pass(Nanos::from_secs(u64::from(FRAME_TICKS_MAX) + 3));
+    assert!(world.is_closed(stalled));
+    assert!(!world.is_closed(idle));
+}
+
+#[test]
+fn bytes_that_are_no_request_close_the_connection() {
+    let unknown_key = vec![0, 0, 0, 10, 0x7f, 0, 0, 0, 0, 0, 0, 1, 0, 0];
+    let old_produce = encode_request(&produce_to(0..1, 10), 2, 1, "test");
+    let huge_list = vec![0, 0, 0, 14, 0, 3, 0, 1, 0, 0, 0, 1, 0, 0, 0x7f, 0xff, 0xff, 0xff];
+    let (mut world, _) = begun(1);
+    let inputs = [b"GET / HTTP/1.1\r\n".to_vec(), vec![0; 8], unknown_key, old_produce, huge_list];
+    for bytes in &inputs {
+        let client = world.connect_kafka(0);
+        world.send(client, bytes);
+        assert!(world.is_closed(client), "{bytes:?}");
+    }
+    assert_eq!(world.counter(0, "kafka_disconnects"), inputs.len() as u64);
+    assert_eq!(world.counter(0, "batches_in"), 0);
+}
+
+#[test]
+fn api_versions_of_an_unknown_version_is_answered_in_version_0() {
+    let (mut world, client) = begun(1);
+    world.kafka_ask(client, 99, 7, &ApiVersionsRequest::default());
+    let (correlation, response) = world.kafka_take::<ApiVersionsRequest>(client, 0).unwrap();
+    assert_eq!((correlation, response.error_code), (7, KafkaError::UNSUPPORTED_VERSION));
+    let newest = response.api_keys[0].max_version;
+    let response = world.kafka_call(client, newest, &ApiVersionsRequest::default());
+    assert_eq!(response.error_code, KafkaError::NONE);
+}
+
+#[test]
+fn leader_names_the_follower_in_the_consumers_rack_only_while_it_keeps_up() {
+    let mut cluster = Cluster::with(&[1; 3], |config| {
+        config.lanes_per_shard = 1;
+        config.rack = format!("rack{}", config.broker).into();
+    });
+    cluster.pass(Nanos::from_secs(3));
+    let topic = cluster.create_topic("orders", 3, None, MOMENT);
+    let index = topic.places.iter().position(|place| place.lane == LaneId(1)).unwrap() as i32;
+    let producer = cluster.world(0).connect_kafka(0);
+    cluster.world(0).kafka_ask(producer, 9, 1, &produce_to(index..index + 1, 10));
+    cluster.pass(Nanos::from_secs(7));
+    // Returns the error, the node to ask instead, and the number of batches.
+    let fetch = |cluster: &mut Cluster, broker, rack: &str| {
+        let client = cluster.world(broker).connect_kafka(0);
+        let request = FetchRequest { rack_id: rack.into(), ..kafka_fetch("orders", index, 0) };
+        cluster.world(broker).kafka_ask(client, 12, 1, &request);
+        cluster.pass(MOMENT);
+        let (_, response) = cluster.world(broker).kafka_take::<FetchRequest>(client, 12).unwrap();
+        let partitions = &response.responses[0].partitions;
+        (
+            partitions[0].error_code,
+            partitions[0].preferred_read_replica,
+            batch_counts(partitions)[0],
+        )
+    };
+    let served = (KafkaError::NONE, -1, 1);
+    assert_eq!(fetch(&mut cluster, 0, "rack2"), (KafkaError::NONE, 2, 0));
+    assert_eq!(fetch(&mut cluster, 1, "rack2"), served);
+    assert_eq!(fetch(&mut cluster, 0, "rack1"), served);
+    assert_eq!(fetch(&mut cluster, 1, ""), (KafkaError::NOT_LEADER_OR_FOLLOWER, -1, 0));
+    cluster.kill(1);
+    cluster.pass(Nanos::from_secs(2));
+    assert_eq!(fetch(&mut cluster, 0, "rack2"), served);
+}
