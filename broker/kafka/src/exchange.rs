@@ -24,7 +24,9 @@ use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Nanos, Now};
 use corelog_controller::view::View;
-use corelog_protocol::entry::{EntryHeader, EntryKind};
+use corelog_protocol::batch::BatchHeader;
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
+use corelog_protocol::ids::Offset;
 
 use crate::codec::{DecodeError, Encoded};
 use crate::message::RequestHeader;
@@ -105,6 +107,9 @@ pub(crate) struct FetchedEntry {
     pub entry_bytes: usize,
     /// The part of it that is Kafka's record batch. `None` for an entry of another kind.
     pub batch: Option<Piece>,
+    /// False for a batch that compaction has emptied.
+    pub has_records: bool,
+    pub next_offset: Offset,
 }
 
 impl Exchange {
@@ -217,9 +222,12 @@ fn list_entries(memory: &dyn Memory, piece: Piece, entries: &mut Vec<FetchedEntr
         let range = header.kafka_range();
         let batch = Piece::new(piece.slot, piece.start as usize + at + range.start, range.len());
         let entry_bytes = header.entry_bytes();
+        let body = bytes.get(at + ENTRY_HEADER_BYTES..at + range.end).unwrap_or_default();
         entries.push(FetchedEntry {
             entry_bytes,
             batch: (header.kind == EntryKind::Batch).then_some(batch),
+            has_records: !BatchHeader::decode(body).is_ok_and(|batch| batch.record_count == 0),
+            next_offset: header.next_offset(),
         });
         at += entry_bytes;
     }

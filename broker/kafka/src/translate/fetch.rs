@@ -26,6 +26,9 @@ const TOPIC_IDS_FROM: i16 = 13;
 const STORAGE_ERROR_FROM: i16 = 6;
 const READ_COMMITTED: i8 = 1;
 
+/// Further reads of one fetch behind empty batches. A read ends with its segment, and few segments end with such a batch.
+const READS_BEHIND_EMPTY_MAX: usize = 4;
+
 /// A partition of the request that exists.
 struct Wanted {
     partition: ids::Partition,
@@ -39,6 +42,8 @@ struct Wanted {
 struct Found {
     result: FetchedPartition,
     batches: Vec<Piece>,
+    /// The offset behind the batches, if there are some and compaction has emptied them all.
+    end_of_empty_batches: Option<Offset>,
 }
 
 pub(super) async fn fetch(broker: &Broker, request: FetchRequest) -> FetchResponse {
@@ -52,9 +57,15 @@ pub(super) async fn fetch(broker: &Broker, request: FetchRequest) -> FetchRespon
     if partitions.len() > KAFKA_FETCH_PARTITIONS_MAX {
         return broker.disconnect("a fetch names more than 32,768 partitions").await;
     }
+    // The client must learn of errors at once.
     let has_errors = response.responses.iter().map(|topic| topic.partitions.len()).sum::<usize>()
         > partitions.len();
-    let mut found = read(broker, &request, partitions, has_errors).await;
+    let mut found = read(broker, &request, partitions.clone(), !has_errors).await;
+    read_behind_empty_batches(broker, &request, &partitions, &mut found).await;
+    let has_empty_batches = found.values().any(|found| found.end_of_empty_batches.is_some());
+    let has_records = found
+        .values()
+        .any(|found| !found.batches.is_empty() && found.end_of_empty_batches.is_none());
 
     let view = broker.view();
     let mut room = Room::new(request.max_bytes);
@@ -72,8 +83,8 @@ pub(super) async fn fetch(broker: &Broker, request: FetchRequest) -> FetchRespon
         }
         name_leader(&view, partition.lane, answer, &mut response.node_endpoints);
     }
-    // Consumers know no error for an overload, and would ask again at once.
-    if is_overloaded && room.is_unused() {
+    // Consumers know no error for an overload, and some make no progress with empty batches. Both would ask again at once.
+    if (is_overloaded || has_empty_batches) && !has_records {
         broker.sleep(Nanos::from_millis(RETRY_AFTER_MS.into())).await;
     }
     response
@@ -130,12 +141,38 @@ fn not_negative(value: i32) -> u32 {
     value.max(0).cast_unsigned()
 }
 
-/// Makes the broker's fetch. With `has_errors` it does not wait, since the client must act on them.
+/// Replaces a partition's batches by later ones if none of them has a record. kafkajs would ask for them for ever.
+///
+/// At the end of a partition an empty batch stays, since it leads the other clients to the high watermark.
+async fn read_behind_empty_batches(
+    broker: &Broker,
+    request: &FetchRequest,
+    partitions: &[FetchPartition],
+    found: &mut BTreeMap<PartitionId, Found>,
+) {
+    for _ in 0..READS_BEHIND_EMPTY_MAX {
+        let behind_empty = |wanted: &FetchPartition| {
+            let found = found.get(&wanted.partition)?;
+            let offset =
+                found.end_of_empty_batches.filter(|end| *end < found.result.committed_end)?;
+            Some(FetchPartition { offset, ..*wanted })
+        };
+        let behind = partitions.iter().filter_map(behind_empty).collect();
+        let mut later = read(broker, request, behind, false).await;
+        later.retain(|_, later| !later.batches.is_empty());
+        if later.is_empty() {
+            return;
+        }
+        found.append(&mut later);
+    }
+}
+
+/// Makes the broker's fetch. With `may_wait` it is the long poll that the client has asked for.
 async fn read(
     broker: &Broker,
     request: &FetchRequest,
     partitions: Vec<FetchPartition>,
-    has_errors: bool,
+    may_wait: bool,
 ) -> BTreeMap<PartitionId, Found> {
     if partitions.is_empty() {
         return BTreeMap::new();
@@ -143,7 +180,7 @@ async fn read(
     let ids: Vec<PartitionId> = partitions.iter().map(|wanted| wanted.partition).collect();
     let rack = Some(request.rack_id.as_str()).filter(|rack| !rack.is_empty());
     let fetch = Fetch {
-        wait_max_ms: if has_errors { 0 } else { not_negative(request.max_wait_ms) },
+        wait_max_ms: if may_wait { not_negative(request.max_wait_ms) } else { 0 },
         bytes_min: not_negative(request.min_bytes),
         bytes_max: not_negative(request.max_bytes),
         partitions,
@@ -162,13 +199,17 @@ async fn read(
     let mut found = BTreeMap::new();
     for result in results {
         let (mut batches, mut bytes) = (Vec::new(), 0);
+        let (mut has_records, mut end) = (false, None);
         while bytes < result.bytes as usize
             && let Some(entry) = entries.next()
         {
             bytes += entry.entry_bytes;
             batches.extend(entry.batch);
+            has_records |= entry.has_records;
+            end = Some(entry.next_offset);
         }
-        found.insert(result.partition, Found { result, batches });
+        let end_of_empty_batches = end.filter(|_| !has_records);
+        found.insert(result.partition, Found { result, batches, end_of_empty_batches });
     }
     found
 }
