@@ -12,6 +12,8 @@ const METRICS: &[(&str, &str, &str)] = &[
     ("connections", "connections", "Open connections of clients and brokers."),
     ("connections_opened", "connections_opened_total", "Accepted connections."),
     ("connections_refused", "connections_refused_total", "Connections closed because of a limit."),
+    ("kafka_requests", "kafka_requests_total", "Requests of Kafka clients."),
+    ("kafka_disconnects", "kafka_disconnects_total", "Connections of Kafka clients that were closed in place of a response."),
     ("connections_stalled", "connections_stalled_total", "Connections closed because the client did not read."),
     ("bytes_in", "network_received_bytes_total", "Bytes from clients and brokers."),
     ("bytes_out", "network_sent_bytes_total", "Bytes to clients and brokers."),

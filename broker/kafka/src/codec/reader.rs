@@ -5,6 +5,8 @@ use std::ops::RangeBounds;
 
 use super::{Field, Version};
 
+const SASL_HANDSHAKE_KEY: i16 = 17;
+
 /// Why bytes are not a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DecodeError {
@@ -29,6 +31,9 @@ impl fmt::Display for DecodeError {
             Self::Varint => f.write_str("a varint has more than 32 bits"),
             Self::UnexpectedNull => f.write_str("a field that needs a value is null"),
             Self::TooLarge => f.write_str("the message needs more memory than the shard has left"),
+            Self::Unsupported { key: SASL_HANDSHAKE_KEY, .. } => f.write_str(
+                "SASL is not supported: set the client's `security.protocol` to PLAINTEXT",
+            ),
             Self::Unsupported { key, version } => {
                 write!(f, "version {version} of API key {key} is not supported")
             }

@@ -114,7 +114,13 @@ pub(super) async fn find_coordinator(
     let cluster = match request.key_type {
         KEY_GROUP => view_with_homes(broker).await,
         KEY_TRANSACTION => {
-            Err(Failure::new(KafkaError::UNSUPPORTED_VERSION, "Corelog has no transactions"))
+            // Java sends the flexible versions, and shows the message of an unsupported version. librdkafka sends version
+            // 2, and retries for ever unless the authorization has failed.
+            let error = match broker.version() {
+                ..=2 => KafkaError::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+                _ => KafkaError::UNSUPPORTED_VERSION,
+            };
+            Err(Failure::new(error, "Corelog has no transactions"))
         }
         KEY_SHARE => {
             Err(Failure::new(KafkaError::UNSUPPORTED_VERSION, "Corelog has no share groups"))

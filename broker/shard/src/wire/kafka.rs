@@ -22,6 +22,7 @@ use corelog_kafka::{
     Surroundings,
 };
 use corelog_protocol::frame::FrameKind;
+use corelog_protocol::preamble::PREAMBLE_MAGIC;
 
 use super::receive::ParseEnd;
 use super::session::{Session, Wait};
@@ -276,6 +277,11 @@ fn begin_request<E: Display>(
     let Some(&[l0, l1, l2, l3, k0, k1]) = bytes.first_chunk::<START_BYTES>() else {
         return Ok(Read::Need(START_BYTES));
     };
+    if [l0, l1, l2, l3] == PREAMBLE_MAGIC {
+        return Err(
+            "the client speaks Corelog's native protocol, and needs the port of `listen`".into()
+        );
+    }
     let len = u32::from_be_bytes([l0, l1, l2, l3]) as usize;
     let is_produce = i16::from_be_bytes([k0, k1]) == message::ProduceRequest::KEY;
     let len_max = if is_produce { KAFKA_PRODUCE_BYTES_MAX } else { KAFKA_REQUEST_BYTES_MAX };

@@ -134,6 +134,7 @@ fn groups_have_a_coordinator_and_transactions_have_none() {
     let found: Vec<_> = found.iter().map(|one| (&*one.key, one.node_id, one.port)).collect();
     assert_eq!(found, [("a", node.node_id, node.port), ("b", node.node_id, node.port)]);
     find.key_type = 1;
+    assert_eq!(scene.call(2, &find).error_code, KafkaError::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
     assert_eq!(scene.call(3, &find).error_code, KafkaError::UNSUPPORTED_VERSION);
 }
 
