@@ -27,7 +27,7 @@ use corelog_protocol::produce::Produce;
 pub use response::Finished;
 use response::{BatchRefusal, OpenProduce};
 use stream::{Item, Parsed, Stream, TopicName};
-use unconfirmed::{Sequenced, Unconfirmed};
+use unconfirmed::{NamedPartition, Sequenced, Unconfirmed};
 
 use crate::codec::DecodeError;
 use crate::{KafkaError, Surroundings, ids};
@@ -59,6 +59,10 @@ struct Arriving {
     stream: Stream,
     /// The topic of the partitions that come next.
     topic: Result<Arc<Topic>, KafkaError>,
+    /// The partition that began last.
+    partition: NamedPartition,
+    /// Its batch is refused already. Only the header is read, to learn its producer.
+    is_refused: bool,
 }
 
 struct CurrentBatch {
@@ -95,7 +99,12 @@ impl Produces {
     /// Begins a request whose length was consumed.
     pub fn begin(&mut self, request_bytes: usize) {
         let topic = Err(KafkaError::UNKNOWN_TOPIC_OR_PARTITION);
-        self.arriving = Some(Arriving { stream: Stream::new(request_bytes), topic });
+        self.arriving = Some(Arriving {
+            stream: Stream::new(request_bytes),
+            topic,
+            partition: NamedPartition::default(),
+            is_refused: false,
+        });
     }
 
     /// Whether a request has begun, and has not been read to its end.
@@ -137,6 +146,9 @@ impl Produces {
     ) -> Result<ProduceStep, DecodeError> {
         let arriving = self.arriving.as_mut().expect("a request has begun");
         if let Some(len) = arriving.stream.records_len() {
+            if arriving.is_refused {
+                return Ok(self.skip_refused_batch(bytes, len));
+            }
             return Ok(match bytes.get(..len) {
                 Some(batch) => self.read_batch(batch, shard),
                 None => ProduceStep::Need(len),
@@ -161,13 +173,14 @@ impl Produces {
                     }
                 };
                 arriving.topic = topic.cloned();
+                arriving.partition = NamedPartition::first_of(&name);
                 self.extend_last(|request| request.add_topic(name));
             }
             Item::Partition { index, records_len } => {
+                arriving.partition.index = index;
                 if let Err(error) = self.begin_batch(index, records_len) {
                     self.extend_last(|request| request.add_refused(index, error));
-                    self.pass_batch();
-                    dropped = records_len;
+                    self.arriving.as_mut().expect("a request has begun").is_refused = true;
                 }
             }
             Item::Nothing => {}
@@ -208,6 +221,21 @@ impl Produces {
         Ok(())
     }
 
+    /// Drops a batch of `len` bytes that was refused before it arrived. The later batches of its producer follow it too.
+    fn skip_refused_batch(&mut self, bytes: &[u8], len: usize) -> ProduceStep {
+        let start_bytes = len.min(Self::BATCH_START_BYTES);
+        let Some(start) = bytes.get(..start_bytes) else { return ProduceStep::Need(start_bytes) };
+        let arriving = self.arriving.as_mut().expect("a request has begun");
+        arriving.is_refused = false;
+        if let Some(batch) =
+            header_of(start).and_then(|header| Sequenced::of(arriving.partition, &header))
+        {
+            self.unconfirmed.on_received(batch);
+        }
+        self.pass_batch();
+        ProduceStep::Consumed(len)
+    }
+
     fn read_batch(&mut self, batch: &[u8], shard: &Surroundings<'_>) -> ProduceStep {
         let CurrentBatch { number, partition, header, follows_unconfirmed } =
             self.note_batch(batch);
@@ -240,8 +268,9 @@ impl Produces {
         let request_number = self.first_number.wrapping_add(self.open.len() as u32 - 1);
         let (part_number, part) = self.open.back_mut().expect("its head was read").last_part();
         // The handler refuses an invalid header, with the exact reason.
-        let header = start.get(PREFIX_BYTES..).and_then(|batch| BatchHeader::decode(batch).ok());
-        part.sequenced = header.and_then(|header| Sequenced::of(part.partition.id, &header));
+        let header = header_of(start);
+        let named = self.arriving.as_ref().expect("a request has begun").partition;
+        part.sequenced = header.and_then(|header| Sequenced::of(named, &header));
         let follows = part.sequenced.is_some_and(|batch| self.unconfirmed.on_received(batch));
         CurrentBatch {
             number: u64::from(request_number) << 32 | part_number as u64,
@@ -302,6 +331,11 @@ impl Produces {
         self.held_bytes -= request.held_bytes();
         Some(request.finish())
     }
+}
+
+/// `start`: the first bytes of a batch, with its prefix.
+fn header_of(start: &[u8]) -> Option<BatchHeader> {
+    BatchHeader::decode(start.get(PREFIX_BYTES..)?).ok()
 }
 
 /// Checks the rules that only Kafka's framing of a batch has. The batch has at least a prefix and a header.

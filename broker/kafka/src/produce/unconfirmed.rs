@@ -7,15 +7,26 @@
 use std::collections::BTreeMap;
 
 use corelog_protocol::batch::{BatchHeader, SEQUENCE_MAX};
-use corelog_protocol::ids::{PartitionId, ProducerId};
+use corelog_protocol::checksum::crc32c;
+use corelog_protocol::ids::ProducerId;
+
+use super::stream::TopicName;
 
 /// Estimate of the heap bytes of one entry.
 const ENTRY_BYTES: usize = 64;
 
+/// A partition as the client names it. The shard may not know it yet: a new topic reaches some views later than others.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(super) struct NamedPartition {
+    /// Checksum of the topic's name or id.
+    topic: u32,
+    pub index: i32,
+}
+
 /// A batch of an idempotent producer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sequenced {
-    key: (PartitionId, ProducerId),
+    key: (NamedPartition, ProducerId),
     position: Position,
 }
 
@@ -27,11 +38,21 @@ struct Position {
 
 /// For each partition and producer: the oldest batch of this connection that is not known to be stored.
 #[derive(Debug, Default)]
-pub(super) struct Unconfirmed(BTreeMap<(PartitionId, ProducerId), Position>);
+pub(super) struct Unconfirmed(BTreeMap<(NamedPartition, ProducerId), Position>);
+
+impl NamedPartition {
+    pub fn first_of(topic: &TopicName) -> Self {
+        let bytes = match topic {
+            TopicName::Name(name) => name.as_bytes(),
+            TopicName::Id(id) => &id.0,
+        };
+        Self { topic: crc32c(bytes), index: 0 }
+    }
+}
 
 impl Sequenced {
     /// `None` for a batch without a producer id.
-    pub fn of(partition: PartitionId, header: &BatchHeader) -> Option<Self> {
+    pub fn of(partition: NamedPartition, header: &BatchHeader) -> Option<Self> {
         let position = Position { epoch: header.producer_epoch, sequence: header.base_sequence };
         (header.producer_id != ProducerId::NONE)
             .then_some(Self { key: (partition, header.producer_id), position })
@@ -74,7 +95,10 @@ mod tests {
     use super::*;
 
     fn batch(epoch: u16, sequence: u32) -> Sequenced {
-        Sequenced { key: (PartitionId(1), ProducerId(1)), position: Position { epoch, sequence } }
+        Sequenced {
+            key: (NamedPartition::default(), ProducerId(1)),
+            position: Position { epoch, sequence },
+        }
     }
 
     #[test]

@@ -90,6 +90,18 @@ fn batch_behind_a_refused_first_batch_is_not_appended() {
 }
 
 #[test]
+fn batch_behind_one_for_a_topic_that_was_still_unknown_is_not_appended() {
+    let mut world = World::new(1);
+    let client = world.connect_kafka(0);
+    let unknown = KafkaError::UNKNOWN_TOPIC_OR_PARTITION;
+    assert_eq!(produce(&mut world, client, &sequenced(0)), (unknown, -1));
+    world.orders(1);
+    let results = [1, 0, 1].map(|sequence| produce(&mut world, client, &sequenced(sequence)));
+    let (stored, out_of_order) = (KafkaError::NONE, KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER);
+    assert_eq!(results, [(out_of_order, -1), (stored, 0), (stored, 1)]);
+}
+
+#[test]
 fn lone_broker_reports_no_leader_epoch_below_those_of_its_batches() {
     let run = || {
         let (mut world, _) = begun(1, 1);
