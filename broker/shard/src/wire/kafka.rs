@@ -433,13 +433,17 @@ impl Connections {
 
     /// Queues a response. Its stored batches get references of their own.
     fn send_response(&mut self, cx: &mut Cx<'_>, conn: Conn, response: &Encoded) {
+        // One commit can answer hundreds of fetches in a step. They were admitted before any of them had its copy.
+        let lens = response.batches.iter().map(|(_, batch)| batch.len);
+        let copied_bytes: u32 = lens.filter(|len| *len <= COPIED_BATCH_BYTES_MAX).sum();
+        let may_copy = cx.can_hold(copied_bytes as usize);
         let Some(outgoing) = self.outgoing(cx, conn) else { return };
         let mut gathered = Vec::new();
         let mut sent = 0;
         for &(position, batch) in &response.batches {
             gathered.extend_from_slice(&response.bytes[sent..position]);
             sent = position;
-            if batch.len <= COPIED_BATCH_BYTES_MAX {
+            if may_copy && batch.len <= COPIED_BATCH_BYTES_MAX {
                 gathered.extend_from_slice(cx.memory.piece(batch));
             } else {
                 outgoing.copy_in(cx.memory, &gathered);
