@@ -122,6 +122,10 @@ impl Produces {
         self.open.is_empty()
     }
 
+    pub fn open_request_count(&self) -> usize {
+        self.open.len()
+    }
+
     pub fn open_batch_count(&self) -> usize {
         self.open_batch_count
     }

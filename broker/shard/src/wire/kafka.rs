@@ -40,6 +40,9 @@ const START_BYTES: usize = LENGTH_BYTES + 2;
 /// A stored batch below this size is copied into the response. One system call sends only 64 pieces.
 const COPIED_BATCH_BYTES_MAX: u32 = 8 << 10;
 
+/// The Produce requests of a connection may hold an eighth of the budget, besides their batches, or at least this much.
+const PRODUCES_BYTES_MIN: usize = 4 << 20;
+
 /// The open requests of one connection.
 #[derive(Debug, Default)]
 pub struct KafkaSession {
@@ -92,9 +95,11 @@ impl KafkaSession {
     }
 
     /// Whether the connection is not read until some batches have their results. That slows a producer down, where
-    /// batches for other shards or slow disks would otherwise fill the budget and be refused.
+    /// batches for other shards or slow disks would otherwise fill the budget and be refused. Requests count too:
+    /// finished ones pile up behind one that waits.
     fn has_too_many_batches(&self, cx: &Cx<'_>) -> bool {
         self.produces.open_batch_count() >= KAFKA_OPEN_BATCHES_MAX
+            || self.produces.open_request_count() > KAFKA_OPEN_BATCHES_MAX
             || self.produces.open_batch_bytes() >= cx.config.memory_bytes / 16
     }
 }
@@ -262,6 +267,10 @@ fn read_next(
         };
     }
     kafka.recount(cx);
+    // Six bytes of a request can add hundreds to its response, and refused producers are remembered without a time limit.
+    if kafka.produces.held_bytes() > (cx.config.memory_bytes / 8).max(PRODUCES_BYTES_MIN) {
+        return Err("its Produce requests take too much of the shard's memory budget".into());
+    }
     if kafka.held_bytes > RECEIVE_BYTES && cx.used_bytes() > cx.config.memory_bytes {
         return Err("the shard's memory budget has no room for its open requests".into());
     }

@@ -124,6 +124,33 @@ fn fetches_that_one_commit_answers_stay_within_the_memory_budget() {
 }
 
 #[test]
+fn one_produce_request_cannot_fill_the_memory_budget_with_empty_partitions() {
+    let mut world = World::with(1, |config| config.memory_bytes = 32 << 20);
+    let client = world.connect_kafka(0);
+    let mut request = kafka_produce("missing", 0, &batch("record", 1));
+    request.topic_data[0].partition_data = vec![Default::default(); 50_000];
+    world.kafka_ask(client, 9, 1, &request);
+    assert_eq!(world.counter(0, "kafka_disconnects"), 1);
+}
+
+#[test]
+fn producer_is_slowed_down_while_its_responses_wait_behind_an_open_one() {
+    let mut world = World::with(1, |config| config.memory_bytes = 32 << 20);
+    world.orders(1);
+    let client = world.connect_kafka(0);
+    world.is_disk_held = true;
+    world.kafka_ask(client, 9, 0, &kafka_produce("orders", 0, &batch("waits for the disk", 1)));
+    let refused = kafka_produce("missing", 0, &batch("is refused at once", 1));
+    (1..6_000).for_each(|correlation| world.kafka_ask(client, 9, correlation, &refused));
+    assert!(world.counter(0, "kafka_requests") < 3_000);
+    world.release_disk();
+    for correlation in 0..6_000 {
+        let answered = world.kafka_take::<ProduceRequest>(client, 9).expect("a response");
+        assert_eq!(answered.0, correlation);
+    }
+}
+
+#[test]
 fn lone_broker_reports_no_leader_epoch_below_those_of_its_batches() {
     let run = || {
         let (mut world, _) = begun(1, 1);
