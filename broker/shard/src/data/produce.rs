@@ -177,6 +177,7 @@ impl ProduceHandler<'_> {
         let mut bytes_left = SESSION_QUANTUM_BYTES as i64;
         while bytes_left > 0
             && !self.lanes[lane].is_busy()
+            && !self.inspector.needs_turn()
             && self.lanes[lane].waiting().oldest_forwarded().is_some()
         {
             bytes_left -= self.append_next_forwarded(cx, lane);

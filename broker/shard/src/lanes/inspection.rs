@@ -15,6 +15,9 @@ use crate::ShardConfig;
 /// Kafka counts these bytes in the size of a batch. Here they are part of the entry header.
 const KAFKA_PREFIX_BYTES: usize = 17;
 
+/// See [`Inspector::needs_turn`]. It takes a few milliseconds.
+const INFLATED_BYTES_PER_TURN: i64 = 4 << 20;
+
 pub(crate) const BATCH_TOO_LARGE: Refusal = Refusal::new(
     ErrorCode::BatchTooLarge,
     "the batch exceeds the topic's `max.message.bytes`, or an eighth of `memory.shard_bytes`; nothing was appended",
@@ -87,12 +90,25 @@ pub struct Inspector {
     codec: Codec,
     /// Bytes decompressed so far. Sessions and steps are charged for them as for received bytes.
     inflated_bytes: i64,
+    /// Its value at the shard's last turn.
+    inflated_bytes_at_turn: i64,
 }
 
 impl Inspector {
     #[inline]
     pub fn inflated_bytes(&self) -> i64 {
         self.inflated_bytes
+    }
+
+    pub fn on_turn(&mut self) {
+        self.inflated_bytes_at_turn = self.inflated_bytes;
+    }
+
+    /// Whether so much was decompressed since the last turn that forwarded batches must wait for the next. No session
+    /// pays for those, and the driver reads no socket while messages of another shard keep coming.
+    #[inline]
+    pub fn needs_turn(&self) -> bool {
+        self.inflated_bytes - self.inflated_bytes_at_turn > INFLATED_BYTES_PER_TURN
     }
 
     /// Checks the records of a batch whose header and checksum are valid, as far as the topic and the dialect demand.

@@ -241,6 +241,7 @@ impl Parts {
         // The queues go first, so that waiting producers cannot keep a busy log from their journal.
         self.run_queues(cx);
         self.resume_waiting(cx);
+        self.inspector.on_turn();
         for lane in self.lanes.iter_mut() {
             lane.on_turn(cx.now.monotonic);
             lane.log_mut().on_turn(&mut cx.io());

@@ -9,7 +9,8 @@ use corelog_kafka::message::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
     OffsetFetchRequest, ProduceRequest, SyncGroupRequest, SyncGroupRequestAssignment,
 };
-use corelog_protocol::batch::{BatchBuilder, NewRecord, set_producer};
+use corelog_protocol::batch::{BatchBuilder, Compression, NewRecord, set_producer};
+use corelog_protocol::compression::pack_batch;
 use corelog_protocol::ids::{LaneId, ProducerId};
 use corelog_sim::cluster::{Cluster, number};
 use corelog_sim::kafka::batches_of;
@@ -148,6 +149,23 @@ fn producer_is_slowed_down_while_its_responses_wait_behind_an_open_one() {
         let answered = world.kafka_take::<ProduceRequest>(client, 9).expect("a response");
         assert_eq!(answered.0, correlation);
     }
+}
+
+#[test]
+fn forwarded_batches_that_inflate_much_leave_turns_to_other_clients() {
+    let (mut world, _) = begun(2, 1);
+    let (value, mut builder) = (vec![0; 5 << 20], BatchBuilder::new(8 << 20, 1));
+    builder.push(&NewRecord { value: Some(&value), ..NewRecord::default() }).unwrap();
+    let packed = pack_batch(Compression::Zstd, builder.take(Vec::new()));
+    let mut request = kafka_produce("orders", 0, &packed);
+    let partitions = &mut request.topic_data[0].partition_data;
+    *partitions = vec![partitions[0].clone(); 12];
+    let (client, turns) = (world.connect_kafka(1), world.counter(0, "turns"));
+    let response = world.kafka_call(client, 9, &request);
+    let answers = response.responses[0].partition_responses.iter();
+    assert!(answers.map(|answer| answer.base_offset).eq(0..12));
+    assert_eq!(world.counter(1, "requests_forwarded"), 12);
+    assert!(world.counter(0, "turns") - turns >= 11);
 }
 
 #[test]
