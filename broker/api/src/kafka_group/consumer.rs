@@ -196,7 +196,7 @@ impl ConsumerRequest {
         matches!(self, Self::FetchOffsets(_) | Self::Describe)
     }
 
-    /// A member's commit needs no confirmation of the coordinator, since it is always written.
+    /// These need no confirmation of the coordinator: it writes a record for each accepted commit and each fatal refusal.
     pub(super) fn is_of_member(&self) -> bool {
         match self {
             Self::Commit(commit) => commit.member.epoch >= 0,

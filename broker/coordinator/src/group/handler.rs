@@ -44,6 +44,14 @@ impl GroupHandler<'_> {
         self.journal.push(&self.group.name, record);
     }
 
+    /// Makes the current answer wait for a new commit, which a deposed coordinator cannot get (I19). Changes nothing.
+    pub fn write_barrier(&mut self) {
+        // A record that is not appended yet serves as well. So barriers never pile up while the log refuses them.
+        if self.journal.backlog() == 0 {
+            self.write(Record::Header(self.group.header));
+        }
+    }
+
     /// Catches up with the time and the metadata. Runs before each request, and for idle groups now and then.
     pub fn refresh(&mut self) {
         let metadata = self.cx.metadata;

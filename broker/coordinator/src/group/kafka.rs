@@ -1,8 +1,9 @@
 //! Executes the requests that only Kafka's protocol can make.
 
 use corelog_api::Caller;
-use corelog_api::kafka_group::classic::{ClassicReply, ClassicRequest};
-use corelog_api::kafka_group::{KafkaGroupReply, KafkaGroupRequest, ListedGroup};
+use corelog_api::kafka_group::classic::{ClassicError, ClassicReply, ClassicRequest};
+use corelog_api::kafka_group::{ConsumerReply, KafkaGroupReply, KafkaGroupRequest, ListedGroup};
+use corelog_protocol::ErrorCode;
 
 use super::classic::Answer;
 use super::handler::GroupHandler;
@@ -44,6 +45,7 @@ impl Coordinator {
         journal: &mut Journal,
         request: KafkaGroupRequest,
     ) -> Result<KafkaGroupReply, GroupError> {
+        let is_unconfirmed = request.is_of_member();
         match request {
             KafkaGroupRequest::Classic { .. } => {
                 unreachable!("`handle_classic` takes it, with its caller")
@@ -51,7 +53,11 @@ impl Coordinator {
             KafkaGroupRequest::Consumer { group, request } => self.change(&group, |group| {
                 let mut handler = GroupHandler { group, journal, cx };
                 handler.refresh();
-                handler.on_consumer_request(request).map(KafkaGroupReply::Consumer)
+                let result = handler.on_consumer_request(request);
+                if is_unconfirmed && is_fatal(&result) {
+                    handler.write_barrier();
+                }
+                result.map(KafkaGroupReply::Consumer)
             }),
             KafkaGroupRequest::List { after, .. } => {
                 let names = self.names_after(&after, PAGE + 1);
@@ -60,6 +66,20 @@ impl Coordinator {
                 Ok(KafkaGroupReply::Listed { groups, more: names.len() > PAGE })
             }
         }
+    }
+}
+
+/// Whether this result depends on the group's state, and ends a Kafka client's application.
+fn is_fatal(result: &Result<ConsumerReply, GroupError>) -> bool {
+    match result {
+        Ok(reply) => matches!(reply, ConsumerReply::CommitRefused(ClassicError::FencedInstance)),
+        Err(error) => matches!(
+            error.code,
+            ErrorCode::FencedInstance
+                | ErrorCode::UnknownGroup
+                | ErrorCode::UnsupportedAssigner
+                | ErrorCode::LimitReached
+        ),
     }
 }
 

@@ -4,7 +4,8 @@ use corelog_api::kafka_group::classic::{
     Join, JoinKind, Joined, MemberData, Membership, Protocol, SyncAssignments,
 };
 use corelog_api::kafka_group::{
-    ConsumerReply, ConsumerRequest, KafkaGroupReply, KafkaGroupRequest, MemberClaim, OffsetCommit,
+    ConsumerHeartbeat, ConsumerReply, ConsumerRequest, KafkaGroupReply, KafkaGroupRequest,
+    MemberClaim, OffsetCommit,
 };
 use corelog_api::{Request, Ticket};
 use corelog_base::io::connection::Conn;
@@ -360,6 +361,22 @@ fn restarted_static_leader_keeps_its_assignment_and_fences_its_previous_id_for_g
         assert_eq!(scene.beat_as(of_instance("a", "i"), 1), Err(FencedInstance));
         assert_eq!(scene.beat("b", 1), Ok(()));
     }
+}
+
+#[test]
+fn fatal_answer_to_a_member_waits_for_a_new_record() {
+    let mut scene = Scene::stable(&[new_static("a", "i")]);
+    let before = scene.log.len();
+    let member = MemberClaim { id: "a2".into(), instance: Some("i".into()), epoch: 1 };
+    let commit = ConsumerRequest::Commit(OffsetCommit { member, changes: Vec::new() });
+    assert_eq!(scene.as_consumer(commit), Ok(ConsumerReply::CommitRefused(FencedInstance)));
+    assert_eq!(scene.log.len(), before + 1);
+
+    let mut scene = Scene::default();
+    let heartbeat = ConsumerHeartbeat { member: "a".into(), epoch: 1, ..Default::default() };
+    let refused = scene.as_consumer(ConsumerRequest::Heartbeat(heartbeat));
+    assert_eq!((refused, scene.log.len()), (Err(ErrorCode::UnknownGroup), 1));
+    assert_eq!(scene.successor(&scene.log).coordinator.usage().groups, 0);
 }
 
 #[test]
