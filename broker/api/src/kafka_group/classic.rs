@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use corelog_protocol::message::GROUP_NAME_BYTES_MAX;
+use corelog_protocol::message::{GROUP_MEMBERS_MAX, GROUP_NAME_BYTES_MAX};
 
 use super::require;
 
@@ -181,11 +181,15 @@ impl ClassicRequest {
         }
     }
 
-    /// Checks the texts that the coordinator stores. Texts that are only compared need no limit.
+    /// Checks the lists, and the texts that the coordinator stores. Texts that are only compared need no limit.
     ///
     /// # Errors
     /// The first rule that the request violates.
     pub fn check(&self) -> Result<(), &'static str> {
+        if let Self::Leave(members) = self {
+            // The coordinator may search all members for each name, within one step.
+            require(members.len() <= GROUP_MEMBERS_MAX, "at most 1,000 members leave at once")?;
+        }
         let Self::Join(Join { member, protocol_type, profile, .. }) = self else { return Ok(()) };
         require(profile.protocols.len() <= PROTOCOLS_MAX, "a member offers at most 32 protocols")?;
         let mut texts = [member, protocol_type, &profile.client_id, &profile.client_host]

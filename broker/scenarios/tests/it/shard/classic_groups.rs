@@ -11,8 +11,8 @@ use corelog_kafka::message::{
 };
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{
-    CommittedOffset, GROUPS_TOPIC, GroupOffsets, GroupOffsetsReply, GroupReset, TopicDescribe,
-    group_home,
+    CommittedOffset, GROUP_MEMBERS_MAX, GROUPS_TOPIC, GroupOffsets, GroupOffsetsReply, GroupReset,
+    TopicDescribe, group_home,
 };
 use corelog_shard::ShardConfig;
 use corelog_shard::event::Event;
@@ -296,4 +296,15 @@ fn coordinator_that_is_cut_off_answers_its_parked_joins_and_lists_nothing() {
     );
     let listed = listing.response(cluster.world(first)).unwrap();
     assert_eq!(listed.error_code, KafkaError::COORDINATOR_NOT_AVAILABLE);
+}
+
+#[test]
+fn leave_names_no_more_members_than_a_group_can_have() {
+    let mut world = prepare(NodeLayout::Brokers);
+    let errors = [GROUP_MEMBERS_MAX, GROUP_MEMBERS_MAX + 1].map(|count| {
+        let members = vec![LeaveGroupRequestMemberIdentity::default(); count];
+        let leave = LeaveGroupRequest { group_id: "g".into(), members, ..Default::default() };
+        call(&mut world, 0, 5, &leave).error_code
+    });
+    assert_eq!(errors, [KafkaError::NONE, KafkaError::INVALID_REQUEST]);
 }
