@@ -1,5 +1,7 @@
 //! ListGroups, for groups of all kinds, and DescribeGroups, for classic ones.
 
+use std::collections::BTreeSet;
+
 use corelog_api::Reply;
 use corelog_api::kafka_group::classic::{ClassicError, ClassicReply, ClassicRequest, Description};
 use corelog_api::kafka_group::{KafkaGroupReply, KafkaGroupRequest, ListedGroup};
@@ -26,11 +28,11 @@ pub(super) async fn list_groups(broker: &Broker, request: ListGroupsRequest) -> 
         Ok(listed) => listed,
         Err(error_code) => return ListGroupsResponse { error_code, ..Default::default() },
     };
+    let (states, types) = (Filter::new(request.states_filter), Filter::new(request.types_filter));
     let mut groups = Vec::new();
     for group in listed {
         let group_type = if group.is_classic { "classic" } else { "consumer" };
-        if passes(&request.states_filter, group.state) && passes(&request.types_filter, group_type)
-        {
+        if states.passes(group.state) && types.passes(group_type) {
             groups.push(ListGroupsResponseListedGroup {
                 group_id: group.name,
                 protocol_type: group.protocol_type,
@@ -42,9 +44,18 @@ pub(super) async fn list_groups(broker: &Broker, request: ListGroupsRequest) -> 
     ListGroupsResponse { groups, ..Default::default() }
 }
 
-/// An empty filter lets every value pass.
-fn passes(filter: &[String], value: &str) -> bool {
-    filter.is_empty() || filter.iter().any(|wanted| wanted.trim().eq_ignore_ascii_case(value))
+/// The wanted values in lower case. A set, since a request may have any number of them, and each group is looked up.
+struct Filter(BTreeSet<String>);
+
+impl Filter {
+    fn new(wanted: Vec<String>) -> Self {
+        Self(wanted.into_iter().map(|value| value.trim().to_ascii_lowercase()).collect())
+    }
+
+    /// An empty filter lets every value pass.
+    fn passes(&self, value: &str) -> bool {
+        self.0.is_empty() || self.0.contains(&value.to_ascii_lowercase())
+    }
 }
 
 /// Fails rather than omit a group. Clients retry after both errors.
