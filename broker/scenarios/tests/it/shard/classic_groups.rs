@@ -308,3 +308,20 @@ fn leave_names_no_more_members_than_a_group_can_have() {
     });
     assert_eq!(errors, [KafkaError::NONE, KafkaError::INVALID_REQUEST]);
 }
+
+#[test]
+fn closed_connection_frees_its_parked_join_and_leaves_its_member() {
+    let mut world = prepare(NodeLayout::Brokers);
+    let first = call(&mut world, 0, 0, &join(""));
+    let held_bytes = |world: &World| [0, 1].map(|shard| world.nodes[shard].shard.held_bytes());
+    let before = held_bytes(&world);
+    for shard in 0..2 {
+        let parked = Call::begin(&mut world, shard, 1, &join(""));
+        world.pass(MOMENT);
+        world.hang_up(parked.client);
+    }
+    world.pass(SECONDS);
+    let after = held_bytes(&world);
+    assert!(after[0] == before[0] || after[1] == before[1], "only the coordinator holds more");
+    assert_eq!(call(&mut world, 0, 0, &join(&first.member_id)).members.len(), 3);
+}

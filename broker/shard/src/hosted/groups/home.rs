@@ -1,5 +1,7 @@
 //! The group coordinator of one home as a hosted state machine, and the rules by which it admits requests.
 
+use std::collections::BTreeSet;
+
 use corelog_api::kafka_group::classic::{ClassicError, ClassicReply, ClassicRequest};
 use corelog_api::kafka_group::{
     ConsumerReply, ConsumerRequest, KafkaGroupReply, KafkaGroupRequest,
@@ -28,6 +30,9 @@ const NOT_COMMITTED: Refusal = Refusal::new(
 );
 
 pub type Home = Host<Coordinator>;
+
+/// The callers of the parked requests that still need a result. A coordinator's answer to any other caller is dropped.
+pub type Parked = BTreeSet<Caller>;
 
 impl StateMachine for Coordinator {
     type Record = Record;
@@ -109,13 +114,14 @@ pub fn execute(
 /// Executes a request of Kafka's protocol. Returns its reply if that needs no commit, and `None` if the home holds it.
 pub fn execute_kafka(
     home: &mut Home,
+    parked: &mut Parked,
     cx: &mut Cx<'_>,
     context: &Context<'_>,
     caller: Caller,
     request: KafkaGroupRequest,
 ) -> Result<Option<Reply>, Refusal> {
     if let KafkaGroupRequest::Classic { group, request } = request {
-        return execute_classic(home, cx, context, caller, &group, request);
+        return execute_classic(home, parked, cx, context, caller, &group, request);
     }
     let Serving { machine: coordinator, journal, appender, replies } =
         home.serving().ok_or(LOADING)?;
@@ -162,6 +168,7 @@ pub fn execute_kafka(
 /// Returns `None` also if the coordinator has parked the request.
 fn execute_classic(
     home: &mut Home,
+    parked: &mut Parked,
     cx: &mut Cx<'_>,
     context: &Context<'_>,
     caller: Caller,
@@ -179,6 +186,7 @@ fn execute_classic(
         return Err(refusal);
     }
     let Some(reply) = coordinator.handle_classic(context, journal, caller, group, request) else {
+        parked.insert(caller);
         return Ok(None);
     };
     // These two only confirm a generation that the member knows from a committed answer.
@@ -193,11 +201,19 @@ fn execute_classic(
 }
 
 /// Holds the answers to parked requests until their commit. Must follow each call that may change a group.
-pub fn hold_answers(home: &mut Home, cx: &mut Cx<'_>, connections: &mut Connections) {
+pub fn hold_answers(
+    home: &mut Home,
+    parked: &mut Parked,
+    cx: &mut Cx<'_>,
+    connections: &mut Connections,
+) {
     let Some(Serving { machine: coordinator, journal, replies, .. }) = home.serving() else {
         return;
     };
     for Answer { caller, reply } in coordinator.take_answers() {
+        if !parked.remove(&caller) {
+            continue;
+        }
         let is_sent_early = is_sync_with_planted_bug(&reply);
         let result = KafkaGroupReply::Classic(reply).into();
         if is_sent_early {
@@ -213,9 +229,11 @@ fn is_sync_with_planted_bug(reply: &ClassicReply) -> bool {
 }
 
 /// Ends a home. Its held replies fail, and the members with a parked request look for the next coordinator.
-pub fn close(home: Home, cx: &mut Cx<'_>, connections: &mut Connections) {
+pub fn close(home: Home, parked: &mut Parked, cx: &mut Cx<'_>, connections: &mut Connections) {
     for caller in home.close(cx, connections).into_parked() {
-        connections.refuse(cx, caller, NOT_LEADER);
+        if parked.remove(&caller) {
+            connections.refuse(cx, caller, NOT_LEADER);
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use corelog_api::kafka_group::KafkaGroupRequest;
-use corelog_api::refusal::NOT_LEADER;
+use corelog_api::refusal::{CANCELED, NOT_LEADER};
 use corelog_api::{Caller, Callers, Refusal, Reply};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos, Now};
@@ -22,7 +22,7 @@ use corelog_health::report::Fault;
 use corelog_log::{Read, ReadId};
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{GROUPS_TOPIC, GroupReply, GroupRequest, GroupState, GroupSummary};
-use home::Home;
+use home::{Home, Parked};
 
 use super::host::{Leadership, Serving};
 use crate::lanes::Lanes;
@@ -42,6 +42,7 @@ pub(crate) struct Groups {
     /// The partitions of the internal topic, by number. Empty until the topic exists.
     partitions: Vec<PartitionId>,
     homes: BTreeMap<PartitionId, Home>,
+    parked: Parked,
     /// Whether a home is loading, or has records or replies that wait. If not, a step has nothing to do here.
     is_busy: bool,
     tick_at: Monotonic,
@@ -243,7 +244,7 @@ impl GroupsHandler<'_> {
             self.groups.member_connections.extend(context.connection);
         }
         let result = home::execute(home, cx, &context, caller, request);
-        home::hold_answers(home, cx, self.connections);
+        home::hold_answers(home, &mut self.groups.parked, cx, self.connections);
         self.groups.is_busy |= home.is_busy();
         result
     }
@@ -272,22 +273,28 @@ impl GroupsHandler<'_> {
         let view = Arc::clone(cx.view);
         let context = self.groups.context(cx, &view);
         let home = self.groups.homes.get_mut(&partition).ok_or(NOT_LEADER)?;
-        let result = home::execute_kafka(home, cx, &context, caller, request);
-        home::hold_answers(home, cx, self.connections);
+        let result =
+            home::execute_kafka(home, &mut self.groups.parked, cx, &context, caller, request);
+        home::hold_answers(home, &mut self.groups.parked, cx, self.connections);
         self.groups.is_busy |= home.is_busy();
         result
     }
 
-    /// Ends the waiting requests of these callers. Their changes stay in the journal. Parked requests stay too:
-    /// their members still count as joined, and the answers are dropped.
+    /// Ends the waiting requests of these callers. Their changes stay in the journal, and a member whose request
+    /// was parked still counts as joined.
     pub fn cancel(&mut self, cx: &mut Cx<'_>, callers: Callers) {
         self.groups.homes.values_mut().for_each(|home| home.cancel(cx, self.connections, callers));
+        // A rebalance may last for days, and the shard that has forwarded a request keeps it until its result.
+        while let Some(&caller) = self.groups.parked.range(callers.range()).next() {
+            self.groups.parked.remove(&caller);
+            self.connections.refuse(cx, caller, CANCELED);
+        }
     }
 
     /// The shard stops: ends all homes, and fails their held replies and parked requests.
     pub fn close_all(&mut self, cx: &mut Cx<'_>) {
         for home in std::mem::take(&mut self.groups.homes).into_values() {
-            home::close(home, cx, self.connections);
+            home::close(home, &mut self.groups.parked, cx, self.connections);
         }
     }
 
@@ -331,7 +338,7 @@ impl GroupsHandler<'_> {
             }
             let lane = &mut self.lanes[home.leadership().lane];
             home::continue_load(home, cx, lane, &context);
-            home::hold_answers(home, cx, self.connections);
+            home::hold_answers(home, &mut self.groups.parked, cx, self.connections);
             home.advance(cx, self.connections, lane);
         }
         let homes = self.groups.homes.values();
@@ -351,7 +358,7 @@ impl GroupsHandler<'_> {
             return;
         }
         if let Some(ended) = homes.remove(&partition) {
-            home::close(ended, cx, self.connections);
+            home::close(ended, &mut self.groups.parked, cx, self.connections);
         }
         if let Some(leadership) = leadership {
             homes.insert(partition, Home::new(partition, leadership, ReadOwner::Groups(partition)));
