@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_controller::View;
-use corelog_protocol::ids::{BrokerId, Offset, PartitionId, TopicId};
+use corelog_controller::nodes::Node;
+use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, TopicId};
 use corelog_protocol::message::{
     ClusterStatusReply, FailedPrecondition, FetchedPartition, GroupReply, HealthReply,
     OffsetsAnswer, QueueReply, SlowRequestsReply, SpaceReply, StatusReply, TopicInfo,
@@ -91,6 +92,11 @@ pub struct LiveView {
 impl LiveView {
     pub fn is_live(&self, broker: BrokerId) -> bool {
         self.live_brokers.binary_search(&broker).is_ok()
+    }
+
+    /// As [`View::leader_node`], but `None` also if the leader's broker is dead.
+    pub fn live_leader_node(&self, lane: LaneId) -> Option<Node<'_>> {
+        self.view.leader_node(lane).filter(|node| self.is_live(node.broker))
     }
 }
 

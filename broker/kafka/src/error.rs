@@ -24,7 +24,6 @@ impl KafkaError {
     pub const COORDINATOR_NOT_AVAILABLE: Self = Self(15);
     pub const NOT_COORDINATOR: Self = Self(16);
     pub const INVALID_TOPIC_EXCEPTION: Self = Self(17);
-    pub const RECORD_LIST_TOO_LARGE: Self = Self(18);
     pub const NOT_ENOUGH_REPLICAS: Self = Self(19);
     pub const INVALID_REQUIRED_ACKS: Self = Self(21);
     pub const ILLEGAL_GENERATION: Self = Self(22);
@@ -34,7 +33,6 @@ impl KafkaError {
     pub const INVALID_SESSION_TIMEOUT: Self = Self(26);
     pub const REBALANCE_IN_PROGRESS: Self = Self(27);
     pub const INVALID_COMMIT_OFFSET_SIZE: Self = Self(28);
-    pub const INVALID_TIMESTAMP: Self = Self(32);
     pub const UNSUPPORTED_VERSION: Self = Self(35);
     pub const TOPIC_ALREADY_EXISTS: Self = Self(36);
     pub const INVALID_PARTITIONS: Self = Self(37);
@@ -62,7 +60,6 @@ impl KafkaError {
     pub const FENCED_INSTANCE_ID: Self = Self(82);
     pub const GROUP_SUBSCRIBED_TO_TOPIC: Self = Self(86);
     pub const INVALID_RECORD: Self = Self(87);
-    pub const THROTTLING_QUOTA_EXCEEDED: Self = Self(89);
     pub const UNKNOWN_TOPIC_ID: Self = Self(100);
     pub const FENCED_MEMBER_EPOCH: Self = Self(110);
     pub const UNRELEASED_INSTANCE_ID: Self = Self(111);

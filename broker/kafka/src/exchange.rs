@@ -75,7 +75,7 @@ pub enum Progress {
 
 /// A translation's access to its shard.
 #[derive(Clone)]
-pub struct Broker(Rc<Shared>);
+pub(crate) struct Broker(Rc<Shared>);
 
 struct Shared {
     identity: Identity,
@@ -252,8 +252,9 @@ impl Broker {
         &self.0.header.client_id
     }
 
-    pub fn client_address(&self) -> IpAddr {
-        self.0.client_address
+    /// The client's IP address as Kafka shows it for a member of a group, with a leading slash.
+    pub fn client_host(&self) -> String {
+        format!("/{}", self.0.client_address)
     }
 
     pub fn identity(&self) -> Identity {

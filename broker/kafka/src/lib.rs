@@ -24,7 +24,8 @@ mod settings;
 mod translate;
 
 pub use error::KafkaError;
-pub use exchange::{Broker, Exchange, Progress, Surroundings};
+use exchange::Broker;
+pub use exchange::{Exchange, Progress, Surroundings};
 pub use produce::{BatchToAppend, Finished, ProduceStep, Produces};
 pub use settings::{GroupTimes, Identity, Settings};
 pub use translate::{Translation, translations};

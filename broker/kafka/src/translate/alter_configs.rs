@@ -11,6 +11,7 @@ use corelog_protocol::message::{
 
 use super::changes::{Failure, error_of, make_changes, repeated};
 use super::describe_configs::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, group_configs};
+use super::shortened;
 use super::topics::check_name;
 use crate::message::{
     AlterConfigsRequest, AlterConfigsResponse, AlterConfigsResponseResource,
@@ -170,10 +171,7 @@ pub(super) fn check_config(name: &str, action: ConfigAction, value: &str) -> Res
     let message = match ConfigEdit::new(name, action, value) {
         Ok(_) => return Ok(()),
         Err(ConfigError::UnknownName) => {
-            format!(
-                "no topic config has the name {}",
-                &name[..name.floor_char_boundary(QUOTED_BYTES_MAX)]
-            )
+            format!("no topic config has the name {}", shortened(name, QUOTED_BYTES_MAX))
         }
         Err(error) => error.message().into(),
     };

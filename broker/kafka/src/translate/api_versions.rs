@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use super::placement::NO_NODE;
 use crate::codec::Encoded;
 use crate::message::{
     Api, ApiVersionsRequest, ApiVersionsResponse, ApiVersionsResponseApiVersion,
@@ -65,9 +66,9 @@ fn announce(api_key: i16, versions: &RangeInclusive<i16>) -> ApiVersionsResponse
 fn check_destination(broker: &Broker, request: &ApiVersionsRequest) -> Result<(), KafkaError> {
     let (identity, view) = (broker.identity(), broker.view());
     let Some(cluster) = &request.cluster_id else {
-        return if request.node_id == -1 { Ok(()) } else { Err(KafkaError::INVALID_REQUEST) };
+        return if request.node_id == NO_NODE { Ok(()) } else { Err(KafkaError::INVALID_REQUEST) };
     };
-    if request.node_id == -1 {
+    if request.node_id == NO_NODE {
         return Err(KafkaError::INVALID_REQUEST);
     }
     let is_other_node = view.own_node(identity.shard).is_some_and(|own| own.id != request.node_id);

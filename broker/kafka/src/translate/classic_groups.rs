@@ -11,6 +11,7 @@ use corelog_api::{Refusal, Reply};
 use corelog_protocol::message::GROUP_NAME_BYTES_MAX;
 
 use super::coordinator::{coordinator_error, is_group_name};
+use super::shortened;
 use crate::message::{
     HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse,
     JoinGroupResponseMember, LeaveGroupRequest, LeaveGroupResponse, LeaveGroupResponseMember,
@@ -45,7 +46,7 @@ pub(super) async fn join_group(broker: &Broker, request: JoinGroupRequest) -> Jo
     let profile = MemberProfile {
         instance: request.group_instance_id,
         client_id: shortened(broker.client_id(), GROUP_NAME_BYTES_MAX).into(),
-        client_host: format!("/{}", broker.client_address()),
+        client_host: broker.client_host(),
         session_timeout_ms,
         // Version 0 has one timeout for both purposes.
         rebalance_timeout_ms: request.rebalance_timeout_ms.try_into().unwrap_or(session_timeout_ms),
@@ -98,10 +99,6 @@ fn draw_id(broker: &Broker, client: &str) -> String {
         uuid.insert(dash_at, '-');
     }
     format!("{client}-{uuid}")
-}
-
-fn shortened(text: &str, bytes_max: usize) -> &str {
-    &text[..text.floor_char_boundary(bytes_max)]
 }
 
 pub(super) async fn sync_group(broker: &Broker, request: SyncGroupRequest) -> SyncGroupResponse {

@@ -9,6 +9,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::message::GroupHeartbeat;
 
 use super::coordinator::{Failure, WRONG_REPLY, ask_coordinator, is_group_name};
+use super::shortened;
 use crate::message::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse,
     ConsumerGroupDescribeResponseAssignment, ConsumerGroupDescribeResponseDescribedGroup,
@@ -78,7 +79,6 @@ async fn send_heartbeat(
     if !is_group_name(&group) {
         return Err(INVALID_NAME);
     }
-    let client_id = broker.client_id();
     let heartbeat = ConsumerHeartbeat {
         member: request.member_id,
         epoch,
@@ -89,8 +89,8 @@ async fn send_heartbeat(
         pattern: request.subscribed_topic_regex,
         assignor: request.server_assignor.as_deref().map(find_assignor).transpose()?,
         owned: request.topic_partitions.map(|topics| partition_numbers(broker, &topics)),
-        client_id: client_id[..client_id.floor_char_boundary(CLIENT_TEXT_BYTES_MAX)].to_owned(),
-        client_host: format!("/{}", broker.client_address()),
+        client_id: shortened(broker.client_id(), CLIENT_TEXT_BYTES_MAX).to_owned(),
+        client_host: broker.client_host(),
     };
     heartbeat.check().map_err(|rule| Failure::new(KafkaError::INVALID_REQUEST, rule))?;
     match ask_coordinator(broker, &group, ConsumerRequest::Heartbeat(heartbeat)).await {

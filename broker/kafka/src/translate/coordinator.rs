@@ -13,6 +13,7 @@ use corelog_protocol::message::{
     GROUP_NAME_BYTES_MAX, GROUPS_TOPIC, GroupDelete, GroupRequest, TopicDescribe, group_home,
 };
 
+use super::placement::NO_NODE;
 use crate::message::{
     DeleteGroupsRequest, DeleteGroupsResponse, DeleteGroupsResponseDeletableGroupResult,
     FindCoordinatorRequest, FindCoordinatorResponse, FindCoordinatorResponseCoordinator,
@@ -139,7 +140,7 @@ pub(super) async fn find_coordinator(
             },
             Err(failure) => FindCoordinatorResponseCoordinator {
                 key,
-                node_id: -1,
+                node_id: NO_NODE,
                 host: String::new(),
                 port: -1,
                 error_code: failure.error,
@@ -180,8 +181,8 @@ fn coordinator_node<'a>(cluster: &'a LiveView, group: &str) -> Result<Node<'a>, 
     let homes = cluster.view.topic(GROUPS_TOPIC);
     let home = homes.and_then(|topic| topic.assignments.get(group_home(group) as usize));
     let home = home.ok_or(unavailable("the topic __groups is being created"))?;
-    let node = cluster.view.leader_node(home.lane);
-    node.filter(|node| cluster.is_live(node.broker))
+    cluster
+        .live_leader_node(home.lane)
         .ok_or(unavailable("the group's partition of __groups has no leader with a Kafka listener"))
 }
 

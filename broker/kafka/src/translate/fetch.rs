@@ -13,6 +13,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{LaneId, Offset, PartitionId};
 use corelog_protocol::message::{Fetch, FetchPartition, FetchedPartition};
 
+use super::placement::NO_NODE;
 use crate::codec::Records;
 use crate::message::{
     FetchRequest, FetchRequestPartition, FetchResponse, FetchResponseLeaderIdAndEpoch,
@@ -78,7 +79,7 @@ pub(super) async fn fetch(broker: &Broker, request: FetchRequest) -> FetchRespon
             answer.records = Records::Stored(room.admit(found.batches, fetch.bytes_max));
             if found.result.error == Some(ErrorCode::Moved) {
                 let follower = view.follower_node_in_rack(partition.lane, &request.rack_id);
-                answer.preferred_read_replica = follower.map_or(-1, |node| node.id);
+                answer.preferred_read_replica = follower.map_or(NO_NODE, |node| node.id);
             }
         }
         name_leader(&view, partition.lane, answer, &mut response.node_endpoints);

@@ -89,8 +89,7 @@ async fn own_homes(broker: &Broker) -> Result<Vec<u32>, KafkaError> {
     let own = live.view.own_node(broker.identity().shard).ok_or(UNAVAILABLE)?;
     let mut homes = Vec::new();
     for (number, (_, assignment)) in (0..).zip(topic.partitions()) {
-        let leader = live.view.leader_node(assignment.lane);
-        let leader = leader.filter(|node| live.is_live(node.broker));
+        let leader = live.live_leader_node(assignment.lane);
         if leader.ok_or(UNAVAILABLE)?.id == own.id {
             homes.push(number);
         }

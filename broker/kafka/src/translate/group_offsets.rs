@@ -11,6 +11,7 @@ use corelog_api::kafka_group::{
     ConsumerReply, ConsumerRequest, MemberClaim, OffsetChange, OffsetCommit, OffsetFetch,
 };
 use corelog_controller::Topic;
+use corelog_controller::nodes::NO_LEADER_EPOCH;
 use corelog_controller::view::View;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{Epoch, Offset, PartitionId};
@@ -40,9 +41,8 @@ const TOPIC_IDS_FROM: i16 = 10;
 const GROUP_ERROR_FROM: i16 = 2;
 const BATCHED_FROM: i16 = 8;
 
-/// The offset and the leader epoch of a partition without a committed offset.
+/// The offset of a partition without a committed offset.
 const NO_OFFSET: i64 = -1;
-const NO_EPOCH: i32 = -1;
 
 /// Finds a topic by its id or by its name, whichever the version of the request has.
 fn find_topic<'a>(
@@ -374,7 +374,7 @@ fn with_offset(partition_index: i32, committed: &CommittedOffset) -> OffsetFetch
     OffsetFetchResponsePartitions {
         partition_index,
         committed_offset: i64::try_from(committed.offset.0).unwrap_or(i64::MAX),
-        committed_leader_epoch: epoch.unwrap_or(NO_EPOCH),
+        committed_leader_epoch: epoch.unwrap_or(NO_LEADER_EPOCH),
         metadata: Some(committed.text.clone()),
         error_code: KafkaError::NONE,
     }
@@ -384,7 +384,7 @@ fn without_offset(partition_index: i32, error_code: KafkaError) -> OffsetFetchRe
     OffsetFetchResponsePartitions {
         partition_index,
         committed_offset: NO_OFFSET,
-        committed_leader_epoch: NO_EPOCH,
+        committed_leader_epoch: NO_LEADER_EPOCH,
         metadata: Some(String::new()),
         error_code,
     }

@@ -131,3 +131,8 @@ fn start_with<R: Api>(
         encode_response::<R>(&response, broker.version(), broker.header().correlation)
     }))
 }
+
+/// Cuts a text to at most `bytes_max`, between two characters.
+fn shortened(text: &str, bytes_max: usize) -> &str {
+    &text[..text.floor_char_boundary(bytes_max)]
+}

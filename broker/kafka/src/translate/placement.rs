@@ -102,7 +102,7 @@ impl Cluster {
 
 fn place(live: &LiveView, lane: &LaneRecord) -> Placement {
     let view = &live.view;
-    let leader = view.leader_node(lane.id).filter(|node| live.is_live(node.broker));
+    let leader = live.live_leader_node(lane.id);
     let mut placement = Placement {
         leader: leader.map_or(NO_NODE, |node| node.id),
         leader_epoch: view.kafka_leader_epoch(lane.id),
