@@ -37,7 +37,7 @@ pub struct ProduceRequest {
     pub batch: Batch,
 }
 
-/// The rules that a batch is judged by. Kafka's clients rely on Kafka's, which are more lenient.
+/// The rules for a batch that depend on the client's protocol. Kafka's clients rely on more lenient ones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Dialect {
     Native,
@@ -86,13 +86,13 @@ pub enum AdminRequest {
     TopicCreate(TopicCreate),
     TopicAlter(TopicAlter),
     TopicDelete(TopicDelete),
-    /// Never deletes a newer topic of the same name. It has no native frame.
+    /// Never deletes a newer topic of the same name. Has no native frame.
     TopicDeleteById(TopicId),
-    /// It has no native frame.
+    /// A dry run of a creation or an alteration. Has no native frame.
     TopicCheck(TopicCheck),
     Operate(Operate),
     ClusterStatus,
-    /// Asks for the current view, and for the brokers that are alive. It has no native frame.
+    /// Asks for the current view, and for the brokers that are alive. Has no native frame.
     LiveView,
     Health,
     Status(Status),

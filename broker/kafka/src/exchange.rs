@@ -65,7 +65,7 @@ pub struct Exchange {
 /// The state of an exchange after a poll.
 #[derive(Debug)]
 pub enum Progress {
-    /// For the results of its calls, or until [`Exchange::wake_at`].
+    /// The translation waits for the results of its calls, or until [`Exchange::wake_at`].
     Waiting,
     /// The batches of the response are valid until [`Exchange::release`].
     Answered(Encoded),
@@ -103,9 +103,9 @@ struct Mailbox {
 /// One stored entry of a fetch's reply.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FetchedEntry {
-    /// Its size in the reply, with header and padding.
+    /// Size of the entry in the reply, with header and padding.
     pub entry_bytes: usize,
-    /// The part of it that is Kafka's record batch. `None` for an entry of another kind.
+    /// The part of the entry that is Kafka's record batch. `None` for an entry of another kind.
     pub batch: Option<Piece>,
     /// False for a batch that compaction has emptied.
     pub has_records: bool,

@@ -84,7 +84,7 @@ pub struct SyncAssignments {
     /// If set, these two must equal those of the group.
     pub protocol_type: Option<String>,
     pub protocol: Option<String>,
-    /// Only the leader's count.
+    /// Ignored unless the member is the group's leader.
     pub assignments: Vec<MemberData>,
 }
 
@@ -145,7 +145,7 @@ pub struct DescribedMember {
     pub assignment: Opaque,
 }
 
-/// A verdict of a classic group's rules.
+/// Why a classic group has rejected a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClassicError {
     /// The member's generation is not the group's.

@@ -1,7 +1,7 @@
 //! Requests to a group's coordinator that only Kafka's protocol can make. They have no native frame.
 //!
-//! A verdict of the group's own rules travels inside the reply. A [`Refusal`](crate::Refusal) means that the coordinator
-//! could not decide: it has moved, is loading, or has no memory.
+//! The errors of a classic group's own rules travel inside the reply. All other errors are a [`Refusal`](crate::Refusal):
+//! those of KIP-848, and those of a coordinator that has moved, is loading, or has no memory.
 
 pub mod classic;
 mod consumer;

@@ -1,4 +1,4 @@
-//! Fuzzes the door for Kafka's clients.
+//! Fuzzes the listener for Kafka's clients.
 //!
 //! - [`decode`] gives any bytes to the decoder of any request, in any version.
 //! - [`run`] sends well-formed requests with hostile values to a whole broker, and now and then damaged ones. The broker must

@@ -121,18 +121,21 @@ fn config_changes(operations: &[Operation]) -> Result<Vec<ConfigChange>, Failure
     if !repeated(operations.iter().map(|operation| &operation.name)).is_empty() {
         return Err(Failure::invalid_request("the request names a config more than once"));
     }
-    let change = |Operation { name, config_operation, value }: &Operation| match (
-        ConfigAction::from_wire(config_operation.cast_unsigned()),
-        value,
-    ) {
-        (None, _) => Err(Failure::invalid_request("unknown operation on a config")),
-        (Some(ConfigAction::Delete), _) => Ok(ConfigChange::delete(name)),
-        (Some(_), None) => Err(Failure::invalid_request("a config's value is null")),
-        (Some(action), Some(value)) => {
-            Ok(ConfigChange { name: name.clone(), action, value: value.clone() })
-        }
+    operations.iter().map(config_change).collect()
+}
+
+fn config_change(operation: &Operation) -> Result<ConfigChange, Failure> {
+    let Operation { name, config_operation, value } = operation;
+    let Some(action) = ConfigAction::from_wire(config_operation.cast_unsigned()) else {
+        return Err(Failure::invalid_request("unknown operation on a config"));
     };
-    operations.iter().map(change).collect()
+    if action == ConfigAction::Delete {
+        return Ok(ConfigChange::delete(name));
+    }
+    let Some(value) = value else {
+        return Err(Failure::invalid_request("a config's value is null"));
+    };
+    Ok(ConfigChange { name: name.clone(), action, value: value.clone() })
 }
 
 fn topic_alteration(

@@ -8,7 +8,7 @@ use corelog_api::kafka_group::{
 use corelog_protocol::ErrorCode;
 use corelog_protocol::message::GroupHeartbeat;
 
-use super::coordinator::{Failure, WRONG_REPLY, ask_coordinator, is_group_name};
+use super::coordinator::{GroupFailure, WRONG_REPLY, ask_coordinator, is_group_name};
 use super::shortened;
 use crate::message::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse,
@@ -27,8 +27,8 @@ const MEMBER_TYPE_CONSUMER: i8 = 1;
 /// The bits of the operations on a group: read, delete, describe, describe configs, alter configs. Every client may do all.
 pub(super) const GROUP_OPERATIONS: i32 = 1 << 3 | 1 << 6 | 1 << 8 | 1 << 10 | 1 << 11;
 
-const INVALID_NAME: Failure =
-    Failure::new(KafkaError::INVALID_GROUP_ID, "a group name has 1 to 249 bytes");
+const INVALID_NAME: GroupFailure =
+    GroupFailure::new(KafkaError::INVALID_GROUP_ID, "a group name has 1 to 249 bytes");
 
 pub(super) async fn consumer_group_heartbeat(
     broker: &Broker,
@@ -71,10 +71,10 @@ pub(super) async fn consumer_group_heartbeat(
 async fn send_heartbeat(
     broker: &Broker,
     request: ConsumerGroupHeartbeatRequest,
-) -> Result<ConsumerHeartbeatReply, Failure> {
+) -> Result<ConsumerHeartbeatReply, GroupFailure> {
     let (group, epoch) = (request.group_id, request.member_epoch);
     if group.is_empty() {
-        return Err(Failure { error: KafkaError::INVALID_REQUEST, ..INVALID_NAME });
+        return Err(GroupFailure { error: KafkaError::INVALID_REQUEST, ..INVALID_NAME });
     }
     if !is_group_name(&group) {
         return Err(INVALID_NAME);
@@ -92,7 +92,7 @@ async fn send_heartbeat(
         client_id: shortened(broker.client_id(), CLIENT_TEXT_BYTES_MAX).to_owned(),
         client_host: broker.client_host(),
     };
-    heartbeat.check().map_err(|rule| Failure::new(KafkaError::INVALID_REQUEST, rule))?;
+    heartbeat.check().map_err(|rule| GroupFailure::new(KafkaError::INVALID_REQUEST, rule))?;
     match ask_coordinator(broker, &group, ConsumerRequest::Heartbeat(heartbeat)).await {
         Ok(ConsumerReply::Heartbeat(reply)) => Ok(reply),
         Ok(_) => Err(WRONG_REPLY.into()),
@@ -100,9 +100,9 @@ async fn send_heartbeat(
     }
 }
 
-fn find_assignor(name: &str) -> Result<Assignor, Failure> {
+fn find_assignor(name: &str) -> Result<Assignor, GroupFailure> {
     let found = Assignor::ALL.into_iter().find(|assignor| assignor.name() == name);
-    found.ok_or(Failure::new(
+    found.ok_or(GroupFailure::new(
         KafkaError::UNSUPPORTED_ASSIGNOR,
         "the assignors are uniform and range",
     ))
@@ -124,7 +124,7 @@ fn partition_numbers(
     numbers
 }
 
-fn heartbeat_failure(refusal: Refusal, epoch: i32) -> Failure {
+fn heartbeat_failure(refusal: Refusal, epoch: i32) -> GroupFailure {
     let error = match refusal.code {
         ErrorCode::FencedInstance if epoch == GroupHeartbeat::JOIN => {
             KafkaError::UNRELEASED_INSTANCE_ID
@@ -132,7 +132,7 @@ fn heartbeat_failure(refusal: Refusal, epoch: i32) -> Failure {
         ErrorCode::InvalidConfig => KafkaError::INVALID_REGULAR_EXPRESSION,
         _ => return refusal.into(),
     };
-    Failure::new(error, refusal.message)
+    GroupFailure::new(error, refusal.message)
 }
 
 pub(super) async fn consumer_group_describe(
@@ -165,7 +165,7 @@ pub(super) async fn consumer_group_describe(
     ConsumerGroupDescribeResponse { groups, ..Default::default() }
 }
 
-async fn describe(broker: &Broker, group: &str) -> Result<ConsumerGroup, Failure> {
+async fn describe(broker: &Broker, group: &str) -> Result<ConsumerGroup, GroupFailure> {
     if !is_group_name(group) {
         return Err(INVALID_NAME);
     }

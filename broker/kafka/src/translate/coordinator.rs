@@ -37,20 +37,20 @@ const CREATION_POLL_INTERVAL: Nanos = Nanos::from_millis(20);
 pub(super) const WRONG_REPLY: Refusal =
     Refusal::new(ErrorCode::Internal, "the coordinator's reply does not fit the request");
 
-/// An error of Kafka's protocol, with the reason for people.
+/// The error of a request about a group, with the message for its response.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Failure {
+pub(super) struct GroupFailure {
     pub error: KafkaError,
     pub message: &'static str,
 }
 
-impl Failure {
+impl GroupFailure {
     pub const fn new(error: KafkaError, message: &'static str) -> Self {
         Self { error, message }
     }
 }
 
-impl From<Refusal> for Failure {
+impl From<Refusal> for GroupFailure {
     fn from(refusal: Refusal) -> Self {
         Self::new(coordinator_error(refusal), refusal.message)
     }
@@ -100,11 +100,13 @@ pub(super) async fn ask_coordinator(
 }
 
 /// The metadata as a quorum has just confirmed it (I19). Otherwise the client is told to look for its coordinator again.
-pub(super) async fn confirmed_view(broker: &Broker) -> Result<LiveView, Failure> {
+pub(super) async fn confirmed_live_view(broker: &Broker) -> Result<LiveView, GroupFailure> {
     match broker.call(AdminRequest::LiveView).await {
         Ok(Reply::LiveView(live)) => Ok(live),
         Ok(_) => Err(WRONG_REPLY.into()),
-        Err(refusal) => Err(Failure::new(KafkaError::COORDINATOR_NOT_AVAILABLE, refusal.message)),
+        Err(refusal) => {
+            Err(GroupFailure::new(KafkaError::COORDINATOR_NOT_AVAILABLE, refusal.message))
+        }
     }
 }
 
@@ -121,12 +123,12 @@ pub(super) async fn find_coordinator(
                 ..=2 => KafkaError::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
                 _ => KafkaError::UNSUPPORTED_VERSION,
             };
-            Err(Failure::new(error, "Corelog has no transactions"))
+            Err(GroupFailure::new(error, "Corelog has no transactions"))
         }
         KEY_SHARE => {
-            Err(Failure::new(KafkaError::UNSUPPORTED_VERSION, "Corelog has no share groups"))
+            Err(GroupFailure::new(KafkaError::UNSUPPORTED_VERSION, "Corelog has no share groups"))
         }
-        _ => Err(Failure::new(KafkaError::INVALID_REQUEST, "unknown type of coordinator")),
+        _ => Err(GroupFailure::new(KafkaError::INVALID_REQUEST, "unknown type of coordinator")),
     };
     let answer = |key: String| {
         let cluster = cluster.as_ref().map_err(|failure| *failure);
@@ -160,7 +162,7 @@ pub(super) async fn find_coordinator(
 }
 
 /// The current metadata. If the internal topic is missing, starts its creation and waits briefly for it.
-async fn view_with_homes(broker: &Broker) -> Result<LiveView, Failure> {
+async fn view_with_homes(broker: &Broker) -> Result<LiveView, GroupFailure> {
     let has_homes = || broker.view().topic(GROUPS_TOPIC).is_some();
     if !has_homes() {
         // The description starts the creation, and is refused meanwhile.
@@ -173,11 +175,11 @@ async fn view_with_homes(broker: &Broker) -> Result<LiveView, Failure> {
             broker.sleep(CREATION_POLL_INTERVAL).await;
         }
     }
-    confirmed_view(broker).await
+    confirmed_live_view(broker).await
 }
 
-fn coordinator_node<'a>(cluster: &'a LiveView, group: &str) -> Result<Node<'a>, Failure> {
-    let unavailable = |message| Failure::new(KafkaError::COORDINATOR_NOT_AVAILABLE, message);
+fn coordinator_node<'a>(cluster: &'a LiveView, group: &str) -> Result<Node<'a>, GroupFailure> {
+    let unavailable = |message| GroupFailure::new(KafkaError::COORDINATOR_NOT_AVAILABLE, message);
     let homes = cluster.view.topic(GROUPS_TOPIC);
     let home = homes.and_then(|topic| topic.assignments.get(group_home(group) as usize));
     let home = home.ok_or(unavailable("the topic __groups is being created"))?;
@@ -201,8 +203,10 @@ pub(super) async fn delete_groups(
     let mut results = Vec::new();
     for group_id in names {
         let failure = match is_group_name(&group_id) {
-            true => deleted.next().unwrap_or(Err(WRONG_REPLY)).err().map(Failure::from),
-            false => Some(Failure::new(KafkaError::GROUP_ID_NOT_FOUND, "no group of this name")),
+            true => deleted.next().unwrap_or(Err(WRONG_REPLY)).err().map(GroupFailure::from),
+            false => {
+                Some(GroupFailure::new(KafkaError::GROUP_ID_NOT_FOUND, "no group of this name"))
+            }
         };
         results.push(DeleteGroupsResponseDeletableGroupResult {
             group_id,

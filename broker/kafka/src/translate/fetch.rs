@@ -247,7 +247,10 @@ fn name_leader(
         answer.error_code,
         KafkaError::NOT_LEADER_OR_FOLLOWER | KafkaError::FENCED_LEADER_EPOCH
     );
-    let Some(leader) = is_misdirected.then(|| view.leader_node(lane)).flatten() else { return };
+    if !is_misdirected {
+        return;
+    }
+    let Some(leader) = view.leader_node(lane) else { return };
     answer.current_leader = FetchResponseLeaderIdAndEpoch {
         leader_id: leader.id,
         leader_epoch: view.kafka_leader_epoch(lane),

@@ -9,7 +9,7 @@ use corelog_protocol::message::GROUPS_TOPIC;
 
 use super::classic_groups::{classic_reply, error_of};
 use super::consumer_groups::GROUP_OPERATIONS;
-use super::coordinator::{confirmed_view, is_group_name};
+use super::coordinator::{confirmed_live_view, is_group_name};
 use crate::message::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribeGroupsResponseDescribedGroup,
     DescribeGroupsResponseDescribedGroupMember, ListGroupsRequest, ListGroupsResponse,
@@ -84,7 +84,7 @@ async fn list_own_groups(broker: &Broker) -> Result<Vec<ListedGroup>, KafkaError
 /// The numbers of the homes that this node leads. Fails if a home has no live leader, since no node would list its groups.
 async fn own_homes(broker: &Broker) -> Result<Vec<u32>, KafkaError> {
     const UNAVAILABLE: KafkaError = KafkaError::COORDINATOR_NOT_AVAILABLE;
-    let live = confirmed_view(broker).await.or(Err(UNAVAILABLE))?;
+    let live = confirmed_live_view(broker).await.or(Err(UNAVAILABLE))?;
     let Some(topic) = live.view.topic(GROUPS_TOPIC) else { return Ok(Vec::new()) };
     let own = live.view.own_node(broker.identity().shard).ok_or(UNAVAILABLE)?;
     let mut homes = Vec::new();

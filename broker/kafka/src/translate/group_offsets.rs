@@ -19,7 +19,7 @@ use corelog_protocol::message::{CommittedOffset, GROUP_PAGE_MAX, OFFSET_TEXT_BYT
 
 use super::classic_groups;
 use super::coordinator::{
-    WRONG_REPLY, ask_coordinator, confirmed_view, coordinator_error, is_group_name,
+    WRONG_REPLY, ask_coordinator, confirmed_live_view, coordinator_error, is_group_name,
 };
 use crate::codec::Uuid;
 use crate::message::{
@@ -116,7 +116,7 @@ async fn view_for_commit(
     if topics.iter().all(is_known) {
         return Ok(view);
     }
-    confirmed_view(broker).await.map(|live| live.view).map_err(|failure| failure.error)
+    confirmed_live_view(broker).await.map(|live| live.view).map_err(|failure| failure.error)
 }
 
 fn offset_change(
@@ -189,7 +189,8 @@ pub(super) async fn offset_fetch(
     request: OffsetFetchRequest,
 ) -> OffsetFetchResponse {
     // An outdated view would have no offset for a new topic, or the offset of a deleted topic with the same name.
-    let view = confirmed_view(broker).await.map(|live| live.view).map_err(|failure| failure.error);
+    let view =
+        confirmed_live_view(broker).await.map(|live| live.view).map_err(|failure| failure.error);
     let view = view.as_deref().map_err(|error| *error);
     if broker.version() >= BATCHED_FROM {
         let mut groups = Vec::new();
@@ -407,7 +408,7 @@ async fn delete_offsets(
     if !is_group_name(&request.group_id) {
         return Err(KafkaError::INVALID_GROUP_ID);
     }
-    let view = confirmed_view(broker).await.map_err(|failure| failure.error)?.view;
+    let view = confirmed_live_view(broker).await.map_err(|failure| failure.error)?.view;
     let find = |name: &str, index| find_partition(ids::topic_by_name(&view, name)?, index);
     let mut partitions = BTreeSet::new();
     for topic in &request.topics {

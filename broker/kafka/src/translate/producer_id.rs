@@ -5,7 +5,7 @@ use corelog_protocol::ids::ProducerId;
 use crate::message::{InitProducerIdRequest, InitProducerIdResponse};
 use crate::{Broker, KafkaError};
 
-/// Like Kafka, it gives a producer without transactions a new id each time, whatever id it had.
+/// Like Kafka, gives a producer without transactions a new id each time, whatever id it had.
 pub(super) async fn init_producer_id(
     broker: &Broker,
     request: InitProducerIdRequest,

@@ -29,6 +29,8 @@ use crate::{Broker, KafkaError, ids};
 
 /// Stands for the broker's default, as a number of partitions or replicas.
 const DEFAULT: i32 = -1;
+/// The first version of CreateTopics whose response has the configs of the new topics.
+const LISTS_CONFIGS_FROM: i16 = 5;
 
 /// A topic that has passed the checks.
 struct NewTopic {
@@ -55,8 +57,8 @@ pub(super) async fn create_topics(
     };
     let checked: Vec<Result<NewTopic, Failure>> = topics.iter().map(check).collect();
     // The memory of the response is reserved before any topic is created.
-    let lists_configs = broker.version() >= 5;
-    if let (true, Ok(view)) = (lists_configs, &view) {
+    let lists_configs = broker.version() >= LISTS_CONFIGS_FROM;
+    if lists_configs && let Ok(view) = &view {
         let per_topic = CONFIG_BYTES * topic_configs(view, &TopicConfigs::default()).count();
         broker.reserve(per_topic * checked.iter().flatten().count()).await;
     }
@@ -118,11 +120,11 @@ fn check_new_topic(
         create.configs.push(TopicConfig { name: config.name.clone(), value: value.clone() });
     }
     let configs = new_topic_configs(&create)?;
-    let partitions = match topic.assignments.is_empty() {
-        true => {
-            check_replicas(broker, view, topic.replication_factor).map(|()| topic.num_partitions)?
-        }
-        false => count_assigned_partitions(view, topic)?,
+    let partitions = if topic.assignments.is_empty() {
+        check_replicas(broker, view, topic.replication_factor)?;
+        topic.num_partitions
+    } else {
+        count_assigned_partitions(view, topic)?
     };
     create.settings.partitions = match u32::try_from(partitions) {
         _ if partitions == DEFAULT => create.settings.partitions,

@@ -147,10 +147,11 @@ impl OffsetsHandler<'_> {
         let Some(job) = jobs.get_mut(id) else { return bytes_left };
         while let Some(&query) = job.queries.get(job.answers.len()) {
             let begun = job.searching.take();
-            let found =
-                readable_lane(cx, self.lanes, self.partitions, query.partition).and_then(|lane| {
-                    Ok((begun.map_or_else(|| Searching::new(lane, query), Ok)?, lane))
-                });
+            let lane = readable_lane(cx, self.lanes, self.partitions, query.partition);
+            let found = lane.and_then(|lane| match begun {
+                Some(searching) => Ok((searching, lane)),
+                None => Ok((Searching::new(lane, query)?, lane)),
+            });
             let (searching, lane) = match found {
                 Ok(found) => found,
                 Err(code) => {

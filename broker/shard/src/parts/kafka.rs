@@ -1,4 +1,4 @@
-//! The second door to `dispatch`: the batches of Kafka's producers, and the calls of the exchanges in `wire/kafka.rs`.
+//! Passes Kafka's requests to `dispatch`: the batches of producers, and the calls of the exchanges in `wire/kafka.rs`.
 
 use corelog_api::{Caller, Request};
 
@@ -6,7 +6,7 @@ use super::Parts;
 use crate::Cx;
 use crate::wire::{Flow, KafkaBatch, Unparsed};
 
-/// Polls of exchanges at the start of a step's end. The rest continues in the next turn.
+/// Upper limit of the polls in one `run_exchanges`, with which `finish_step` begins.
 const POLLS_PER_STEP: usize = 64;
 
 impl Parts {

@@ -37,7 +37,7 @@ const _: () = assert!(FrameKind::from_wire(TICKET_TAG).is_none());
 const LENGTH_BYTES: usize = 4;
 const START_BYTES: usize = LENGTH_BYTES + 2;
 
-/// A stored batch below this size is copied into the response. One system call sends only 64 pieces.
+/// A stored batch up to this size is copied into the response. One system call sends only 64 pieces.
 const COPIED_BATCH_BYTES_MAX: u32 = 8 << 10;
 
 /// The Produce requests of a connection may hold an eighth of the budget, besides their batches, or at least this much.
@@ -65,7 +65,7 @@ pub(super) struct Exchanges {
 pub(crate) struct KafkaBatch {
     pub caller: Caller,
     pub request: Request,
-    /// Its size on the wire.
+    /// Size of the batch on the wire, with Kafka's prefix.
     pub bytes: usize,
 }
 

@@ -68,8 +68,8 @@ impl Classic {
             return if self.has_members() { GroupState::Stable } else { GroupState::Empty };
         };
         let sessions = self.members.values().map(Member::session_timeout);
-        let patience = sessions.fold(cx.settings.session_timeout(), Ord::max);
-        if cx.now.monotonic - since > patience {
+        let session_timeout_max = sessions.fold(cx.settings.session_timeout(), Ord::max);
+        if cx.now.monotonic - since > session_timeout_max {
             GroupState::Stuck
         } else {
             GroupState::Rebalancing

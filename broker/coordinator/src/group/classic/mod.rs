@@ -69,9 +69,9 @@ pub struct Classic {
     members: BTreeMap<Arc<str>, Member>,
     /// Each with the time at which it expires.
     reserved_ids: BTreeMap<Arc<str>, Monotonic>,
-    /// When the group was last stable or empty. `None`: it is.
+    /// When the group was last stable or empty. `None` while it is stable or empty.
     unstable_since: Option<Monotonic>,
-    /// Lower bound of all deadlines. `None`: there is none.
+    /// Lower bound of all deadlines. `None`: the group has no deadline.
     deadline_min: Option<Monotonic>,
     /// Answers to parked requests, until the coordinator collects them.
     answers: Vec<Answer>,

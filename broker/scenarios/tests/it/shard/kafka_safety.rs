@@ -1,4 +1,4 @@
-//! The ways in which a door for Kafka's clients could lose or skip records without an error. Each test also plants its bug.
+//! The ways in which the Kafka listener could lose or skip records without an error. Each test also plants its bug.
 
 use corelog_base::io::time::Nanos;
 use corelog_base::planted::{self, Bug};

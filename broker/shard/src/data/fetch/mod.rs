@@ -95,7 +95,7 @@ impl FetchJob {
         self.dialect.reply_bytes_max(cx.config.frame_bytes_max)
     }
 
-    /// Whether this lane's leader sends the reader to a follower in the reader's rack. A reader that a follower turns away
+    /// Whether this lane's leader sends the reader to a follower in the reader's rack. A reader that a follower refuses
     /// comes back to the leader, so only a follower that has kept up for a while is named.
     fn has_closer_follower(&self, cx: &Cx<'_>, lane: &Lane) -> bool {
         let FetchDialect::Kafka { rack: Some(rack) } = &self.dialect else { return false };
