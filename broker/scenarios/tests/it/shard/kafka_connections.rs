@@ -7,11 +7,13 @@ use corelog_kafka::message::{
     ApiVersionsRequest, FetchRequest, FetchRequestPartition, FetchResponsePartition,
     ProduceRequest, ProduceRequestPartition, encode_request,
 };
+use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::ids::LaneId;
+use corelog_protocol::message::{TopicConfig, TopicCreate};
 use corelog_sim::cluster::Cluster;
 use corelog_sim::kafka::{batches_of, records_of};
 
-use super::world::{Client, World, batch, kafka_fetch, kafka_produce};
+use super::world::{Client, World, batch, kafka_fetch, kafka_produce, topic_create};
 
 const BUDGET_BYTES: usize = 16 << 20;
 const MOMENT: Nanos = Nanos::from_millis(100);
@@ -221,4 +223,40 @@ fn leader_names_the_follower_in_the_consumers_rack_only_while_it_keeps_up() {
     cluster.kill(1);
     cluster.pass(Nanos::from_secs(2));
     assert_eq!(fetch(&mut cluster, 0, "rack2"), served);
+}
+
+#[test]
+fn fetch_reads_on_behind_a_batch_that_compaction_has_emptied() {
+    let mut world = World::new(1);
+    let configs = [
+        ("cleanup.policy", "compact"),
+        ("max.compaction.lag.ms", "1000"),
+        ("delete.retention.ms", "1000"),
+    ];
+    let configs =
+        configs.map(|(name, value)| TopicConfig { name: name.into(), value: value.into() });
+    let admin = world.client(0);
+    world.call(admin, 1, &TopicCreate { configs: configs.to_vec(), ..topic_create("orders", 1) });
+    let client = world.connect_kafka(0);
+    let write = |world: &mut World, value: Option<&[u8]>| {
+        let mut builder = BatchBuilder::new(1 << 10, 1);
+        builder.push(&NewRecord { timestamp: 1, key: Some(b"key"), value, headers: &[] }).unwrap();
+        world.kafka_call(client, 9, &kafka_produce("orders", 0, builder.finish()));
+    };
+    // Returns the offset and the number of records of each batch.
+    let read = |world: &mut World| {
+        world.kafka_ask(client, 12, 1, &kafka_fetch("orders", 0, 0));
+        world.pass(MOMENT);
+        let (_, response) = world.kafka_take::<FetchRequest>(client, 12).expect("a response");
+        let batches = batches_of(&response.responses[0].partitions[0].records).into_iter();
+        batches
+            .map(|batch| (batch.base_offset, batch.view.header().record_count))
+            .collect::<Vec<_>>()
+    };
+    write(&mut world, Some(b"value"));
+    write(&mut world, None);
+    world.pass(Nanos::from_secs(60));
+    assert_eq!(read(&mut world), [(1, 0)]);
+    write(&mut world, Some(b"new"));
+    assert_eq!(read(&mut world), [(2, 1)]);
 }
