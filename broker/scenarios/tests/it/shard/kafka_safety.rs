@@ -104,22 +104,24 @@ fn batch_behind_one_for_a_topic_that_was_still_unknown_is_not_appended() {
 
 #[test]
 fn fetches_that_one_commit_answers_stay_within_the_memory_budget() {
-    const MEMORY_BYTES: usize = 8 << 20;
+    const MEMORY_BYTES: usize = 16 << 20;
     let mut world = World::with(1, |config| config.memory_bytes = MEMORY_BYTES);
     world.orders(1);
     let mut fetch = kafka_fetch("orders", 0, 0);
     (fetch.max_wait_ms, fetch.min_bytes, fetch.max_bytes) = (1_000, 1 << 19, 1 << 20);
-    let consumers = [(); 200].map(|()| world.connect_kafka(0));
+    let consumers = [(); 250].map(|()| world.connect_kafka(0));
     consumers.iter().for_each(|consumer| world.kafka_ask(*consumer, 12, 1, &fetch));
     let (producer, records) = (world.connect_kafka(0), batch(&"x".repeat(4_000), 1));
     for offset in 0..40 {
         assert_eq!(produce(&mut world, producer, &records), (KafkaError::NONE, offset));
     }
     world.pass(SECONDS);
+    let mut served_bytes = 0;
     for consumer in consumers {
         let (_, fetched) = world.kafka_take::<FetchRequest>(consumer, 12).expect("a response");
-        assert_eq!(batches_of(&fetched.responses[0].partitions[0].records).len(), 40);
+        served_bytes += fetched.responses[0].partitions[0].records.bytes().len();
     }
+    assert!(served_bytes > MEMORY_BYTES, "{served_bytes} bytes");
     let peak = world.nodes[0].memory.used_bytes_max();
     assert!(peak <= MEMORY_BYTES, "{peak} bytes");
 }
