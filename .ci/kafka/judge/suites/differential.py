@@ -8,6 +8,7 @@ import re
 from collections import Counter, defaultdict
 
 from .. import ROOT, downloads, processes
+from ..clusters import Corelog
 from ..processes import Failure, expect
 from ..results import FAILED, read_table
 from ..trial import needs
@@ -55,13 +56,14 @@ def suite(trial):
     """the same 100,000 raw requests to Kafka and to Corelog, always with one broker each"""
     layout = {"brokers": 1, "nodes": "brokers", "kafka_settings": KAFKA_SETTINGS}
     with trial.cluster("kafka", **layout) as oracle, trial.cluster(**layout) as judged:
+        if isinstance(judged, Corelog):
+            judged.native("cleaner", "pause")
         command = [downloads.differential(), "-kafka", oracle.bootstrap, "-corelog", judged.bootstrap, "-seed", trial.options.seed]
         if trial.options.only:
             print(processes.run([*command, "-episode", trial.options.only], may_fail=True))
             return
-        output = processes.run([*command, "-requests", trial.scaled(100_000)], seconds=7200)
-    (trial.folder / "report.json").write_text(output)
-    report = json.loads(output)
+        processes.run([*command, "-requests", trial.scaled(100_000), "-report", trial.folder / "report.json"], seconds=7200)
+    report = json.loads((trial.folder / "report.json").read_text())
     print(f"{report['Requests']} requests of {len(report['RequestsByAPI'])} APIs, {report['Episodes']} episodes, {report['EndedEarly']} ended early")
     if trial.options.against == "corelog" and trial.options.scale >= 1:
         with trial.test("every announced version was sent"):

@@ -91,7 +91,8 @@ def measure(trial, name, load, run_round):
 
 def count_forwarded(corelog):
     output = "".join(corelog.native("status", "--counters", "requests_forwarded", number=number) for number in corelog.numbers)
-    counts = re.findall(r"^\s*requests_forwarded\s+([\d,]+)", output, re.MULTILINE)
+    # A row has one column for each shard.
+    counts = " ".join(re.findall(r"^requests_forwarded +(.*)", output, re.MULTILINE)).split()
     if not counts:
         raise Failure(f"the counter requests_forwarded is missing:\n{output}")
     return sum(int(count.replace(",", "")) for count in counts)

@@ -136,7 +136,7 @@ func (connection *connection) receive(request kmsg.Request) (kmsg.Response, stri
 	check(connection.socket.SetReadDeadline(time.Now().Add(answerTimeout)))
 	var header struct{ Length, CorrelationID int32 }
 	if err := binary.Read(connection.socket, binary.BigEndian, &header); errors.Is(err, os.ErrDeadlineExceeded) {
-		log.Fatalf("%s does not answer %s %s", connection.socket.RemoteAddr(), kmsg.NameForKey(request.Key()), showBriefly(request))
+		return nil, "silence"
 	} else if err != nil {
 		return nil, "closed"
 	}

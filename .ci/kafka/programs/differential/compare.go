@@ -173,6 +173,8 @@ func (c *comparison) byIdentity(elements reflect.Value) map[string]reflect.Value
 func (c *comparison) batches(path string, batches [2][]kmsg.RecordBatch) {
 	if count := len(batches[kafka]); count < len(batches[corelog]) {
 		c.differ(path, "fewer", "more")
+	} else if count > 0 && len(batches[corelog]) == 0 {
+		c.differ(path, "some", "none")
 	} else if count > len(batches[corelog]) {
 		c.differ(path, "more", "fewer")
 	}

@@ -181,7 +181,7 @@ func (e *episode) finish(x exchange) kmsg.Response {
 		}
 	}
 	c := comparison{prefix: e.prefix, nodeIDs: [2]int32{e.worker.brokers[kafka].nodeID, e.worker.brokers[corelog].nodeID}, alsoMasked: x.alsoMasked}
-	if outcomes[kafka] != outcomes[corelog] {
+	if outcomes[kafka] != outcomes[corelog] || outcomes[kafka] == "silence" {
 		c.differ("connection", outcomes[kafka], outcomes[corelog])
 		c.hasDiverged = true
 	} else if responses[kafka] != nil {

@@ -1,4 +1,4 @@
-// Command differential sends the same seeded requests to one Kafka broker and one Corelog broker, and prints how the answers differ.
+// Command differential sends the same seeded requests to one Kafka broker and one Corelog broker, and reports how the answers differ.
 // It does not judge the differences: the script does that, with known/differences.txt.
 //
 // A run consists of episodes, each with topics and groups of its own. An episode ends early when the brokers' states may have
@@ -49,9 +49,10 @@ type versionRange struct{ min, max int16 }
 
 // run is what all workers share.
 type run struct {
-	seed     uint64
-	trace    bool
-	versions map[int16]versionRange
+	seed       uint64
+	trace      bool
+	reportFile string
+	versions   map[int16]versionRange
 
 	mutex  sync.Mutex
 	tried  map[[2]int16]bool
@@ -73,9 +74,10 @@ func main() {
 	requests := flag.Int("requests", 100_000, "number of requests to compare")
 	seed := flag.Uint64("seed", 1, "decides all requests")
 	only := flag.Int("episode", 0, "run only this episode, and print its requests and answers")
+	reportFile := flag.String("report", "report.json", "file for the differences")
 	flag.Parse()
 
-	run := &run{seed: *seed, tried: map[[2]int16]bool{}, trace: *only != 0}
+	run := &run{seed: *seed, tried: map[[2]int16]bool{}, trace: *only != 0, reportFile: *reportFile}
 	run.report = report{RequestsByAPI: map[string]int{}, Differences: map[string]*difference{}}
 	newWorker := func(index int) *worker {
 		worker := &worker{run: run, barrierTopic: fmt.Sprint(ignoredPrefix, "barrier", index)}
@@ -109,7 +111,13 @@ func main() {
 			}
 		}
 	}
-	check(json.NewEncoder(os.Stdout).Encode(run.report))
+	run.writeReport()
+}
+
+func (run *run) writeReport() {
+	text, err := json.Marshal(run.report)
+	check(err)
+	check(os.WriteFile(run.reportFile, text, 0o644))
 }
 
 // nextEpisode returns 0 once enough requests have been compared.
@@ -118,6 +126,10 @@ func (run *run) nextEpisode(requests int) int {
 	defer run.mutex.Unlock()
 	if run.report.Requests >= requests {
 		return 0
+	}
+	// A run that is cut short leaves its findings so far.
+	if run.report.Episodes%20 == 0 {
+		run.writeReport()
 	}
 	run.report.Episodes++
 	return run.report.Episodes

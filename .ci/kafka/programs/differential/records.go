@@ -215,7 +215,7 @@ func (e *episode) encode(batch *kmsg.RecordBatch, oddity string) []byte {
 func (e *episode) produce() {
 	oddity := e.oddity(slices.Concat(oddChoices, batchOddities, sequenceOddities, sequenceOddities, list("unknown acks", "no acks", "removed version"))...)
 	// Only one of the brokers stores these batches, which ends the episode.
-	if (oddity == "base offset" || oddity == "time in the future") && !e.oneIn(5) {
+	if slices.Contains(list("base offset", "time in the future", "append time bit", "gap in the offsets"), oddity) && !e.oneIn(5) {
 		oddity = ""
 	}
 	request := version(e, &kmsg.ProduceRequest{Acks: pick[int16](e, -1, -1, 1), TimeoutMillis: timeoutMs}, 3)
@@ -231,7 +231,7 @@ func (e *episode) produce() {
 	batchOddity := oddity
 	sent := map[*partition]*kmsg.RecordBatch{}
 	choices := e.choose(oddity)
-	if oddity == "transactional bit" {
+	if oddity == "transactional bit" || oddity == "unknown codec" {
 		// Kafka refuses the whole request, and Corelog only this batch.
 		choices = list(choice{choices[0].name, choices[0].partitions[:1]})
 	}

@@ -242,7 +242,8 @@ func (e *episode) describeConfigs() {
 }
 
 func (e *episode) alterConfigs() {
-	oddity := e.oddity(append(list("unknown topic", "topic twice", "no topics", "config twice"), configOddities...)...)
+	// Not "topic twice": Kafka may never answer that.
+	oddity := e.oddity(append(list("unknown topic", "no topics", "config twice"), configOddities...)...)
 	request := version(e, &kmsg.AlterConfigsRequest{ValidateOnly: e.onlyValidates(oddity, 4)}, 0)
 	for _, chosen := range e.choose(oddity) {
 		resource := kmsg.AlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: chosen.name}
