@@ -61,11 +61,14 @@ impl CorruptEntries {
         self.marked_lost.get(&key_of(header)) == Some(&id_of(header)) && header.is_lost(body)
     }
 
+    /// Whether every copy of the record at this offset is corrupt.
+    pub fn is_offset_lost(&self, place: PartitionRef, offset: u64) -> bool {
+        self.offsets.get(&place).is_some_and(|lost| lost.contains(&offset))
+    }
+
     /// I10: a reader at `next` is told that these offsets cannot be read any more. Every one of them must be lost.
     pub fn on_refused(&mut self, place: PartitionRef, next: u64, refused: Range<u64>) -> Checked {
-        let marked_lost = self.offsets.get(&place);
-        let is_marked_lost =
-            |offset| marked_lost.is_some_and(|marked_lost| marked_lost.contains(&offset));
+        let is_marked_lost = |offset| self.is_offset_lost(place, offset);
         // The next one first: a range may be as long as a number.
         if refused.contains(&next) && refused.clone().all(is_marked_lost) {
             self.refused += 1;

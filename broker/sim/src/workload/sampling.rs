@@ -75,7 +75,9 @@ impl Sampling {
         if let (Some(time), Ok(AdminReply::Offsets(offsets))) = (sample.time, answer)
             && !cx.is_damaged()
         {
-            if offsets.found < offsets.committed_end && offsets.timestamp_ms.is_none() {
+            // A search must stop at a record that no replica can read, since that record may be the answer.
+            let is_lost = cx.checks().corrupt.is_offset_lost(sample.place, offsets.found.0);
+            if offsets.found < offsets.committed_end && offsets.timestamp_ms.is_none() && !is_lost {
                 let place = sample.place;
                 let text =
                     format!("a search of {place:?} for {time} has no timestamp: {offsets:?}");
