@@ -27,7 +27,7 @@ fn every_page_shows_the_live_cluster_and_a_killed_broker() {
     browse_records(&browser, &client);
 
     browser.click("Groups");
-    browser.sees("tbody", "billingstable1");
+    browser.sees("tbody", "billingstableincremental1");
     browser.sees("[data-label=Topics]", "orders");
     browser.check_layout("groups");
     browser.click("billing");
