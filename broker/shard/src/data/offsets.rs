@@ -15,12 +15,12 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{OffsetSearch, OffsetsAnswer, OffsetsQuery};
 
 use super::timestamp_search::{READ_BYTES, SearchStep, TimestampSearch};
-use crate::Cx;
 use crate::lanes::Lanes;
 use crate::lanes::lane::{Lane, ReadOwner};
 use crate::lanes::partitions::Partitions;
 use crate::route::{refused_offsets, unknown_partition};
 use crate::wire::Connections;
+use crate::{Cx, LaneIndex};
 
 /// Bytes that the searches of all requests look at in one step. The last batch may exceed them.
 const BYTES_PER_STEP: usize = 128 << 10;
@@ -61,6 +61,7 @@ enum Progress {
     Waits(ReadId),
     /// The log has too many reads in flight.
     Busy,
+    Corrupt,
 }
 
 /// Offsets requests in flight on this shard.
@@ -69,6 +70,8 @@ pub(crate) struct OffsetsJobs {
     jobs: Jobs<OffsetsJob>,
     /// Requests that continue at the end of this step, or in the next turn.
     ready: VecDeque<JobId>,
+    /// Requests whose search has met a corrupt record in this lane, until [`Self::end_at_corruption`].
+    damaged: Vec<(JobId, LaneIndex)>,
     codec: Codec,
 }
 
@@ -85,6 +88,19 @@ impl OffsetsJobs {
     /// Repeats the call of the log that a request was waiting for.
     pub fn retry(&mut self, id: JobId) {
         self.ready.push_back(id);
+    }
+
+    pub fn take_damaged(&mut self) -> Option<(JobId, LaneIndex)> {
+        self.damaged.pop()
+    }
+
+    /// See [`TimestampSearch::end_at_corruption`].
+    pub fn end_at_corruption(&mut self, id: JobId, is_retriable: bool) {
+        let searching = self.jobs.get_mut(id).and_then(|job| job.searching.as_mut());
+        if let Some(Searching { search: Search::Timestamp(search), .. }) = searching {
+            search.end_at_corruption(is_retriable);
+            self.ready.push_back(id);
+        }
     }
 
     /// A lookup that read the disk is complete.
@@ -143,7 +159,7 @@ impl OffsetsHandler<'_> {
 
     /// Continues with the first unanswered query. Returns what remains of `bytes_left`.
     fn run(&mut self, cx: &mut Cx<'_>, id: JobId, mut bytes_left: usize) -> usize {
-        let OffsetsJobs { jobs, ready, codec } = &mut *self.offsets;
+        let OffsetsJobs { jobs, ready, damaged, codec } = &mut *self.offsets;
         let Some(job) = jobs.get_mut(id) else { return bytes_left };
         while let Some(&query) = job.queries.get(job.answers.len()) {
             let begun = job.searching.take();
@@ -176,6 +192,11 @@ impl OffsetsHandler<'_> {
                 Progress::Continues => continue,
                 Progress::Waits(read) => lane.await_read(read, ReadOwner::Offsets(id)),
                 Progress::Busy => lane.postpone_read(ReadOwner::Offsets(id)),
+                Progress::Corrupt => {
+                    damaged.extend(
+                        self.partitions.get(query.partition).map(|local| (id, local.lane())),
+                    );
+                }
             }
             return bytes_left;
         }
@@ -235,7 +256,7 @@ impl Searching {
             Search::Done => Some(self.answer),
             Search::AppendTime { .. } => None,
             Search::Timestamp(search) => match search.step() {
-                SearchStep::Skip | SearchStep::Read => None,
+                SearchStep::Skip | SearchStep::Read | SearchStep::Corrupt(_) => None,
                 SearchStep::Done(Err(code)) => {
                     Some(OffsetsAnswer { error: Some(code), ..self.answer })
                 }
@@ -265,6 +286,9 @@ impl Searching {
             }
             Search::Timestamp(search) if search.step() == SearchStep::Skip => {
                 log.skip_by_timestamp(&mut cx.io(), search.filter().clone())
+            }
+            Search::Timestamp(search) if matches!(search.step(), SearchStep::Corrupt(_)) => {
+                return Progress::Corrupt;
             }
             Search::Timestamp(search) => {
                 let (start, mut pieces) = (search.filter().offsets.start, Vec::new());

@@ -20,6 +20,8 @@ pub(super) const READ_BYTES: u32 = 64 << 10;
 pub(super) enum SearchStep {
     Skip,
     Read,
+    /// This replica cannot read the record at the offset. The shard finds out whether another one can.
+    Corrupt(Offset),
     Done(Result<Option<FoundRecord>, ErrorCode>),
 }
 
@@ -89,13 +91,24 @@ impl TimestampSearch {
                 self.advance_to(log_start);
                 SearchStep::Skip
             }
-            Read::Corrupt { from, .. } | Read::MarkedLost { from, .. } => self.unreadable_at(from),
+            Read::Corrupt { from, .. } => SearchStep::Corrupt(from),
+            Read::MarkedLost { from, .. } => self.unreadable_at(from),
             Read::UnknownPartition => SearchStep::Done(Err(ErrorCode::UnknownPartition)),
             Read::OutOfRange { .. } | Read::Failed => {
                 SearchStep::Done(Err(ErrorCode::StorageUnavailable))
             }
         };
         0
+    }
+
+    /// Ends a search that has met a corrupt record. `is_retriable`: a repair or another leader will soon serve the record.
+    pub fn end_at_corruption(&mut self, is_retriable: bool) {
+        if let SearchStep::Corrupt(offset) = self.step {
+            self.step = match is_retriable {
+                true => SearchStep::Done(Err(ErrorCode::NotLeader)),
+                false => self.unreadable_at(offset),
+            };
+        }
     }
 
     /// Stops early after much decompression. The next round reads the remaining batches again.

@@ -35,6 +35,10 @@ impl Parts {
         has_read |= self.run_ready_fetches(cx);
         if self.offsets.has_ready() {
             self.offsets().run_ready(cx);
+            while let Some((id, lane)) = self.offsets.take_damaged() {
+                let is_retriable = self.steps_down_for_damage(cx, lane);
+                self.offsets.end_at_corruption(id, is_retriable);
+            }
             has_read = true;
         }
         if self.groups().finish_step(cx) {

@@ -14,6 +14,8 @@ use corelog_protocol::{Durability, ErrorCode};
 use corelog_sim::cluster::Cluster;
 use corelog_sim::scene::{Client, Frame, World, produce, topic_create};
 
+use super::rebuilding::leader;
+
 /// Offset and timestamp of a record.
 type Found = Option<(u64, i64)>;
 
@@ -187,6 +189,30 @@ fn search_does_not_skip_a_corrupt_batch() {
     assert_eq!((answer.error, answer.offset_at, answer.timestamp), (None, Some(Offset(1)), None));
     let answer = answer_in(&world.call(client, 3, &request(partition, HighestTimestamp)));
     assert_eq!(answer.error, Some(ErrorCode::RangeCorrupt));
+}
+
+#[test]
+fn search_that_meets_corruption_on_the_leader_alone_is_retried_until_it_is_exact() {
+    let wait = Nanos::from_secs(3);
+    let mut cluster = Cluster::with(&[1, 1, 1], |config| config.scrub_bytes_per_second = 0);
+    cluster.pass(wait);
+    let partition = cluster.create_topic("t", 1, None, wait).places[0].partition;
+    let at = leader(&mut cluster, partition);
+    let batch = stamped(&[10, 30, 20], b"to be damaged");
+    let client = cluster.world(at).client(0);
+    cluster.world(at).send(client, &produce(partition, Durability::QuorumDurable, 1, &batch));
+    cluster.pass(wait);
+    // The restart empties the caches.
+    (0..3).for_each(|at| cluster.kill(at));
+    (0..3).for_each(|at| cluster.restart(at));
+    cluster.pass(Nanos::from_secs(8));
+    let at = leader(&mut cluster, partition);
+    assert!(cluster.world(at).corrupt(b"to be dam") > 0);
+
+    let search = request(partition, Timestamp(11));
+    assert_eq!(answer_in(&cluster.call(at, &search, wait)).error, Some(ErrorCode::NotLeader));
+    let at = leader(&mut cluster, partition);
+    assert_eq!(found_in(&cluster.call(at, &search, wait)), Some((1, 30)));
 }
 
 #[test]
