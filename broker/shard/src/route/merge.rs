@@ -110,16 +110,36 @@ impl FetchMerge {
     ) -> bool {
         let bytes: usize = partitions.iter().map(|fetched| fetched.bytes as usize).sum();
         let ends_wait = bytes > 0 || partitions.iter().any(|fetched| fetched.error.is_some());
-        if self.bytes > 0 && self.bytes + bytes > self.bytes_max {
-            // The reply would exceed the frame limit. The client gets these records with its next fetch.
+        // Clients rotate their partitions, so a large batch gets its turn if the earliest partition wins.
+        let is_too_large = self.bytes > 0 && self.bytes + bytes > self.bytes_max;
+        if is_too_large && !self.comes_first(&partitions) {
+            // The client gets these records with a later fetch.
             partitions.iter_mut().for_each(|fetched| fetched.bytes = 0);
             payload.release(cx.memory);
         } else {
+            if is_too_large {
+                self.drop_records(cx.memory);
+            }
             self.bytes += bytes;
             self.pieces.extend(payload.into_pieces(cx.memory));
         }
         self.found.append(&mut partitions);
         ends_wait
+    }
+
+    /// Whether the request names the first records of a new part before the first records that were kept so far.
+    fn comes_first(&self, part: &[FetchedPartition]) -> bool {
+        let first_position = |results: &[FetchedPartition]| {
+            let first = results.iter().find(|fetched| fetched.bytes > 0)?;
+            self.wanted.iter().position(|wanted| wanted.partition == first.partition)
+        };
+        first_position(part).is_some_and(|position| Some(position) < first_position(&self.found))
+    }
+
+    fn drop_records(&mut self, memory: &mut dyn Memory) {
+        self.found.iter_mut().for_each(|fetched| fetched.bytes = 0);
+        Payload::Pooled(std::mem::take(&mut self.pieces)).release(memory);
+        self.bytes = 0;
     }
 }
 

@@ -75,6 +75,23 @@ fn fetch_across_shards_returns_the_records_of_each() {
 }
 
 #[test]
+fn first_partition_of_a_fetch_wins_if_the_records_of_two_shards_exceed_the_frame() {
+    let (mut world, clients, topic) = world();
+    let [local, remote] = [0, 1].map(|shard| topic.places[shard].partition);
+    let large = batch(&"x".repeat(200_000), 1);
+    for (client, partition) in [(clients[0], local), (clients[1], remote)] {
+        world.send(client, &produce(partition, Durability::QuorumDurable, 1, &large));
+        world.take_one(client).ack();
+    }
+    for [first, second] in [[local, remote], [remote, local]] {
+        let frame = world.call(clients[0], 5, &fetch_of(&[(first, 0), (second, 0)], 0, 1));
+        let mut found = records(&frame);
+        found.retain(|(_, records)| !records.is_empty());
+        assert_eq!(found.iter().map(|(fetched, _)| fetched.partition).collect::<Vec<_>>(), [first]);
+    }
+}
+
+#[test]
 fn long_poll_across_shards_is_woken_by_any_shard_and_leaves_no_state() {
     let (mut world, clients, topic) = world();
     let wanted: Vec<_> = topic.places.iter().map(|place| (place.partition, 0)).collect();
