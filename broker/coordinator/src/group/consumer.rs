@@ -155,7 +155,10 @@ impl GroupHandler<'_> {
         // A client sends a change only once, so it counts in an outdated epoch too.
         self.update_consumer(id, registration, request)?;
         if !is_current {
-            // The member has missed an answer.
+            // The member has missed an answer. If it joins again, it has given up all partitions, and may never say so again.
+            if request.epoch == GroupHeartbeat::JOIN {
+                self.release(id, &[]);
+            }
             self.renew_session(id);
             return Ok(self.consumer_reply(id, false));
         }

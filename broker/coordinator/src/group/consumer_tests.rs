@@ -226,6 +226,18 @@ fn group_settles_although_each_answer_is_lost_once() {
 }
 
 #[test]
+fn member_that_joins_again_releases_its_revoked_partitions() {
+    let mut scene = Scene::new();
+    let [mut first] = scene.settle([Consumer::new("a")]);
+    let mut second = Consumer::new("b");
+    scene.consume(&mut second).unwrap();
+    scene.consume(&mut first).unwrap();
+    scene.consume(&mut Consumer::new("a")).unwrap();
+    scene.consume(&mut second).unwrap();
+    assert_eq!(second.assigned.len(), 3);
+}
+
+#[test]
 fn names_and_pattern_change_independently() {
     let mut scene = Scene::new();
     scene.create_topic("log1", 1);

@@ -267,7 +267,7 @@ impl GroupHandler<'_> {
     }
 
     /// Releases the revoked partitions that a member no longer reports, and sets the deadline for the rest.
-    fn release(&mut self, id: &Arc<str>, reported: &[PartitionId]) {
+    pub fn release(&mut self, id: &Arc<str>, reported: &[PartitionId]) {
         let (now, session) = (self.cx.now.monotonic, self.timing(id).session);
         let member = self.member(id);
         let (kept, released): (Vec<_>, Vec<_>) = member
