@@ -197,6 +197,7 @@ impl Connections {
         bytes: usize,
         inflated_bytes: i64,
     ) {
+        self.note_inflation(inflated_bytes);
         let Some(session) = self.sessions.get_mut(unparsed.conn()) else { return };
         session.incoming.frame_is_whole(bytes);
         unparsed.consume(session, bytes, inflated_bytes);

@@ -161,6 +161,7 @@ impl Connections {
     #[inline]
     pub fn on_received(&mut self, cx: &mut Cx<'_>, conn: Conn, piece: Piece) -> Option<Unparsed> {
         let session = self.sessions.get_mut(conn)?;
+        self.last_receiver = Some(conn);
         cx.counters.bytes_in += u64::from(piece.len);
         let now = cx.now.monotonic;
         let incoming = &mut session.incoming;
@@ -201,7 +202,10 @@ impl Connections {
     pub fn resume(&mut self, conn: Conn) -> Option<Unparsed> {
         let session = self.sessions.answerable(conn)?;
         // Deficit round robin: a frame larger than the share is paid back in later rounds.
-        session.credit = session.credit.min(0) + SESSION_QUANTUM_BYTES as i64;
+        // Without a rival these rounds would be empty, and each few of them cost the driver a timer.
+        let has_rival = self.last_receiver != Some(conn) || !self.ready.is_empty();
+        let debt = if has_rival { session.credit.min(0) } else { 0 };
+        session.credit = debt + SESSION_QUANTUM_BYTES as i64;
         if session.credit <= 0 {
             self.ready.push_back(conn);
             session.wait = Wait::Turn;
@@ -290,8 +294,17 @@ impl Connections {
         inflated_bytes: i64,
     ) {
         cx.counters.frames_in += 1;
+        self.note_inflation(inflated_bytes);
         if let Some(session) = self.sessions.get_mut(unparsed.conn) {
             unparsed.consume(session, frame.piece.len as usize, inflated_bytes);
+        }
+    }
+
+    /// Decompression is always paid back. The driver finds the bytes of rivals only during those rounds.
+    #[inline]
+    pub(super) fn note_inflation(&mut self, inflated_bytes: i64) {
+        if inflated_bytes > 0 {
+            self.last_receiver = None;
         }
     }
 
