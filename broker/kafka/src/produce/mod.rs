@@ -306,13 +306,15 @@ impl Produces {
     }
 
     fn enter_result(&mut self, number: u64, result: Result<Reply, BatchRefusal>, view: &View) {
-        let is_stored = result.is_ok();
+        let error = result.as_ref().err().map(|refusal| refusal.error);
         let index = ((number >> 32) as u32).wrapping_sub(self.first_number) as usize;
         let part = self.open[index].on_result(number as u32 as usize, result, view);
         self.open_batch_count -= 1;
         self.open_batch_bytes -= part.bytes;
-        if let Some(batch) = part.sequenced.filter(|_| is_stored) {
-            self.unconfirmed.on_stored(batch);
+        match (part.sequenced, error) {
+            (Some(batch), None) => self.unconfirmed.on_stored(batch),
+            (Some(batch), Some(error)) => self.unconfirmed.on_refused(batch, error),
+            (None, _) => {}
         }
     }
 

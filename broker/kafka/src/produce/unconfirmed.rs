@@ -11,6 +11,7 @@ use corelog_protocol::checksum::crc32c;
 use corelog_protocol::ids::ProducerId;
 
 use super::stream::TopicName;
+use crate::KafkaError;
 
 /// Estimate of the heap bytes of one entry.
 const ENTRY_BYTES: usize = 64;
@@ -28,6 +29,7 @@ pub(super) struct NamedPartition {
 pub(super) struct Sequenced {
     key: (NamedPartition, ProducerId),
     position: Position,
+    has_one_record: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -54,8 +56,8 @@ impl Sequenced {
     /// `None` for a batch without a producer id.
     pub fn of(partition: NamedPartition, header: &BatchHeader) -> Option<Self> {
         let position = Position { epoch: header.producer_epoch, sequence: header.base_sequence };
-        (header.producer_id != ProducerId::NONE)
-            .then_some(Self { key: (partition, header.producer_id), position })
+        let (key, has_one_record) = ((partition, header.producer_id), header.record_count == 1);
+        (header.producer_id != ProducerId::NONE).then_some(Self { key, position, has_one_record })
     }
 }
 
@@ -85,6 +87,16 @@ impl Unconfirmed {
         }
     }
 
+    /// A batch was refused. Later batches need not wait for it if no retry can store its records.
+    pub fn on_refused(&mut self, batch: Sequenced, error: KafkaError) {
+        // A producer may split a large batch of several records.
+        let is_final = error == KafkaError::INVALID_RECORD
+            || error == KafkaError::MESSAGE_TOO_LARGE && batch.has_one_record;
+        if is_final && self.0.get(&batch.key) == Some(&batch.position) {
+            self.0.remove(&batch.key);
+        }
+    }
+
     pub fn held_bytes(&self) -> usize {
         self.0.len() * ENTRY_BYTES
     }
@@ -98,6 +110,7 @@ mod tests {
         Sequenced {
             key: (NamedPartition::default(), ProducerId(1)),
             position: Position { epoch, sequence },
+            has_one_record: true,
         }
     }
 

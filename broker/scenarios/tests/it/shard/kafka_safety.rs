@@ -90,6 +90,24 @@ fn batch_behind_a_refused_first_batch_is_not_appended() {
     assert_eq!(planted::with(Bug::KafkaAppendsBehindRefusedBatch, run), lost);
 }
 
+/// aiokafka does not use the sequence of a failed batch again.
+#[test]
+fn producer_goes_on_behind_a_first_batch_that_no_retry_could_store() {
+    let (mut world, client) = begun(1, 1);
+    let mut large = batch(&"x".repeat(1_100_000), 1);
+    set_producer(&mut large, ProducerId(7), 0, 0);
+    assert_eq!(produce(&mut world, client, &large).0, KafkaError::MESSAGE_TOO_LARGE);
+    assert_eq!(produce(&mut world, client, &sequenced(1)), (KafkaError::NONE, 0));
+
+    // Java splits a batch of several records, and sends the parts with the same sequences.
+    let (mut world, client) = begun(1, 1);
+    let mut large = batch(&"x".repeat(600_000), 2);
+    set_producer(&mut large, ProducerId(7), 0, 0);
+    assert_eq!(produce(&mut world, client, &large).0, KafkaError::MESSAGE_TOO_LARGE);
+    let behind = produce(&mut world, client, &sequenced(2));
+    assert_eq!(behind.0, KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER);
+}
+
 #[test]
 fn batch_behind_one_for_a_topic_that_was_still_unknown_is_not_appended() {
     let mut world = World::new(1);
@@ -100,6 +118,16 @@ fn batch_behind_one_for_a_topic_that_was_still_unknown_is_not_appended() {
     let results = [1, 0, 1].map(|sequence| produce(&mut world, client, &sequenced(sequence)));
     let (stored, out_of_order) = (KafkaError::NONE, KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER);
     assert_eq!(results, [(out_of_order, -1), (stored, 0), (stored, 1)]);
+}
+
+#[test]
+fn lone_producer_of_large_batches_waits_for_no_empty_turns() {
+    let (mut world, client) = begun(1, 1);
+    let request = kafka_produce("orders", 0, &batch(&"x".repeat(900_000), 1));
+    let turns = world.counter(0, "turns");
+    world.kafka_call(client, 9, &request);
+    let turns = world.counter(0, "turns") - turns;
+    assert!(turns < 20, "{turns}: paying back the batch would take 50");
 }
 
 #[test]
