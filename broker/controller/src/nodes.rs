@@ -154,6 +154,18 @@ impl View {
         registered.chain(self.single_broker()).flat_map(Node::all_of)
     }
 
+    /// The address that a broker advertises, with a range of ports if it has several nodes. `None` if it has no node.
+    pub fn kafka_addresses(&self, broker: BrokerId) -> Option<String> {
+        let mut nodes = self.nodes().filter(|node| node.broker == broker);
+        let Node { host, port, .. } = nodes.next()?;
+        let first =
+            if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        Some(match nodes.last() {
+            Some(last) => format!("{first}-{}", last.port),
+            None => first,
+        })
+    }
+
     /// The node of this broker that has this shard.
     pub fn own_node(&self, shard: ShardId) -> Option<Node<'_>> {
         Node::of_shard(self.broker_or_single(self.me())?, shard)

@@ -227,6 +227,7 @@ fn status_seeds() -> Vec<Vec<u8>> {
                 incarnation: Incarnation(3),
                 is_alive: Some(true),
                 is_draining: false,
+                kafka: "host:9092".into(),
             }],
             lanes: vec![LaneStatus {
                 lane: LaneId(1),

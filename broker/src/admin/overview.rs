@@ -1,10 +1,7 @@
 //! The console's data about health and brokers. It comes from the monitor alone, so it needs no quorum.
 
-use corelog_controller::View;
-use corelog_controller::nodes::Node;
 use corelog_driver::monitor::Results;
 use corelog_health::Change;
-use corelog_protocol::ids::BrokerId;
 use corelog_protocol::message::{Finding, GROUPS_TOPIC};
 use corelog_replica::Traffic;
 use serde_json::{Value, json};
@@ -41,18 +38,6 @@ pub fn health(results: &Results) -> Value {
     })
 }
 
-/// The address that a broker advertises to Kafka's clients, with a range of ports if it has several nodes.
-fn kafka_addresses(view: &View, broker: BrokerId) -> Option<String> {
-    let mut nodes = view.nodes().filter(|node| node.broker == broker);
-    let Node { host, port, .. } = nodes.next()?;
-    let first =
-        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-    Some(match nodes.last() {
-        Some(last) => format!("{first}-{}", last.port),
-        None => first,
-    })
-}
-
 pub fn brokers(results: &Results) -> Value {
     let state = results.view.state();
     let brokers = results.evaluator.brokers.iter().map(|(&id, broker)| {
@@ -61,7 +46,7 @@ pub fn brokers(results: &Results) -> Value {
         });
         json!({
             "id": id.0, "address": broker.address, "rack": state.broker(id).map(|it| it.rack.to_string()),
-            "kafka": kafka_addresses(&results.view, id),
+            "kafka": results.view.kafka_addresses(id),
             "state": match broker.current_report() {
                 None => "unreachable",
                 Some(_) if state.is_draining(id) => "draining",

@@ -268,6 +268,7 @@ fn print_tables(output: &mut Output, status: &ClusterStatusReply) -> Result<(), 
     let mut columns = vec![
         ("BROKER", Column::Number),
         ("ADDRESS", Column::Text),
+        ("KAFKA", Column::Text),
         ("RACK", Column::Text),
         ("SHARDS", Column::Number),
         ("STATE", Column::Text),
@@ -275,12 +276,14 @@ fn print_tables(output: &mut Output, status: &ClusterStatusReply) -> Result<(), 
         ("REPLICAS", Column::Number),
     ];
     columns.extend(LOAD_COLUMNS);
+    let or_dash = |text: &str| if text.is_empty() { "-".into() } else { text.to_owned() };
     let rows = status.brokers.iter().map(|broker| {
         let has = |lane: &&LaneStatus| lane.replicas.iter().any(|it| it.broker == broker.id);
         let mut row = vec![
             broker.id.to_string(),
             broker.address.to_string(),
-            if broker.rack.is_empty() { "-".into() } else { broker.rack.clone() },
+            or_dash(&broker.kafka),
+            or_dash(&broker.rack),
             broker.shards.to_string(),
             broker_state(broker),
             count(status.led_by(broker.id).count() as u64),
@@ -399,6 +402,7 @@ fn status_json(status: &ClusterStatusReply) -> Value {
     let broker = |broker: &BrokerStatus| {
         json!({
             "id": broker.id.0, "address": broker.address.to_string(), "rack": broker.rack,
+            "kafka": Some(&broker.kafka).filter(|addresses| !addresses.is_empty()),
             "shards": broker.shards, "alive": broker.is_alive, "draining": broker.is_draining,
             "leads": status.led_by(broker.id).map(|lane| lane.lane.0).collect::<Vec<_>>(),
             "load": load_json(load_of_broker(status, broker.id)),

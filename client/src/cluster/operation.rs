@@ -161,6 +161,7 @@ mod tests {
             incarnation: Incarnation(1),
             is_alive: Some(true),
             is_draining: false,
+            kafka: String::new(),
         };
         let replica =
             |id| ReplicaStatus { broker: BrokerId(id), behind: Some(0), is_caught_up: true };

@@ -104,6 +104,7 @@ impl<'a> BrokerStatus<'a> {
   pub const VT_INCARNATION: ::flatbuffers::VOffsetT = 12;
   pub const VT_IS_ALIVE: ::flatbuffers::VOffsetT = 14;
   pub const VT_IS_DRAINING: ::flatbuffers::VOffsetT = 16;
+  pub const VT_KAFKA: ::flatbuffers::VOffsetT = 18;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -116,6 +117,7 @@ impl<'a> BrokerStatus<'a> {
   ) -> ::flatbuffers::WIPOffset<BrokerStatus<'bldr>> {
     let mut builder = BrokerStatusBuilder::new(_fbb);
     builder.add_incarnation(args.incarnation);
+    if let Some(x) = args.kafka { builder.add_kafka(x); }
     if let Some(x) = args.rack { builder.add_rack(x); }
     if let Some(x) = args.address { builder.add_address(x); }
     builder.add_id(args.id);
@@ -175,6 +177,13 @@ impl<'a> BrokerStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(BrokerStatus::VT_IS_DRAINING, Some(false)).unwrap()}
   }
+  #[inline]
+  pub fn kafka(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BrokerStatus::VT_KAFKA, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for BrokerStatus<'_> {
@@ -190,6 +199,7 @@ impl ::flatbuffers::Verifiable for BrokerStatus<'_> {
      .visit_field::<u64>("incarnation", Self::VT_INCARNATION, false)?
      .visit_field::<bool>("is_alive", Self::VT_IS_ALIVE, false)?
      .visit_field::<bool>("is_draining", Self::VT_IS_DRAINING, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("kafka", Self::VT_KAFKA, false)?
      .finish();
     Ok(())
   }
@@ -202,6 +212,7 @@ pub struct BrokerStatusArgs<'a> {
     pub incarnation: u64,
     pub is_alive: Option<bool>,
     pub is_draining: bool,
+    pub kafka: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
 impl<'a> Default for BrokerStatusArgs<'a> {
   #[inline]
@@ -214,6 +225,7 @@ impl<'a> Default for BrokerStatusArgs<'a> {
       incarnation: 0,
       is_alive: None,
       is_draining: false,
+      kafka: None,
     }
   }
 }
@@ -252,6 +264,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> BrokerStatusBuilder<'a, 'b, A
     self.fbb_.push_slot::<bool>(BrokerStatus::VT_IS_DRAINING, is_draining, false);
   }
   #[inline]
+  pub fn add_kafka(&mut self, kafka: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BrokerStatus::VT_KAFKA, kafka);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> BrokerStatusBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     BrokerStatusBuilder {
@@ -276,6 +292,7 @@ impl ::core::fmt::Debug for BrokerStatus<'_> {
       ds.field("incarnation", &self.incarnation());
       ds.field("is_alive", &self.is_alive());
       ds.field("is_draining", &self.is_draining());
+      ds.field("kafka", &self.kafka());
       ds.finish()
   }
 }

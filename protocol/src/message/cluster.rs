@@ -50,6 +50,9 @@ pub struct BrokerStatus {
     pub is_alive: Option<bool>,
     /// The broker is draining: it shall lead no lanes.
     pub is_draining: bool,
+    /// Where Kafka's clients reach the broker, such as `host:9092`, or `host:19092-19095` with a port for each shard.
+    /// Empty: it serves none.
+    pub kafka: String,
 }
 
 /// State of a replica.
@@ -205,6 +208,7 @@ fn broker_from_wire(broker: &wire::BrokerStatus<'_>) -> Result<BrokerStatus, Mal
         incarnation: Incarnation(broker.incarnation()),
         is_alive: broker.is_alive(),
         is_draining: broker.is_draining(),
+        kafka: text(broker.kafka(), "cluster status: length of the address for Kafka")?,
     })
 }
 
@@ -259,6 +263,7 @@ impl sealed::Table for ClusterStatusReply {
                     incarnation: broker.incarnation.0,
                     is_alive: broker.is_alive,
                     is_draining: broker.is_draining,
+                    kafka: (!broker.kafka.is_empty()).then(|| builder.create_string(&broker.kafka)),
                 };
                 wire::BrokerStatus::create(builder, &args)
             })

@@ -535,6 +535,7 @@ pub fn cluster_status_reply() -> ClusterStatusReply {
         incarnation: Incarnation(0x0102_0304_0506_0700 + u64::from(id)),
         is_alive,
         is_draining: id == 3,
+        kafka: String::new(),
     };
     let replica = |id, behind| ReplicaStatus {
         broker: BrokerId(id),

@@ -56,6 +56,7 @@ pub(crate) fn cluster_status(
             None => None,
         },
         is_draining: state.is_draining(record.id),
+        kafka: cx.view.kafka_addresses(record.id).unwrap_or_default(),
     };
     // Group members and brokers have the same ids.
     let ids = |of: fn(&Members) -> &[ReplicaId]| -> Vec<BrokerId> {

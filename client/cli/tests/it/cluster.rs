@@ -95,6 +95,8 @@ fn operator_shows_the_cluster_and_transfers_leadership() {
     assert_eq!((1..=3).map(|id| led_by(&before, id)).collect::<Vec<_>>(), [2, 2, 2]);
     let table = host.status_with("--all");
     assert!(table.contains("alive") && table.contains("serving"), "{table}");
+    let kafka = before["brokers"][0]["kafka"].as_str().expect("an address for Kafka clients");
+    assert!(kafka.starts_with("127.0.0.1:") && table.contains(kafka), "{table}");
 
     // The load is measured after a while, and is zero.
     let status = host.wait_for(|status| all(&status["brokers"], |it| it["load"].is_object()));

@@ -16,6 +16,7 @@ fn status(lanes: &str, racks: &str) -> ClusterStatusReply {
         incarnation: Incarnation(1),
         is_alive: Some(true),
         is_draining: false,
+        kafka: String::new(),
     };
     let lane = |(id, text): (u32, &str)| {
         let brokers = text.chars().filter_map(|digit| digit.to_digit(10)).map(BrokerId);
