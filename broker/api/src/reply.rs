@@ -115,7 +115,7 @@ impl Payload {
         match self {
             Self::Pooled(pieces) => pieces,
             Self::Copied(bytes) if bytes.is_empty() => Vec::new(),
-            Self::Copied(bytes) => vec![memory.copy_in(&bytes)],
+            Self::Copied(bytes) => vec![memory.move_in(bytes)],
         }
     }
 

@@ -4,13 +4,13 @@
 //! its free list, until the idle buffers of a class exceed `IDLE_BYTES_MAX`.
 //!
 //! glommio reads only into buffers of its own. A slot *adopts* such a buffer in place of its block, so that the bytes reach the
-//! socket without a copy.
+//! socket without a copy. In the same way, a slot keeps the vector in which bytes came from another shard.
 
 use std::mem::{ManuallyDrop, forget};
 use std::ptr;
 use std::rc::Rc;
 
-use corelog_base::io::memory::{Memory, Slot, slot_bytes};
+use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_base::limits::SLOT_BYTES_MIN;
 use glommio::io::{DmaBuffer, ReadResult};
 
@@ -82,6 +82,8 @@ enum Buffer {
     Block(Block),
     /// The result of a disk read, which may be shorter than the slot. A change or a write first copies it into a block.
     Adopted(ReadResult),
+    /// Bytes from another shard, with the same rules as an adopted read.
+    Moved(Vec<u8>),
 }
 
 impl Buffer {
@@ -91,6 +93,7 @@ impl Buffer {
             Self::None => unreachable!("a used slot has a buffer"),
             Self::Block(block) => block.full.as_bytes(),
             Self::Adopted(read) => read,
+            Self::Moved(bytes) => bytes,
         }
     }
 }
@@ -138,12 +141,12 @@ impl IdleBlocks {
 }
 
 impl SlotState {
-    /// Returns the slot's block. Adopted bytes are first copied into one.
+    /// Returns the slot's block. Adopted or moved bytes are first copied into one.
     #[inline]
     fn block(&mut self, idle: &mut IdleBlocks) -> &mut Block {
-        if let Buffer::Adopted(read) = &self.buffer {
-            let mut block = idle.take(self.capacity);
-            block.full.as_bytes_mut()[..read.len()].copy_from_slice(read);
+        if !matches!(self.buffer, Buffer::Block(_)) {
+            let (mut block, bytes) = (idle.take(self.capacity), self.buffer.bytes());
+            block.full.as_bytes_mut()[..bytes.len()].copy_from_slice(bytes);
             self.buffer = Buffer::Block(block);
         }
         let Buffer::Block(block) = &mut self.buffer else {
@@ -167,6 +170,20 @@ impl DmaMemory {
             idle: IdleBlocks::default(),
             used_bytes: 0,
         }
+    }
+
+    /// Gives `buffer` a free slot, with one reference.
+    fn occupy(&mut self, buffer: Buffer, capacity: usize) -> Slot {
+        let index = self.free_slots.pop().unwrap_or_else(|| {
+            let buffer = Buffer::None;
+            self.slots.push(SlotState { buffer, capacity, generation: 0, references: 0, lent: 0 });
+            u32::try_from(self.slots.len() - 1).expect("fewer than 4 billion slots")
+        });
+        self.used_bytes += capacity;
+        let state = &mut self.slots[index as usize];
+        assert_eq!((state.references, state.lent), (0, 0));
+        (state.buffer, state.capacity, state.references) = (buffer, capacity, 1);
+        Slot { index, generation: state.generation }
     }
 
     #[inline]
@@ -216,17 +233,17 @@ impl DmaMemory {
 impl Memory for DmaMemory {
     fn allocate(&mut self, bytes: usize) -> Slot {
         let capacity = slot_bytes(bytes);
-        let index = self.free_slots.pop().unwrap_or_else(|| {
-            let buffer = Buffer::None;
-            self.slots.push(SlotState { buffer, capacity, generation: 0, references: 0, lent: 0 });
-            u32::try_from(self.slots.len() - 1).expect("fewer than 4 billion slots")
-        });
-        self.used_bytes += capacity;
-        let state = &mut self.slots[index as usize];
-        assert_eq!((state.references, state.lent), (0, 0));
-        state.buffer = Buffer::Block(self.idle.take(capacity));
-        (state.capacity, state.references) = (capacity, 1);
-        Slot { index, generation: state.generation }
+        let block = self.idle.take(capacity);
+        self.occupy(Buffer::Block(block), capacity)
+    }
+
+    fn move_in(&mut self, bytes: Vec<u8>) -> Piece {
+        // Callers reserve memory by the length. A vector with much unused room would take more, so it is copied.
+        let (len, capacity) = (bytes.len(), slot_bytes(bytes.capacity()));
+        if capacity > slot_bytes(len) {
+            return self.copy_in(&bytes);
+        }
+        Piece::new(self.occupy(Buffer::Moved(bytes), capacity), 0, len)
     }
 
     #[inline]
@@ -345,6 +362,23 @@ mod tests {
             [changed, target, written].into_iter().for_each(|slot| memory.release(slot));
             assert_eq!(memory.used_bytes(), 0);
             file.close().await.unwrap();
+        });
+    }
+
+    #[test]
+    fn moved_vector_is_served_in_place_and_copied_before_a_change() {
+        on_executor(|| {
+            let mut memory = DmaMemory::new();
+            let bytes = vec![7; 10_000];
+            let address = bytes.as_ptr();
+            let piece = memory.move_in(bytes);
+            assert_eq!(memory.piece(piece).as_ptr(), address);
+            assert_eq!(memory.used_bytes(), 16 << 10);
+            memory.bytes_mut(piece.slot)[0] = 8;
+            assert_eq!(memory.piece(piece)[..2], [8, 7]);
+            assert_eq!(memory.bytes(piece.slot).len(), 16 << 10);
+            memory.release(piece.slot);
+            assert_eq!(memory.used_bytes(), 0);
         });
     }
 

@@ -44,7 +44,7 @@ pub trait Memory {
     /// Size of the slot in bytes.
     fn capacity(&self, slot: Slot) -> usize;
 
-    /// After a disk read into the slot, the slice may be only as long as that read.
+    /// After a disk read into the slot, or [`Self::move_in`], the slice may be only as long as those bytes.
     fn bytes(&self, slot: Slot) -> &[u8];
 
     /// # Panics
@@ -68,6 +68,11 @@ pub trait Memory {
         let slot = self.allocate(bytes.len().max(1));
         self.bytes_mut(slot)[..bytes.len()].copy_from_slice(bytes);
         Piece::new(slot, 0, bytes.len())
+    }
+
+    /// Like [`Self::copy_in`], for bytes that came from another shard. A pool may keep the vector instead of a copy.
+    fn move_in(&mut self, bytes: Vec<u8>) -> Piece {
+        self.copy_in(&bytes)
     }
 
     #[inline]

@@ -95,7 +95,7 @@ impl ProduceHandler<'_> {
                     .map_err(|error| batch_refusal(cx, dialect, error))
                     .and_then(|checked| {
                         self.require_memory(cx, &produce, bytes.len() as u32, 2)?;
-                        let (batch, received_at) = (cx.memory.copy_in(&bytes), cx.now.monotonic);
+                        let (batch, received_at) = (cx.memory.move_in(bytes), cx.now.monotonic);
                         let new = NewBatch {
                             caller,
                             produce,
