@@ -26,7 +26,7 @@ pub const FRAME_VERSION: u8 = 1;
 
 macro_rules! frame_kinds {
     ($( $(#[$doc:meta])* $name:ident = $number:literal, )*) => {
-        /// Type of a frame. Reserved ranges: 6 to 15 session, 23 to 31 data, 44 to 47 topics, 60 to 63 administration,
+        /// Type of a frame. Reserved ranges: 9 to 15 session, 23 to 31 data, 44 to 47 topics, 60 to 63 administration,
         /// 76 to 95 groups, 103 to 127 queues, 138 to 175 replication and metadata.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[repr(u8)]
@@ -66,6 +66,12 @@ frame_kinds! {
     Ping = 4,
     /// The answer to a `Ping`. No control part.
     Pong = 5,
+    /// The broker's next message of a login.
+    AuthChallenge = 6,
+    /// The client's answer to an `AuthChallenge`.
+    AuthResponse = 7,
+    /// Starts another login on an open connection, to extend its lifetime.
+    Reauthenticate = 8,
     /// Request to append a batch to a partition. Fixed control.
     Produce = 16,
     /// Acknowledgment of an appended batch. Fixed control.

@@ -6,6 +6,7 @@
 //!   [`message`].
 //! - The producer builds a [`batch`] of records once; it is stored and fetched unchanged. An [`entry`] header in front
 //!   of it holds its position in the log. Batches have Kafka's format, and Kafka's codecs for [`compression`].
+//! - A login uses a mechanism of [`sasl`], usually [`scram`].
 //!
 //! Broker and client also share the types of [`time`] and the generator of [`random`] numbers.
 //!
@@ -33,6 +34,9 @@ pub mod peer;
 pub mod preamble;
 pub mod produce;
 pub mod random;
+pub mod sasl;
+pub mod scram;
+pub mod secret;
 pub mod time;
 
 pub use durability::Durability;

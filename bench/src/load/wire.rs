@@ -159,6 +159,9 @@ pub fn hello_reply(out: &mut Vec<u8>) {
         frame_bytes_max: FRAME_BYTES_MAX,
         software: "floor".to_owned(),
         connection: 0,
+        proof: Vec::new(),
+        principal: String::new(),
+        lifetime_ms: 0,
     };
     reply.encode(0, out);
 }

@@ -28,8 +28,10 @@ pub const COMMIT_LINGER_NS: u64 = 4_000_000;
 /// add latency.
 pub const COMMITS_IN_FLIGHT_MAX: usize = 4;
 
-/// Largest frame (control table and payload together): before the hello, by default, and the hard limit.
-pub const FRAME_BYTES_PRE_HELLO: usize = 4 << 10;
+/// Largest frame (control table and payload together): before the hello and the login, which must fit a token with many
+/// claims; the lowest setting; the default; and the hard limit.
+pub const FRAME_BYTES_PRE_HELLO: usize = 16 << 10;
+pub const FRAME_BYTES_MIN: usize = 4 << 10;
 pub const FRAME_BYTES_DEFAULT: usize = 1 << 20;
 pub const FRAME_BYTES_HARD: usize = 16 << 20;
 
@@ -228,6 +230,7 @@ const _: () = assert!(BODY_BYTES_HARD + 8 * BLOCK_BYTES <= SEGMENT_BYTES_DEFAULT
 const _: () =
     assert!(PARTITIONS_PER_REQUEST_MAX == corelog_protocol::message::FETCH_PARTITIONS_MAX);
 const _: () = assert!(RECEIVE_BYTES >= FRAME_BYTES_PRE_HELLO);
+const _: () = assert!(corelog_protocol::message::CREDENTIALS_BYTES_MAX < FRAME_BYTES_PRE_HELLO);
 const _: () = assert!(FRAME_BYTES_DEFAULT <= FRAME_BYTES_HARD);
 const _: () = assert!(COMMIT_BYTES_TARGET < SEGMENT_BYTES_DEFAULT);
 const _: () = assert!(COMMIT_LINGER_BYTES < COMMIT_BYTES_TARGET);

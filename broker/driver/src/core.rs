@@ -16,6 +16,7 @@ use std::task::{Context, Poll};
 use corelog_base::io::disk::{DiskDone, DiskOrder, OpId};
 use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::io::time::Now;
+use corelog_base::io::verify::Verdict;
 use corelog_base::limits::RECEIVE_BYTES;
 use corelog_shard::Shard;
 use corelog_shard::effect::{Effect, Effects};
@@ -235,6 +236,9 @@ impl Inner {
             }
             Effect::Dial { dial, address, shard } => {
                 self.dials.push(Dial { dial, address, shard });
+            }
+            Effect::Verify { conn, .. } => {
+                self.pending.push_back(Event::Verified { conn, verdict: Verdict::Busy });
             }
             Effect::Disk { op, order } => self.disks.push(op, order),
             Effect::SendToShard { to, message } => {

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use corelog_base::io::connection::{Conn, DialId, RemoteAddr};
+use corelog_base::io::connection::{Conn, DialId, RemoteAddr, Transport};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::limits::RECEIVE_BYTES;
 use corelog_shard::event::Event;
@@ -26,12 +26,20 @@ const FULL_READS_MAX: u32 = 4;
 impl Core {
     /// Registers an accepted connection whose preamble was read, and spawns its task.
     pub fn open(self: &Rc<Self>, socket: OwnedFd, peer: SocketAddr) {
-        self.start_connection(socket, |conn| Event::Opened { conn, peer: remote_addr(peer) });
+        self.start_connection(socket, |conn| Event::Opened {
+            conn,
+            peer: remote_addr(peer),
+            transport: Transport::Plain,
+        });
     }
 
     /// Registers a connection of a Kafka client, and spawns its task.
     pub fn open_kafka(self: &Rc<Self>, socket: OwnedFd, peer: SocketAddr) {
-        self.start_connection(socket, |conn| Event::KafkaOpened { conn, peer: remote_addr(peer) });
+        self.start_connection(socket, |conn| Event::KafkaOpened {
+            conn,
+            peer: remote_addr(peer),
+            transport: Transport::Plain,
+        });
     }
 
     /// Registers a connection to another broker, whose preamble was sent, and spawns its task.

@@ -324,6 +324,7 @@ impl Machine for TestMachine {
             | Event::SpaceMeasured { .. }
             | Event::HealthReported { .. }
             | Event::HealthEvaluated { .. }
+            | Event::Verified { .. }
             | Event::CoreSampled(_)
             | Event::DriverCounted { .. }
             | Event::DirectoriesAged { .. }

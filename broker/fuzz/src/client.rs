@@ -424,6 +424,9 @@ fn hello(mood: u8) -> HelloReply {
         frame_bytes_max: if mood == 255 { 1 } else { 1 << 20 },
         software: "hostile".into(),
         connection: 0,
+        proof: Vec::new(),
+        principal: String::new(),
+        lifetime_ms: 0,
     }
 }
 

@@ -9,16 +9,16 @@ use corelog_protocol::ids::{
     BrokerId, Epoch, Incarnation, LaneId, Lsn, Offset, PartitionId, ShardId,
 };
 use corelog_protocol::message::{
-    BrokerStatus, ClusterStatus, ClusterStatusReply, DeleteRecords, DeleteRecordsReply, Encoder,
-    ErrorReply, FailedPrecondition, Fetch, FetchPartition, FetchReply, FetchedPartition,
-    GroupChanged, GroupCommit, GroupDelete, GroupDescribe, GroupDescribeReply, GroupHeartbeat,
-    GroupHeartbeatReply, GroupList, GroupListReply, GroupOffsets, GroupOffsetsReply,
-    GroupRemoveMember, GroupReset, Health, HealthReply, Hello, HelloReply, LaneLoad, LaneStatus,
-    Message, Offsets, OffsetsReply, Operate, OperateReply, Operation, QueueConfigure, QueueDelete,
-    QueueDescribe, QueueDescribeReply, QueueFetch, QueueFetchReply, QueueWatch, ReplicaStatus,
-    SlowRequests, SlowRequestsReply, Space, SpaceReply, Status, StatusReply, TopicAlter,
-    TopicAlterReply, TopicCreate, TopicCreateReply, TopicDelete, TopicDeleteReply, TopicDescribe,
-    TopicDescribeReply, TopicList, TopicListReply, TopicSettings,
+    AuthChallenge, AuthResponse, BrokerStatus, ClusterStatus, ClusterStatusReply, DeleteRecords,
+    DeleteRecordsReply, Encoder, ErrorReply, FailedPrecondition, Fetch, FetchPartition, FetchReply,
+    FetchedPartition, GroupChanged, GroupCommit, GroupDelete, GroupDescribe, GroupDescribeReply,
+    GroupHeartbeat, GroupHeartbeatReply, GroupList, GroupListReply, GroupOffsets,
+    GroupOffsetsReply, GroupRemoveMember, GroupReset, Health, HealthReply, Hello, HelloReply,
+    LaneLoad, LaneStatus, Message, Offsets, OffsetsReply, Operate, OperateReply, Operation,
+    QueueConfigure, QueueDelete, QueueDescribe, QueueDescribeReply, QueueFetch, QueueFetchReply,
+    QueueWatch, Reauthenticate, ReplicaStatus, SlowRequests, SlowRequestsReply, Space, SpaceReply,
+    Status, StatusReply, TopicAlter, TopicAlterReply, TopicCreate, TopicCreateReply, TopicDelete,
+    TopicDeleteReply, TopicDescribe, TopicDescribeReply, TopicList, TopicListReply, TopicSettings,
 };
 use corelog_protocol::peer::{PeerHello, PeerHelloReply};
 use corelog_protocol::preamble::{PREAMBLE_BYTES, Preamble};
@@ -93,6 +93,9 @@ pub fn message(input: &[u8]) {
         }
         Some(FrameKind::Hello) => decode!(Hello),
         Some(FrameKind::HelloReply) => decode!(HelloReply),
+        Some(FrameKind::AuthChallenge) => decode!(AuthChallenge),
+        Some(FrameKind::AuthResponse) => decode!(AuthResponse),
+        Some(FrameKind::Reauthenticate) => decode!(Reauthenticate),
         Some(FrameKind::Error) => decode!(ErrorReply),
         Some(FrameKind::Fetch) => decode!(Fetch),
         Some(FrameKind::Offsets) => decode!(Offsets),

@@ -62,7 +62,7 @@ use corelog_protocol::ids::LaneId;
 
 use crate::parts::Parts;
 pub use crate::parts::test_access;
-pub use crate::step::config::{KafkaSettings, ShardConfig};
+pub use crate::step::config::{FirstAdmin, KafkaSettings, SecurityConfig, ShardConfig};
 use crate::step::context::{Common, Cx};
 pub use crate::step::counters::ShardCounters;
 use crate::step::effect::Effects;

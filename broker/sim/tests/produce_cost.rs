@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use corelog_base::io::connection::{Conn, RemoteAddr};
+use corelog_base::io::connection::{Conn, RemoteAddr, Transport};
 use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder};
 use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_base::io::random::Random;
@@ -217,7 +217,11 @@ impl Rig {
 
     fn connect(&mut self, index: u32) -> Conn {
         let conn = Conn { index, generation: 1 };
-        self.step(Event::Opened { conn, peer: RemoteAddr { address: [0; 16], port: 1 } });
+        self.step(Event::Opened {
+            conn,
+            peer: RemoteAddr { address: [0; 16], port: 1 },
+            transport: Transport::Plain,
+        });
         let hello = Encoder::new().encode(&Hello::new("cost"), 1).to_vec();
         self.receive(conn, &hello);
         self.run();

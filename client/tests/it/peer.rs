@@ -81,6 +81,9 @@ impl Peer {
                     frame_bytes_max: 1 << 20,
                     software: "peer".into(),
                     connection: 0,
+                    proof: Vec::new(),
+                    principal: String::new(),
+                    lifetime_ms: 0,
                 };
                 encoder.encode(&hello, correlation).to_vec()
             }

@@ -155,6 +155,7 @@ impl<'a> Hello<'a> {
   pub const VT_MECHANISM: ::flatbuffers::VOffsetT = 16;
   pub const VT_CREDENTIALS: ::flatbuffers::VOffsetT = 18;
   pub const VT_REPLACES: ::flatbuffers::VOffsetT = 20;
+  pub const VT_ON_BEHALF_OF: ::flatbuffers::VOffsetT = 22;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -168,6 +169,7 @@ impl<'a> Hello<'a> {
     let mut builder = HelloBuilder::new(_fbb);
     builder.add_replaces(args.replaces);
     if let Some(x) = args.incarnation { builder.add_incarnation(x); }
+    if let Some(x) = args.on_behalf_of { builder.add_on_behalf_of(x); }
     if let Some(x) = args.credentials { builder.add_credentials(x); }
     if let Some(x) = args.mechanism { builder.add_mechanism(x); }
     if let Some(x) = args.cluster { builder.add_cluster(x); }
@@ -242,6 +244,13 @@ impl<'a> Hello<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(Hello::VT_REPLACES, Some(0)).unwrap()}
   }
+  #[inline]
+  pub fn on_behalf_of(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(Hello::VT_ON_BEHALF_OF, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for Hello<'_> {
@@ -259,6 +268,7 @@ impl ::flatbuffers::Verifiable for Hello<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("mechanism", Self::VT_MECHANISM, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("credentials", Self::VT_CREDENTIALS, false)?
      .visit_field::<u64>("replaces", Self::VT_REPLACES, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("on_behalf_of", Self::VT_ON_BEHALF_OF, false)?
      .finish();
     Ok(())
   }
@@ -273,6 +283,7 @@ pub struct HelloArgs<'a> {
     pub mechanism: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub credentials: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
     pub replaces: u64,
+    pub on_behalf_of: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
 }
 impl<'a> Default for HelloArgs<'a> {
   #[inline]
@@ -287,6 +298,7 @@ impl<'a> Default for HelloArgs<'a> {
       mechanism: None,
       credentials: None,
       replaces: 0,
+      on_behalf_of: None,
     }
   }
 }
@@ -333,6 +345,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> HelloBuilder<'a, 'b, A> {
     self.fbb_.push_slot::<u64>(Hello::VT_REPLACES, replaces, 0);
   }
   #[inline]
+  pub fn add_on_behalf_of(&mut self, on_behalf_of: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Hello::VT_ON_BEHALF_OF, on_behalf_of);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HelloBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     HelloBuilder {
@@ -359,6 +375,7 @@ impl ::core::fmt::Debug for Hello<'_> {
       ds.field("mechanism", &self.mechanism());
       ds.field("credentials", &self.credentials());
       ds.field("replaces", &self.replaces());
+      ds.field("on_behalf_of", &self.on_behalf_of());
       ds.finish()
   }
 }
@@ -386,6 +403,9 @@ impl<'a> HelloReply<'a> {
   pub const VT_FRAME_BYTES_MAX: ::flatbuffers::VOffsetT = 14;
   pub const VT_SOFTWARE: ::flatbuffers::VOffsetT = 16;
   pub const VT_CONNECTION: ::flatbuffers::VOffsetT = 18;
+  pub const VT_PROOF: ::flatbuffers::VOffsetT = 20;
+  pub const VT_PRINCIPAL: ::flatbuffers::VOffsetT = 22;
+  pub const VT_LIFETIME_MS: ::flatbuffers::VOffsetT = 24;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -397,8 +417,11 @@ impl<'a> HelloReply<'a> {
     args: &'args HelloReplyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<HelloReply<'bldr>> {
     let mut builder = HelloReplyBuilder::new(_fbb);
+    builder.add_lifetime_ms(args.lifetime_ms);
     builder.add_connection(args.connection);
     builder.add_incarnation(args.incarnation);
+    if let Some(x) = args.principal { builder.add_principal(x); }
+    if let Some(x) = args.proof { builder.add_proof(x); }
     if let Some(x) = args.software { builder.add_software(x); }
     builder.add_frame_bytes_max(args.frame_bytes_max);
     if let Some(x) = args.cluster { builder.add_cluster(x); }
@@ -465,6 +488,27 @@ impl<'a> HelloReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(HelloReply::VT_CONNECTION, Some(0)).unwrap()}
   }
+  #[inline]
+  pub fn proof(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(HelloReply::VT_PROOF, None)}
+  }
+  #[inline]
+  pub fn principal(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(HelloReply::VT_PRINCIPAL, None)}
+  }
+  #[inline]
+  pub fn lifetime_ms(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(HelloReply::VT_LIFETIME_MS, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for HelloReply<'_> {
@@ -481,6 +525,9 @@ impl ::flatbuffers::Verifiable for HelloReply<'_> {
      .visit_field::<u32>("frame_bytes_max", Self::VT_FRAME_BYTES_MAX, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("software", Self::VT_SOFTWARE, false)?
      .visit_field::<u64>("connection", Self::VT_CONNECTION, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("proof", Self::VT_PROOF, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("principal", Self::VT_PRINCIPAL, false)?
+     .visit_field::<u64>("lifetime_ms", Self::VT_LIFETIME_MS, false)?
      .finish();
     Ok(())
   }
@@ -494,6 +541,9 @@ pub struct HelloReplyArgs<'a> {
     pub frame_bytes_max: u32,
     pub software: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub connection: u64,
+    pub proof: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub principal: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub lifetime_ms: u64,
 }
 impl<'a> Default for HelloReplyArgs<'a> {
   #[inline]
@@ -507,6 +557,9 @@ impl<'a> Default for HelloReplyArgs<'a> {
       frame_bytes_max: 0,
       software: None,
       connection: 0,
+      proof: None,
+      principal: None,
+      lifetime_ms: 0,
     }
   }
 }
@@ -549,6 +602,18 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> HelloReplyBuilder<'a, 'b, A> 
     self.fbb_.push_slot::<u64>(HelloReply::VT_CONNECTION, connection, 0);
   }
   #[inline]
+  pub fn add_proof(&mut self, proof: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HelloReply::VT_PROOF, proof);
+  }
+  #[inline]
+  pub fn add_principal(&mut self, principal: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HelloReply::VT_PRINCIPAL, principal);
+  }
+  #[inline]
+  pub fn add_lifetime_ms(&mut self, lifetime_ms: u64) {
+    self.fbb_.push_slot::<u64>(HelloReply::VT_LIFETIME_MS, lifetime_ms, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HelloReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     HelloReplyBuilder {
@@ -574,6 +639,314 @@ impl ::core::fmt::Debug for HelloReply<'_> {
       ds.field("frame_bytes_max", &self.frame_bytes_max());
       ds.field("software", &self.software());
       ds.field("connection", &self.connection());
+      ds.field("proof", &self.proof());
+      ds.field("principal", &self.principal());
+      ds.field("lifetime_ms", &self.lifetime_ms());
+      ds.finish()
+  }
+}
+pub enum AuthChallengeOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct AuthChallenge<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for AuthChallenge<'a> {
+  type Inner = AuthChallenge<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> AuthChallenge<'a> {
+  pub const VT_DATA: ::flatbuffers::VOffsetT = 4;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    AuthChallenge { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args AuthChallengeArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<AuthChallenge<'bldr>> {
+    let mut builder = AuthChallengeBuilder::new(_fbb);
+    if let Some(x) = args.data { builder.add_data(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn data(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(AuthChallenge::VT_DATA, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for AuthChallenge<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("data", Self::VT_DATA, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct AuthChallengeArgs<'a> {
+    pub data: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+}
+impl<'a> Default for AuthChallengeArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    AuthChallengeArgs {
+      data: None,
+    }
+  }
+}
+
+pub struct AuthChallengeBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AuthChallengeBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_data(&mut self, data: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AuthChallenge::VT_DATA, data);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AuthChallengeBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    AuthChallengeBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<AuthChallenge<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for AuthChallenge<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("AuthChallenge");
+      ds.field("data", &self.data());
+      ds.finish()
+  }
+}
+pub enum AuthResponseOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct AuthResponse<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for AuthResponse<'a> {
+  type Inner = AuthResponse<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> AuthResponse<'a> {
+  pub const VT_DATA: ::flatbuffers::VOffsetT = 4;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    AuthResponse { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args AuthResponseArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<AuthResponse<'bldr>> {
+    let mut builder = AuthResponseBuilder::new(_fbb);
+    if let Some(x) = args.data { builder.add_data(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn data(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(AuthResponse::VT_DATA, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for AuthResponse<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("data", Self::VT_DATA, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct AuthResponseArgs<'a> {
+    pub data: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+}
+impl<'a> Default for AuthResponseArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    AuthResponseArgs {
+      data: None,
+    }
+  }
+}
+
+pub struct AuthResponseBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AuthResponseBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_data(&mut self, data: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AuthResponse::VT_DATA, data);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AuthResponseBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    AuthResponseBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<AuthResponse<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for AuthResponse<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("AuthResponse");
+      ds.field("data", &self.data());
+      ds.finish()
+  }
+}
+pub enum ReauthenticateOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct Reauthenticate<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for Reauthenticate<'a> {
+  type Inner = Reauthenticate<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> Reauthenticate<'a> {
+  pub const VT_MECHANISM: ::flatbuffers::VOffsetT = 4;
+  pub const VT_CREDENTIALS: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    Reauthenticate { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args ReauthenticateArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<Reauthenticate<'bldr>> {
+    let mut builder = ReauthenticateBuilder::new(_fbb);
+    if let Some(x) = args.credentials { builder.add_credentials(x); }
+    if let Some(x) = args.mechanism { builder.add_mechanism(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn mechanism(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Reauthenticate::VT_MECHANISM, None)}
+  }
+  #[inline]
+  pub fn credentials(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(Reauthenticate::VT_CREDENTIALS, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for Reauthenticate<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("mechanism", Self::VT_MECHANISM, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("credentials", Self::VT_CREDENTIALS, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct ReauthenticateArgs<'a> {
+    pub mechanism: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub credentials: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+}
+impl<'a> Default for ReauthenticateArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    ReauthenticateArgs {
+      mechanism: None,
+      credentials: None,
+    }
+  }
+}
+
+pub struct ReauthenticateBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ReauthenticateBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_mechanism(&mut self, mechanism: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Reauthenticate::VT_MECHANISM, mechanism);
+  }
+  #[inline]
+  pub fn add_credentials(&mut self, credentials: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Reauthenticate::VT_CREDENTIALS, credentials);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ReauthenticateBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    ReauthenticateBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<Reauthenticate<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for Reauthenticate<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("Reauthenticate");
+      ds.field("mechanism", &self.mechanism());
+      ds.field("credentials", &self.credentials());
       ds.finish()
   }
 }

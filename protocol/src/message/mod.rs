@@ -16,6 +16,7 @@ mod data;
 mod fields;
 mod groups;
 mod health;
+mod login;
 mod queues;
 mod session;
 mod slow;
@@ -44,11 +45,9 @@ pub use data::{
 };
 pub use groups::*;
 pub use health::{FINDINGS_MAX, Finding, Health, HealthReply, Peer, Severity};
+pub use login::{AuthChallenge, AuthResponse, CREDENTIALS_BYTES_MAX, Reauthenticate};
 pub use queues::*;
-pub use session::{
-    CREDENTIALS_BYTES_MAX, ErrorReply, Hello, HelloReply, PROTOCOL_VERSION_MAX,
-    PROTOCOL_VERSION_MIN,
-};
+pub use session::{ErrorReply, Hello, HelloReply, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN};
 pub use slow::*;
 pub use space::{DeleteRecords, DeleteRecordsReply, DirectorySpace, Space, SpaceReply, TopicSpace};
 pub use status::{COUNTERS_MAX, SHARDS_MAX, ShardCounters, Status, StatusReply};

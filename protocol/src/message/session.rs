@@ -1,9 +1,11 @@
 //! Messages of a session: the greeting between client and broker, and errors.
 
 use std::fmt;
+use std::net::{IpAddr, Ipv6Addr};
 
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
+use super::login::login_bytes;
 use super::{STRING_BYTES_MAX, TABLES_MAX, check, message, read_root, sealed, shorten, text};
 use crate::error_code::ErrorCode;
 use crate::generated::session as wire;
@@ -15,9 +17,6 @@ pub const PROTOCOL_VERSION_MIN: u16 = 1;
 
 /// The newest protocol version that this crate supports.
 pub const PROTOCOL_VERSION_MAX: u16 = 1;
-
-/// Maximum length of the credentials in a [`Hello`].
-pub const CREDENTIALS_BYTES_MAX: usize = 2048;
 
 /// The first frame of a client.
 #[derive(Clone, PartialEq, Eq)]
@@ -34,12 +33,14 @@ pub struct Hello {
     pub cluster: Option<ClusterId>,
     /// The incarnation of the broker that the client last found at this address.
     pub incarnation: Option<Incarnation>,
-    /// Reserved for authentication.
+    /// Name of a [SASL mechanism](crate::sasl::Mechanism). Empty: no login, or a login by the client's certificate.
     pub mechanism: String,
-    /// Reserved for authentication. At most [`CREDENTIALS_BYTES_MAX`].
+    /// The first message of the mechanism. At most [`CREDENTIALS_BYTES_MAX`](super::CREDENTIALS_BYTES_MAX).
     pub credentials: Vec<u8>,
     /// [`HelloReply::connection`] of a silent connection that this one is to replace. 0: none.
     pub replaces: u64,
+    /// Address of the browser for which the admin port connects. The broker ignores it from any other client.
+    pub on_behalf_of: Option<IpAddr>,
 }
 
 impl Hello {
@@ -56,6 +57,7 @@ impl Hello {
             mechanism: String::new(),
             credentials: Vec::new(),
             replaces: 0,
+            on_behalf_of: None,
         }
     }
 
@@ -69,8 +71,6 @@ impl Hello {
     /// Reads a control part.
     pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
         let table = read_root::<wire::Hello>(control, TABLES_MAX)?;
-        let credentials = table.credentials().map(|bytes| bytes.bytes()).unwrap_or_default();
-        check(credentials.len() <= CREDENTIALS_BYTES_MAX, "hello: length of credentials")?;
         check(table.version_min() > 0, "hello: version 0")?;
         check(table.version_min() <= table.version_max(), "hello: version range")?;
         Ok(Self {
@@ -81,8 +81,12 @@ impl Hello {
             cluster: table.cluster().map(cluster_from_wire),
             incarnation: table.incarnation().map(Incarnation),
             mechanism: text(table.mechanism(), "hello: length of mechanism")?,
-            credentials: credentials.to_vec(),
+            credentials: login_bytes(table.credentials(), "hello: length of credentials")?,
             replaces: table.replaces(),
+            on_behalf_of: table
+                .on_behalf_of()
+                .map(|octets| address_from_wire(octets.bytes()))
+                .transpose()?,
         })
     }
 }
@@ -98,6 +102,7 @@ impl fmt::Debug for Hello {
             .field("cluster", &self.cluster)
             .field("incarnation", &self.incarnation)
             .field("mechanism", &self.mechanism)
+            .field("on_behalf_of", &self.on_behalf_of)
             .finish_non_exhaustive()
     }
 }
@@ -115,12 +120,15 @@ impl sealed::Table for Hello {
             mechanism: Some(builder.create_string(&self.mechanism)),
             credentials: Some(builder.create_vector(&self.credentials)),
             replaces: self.replaces,
+            on_behalf_of: self
+                .on_behalf_of
+                .map(|address| builder.create_vector(&address_to_wire(address))),
         };
         wire::Hello::create(builder, &args).as_union_value()
     }
 }
 
-/// The broker's answer to a [`Hello`].
+/// The broker's answer to a [`Hello`] or a [`Reauthenticate`](super::Reauthenticate), once the login has succeeded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HelloReply {
     /// The protocol version of this connection.
@@ -139,6 +147,12 @@ pub struct HelloReply {
     pub software: String,
     /// Names this connection within its shard, for [`Hello::replaces`]. 0: no name.
     pub connection: u64,
+    /// With SCRAM: the server's last message, for [`ClientExchange::finish`](crate::scram::ClientExchange::finish).
+    pub proof: Vec<u8>,
+    /// The identity of the session, such as `User:shop`. Empty if the broker has no logins.
+    pub principal: String,
+    /// The broker closes the connection after this time, unless the client logs in again. 0: never.
+    pub lifetime_ms: u64,
 }
 
 impl HelloReply {
@@ -160,6 +174,9 @@ impl HelloReply {
             frame_bytes_max: table.frame_bytes_max(),
             software: text(table.software(), "hello reply: length of software")?,
             connection: table.connection(),
+            proof: login_bytes(table.proof(), "hello reply: length of proof")?,
+            principal: text(table.principal(), "hello reply: length of principal")?,
+            lifetime_ms: table.lifetime_ms(),
         })
     }
 }
@@ -175,6 +192,9 @@ impl sealed::Table for HelloReply {
             frame_bytes_max: self.frame_bytes_max,
             software: Some(builder.create_string(&self.software)),
             connection: self.connection,
+            proof: (!self.proof.is_empty()).then(|| builder.create_vector(&self.proof)),
+            principal: (!self.principal.is_empty()).then(|| builder.create_string(&self.principal)),
+            lifetime_ms: self.lifetime_ms,
         };
         wire::HelloReply::create(builder, &args).as_union_value()
     }
@@ -262,6 +282,19 @@ fn cluster_from_wire(id: &wire::Id128) -> ClusterId {
 
 fn cluster_to_wire(id: ClusterId) -> wire::Id128 {
     wire::Id128::new(id.0 as u64, (id.0 >> 64) as u64)
+}
+
+fn address_from_wire(octets: &[u8]) -> Result<IpAddr, MalformedError> {
+    let octets = <[u8; 16]>::try_from(octets)
+        .map_err(|_| MalformedError::new("hello: length of address"))?;
+    Ok(Ipv6Addr::from(octets).to_canonical())
+}
+
+fn address_to_wire(address: IpAddr) -> [u8; 16] {
+    match address {
+        IpAddr::V4(address) => address.to_ipv6_mapped().octets(),
+        IpAddr::V6(address) => address.octets(),
+    }
 }
 
 message!(Hello);

@@ -105,7 +105,7 @@ fn messages_at_all_limits_decode() {
     assert_eq!(Hello::decode(&control_of(&hello)).unwrap(), hello);
     // The largest `Hello` stays below the frame limit before the hello.
     hello.client_software = "x".repeat(64);
-    assert!(control_of(&hello).len() < 4 << 10);
+    assert!(control_of(&hello).len() < 16 << 10);
 }
 
 fn support_bounds() -> Fetch {

@@ -6,10 +6,12 @@ use corelog_protocol::message::Peer;
 use std::fmt::Write as _;
 
 mod groups;
+mod login;
 mod queues;
 
 #[allow(unused_imports, reason = "each test uses a part")]
 pub use groups::*;
+pub use login::*;
 pub use queues::*;
 
 use corelog_protocol::batch::{BatchBuilder, Header, NewRecord};
@@ -148,6 +150,7 @@ pub fn hello() -> Hello {
         mechanism: "none".into(),
         credentials: vec![1, 2, 3],
         replaces: 0,
+        on_behalf_of: None,
     }
 }
 
@@ -165,6 +168,9 @@ pub fn hello_reply() -> HelloReply {
         frame_bytes_max: 1 << 20,
         software: "corelogd 0.1.0".into(),
         connection: 0,
+        proof: Vec::new(),
+        principal: String::new(),
+        lifetime_ms: 0,
     }
 }
 
@@ -625,8 +631,11 @@ pub fn operate_reply_obstacle() -> OperateReply {
 #[macro_export]
 macro_rules! for_each_message {
     ($call:ident) => {
-        $call!(Hello: hello, hello_bare);
-        $call!(HelloReply: hello_reply);
+        $call!(Hello: hello, hello_bare, hello_on_behalf);
+        $call!(HelloReply: hello_reply, hello_reply_login);
+        $call!(AuthChallenge: auth_challenge);
+        $call!(AuthResponse: auth_response);
+        $call!(Reauthenticate: reauthenticate);
         $call!(ErrorReply: error, error_bare);
         $call!(Fetch: fetch, fetch_any_replica);
         $call!(FetchReply: fetch_reply);

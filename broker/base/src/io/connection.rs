@@ -2,7 +2,10 @@
 
 use std::net::{Ipv6Addr, SocketAddr};
 
+use corelog_protocol::ids::BrokerId;
+
 use super::memory::Piece;
+use super::time::Wall;
 
 /// A connection of this shard. The driver chooses `index` (small, reused) and a `generation` that differs at each
 /// reuse. So a late completion cannot hit the next connection with the same index.
@@ -23,6 +26,34 @@ impl RemoteAddr {
     pub fn socket_address(self) -> SocketAddr {
         SocketAddr::new(Ipv6Addr::from(self.address).to_canonical(), self.port)
     }
+}
+
+/// How an accepted connection is protected, and what its TLS handshake has proved about the remote side.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Transport {
+    /// No TLS.
+    Plain,
+    /// TLS without a client certificate.
+    Tls,
+    /// TLS with a certificate of the operator's authority for clients.
+    ClientCertificate {
+        /// Such as `CN=shop` or `URI=spiffe://example.org/shop`.
+        name: String,
+        expires_at: Wall,
+    },
+    /// TLS with a certificate of the cluster's own authority.
+    ClusterKey(KeyHolder),
+}
+
+/// The role that a certificate of the cluster's own authority names.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum KeyHolder {
+    /// Another broker, which may open a link under this number.
+    Broker(BrokerId),
+    /// An operator with the key file. Needs no login, and passes every check.
+    Superuser,
+    /// A client of the admin port. It logs in as the browser's user, and may state the browser's address.
+    AdminPort,
 }
 
 /// A connection attempt that the shard ordered with `Effect::Dial`. Never reused in a shard's life.

@@ -7,5 +7,6 @@ pub mod connection;
 pub mod disk;
 pub mod jobs;
 pub mod memory;
+pub mod verify;
 
 pub use corelog_protocol::{random, time};

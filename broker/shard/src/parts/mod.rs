@@ -195,9 +195,10 @@ impl Parts {
     fn on_event(&mut self, cx: &mut Cx<'_>, event: Event) {
         match event {
             Event::Start => self.on_start(cx),
-            Event::Opened { conn, peer } => self.on_opened(cx, conn, peer),
-            Event::KafkaOpened { conn, peer } => {
-                self.connections.on_kafka_opened(cx, conn, peer, self.lifecycle.is_stopping())
+            Event::Opened { conn, peer, transport } => self.on_opened(cx, conn, peer, transport),
+            Event::KafkaOpened { conn, peer, transport } => {
+                let is_stopping = self.lifecycle.is_stopping();
+                self.connections.on_kafka_opened(cx, conn, peer, transport, is_stopping)
             }
             Event::Dialed { dial, conn } => {
                 self.connections.links_mut().note_dial_result(dial, false);
@@ -207,6 +208,7 @@ impl Parts {
             Event::Received { conn, piece } => self.on_received(cx, conn, piece),
             Event::Sent { conn } => self.connections.on_sent(conn),
             Event::Closed { conn } => self.on_closed(cx, conn),
+            Event::Verified { conn, .. } => self.connections.close(cx, conn, false),
             Event::Disk { op, done } => self.on_disk(cx, op, done),
             Event::FromShard { from, message } => self.on_shard_message(cx, from, *message),
             Event::AddressesResolved { brokers } => self.on_addresses_resolved(cx, &brokers),

@@ -2,7 +2,7 @@
 //! other brokers. Also continues the connections that had to wait.
 
 use corelog_api::Callers;
-use corelog_base::io::connection::{Conn, RemoteAddr};
+use corelog_base::io::connection::{Conn, RemoteAddr, Transport};
 use corelog_base::io::memory::Piece;
 use corelog_base::limits::RECEIVE_BYTES;
 use corelog_coordinator::group::ConnectionId;
@@ -19,8 +19,14 @@ struct Resumed {
 }
 
 impl Parts {
-    pub(super) fn on_opened(&mut self, cx: &mut Cx<'_>, conn: Conn, peer: RemoteAddr) {
-        self.connections.on_opened(cx, conn, peer, self.lifecycle.is_stopping());
+    pub(super) fn on_opened(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        peer: RemoteAddr,
+        transport: Transport,
+    ) {
+        self.connections.on_opened(cx, conn, peer, transport, self.lifecycle.is_stopping());
     }
 
     pub(super) fn on_closed(&mut self, cx: &mut Cx<'_>, conn: Conn) {

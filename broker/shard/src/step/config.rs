@@ -10,6 +10,8 @@ use corelog_controller::nodes::KafkaEndpoint;
 use corelog_coordinator::group::GroupSettings;
 pub use corelog_kafka::Settings as KafkaSettings;
 use corelog_protocol::ids::{BrokerId, ClusterId, Incarnation, ShardId};
+use corelog_protocol::scram::Verifier;
+use corelog_protocol::secret::Secret;
 
 /// Settings of a shard. A plain list that nothing changes but [`super::event::Event::DirectoriesAged`]; hence its many fields.
 #[derive(Clone, Debug)]
@@ -80,6 +82,31 @@ pub struct ShardConfig {
     pub kafka: KafkaSettings,
     /// Keep histograms of stage times, and the slowest requests.
     pub records_requests: bool,
+    /// Present if the broker has a cluster key. Then every client must log in, and every request needs a rule.
+    pub security: Option<SecurityConfig>,
+}
+
+/// Settings of a broker that has a cluster key.
+#[derive(Clone, Debug)]
+pub struct SecurityConfig {
+    /// Drawn from the operating system at each start. Nonces and the names of connections are derived from it.
+    pub secret: Secret,
+    /// From the cluster key, so the same on all brokers and after a restart. The salts of unknown users are derived from it.
+    pub cluster_secret: Secret,
+    pub first_admin: FirstAdmin,
+    /// Whether clients may log in with SCRAM on a connection without TLS.
+    pub plaintext_clients: bool,
+    /// Whether the driver can verify tokens, so that OAUTHBEARER is offered.
+    pub accepts_tokens: bool,
+}
+
+/// The user that the cluster key names. It is written into the metadata once, with the role `admin`.
+#[derive(Clone, Debug)]
+pub struct FirstAdmin {
+    /// The name, without `User:`.
+    pub user: String,
+    pub sha256: Verifier,
+    pub sha512: Verifier,
 }
 
 impl ShardConfig {
@@ -119,6 +146,7 @@ impl ShardConfig {
             groups: GroupSettings::default(),
             kafka: KafkaSettings::default(),
             records_requests: true,
+            security: None,
         }
     }
 
@@ -159,12 +187,10 @@ impl ShardConfig {
                 limits::BLOCK_BYTES
             ));
         }
-        if !(limits::FRAME_BYTES_PRE_HELLO..=limits::FRAME_BYTES_HARD)
-            .contains(&self.frame_bytes_max)
-        {
+        if !(limits::FRAME_BYTES_MIN..=limits::FRAME_BYTES_HARD).contains(&self.frame_bytes_max) {
             return fail(format!(
                 "frame_bytes_max must be {} to {}",
-                limits::FRAME_BYTES_PRE_HELLO,
+                limits::FRAME_BYTES_MIN,
                 limits::FRAME_BYTES_HARD
             ));
         }

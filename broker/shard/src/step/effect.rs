@@ -7,10 +7,11 @@
 use std::net::SocketAddr;
 use std::ops::Range;
 
-use corelog_base::io::connection::{Conn, DialId, SendQueue};
+use corelog_base::io::connection::{Conn, DialId, RemoteAddr, SendQueue};
 use corelog_base::io::disk::{DiskOrder, DiskQueue, OpId};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Monotonic;
+use corelog_base::io::verify::Credential;
 use corelog_protocol::ids::ShardId;
 
 use crate::step::message::ShardMessage;
@@ -41,6 +42,13 @@ pub enum Effect {
         dial: DialId,
         address: SocketAddr,
         shard: ShardId,
+    },
+    /// Check a password or a token on another thread, and report `Verified` exactly once. A connection has at most one
+    /// such check in flight. `peer` lets the driver share its time between addresses.
+    Verify {
+        conn: Conn,
+        peer: RemoteAddr,
+        credential: Box<Credential>,
     },
     Disk {
         op: OpId,

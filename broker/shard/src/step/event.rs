@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 
-use corelog_base::io::connection::{Conn, DialId, RemoteAddr};
+use corelog_base::io::connection::{Conn, DialId, RemoteAddr, Transport};
 use corelog_base::io::disk::{DirectoryId, DiskDone, OpId};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Nanos;
+use corelog_base::io::verify::Verdict;
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::message::HealthReply;
 
@@ -16,9 +17,9 @@ pub enum Event {
     /// First event of a shard's life: recover, then serve.
     Start,
     /// A client or broker has connected to this shard. The driver has already read the preamble, which names the shard.
-    Opened { conn: Conn, peer: RemoteAddr },
+    Opened { conn: Conn, peer: RemoteAddr, transport: Transport },
     /// A client has connected to a port for Kafka's protocol, and this shard serves it. No byte was read yet.
-    KafkaOpened { conn: Conn, peer: RemoteAddr },
+    KafkaOpened { conn: Conn, peer: RemoteAddr, transport: Transport },
     /// Result of `Effect::Dial`; `conn` is `None` if it failed. The driver has sent the preamble and nothing else.
     Dialed { dial: DialId, conn: Option<Conn> },
     /// The remote host refused the connection: no process listens at the address.
@@ -31,6 +32,8 @@ pub enum Event {
     /// Last event of a connection: the remote side closed it, or `Effect::Close` was carried out. Incomplete sends
     /// never complete; the driver has released their memory.
     Closed { conn: Conn },
+    /// Result of `Effect::Verify`. The connection may have closed meanwhile.
+    Verified { conn: Conn, verdict: Verdict },
     /// A disk operation is complete.
     Disk { op: OpId, done: DiskDone },
     /// A message from another shard of this broker.

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use corelog_api::RequestClass;
-use corelog_base::io::connection::{Conn, RemoteAddr};
+use corelog_base::io::connection::{Conn, RemoteAddr, Transport};
 use corelog_base::io::memory::Piece;
 use corelog_base::limits::{
     FRAME_BYTES_PER_TICK_MIN, FRAME_TICKS_MAX, HELLO_TICKS_MAX, PEER_CONNECTIONS_RESERVED,
@@ -61,7 +61,14 @@ pub(crate) enum Closed {
 
 impl Connections {
     /// Accepts a new connection, or closes it at once.
-    pub fn on_opened(&mut self, cx: &mut Cx<'_>, conn: Conn, peer: RemoteAddr, is_stopping: bool) {
+    pub fn on_opened(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        peer: RemoteAddr,
+        transport: Transport,
+        is_stopping: bool,
+    ) {
         // Clients must not use up the connections that other brokers need. Hosts of brokers get a few more, until the
         // hello identifies the sender.
         let reserved = match self.links.is_host_of_broker(cx, peer) {
@@ -70,7 +77,7 @@ impl Connections {
         };
         // A few connections above the limit stay until their hello, whose answer tells the client the reason.
         let spare = (cx.config.connections_max / 16).clamp(2, 64);
-        self.open(cx, Session::new(conn, peer), reserved + spare, is_stopping);
+        self.open(cx, Session::new(conn, peer, transport), reserved + spare, is_stopping);
     }
 
     /// Accepts the new connection of a Kafka client, or closes it at once.
@@ -79,9 +86,11 @@ impl Connections {
         cx: &mut Cx<'_>,
         conn: Conn,
         peer: RemoteAddr,
+        transport: Transport,
         is_stopping: bool,
     ) {
-        self.open(cx, Session::for_kafka(conn, peer), 0, is_stopping || cx.view.is_self_removed());
+        let is_refused = is_stopping || cx.view.is_self_removed() || cx.config.security.is_some();
+        self.open(cx, Session::for_kafka(conn, peer, transport), 0, is_refused);
     }
 
     /// `reserved`: the number of connections above the limits that this kind of session may use.

@@ -6,7 +6,7 @@ use std::net::Ipv6Addr;
 
 use corelog_api::refusal::REMOVED;
 use corelog_api::{Refusal, Ticket};
-use corelog_base::io::connection::{Conn, RemoteAddr};
+use corelog_base::io::connection::{Conn, KeyHolder, RemoteAddr, Transport};
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::RETRY_AFTER_MS;
 use corelog_protocol::ErrorCode;
@@ -67,9 +67,13 @@ impl Connections {
             );
             return self.refuse_and_close(cx, conn, ticket, refusal);
         }
-        let Some(peer) = self.sessions.answerable(conn).map(|session| session.peer) else {
-            return;
-        };
+        let Some(session) = self.sessions.answerable(conn) else { return };
+        let peer = session.peer;
+        let is_superuser = session.transport == Transport::ClusterKey(KeyHolder::Superuser);
+        if cx.config.security.is_some() && !is_superuser {
+            let refusal = Refusal::new(ErrorCode::AuthRequired, "this broker requires a login");
+            return self.refuse_and_close(cx, conn, ticket, refusal);
+        }
         let replaced = self.named(cx.config, hello.replaces);
         if replaced.is_some_and(|session| is_only_slow(cx, session)) {
             return self.refuse_and_close(cx, conn, ticket, ONLY_SLOW);
@@ -103,6 +107,9 @@ impl Connections {
             frame_bytes_max: cx.config.frame_bytes_max as u32,
             software: SOFTWARE.to_owned(),
             connection: name_of(cx.config, conn),
+            proof: Vec::new(),
+            principal: String::new(),
+            lifetime_ms: 0,
         };
         self.send_message(cx, conn, ticket.number, &reply);
     }

@@ -141,6 +141,9 @@ impl Connections {
             // Only brokers send these kinds, and only after their own handshake.
             kind if kind.is_between_brokers() => self.refuse_unsupported(cx, conn, ticket),
             _ if header.payload_len > 0 => return Err(MalformedError::new("unexpected payload")),
+            FrameKind::AuthResponse | FrameKind::Reauthenticate => {
+                self.refuse_unsupported(cx, conn, ticket)
+            }
             FrameKind::Ping if !frame.control(cx.memory).is_empty() => {
                 return Err(MalformedError::new("ping: length of control"));
             }
@@ -200,6 +203,7 @@ fn decode_request(kind: FrameKind, control: &[u8]) -> Result<Request, MalformedE
         FrameKind::Space => AdminRequest::Space(Space::decode(control)?).into(),
         // No arm is `_`, so that the compiler asks about a new kind.
         FrameKind::HelloReply
+        | FrameKind::AuthChallenge
         | FrameKind::Error
         | FrameKind::ProduceAck
         | FrameKind::Pong
@@ -227,6 +231,8 @@ fn decode_request(kind: FrameKind, control: &[u8]) -> Result<Request, MalformedE
             return Err(MalformedError::new("a reply instead of a request"));
         }
         FrameKind::Hello
+        | FrameKind::AuthResponse
+        | FrameKind::Reauthenticate
         | FrameKind::Ping
         | FrameKind::Produce
         | FrameKind::ProduceQuery

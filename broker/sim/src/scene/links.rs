@@ -3,13 +3,16 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-use corelog_base::io::connection::{Conn, DialId, RemoteAddr};
+use corelog_base::io::connection::{Conn, DialId, RemoteAddr, Transport};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::limits::RECEIVE_BYTES;
 use corelog_protocol::ids::ShardId;
 use corelog_shard::event::Event;
 
 use super::World;
+
+/// The IPv6 address of every client, unless a test chooses another.
+pub const CLIENT_ADDRESS: [u8; 16] = [1; 16];
 
 /// A client's end of a connection.
 #[derive(Debug, Default)]
@@ -72,17 +75,35 @@ impl World {
 
     /// A connection of which nothing has been said yet.
     pub fn connect(&mut self, shard: usize) -> Client {
+        self.connect_from(shard, CLIENT_ADDRESS, Transport::Plain)
+    }
+
+    /// Like [`connect`](Self::connect), after a TLS handshake that has proved `transport`.
+    pub fn connect_with(&mut self, shard: usize, transport: Transport) -> Client {
+        self.connect_from(shard, CLIENT_ADDRESS, transport)
+    }
+
+    pub fn connect_from(
+        &mut self,
+        shard: usize,
+        address: [u8; 16],
+        transport: Transport,
+    ) -> Client {
         let (client, conn) = self.new_link(shard);
-        let peer = RemoteAddr { address: [1; 16], port: 1000 + client.link as u16 };
-        self.tell(shard, Event::Opened { conn, peer });
+        let peer = RemoteAddr { address, port: 1000 + client.link as u16 };
+        self.tell(shard, Event::Opened { conn, peer, transport });
         client
     }
 
     /// A connection to the port for Kafka's protocol.
     pub fn connect_kafka(&mut self, shard: usize) -> Client {
+        self.connect_kafka_with(shard, Transport::Plain)
+    }
+
+    pub fn connect_kafka_with(&mut self, shard: usize, transport: Transport) -> Client {
         let (client, conn) = self.new_link(shard);
-        let peer = RemoteAddr { address: [1; 16], port: 1000 + client.link as u16 };
-        self.tell(shard, Event::KafkaOpened { conn, peer });
+        let peer = RemoteAddr { address: CLIENT_ADDRESS, port: 1000 + client.link as u16 };
+        self.tell(shard, Event::KafkaOpened { conn, peer, transport });
         client
     }
 

@@ -5,6 +5,7 @@ mod disk;
 mod frames;
 mod kafka;
 mod links;
+mod login;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,7 +25,8 @@ pub use frames::{
     Frame, batch, batch_of, codes, frame, produce, produce_head, produce_with, topic_create,
 };
 pub use kafka::{kafka_fetch, kafka_produce};
-pub use links::{Client, Dial, Link};
+pub use links::{CLIENT_ADDRESS, Client, Dial, Link};
+pub use login::{ADMIN, PASSWORD, security, token, verifier};
 
 use crate::kafka::endpoint;
 
@@ -64,6 +66,8 @@ pub struct World {
     /// The owner of this world answers its dials.
     pub is_networked: bool,
     dials: Vec<Dial>,
+    /// While present, the results of `Effect::Verify` wait here, each with its shard.
+    pub held_verdicts: Option<Vec<(usize, Event)>>,
 }
 
 impl World {
@@ -94,6 +98,7 @@ impl World {
             config: Box::new(config),
             is_networked: false,
             dials: Vec::new(),
+            held_verdicts: None,
         };
         world.make_nodes(shards);
         world
@@ -262,6 +267,7 @@ impl World {
                 // A world of its own has no other broker.
                 false => self.events.push_back((shard, Event::Dialed { dial, conn: None })),
             },
+            Effect::Verify { conn, credential, .. } => self.verify(shard, conn, &credential),
             Effect::Disk { op, order } => {
                 if self.is_disk_held && self.is_held(shard, &order) {
                     self.held.push_back((shard, op, order));

@@ -112,6 +112,9 @@ impl World {
                 let owner = Owner::Dialer { broker, life, shard, dial };
                 self.open_stream(broker, owner, address, Some(wanted));
             }
+            Effect::Verify { .. } => {
+                unreachable!("no simulated client sends a password or a token")
+            }
             Effect::Disk { op, order } => self.disk_order(broker, shard, op, order),
             Effect::SendToShard { to, message } => {
                 let delay = self.draw_delay(50_000);

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use corelog::engine::LinkId;
-use corelog_base::io::connection::{Conn, DialId, RemoteAddr};
+use corelog_base::io::connection::{Conn, DialId, RemoteAddr, Transport};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::limits::RECEIVE_BYTES;
 use corelog_controller::nodes::NodeLayout;
@@ -563,8 +563,10 @@ impl World {
         address[10..].copy_from_slice(&[0xff, 0xff, 10, 0, is_broker, number]);
         let peer = RemoteAddr { address, port: 1000 + (stream % 60_000) as u16 };
         let event = match self.streams[stream].protocol {
-            Protocol::Kafka { .. } => Event::KafkaOpened { conn, peer },
-            _ => Event::Opened { conn, peer },
+            Protocol::Kafka { .. } => {
+                Event::KafkaOpened { conn, peer, transport: Transport::Plain }
+            }
+            _ => Event::Opened { conn, peer, transport: Transport::Plain },
         };
         self.step(broker, shard, event);
         true

@@ -399,6 +399,9 @@ pub fn hello_reply(shard: ShardId) -> HelloReply {
         frame_bytes_max: 1 << 20,
         software: "scripted".into(),
         connection: 0,
+        proof: Vec::new(),
+        principal: String::new(),
+        lifetime_ms: 0,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use corelog_base::io::connection::{Conn, DialId, RemoteAddr};
+use corelog_base::io::connection::{Conn, DialId, RemoteAddr, Transport};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::{REDIAL_MS_MAX, REDIAL_MS_MIN};
 use corelog_protocol::ids::BrokerId;
@@ -139,7 +139,7 @@ impl Connections {
         };
         link.state = LinkState::Handshake { conn };
         let (broker, shard) = place;
-        let mut session = Session::new(conn, peer_of(link.address));
+        let mut session = Session::new(conn, peer_of(link.address), Transport::Plain);
         session.role = Role::Dialed { broker, shard };
         self.sessions.insert(session);
         self.send_hello(cx, conn);

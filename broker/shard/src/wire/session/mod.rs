@@ -8,7 +8,7 @@ pub mod outgoing;
 pub mod table;
 
 use corelog_api::RequestClass;
-use corelog_base::io::connection::{Conn, RemoteAddr};
+use corelog_base::io::connection::{Conn, RemoteAddr, Transport};
 use corelog_protocol::ids::{BrokerId, ShardId};
 use incoming::Incoming;
 use outgoing::Outgoing;
@@ -67,6 +67,8 @@ pub enum Wait {
 pub struct Session {
     pub conn: Conn,
     pub peer: RemoteAddr,
+    /// What the TLS handshake of an accepted connection has proved. `Plain` for a connection that this broker dialed.
+    pub transport: Transport,
     pub role: Role,
     /// Present if the client speaks Kafka's protocol.
     pub kafka: Option<Box<KafkaSession>>,
@@ -133,10 +135,11 @@ pub struct Timeouts {
 }
 
 impl Session {
-    pub fn new(conn: Conn, peer: RemoteAddr) -> Self {
+    pub fn new(conn: Conn, peer: RemoteAddr, transport: Transport) -> Self {
         Self {
             conn,
             peer,
+            transport,
             role: Role::Client,
             kafka: None,
             phase: Phase::BeforeHello,
@@ -153,8 +156,8 @@ impl Session {
     }
 
     /// The session of a Kafka client, which sends no hello.
-    pub fn for_kafka(conn: Conn, peer: RemoteAddr) -> Self {
-        Self { kafka: Some(Box::default()), phase: Phase::Open, ..Self::new(conn, peer) }
+    pub fn for_kafka(conn: Conn, peer: RemoteAddr, transport: Transport) -> Self {
+        Self { kafka: Some(Box::default()), phase: Phase::Open, ..Self::new(conn, peer, transport) }
     }
 
     pub fn is_within_kafka_request(&self) -> bool {
