@@ -15,6 +15,7 @@
 
 #![warn(missing_docs)]
 
+pub mod access;
 mod clock;
 pub mod cluster;
 pub mod engine;

@@ -174,6 +174,16 @@ error_codes! {
     /// The partition has no queue of this name.
     UnknownQueue = 128, definite, final_;
 
+    // Users, roles and rules.
+    /// The cluster has no key, and so has no users and no rules.
+    SecurityDisabled = 160, definite, final_;
+    /// No user has this name.
+    UnknownUser = 161, definite, final_;
+    /// A user with this name exists already.
+    UserExists = 162, definite, final_;
+    /// The change would leave the role `admin` without a member that can log in.
+    LastAdmin = 163, definite, final_;
+
     // 104 to 127 are reserved for groups, 129 to 159 for queues.
     /// A code that this version does not know. Never sent.
     Unrecognized = 65535, indefinite, final_;

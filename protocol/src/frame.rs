@@ -26,7 +26,7 @@ pub const FRAME_VERSION: u8 = 1;
 
 macro_rules! frame_kinds {
     ($( $(#[$doc:meta])* $name:ident = $number:literal, )*) => {
-        /// Type of a frame. Reserved ranges: 9 to 15 session, 23 to 31 data, 44 to 47 topics, 60 to 63 administration,
+        /// Type of a frame. Reserved ranges: 9 to 15 session, 23 to 31 data, 44 to 47 topics,
         /// 76 to 95 groups, 103 to 127 queues, 138 to 175 replication and metadata.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[repr(u8)]
@@ -134,6 +134,14 @@ frame_kinds! {
     SlowRequests = 58,
     /// The slowest produce requests, with their stage times.
     SlowRequestsReply = 59,
+    /// Request to change users, roles and rules.
+    AccessChange = 60,
+    /// Confirms the change, and names the brokers that have not applied it.
+    AccessChangeReply = 61,
+    /// Request for users, members of roles or rules, or for the reason of a decision.
+    AccessDescribe = 62,
+    /// A page of such a list, or the decision.
+    AccessDescribeReply = 63,
     /// Request to join a group, stay in it, report owned partitions, or leave.
     GroupHeartbeat = 64,
     /// Epoch and partitions of the member.

@@ -8,7 +8,7 @@
 //!   of it holds its position in the log. Batches have Kafka's format, and Kafka's codecs for [`compression`].
 //! - A login uses a mechanism of [`sasl`], usually [`scram`].
 //!
-//! Broker and client also share the types of [`time`] and the generator of [`random`] numbers.
+//! Broker and client also share the terms of [`access`] control, the types of [`time`] and the generator of [`random`] numbers.
 //!
 //! Invariant: this crate does no I/O, reads no clock, and never allocates by a length that it received, except within
 //! the limits of [`compression`]. Every decoder accepts arbitrary bytes and returns a typed error.
@@ -17,6 +17,7 @@
 #![deny(unsafe_code)]
 #![warn(missing_docs)]
 
+pub mod access;
 pub mod batch;
 pub mod checksum;
 pub mod compression;

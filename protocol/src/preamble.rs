@@ -1,8 +1,7 @@
-//! The preamble: the first 16 bytes of a connection, never encrypted. They name the shard that shall serve the
+//! The preamble: the first 16 bytes of a connection, or of its plaintext if it has TLS. They name the shard that shall serve the
 //! connection.
 //!
-//! The accepting shard reads exactly these bytes and passes the socket to the wanted shard, before any stream or TLS
-//! wraps it.
+//! The broker reads these bytes, and then passes the connection to the wanted shard.
 
 use crate::checksum::crc32c;
 use crate::ids::ShardId;
@@ -17,7 +16,7 @@ pub const PREAMBLE_MAGIC: [u8; 4] = *b"CRLG";
 /// The version of the preamble that this crate writes and reads.
 pub const PREAMBLE_VERSION: u16 = 1;
 
-/// First byte of a TLS handshake record. A client that connects through a TLS proxy may send no preamble.
+/// First byte of a TLS handshake record. A broker without a cluster key serves no TLS.
 pub const TLS_HANDSHAKE: u8 = 0x16;
 
 /// The preamble of a connection.
@@ -34,7 +33,7 @@ pub enum PreambleError {
     /// Fewer bytes than a preamble has.
     #[error("{have} of {PREAMBLE_BYTES} preamble bytes")]
     Incomplete { have: usize },
-    /// A TLS handshake without a preamble. Where TLS is served, this means "any shard".
+    /// A TLS handshake where a preamble is due: this broker has no cluster key, and serves no TLS.
     #[error("a TLS hello without a preamble")]
     Tls,
     /// Another protocol.

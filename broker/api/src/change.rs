@@ -150,6 +150,7 @@ fn describe_admin_change(view: &View, request: &AdminRequest) -> Option<String> 
         AdminRequest::TopicList(_)
         | AdminRequest::TopicDescribe(_)
         | AdminRequest::TopicCheck(_)
+        | AdminRequest::AccessDescribe(_)
         | AdminRequest::ClusterStatus
         | AdminRequest::LiveView
         | AdminRequest::Health
@@ -170,6 +171,10 @@ fn describe_admin_change(view: &View, request: &AdminRequest) -> Option<String> 
             Some(topic) => format!("delete topic {:?}", topic.name),
             None => format!("delete the topic with id {}", id.0),
         }),
+        AdminRequest::AccessChange(change) => {
+            let edits: Vec<_> = change.edits.iter().map(ToString::to_string).collect();
+            (!edits.is_empty()).then(|| edits.join(", "))
+        }
         AdminRequest::Operate(operate) => {
             (!operate.check_only).then(|| format!("change the cluster: {:?}", operate.operation))
         }

@@ -49,6 +49,14 @@ pub const UNKNOWN_PARTITION: Refusal =
 pub const INTERNAL_TOPIC: Refusal =
     Refusal::new(ErrorCode::InvalidTopic, "the topic __groups is internal: only brokers change it");
 
+pub const SECURITY_DISABLED: Refusal = Refusal::new(
+    ErrorCode::SecurityDisabled,
+    "this cluster has no key, so it has no users and no rules: see `corelogd init`",
+);
+
+pub const NO_FIRST_ADMIN: Refusal =
+    Refusal::retry_soon(ErrorCode::Recovering, "the cluster has not stored its first admin yet");
+
 /// Ends a waiting request whose client has gone. Only the shard that forwarded the request sees it.
 pub const CANCELED: Refusal =
     Refusal::new(ErrorCode::OutcomeUnknown, "the client's connection is closed");

@@ -7,9 +7,9 @@ use corelog_controller::View;
 use corelog_controller::nodes::Node;
 use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, TopicId};
 use corelog_protocol::message::{
-    ClusterStatusReply, FailedPrecondition, FetchedPartition, GroupReply, HealthReply,
-    OffsetsAnswer, QueueReply, SlowRequestsReply, SpaceReply, StatusReply, TopicInfo,
-    TopicListReply,
+    AccessChangeReply, AccessDescribeReply, ClusterStatusReply, FailedPrecondition,
+    FetchedPartition, GroupReply, HealthReply, OffsetsAnswer, QueueReply, SlowRequestsReply,
+    SpaceReply, StatusReply, TopicInfo, TopicListReply,
 };
 use corelog_protocol::produce::ProduceAck;
 
@@ -43,6 +43,9 @@ pub enum Reply {
     TopicChecked,
     /// The version of the metadata with which the operation started, or the precondition that failed.
     Operated(Result<u64, FailedPrecondition>),
+    /// Sent when the other brokers have the change too, or after a bounded wait.
+    AccessChanged(AccessChangeReply),
+    AccessDescribed(Box<AccessDescribeReply>),
     ClusterStatus(Box<ClusterStatusReply>),
     LiveView(LiveView),
     Health(Box<HealthReply>),

@@ -1,7 +1,7 @@
 //! Estimates of the memory that replies take while they wait: for a commit, or on their way between two shards.
 
 use corelog_protocol::message::{
-    GroupPartition, GroupReply, QueueFetchReply, QueueRecord, QueueReply,
+    ACCESS_ENTRY_BYTES_MAX, GroupPartition, GroupReply, QueueFetchReply, QueueRecord, QueueReply,
 };
 
 use crate::{Payload, Reply};
@@ -15,6 +15,7 @@ impl Reply {
             Self::Group(reply) => group_reply_bytes(reply),
             Self::KafkaGroup(reply) => reply.heap_bytes(),
             Self::Queue(reply) => queue_reply_bytes(reply),
+            Self::AccessDescribed(page) => page.entries() * ACCESS_ENTRY_BYTES_MAX,
             _ => 0,
         }
     }

@@ -7,8 +7,9 @@ use corelog_base::io::time::Monotonic;
 use corelog_base::limits::FRAME_BYTES_HARD;
 use corelog_protocol::ids::{PartitionId, TopicId};
 use corelog_protocol::message::{
-    DeleteRecords, Fetch, GroupRequest, OffsetsQuery, Operate, QueueRequest, SlowRequests, Space,
-    Status, TopicAlter, TopicCreate, TopicDelete, TopicDescribe, TopicList,
+    ACCESS_ENTRY_BYTES_MAX, AccessChange, AccessDescribe, DeleteRecords, Fetch, GroupRequest,
+    OffsetsQuery, Operate, QueueRequest, SlowRequests, Space, Status, TopicAlter, TopicCreate,
+    TopicDelete, TopicDescribe, TopicList,
 };
 use corelog_protocol::produce::Produce;
 
@@ -91,6 +92,10 @@ pub enum AdminRequest {
     /// A dry run of a creation or an alteration. Has no native frame.
     TopicCheck(TopicCheck),
     Operate(Operate),
+    /// Changes users, roles and rules.
+    AccessChange(AccessChange),
+    /// Lists users, roles or rules, or explains a decision.
+    AccessDescribe(AccessDescribe),
     ClusterStatus,
     /// Asks for the current view, and for the brokers that are alive. Has no native frame.
     LiveView,
@@ -155,7 +160,7 @@ impl Request {
 }
 
 impl AdminRequest {
-    /// Estimate of the memory that the request's topic configs take.
+    /// Estimate of the memory that the request's topic configs or edits take.
     pub fn config_bytes(&self) -> usize {
         let bytes = |name: &str, value: &str| 64 + name.len() + value.len();
         match self {
@@ -165,6 +170,7 @@ impl AdminRequest {
             Self::TopicAlter(alter) | Self::TopicCheck(TopicCheck::Alter(alter)) => {
                 alter.configs.iter().map(|change| bytes(&change.name, &change.value)).sum()
             }
+            Self::AccessChange(change) => change.edits.len() * ACCESS_ENTRY_BYTES_MAX,
             _ => 0,
         }
     }

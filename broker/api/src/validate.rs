@@ -6,8 +6,9 @@ use corelog_controller::topic::is_valid_name;
 use corelog_controller::{ConfigEdit, ConfigError, TopicConfigs, TopicSettings};
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
-    ConfigAction, ConfigChange, FETCH_PARTITIONS_MAX, Fetch, GROUPS_TOPIC, GroupRequest,
-    LANE_REPLICAS_MAX, Operation, QueueRequest, TOPIC_CONFIGS_MAX, TopicAlter, TopicCreate,
+    ACCESS_EDITS_MAX, AccessChange, AccessEdit, ConfigAction, ConfigChange, FETCH_PARTITIONS_MAX,
+    Fetch, GROUPS_TOPIC, GroupRequest, LANE_REPLICAS_MAX, Operation, QueueRequest,
+    TOPIC_CONFIGS_MAX, TopicAlter, TopicCreate,
 };
 use corelog_protocol::{ErrorCode, MalformedError};
 
@@ -153,6 +154,14 @@ fn validate_queue(request: &QueueRequest) -> Result<(), MalformedError> {
     }
 }
 
+fn validate_access_change(change: &AccessChange) -> Result<(), Invalid> {
+    if change.edits.len() > ACCESS_EDITS_MAX {
+        return Err(Invalid::Malformed("access change: too many edits"));
+    }
+    let checked = change.edits.iter().try_for_each(AccessEdit::check);
+    checked.map_err(|error| Invalid::Refused(Refusal::new(ErrorCode::InvalidConfig, error.rule)))
+}
+
 fn validate_admin(request: &AdminRequest) -> Result<(), Invalid> {
     let refuse = |code, message| Err(Invalid::Refused(Refusal::new(code, message)));
     let changed_topic = match request {
@@ -182,6 +191,7 @@ fn validate_admin(request: &AdminRequest) -> Result<(), Invalid> {
                 _ => Ok(()),
             };
         }
+        AdminRequest::AccessChange(change) => return validate_access_change(change),
         // Without partitions, the request asks for the directories alone.
         AdminRequest::Directories(partitions) => {
             return validate_partition_count(partitions.len().max(1));
@@ -189,6 +199,7 @@ fn validate_admin(request: &AdminRequest) -> Result<(), Invalid> {
         AdminRequest::TopicList(_)
         | AdminRequest::TopicDescribe(_)
         | AdminRequest::TopicDeleteById(_)
+        | AdminRequest::AccessDescribe(_)
         | AdminRequest::ClusterStatus
         | AdminRequest::LiveView
         | AdminRequest::Health

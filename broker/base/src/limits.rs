@@ -47,9 +47,10 @@ pub const SCRUB_BYTES_DEFAULT: u64 = 8 << 20;
 pub const SEGMENT_BYTES_FIRST: usize = 4 << 20;
 
 /// Segment size of the metadata lane. An image of `TOPICS_MAX` topics with the longest names and `PARTITIONS_MAX`
-/// partitions, each added by its own change, takes 10.8 MiB, and `CONFIG_BYTES_MAX` more with configs.
+/// partitions, each added by its own change, takes 10.8 MiB, and `CONFIG_BYTES_MAX` more with configs. Users and
+/// rules add `ACCESS_BYTES_MAX`.
 pub const METADATA_SEGMENT_BYTES: usize = 16 << 20;
-pub const METADATA_BODY_BYTES_MAX: usize = (14 << 20) + (512 << 10);
+pub const METADATA_BODY_BYTES_MAX: usize = (15 << 20) + (768 << 10);
 
 /// Free disk space that produced batches must leave. One third is for the metadata, which may need two more segments.
 /// Two thirds are for entries that free space, such as the deletion of a topic.
@@ -193,6 +194,11 @@ pub const PARTITIONS_MAX: u32 = 200_000;
 /// Configs of all topics together, each counted as its value and 3 bytes. That is 157 bytes for each of `TOPICS_MAX`
 /// topics, whose retention and compaction take at most 127.
 pub const CONFIG_BYTES_MAX: usize = 3 << 20;
+/// Users, members of roles and rules together, as stored. That is all the room which the largest image leaves in a frame.
+/// A user takes about 300 bytes and a rule about 40, so 2,000 users can have 10 rules each.
+pub const ACCESS_BYTES_MAX: usize = 3 << 19;
+/// Roles of one principal. A decision looks at the rules of each.
+pub const ROLES_PER_MEMBER_MAX: usize = 32;
 
 /// Pairs of producer and partition that a lane remembers for deduplication. Fewer on small segments, since they may fill an
 /// eighth of a segment, and on small memory budgets.

@@ -15,18 +15,21 @@
 //! tag 11 TopicExtend:   name, lane u32
 //! tag 12 TopicSetOrdered: topic u32, is_ordered u8
 //! tag 13 TopicDeleteById: topic u32
+//! tag 14 Access:        now i64, count u32, count x edit
 //! tag 16 decided:       version u64, outcome u8, topic u32 (only for outcome 0, else 0), precondition (only for outcome 8)
 //! tag 17 refused:       code u16, retry_after_ms u32
 //! outcomes: 0 done, 1 applied, 2 topic exists, 3 unknown topic, 4 invalid, 5 fewer partitions, 6 limit reached,
-//!           7 dry run succeeded, 8 failed precondition, 9 to 11 keys would move, 12 quorum too small
+//!           7 dry run succeeded, 8 failed precondition, 9 to 11 keys would move, 12 quorum too small,
+//!           13 refused change of access, with its reason as u8
 //! precondition: number u8, lane u32, broker u32, entries u64, as in an OperateReply
 //! ```
 //! Names, configs, changes and brokers are encoded as in commands, see `command.rs`.
 
 use corelog_base::codec::{self, DecodeError, Field, Reader, Variants, Writer, variants};
+use corelog_base::io::time::Wall;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{LaneId, TopicId};
-use corelog_protocol::message::{FailedPrecondition, Operation};
+use corelog_protocol::message::{AccessEdit, FailedPrecondition, Operation};
 
 use super::broker::BrokerRecord;
 use super::command::{Command, read_name};
@@ -75,6 +78,11 @@ pub enum Change {
     Operate {
         operation: Operation,
         check_only: bool,
+    },
+    /// Changes users, roles and rules, as [`Command::Access`] describes.
+    Access {
+        now: Wall,
+        edits: Vec<AccessEdit>,
     },
 }
 
@@ -134,6 +142,10 @@ impl Change {
                 Some(_) => Ok(Command::TopicSetOrdered { topic, is_ordered }),
             },
             Self::BrokerRegister { record } => state.broker_register(record),
+            Self::Access { now, edits } => match state.access().edited(edits, *now) {
+                Ok(_) => Ok(Command::Access { now: *now, edits: edits.clone() }),
+                Err(error) => Err(Outcome::AccessRefused(error)),
+            },
             Self::Operate { operation, check_only } => {
                 match operation::command(operation, state, live) {
                     Err(precondition) => Err(Outcome::PreconditionFailed(precondition)),
@@ -168,6 +180,7 @@ impl Variants for Change {
             Self::TopicExtend { .. } => 11,
             Self::TopicSetOrdered { .. } => 12,
             Self::TopicDeleteById { .. } => 13,
+            Self::Access { .. } => 14,
             Self::Operate { operation, .. } => operation.tag(),
         }
     }
@@ -195,6 +208,10 @@ impl Variants for Change {
                 writer.put(topic);
                 writer.put(is_ordered);
             }
+            Self::Access { now, edits } => {
+                writer.put(now);
+                writer.put(edits);
+            }
             Self::Operate { operation, check_only } => {
                 writer.put(check_only);
                 operation.write_fields(writer);
@@ -219,6 +236,7 @@ impl Variants for Change {
             11 => Self::TopicExtend { name: read_name(reader)?, lane: reader.get()? },
             12 => Self::TopicSetOrdered { topic: reader.get()?, is_ordered: reader.get()? },
             13 => Self::TopicDeleteById { topic: reader.get()? },
+            14 => Self::Access { now: reader.get()?, edits: reader.get()? },
             _ => Self::Operate {
                 check_only: reader.get()?,
                 operation: Operation::read_fields(tag, reader)?,
@@ -260,6 +278,7 @@ impl Field for Outcome {
             Outcome::KeysWouldMove(KeyConflict::OrderedQueue) => (10, 0),
             Outcome::KeysWouldMove(KeyConflict::AlreadyMoved) => (11, 0),
             Outcome::QuorumTooSmall => (12, 0),
+            Outcome::AccessRefused(_) => (13, 0),
         };
         writer.u8(number);
         writer.u32(topic);
@@ -269,6 +288,9 @@ impl Field for Outcome {
             writer.u32(lane);
             writer.u32(broker);
             writer.u64(entries);
+        }
+        if let Outcome::AccessRefused(error) = self {
+            writer.put(error);
         }
     }
 
@@ -293,6 +315,7 @@ impl Field for Outcome {
             (10, 0) => Outcome::KeysWouldMove(KeyConflict::OrderedQueue),
             (11, 0) => Outcome::KeysWouldMove(KeyConflict::AlreadyMoved),
             (12, 0) => Outcome::QuorumTooSmall,
+            (13, 0) => Outcome::AccessRefused(reader.get()?),
             _ => return Err(DecodeError),
         })
     }
@@ -319,6 +342,10 @@ mod tests {
             Change::TopicAlter { name: "orders".into(), changes, edits },
             Change::BrokerRegister { record },
             Change::TopicSetOrdered { topic: TopicId(3), is_ordered: true },
+            Change::Access {
+                now: Wall(5),
+                edits: vec![AccessEdit::DeleteUser { name: "a".into() }],
+            },
             operate(Operation::Transfer { lane: LaneId(3), to: BrokerId(2) }),
             operate(Operation::Drain { broker: BrokerId(2) }),
             operate(Operation::Undrain { broker: BrokerId(2) }),
@@ -344,6 +371,7 @@ mod tests {
             decided(Outcome::FewerPartitions),
             decided(Outcome::LimitReached),
             decided(Outcome::QuorumTooSmall),
+            decided(Outcome::AccessRefused(crate::access::AccessError::LastAdmin)),
             decided(Outcome::CheckPassed),
             decided(Outcome::KeysWouldMove(KeyConflict::OrderedQueue)),
             decided(Outcome::PreconditionFailed(FailedPrecondition::Behind {

@@ -19,6 +19,8 @@
 //! tag 15 LaneReassign:      lane u32, epoch u64, set
 //! tag 16 LanesAdd:          first u32, count u32, count x set   lanes first, first + 1, ...
 //! tag 20 TopicSetOrdered:   topic u32, is_ordered u8
+//! tag 21 FirstAdmin:        name, count u32, count x verifier   see `corelog_base::codec` for verifiers
+//! tag 22 Access:            now i64, count u32, count x edit    and for these edits
 //! configs:  count u8, count x (key u8, value)                   the keys are in `config/key.rs`
 //! edits:    count u32, count x (action u8, key u8, value)
 //! changes:  for each setting 0 u8, or 1 u8 and the new value; then force u8. The settings: partitions u32,
@@ -34,7 +36,9 @@
 use std::sync::Arc;
 
 use corelog_base::codec::{self, DecodeError, Reader, variants};
+use corelog_base::io::time::Wall;
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Position, TopicId};
+use corelog_protocol::message::{AccessEdit, PasswordVerifier};
 
 use super::broker::BrokerRecord;
 use super::config::{ConfigEdit, TopicConfigs};
@@ -144,6 +148,17 @@ pub enum Command {
         id: BrokerId,
         is_draining: bool,
     },
+    /// Creates the first user, as a member of the role `admin`. Possible only once.
+    FirstAdmin {
+        name: Box<str>,
+        verifiers: Vec<PasswordVerifier>,
+    },
+    /// Changes users, roles and rules: all edits are made, or none.
+    Access {
+        /// The clock of the broker that got the request. The end of a previous password is counted from here.
+        now: Wall,
+        edits: Vec<AccessEdit>,
+    },
 }
 
 impl Command {
@@ -175,6 +190,8 @@ variants!(Command {
     15 => LaneReassign { lane, epoch, replicas(read_set) },
     16 => LanesAdd { first, lanes(read_sets) },
     20 => TopicSetOrdered { topic, is_ordered },
+    21 => FirstAdmin { name, verifiers },
+    22 => Access { now, edits },
 });
 
 fn read_sets(reader: &mut Reader<'_>) -> Result<Vec<Arc<[LaneReplica]>>, DecodeError> {

@@ -1,4 +1,4 @@
-//! Topics, partitions, lanes and brokers of the cluster, as a replicated state machine.
+//! Topics, partitions, lanes, brokers, users and rules of the cluster, as a replicated state machine.
 //!
 //! A Raft group over the brokers (`raft`) agrees on the order of commands. Each broker applies every committed
 //! [`Command`] with [`State::apply`], in the same order, and so reaches the same state. The leader of this group is
@@ -12,6 +12,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod access;
 mod add_lanes;
 pub mod balance;
 pub mod boot;
@@ -37,6 +38,7 @@ pub mod supervisor;
 pub mod topic;
 pub mod view;
 
+pub use access::{AccessTable, Credential, CredentialId, Credentials, Decision};
 pub use broker::{BROKERS_MAX, BrokerRecord, RACK_BYTES_MAX};
 pub use change::{Change, ChangeReply, ChangeRequest, ChangeResult};
 pub use command::Command;

@@ -14,6 +14,7 @@ use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, TopicId};
 use corelog_protocol::message::FailedPrecondition;
 use rpds::RedBlackTreeMapSync;
 
+use super::access::{AccessError, AccessTable};
 use super::broker::BrokerRecord;
 use super::command::Command;
 use super::config::{ConfigEdit, ConfigKey, TopicConfigs};
@@ -29,7 +30,7 @@ use super::topic::{
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
     Done(TopicId),
-    /// The change of brokers or lanes is in force.
+    /// The change of brokers, lanes or access is in force.
     Applied,
     TopicExists,
     UnknownTopic,
@@ -47,6 +48,8 @@ pub enum Outcome {
     CheckPassed,
     /// An operator's command is refused for this reason.
     PreconditionFailed(FailedPrecondition),
+    /// A change of users, roles or rules is refused for this reason.
+    AccessRefused(AccessError),
 }
 
 /// The maps are persistent data structures: a clone shares every unchanged part. So a new view for all shards costs
@@ -79,11 +82,22 @@ pub struct State {
     /// Partitions of deleted topics, sorted and merged. Data is deleted only because it is listed here, never because
     /// it is missing elsewhere.
     deleted: Vec<PartitionRange>,
+    access: AccessTable,
 }
 
 impl State {
     pub fn version(&self) -> u64 {
         self.version
+    }
+    /// Users, roles and rules.
+    #[inline]
+    pub fn access(&self) -> &AccessTable {
+        &self.access
+    }
+    /// Grows with each change of users, roles or rules.
+    #[inline]
+    pub fn security_version(&self) -> u64 {
+        self.access.version()
     }
     pub fn lanes(&self) -> &[LaneRecord] {
         &self.lanes
@@ -294,6 +308,20 @@ impl State {
                 self.finish_transfer(*lane, *epoch, *number)
             }
             Command::BrokerDrain { id, is_draining } => self.set_draining(*id, *is_draining),
+            Command::FirstAdmin { name, verifiers } => {
+                self.set_access(self.access.with_first_admin(name, verifiers))
+            }
+            Command::Access { now, edits } => self.set_access(self.access.edited(edits, *now)),
+        }
+    }
+
+    fn set_access(&mut self, next: Result<AccessTable, AccessError>) -> Outcome {
+        match next {
+            Ok(table) => {
+                self.access = table;
+                Outcome::Applied
+            }
+            Err(error) => Outcome::AccessRefused(error),
         }
     }
 

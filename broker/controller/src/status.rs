@@ -9,11 +9,12 @@
 //! tag 1 request
 //! tag 2 reply of an older broker, without loads
 //! tag 3 reply: count u32, count x broker u32 | count u32, count x progress | count u32, count x load
+//! tag 4 query for the applied version, tag 5 its report: version u64          see `AppliedMessage`; the token is 0
 //! progress: lane u32, epoch u64, end u64, count u32, count x (broker u32, durable u64, is it caught up u8)
 //! load: lane u32, epoch u64; per second: bytes received u64, records received u64, bytes served u64, requests u64
 //! ```
 
-use corelog_base::codec::{DecodeError, Reader, Writer};
+use corelog_base::codec::{self, DecodeError, Reader, Writer, variants};
 use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_replica::{LaneLoad, LaneProgress, Rates};
 
@@ -85,6 +86,33 @@ pub fn decode_request(bytes: &[u8]) -> Result<u64, DecodeError> {
     let token = reader.u64()?;
     reader.finish()?;
     if tag == 1 { Ok(token) } else { Err(DecodeError) }
+}
+
+/// Tells a broker which version of the metadata is in force on all shards of another one. Every broker answers this.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AppliedMessage {
+    Query,
+    Report { version: u64 },
+}
+
+variants!(AppliedMessage {
+    4 => Query,
+    5 => Report { version },
+});
+
+impl AppliedMessage {
+    pub fn encode(&self) -> Vec<u8> {
+        codec::encode(FORMAT, &0u64, self)
+    }
+
+    /// # Errors
+    /// If `encode` cannot have written this.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        match codec::decode(FORMAT, bytes)? {
+            (0u64, message) => Ok(message),
+            _ => Err(DecodeError),
+        }
+    }
 }
 
 #[cfg(test)]

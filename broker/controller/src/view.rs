@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId, TopicId};
 
+use super::access::AccessTable;
 use super::broker::BrokerRecord;
 use super::lane::LaneRecord;
 use super::state::State;
@@ -104,6 +105,18 @@ impl View {
 
     pub fn version(&self) -> u64 {
         self.state.version()
+    }
+
+    /// Users, roles and rules.
+    #[inline]
+    pub fn access(&self) -> &AccessTable {
+        self.state.access()
+    }
+
+    /// Grows with each change of users, roles or rules. Decisions stay valid as long as it is the same.
+    #[inline]
+    pub fn security_version(&self) -> u64 {
+        self.state.security_version()
     }
 
     pub fn topic(&self, name: &str) -> Option<&Arc<Topic>> {

@@ -1,8 +1,12 @@
 //! Fuzzes commands and images of the metadata: they are decoded, applied, encoded and decoded again.
 
 use corelog_base::io::disk::DirectoryId;
+use corelog_base::io::time::Wall;
 use corelog_controller::{BrokerRecord, Command, LaneReplica, State};
+use corelog_protocol::access::{Membership, Operation, Pattern, Principal, ResourceKind, Rule};
 use corelog_protocol::ids::{BrokerId, Epoch, Incarnation, LaneId, Lsn, PartitionId, Position};
+use corelog_protocol::message::{AccessEdit, PasswordVerifier};
+use corelog_protocol::scram::{ITERATIONS_MIN, Mechanism, Verifier};
 
 use crate::tape::{Script, Tape, repair_body};
 
@@ -73,11 +77,44 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let moving = cluster();
     let mut moved = State::default();
     moving.iter().for_each(|command| _ = moved.apply(command));
+    let securing = access();
+    let mut secured = State::default();
+    securing.iter().for_each(|command| _ = secured.apply(command));
     vec![
         script(Script::default().numbers(&[0]), &commands),
         script(Script::default().numbers(&[1]).bytes(&state.image()), &commands[5..]),
         script(Script::default().numbers(&[0]), &moving),
         script(Script::default().numbers(&[1]).bytes(&moved.image()), &moving[5..]),
+        script(Script::default().numbers(&[0]), &securing),
+        script(Script::default().numbers(&[1]).bytes(&secured.image()), &securing[2..]),
+    ]
+}
+
+/// The first admin, and a user with a role, rules and two passwords.
+fn access() -> Vec<Command> {
+    let (stored_key, server_key) = (vec![2; 32], vec![3; 32]);
+    let verifier = Verifier { salt: vec![1], iterations: ITERATIONS_MIN, stored_key, server_key };
+    let verifiers =
+        || vec![PasswordVerifier { mechanism: Mechanism::Sha256, verifier: verifier.clone() }];
+    let shop = Principal::user("shop").expect("a good name");
+    let rule =
+        Rule::allow(shop.clone(), Operation::Read, ResourceKind::Topic, Pattern::from_text("a*"));
+    let change = |edits| Command::Access { now: Wall(1_000), edits };
+    vec![
+        Command::FirstAdmin { name: "admin".into(), verifiers: verifiers() },
+        change(vec![
+            AccessEdit::CreateUser { name: "shop".into(), verifiers: verifiers() },
+            AccessEdit::AddMember(Membership::new("monitor", shop).expect("a good name")),
+            AccessEdit::AddRule(Rule { host: Some([10, 0, 0, 7].into()), ..rule.clone() }),
+        ]),
+        change(vec![
+            AccessEdit::SetPassword {
+                name: "shop".into(),
+                verifiers: verifiers(),
+                keep_previous_ms: 9,
+            },
+            AccessEdit::RemoveRule(rule),
+        ]),
     ]
 }
 

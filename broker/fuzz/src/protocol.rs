@@ -9,7 +9,8 @@ use corelog_protocol::ids::{
     BrokerId, Epoch, Incarnation, LaneId, Lsn, Offset, PartitionId, ShardId,
 };
 use corelog_protocol::message::{
-    AuthChallenge, AuthResponse, BrokerStatus, ClusterStatus, ClusterStatusReply, DeleteRecords,
+    AccessChange, AccessChangeReply, AccessDescribe, AccessDescribeReply, AuthChallenge,
+    AuthResponse, BrokerStatus, ClusterStatus, ClusterStatusReply, DeleteRecords,
     DeleteRecordsReply, Encoder, ErrorReply, FailedPrecondition, Fetch, FetchPartition, FetchReply,
     FetchedPartition, GroupChanged, GroupCommit, GroupDelete, GroupDescribe, GroupDescribeReply,
     GroupHeartbeat, GroupHeartbeatReply, GroupList, GroupListReply, GroupOffsets,
@@ -114,6 +115,10 @@ pub fn message(input: &[u8]) {
         Some(FrameKind::DeleteRecordsReply) => decode!(DeleteRecordsReply),
         Some(FrameKind::SlowRequests) => decode!(SlowRequests),
         Some(FrameKind::SlowRequestsReply) => decode!(SlowRequestsReply),
+        Some(FrameKind::AccessChange) => decode!(AccessChange),
+        Some(FrameKind::AccessChangeReply) => decode!(AccessChangeReply),
+        Some(FrameKind::AccessDescribe) => decode!(AccessDescribe),
+        Some(FrameKind::AccessDescribeReply) => decode!(AccessDescribeReply),
         Some(FrameKind::Space) => decode!(Space),
         Some(FrameKind::SpaceReply) => decode!(SpaceReply),
         Some(FrameKind::Health) => decode!(Health),

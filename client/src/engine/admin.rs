@@ -292,6 +292,8 @@ impl Context {
                 *request.partition_mut() = partition;
                 request.encode_with(&mut self.encoder, correlation, out);
             }
+            AdminRequest::ChangeAccess(change) => change.encode(correlation, out),
+            AdminRequest::DescribeAccess(describe) => describe.encode(correlation, out),
             AdminRequest::Health => Health.encode(correlation, out),
             AdminRequest::Cluster => ClusterStatus.encode(correlation, out),
             AdminRequest::Operate { operation, check_only } => {

@@ -1,6 +1,9 @@
 //! Blocking admin client: topics, partition offsets, status, and cluster operations.
 
 use super::{AsyncAdmin, Inner};
+use crate::access::{
+    AccessChangeReply, AccessDecision, AccessEdit, AccessQuestion, Membership, Rule, UserInfo,
+};
 use crate::cluster::{ClusterStatusReply, HealthReply, NoPlan, Operation, Standing, standing};
 use crate::engine::{PartitionOffsets, Position};
 use crate::group::RankedGroup;
@@ -86,6 +89,14 @@ impl Admin {
         health() -> HealthReply;
         check(operation: &Operation) -> ();
         operate(operation: &Operation) -> u64;
+        create_user(name: &str, password: &str, edits: &[AccessEdit]) -> AccessChangeReply;
+        rotate_user(name: &str, password: &str, keep_previous: Duration) -> AccessChangeReply;
+        delete_user(name: &str) -> AccessChangeReply;
+        change_access(edits: &[AccessEdit]) -> AccessChangeReply;
+        list_users() -> Vec<UserInfo>;
+        list_rules() -> Vec<Rule>;
+        list_role_members() -> Vec<Membership>;
+        explain_access(question: &AccessQuestion) -> AccessDecision;
         list_groups() -> Vec<GroupSummary>;
         list_groups_of_home(home: u32) -> Vec<GroupSummary>;
         rank_groups(groups: &[GroupSummary], time_max: Duration) -> Vec<RankedGroup>;

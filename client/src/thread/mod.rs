@@ -1,6 +1,7 @@
 //! The client for blocking code, callbacks and any async runtime: an engine, its sockets, and an IO thread. `core.rs`
 //! explains which thread does what.
 
+mod access_admin;
 mod admin;
 mod async_admin;
 mod async_client;

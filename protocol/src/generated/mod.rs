@@ -12,6 +12,9 @@
 )]
 
 #[rustfmt::skip]
+#[path = "access_generated.rs"]
+pub(crate) mod access;
+#[rustfmt::skip]
 #[path = "cluster_generated.rs"]
 pub(crate) mod cluster;
 #[rustfmt::skip]

@@ -975,6 +975,10 @@ impl<'a> Error<'a> {
   pub const VT_PARTITION: ::flatbuffers::VOffsetT = 16;
   pub const VT_OFFSET: ::flatbuffers::VOffsetT = 18;
   pub const VT_MESSAGE: ::flatbuffers::VOffsetT = 20;
+  pub const VT_PRINCIPAL: ::flatbuffers::VOffsetT = 22;
+  pub const VT_OPERATION: ::flatbuffers::VOffsetT = 24;
+  pub const VT_RESOURCE_KIND: ::flatbuffers::VOffsetT = 26;
+  pub const VT_RESOURCE_NAME: ::flatbuffers::VOffsetT = 28;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -987,6 +991,8 @@ impl<'a> Error<'a> {
   ) -> ::flatbuffers::WIPOffset<Error<'bldr>> {
     let mut builder = ErrorBuilder::new(_fbb);
     if let Some(x) = args.offset { builder.add_offset(x); }
+    if let Some(x) = args.resource_name { builder.add_resource_name(x); }
+    if let Some(x) = args.principal { builder.add_principal(x); }
     if let Some(x) = args.message { builder.add_message(x); }
     if let Some(x) = args.partition { builder.add_partition(x); }
     if let Some(x) = args.topic { builder.add_topic(x); }
@@ -994,6 +1000,8 @@ impl<'a> Error<'a> {
     builder.add_version_max(args.version_max);
     builder.add_version_min(args.version_min);
     builder.add_code(args.code);
+    builder.add_resource_kind(args.resource_kind);
+    builder.add_operation(args.operation);
     builder.add_request_kind(args.request_kind);
     builder.finish()
   }
@@ -1062,6 +1070,34 @@ impl<'a> Error<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Error::VT_MESSAGE, None)}
   }
+  #[inline]
+  pub fn principal(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Error::VT_PRINCIPAL, None)}
+  }
+  #[inline]
+  pub fn operation(&self) -> u8 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u8>(Error::VT_OPERATION, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn resource_kind(&self) -> u8 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u8>(Error::VT_RESOURCE_KIND, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn resource_name(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Error::VT_RESOURCE_NAME, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for Error<'_> {
@@ -1079,6 +1115,10 @@ impl ::flatbuffers::Verifiable for Error<'_> {
      .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
      .visit_field::<u64>("offset", Self::VT_OFFSET, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("message", Self::VT_MESSAGE, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("principal", Self::VT_PRINCIPAL, false)?
+     .visit_field::<u8>("operation", Self::VT_OPERATION, false)?
+     .visit_field::<u8>("resource_kind", Self::VT_RESOURCE_KIND, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("resource_name", Self::VT_RESOURCE_NAME, false)?
      .finish();
     Ok(())
   }
@@ -1093,6 +1133,10 @@ pub struct ErrorArgs<'a> {
     pub partition: Option<u32>,
     pub offset: Option<u64>,
     pub message: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub principal: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub operation: u8,
+    pub resource_kind: u8,
+    pub resource_name: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
 impl<'a> Default for ErrorArgs<'a> {
   #[inline]
@@ -1107,6 +1151,10 @@ impl<'a> Default for ErrorArgs<'a> {
       partition: None,
       offset: None,
       message: None,
+      principal: None,
+      operation: 0,
+      resource_kind: 0,
+      resource_name: None,
     }
   }
 }
@@ -1153,6 +1201,22 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ErrorBuilder<'a, 'b, A> {
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Error::VT_MESSAGE, message);
   }
   #[inline]
+  pub fn add_principal(&mut self, principal: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Error::VT_PRINCIPAL, principal);
+  }
+  #[inline]
+  pub fn add_operation(&mut self, operation: u8) {
+    self.fbb_.push_slot::<u8>(Error::VT_OPERATION, operation, 0);
+  }
+  #[inline]
+  pub fn add_resource_kind(&mut self, resource_kind: u8) {
+    self.fbb_.push_slot::<u8>(Error::VT_RESOURCE_KIND, resource_kind, 0);
+  }
+  #[inline]
+  pub fn add_resource_name(&mut self, resource_name: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Error::VT_RESOURCE_NAME, resource_name);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ErrorBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     ErrorBuilder {
@@ -1179,6 +1243,10 @@ impl ::core::fmt::Debug for Error<'_> {
       ds.field("partition", &self.partition());
       ds.field("offset", &self.offset());
       ds.field("message", &self.message());
+      ds.field("principal", &self.principal());
+      ds.field("operation", &self.operation());
+      ds.field("resource_kind", &self.resource_kind());
+      ds.field("resource_name", &self.resource_name());
       ds.finish()
   }
 }

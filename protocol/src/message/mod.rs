@@ -8,6 +8,7 @@
 //! tables and apparent size; then lengths of strings and vectors, and enum values are checked. The control may start at
 //! any address: the verifier looks only at positions inside the buffer, and all reads are unaligned.
 
+mod access;
 mod brokers;
 mod cleanup;
 mod cluster;
@@ -30,6 +31,7 @@ use std::fmt;
 
 use flatbuffers::{FlatBufferBuilder, Follow, Verifiable, VerifierOptions};
 
+pub use access::*;
 pub use brokers::{
     BROKERS_MAX, BrokerPlace, Brokers, RACK_BYTES_MAX, REPLICA_PLACES_MAX, ReplicaPlace,
 };

@@ -7,6 +7,7 @@ use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
 use super::login::login_bytes;
 use super::{STRING_BYTES_MAX, TABLES_MAX, check, message, read_root, sealed, shorten, text};
+use crate::access::{Denial, Operation, Principal, ResourceKind};
 use crate::error_code::ErrorCode;
 use crate::generated::session as wire;
 use crate::ids::{ClusterId, Incarnation, Offset, PartitionId, ShardId};
@@ -219,6 +220,8 @@ pub struct ErrorReply {
     pub offset: Option<Offset>,
     /// Explanation for people. The encoder truncates it to [`STRING_BYTES_MAX`].
     pub message: String,
+    /// With [`ErrorCode::AccessDenied`]: the right that the request lacked, if the broker names it.
+    pub denial: Option<Denial>,
 }
 
 impl ErrorReply {
@@ -234,6 +237,7 @@ impl ErrorReply {
             partition: None,
             offset: None,
             message: message.to_owned(),
+            denial: None,
         }
     }
 
@@ -254,13 +258,25 @@ impl ErrorReply {
             partition: table.partition().map(PartitionId),
             offset: table.offset().map(Offset),
             message: text(table.message(), "error: length of message")?,
+            denial: read_denial(table),
         })
     }
+}
+
+/// Ignores a denial that this version cannot read, such as one with a newer operation: the error itself is still valid.
+fn read_denial(table: wire::Error<'_>) -> Option<Denial> {
+    Some(Denial {
+        principal: Principal::parse(table.principal()?).ok()?,
+        operation: Operation::from_wire(table.operation())?,
+        kind: ResourceKind::from_wire(table.resource_kind())?,
+        name: shorten(table.resource_name().unwrap_or_default(), STRING_BYTES_MAX).to_owned(),
+    })
 }
 
 impl sealed::Table for ErrorReply {
     fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
         let topic = self.topic.as_deref().map(|topic| shorten(topic, STRING_BYTES_MAX));
+        let denial = self.denial.as_ref();
         let args = wire::ErrorArgs {
             code: self.code.to_wire(),
             request_kind: self.request_kind,
@@ -271,6 +287,11 @@ impl sealed::Table for ErrorReply {
             partition: self.partition.map(|partition| partition.0),
             offset: self.offset.map(|offset| offset.0),
             message: Some(builder.create_string(shorten(&self.message, STRING_BYTES_MAX))),
+            principal: denial.map(|denial| builder.create_string(denial.principal.as_str())),
+            operation: denial.map_or(0, |denial| denial.operation.to_wire()),
+            resource_kind: denial.map_or(0, |denial| denial.kind.to_wire()),
+            resource_name: denial
+                .map(|denial| builder.create_string(shorten(&denial.name, STRING_BYTES_MAX))),
         };
         wire::Error::create(builder, &args).as_union_value()
     }

@@ -71,6 +71,21 @@ impl Mechanism {
         Self::ALL.into_iter().find(|mechanism| mechanism.name() == name)
     }
 
+    /// The number in requests about users, in both protocols.
+    #[must_use]
+    pub const fn to_wire(self) -> u8 {
+        match self {
+            Self::Sha256 => 1,
+            Self::Sha512 => 2,
+        }
+    }
+
+    /// Returns the mechanism with this number.
+    #[must_use]
+    pub fn from_wire(number: u8) -> Option<Self> {
+        Self::ALL.into_iter().find(|mechanism| mechanism.to_wire() == number)
+    }
+
     /// Length of each key and proof, and of the salted password.
     #[must_use]
     pub const fn key_bytes(self) -> usize {

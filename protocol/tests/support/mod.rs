@@ -5,10 +5,13 @@
 use corelog_protocol::message::Peer;
 use std::fmt::Write as _;
 
+mod access;
 mod groups;
 mod login;
 mod queues;
 
+#[allow(unused_imports, reason = "each test uses a part")]
+pub use access::*;
 #[allow(unused_imports, reason = "each test uses a part")]
 pub use groups::*;
 pub use login::*;
@@ -184,6 +187,7 @@ pub fn error() -> ErrorReply {
         partition: Some(PartitionId(7)),
         offset: Some(Offset(42)),
         message: "no memory for the batch".into(),
+        denial: None,
     }
 }
 
@@ -636,7 +640,7 @@ macro_rules! for_each_message {
         $call!(AuthChallenge: auth_challenge);
         $call!(AuthResponse: auth_response);
         $call!(Reauthenticate: reauthenticate);
-        $call!(ErrorReply: error, error_bare);
+        $call!(ErrorReply: error, error_bare, error_denied);
         $call!(Fetch: fetch, fetch_any_replica);
         $call!(FetchReply: fetch_reply);
         $call!(Offsets: offsets, offsets_by_timestamp);
@@ -661,6 +665,10 @@ macro_rules! for_each_message {
         $call!(StatusReply: status_reply);
         $call!(SlowRequests: slow_requests);
         $call!(SlowRequestsReply: slow_requests_reply);
+        $call!(AccessChange: access_change);
+        $call!(AccessChangeReply: access_change_reply);
+        $call!(AccessDescribe: access_describe, access_describe_user, access_describe_decision);
+        $call!(AccessDescribeReply: access_describe_reply);
         $call!(GroupHeartbeat: group_heartbeat, group_heartbeat_bare);
         $call!(GroupHeartbeatReply: group_heartbeat_reply);
         $call!(GroupCommit: group_commit);

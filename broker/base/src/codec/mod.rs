@@ -5,6 +5,7 @@
 //!
 //! Decoding never panics and never allocates by a length that it has read: a list grows as its elements are decoded.
 
+mod access;
 mod foreign;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
@@ -80,6 +81,10 @@ impl Writer {
                 self.u32(address.scope_id());
             }
         }
+    }
+    /// Length of the body so far.
+    pub fn written_bytes(&self) -> usize {
+        self.bytes.len()
     }
     /// Returns the body with its checksum.
     pub fn finish(mut self) -> Vec<u8> {

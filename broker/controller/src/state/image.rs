@@ -1,13 +1,14 @@
 //! Encodes the state as the image of a Raft snapshot, and decodes it.
 //!
 //! ```text
-//! crc32c u32 (of all that follows) | format u8 = 9 | tag u8 = 0x49 | 0 u16
+//! crc32c u32 (of all that follows) | format u8 = 9 | tag u8 = 0x49, or 0x4a with access | 0 u16
 //! version u64 | next_topic u32 | next_partition u32
 //! count u32, count x broker | count u32, count x id u32          removed brokers
 //! count u32, count x id u32                                      draining brokers
 //! count u32, count x (lane u32, broker u32, directory u16)       former replicas
 //! count u32, count x lane                                        lanes 1, 2, 3, ...
 //! count u32, count x topic | count u32, count x (first u32, count u32)      deleted partitions
+//! users, roles and rules, see `access/image.rs`                  only with the tag 0x4a
 //! lane:  epoch u64 | leader u32 (0: none) | its position | replica set | previous set (empty: none)
 //!        | transfer: target u32 (0: none), number u64, makes it preferred u8 | target set (empty: none)
 //! topic: id u32 | name | configs | count u32, count x (first u32, count u32)
@@ -28,6 +29,9 @@ use crate::topic::{LaneAssignment, PartitionRange, Topic, is_valid_name};
 
 const IMAGE_FORMAT: u8 = 9;
 const IMAGE_TAG: u8 = 0x49;
+/// Only a cluster that has had a key writes this tag. A version without access control refuses it, and so cannot serve
+/// protected data.
+const IMAGE_TAG_WITH_ACCESS: u8 = 0x4a;
 
 /// Upper limit of the version. Commands are counted one by one, so a higher value is corrupt.
 const VERSION_MAX: u64 = 1 << 62;
@@ -35,7 +39,9 @@ const VERSION_MAX: u64 = 1 << 62;
 impl State {
     /// Encodes the whole state.
     pub fn image(&self) -> Vec<u8> {
-        let mut writer = Writer::new(IMAGE_FORMAT, IMAGE_TAG);
+        let has_access = self.access.is_initialized();
+        let tag = if has_access { IMAGE_TAG_WITH_ACCESS } else { IMAGE_TAG };
+        let mut writer = Writer::new(IMAGE_FORMAT, tag);
         writer.u64(self.version);
         writer.u32(self.next_topic);
         writer.u32(self.next_partition);
@@ -55,13 +61,16 @@ impl State {
             writer.put(&topic.has_ordered_queue);
         }
         writer.put(&self.deleted);
+        if has_access {
+            writer.put(&self.access);
+        }
         writer.finish()
     }
 
     /// Decodes an image. Returns an error for any state that [`State::apply`] cannot have produced.
     pub fn from_image(body: &[u8]) -> Result<Self, DecodeError> {
         let (tag, mut reader) = Reader::new(body, IMAGE_FORMAT)?;
-        if tag != IMAGE_TAG {
+        if tag != IMAGE_TAG && tag != IMAGE_TAG_WITH_ACCESS {
             return Err(DecodeError);
         }
         let mut state = Self { version: reader.u64()?, ..Self::default() };
@@ -123,6 +132,9 @@ impl State {
         state.deleted = reader.get()?;
         if !state.are_deleted_ranges_valid() || !state.are_ranges_disjoint() {
             return Err(DecodeError);
+        }
+        if tag == IMAGE_TAG_WITH_ACCESS {
+            state.access = reader.get()?;
         }
         reader.finish()?;
         Ok(state)

@@ -1,7 +1,7 @@
 use corelog_base::codec::DecodeError;
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::limits::{
-    METADATA_BODY_BYTES_MAX, PARTITIONS_PER_TOPIC_MAX, TOPIC_NAME_BYTES_MAX,
+    ACCESS_BYTES_MAX, METADATA_BODY_BYTES_MAX, PARTITIONS_PER_TOPIC_MAX, TOPIC_NAME_BYTES_MAX,
 };
 use corelog_protocol::message::LANES_MAX;
 use corelog_testkit::{assert_rejects_damage, sealed};
@@ -330,7 +330,8 @@ fn image_of_the_largest_state_fits_into_one_entry() {
     (state.next_topic, state.next_partition) = (TOPICS_MAX as u32 + 1, 2 * PARTITIONS_MAX + 1);
     let image = state.image();
     assert!(State::from_image(&image).is_ok(), "it could be");
-    assert!(image.len() < METADATA_BODY_BYTES_MAX * 49 / 50, "{} bytes", image.len());
+    let bytes = image.len() + ACCESS_BYTES_MAX;
+    assert!(bytes < METADATA_BODY_BYTES_MAX * 49 / 50, "{bytes} bytes");
 }
 
 #[test]

@@ -41,6 +41,8 @@ pub(crate) fn needs_confirmed_view(cx: &Cx<'_>, request: &AdminRequest) -> bool 
                 | AdminRequest::TopicDeleteById(_)
                 | AdminRequest::TopicCheck(_)
                 | AdminRequest::Operate(_)
+                | AdminRequest::AccessChange(_)
+                | AdminRequest::AccessDescribe(_)
         )
 }
 
@@ -56,6 +58,7 @@ pub(crate) fn check(
         AdminRequest::LiveView
         | AdminRequest::TopicList(_)
         | AdminRequest::TopicCheck(_)
+        | AdminRequest::AccessDescribe(_)
         | AdminRequest::ClusterStatus => true,
         // A single broker has the only copy: topics that survive damaged metadata must stay readable.
         AdminRequest::TopicDescribe(describe) => cx.view.topic(&describe.name).is_none(),

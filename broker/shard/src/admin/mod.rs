@@ -1,5 +1,6 @@
-//! Requests about topics, the cluster and this broker.
+//! Requests about topics, users, the cluster and this broker.
 
+pub mod access;
 pub mod freshness;
 pub mod live_view;
 pub mod space;

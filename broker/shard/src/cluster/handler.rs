@@ -61,6 +61,7 @@ impl ControllerHandler<'_> {
         let subject = match change {
             Change::TopicCreate { .. } => Subject::TopicCreation,
             Change::TopicAlter { .. } => Subject::TopicAlteration,
+            Change::Access { .. } => Subject::Access,
             _ => Subject::Other,
         };
         let local = self.begin_local(caller, subject);
@@ -271,7 +272,7 @@ impl ControllerHandler<'_> {
         LocalRequest { caller, subject }
     }
 
-    fn answer_client(
+    pub(super) fn answer_client(
         &mut self,
         cx: &mut Cx<'_>,
         local: LocalRequest,
@@ -286,6 +287,11 @@ impl ControllerHandler<'_> {
     pub(super) fn answer(&mut self, cx: &mut Cx<'_>, requester: Requester, decision: Decision) {
         match requester {
             Requester::Local(local) => {
+                if let (Subject::Access, Decision::Decided { outcome: Outcome::Applied, version }) =
+                    (local.subject, decision)
+                {
+                    return self.begin_rollout(cx, local, version);
+                }
                 let result = decision.into_reply(cx, self.lanes, local.subject);
                 self.answer_client(cx, local, result);
             }
@@ -518,6 +524,7 @@ impl ControllerHandler<'_> {
             }
         }
         self.fail_forwarded(cx, |_| true);
+        self.answer_rollouts(cx, true);
     }
 }
 

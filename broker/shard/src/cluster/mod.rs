@@ -5,7 +5,8 @@
 //!     └──► another broker is the controller leader: forwarded to it ─────────┘
 //! ```
 //! [`state`] has the controller itself, [`requests`] the changes that wait for something, and [`registration`] how
-//! brokers join. `rejoin` brings back a broker that has lost its metadata.
+//! brokers join. `rejoin` brings back a broker that has lost its metadata. `rollout` waits until all brokers have a
+//! change of users or rules.
 //! [`handler`] connects it to clients and to the log of lane 0, which stores the records of the Raft
 //! group, and `peers` to other brokers. `steps` has what the controller does at a start, a tick and an end.
 //! `parts/controller.rs` calls them, and passes new views to the shards. What the cluster needs is decided in
@@ -21,6 +22,7 @@ mod records;
 mod registration;
 mod rejoin;
 mod requests;
+mod rollout;
 mod state;
 mod status;
 mod steps;

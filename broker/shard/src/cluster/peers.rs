@@ -2,6 +2,7 @@
 
 use corelog_controller::membership::{broker_of, member_id};
 use corelog_controller::raft::{PeerBody, PeerMessage, Refused};
+use corelog_controller::status::AppliedMessage;
 use corelog_controller::{BrokerRecord, Change, ChangeRequest, Command};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::BrokerId;
@@ -35,6 +36,11 @@ impl ControllerHandler<'_> {
         match kind {
             FrameKind::PeerChange => self.on_peer_change(cx, from, control),
             FrameKind::PeerChangeReply => self.on_peer_change_reply(cx, from, control),
+            FrameKind::PeerSurvey | FrameKind::PeerSurveyReply
+                if let Ok(message) = AppliedMessage::decode(control) =>
+            {
+                self.on_applied_message(cx, from, message);
+            }
             FrameKind::PeerSurvey => self.on_peer_status_request(cx, from, control),
             FrameKind::PeerSurveyReply => self.on_peer_status_reply(cx, from, control),
             FrameKind::PeerMetadata => return self.on_group_message(cx, from, control),

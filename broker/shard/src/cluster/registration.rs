@@ -12,9 +12,11 @@
 
 use corelog_controller::boot::boot_command;
 use corelog_controller::raft::RaftNode;
-use corelog_controller::{BrokerRecord, Change, Command};
+use corelog_controller::{BrokerRecord, Change, Command, Outcome};
 use corelog_protocol::ids::BrokerId;
+use corelog_protocol::message::PasswordVerifier;
 use corelog_protocol::peer::PeerRelation;
+use corelog_protocol::scram::Mechanism;
 
 use super::Controller;
 use crate::ShardConfig;
@@ -146,6 +148,25 @@ impl Controller {
 
     pub(super) fn is_joining(&self) -> bool {
         self.group.node().is_some_and(RaftNode::is_joining)
+    }
+
+    /// Builds the command that stores the first admin of the cluster key. `None` without a key, before the first lanes,
+    /// and once the cluster has had an admin.
+    pub(super) fn first_admin(&self, config: &ShardConfig) -> Option<Command> {
+        let (admin, state) = (&config.security.as_ref()?.first_admin, self.metadata.state());
+        let is_due = !state.access().is_initialized()
+            && !state.lanes().is_empty()
+            && !self.group.has_proposals()
+            && self.is_leading();
+        let command = is_due.then(|| Command::FirstAdmin {
+            name: admin.user.as_str().into(),
+            verifiers: vec![
+                PasswordVerifier { mechanism: Mechanism::Sha256, verifier: admin.sha256.clone() },
+                PasswordVerifier { mechanism: Mechanism::Sha512, verifier: admin.sha512.clone() },
+            ],
+        })?;
+        // A command that must fail would be proposed again and again, and fill the log.
+        (state.clone().apply(&command) == Outcome::Applied).then_some(command)
     }
 
     /// Builds the command that creates the first lanes. `None` if there are lanes, or if a configured broker has not

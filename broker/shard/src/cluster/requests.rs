@@ -3,13 +3,16 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use corelog_api::refusal::NO_FIRST_ADMIN;
 use corelog_api::{Caller, Refusal, Reply};
 use corelog_base::limits::CHANGES_QUEUED_MAX;
+use corelog_controller::access::AccessError;
 use corelog_controller::state::Outcome;
 use corelog_controller::{Change, ChangeResult, KeyConflict};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, ShardId};
 
+use super::rollout::Rollouts;
 use super::topic_info::describe_topic;
 use crate::Cx;
 use crate::lanes::Lanes;
@@ -48,6 +51,8 @@ pub(crate) struct LocalRequest {
 pub(super) enum Subject {
     TopicCreation,
     TopicAlteration,
+    /// A change of users, roles or rules. If it is made, its reply waits for the other brokers.
+    Access,
     /// A deletion, an operation, or the status of the cluster: the result tells which.
     Other,
 }
@@ -96,7 +101,7 @@ impl Decision {
             Outcome::Done(id) => match subject {
                 Subject::TopicCreation => describe(id).map(Reply::TopicCreated),
                 Subject::TopicAlteration => describe(id).map(Reply::TopicAltered),
-                Subject::Other => Ok(Reply::TopicDeleted(id)),
+                Subject::Access | Subject::Other => Ok(Reply::TopicDeleted(id)),
             },
             Outcome::CheckPassed => Ok(Reply::Operated(Ok(0))),
             Outcome::PreconditionFailed(precondition) => Ok(Reply::Operated(Err(precondition))),
@@ -112,6 +117,7 @@ pub(crate) fn refusal_of_outcome(outcome: Outcome) -> Option<Refusal> {
         | Outcome::Applied
         | Outcome::CheckPassed
         | Outcome::PreconditionFailed(_) => return None,
+        Outcome::AccessRefused(error) => return Some(refusal_of_access_error(error)),
         Outcome::TopicExists => (ErrorCode::TopicExists, "a topic of this name exists"),
         Outcome::UnknownTopic => (ErrorCode::UnknownTopic, "unknown topic"),
         Outcome::Invalid => (ErrorCode::InvalidConfig, INVALID_SETTINGS),
@@ -125,6 +131,34 @@ pub(crate) fn refusal_of_outcome(outcome: Outcome) -> Option<Refusal> {
         }
     };
     Some(Refusal::new(code, message))
+}
+
+fn refusal_of_access_error(error: AccessError) -> Refusal {
+    let (code, message) = match error {
+        AccessError::NotInitialized => return NO_FIRST_ADMIN,
+        AccessError::Invalid => {
+            (ErrorCode::InvalidConfig, "a name, a rule or a verifier is invalid")
+        }
+        AccessError::UnknownUser => {
+            (ErrorCode::UnknownUser, "no user of this name has such a password")
+        }
+        AccessError::UserExists => (ErrorCode::UserExists, "a user of this name exists"),
+        AccessError::LastAdmin => (
+            ErrorCode::LastAdmin,
+            "no member of the role admin would be left: give that role to another user first",
+        ),
+        AccessError::OtherSalt => (
+            ErrorCode::InvalidConfig,
+            "the previous password can be kept only if the new one has its salt and iterations: the password may \
+             have changed meanwhile, so try again",
+        ),
+        AccessError::TooManyRoles => (ErrorCode::LimitReached, "a principal has at most 32 roles"),
+        AccessError::Full => (
+            ErrorCode::LimitReached,
+            "users, roles and rules have reached their limit of 1.5 MiB: remove some, or use roles and prefixes",
+        ),
+    };
+    Refusal::new(code, message)
 }
 
 fn reason_of(conflict: KeyConflict) -> &'static str {
@@ -153,6 +187,8 @@ pub(super) struct Requests {
     pub replies: Vec<(Requester, Decision)>,
     /// Answers to clients that wait until every shard has this version, in its order.
     awaiting_views: VecDeque<(u64, LocalRequest, Decision)>,
+    /// Answers to clients that wait for the other brokers after that.
+    pub rollouts: Rollouts,
     /// Version that each shard has applied.
     applied_versions: Vec<u64>,
     /// Number of local requests that have no reply yet, wherever they wait. The broker's own do not count.
@@ -168,12 +204,16 @@ impl Requests {
             replies: Vec::new(),
             caller_count: 0,
             awaiting_views: VecDeque::new(),
+            rollouts: Rollouts::default(),
             applied_versions: vec![0; usize::from(shards)],
         }
     }
 
     pub fn is_idle(&self) -> bool {
-        self.queue.is_empty() && self.awaiting_views.is_empty() && self.forwarded.open.is_empty()
+        self.queue.is_empty()
+            && self.awaiting_views.is_empty()
+            && self.forwarded.open.is_empty()
+            && self.rollouts.is_empty()
     }
 
     pub fn is_queue_full(&self) -> bool {

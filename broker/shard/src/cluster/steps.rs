@@ -45,10 +45,12 @@ impl ControllerHandler<'_> {
         has_view
     }
 
-    /// Proposes the command that creates the first lanes. `None` if it is not due.
-    pub fn propose_first_lanes(&mut self, cx: &mut Cx<'_>) -> Option<Result<(), NotProposed>> {
+    /// Proposes the command that creates the first lanes, or the one for the first admin. `None` if neither is due.
+    pub fn propose_first_commands(&mut self, cx: &mut Cx<'_>) -> Option<Result<(), NotProposed>> {
+        let controller = &self.controller;
         let command =
-            self.controller.first_lanes(cx.config).filter(|_| !self.lifecycle.is_stopping())?;
+            controller.first_lanes(cx.config).or_else(|| controller.first_admin(cx.config));
+        let command = command.filter(|_| !self.lifecycle.is_stopping())?;
         let result = self.propose(cx, Proposer::Unattended, &command);
         if result.is_err() {
             // The log is full. It reports when there is space.

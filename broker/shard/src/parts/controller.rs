@@ -69,8 +69,8 @@ impl Parts {
         if !handler.append_records(cx) {
             return handler.refuse_queued_changes(cx);
         }
-        // Nothing else can be decided before the first lanes exist.
-        match handler.propose_first_lanes(cx) {
+        // Nothing else can be decided before the first lanes exist, and the first admin if there is a key.
+        match handler.propose_first_commands(cx) {
             Some(Ok(())) => return self.process_group_work(cx),
             Some(Err(_)) => return,
             None => {}
@@ -178,6 +178,7 @@ impl Parts {
         if let Some(mut handler) = self.controller() {
             handler.expire_forwarded(cx);
             handler.answer_unapplied_changes(cx);
+            handler.continue_rollouts(cx);
         }
     }
 

@@ -17,7 +17,7 @@ use corelog_protocol::ids::{PartitionId, ShardId};
 
 use super::Parts;
 use crate::Cx;
-use crate::admin::{freshness, live_view, space, topics};
+use crate::admin::{access, freshness, live_view, space, topics};
 use crate::route::{Merged, Part, partition_owner};
 use crate::wire::Flow;
 
@@ -76,6 +76,7 @@ impl Parts {
                 // The shard that has the client has admitted the report.
                 return Ok(());
             }
+            access::check_enabled(cx, request)?;
             freshness::check(cx, self.controller.as_ref(), request)?;
             // Clients need these answers most when this broker turns them away. A stopping broker confirms no view.
             if is_always_admitted(request)
@@ -152,6 +153,8 @@ impl Parts {
                 | AdminRequest::TopicDeleteById(_)
                 | AdminRequest::TopicCheck(_)
                 | AdminRequest::Operate(_)
+                | AdminRequest::AccessChange(_)
+                | AdminRequest::AccessDescribe(_)
                 | AdminRequest::LiveView
                 | AdminRequest::ClusterStatus => match cx.config.shard {
                     ShardId(0) => Route::Here,
@@ -227,6 +230,11 @@ impl Parts {
             AdminRequest::Operate(operate) => {
                 return self.on_change(cx, caller, topics::operation(operate));
             }
+            AdminRequest::AccessChange(change) => match access::change(cx, change) {
+                Ok(change) => return self.on_change(cx, caller, change),
+                Err(refusal) => Err(refusal),
+            },
+            AdminRequest::AccessDescribe(describe) => access::describe(cx, &describe),
             AdminRequest::ClusterStatus => return self.on_cluster_status_request(cx, caller),
             AdminRequest::LiveView => Ok(live_view::reply(cx, &self.connections, &self.health)),
             AdminRequest::Health => self.health.latest(cx.now.monotonic),

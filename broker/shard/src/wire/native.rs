@@ -11,11 +11,11 @@ use corelog_base::io::memory::Piece;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::message::{
-    ClusterStatus, DeleteRecords, DeleteRecordsReply, ErrorReply, Fetch, FetchReply, GroupReply,
-    GroupRequest, Health, Hello, Message, Offsets, OffsetsReply, Operate, OperateReply,
-    PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN, QueueReply, QueueRequest, SlowRequests, Space,
-    Status, TopicAlter, TopicAlterReply, TopicCreate, TopicCreateReply, TopicDelete,
-    TopicDeleteReply, TopicDescribe, TopicDescribeReply, TopicList,
+    AccessChange, AccessDescribe, ClusterStatus, DeleteRecords, DeleteRecordsReply, ErrorReply,
+    Fetch, FetchReply, GroupReply, GroupRequest, Health, Hello, Message, Offsets, OffsetsReply,
+    Operate, OperateReply, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN, QueueReply, QueueRequest,
+    SlowRequests, Space, Status, TopicAlter, TopicAlterReply, TopicCreate, TopicCreateReply,
+    TopicDelete, TopicDeleteReply, TopicDescribe, TopicDescribeReply, TopicList,
 };
 use corelog_protocol::peer::PeerHello;
 use corelog_protocol::produce::{Produce, ProduceAck};
@@ -201,6 +201,12 @@ fn decode_request(kind: FrameKind, control: &[u8]) -> Result<Request, MalformedE
             AdminRequest::SlowRequests(SlowRequests::decode(control)?).into()
         }
         FrameKind::Space => AdminRequest::Space(Space::decode(control)?).into(),
+        FrameKind::AccessChange => {
+            AdminRequest::AccessChange(AccessChange::decode(control)?).into()
+        }
+        FrameKind::AccessDescribe => {
+            AdminRequest::AccessDescribe(AccessDescribe::decode(control)?).into()
+        }
         // No arm is `_`, so that the compiler asks about a new kind.
         FrameKind::HelloReply
         | FrameKind::AuthChallenge
@@ -220,6 +226,8 @@ fn decode_request(kind: FrameKind, control: &[u8]) -> Result<Request, MalformedE
         | FrameKind::SlowRequestsReply
         | FrameKind::ClusterStatusReply
         | FrameKind::OperateReply
+        | FrameKind::AccessChangeReply
+        | FrameKind::AccessDescribeReply
         | FrameKind::HealthReply
         | FrameKind::GroupHeartbeatReply
         | FrameKind::GroupChanged
@@ -313,6 +321,8 @@ impl Connections {
             Reply::TopicDeleted(id) => send!(TopicDeleteReply { id }),
             Reply::TopicChecked => unreachable!("no native frame asks for a dry run"),
             Reply::Operated(result) => send!(OperateReply { result }),
+            Reply::AccessChanged(reply) => send!(reply),
+            Reply::AccessDescribed(reply) => send!(*reply),
             Reply::ClusterStatus(reply) => send!(*reply),
             Reply::LiveView(_) => unreachable!("no native frame asks for it"),
             Reply::Health(reply) => send!(*reply),

@@ -8,11 +8,11 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{
-    ClusterStatusReply, ConfigChange, DeleteRecordsReply, FailedPrecondition, GROUPS_TOPIC,
-    GroupReply, GroupRequest, HealthReply, OperateReply, Operation, QueueReply, QueueRequest,
-    SlowRequests, SlowRequestsReply, Space, SpaceReply, StatusReply, TopicAlterReply, TopicChanges,
-    TopicConfig, TopicCreateReply, TopicDeleteReply, TopicInfo, TopicListReply, TopicSettings,
-    TopicSummary,
+    AccessChange, AccessChangeReply, AccessDescribe, AccessDescribeReply, ClusterStatusReply,
+    ConfigChange, DeleteRecordsReply, FailedPrecondition, GROUPS_TOPIC, GroupReply, GroupRequest,
+    HealthReply, OperateReply, Operation, QueueReply, QueueRequest, SlowRequests,
+    SlowRequestsReply, Space, SpaceReply, StatusReply, TopicAlterReply, TopicChanges, TopicConfig,
+    TopicCreateReply, TopicDeleteReply, TopicInfo, TopicListReply, TopicSettings, TopicSummary,
 };
 use std::time::Duration;
 
@@ -44,6 +44,10 @@ pub enum AdminRequest {
     Cluster,
     /// Health of the cluster.
     Health,
+    /// Changes users, roles and rules.
+    ChangeAccess(AccessChange),
+    /// One page of users, memberships or rules, or a decision.
+    DescribeAccess(AccessDescribe),
     /// A request to the coordinator of a consumer group.
     Group(Box<GroupRequest>),
     /// A request about the queues of a partition. The engine fills in the partition's id.
@@ -86,6 +90,10 @@ pub enum AdminReply {
     Health(HealthReply),
     /// Metadata version in which the operation has begun. 0: it was only checked, and is possible.
     Operated(u64),
+    /// The change of users, roles and rules is committed.
+    AccessChanged(AccessChangeReply),
+    /// One page of users, memberships or rules, or a decision.
+    Access(AccessDescribeReply),
     /// The answer of a group's coordinator.
     Group(GroupReply),
     /// The answer about a queue.
@@ -137,6 +145,7 @@ impl AdminRequest {
                 | Self::DeleteTopic { .. }
                 | Self::AlterTopic { .. }
                 | Self::DeleteRecords { .. }
+                | Self::ChangeAccess(_)
                 | Self::Space(Space { pause_cleaner: Some(_), .. })
                 | Self::Operate { check_only: false, .. }
         )
@@ -203,6 +212,12 @@ pub(super) fn read_answer(
         }
         (AdminRequest::Space(_), FrameKind::SpaceReply) => {
             AdminReply::Space(SpaceReply::decode(control).map_err(|_| MALFORMED)?)
+        }
+        (AdminRequest::ChangeAccess(_), FrameKind::AccessChangeReply) => {
+            AdminReply::AccessChanged(AccessChangeReply::decode(control).map_err(|_| MALFORMED)?)
+        }
+        (AdminRequest::DescribeAccess(_), FrameKind::AccessDescribeReply) => {
+            AdminReply::Access(AccessDescribeReply::decode(control).map_err(|_| MALFORMED)?)
         }
         (AdminRequest::Group(_), kind) => {
             AdminReply::Group(GroupReply::decode(kind, control).map_err(|_| MALFORMED)?)

@@ -1,0 +1,245 @@
+//! Decides whether a principal may do an operation. The first line that applies gives the answer:
+//!
+//! 1. A member of `admin` may do everything.
+//! 2. Every client may describe the internal topic. No stored rule applies to that topic, not even the wildcard.
+//! 3. A rule that denies.
+//! 4. A rule that allows.
+//! 5. The rights of `monitor` and `operator`.
+//! 6. Everything else is denied.
+//!
+//! A rule applies if it names the principal, one of its roles, or everyone.
+
+use std::net::IpAddr;
+
+use corelog_protocol::access::{
+    BuiltInRole, CLUSTER_NAME, Operation, Operations, Pattern, Permission, Principal, ResourceKind,
+    Rule, WILDCARD,
+};
+use corelog_protocol::message::{AccessDecision, GROUPS_TOPIC};
+
+use super::AccessTable;
+use super::index::KindRules;
+
+/// Whether an operation is allowed, and why.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Decision<'a> {
+    /// Denied, because no rule allows it.
+    NoRule,
+    /// This rule allows or denies it.
+    Rule(&'a Rule),
+    /// Allowed to the members of this role.
+    BuiltInRole(BuiltInRole),
+    /// Allowed: every client may describe the internal topic.
+    InternalTopic,
+}
+
+impl Decision<'_> {
+    pub fn is_allowed(self) -> bool {
+        match self {
+            Self::NoRule => false,
+            Self::Rule(rule) => rule.permission == Permission::Allow,
+            Self::BuiltInRole(_) | Self::InternalTopic => true,
+        }
+    }
+}
+
+impl From<Decision<'_>> for AccessDecision {
+    fn from(decision: Decision<'_>) -> Self {
+        match decision {
+            Decision::NoRule => Self::NoRule,
+            Decision::Rule(rule) => Self::Rule(rule.clone()),
+            Decision::BuiltInRole(role) => Self::BuiltInRole(role),
+            Decision::InternalTopic => Self::InternalTopic,
+        }
+    }
+}
+
+impl AccessTable {
+    /// Decides one operation on one resource, which need not exist. The name of the cluster is ignored. Allocates nothing.
+    pub fn decide(
+        &self,
+        principal: &Principal,
+        host: IpAddr,
+        operation: Operation,
+        kind: ResourceKind,
+        name: &str,
+    ) -> Decision<'_> {
+        if self.is_admin(principal) {
+            return Decision::BuiltInRole(BuiltInRole::Admin);
+        }
+        if is_internal(kind, name) && operation == Operation::Describe {
+            return Decision::InternalTopic;
+        }
+        let mut allowing = None;
+        for rule in self.matching_rules(principal, host, kind, name) {
+            if denies(rule, operation) {
+                return Decision::Rule(rule);
+            }
+            if allows(rule, operation) {
+                allowing = allowing.or(Some(rule));
+            }
+        }
+        let role = || self.built_in_role_for(principal, operation, kind).map(Decision::BuiltInRole);
+        allowing.map(Decision::Rule).or_else(role).unwrap_or(Decision::NoRule)
+    }
+
+    /// All operations that [`Self::decide`] allows on one resource. Allocates nothing.
+    pub fn allowed_operations(
+        &self,
+        principal: &Principal,
+        host: IpAddr,
+        kind: ResourceKind,
+        name: &str,
+    ) -> Operations {
+        let (mut allowed, mut denied) = (Operations::NONE, Operations::NONE);
+        for role in self.built_in_roles(principal) {
+            if role == BuiltInRole::Admin {
+                return Operations::ALL;
+            }
+            allowed = allowed.union(rights_of(role, kind));
+        }
+        if is_internal(kind, name) {
+            return allowed.union(Operation::Describe.into());
+        }
+        for rule in self.matching_rules(principal, host, kind, name) {
+            match rule.permission {
+                Permission::Allow => allowed = allowed.union(rule.operations()),
+                Permission::Deny => denied = denied.union(rule.operations()),
+            }
+        }
+        allowed.without(denied)
+    }
+
+    /// Whether the operation is allowed on every resource of this kind, now and under any future name. The internal topic
+    /// does not count. Reads all rules of the principal for this kind.
+    pub fn allows_every(
+        &self,
+        principal: &Principal,
+        host: IpAddr,
+        operation: Operation,
+        kind: ResourceKind,
+    ) -> bool {
+        if self.is_admin(principal) {
+            return true;
+        }
+        let mut is_allowed = self.built_in_role_for(principal, operation, kind).is_some();
+        for rule in self.rules_of_kind(principal, host, kind) {
+            if denies(rule, operation) {
+                return false;
+            }
+            let is_for_all = kind == ResourceKind::Cluster || is_wildcard(&rule.pattern);
+            is_allowed |= is_for_all && allows(rule, operation);
+        }
+        is_allowed
+    }
+
+    /// Whether the operation is allowed on at least one possible name of this kind. A producer id needs that.
+    pub fn allows_some(
+        &self,
+        principal: &Principal,
+        host: IpAddr,
+        operation: Operation,
+        kind: ResourceKind,
+    ) -> bool {
+        let has_allowed_name = |pattern: &Pattern| match pattern {
+            Pattern::Literal(name) if !is_wildcard(pattern) => {
+                self.decide(principal, host, operation, kind, name).is_allowed()
+            }
+            // No pattern has a control character. So only a denial that covers all of `pattern` matches this name.
+            _ => {
+                let prefix = if is_wildcard(pattern) { "" } else { pattern.name() };
+                self.decide(principal, host, operation, kind, &format!("{prefix}\0")).is_allowed()
+            }
+        };
+        // The wildcard finds the rights of the built-in roles.
+        has_allowed_name(&Pattern::Literal(WILDCARD.into()))
+            || self
+                .rules_of_kind(principal, host, kind)
+                .any(|rule| allows(rule, operation) && has_allowed_name(&rule.pattern))
+    }
+
+    /// Whether the principal is a member of the role `admin`.
+    pub fn is_admin(&self, principal: &Principal) -> bool {
+        self.built_in_roles(principal).any(|role| role == BuiltInRole::Admin)
+    }
+
+    fn built_in_roles(&self, principal: &Principal) -> impl Iterator<Item = BuiltInRole> {
+        self.roles_of(principal).iter().filter_map(|role| BuiltInRole::from_name(role.role_name()?))
+    }
+
+    fn built_in_role_for(
+        &self,
+        principal: &Principal,
+        operation: Operation,
+        kind: ResourceKind,
+    ) -> Option<BuiltInRole> {
+        self.built_in_roles(principal).find(|&role| rights_of(role, kind).contains(operation))
+    }
+
+    /// The rules for this kind of resource: those of the principal, of its roles, and of everyone.
+    fn indexes<'a>(
+        &'a self,
+        principal: &Principal,
+        kind: ResourceKind,
+    ) -> impl Iterator<Item = &'a KindRules> {
+        let of = move |name: &str| self.rules.get(name, kind);
+        let of_roles = self.roles_of(principal).iter().filter_map(move |role| of(role.as_str()));
+        of(principal.as_str()).into_iter().chain(of_roles).chain(of(Principal::EVERYONE))
+    }
+
+    fn rules_of_kind<'a>(
+        &'a self,
+        principal: &Principal,
+        host: IpAddr,
+        kind: ResourceKind,
+    ) -> impl Iterator<Item = &'a Rule> {
+        let rules = self.indexes(principal, kind).flat_map(KindRules::all);
+        rules.filter(move |rule| rule.applies_to_host(host))
+    }
+
+    fn matching_rules<'a>(
+        &'a self,
+        principal: &Principal,
+        host: IpAddr,
+        kind: ResourceKind,
+        name: &str,
+    ) -> impl Iterator<Item = &'a Rule> {
+        let name = if kind == ResourceKind::Cluster { CLUSTER_NAME } else { name };
+        let indexes = self.indexes(principal, kind).filter(move |_| !is_internal(kind, name));
+        indexes
+            .flat_map(move |rules| rules.matching(name))
+            .filter(move |rule| rule.applies_to_host(host))
+    }
+}
+
+/// The operations that a built-in role may do on every resource of a kind.
+fn rights_of(role: BuiltInRole, kind: ResourceKind) -> Operations {
+    use Operation::{AlterConfigs, Describe, DescribeConfigs};
+    match (role, kind) {
+        (BuiltInRole::Admin, _) => Operations::ALL,
+        (BuiltInRole::Operator, ResourceKind::Cluster) => {
+            Operations::of(&[Describe, DescribeConfigs, AlterConfigs])
+        }
+        (BuiltInRole::Monitor | BuiltInRole::Operator, _) => {
+            Operations::of(&[Describe, DescribeConfigs])
+        }
+    }
+}
+
+fn allows(rule: &Rule, operation: Operation) -> bool {
+    rule.permission == Permission::Allow && rule.operations().contains(operation)
+}
+
+/// A rule that denies one operation also denies [`Operation::All`].
+fn denies(rule: &Rule, operation: Operation) -> bool {
+    rule.permission == Permission::Deny
+        && rule.operations().intersection(operation.into()) != Operations::NONE
+}
+
+fn is_wildcard(pattern: &Pattern) -> bool {
+    matches!(pattern, Pattern::Literal(name) if **name == *WILDCARD)
+}
+
+fn is_internal(kind: ResourceKind, name: &str) -> bool {
+    kind == ResourceKind::Topic && name == GROUPS_TOPIC
+}

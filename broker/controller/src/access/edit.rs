@@ -1,0 +1,224 @@
+//! Changes the table. A change is made in a copy, so one that is refused halfway leaves nothing behind.
+
+use std::sync::Arc;
+
+use corelog_base::codec::{Field, Writer, variants};
+use corelog_base::io::time::Wall;
+use corelog_base::limits::{ACCESS_BYTES_MAX, ROLES_PER_MEMBER_MAX};
+use corelog_protocol::access::{BuiltInRole, Membership, Principal, Rule};
+use corelog_protocol::message::{AccessEdit, PasswordVerifier};
+
+use super::{AccessTable, Credential, CredentialId, Credentials};
+
+/// Why a change of users, roles or rules is refused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AccessError {
+    /// An edit breaks a rule by itself, or the first admin is written a second time.
+    Invalid,
+    /// The first admin is not written yet.
+    NotInitialized,
+    /// The user does not exist, or has no verifier for this mechanism.
+    UnknownUser,
+    UserExists,
+    /// No member of the role `admin` could log in any more.
+    LastAdmin,
+    /// The previous password is to be kept, but the new one has another salt, other iterations or fewer mechanisms.
+    OtherSalt,
+    /// A principal would have more than [`ROLES_PER_MEMBER_MAX`] roles.
+    TooManyRoles,
+    /// The table would take more than [`ACCESS_BYTES_MAX`].
+    Full,
+}
+
+variants!(AccessError {
+    1 => Invalid,
+    2 => NotInitialized,
+    3 => UnknownUser,
+    4 => UserExists,
+    5 => LastAdmin,
+    6 => OtherSalt,
+    7 => TooManyRoles,
+    8 => Full,
+});
+
+impl AccessTable {
+    /// Returns the first table of a cluster, whose only user is a member of `admin`.
+    ///
+    /// Possible only once. So a restart never brings back the password from the cluster key.
+    pub(crate) fn with_first_admin(
+        &self,
+        name: &str,
+        verifiers: &[PasswordVerifier],
+    ) -> Result<Self, AccessError> {
+        let member = Principal::user(name).or(Err(AccessError::Invalid))?;
+        if self.is_initialized() {
+            return Err(AccessError::Invalid);
+        }
+        let edits = [
+            AccessEdit::CreateUser { name: name.into(), verifiers: verifiers.to_vec() },
+            AccessEdit::AddMember(Membership { role: BuiltInRole::Admin.principal(), member }),
+        ];
+        self.next(&edits, Wall(0))
+    }
+
+    /// Returns the table after these edits. `now`: the time from which `keep_previous_ms` counts.
+    pub(crate) fn edited(&self, edits: &[AccessEdit], now: Wall) -> Result<Self, AccessError> {
+        if !self.is_initialized() {
+            return Err(AccessError::NotInitialized);
+        }
+        self.next(edits, now)
+    }
+
+    fn next(&self, edits: &[AccessEdit], now: Wall) -> Result<Self, AccessError> {
+        let mut next = self.clone();
+        next.version += 1;
+        for edit in edits {
+            edit.check().or(Err(AccessError::Invalid))?;
+            next.edit(edit, now)?;
+        }
+        // Only the result counts, so one change can replace the last admin, or make room for its own rules.
+        if next.stored_bytes > ACCESS_BYTES_MAX {
+            return Err(AccessError::Full);
+        }
+        if !next.has_admin() {
+            return Err(AccessError::LastAdmin);
+        }
+        Ok(next)
+    }
+
+    /// Whether a member of `admin` can log in. The table cannot know that of a certificate or a token, and assumes it.
+    pub(super) fn has_admin(&self) -> bool {
+        let can_log_in = |member: &Principal| {
+            member.user_name().is_none_or(|name| self.users.contains_key(name))
+        };
+        self.roles.keys().any(|member| self.is_admin(member) && can_log_in(member))
+    }
+
+    fn edit(&mut self, edit: &AccessEdit, now: Wall) -> Result<(), AccessError> {
+        match edit {
+            AccessEdit::CreateUser { name, verifiers } => {
+                if self.users.contains_key(name.as_str()) {
+                    return Err(AccessError::UserExists);
+                }
+                let credentials = self.new_credentials(verifiers);
+                self.put_user(name, credentials);
+            }
+            AccessEdit::SetPassword { name, verifiers, keep_previous_ms } => {
+                let mut credentials = self.new_credentials(verifiers);
+                let before = self.credentials(name).ok_or(AccessError::UnknownUser)?;
+                if *keep_previous_ms > 0 {
+                    let until = Wall(now.0.saturating_add_unsigned(*keep_previous_ms));
+                    credentials.keep_previous(before, until)?;
+                }
+                self.put_user(name, credentials);
+            }
+            AccessEdit::DeleteUser { name } => self.delete_user(name)?,
+            AccessEdit::SetVerifier { name, verifier } => {
+                let mut credentials = self.credentials(name).cloned().unwrap_or_default();
+                credentials.set(self.new_credential(verifier));
+                self.put_user(name, credentials);
+            }
+            AccessEdit::RemoveVerifier { name, mechanism } => {
+                let mut credentials = self.credentials(name).cloned().unwrap_or_default();
+                if !credentials.remove(*mechanism) {
+                    return Err(AccessError::UnknownUser);
+                }
+                self.put_user(name, credentials);
+            }
+            AccessEdit::AddRule(rule) => self.add_rule(rule),
+            AccessEdit::RemoveRule(rule) => self.remove_rule(rule),
+            AccessEdit::AddMember(membership) => self.add_member(membership)?,
+            AccessEdit::RemoveMember(membership) => self.remove_member(membership),
+        }
+        Ok(())
+    }
+
+    fn new_credential(&mut self, verifier: &PasswordVerifier) -> Credential {
+        self.last_credential = CredentialId(self.last_credential.0 + 1);
+        Credential::new(self.last_credential, verifier)
+    }
+
+    fn new_credentials(&mut self, verifiers: &[PasswordVerifier]) -> Credentials {
+        let mut credentials = Credentials::default();
+        for verifier in verifiers {
+            credentials.set(self.new_credential(verifier));
+        }
+        credentials
+    }
+
+    /// Stores the credentials of a user. Empty ones remove the user.
+    pub(super) fn put_user(&mut self, name: &str, credentials: Credentials) {
+        let name: Box<str> = name.into();
+        if let Some(before) = self.users.get(&name) {
+            self.stored_bytes -= encoded_bytes(&name) + encoded_bytes(before);
+        }
+        if credentials.is_empty() {
+            self.users.remove_mut(&name);
+        } else {
+            self.stored_bytes += encoded_bytes(&name) + encoded_bytes(&credentials);
+            self.users.insert_mut(name, credentials);
+        }
+    }
+
+    /// Also removes the user's rules and memberships, so that a later user of this name inherits nothing.
+    fn delete_user(&mut self, name: &str) -> Result<(), AccessError> {
+        let principal = Principal::user(name).or(Err(AccessError::Invalid))?;
+        if !self.users.contains_key(name) {
+            return Err(AccessError::UnknownUser);
+        }
+        self.put_user(name, Credentials::default());
+        // The copy shares its maps, and keeps them unchanged while the loops read them.
+        let before = self.clone();
+        for rule in before.rules.of_principal(&principal) {
+            self.remove_rule(rule);
+        }
+        for role in before.roles_of(&principal) {
+            self.remove_member(&Membership { role: role.clone(), member: principal.clone() });
+        }
+        Ok(())
+    }
+
+    pub(super) fn add_rule(&mut self, rule: &Rule) {
+        if self.rules.insert(rule) {
+            self.stored_bytes += encoded_bytes(rule);
+        }
+    }
+
+    fn remove_rule(&mut self, rule: &Rule) {
+        if self.rules.remove(rule) {
+            self.stored_bytes -= encoded_bytes(rule);
+        }
+    }
+
+    pub(super) fn add_member(&mut self, membership: &Membership) -> Result<(), AccessError> {
+        let mut roles = self.roles_of(&membership.member).to_vec();
+        let Err(at) = roles.binary_search(&membership.role) else { return Ok(()) };
+        if roles.len() >= ROLES_PER_MEMBER_MAX {
+            return Err(AccessError::TooManyRoles);
+        }
+        roles.insert(at, membership.role.clone());
+        self.roles.insert_mut(membership.member.clone(), Arc::new(roles));
+        self.stored_bytes += encoded_bytes(membership);
+        Ok(())
+    }
+
+    fn remove_member(&mut self, membership: &Membership) {
+        let mut roles = self.roles_of(&membership.member).to_vec();
+        let Ok(at) = roles.binary_search(&membership.role) else { return };
+        roles.remove(at);
+        if roles.is_empty() {
+            self.roles.remove_mut(&membership.member);
+        } else {
+            self.roles.insert_mut(membership.member.clone(), Arc::new(roles));
+        }
+        self.stored_bytes -= encoded_bytes(membership);
+    }
+}
+
+/// Size of a value in an image.
+fn encoded_bytes(value: &impl Field) -> usize {
+    let mut writer = Writer::new(0, 0);
+    let header_bytes = writer.written_bytes();
+    writer.put(value);
+    writer.written_bytes() - header_bytes
+}

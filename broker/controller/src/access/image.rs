@@ -1,0 +1,58 @@
+//! Encodes the table as the last part of an image.
+//!
+//! ```text
+//! version u64 | last credential id u64
+//! count u32, count x (name, count u32, count x credential)
+//! count u32, count x membership | count u32, count x rule
+//! credential: id u64, mechanism u8, iterations u32, salt, stored key, server key, valid until i64
+//! ```
+//! `corelog_base::codec` has the encodings of rules, memberships and verifiers.
+
+use corelog_base::codec::{DecodeError, Field, Reader, Writer};
+use corelog_base::limits::ACCESS_BYTES_MAX;
+use corelog_protocol::access::{Membership, Rule, check_user_name};
+
+use super::{AccessTable, Credentials};
+
+/// Upper limit of the version and of credential ids. Both are counted one by one, so a higher value is corrupt.
+const COUNT_MAX: u64 = 1 << 62;
+
+impl Field for AccessTable {
+    fn write(&self, writer: &mut Writer) {
+        writer.u64(self.version);
+        writer.put(&self.last_credential);
+        writer.u32(self.users.size() as u32);
+        for (name, credentials) in self.users() {
+            writer.text(name);
+            writer.put(credentials);
+        }
+        writer.put(&self.memberships().collect::<Vec<_>>());
+        writer.u32(self.rules().count() as u32);
+        self.rules().for_each(|rule| writer.put(rule));
+    }
+
+    /// Returns an error for a table that commands cannot have produced, and for one without its first admin.
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let mut table =
+            Self { version: reader.u64()?, last_credential: reader.get()?, ..Self::default() };
+        for _ in 0..reader.u32()? {
+            let name = reader.text()?;
+            let credentials: Credentials = reader.get()?;
+            if check_user_name(name).is_err() || !credentials.is_possible(table.last_credential) {
+                return Err(DecodeError);
+            }
+            table.put_user(name, credentials);
+        }
+        for _ in 0..reader.u32()? {
+            table.add_member(&reader.get::<Membership>()?).or(Err(DecodeError))?;
+        }
+        for _ in 0..reader.u32()? {
+            table.add_rule(&reader.get::<Rule>()?);
+        }
+        let is_possible = (1..=COUNT_MAX).contains(&table.version)
+            && table.last_credential.0 <= COUNT_MAX
+            && table.stored_bytes <= ACCESS_BYTES_MAX
+            && table.has_admin();
+        if is_possible { Ok(table) } else { Err(DecodeError) }
+    }
+}

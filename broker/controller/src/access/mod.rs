@@ -1,0 +1,83 @@
+//! Users, roles and rules: the part of the metadata that decides logins and access.
+//!
+//! [`AccessTable`] is built from persistent maps like the rest of the state, so a new view costs as much as the change.
+//! This file has the table and its lists. `edit.rs` changes it, `decision.rs` evaluates its rules, `index.rs` finds the rules
+//! for a name, and `credentials.rs` has a user's verifiers. `corelog_protocol::access` defines the terms.
+
+mod credentials;
+mod decision;
+mod edit;
+mod image;
+mod index;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use corelog_protocol::access::{Membership, Principal, Rule};
+use rpds::RedBlackTreeMapSync;
+
+pub use credentials::{Credential, CredentialId, Credentials};
+pub use decision::Decision;
+pub use edit::AccessError;
+use index::RuleIndex;
+
+/// All users, memberships and rules of a cluster. Only commands change it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct AccessTable {
+    /// Number of applied changes. 0 until the first admin is written.
+    version: u64,
+    /// The highest id that a credential has had. Ids are never reused.
+    last_credential: CredentialId,
+    users: RedBlackTreeMapSync<Box<str>, Credentials>,
+    /// The roles of each member, sorted and never empty.
+    roles: RedBlackTreeMapSync<Principal, Arc<Vec<Principal>>>,
+    rules: RuleIndex,
+    /// Size of all users, memberships and rules in an image.
+    stored_bytes: usize,
+}
+
+impl AccessTable {
+    /// Grows with each change. A decision stays valid as long as this number is the same.
+    #[inline]
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Whether the first admin has been written. Until then the table is empty, and a failed login means nothing.
+    pub fn is_initialized(&self) -> bool {
+        self.version > 0
+    }
+
+    /// The verifiers of the user with this name, which is without `User:`.
+    pub fn credentials(&self, user: &str) -> Option<&Credentials> {
+        self.users.get(user)
+    }
+
+    /// All users, by name.
+    pub fn users(&self) -> impl Iterator<Item = (&str, &Credentials)> {
+        self.users.iter().map(|(name, credentials)| (&**name, credentials))
+    }
+
+    /// The roles of a member, sorted.
+    pub fn roles_of(&self, member: &Principal) -> &[Principal] {
+        self.roles.get(member).map_or(&[], |roles| roles.as_slice())
+    }
+
+    /// All memberships, by member and then by role.
+    pub fn memberships(&self) -> impl Iterator<Item = Membership> {
+        self.roles.iter().flat_map(|(member, roles)| {
+            roles.iter().map(|role| Membership { role: role.clone(), member: member.clone() })
+        })
+    }
+
+    /// All rules, sorted.
+    pub fn rules(&self) -> impl Iterator<Item = &Rule> {
+        self.rules.all()
+    }
+
+    /// Whether any rule names a host. If none does, no decision depends on the client's address.
+    pub fn has_host_rules(&self) -> bool {
+        self.rules.has_host_rules()
+    }
+}

@@ -1,0 +1,79 @@
+//! Requests about users, roles and rules. Lists and decisions come from the view; a change goes to the controller.
+//!
+//! In a cluster, a quorum has confirmed the view before any of them runs.
+
+use corelog_api::refusal::{NO_FIRST_ADMIN, OVERLOADED, SECURITY_DISABLED};
+use corelog_api::{AdminRequest, Refusal, Reply};
+use corelog_controller::Change;
+use corelog_controller::access::{AccessTable, Credentials};
+use corelog_protocol::message::{
+    ACCESS_ENTRY_BYTES_MAX, ACCESS_PAGE_MAX, AccessChange, AccessDescribe, AccessDescribeReply,
+    AccessQuestion, AccessSubject, UserInfo,
+};
+
+use crate::Cx;
+
+/// Refuses a request about users or rules in a cluster without a key, whatever the state of its metadata.
+pub(crate) fn check_enabled(cx: &Cx<'_>, request: &AdminRequest) -> Result<(), Refusal> {
+    let needs_key =
+        matches!(request, AdminRequest::AccessChange(_) | AdminRequest::AccessDescribe(_));
+    if needs_key && cx.config.security.is_none() { Err(SECURITY_DISABLED) } else { Ok(()) }
+}
+
+/// Returns the change for the controller. The time of a rotation is that of this broker.
+pub(crate) fn change(cx: &Cx<'_>, change: AccessChange) -> Result<Change, Refusal> {
+    table(cx)?;
+    Ok(Change::Access { edits: change.edits, now: cx.now.wall })
+}
+
+/// Returns one page of a list, or a decision.
+pub(crate) fn describe(cx: &Cx<'_>, describe: &AccessDescribe) -> Result<Reply, Refusal> {
+    let table = table(cx)?;
+    let page = Page {
+        skip: describe.skip as usize,
+        entries_max: (cx.config.frame_bytes_max / ACCESS_ENTRY_BYTES_MAX).clamp(1, ACCESS_PAGE_MAX),
+    };
+    let user_info = |(name, credentials): (&str, &Credentials)| UserInfo {
+        name: name.into(),
+        passwords: credentials.describe(cx.now.wall),
+    };
+    let mut reply = AccessDescribeReply { security_version: table.version(), ..Default::default() };
+    match &describe.subject {
+        AccessSubject::Users => (reply.users, reply.more) = page.cut(table.users(), user_info),
+        AccessSubject::User(name) => {
+            let user = table.credentials(name).map(|credentials| (name.as_str(), credentials));
+            (reply.users, reply.more) = page.cut(user.into_iter(), user_info);
+        }
+        AccessSubject::Memberships => {
+            (reply.memberships, reply.more) = page.cut(table.memberships(), std::convert::identity);
+        }
+        AccessSubject::Rules => (reply.rules, reply.more) = page.cut(table.rules(), Clone::clone),
+        AccessSubject::Decision(AccessQuestion { principal, host, operation, kind, name }) => {
+            reply.decision = Some(table.decide(principal, *host, *operation, *kind, name).into());
+        }
+    }
+    if !cx.can_hold(reply.entries() * ACCESS_ENTRY_BYTES_MAX) {
+        return Err(OVERLOADED);
+    }
+    Ok(Reply::AccessDescribed(Box::new(reply)))
+}
+
+/// The table of the view, once it has its first admin.
+fn table<'a>(cx: &'a Cx<'_>) -> Result<&'a AccessTable, Refusal> {
+    Some(cx.view.access()).filter(|table| table.is_initialized()).ok_or(NO_FIRST_ADMIN)
+}
+
+/// The part of a list that one reply has.
+struct Page {
+    skip: usize,
+    entries_max: usize,
+}
+
+impl Page {
+    /// Returns the converted entries of the page, and whether the list goes on.
+    fn cut<T, U>(&self, list: impl Iterator<Item = T>, convert: impl Fn(T) -> U) -> (Vec<U>, bool) {
+        let mut rest = list.skip(self.skip);
+        let entries = rest.by_ref().take(self.entries_max).map(convert).collect();
+        (entries, rest.next().is_some())
+    }
+}

@@ -1,0 +1,121 @@
+//! Holds the answer to a change of users, roles or rules until the other brokers have applied it too. So a new user can
+//! log in anywhere after that answer, and a removed rule allows nothing any more.
+//!
+//! ```text
+//! applied on all shards here ─▶ each tick: ask the brokers that are behind ─▶ answer: all have it, or after 2 s
+//! ```
+//! The answer names the brokers that have not confirmed the change. A dead broker delays it, but cannot prevent it.
+
+use std::collections::BTreeMap;
+
+use corelog_api::Reply;
+use corelog_base::limits::GROUP_TICK_MS;
+use corelog_controller::status::AppliedMessage;
+use corelog_protocol::frame::FrameKind;
+use corelog_protocol::ids::BrokerId;
+use corelog_protocol::message::AccessChangeReply;
+
+use super::ControllerHandler;
+use super::requests::LocalRequest;
+use crate::Cx;
+
+/// Longest wait for other brokers, in ticks of the group.
+const WAIT_TICKS_MAX: u64 = 2_000 / GROUP_TICK_MS;
+
+/// The changes that wait for other brokers.
+#[derive(Debug, Default)]
+pub(super) struct Rollouts {
+    waiting: Vec<Rollout>,
+    /// The version of the metadata that all shards of each other broker had at its last report.
+    applied: BTreeMap<BrokerId, u64>,
+}
+
+#[derive(Debug)]
+struct Rollout {
+    local: LocalRequest,
+    /// The first version of the metadata with the change.
+    version: u64,
+    ticks_left: u64,
+}
+
+impl Rollouts {
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// The other brokers that have not reported this version, sorted.
+    fn brokers_behind(&self, cx: &Cx<'_>, version: u64) -> Vec<BrokerId> {
+        let brokers = cx.view.state().brokers().map(|record| record.id);
+        let is_behind = |id: &BrokerId| self.applied.get(id).is_none_or(|&known| known < version);
+        brokers.filter(|id| *id != cx.config.broker && is_behind(id)).collect()
+    }
+}
+
+impl ControllerHandler<'_> {
+    /// A client's change is committed with this version.
+    pub(super) fn begin_rollout(&mut self, cx: &mut Cx<'_>, local: LocalRequest, version: u64) {
+        let rollout = Rollout { local, version, ticks_left: WAIT_TICKS_MAX };
+        self.controller.requests.rollouts.waiting.push(rollout);
+        // Only a member of a cluster's group has the ticks that end the wait.
+        let can_wait = cx.config.is_clustered() && self.controller.wants_ticks();
+        self.answer_rollouts(cx, !can_wait);
+        self.ask_brokers_behind(cx);
+    }
+
+    /// One tick of the group has passed.
+    pub fn continue_rollouts(&mut self, cx: &mut Cx<'_>) {
+        for rollout in &mut self.controller.requests.rollouts.waiting {
+            rollout.ticks_left = rollout.ticks_left.saturating_sub(1);
+        }
+        self.answer_rollouts(cx, self.lifecycle.is_stopping());
+        self.ask_brokers_behind(cx);
+    }
+
+    pub(super) fn on_applied_message(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: BrokerId,
+        message: AppliedMessage,
+    ) {
+        let requests = &mut self.controller.requests;
+        match message {
+            AppliedMessage::Query => {
+                let report = AppliedMessage::Report { version: requests.applied_version() };
+                self.send(cx, from, FrameKind::PeerSurveyReply, &report.encode());
+            }
+            AppliedMessage::Report { version } => {
+                requests.rollouts.applied.insert(from, version);
+                self.answer_rollouts(cx, false);
+            }
+        }
+    }
+
+    fn ask_brokers_behind(&mut self, cx: &mut Cx<'_>) {
+        let rollouts = &self.controller.requests.rollouts;
+        let Some(newest) = rollouts.waiting.iter().map(|rollout| rollout.version).max() else {
+            return;
+        };
+        for broker in rollouts.brokers_behind(cx, newest) {
+            self.send(cx, broker, FrameKind::PeerSurvey, &AppliedMessage::Query.encode());
+        }
+    }
+
+    /// Answers the changes that all brokers have, and those whose time is up. `is_last_chance`: answers all.
+    pub(super) fn answer_rollouts(&mut self, cx: &mut Cx<'_>, is_last_chance: bool) {
+        for rollout in std::mem::take(&mut self.controller.requests.rollouts.waiting) {
+            let requests = &mut self.controller.requests;
+            let mut brokers_behind = requests.rollouts.brokers_behind(cx, rollout.version);
+            // A broker that is out of date answers without having applied the change.
+            if requests.applied_version() < rollout.version && !self.lifecycle.is_stopping() {
+                brokers_behind.push(cx.config.broker);
+                brokers_behind.sort_unstable();
+            }
+            if brokers_behind.is_empty() || rollout.ticks_left == 0 || is_last_chance {
+                let reply = Reply::AccessChanged(AccessChangeReply { brokers_behind });
+                self.answer_client(cx, rollout.local, Ok(reply));
+            } else {
+                requests.rollouts.waiting.push(rollout);
+            }
+        }
+    }
+}

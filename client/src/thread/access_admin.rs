@@ -1,0 +1,172 @@
+//! Admin requests about users, roles and rules. A password never leaves the client: the broker gets only its verifiers.
+
+use std::time::Duration;
+
+use corelog_protocol::message::{AccessChange, AccessDescribe, AccessDescribeReply, AccessSubject};
+use corelog_protocol::scram::{ITERATIONS_MIN, SALT_BYTES, Verifier};
+
+use super::AsyncAdmin;
+use super::async_admin::WRONG_KIND;
+use crate::access::{
+    ACCESS_EDITS_MAX, AccessChangeReply, AccessDecision, AccessEdit, AccessQuestion, Mechanism,
+    Membership, PasswordInfo, PasswordVerifier, Rule, UserInfo,
+};
+use crate::engine::{AdminReply, AdminRequest};
+use crate::{Error, ErrorCode, Refusal, seed};
+
+/// Pages that one list may take, with all its restarts. The longest list has fewer, even with the smallest frames.
+const PAGES_MAX: usize = 10_000;
+
+impl AsyncAdmin {
+    /// Adds a user who can log in with both mechanisms of SCRAM, and with PLAIN. `edits` are made in the same change, so
+    /// the user never exists without its rules. Hashing the password blocks the thread for some milliseconds.
+    ///
+    /// # Errors
+    /// As [`Self::change_access`]. The refusal is `UserExists` if the name is taken.
+    pub async fn create_user(
+        &self,
+        name: &str,
+        password: &str,
+        edits: &[AccessEdit],
+    ) -> Result<AccessChangeReply, Error> {
+        let verifiers = verifiers_of(password, &[])?;
+        let creation = AccessEdit::CreateUser { name: name.to_owned(), verifiers };
+        self.change_access(&[&[creation][..], edits].concat()).await
+    }
+
+    /// Gives a user a new password. The previous one stays valid for `keep_previous`, and then its connections are closed.
+    /// A password from an earlier rotation ends at once.
+    ///
+    /// # Errors
+    /// As [`Self::change_access`]. The refusal is `UnknownUser` if the user does not exist.
+    pub async fn rotate_user(
+        &self,
+        name: &str,
+        password: &str,
+        keep_previous: Duration,
+    ) -> Result<AccessChangeReply, Error> {
+        let keep_previous_ms = u64::try_from(keep_previous.as_millis()).unwrap_or(u64::MAX);
+        let mut previous = Vec::new();
+        if keep_previous_ms > 0 {
+            let users = self.list_access(AccessSubject::User(name.to_owned())).await?.users;
+            previous.extend(users.into_iter().flat_map(|user| user.passwords));
+        }
+        let verifiers = verifiers_of(password, &previous)?;
+        let name = name.to_owned();
+        self.change_access(&[AccessEdit::SetPassword { name, verifiers, keep_previous_ms }]).await
+    }
+
+    /// Deletes a user with its rules and memberships. The brokers close its connections.
+    ///
+    /// # Errors
+    /// As [`Self::change_access`]. The refusal is `UnknownUser` or `LastAdmin` if that is the reason.
+    pub async fn delete_user(&self, name: &str) -> Result<AccessChangeReply, Error> {
+        self.change_access(&[AccessEdit::DeleteUser { name: name.to_owned() }]).await
+    }
+
+    /// Makes up to [`ACCESS_EDITS_MAX`] edits in their order: all of them, or none.
+    ///
+    /// Returns when every broker has applied the change, or after 2 s. The reply names the brokers that have not.
+    ///
+    /// # Errors
+    /// A refusal (`SecurityDisabled` in a cluster without a key, `InvalidConfig` for an invalid edit, `LimitReached`), or
+    /// the reason for which no broker could be asked.
+    pub async fn change_access(&self, edits: &[AccessEdit]) -> Result<AccessChangeReply, Error> {
+        if edits.len() > ACCESS_EDITS_MAX {
+            return Err(invalid("a change of users, roles and rules has at most 256 edits"));
+        }
+        edits.iter().try_for_each(AccessEdit::check).map_err(|error| invalid(error.rule))?;
+        match self.ask(AdminRequest::ChangeAccess(AccessChange { edits: edits.to_vec() })).await? {
+            AdminReply::AccessChanged(reply) => Ok(reply),
+            _ => Err(WRONG_KIND),
+        }
+    }
+
+    /// Lists the users with a password, sorted by name.
+    ///
+    /// # Errors
+    /// A refusal by the broker, or the reason for which no broker could be asked.
+    pub async fn list_users(&self) -> Result<Vec<UserInfo>, Error> {
+        Ok(self.list_access(AccessSubject::Users).await?.users)
+    }
+
+    /// Lists all rules, sorted by principal.
+    ///
+    /// # Errors
+    /// As [`Self::list_users`].
+    pub async fn list_rules(&self) -> Result<Vec<Rule>, Error> {
+        Ok(self.list_access(AccessSubject::Rules).await?.rules)
+    }
+
+    /// Lists the members of all roles, sorted by role.
+    ///
+    /// # Errors
+    /// As [`Self::list_users`].
+    pub async fn list_role_members(&self) -> Result<Vec<Membership>, Error> {
+        let mut memberships = self.list_access(AccessSubject::Memberships).await?.memberships;
+        memberships.sort();
+        Ok(memberships)
+    }
+
+    /// Returns whether a client would be allowed an operation, and the rule that decides it.
+    ///
+    /// # Errors
+    /// As [`Self::list_users`].
+    pub async fn explain_access(&self, question: &AccessQuestion) -> Result<AccessDecision, Error> {
+        let reply = self.list_access(AccessSubject::Decision(question.clone())).await?;
+        reply.decision.ok_or(WRONG_KIND)
+    }
+
+    /// Returns all pages as one reply. Begins again if a change comes between two pages.
+    async fn list_access(&self, subject: AccessSubject) -> Result<AccessDescribeReply, Error> {
+        let mut list = AccessDescribeReply::default();
+        for _ in 0..PAGES_MAX {
+            let request = AccessDescribe { subject: subject.clone(), skip: list.entries() as u32 };
+            let AdminReply::Access(page) = self.ask(AdminRequest::DescribeAccess(request)).await?
+            else {
+                return Err(WRONG_KIND);
+            };
+            if list.entries() == 0 {
+                list = page;
+            } else if page.security_version == list.security_version {
+                list.users.extend(page.users);
+                list.memberships.extend(page.memberships);
+                list.rules.extend(page.rules);
+                list.more = page.more;
+            } else {
+                list = AccessDescribeReply::default();
+                continue;
+            }
+            if !list.more {
+                return Ok(list);
+            }
+        }
+        Err(Error::Protocol("endless list of users, roles or rules"))
+    }
+}
+
+/// Computes the verifiers of a password for both mechanisms. Each has the salt of its entry in `previous`, or a new one.
+fn verifiers_of(password: &str, previous: &[PasswordInfo]) -> Result<Vec<PasswordVerifier>, Error> {
+    if password.is_empty() {
+        return Err(invalid("a password must not be empty"));
+    }
+    let verifier = |mechanism| {
+        let (salt, iterations) = match previous.iter().find(|info| info.mechanism == mechanism) {
+            Some(info) => (info.salt.clone(), info.iterations),
+            None => (new_salt(), ITERATIONS_MIN),
+        };
+        let verifier = Verifier::from_password(mechanism, password.as_bytes(), &salt, iterations);
+        PasswordVerifier { mechanism, verifier }
+    };
+    Ok(Mechanism::ALL.map(verifier).into())
+}
+
+/// A salt is public. It only has to be unique, and unknown in advance.
+fn new_salt() -> Vec<u8> {
+    std::iter::repeat_with(seed::fresh).flat_map(u64::to_le_bytes).take(SALT_BYTES).collect()
+}
+
+/// The refusal that the broker would give.
+fn invalid(rule: &str) -> Error {
+    Error::Refused(Refusal { message: rule.into(), ..Refusal::new(ErrorCode::InvalidConfig) })
+}

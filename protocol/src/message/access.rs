@@ -1,0 +1,273 @@
+//! Messages that change and list users, roles and rules. `access/tables.rs` converts them to and from their tables.
+
+mod tables;
+
+use std::fmt;
+use std::net::IpAddr;
+
+use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
+
+use super::fields::{Mirror, messages};
+use super::{TABLES_MAX, message, read_root_within, sealed};
+use crate::access::{
+    BuiltInRole, Membership, NameError, Operation, Permission, Principal, ResourceKind, Rule,
+    check_user_name,
+};
+use crate::frame::FrameKind;
+use crate::generated::access as wire;
+use crate::ids::BrokerId;
+use crate::malformed::MalformedError;
+use crate::scram::{Mechanism, Verifier};
+
+/// Maximum number of edits in one [`AccessChange`].
+pub const ACCESS_EDITS_MAX: usize = 256;
+
+/// Maximum number of entries in one [`AccessDescribeReply`].
+pub const ACCESS_PAGE_MAX: usize = 1024;
+
+/// Upper bound of the encoded size of one edit, or of one entry of a page.
+pub const ACCESS_ENTRY_BYTES_MAX: usize = 1536;
+
+/// The verifier of a password, with its mechanism.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PasswordVerifier {
+    /// The mechanism whose hash function made the keys.
+    pub mechanism: Mechanism,
+    /// The salt, the iterations and the keys.
+    pub verifier: Verifier,
+}
+
+impl PasswordVerifier {
+    /// Checks the bounds of the verifier.
+    ///
+    /// # Errors
+    /// If the iterations, the salt or a key are out of bounds.
+    pub fn check(&self) -> Result<(), NameError> {
+        let rule = "a verifier has 4,096 to 16,384 iterations, a salt of 1 to 128 bytes, and keys as long as its hash";
+        self.verifier.check(self.mechanism).or(Err(NameError { rule }))
+    }
+}
+
+/// One step of an [`AccessChange`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(missing_docs, reason = "the variants describe their fields")]
+pub enum AccessEdit {
+    /// Adds a user with one verifier for each of one or two mechanisms. Fails with `UserExists`.
+    CreateUser { name: String, verifiers: Vec<PasswordVerifier> },
+    /// Replaces all verifiers of a user. Fails with `UnknownUser`.
+    ///
+    /// The password before stays valid for `keep_previous_ms`. SCRAM tells a client one salt, so in that case each new
+    /// verifier must have the salt and the iterations of the one that it replaces.
+    SetPassword { name: String, verifiers: Vec<PasswordVerifier>, keep_previous_ms: u64 },
+    /// Deletes a user with its rules and memberships. Fails with `UnknownUser`.
+    DeleteUser { name: String },
+    /// Sets the verifier of one mechanism, and creates the user if necessary, as Kafka does.
+    SetVerifier { name: String, verifier: PasswordVerifier },
+    /// Removes the verifier of one mechanism. A user without verifiers is gone, but its rules stay, as in Kafka. Fails with
+    /// `UnknownUser`.
+    RemoveVerifier { name: String, mechanism: Mechanism },
+    /// Adds a rule, unless it exists.
+    AddRule(Rule),
+    /// Removes an equal rule, if one exists.
+    RemoveRule(Rule),
+    /// Adds a member to a role, unless it is one.
+    AddMember(Membership),
+    /// Removes a member from a role, if it is one.
+    RemoveMember(Membership),
+}
+
+impl AccessEdit {
+    /// Checks the rules that an edit must obey by itself, as the broker does.
+    ///
+    /// # Errors
+    /// The first broken rule.
+    pub fn check(&self) -> Result<(), NameError> {
+        match self {
+            Self::CreateUser { name, verifiers } | Self::SetPassword { name, verifiers, .. } => {
+                check_user_name(name)?;
+                verifiers.iter().try_for_each(PasswordVerifier::check)?;
+                match &verifiers[..] {
+                    [_] => Ok(()),
+                    [one, other] if one.mechanism != other.mechanism => Ok(()),
+                    _ => Err(NameError {
+                        rule: "a password has one verifier for each of one or two mechanisms",
+                    }),
+                }
+            }
+            Self::SetVerifier { name, verifier } => check_user_name(name).and(verifier.check()),
+            Self::DeleteUser { name } | Self::RemoveVerifier { name, .. } => check_user_name(name),
+            Self::AddRule(rule) | Self::RemoveRule(rule) => rule.check(),
+            Self::AddMember(membership) | Self::RemoveMember(membership) => membership.check(),
+        }
+    }
+}
+
+/// Describes the edit for a log line. Names are escaped, and verifiers are left out.
+impl fmt::Display for AccessEdit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::CreateUser { name, .. } => write!(f, "create user {name:?}"),
+            Self::SetPassword { name, keep_previous_ms: 0, .. } => {
+                write!(f, "set the password of user {name:?}")
+            }
+            Self::SetPassword { name, keep_previous_ms, .. } => write!(
+                f,
+                "set the password of user {name:?}, and keep the previous one for {keep_previous_ms} ms"
+            ),
+            Self::DeleteUser { name } => write!(f, "delete user {name:?}"),
+            Self::SetVerifier { name, verifier } => {
+                write!(f, "set the password of user {name:?} for {}", verifier.mechanism.name())
+            }
+            Self::RemoveVerifier { name, mechanism } => {
+                write!(f, "remove the password of user {name:?} for {}", mechanism.name())
+            }
+            Self::AddRule(rule) => write!(f, "add rule {:?}", rule.to_string()),
+            Self::RemoveRule(rule) => write!(f, "remove rule {:?}", rule.to_string()),
+            Self::AddMember(Membership { role, member }) => write!(f, "add {member} to {role}"),
+            Self::RemoveMember(Membership { role, member }) => {
+                write!(f, "remove {member} from {role}")
+            }
+        }
+    }
+}
+
+/// Request to change users, roles and rules. The edits are made in their order: all of them, or none.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct AccessChange {
+    /// At most [`ACCESS_EDITS_MAX`].
+    pub edits: Vec<AccessEdit>,
+}
+
+/// Confirms an [`AccessChange`]. It is committed, and in force on every broker that is not listed here.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct AccessChangeReply {
+    /// The brokers that have not confirmed the change in time, sorted. If they run, they may still follow the old rules.
+    pub brokers_behind: Vec<BrokerId>,
+}
+
+/// Request for a page of users, memberships or rules, or for the explanation of a decision.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AccessDescribe {
+    /// The wanted list or decision.
+    pub subject: AccessSubject,
+    /// Number of entries on earlier pages. Pages fit together only if they have the same `security_version`.
+    pub skip: u32,
+}
+
+/// The subject of an [`AccessDescribe`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum AccessSubject {
+    /// The users with a password, by name.
+    Users,
+    /// The user with this name: a list with one entry, or none.
+    User(String),
+    /// The members of all roles, by member.
+    Memberships,
+    /// All rules, in their order.
+    Rules,
+    /// The answer to a question, with its reason.
+    Decision(AccessQuestion),
+}
+
+/// Asks whether a client would be allowed an operation.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AccessQuestion {
+    /// The identity of the client.
+    pub principal: Principal,
+    /// The address of the client. It matters only for rules that name a host.
+    pub host: IpAddr,
+    /// The operation in question.
+    pub operation: Operation,
+    /// The kind of the resource.
+    pub kind: ResourceKind,
+    /// The name of the resource, which need not exist. Ignored for the cluster.
+    pub name: String,
+}
+
+/// The answer to an [`AccessDescribe`]. Only the field of its subject is filled.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct AccessDescribeReply {
+    /// Grows with each change of users, roles or rules.
+    pub security_version: u64,
+    /// Sorted by name.
+    pub users: Vec<UserInfo>,
+    /// Sorted by member, then by role.
+    pub memberships: Vec<Membership>,
+    /// Sorted.
+    pub rules: Vec<Rule>,
+    /// The answer to a question.
+    pub decision: Option<AccessDecision>,
+    /// The list continues on another page.
+    pub more: bool,
+}
+
+/// A user with a password.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct UserInfo {
+    /// Without `User:`.
+    pub name: String,
+    /// One for each mechanism with which the user can log in.
+    pub passwords: Vec<PasswordInfo>,
+}
+
+/// The public part of a verifier. SCRAM tells salt and iterations to any client that tries to log in.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PasswordInfo {
+    /// The mechanism of the verifier.
+    pub mechanism: Mechanism,
+    /// Iterations of PBKDF2.
+    pub iterations: u32,
+    /// Salt of PBKDF2.
+    pub salt: Vec<u8>,
+    /// While the previous password is still accepted: the end of that, ms since the Unix epoch.
+    pub previous_until_ms: Option<i64>,
+}
+
+/// Whether an operation is allowed, and why.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum AccessDecision {
+    /// Denied, because no rule allows it.
+    NoRule,
+    /// This rule allows or denies it.
+    Rule(Rule),
+    /// Allowed to the members of this role.
+    BuiltInRole(BuiltInRole),
+    /// Allowed: every client may describe the internal topic, to find the coordinator of its group.
+    InternalTopic,
+}
+
+impl AccessDecision {
+    /// Whether the operation is allowed.
+    #[must_use]
+    pub fn is_allowed(&self) -> bool {
+        match self {
+            Self::NoRule => false,
+            Self::Rule(rule) => rule.permission == Permission::Allow,
+            Self::BuiltInRole(_) | Self::InternalTopic => true,
+        }
+    }
+}
+
+impl fmt::Display for AccessDecision {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoRule => write!(f, "denied: no rule allows it"),
+            Self::Rule(rule) if self.is_allowed() => write!(f, "allowed by the rule: {rule}"),
+            Self::Rule(rule) => write!(f, "denied by the rule: {rule}"),
+            Self::BuiltInRole(role) => write!(f, "allowed by the built-in role {}", role.name()),
+            Self::InternalTopic => {
+                write!(f, "allowed: every client may describe this internal topic")
+            }
+        }
+    }
+}
+
+messages! {
+    /// A request about users, roles and rules, or its answer.
+    AccessMessage {
+        Change(AccessChange, 3 * ACCESS_EDITS_MAX),
+        ChangeReply(AccessChangeReply, 0),
+        Describe(AccessDescribe, 0),
+        DescribeReply(AccessDescribeReply, 3 * ACCESS_PAGE_MAX),
+    }
+}
