@@ -6,6 +6,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::compression::PackFault;
 use corelog_protocol::ids::{LaneId, Offset};
 use corelog_protocol::message::FailedPrecondition;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// An error of the client, or a refusal by the broker.
@@ -76,7 +77,14 @@ pub enum Error {
     /// record or change had been sent before, so it may still take effect. `tried`: the brokers that did not answer.
     #[error("{}", quorum_lost(*.sent, .tried))]
     QuorumLost { sent: bool, tried: Unreachable },
-    /// The broker answered with an error.
+    /// TLS failed before any broker had accepted the client: one side does not accept the other's certificate, or the
+    /// address does not speak TLS. A broker that failed the verification has received no credential and no record.
+    #[error("TLS with {address} failed: {cause}")]
+    Tls { address: SocketAddr, cause: Box<str> },
+    /// The client has abandoned its login: it has no usable token, or the broker has not proved that it knows the user.
+    #[error("cannot log in at {address}: {cause}")]
+    Login { address: SocketAddr, cause: Box<str> },
+    /// The broker answered with an error. The codes `AuthFailed` and `AuthRequired` mean that it refused the login.
     #[error("the broker refused: {}: {}", .0.code, .0.message)]
     Refused(Refusal),
     /// A precondition of the operation is not met. Nothing was changed.

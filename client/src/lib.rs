@@ -24,6 +24,7 @@ pub mod group;
 mod leader;
 mod net;
 mod partition;
+mod profile;
 pub mod queue;
 mod record;
 mod seed;
@@ -43,13 +44,15 @@ pub use corelog_protocol::message::{
 };
 pub use corelog_protocol::message::{Disturbance, SlowOutcome, SlowRequest, SlowRequestsReply};
 pub use corelog_protocol::produce::StageTimes;
+pub use corelog_protocol::secret::{ExposeSecret, SecretString};
 pub use engine::{
     BatchRecords, ConsumedRecord, ConsumerConfig, FetchedBatch, FetchedRecord, ObjectiveReport,
-    ObjectiveState, OutOfRange, Position,
+    ObjectiveState, OutOfRange, Position, Session,
 };
 pub use error::{Error, Refusal};
 pub use leader::Leader;
 pub use partition::{Partitioner, murmur2, partition_of_key};
+pub use profile::{ClientCertificate, Login, Profile, ProfileError, Tls};
 pub use record::Record;
 pub use thread::{
     Admin, AsyncAdmin, AsyncClient, AsyncProducer, Batches, Builder, CallbackProducer, Client,

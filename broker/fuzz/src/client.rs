@@ -1,14 +1,18 @@
 //! Fuzzes the client's engine with a hostile broker. The broker sends correct answers, damaged ones with valid
 //! checksums, frames of any kind, and arbitrary bytes. The engine must still report each record exactly once and free
 //! all memory.
+//!
+//! An input that begins with [`WITH_PASSWORD`] or [`WITH_TOKEN`] makes the client log in. Each input is also read as a
+//! profile.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use corelog::engine::{
     AdminRequest, Config, ConsumerConfig, ConsumerId, Effect, Effects, Engine, Event, LinkId,
-    Monotonic, Now, Position, Wall,
+    Credentials, TokenSource, Monotonic, Now, Position, Wall,
 };
-use corelog::{Durability, Record};
+use corelog::{Durability, ExposeSecret, Profile, Record};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::BatchView;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
@@ -16,12 +20,14 @@ use corelog_protocol::ids::{
     BrokerId, ClusterId, Epoch, Incarnation, LaneId, Offset, PartitionId, ShardId, TopicId,
 };
 use corelog_protocol::message::{
-    Brokers, Encoder, ErrorReply, Fetch, FetchReply, FetchedPartition, HelloReply, Message,
+    AuthChallenge, Hello, Brokers, Encoder, ErrorReply, Fetch, FetchReply, FetchedPartition, HelloReply, Message,
     Offsets, OffsetsAnswer, OffsetsReply, PartitionPlace, TopicDescribeReply, TopicInfo,
     TopicListReply, TopicSettings,
 };
 use corelog_protocol::preamble::PREAMBLE_BYTES;
 use corelog_protocol::produce::{Produce, ProduceAck};
+use corelog_protocol::scram::{ClientFirst, ITERATIONS_MIN, Mechanism, ServerExchange};
+use corelog_protocol::secret::Secret;
 
 use crate::protocol::sample_entry;
 use crate::tape::{Script, Tape, repair_frame};
@@ -29,10 +35,18 @@ use crate::tape::{Script, Tape, repair_frame};
 const ACTIONS_MAX: usize = 128;
 const FRAME_BYTES_MAX: u32 = 1 << 24;
 
+/// Start of an input whose client has a password. The broker never finds the right proof.
+pub const WITH_PASSWORD: &[u8] = b"PASS";
+
+/// Start of an input whose client has a token, and always a newer one.
+pub const WITH_TOKEN: &[u8] = b"TOKN";
+
 /// Runs one input.
 pub fn run(input: &[u8]) {
-    let mut tape = Tape::new(input);
-    let mut play = Play::new();
+    read_profile(input);
+    let (credentials, actions) = take_credentials(input);
+    let mut tape = Tape::new(actions);
+    let mut play = Play::new(credentials);
     for _ in 0..ACTIONS_MAX {
         if tape.is_over() {
             break;
@@ -40,6 +54,26 @@ pub fn run(input: &[u8]) {
         play.act(&mut tape);
     }
     play.end();
+}
+
+/// A valid profile must stay the same when it is written and read again.
+fn read_profile(input: &[u8]) {
+    let Ok(Ok(profile)) = str::from_utf8(input).map(Profile::from_toml) else { return };
+    let text = profile.to_toml();
+    let again = Profile::from_toml(text.expose_secret()).expect("a written profile is valid");
+    assert!(again.to_toml().expose_secret() == text.expose_secret());
+}
+
+/// Returns the credentials that an input asks for, and the rest of it.
+fn take_credentials(input: &[u8]) -> (Option<Credentials>, &[u8]) {
+    if let Some(actions) = input.strip_prefix(WITH_PASSWORD) {
+        let (user, password, nonce_key) = ("shop".into(), "secret".into(), Secret::new([1; 32]));
+        return (Some(Credentials::Password { user, password, nonce_key }), actions);
+    }
+    let Some(actions) = input.strip_prefix(WITH_TOKEN) else { return (None, input) };
+    let issued = AtomicU64::new(0);
+    let newest = move || Ok(issued.fetch_add(1, Ordering::Relaxed).to_string().into());
+    (Some(Credentials::Token(TokenSource::new(newest))), actions)
 }
 
 /// The broker's side of a connection.
@@ -71,8 +105,9 @@ struct Play {
 }
 
 impl Play {
-    fn new() -> Self {
+    fn new(credentials: Option<Credentials>) -> Self {
         let mut config = Config::new(vec![([127, 0, 0, 1], 7000).into()]);
+        config.credentials = credentials;
         config.producer.window_batches = 2;
         let mut engine = Engine::new(config, 7);
         let consumer = engine.consumer(ConsumerConfig::default());
@@ -337,7 +372,11 @@ impl Asked {
             return frame_of(&error, correlation);
         }
         match self.header.kind {
-            FrameKind::Hello => frame_of(&hello(mood), correlation),
+            FrameKind::Hello => match self.challenge() {
+                Some(challenge) => frame_of(&challenge, correlation),
+                None => frame_of(&hello(mood), correlation),
+            },
+            FrameKind::AuthResponse | FrameKind::Reauthenticate => frame_of(&hello(mood), correlation),
             FrameKind::Ping => {
                 FrameHeader::new(FrameKind::Pong, correlation, &[], 0).encode().to_vec()
             }
@@ -369,6 +408,15 @@ impl Asked {
             }
             _ => frame_of(&ErrorReply::new(ErrorCode::Unsupported, 0, "no"), correlation),
         }
+    }
+
+    /// The answer to a hello that begins SCRAM.
+    fn challenge(&self) -> Option<AuthChallenge> {
+        let hello = Hello::decode(&self.control).expect("an honest client");
+        let mechanism = Mechanism::from_name(&hello.mechanism)?;
+        let first = ClientFirst::parse(&hello.credentials).expect("an honest client");
+        let exchange = ServerExchange::start(mechanism, first, b"salt", ITERATIONS_MIN, b"nonce");
+        Some(AuthChallenge { data: exchange.challenge().to_vec() })
     }
 
     fn ack(&self, mood: u8) -> Vec<u8> {
@@ -424,9 +472,9 @@ fn hello(mood: u8) -> HelloReply {
         frame_bytes_max: if mood == 255 { 1 } else { 1 << 20 },
         software: "hostile".into(),
         connection: 0,
-        proof: Vec::new(),
-        principal: String::new(),
-        lifetime_ms: 0,
+proof: Vec::new(),
+principal: String::new(),
+lifetime_ms: 1_000 * u64::from(mood),
     }
 }
 
@@ -474,6 +522,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
         produced.clone().numbers(&[5, 0, 3]).u64(1).bytes(b"control").bytes(b"payload").0,
         start().numbers(&[4, 0]).bytes(b"HTTP/1.1 400 Bad Request\r\n\r\n").0,
     ];
+    let renewed = produced.clone().numbers(&[7]).u16(300).numbers(&[1]);
+    seeds.extend([WITH_PASSWORD, WITH_TOKEN].map(|login| [login, &renewed.0].concat()));
+    seeds.push(b"addresses = ['a:1']\nuser = 'u'\npassword = 'p'\nauthorities = 'a'\nserver_name = 'n'".into());
     seeds.extend([5, 12, 32, 40, 60, 96].map(|at| changed(at).0));
     seeds
 }

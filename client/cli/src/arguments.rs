@@ -25,15 +25,13 @@ fn partitions() -> RangedI64ValueParser<u32> {
 #[derive(Parser, Debug)]
 #[command(name = "corelog", version, after_long_help = crate::failure::EXIT_CODES)]
 pub struct Arguments {
-    /// Addresses of one or more brokers of the cluster, separated by commas.
-    #[arg(
-        long,
-        global = true,
-        value_name = "HOST:PORT,...",
-        env = "CORELOG_BROKER",
-        default_value = "127.0.0.1:7420"
-    )]
-    pub broker: String,
+    /// Addresses of one or more brokers of the cluster, separated by commas. Default: those of the profile, or else
+    /// 127.0.0.1:7420.
+    #[arg(long, global = true, value_name = "HOST:PORT,...", env = "CORELOG_BROKER")]
+    pub broker: Option<String>,
+    /// File with the addresses of a secured cluster and a user's credentials, from `corelogd init` or `corelog user add`.
+    #[arg(long, global = true, value_name = "FILE", env = "CORELOG_PROFILE")]
+    pub profile: Option<PathBuf>,
     /// Print JSON instead of text.
     #[arg(long, global = true)]
     pub json: bool,

@@ -87,8 +87,7 @@ struct NewPartitions {
 
 impl NewPartitions {
     fn new(context: &Context, partitions: &[u32]) -> Self {
-        let broker = context.broker.clone();
-        let context = Context { broker, timeout: PARTITION_CHECK_TIME_MAX, delivery_timeout: None };
+        let context = Context { timeout: PARTITION_CHECK_TIME_MAX, delivery_timeout: None, ..context.clone() };
         Self { context, looked_at: Instant::now(), known: partitions.iter().copied().collect() }
     }
 

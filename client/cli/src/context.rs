@@ -1,15 +1,19 @@
-//! Broker addresses and timeouts, and creating clients from them.
+//! Broker addresses, credentials and timeouts, and creating clients from them.
 
 use std::io::ErrorKind;
+use std::path::Path;
 use std::time::Duration;
 
 use corelog::cluster::{BrokerStatus, ClusterStatusReply};
-use corelog::{Admin, Builder, Client, Error};
+use corelog::{Admin, Builder, Client, Error, Profile};
 
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, PROFILE_FIX};
 
+#[derive(Clone)]
 pub struct Context {
     pub broker: String,
+    /// TLS settings and credentials. None: the cluster is not secured.
+    pub profile: Option<Profile>,
     pub timeout: Duration,
     /// Timeout for storing a record. None: the client's default.
     pub delivery_timeout: Option<Duration>,
@@ -23,22 +27,33 @@ impl Context {
 
     /// Like `connect`, with further settings of the client.
     pub fn connect_with(&self, set: impl FnOnce(Builder) -> Builder) -> Result<Client, Failure> {
-        let builder = Client::builder().address(&self.broker).name("corelog-cli");
+        let builder = self.builder();
         // Only a timeout that the user has set replaces the client's own, which is shorter than the default here.
         let builder = self.delivery_timeout.into_iter().fold(builder, Builder::connect_timeout);
         set(builder).connect().map_err(|error| match error.kind() {
             ErrorKind::InvalidInput => Failure::new(Exit::Input, error.to_string())
                 .fix("use HOST:PORT, as in 127.0.0.1:7420, and commas between several"),
+            ErrorKind::InvalidData => Failure::new(Exit::Input, error.to_string()).fix(PROFILE_FIX),
             _ => Failure::unreachable(error.to_string()),
         })
+    }
+
+    /// The settings of a client for this context's brokers.
+    pub fn builder(&self) -> Builder {
+        let builder = Client::builder().address(&self.broker).name("corelog-cli");
+        self.profile.iter().fold(builder, Builder::profile)
+    }
+
+    /// The same credentials and timeouts, for another address.
+    pub fn at(&self, broker: impl ToString) -> Self {
+        Self { broker: broker.to_string(), ..self.clone() }
     }
 
     /// The context for requests to one broker of the cluster.
     pub fn of_member(&self, cluster: &ClusterStatusReply, member: &BrokerStatus) -> Self {
         // A single broker may be behind a proxy, and not know its address.
         let is_alone = cluster.brokers.len() == 1;
-        let broker = if is_alone { self.broker.clone() } else { member.address.to_string() };
-        Self { broker, ..*self }
+        if is_alone { self.clone() } else { self.at(member.address) }
     }
 
     pub fn admin(&self, client: &Client) -> Admin {
@@ -53,5 +68,19 @@ impl Context {
     /// Converts the error of a request about the broker.
     pub fn of_broker(&self, error: &Error) -> Failure {
         Failure::of_broker(&self.broker, error)
+    }
+}
+
+/// Loads the profile that `--profile` names.
+pub fn load_profile(path: Option<&Path>) -> Result<Option<Profile>, Failure> {
+    let loaded = path.map(Profile::load).transpose();
+    loaded.map_err(|error| Failure::new(Exit::Input, error.to_string()).fix(PROFILE_FIX))
+}
+
+/// The addresses to use without `--broker`.
+pub fn default_addresses(profile: Option<&Profile>) -> String {
+    match profile {
+        Some(profile) if !profile.addresses.is_empty() => profile.addresses.join(","),
+        _ => "127.0.0.1:7420".into(),
     }
 }

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use corelog::cluster::ClusterStatusReply;
-use corelog::{Client, Error, FailedAttempt};
+use corelog::{Builder, Error, ErrorCode, FailedAttempt};
 
 use crate::failure::{QUORUM_FIX, warn};
 
@@ -17,14 +17,14 @@ const INTERVAL: Duration = Duration::from_millis(800);
 const PATIENCE: Duration = Duration::from_millis(500);
 
 /// Watches the cluster on a thread of its own until the process ends.
-pub fn start(brokers: String, json: bool) {
+pub fn start(client: Builder, json: bool) {
     // The command works without the thread.
-    let _ = thread::Builder::new().spawn(move || watch(&brokers, json));
+    let _ = thread::Builder::new().spawn(move || watch(client, json));
 }
 
-fn watch(brokers: &str, json: bool) {
+fn watch(client: Builder, json: bool) {
     thread::sleep(INTERVAL);
-    let Ok(client) = Client::builder().address(brokers).name("corelog-cli").connect() else {
+    let Ok(client) = client.connect() else {
         return;
     };
     let admin = client.admin().timeout(PATIENCE);
@@ -37,6 +37,10 @@ fn watch(brokers: &str, json: bool) {
                 are_addresses_proven = wrong.is_none();
                 wrong
             }),
+            // The command may have the rights that it needs, without the right to see the cluster.
+            Err(Error::Refused(refusal))
+                if matches!(refusal.code, ErrorCode::AccessDenied | ErrorCode::AuthFailed | ErrorCode::AuthRequired) => return,
+            Err(Error::Tls { .. } | Error::Login { .. }) => return,
             Err(Error::Refused(refusal)) => Some(refusal.message.into()),
             // The command reports that by itself.
             Err(_) => None,

@@ -9,6 +9,10 @@ use corelog::{ConsumeError, Error, ErrorCode};
 /// The next step after a lost quorum. Trying again does not help.
 pub const QUORUM_FIX: &str = "see `corelog cluster status`, and start the missing brokers";
 
+/// The next step without a usable profile.
+pub const PROFILE_FIX: &str =
+    "set --profile or CORELOG_PROFILE to a file that `corelogd init` or `corelog user add` has written for this cluster";
+
 /// Shown by `corelog --help`, and listed in the README.
 pub const EXIT_CODES: &str = "\
 Exit codes:
@@ -146,6 +150,13 @@ impl Failure {
             Error::DeadlineExceeded { sent: false } => {
                 Self::new(Exit::Unreachable, what(&error.to_string()))
                     .fix("allow more time with --timeout")
+            }
+            Error::Tls { .. } | Error::Login { .. } => {
+                Self::new(Exit::Refused, error.to_string()).fix(PROFILE_FIX)
+            }
+            Error::Refused(refusal) if matches!(refusal.code, ErrorCode::AuthFailed | ErrorCode::AuthRequired) => {
+                let what = format!("cannot log in at {broker}: {} ({})", refusal.message, refusal.code);
+                Self::new(Exit::Refused, what).fix(PROFILE_FIX)
             }
             Error::Refused(refusal) => match refusal.code {
                 ErrorCode::TopicExists => {

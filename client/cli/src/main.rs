@@ -55,15 +55,17 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: Arguments) -> Result<(), Failure> {
-    let Arguments { broker, json, timeout, command } = arguments;
+    let Arguments { broker, profile, json, timeout, command } = arguments;
+    let profile = context::load_profile(profile.as_deref())?;
     let context = Context {
-        broker,
+        broker: broker.unwrap_or_else(|| context::default_addresses(profile.as_ref())),
+        profile,
         timeout: timeout.unwrap_or(Duration::from_secs(10)),
         delivery_timeout: timeout,
     };
     // A warning would garble the screen of `top`.
     if !matches!(command, Command::Top(_)) {
-        diagnosis::start(context.broker.clone(), json);
+        diagnosis::start(context.builder(), json);
     }
     let mut output = Output::new(json);
     match command {

@@ -82,6 +82,11 @@ impl Addresses {
         self.next = self.bootstrap.iter().position(|it| *it == address).unwrap_or(self.next);
     }
 
+    /// Whether no broker has ever answered, and each bootstrap address has been tried.
+    pub(super) fn have_all_always_failed(&self) -> bool {
+        self.answered.is_empty() && self.bootstrap.iter().all(|it| self.failed.contains_key(it))
+    }
+
     /// Brings the next lookup forward, since a broker may have moved.
     pub(super) fn resolve_soon(&mut self) {
         self.resolve_at = self.resolve_not_before;

@@ -14,7 +14,7 @@ use super::wire::ProtocolViolation;
 use super::{ConsumerId, Effect, Effects, Engine, Position, RequestId};
 use crate::{Error, Offset, Refusal};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::frame::FrameKind;
+use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::message::{
     ClusterStatus, DeleteRecords, Health, OffsetSearch, Offsets, OffsetsQuery, Operate, Status,
     TopicAlter, TopicCreate, TopicDelete, TopicDescribe, TopicInfo, TopicList, TopicSummary,
@@ -294,6 +294,9 @@ impl Context {
             }
             AdminRequest::ChangeAccess(change) => change.encode(correlation, out),
             AdminRequest::DescribeAccess(describe) => describe.encode(correlation, out),
+            AdminRequest::Session => {
+                out.extend(FrameHeader::new(FrameKind::Ping, correlation, &[], 0).encode());
+            }
             AdminRequest::Health => Health.encode(correlation, out),
             AdminRequest::Cluster => ClusterStatus.encode(correlation, out),
             AdminRequest::Operate { operation, check_only } => {
@@ -365,7 +368,7 @@ impl Context {
     }
 
     /// Ends a request.
-    fn answer<T>(
+    pub(super) fn answer<T>(
         &mut self,
         id: RequestId,
         answer: Result<AdminReply, Error>,
@@ -421,6 +424,11 @@ impl<T> Engine<T> {
                     let topics = std::mem::take(&mut pending.listed);
                     self.context.answer(id, Ok(AdminReply::Topics(topics)), effects);
                 }
+            }
+            Ok(Answer::Pong) => {
+                let link = self.context.connections[connection].link.as_ref();
+                let session = link.map(|link| link.session.clone()).unwrap_or_default();
+                self.context.answer(id, Ok(AdminReply::Session(session)), effects);
             }
             Ok(Answer::FailedPrecondition(reason)) => {
                 self.context.answer(id, Err(Error::FailedPrecondition(reason)), effects);

@@ -506,6 +506,15 @@ impl Consumers {
         }
     }
 
+    /// Fails an assignment that has been taken from the list of its connection, unless it has failed already.
+    pub(super) fn fail_queued<T>(&mut self, id: AssignmentId, error: &Error, effects: &mut Effects<T>) {
+        let Some(at) = self.assignments.get_mut(&id) else { return };
+        at.unqueue();
+        if at.stage != Stage::Failed {
+            self.fail(id, error.clone(), effects);
+        }
+    }
+
     /// Stops an assignment with an error.
     pub(super) fn fail<T>(&mut self, id: AssignmentId, error: Error, effects: &mut Effects<T>) {
         if let Some(at) = self.assignments.get_mut(&id) {

@@ -1,10 +1,11 @@
 //! Settings of the engine, each with unit, bound and default.
 
+use super::Credentials;
 use super::time::MILLIS;
 use crate::{Durability, Partitioner};
 use corelog_protocol::batch::Compression;
 use corelog_protocol::ids::ShardId;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// Settings of one client. Created by [`Config::new`], then changed field by field.
 #[derive(Clone, Debug)]
@@ -15,6 +16,10 @@ pub struct Config {
     pub names: Vec<String>,
     /// Client name that brokers show in their logs. At most 249 bytes.
     pub client_name: String,
+    /// Credentials with which each connection logs in. Default none.
+    pub credentials: Option<Credentials>,
+    /// For the admin port: the address of the browser for which this client acts. Default none.
+    pub on_behalf_of: Option<IpAddr>,
     /// For tests: every connection asks for this shard, which forwards requests for other shards.
     pub insist_on_shard: Option<ShardId>,
     /// Maximum bytes of a frame from the broker, control part and payload together. Default 16 MiB, which is also the
@@ -85,6 +90,8 @@ impl Config {
             addresses,
             names: Vec::new(),
             client_name: String::from("corelog"),
+            credentials: None,
+            on_behalf_of: None,
             insist_on_shard: None,
             frame_bytes_max: 16 << 20,
             reconnect_nanos_min: 10 * MILLIS,

@@ -10,7 +10,7 @@ use super::link::{Link, LinkState};
 use super::request_table::ControlRequest;
 use super::time::{MILLIS, Monotonic};
 use super::{Effect, Effects, LinkId, Outgoing, RequestId};
-use crate::{Error, Refusal};
+use crate::Error;
 use corelog_protocol::ids::{BrokerId, Incarnation, ShardId};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -21,7 +21,7 @@ use std::ops::{Index, IndexMut};
 const CONNECTIONS_MAX: usize = 1024;
 
 /// Maximum time for connecting and the hello, ns. The second value applies if there are other addresses to try.
-const OPEN_NANOS_MAX: u64 = 5_000 * MILLIS;
+pub(super) const OPEN_NANOS_MAX: u64 = 5_000 * MILLIS;
 const OPEN_NANOS_OF_SEVERAL: u64 = 1_000 * MILLIS;
 
 /// Longest reconnect delay while the member of a group waits for its coordinator, ns. Its grace is running.
@@ -39,8 +39,8 @@ pub(super) struct ShardConnection {
     pub link: Option<Link>,
     /// A link in its handshake that is to replace the silent `link`: see `silence.rs`.
     pub second: Option<Link>,
-    /// Reason for which the broker rejected the last connection. Cleared by the next successful handshake.
-    pub rejection: Option<Refusal>,
+    /// Reason for which the last connection was rejected, by either side. Cleared by the next successful handshake.
+    pub rejection: Option<Error>,
     /// Links lost in a row without an answered request in between, not counting the hello. Determines the reconnect
     /// delay.
     pub failures: u32,
@@ -82,6 +82,11 @@ impl ShardConnection {
 
     pub(super) fn open_link(&mut self) -> Option<&mut Link> {
         self.link.as_mut().filter(|link| link.state == LinkState::Open)
+    }
+
+    /// The first or the second link.
+    pub(super) fn link_by_id(&mut self, id: LinkId) -> Option<&mut Link> {
+        self.link.iter_mut().chain(&mut self.second).find(|link| link.id == id)
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -268,12 +273,12 @@ impl Context {
         link.next_suspicion(self.config.suspect_nanos, self.config.request_nanos_max)
     }
 
-    /// Time of the next connection attempt, suspicion or overdue answer.
+    /// Time of the next connection attempt, suspicion, overdue answer or look for a newer token.
     pub(super) fn next_wake_of_connections(&self) -> Option<Monotonic> {
         let wake = |it: &ShardConnection| match &it.link {
             Some(link) => {
                 let second = it.second.as_ref().and_then(Link::next_deadline);
-                [self.next_suspicion(it), link.next_deadline(), link.liveness.next_check(), second]
+                [self.next_suspicion(it), link.next_deadline(), link.liveness.next_check(), link.login.next_wake(), second]
                     .into_iter()
                     .flatten()
                     .min()
@@ -287,7 +292,7 @@ impl Context {
     /// `Unreachable`.
     pub(super) fn unreachable(&self) -> Error {
         let mut wanted = self.connections.iter().filter(|it| it.wants_link());
-        let refusal = wanted.find_map(|it| it.rejection.clone());
-        refusal.map_or_else(|| Error::Unreachable(self.failed_attempts()), Error::Refused)
+        let rejection = wanted.find_map(|it| it.rejection.clone());
+        rejection.unwrap_or_else(|| Error::Unreachable(self.failed_attempts()))
     }
 }

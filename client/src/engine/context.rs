@@ -6,6 +6,7 @@ use super::admin::Requests;
 use super::assignment::AssignmentId;
 use super::cluster::Cluster;
 use super::connections::Connections;
+use super::login::Authenticator;
 use super::time::{MILLIS, Monotonic};
 use super::topics::Topics;
 use super::{Config, ConsumerId, Counters, RequestId};
@@ -33,6 +34,7 @@ pub(super) struct Context {
     pub retries: BTreeSet<(Monotonic, Retry)>,
     pub connections: Connections,
     pub addresses: Addresses,
+    pub authenticator: Authenticator,
     pub cluster: Cluster,
     pub topics: Topics,
     pub requests: Requests,
@@ -58,9 +60,10 @@ pub(super) enum Retry {
 }
 
 impl Context {
-    pub(super) fn new(config: Config, random: Random) -> Self {
+    pub(super) fn new(mut config: Config, random: Random) -> Self {
         Self {
             addresses: Addresses::new(&config),
+            authenticator: Authenticator::new(config.credentials.take()),
             config,
             now: Monotonic(0),
             random,

@@ -3,16 +3,17 @@
 
 use super::addresses::Route;
 use super::cluster::BOOTSTRAP;
-use super::connections::ShardConnection;
+use super::connections::{OPEN_NANOS_MAX, ShardConnection};
 use super::link::{Frame, HELLO_REPLY_BYTES_MAX, LinkState, UNANSWERED};
 use super::outcomes::Acked;
 use super::request_table::{ControlRequest, ProduceRequest, Request};
 use super::silence::PING;
 use super::wire::{self, ProtocolViolation};
-use super::{Effect, Effects, Engine, LinkId, Outgoing};
-use crate::Refusal;
+use super::{Effect, Effects, Engine, LinkId, Outgoing, Session};
+use crate::{Error, Refusal};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
+use corelog_protocol::message::Hello;
 use corelog_protocol::preamble::Preamble;
 use corelog_protocol::produce::ProduceAck;
 
@@ -78,22 +79,35 @@ impl<T> Engine<T> {
         else {
             return;
         };
-        let ShardConnection { shard, incarnation, .. } = cx.connections[connection];
-        let answer_by = cx.now.after(cx.config.request_nanos_max);
         let at = &mut cx.connections[connection];
+        let ShardConnection { shard, incarnation, .. } = *at;
         // The first link has no name yet if this is its own hello.
         let replaces = at.link.as_ref().map_or(0, |first| first.liveness.name);
-        let Some(link) = at.link.iter_mut().chain(&mut at.second).find(|it| it.id == id) else {
+        let Some(link) = at.link_by_id(id).filter(|it| it.state == LinkState::Connecting) else {
             return;
         };
-        if link.state != LinkState::Connecting {
-            return;
+        let (login, credentials) = match cx.authenticator.begin(cx.now) {
+            Ok(begun) => begun,
+            Err(cause) => return self.abandon_login(connection, id, &cause, effects),
+        };
+        if !credentials.is_empty() {
+            // A login takes further round trips, and a broker delays those of an address with recent failures.
+            link.handshake_deadline = cx.now.after(OPEN_NANOS_MAX.min(cx.config.request_nanos_max));
         }
+        let hello = Hello {
+            cluster: cx.cluster.id,
+            incarnation,
+            replaces,
+            mechanism: login.mechanism().into(),
+            credentials,
+            on_behalf_of: cx.config.on_behalf_of,
+            ..Hello::new(&cx.config.client_name)
+        };
+        link.login = login;
         link.state = LinkState::AwaitingHello;
-        let correlation = link.begin(Request::Hello, answer_by);
+        let correlation = link.begin(Request::Hello, cx.now.after(cx.config.request_nanos_max));
         let mut bytes = Preamble { shard }.encode().to_vec();
-        let (name, cluster) = (&cx.config.client_name, cx.cluster.id);
-        wire::hello(correlation, name, cluster, incarnation, replaces, &mut bytes);
+        hello.encode(correlation, &mut bytes);
         link.order(correlation, bytes.len());
         cx.counters.bytes_sent += bytes.len() as u64;
         effects.push(Effect::Send { link: id, bytes: Outgoing::frames(bytes) });
@@ -187,20 +201,30 @@ impl<T> Engine<T> {
         // The request is removed here. Every path below must complete it, even if the answer is invalid.
         let in_flight = requests.finish(header.correlation).ok_or("answer without a request")?;
         match &in_flight.request {
-            Request::Hello => {}
+            Request::Hello | Request::Reauthenticate => {}
             Request::Produce(request) => link.produce_bytes -= request.bytes,
             Request::Fetch(_) => link.fetches -= 1,
             Request::Control(_) | Request::Superseded => {}
         }
+        let id = link.id;
         if !matches!(in_flight.request, Request::Hello) {
             at.failures = 0;
         }
         let Self { context: cx, producer, consumers, .. } = self;
         match (in_flight.request, refusal) {
-            (Request::Hello, None) => self.on_hello(connection, &header, control),
+            (Request::Hello, None) if header.kind == FrameKind::AuthChallenge => {
+                if let Err(cause) = cx.answer_challenge(connection, id, control, effects) {
+                    self.abandon_login(connection, id, &cause, effects);
+                }
+                Ok(())
+            }
+            (Request::Hello, None) => self.on_hello(connection, &header, control, effects),
             (Request::Hello, Some(refusal)) => {
                 self.on_rejected(connection, refusal, effects);
                 Ok(())
+            }
+            (Request::Reauthenticate, refusal) => {
+                cx.on_token_judged(connection, refusal, (header.kind, control))
             }
             (Request::Produce(request), Some(refusal)) => {
                 producer.on_refused(cx, &request, refusal, effects);
@@ -226,6 +250,7 @@ impl<T> Engine<T> {
         connection: usize,
         header: &FrameHeader,
         control: &[u8],
+        effects: &mut Effects<T>,
     ) -> Result<(), ProtocolViolation> {
         let hello = wire::hello_reply(header.kind, control)?;
         let at = &mut self.context.connections[connection];
@@ -238,7 +263,13 @@ impl<T> Engine<T> {
         if link.state != LinkState::AwaitingHello {
             return Err("second hello");
         }
+        if let Err(cause) = link.login.finish(&hello, self.context.now) {
+            let id = link.id;
+            self.abandon_login(connection, id, &cause, effects);
+            return Ok(());
+        }
         link.state = LinkState::Open;
+        link.session = Session { principal: hello.principal };
         link.cluster = Some(hello.cluster);
         link.peer_frame_bytes = hello.frame_bytes_max as usize;
         link.liveness.name = hello.connection;
@@ -252,7 +283,7 @@ impl<T> Engine<T> {
 
     /// Handles a refused hello. Possible reasons: another broker has this address now, the broker was removed from the
     /// cluster, it has too many connections, or there is no common protocol version. Another broker may know the new
-    /// address.
+    /// address. A refused login is final, since all brokers have the same users.
     fn on_rejected(&mut self, connection: usize, refusal: Refusal, effects: &mut Effects<T>) {
         let at = &mut self.context.connections[connection];
         if matches!(at.route, Route::Fallback(_)) && refusal.code == ErrorCode::WrongCluster {
@@ -263,8 +294,12 @@ impl<T> Engine<T> {
         tracing::warn!(?address, %code, %message, "the broker rejected the connection");
         let not_before = self.context.now.after(self.context.hint_nanos(&refusal));
         self.context.note_link_failure(connection, &refusal.message);
-        self.context.connections[connection].rejection = Some(refusal);
-        self.close_link(connection, effects);
+        if matches!(code, ErrorCode::AuthFailed | ErrorCode::AuthRequired) {
+            self.fail_connection(connection, Error::Refused(refusal), effects);
+        } else {
+            self.context.connections[connection].rejection = Some(Error::Refused(refusal));
+            self.close_link(connection, effects);
+        }
         let at = &mut self.context.connections[connection];
         at.not_before = at.not_before.max(not_before);
     }
@@ -370,7 +405,7 @@ impl<T> Engine<T> {
         for in_flight in link.requests.take_all() {
             let was_sent = in_flight.end <= link.sent;
             match in_flight.request {
-                Request::Hello | Request::Superseded => {}
+                Request::Hello | Request::Reauthenticate | Request::Superseded => {}
                 Request::Produce(request) => partitions.push(request.partition),
                 Request::Fetch(fetch) => consumers.on_fetch_lost(cx, &fetch),
                 Request::Control(ControlRequest::Admin(id)) => {

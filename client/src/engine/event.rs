@@ -15,7 +15,7 @@ use std::sync::Arc;
 #[derive(Debug)]
 #[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum Event<'a> {
-    /// The TCP connection is established. The engine sends its preamble and hello next.
+    /// The connection is established, and under TLS the broker is verified. The engine sends its preamble and hello next.
     Connected { link: LinkId },
     /// Bytes were received. They may end anywhere within a frame. The engine copies the bytes that it keeps.
     Received { link: LinkId, bytes: &'a [u8] },
@@ -33,6 +33,8 @@ pub enum Event<'a> {
         /// Error of the operating system, for people.
         cause: &'a str,
     },
+    /// Like `Closed`, because one side does not accept the other's certificate, or because of bytes that are not valid TLS.
+    TlsFailed { link: LinkId, cause: &'a str },
     /// The answer to [`Effect::Resolve`]: the addresses of the name, or why there are none.
     Resolved {
         /// The name, as ordered.
@@ -88,13 +90,20 @@ pub type Effects<T> = Vec<Effect<T>>;
 
 /// Bytes to send: a short head, and for a produce request the batch. The engine keeps a share in the batch until its
 /// outcome is known. A driver sends both with one vectored write.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Outgoing {
     head: Head,
     body: Option<Arc<Vec<u8>>>,
 }
 
-#[derive(Clone, Debug)]
+/// Leaves out the bytes, which may hold a token.
+impl std::fmt::Debug for Outgoing {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Outgoing").field("len", &self.len()).finish_non_exhaustive()
+    }
+}
+
+#[derive(Clone)]
 enum Head {
     /// Head of a produce request, inline to save an allocation.
     Produce([u8; Produce::HEAD_BYTES]),

@@ -1,9 +1,10 @@
 //! One TCP connection to a broker shard: handshake, stream positions, requests in flight, and reassembly of frames.
 //! Knows correlation ids, but not the content of requests.
 
-use super::LinkId;
+use super::{LinkId, Session};
 use super::fetch::FetchRequest;
 use super::liveness::Liveness;
+use super::login::LinkLogin;
 use super::request_table::{ControlRequest, Request, RequestTable};
 use super::time::Monotonic;
 use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader};
@@ -37,8 +38,11 @@ pub(super) struct Link {
     pub address: SocketAddr,
     pub liveness: Liveness,
     pub state: LinkState,
+    pub login: LinkLogin,
+    /// From the broker's hello.
+    pub session: Session,
     /// Deadline for the TCP connection and the hello.
-    handshake_deadline: Monotonic,
+    pub handshake_deadline: Monotonic,
     /// Time of the last frame from the broker; initially the start of the connection.
     last_contact: Monotonic,
     /// Cluster id from the broker's hello.
@@ -102,6 +106,8 @@ impl Link {
             address,
             liveness: Liveness::default(),
             state: LinkState::Connecting,
+            login: LinkLogin::None,
+            session: Session::default(),
             handshake_deadline,
             last_contact: now,
             cluster: None,

@@ -46,29 +46,26 @@ impl<T> Engine<T> {
             let wait = cx.hint_nanos(&refusal).max(RETRY_NANOS);
             cx.retry_describe(topic, wait);
             self.try_next_address(&refusal, effects);
+        } else if refusal.code == ErrorCode::UnknownTopic {
+            let error = Error::UnknownTopic(Arc::clone(&cx.topics[topic].name));
+            self.consumers.await_creation(topic);
+            self.fail_topic(topic, &error, effects);
         } else {
-            self.fail_topic(topic, refusal, effects);
+            self.fail_topic(topic, &Error::Refused(refusal), effects);
         }
         Ok(())
     }
 
     /// Fails everything that waits for a topic that does not exist, or cannot be described.
-    fn fail_topic(&mut self, topic: usize, refusal: Refusal, effects: &mut Effects<T>) {
+    pub(super) fn fail_topic(&mut self, topic: usize, error: &Error, effects: &mut Effects<T>) {
         let Self { context: cx, producer, consumers, .. } = self;
         cx.topics[topic].on_denied();
-        if refusal.code == ErrorCode::UnknownTopic {
-            consumers.await_creation(topic);
-        }
-        let error = match refusal.code {
-            ErrorCode::UnknownTopic => Error::UnknownTopic(Arc::clone(&cx.topics[topic].name)),
-            _ => Error::Refused(refusal),
-        };
-        producer.fail_pending(cx, topic, &error, effects);
+        producer.fail_pending(cx, topic, error, effects);
         for partition in cx.topics[topic].partitions.clone() {
-            producer.fail_waiting(cx, partition, &error, effects);
+            producer.fail_waiting(cx, partition, error, effects);
         }
-        consumers.fail_topic(topic, &error, effects);
-        cx.fail_requests(topic, &error, effects);
+        consumers.fail_topic(topic, error, effects);
+        cx.fail_requests(topic, error, effects);
     }
 
     /// Applies a topic description. Returns false if the topic must be described again.

@@ -31,7 +31,7 @@
 //!
 //! | owner | state | files |
 //! | --- | --- | --- |
-//! | `Context` | settings, time, connections, list of brokers, topics, admin requests | `context`, `addresses`, `connections`, `link`, `liveness`, `request_table`, `cluster`, `topics`, `admin` |
+//! | `Context` | settings, time, connections, list of brokers, topics, admin requests | `context`, `addresses`, `connections`, `link`, `liveness`, `login`, `request_table`, `cluster`, `topics`, `admin` |
 //! | `Producer` | records until they are delivered or failed | `produce`, `pending`, `queue`, `batch`, `sequencer`, `split`, `outcomes`, `flushes`, `deadlines`, `pool`, `latency`, `objective/` |
 //! | `Consumers` | positions, fetch budgets, fetched batches | `consumer`, `assignment`, `fetch`, `accept`, `follower_fetch`, `outage`, `subscription` |
 //! | `Members` | sessions, partitions and commits in consumer groups | `group/` |
@@ -39,7 +39,8 @@
 //!
 //! Producer and consumers borrow the context for each call, but never each other. A member drives one consumer.
 //! Only these files see several owners:
-//! `dispatch` (events of connections, answers), `metadata_update` (new leaders), `suspect` (asks other brokers
+//! `dispatch` (events of connections, answers), `login` (fails the work of a refused connection),
+//! `metadata_update` (new leaders), `suspect` (asks other brokers
 //! whether a leader has failed), `silence` (replaces a dead connection to the same broker) and `timers`.
 
 mod accept;
@@ -63,6 +64,7 @@ mod group;
 mod latency;
 mod link;
 mod liveness;
+mod login;
 mod metadata_update;
 mod objective;
 mod outage;
@@ -92,6 +94,7 @@ pub use consumed::{BatchRecords, ConsumedRecord};
 pub use consumer::{ConsumerId, Fetched};
 pub use event::{Accepted, Delivered, Effect, Effects, Event, Failed, Outgoing};
 pub use group::{Commits, GroupConfig, GroupError, GroupEvent, Member, Rebalance, TopicPartition};
+pub use login::{Credentials, Session, TokenSource};
 pub use objective::{ObjectiveReport, ObjectiveState};
 pub use time::{Monotonic, Now, Wall};
 pub use worker::{Ack, Leased, QueueConfig, QueueError, Receipt, Worker};
@@ -223,6 +226,7 @@ impl<T> Engine<T> {
             Event::Sent { link, bytes } => self.on_sent(link, bytes, effects),
             Event::Closed { link } => self.on_closed(link, "the connection was closed", effects),
             Event::ConnectFailed { link, cause } => self.on_closed(link, cause, effects),
+            Event::TlsFailed { link, cause } => self.on_tls_failed(link, cause, effects),
             Event::Resolved { name, found } => self.context.on_resolved(name, found),
             Event::Timer => self.on_timer(effects),
         }

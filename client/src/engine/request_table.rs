@@ -19,7 +19,9 @@ pub(super) enum ControlRequest {
 
 #[derive(Debug)]
 pub(super) enum Request {
+    /// The hello, or the answer to a challenge that followed it.
     Hello,
+    Reauthenticate,
     Control(ControlRequest),
     Produce(ProduceRequest),
     Fetch(FetchRequest),

@@ -161,6 +161,14 @@ impl<T> Engine<T> {
         let reply = match second.next_frame(&mut bytes, HELLO_REPLY_BYTES_MAX) {
             Ok(None) => return,
             Ok(Some(frame)) if frame.header().kind == FrameKind::HelloReply => frame,
+            Ok(Some(frame)) if frame.header().kind == FrameKind::AuthChallenge => {
+                second.requests.finish(frame.header().correlation);
+                let control = frame.header().control(frame.bytes()).unwrap_or_default();
+                return match cx.answer_challenge(connection, id, control, effects) {
+                    Ok(()) => self.on_second_received(id, bytes, effects),
+                    Err(cause) => cx.fail_second(connection, &cause, effects),
+                };
+            }
             Ok(Some(frame)) if frame.header().kind == FrameKind::Error => {
                 let control = frame.header().control(frame.bytes());
                 return match control.map_err(|_| "corrupt control part").and_then(wire::refusal) {

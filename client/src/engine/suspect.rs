@@ -8,7 +8,7 @@ use super::request_table::ControlRequest;
 use super::{Effects, Engine};
 
 impl<T> Engine<T> {
-    /// Suspects silent connections, and closes those with an overdue answer.
+    /// Suspects silent connections, closes those with an overdue answer, and renews sessions.
     pub(super) fn check_links(&mut self, effects: &mut Effects<T>) {
         for connection in 0..self.context.connections.len() {
             self.suspect_if_silent(connection);
@@ -20,6 +20,7 @@ impl<T> Engine<T> {
                 self.close_link(connection, effects);
             }
             self.context.check_silence(connection, effects);
+            self.context.renew_token(connection, effects);
         }
     }
 

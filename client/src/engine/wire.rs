@@ -2,25 +2,13 @@
 
 use crate::Refusal;
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::{ClusterId, Incarnation};
 use corelog_protocol::message::{
-    ErrorReply, Hello, HelloReply, OffsetsAnswer, OffsetsReply, PROTOCOL_VERSION_MAX,
+    ErrorReply, HelloReply, OffsetsAnswer, OffsetsReply, PROTOCOL_VERSION_MAX,
     PROTOCOL_VERSION_MIN, TopicDescribe, TopicDescribeReply, TopicInfo,
 };
 
 /// How a broker has violated the protocol. For the log.
 pub(super) type ProtocolViolation = &'static str;
-
-pub(super) fn hello(
-    correlation: u64,
-    client_name: &str,
-    cluster: Option<ClusterId>,
-    incarnation: Option<Incarnation>,
-    replaces: u64,
-    out: &mut Vec<u8>,
-) {
-    Hello { cluster, incarnation, replaces, ..Hello::new(client_name) }.encode(correlation, out);
-}
 
 pub(super) fn hello_reply(
     kind: FrameKind,

@@ -73,6 +73,7 @@ impl Admin {
         create_topic_if_missing(name: &str, partitions: u32) -> TopicInfo;
         create_topic_with(name: &str, settings: TopicSettings) -> TopicInfo;
         create_topic_with_configs(name: &str, settings: TopicSettings, configs: &[TopicConfig]) -> TopicInfo;
+        login() -> crate::Session;
         list_topics() -> Vec<TopicSummary>;
         describe_topic(name: &str) -> TopicInfo;
         alter_topic(name: &str, changes: TopicChanges) -> TopicInfo;

@@ -32,6 +32,18 @@ impl AsyncAdmin {
         self
     }
 
+    /// Waits until a broker has accepted the client, and returns the client's identity. Needs no permission.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with `AuthFailed` or `AuthRequired`, [`Error::Tls`] and [`Error::Login`] come without retries.
+    /// Otherwise the reason for which no broker could be asked.
+    pub async fn login(&self) -> Result<crate::Session, Error> {
+        match self.ask(AdminRequest::Session).await? {
+            AdminReply::Session(session) => Ok(session),
+            _ => Err(WRONG_KIND),
+        }
+    }
+
     /// Creates a topic that keeps its records for 30 days. [`Self::create_topic_with`] takes other settings.
     ///
     /// # Errors

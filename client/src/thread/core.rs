@@ -4,9 +4,9 @@
 //!
 //! | work | thread |
 //! | --- | --- |
-//! | step the engine, and write to the sockets | any thread, under the lock |
+//! | step the engine, encrypt, and write to the sockets | any thread, under the lock |
 //! | complete handles and futures | the thread that made the step, after it has released the lock |
-//! | read the sockets | the IO thread, or one blocked caller that has borrowed them; outside the lock |
+//! | read the sockets, and decrypt | the IO thread, or one blocked caller that has borrowed them; outside the lock |
 //! | fire timers, and start name lookups | the IO thread |
 //! | run delivery callbacks and the objective's callback | the IO thread, outside the lock |
 //! | block for a result | callers, outside the lock |
@@ -43,12 +43,12 @@ use super::mark::ThreadMark;
 use super::notifications::{Notifications, PendingNotifications, Ticket};
 use super::poller::Poller;
 use super::signal::Signal;
-use super::socket::Sockets;
+use super::socket::{Failure, ReadHalf, Sockets};
 use super::standby::Standby;
+use super::tls::Connector;
 use crate::Error;
 use crate::clock::Clock;
 use crate::engine::{Accepted, Effect, Effects, Engine, Event, LinkId, Monotonic, Now};
-use mio::net::TcpStream;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -144,11 +144,11 @@ impl Drop for SteppingGuard<'_> {
 }
 
 impl Shared {
-    pub(super) fn new(engine: Engine<Token>, poller: Poller) -> Self {
+    pub(super) fn new(engine: Engine<Token>, poller: Poller, connector: Option<Connector>) -> Self {
         let core = Core {
             engine,
             effects: Vec::new(),
-            sockets: Sockets::new(Arc::clone(&poller.registry)),
+            sockets: Sockets::new(Arc::clone(&poller.registry), connector),
             clock: Clock::new(),
             lookups: Vec::new(),
             notifications: Notifications::default(),
@@ -304,10 +304,11 @@ impl Core {
             }
             self.effects = effects;
             self.write(now);
-            for (link, cause) in self.sockets.take_failed() {
-                let event = match &cause {
-                    Some(cause) => Event::ConnectFailed { link, cause },
-                    None => Event::Closed { link },
+            for (link, failure) in self.sockets.take_failed() {
+                let event = match &failure {
+                    Failure::Closed => Event::Closed { link },
+                    Failure::NeverEstablished(cause) => Event::ConnectFailed { link, cause },
+                    Failure::Tls(cause) => Event::TlsFailed { link, cause },
                 };
                 self.engine.on_event(now, event, &mut self.effects);
             }
@@ -356,29 +357,38 @@ impl Core {
         signal
     }
 
-    /// The socket of a link, if the link is open, and whether it waits to become writable.
-    pub(super) fn stream(&mut self, link: LinkId) -> Option<(Arc<TcpStream>, bool)> {
-        self.sockets.get(link).map(|socket| (Arc::clone(&socket.stream), socket.awaits_writable()))
+    /// None: the link is closed.
+    pub(super) fn read_half(&mut self, link: LinkId) -> Option<ReadHalf> {
+        self.sockets.get(link).map(|socket| socket.read_half())
     }
 
     pub(super) fn on_writable(&mut self, now: Now, link: LinkId) {
         let Some(socket) = self.sockets.get(link) else { return };
-        socket.unblock();
-        if socket.is_connected {
-            return;
+        let is_established = socket.on_writable();
+        self.on_connect_progress(now, link, is_established);
+    }
+
+    /// Passes on the plaintext of a read. It is empty after a part of a TLS record, which still shows that the link is alive.
+    pub(super) fn on_received(&mut self, now: Now, link: LinkId, bytes: &[u8]) {
+        let Some(socket) = self.sockets.get(link) else { return };
+        if socket.is_established() {
+            return self.engine.on_event(now, Event::Received { link, bytes }, &mut self.effects);
         }
-        match (socket.stream.take_error(), socket.stream.peer_addr()) {
-            (Ok(None), Ok(_)) => {
-                socket.is_connected = true;
-                crate::net::set_options(&(&*socket.stream).into());
-                self.engine.on_event(now, Event::Connected { link }, &mut self.effects);
-            }
-            // Not connected yet: there will be another event.
-            (Ok(None), Err(error)) if error.kind() == std::io::ErrorKind::NotConnected => {}
-            (Ok(Some(error)) | Err(error), _) | (_, Err(error)) => {
-                self.sockets.fail_connect(link, &error)
-            }
+        // There is no plaintext yet, since a broker says nothing before the client's hello.
+        let is_established = socket.continue_handshake();
+        self.on_connect_progress(now, link, is_established);
+    }
+
+    fn on_connect_progress(&mut self, now: Now, link: LinkId, is_established: std::io::Result<bool>) {
+        match is_established {
+            Ok(false) => {}
+            Ok(true) => self.engine.on_event(now, Event::Connected { link }, &mut self.effects),
+            Err(error) => self.sockets.fail_connect(link, &error),
         }
+    }
+
+    pub(super) fn on_tls_failed(&mut self, link: LinkId, cause: String) {
+        self.sockets.fail_tls(link, cause);
     }
 
     pub(super) fn on_ended(&mut self, link: LinkId) {

@@ -10,6 +10,7 @@ mod cell;
 mod completion;
 mod consumer;
 mod core;
+mod credentials;
 mod deliveries;
 mod delivery;
 mod group;
@@ -19,6 +20,7 @@ mod io;
 mod lookup;
 mod mark;
 mod notifications;
+mod outbox;
 mod poller;
 mod producer;
 mod queue_admin;
@@ -26,6 +28,8 @@ mod signal;
 mod socket;
 mod standby;
 mod stream;
+#[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
+mod tls;
 mod worker;
 
 pub use admin::{Admin, PlanProgress};
@@ -44,14 +48,14 @@ pub use stream::Batches;
 pub use worker::{Job, QueueWorker};
 
 use crate::engine::{Config, ConsumerConfig, Counters, Engine, ObjectiveReport};
-use crate::{Compression, Durability, Partitioner};
+use crate::{Compression, Durability, Error, Partitioner, Profile, Session};
 use core::Shared;
 use corelog_protocol::ids::ShardId;
 use delivery::Listener;
 use signal::Signal;
 use std::fmt::Display;
 use std::io::{Error as IoError, ErrorKind};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
@@ -106,6 +110,8 @@ pub struct Builder {
     spin: Duration,
     io_core: Option<usize>,
     listener: Option<Listener>,
+    /// The error is that of a profile that the environment names. `connect` reports it.
+    profile: Result<Profile, String>,
 }
 
 impl Client {
@@ -119,6 +125,7 @@ impl Client {
             spin: Duration::ZERO,
             io_core: None,
             listener: None,
+            profile: Ok(Profile::default()),
         }
     }
 
@@ -144,6 +151,15 @@ impl Client {
     #[must_use]
     pub fn admin(&self) -> Admin {
         Admin::new(Arc::clone(&self.inner))
+    }
+
+    /// Waits until a broker has accepted the client, for 30 s at most. Other calls log in by themselves: this one lets a
+    /// program check its profile when it starts.
+    ///
+    /// # Errors
+    /// As for [`AsyncAdmin::login`].
+    pub fn login(&self) -> Result<Session, Error> {
+        self.admin().login()
     }
 
     /// Measured latency, and whether it meets the [objective](Builder::objective). None: no objective is set.
@@ -226,12 +242,20 @@ impl Drop for Inner {
 }
 
 impl Builder {
-    /// A builder with the addresses of the environment variable `CORELOG_BROKER`, as for [`address`](Self::address).
-    /// Without the variable: `127.0.0.1:7420`.
+    /// A builder with the [profile](Self::profile) that `CORELOG_PROFILE` names, and the [addresses](Self::address) in
+    /// `CORELOG_BROKER`. Without both variables it connects to `127.0.0.1:7420`. If the profile cannot be loaded,
+    /// [`connect`](Self::connect) fails.
     #[must_use]
     pub fn from_env() -> Self {
-        let list = std::env::var_os("CORELOG_BROKER").unwrap_or_else(|| "127.0.0.1:7420".into());
-        Client::builder().address(list.display())
+        let profile = Profile::from_env().map(Option::unwrap_or_default);
+        let has_addresses = profile.as_ref().is_ok_and(|profile| !profile.addresses.is_empty());
+        let profile = profile.map_err(|error| error.to_string());
+        let builder = Self { profile, ..Client::builder() };
+        match std::env::var_os("CORELOG_BROKER") {
+            Some(list) => builder.address(list.display()),
+            None if has_addresses => builder,
+            None => builder.address("127.0.0.1:7420"),
+        }
     }
 
     /// Adds bootstrap addresses: `"host:port"`, several separated by commas, or a [`SocketAddr`]. Host names are resolved
@@ -244,6 +268,22 @@ impl Builder {
                 Err(_) => self.config.names.push(text.to_owned()),
             }
         }
+        self
+    }
+
+    /// Uses the TLS settings and the credentials of a profile. Its addresses count only if [`address`](Self::address)
+    /// adds none.
+    #[must_use]
+    pub fn profile(mut self, profile: &Profile) -> Self {
+        self.profile = Ok(profile.clone());
+        self
+    }
+
+    /// For the admin port: the address of the browser for which this client acts. Brokers believe it only from a client
+    /// with the admin port's certificate.
+    #[must_use]
+    pub fn on_behalf_of(mut self, address: IpAddr) -> Self {
+        self.config.on_behalf_of = Some(address);
         self
     }
 
@@ -365,24 +405,39 @@ impl Builder {
         self
     }
 
-    /// Checks that one of the addresses accepts connections, and starts the client.
+    /// Checks that one of the addresses accepts connections, and starts the client. The login follows with the first
+    /// request, or with [`Client::login`].
     ///
     /// # Errors
     /// If none does: the error names each address and the cause. Otherwise as [`connect_lazy`](Self::connect_lazy).
     pub fn connect(self) -> Result<Client, IoError> {
-        self.check_addresses()?;
-        let listener = lookup::find_listener(&self.config, self.connect_timeout)?;
-        self.start(Some(listener))
+        let (builder, connector) = self.prepare()?;
+        let listener = lookup::find_listener(&builder.config, builder.connect_timeout)?;
+        builder.start(connector, Some(listener))
     }
 
     /// Starts the client without waiting for a broker, for a program that may start before its brokers.
     ///
     /// # Errors
-    /// `InvalidInput` if there is no address, or one is not `host:port`. Other kinds if the operating system refuses a
-    /// thread or descriptors.
+    /// `InvalidInput` if there is no address, or one is not `host:port`. `InvalidData` if the profile cannot be used.
+    /// Other kinds if the operating system refuses a thread or descriptors.
     pub fn connect_lazy(self) -> Result<Client, IoError> {
+        let (builder, connector) = self.prepare()?;
+        builder.start(connector, None)
+    }
+
+    /// Applies the profile, and checks the settings. Returns the settings for TLS, if the profile has any.
+    fn prepare(mut self) -> Result<(Self, Option<tls::Connector>), IoError> {
+        let profile =
+            self.profile.clone().map_err(|problem| IoError::new(ErrorKind::InvalidData, problem))?;
+        if self.config.addresses.is_empty() && self.config.names.is_empty() {
+            self = profile.addresses.iter().fold(self, Self::address);
+        }
         self.check_addresses()?;
-        self.start(None)
+        if let Some(login) = profile.login {
+            self.config.credentials = Some(credentials::of_login(login, profile.tls.is_some())?);
+        }
+        Ok((self, profile.tls.as_ref().map(tls::Connector::new).transpose()?))
     }
 
     fn check_addresses(&self) -> Result<(), IoError> {
@@ -399,13 +454,13 @@ impl Builder {
     }
 
     /// `first`: the bootstrap address to begin with, as configured and resolved.
-    fn start(self, first: Option<(String, SocketAddr)>) -> Result<Client, IoError> {
+    fn start(self, connector: Option<tls::Connector>, first: Option<(String, SocketAddr)>) -> Result<Client, IoError> {
         let Self { config, spin, io_core, listener, .. } = self;
         let delivery_max = Duration::from_nanos(config.producer.delivery_nanos_max);
         let may_lend = spin.is_zero() && io_core.is_none();
         let poller = poller::Poller::new(may_lend)?;
         let engine = Engine::new(config, crate::seed::fresh());
-        let shared = Arc::new(Shared::new(engine, poller));
+        let shared = Arc::new(Shared::new(engine, poller, connector));
         shared.lock().notifications.listener = listener;
         if let Some((name, address)) = first {
             lookup::report(&shared, &name, Ok(vec![address]));

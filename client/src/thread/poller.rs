@@ -5,7 +5,9 @@
 
 use super::core::{Shared, Step};
 use super::standby::Standby;
-use crate::engine::{Event, LinkId};
+use super::tls::Cipher;
+use crate::engine::LinkId;
+use mio::net::TcpStream;
 use mio::{Events, Poll, Registry, Waker};
 use std::io::{self, ErrorKind, Read};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,7 +37,24 @@ pub(super) struct Poller {
 pub(super) struct Reader {
     poll: Poll,
     events: Events,
-    buffer: Box<[u8]>,
+    buffers: Buffers,
+}
+
+struct Buffers {
+    read: Box<[u8]>,
+    /// The content of `read` under TLS. Grows on first use.
+    decrypted: Vec<u8>,
+}
+
+/// The result of one read.
+enum Input<'a> {
+    /// `is_buffer_full`: the socket may hold more.
+    Bytes { plaintext: &'a [u8], is_buffer_full: bool },
+    /// An invalid TLS record or an alert, after valid records with this content.
+    TlsFailure { plaintext: &'a [u8], cause: String },
+    Nothing,
+    /// The broker has closed the connection, or the read has failed.
+    End(Option<io::Error>),
 }
 
 /// Lets the IO thread watch the sockets again when dropped.
@@ -45,9 +64,10 @@ impl Poller {
     pub fn new(may_lend: bool) -> io::Result<Self> {
         let poll = Poll::new()?;
         let registry = Arc::new(poll.registry().try_clone()?);
-        let (events, buffer) = (Events::with_capacity(64), vec![0; READ_BYTES].into());
+        let events = Events::with_capacity(64);
+        let buffers = Buffers { read: vec![0; READ_BYTES].into(), decrypted: Vec::new() };
         Ok(Self {
-            reader: Mutex::new(Reader { poll, events, buffer }),
+            reader: Mutex::new(Reader { poll, events, buffers }),
             waker: Arc::new(Waker::new(&registry, WAKER)?),
             standby: Standby::new(&registry)?,
             registry,
@@ -115,46 +135,65 @@ impl Reader {
             let (link, has_next) = (LinkId(event.token().0 as u64), events.peek().is_some());
             let is_closed = event.is_read_closed() || event.is_error();
             let mut is_readable = event.is_readable() || is_closed;
-            let found = shared.lock().stream(link);
-            let Some((stream, awaits_writable)) = found else { continue };
-            if awaits_writable && (event.is_writable() || event.is_error()) {
+            let found = shared.lock().read_half(link);
+            let Some(socket) = found else { continue };
+            if socket.awaits_writable && (event.is_writable() || event.is_error()) {
                 let mut step = shared.step();
                 step.core.on_writable(step.now, link);
                 finish(step, is_readable || has_next);
             }
             while is_readable {
-                let read = (&*stream).read(&mut self.buffer);
+                let input = self.buffers.read(&socket.stream, socket.cipher.as_deref());
                 let mut step = shared.step();
-                is_readable = step.core.stream(link).is_some()
-                    && on_read(&mut step, link, read, &self.buffer, is_closed);
+                is_readable = step.core.read_half(link).is_some()
+                    && on_input(&mut step, link, input, is_closed);
                 finish(step, is_readable || has_next);
             }
         }
     }
 }
 
-/// Returns whether the socket has to be read again. `is_closed`: the end of the connection has been reported.
-fn on_read(
-    step: &mut Step<'_>,
-    link: LinkId,
-    read: io::Result<usize>,
-    buffer: &[u8],
-    is_closed: bool,
-) -> bool {
-    let core = &mut *step.core;
-    match read {
-        Ok(0) => core.on_ended(link),
-        Ok(count) => {
-            let event = Event::Received { link, bytes: buffer.get(..count).unwrap_or_default() };
-            core.engine.on_event(step.now, event, &mut core.effects);
-            // A short read has emptied the socket. Later data causes another event.
-            return count == buffer.len() || is_closed;
+impl Buffers {
+    /// Reads once, and decrypts.
+    fn read(&mut self, mut stream: &TcpStream, cipher: Option<&Cipher>) -> Input<'_> {
+        let count = loop {
+            match stream.read(&mut self.read) {
+                Ok(0) => return Input::End(None),
+                Ok(count) => break count,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Input::Nothing,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Input::End(Some(error)),
+            }
+        };
+        let bytes = self.read.get(..count).unwrap_or_default();
+        let is_buffer_full = count == self.read.len();
+        let Some(cipher) = cipher else { return Input::Bytes { plaintext: bytes, is_buffer_full } };
+        self.decrypted.clear();
+        match cipher.decrypt(bytes, &mut self.decrypted) {
+            Ok(()) => Input::Bytes { plaintext: &self.decrypted, is_buffer_full },
+            Err(cause) => Input::TlsFailure { plaintext: &self.decrypted, cause },
         }
-        Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-        Err(error) if error.kind() == ErrorKind::Interrupted => return true,
-        Err(error) => {
-            tracing::debug!(%error, "read failed");
-            core.on_ended(link);
+    }
+}
+
+/// Returns whether the socket has to be read again. `is_closed`: the end of the connection has been reported.
+fn on_input(step: &mut Step<'_>, link: LinkId, input: Input<'_>, is_closed: bool) -> bool {
+    match input {
+        Input::Bytes { plaintext, is_buffer_full } => {
+            step.core.on_received(step.now, link, plaintext);
+            // A short read has emptied the socket. Later data causes another event.
+            return is_buffer_full || is_closed;
+        }
+        Input::TlsFailure { plaintext, cause } => {
+            if !plaintext.is_empty() {
+                step.core.on_received(step.now, link, plaintext);
+            }
+            step.core.on_tls_failed(link, cause);
+        }
+        Input::Nothing => {}
+        Input::End(error) => {
+            tracing::debug!(?error, "the connection has ended");
+            step.core.on_ended(link);
         }
     }
     false

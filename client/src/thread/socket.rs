@@ -1,16 +1,18 @@
-//! Non-blocking sockets with their queues of outgoing data. Writes are vectored.
+//! Non-blocking sockets, with or without TLS. Writes are vectored.
 
+use super::outbox::{Ciphertext, PIECES_MAX, Plaintext};
+use super::tls::{Cipher, Connector};
 use crate::engine::{LinkId, Outgoing};
 use mio::net::TcpStream;
 use mio::{Interest, Registry};
 use socket2::SockRef;
-use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// Maximum slices per vectored write. The kernel takes 1,024, but more than a few dozen gain nothing.
-const PIECES_MAX: usize = 64;
+/// A broker without a cluster key closes a connection that begins with TLS.
+const CLOSED_IN_HANDSHAKE: &str =
+    "the connection was closed during the TLS handshake; does the broker have a cluster key?";
 
 /// A send on a broken connection must not raise SIGPIPE, which kills a process that does not ignore it.
 #[cfg(all(unix, not(target_vendor = "apple")))]
@@ -24,13 +26,23 @@ const SEND_FLAGS: libc::c_int = 0;
 pub(super) struct Sockets {
     list: Vec<Socket>,
     registry: Arc<Registry>,
-    /// Links that have failed. To be reported to the engine, with the cause if they were never established.
-    failed: Vec<(LinkId, Option<String>)>,
+    /// None: the client does not use TLS.
+    connector: Option<Connector>,
+    /// Links that have failed. To be reported to the engine.
+    failed: Vec<(LinkId, Failure)>,
+}
+
+/// How a link has ended. The texts are causes for people.
+#[derive(Debug)]
+pub(super) enum Failure {
+    Closed,
+    NeverEstablished(String),
+    Tls(String),
 }
 
 impl Sockets {
-    pub(super) fn new(registry: Arc<Registry>) -> Self {
-        Self { list: Vec::new(), registry, failed: Vec::new() }
+    pub(super) fn new(registry: Arc<Registry>, connector: Option<Connector>) -> Self {
+        Self { list: Vec::new(), registry, connector, failed: Vec::new() }
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Socket> {
@@ -50,10 +62,11 @@ impl Sockets {
     }
 
     fn try_connect(&mut self, link: LinkId, address: SocketAddr) -> io::Result<()> {
+        let cipher = self.connector.as_ref().map(Connector::begin).transpose()?;
         let mut stream = TcpStream::connect(address)?;
         let token = mio::Token(link.0 as usize);
         self.registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
-        self.list.push(Socket::new(link, stream));
+        self.list.push(Socket::new(link, stream, cipher));
         Ok(())
     }
 
@@ -63,15 +76,23 @@ impl Sockets {
 
     /// Records that a link has ended.
     pub(super) fn fail(&mut self, link: LinkId) {
-        self.failed.push((link, None));
+        let failure = match self.get(link).map(|socket| socket.state) {
+            Some(State::Handshaking) => Failure::NeverEstablished(CLOSED_IN_HANDSHAKE.into()),
+            _ => Failure::Closed,
+        };
+        self.failed.push((link, failure));
     }
 
     pub(super) fn fail_connect(&mut self, link: LinkId, error: &io::Error) {
-        self.failed.push((link, Some(error.to_string())));
+        self.failed.push((link, Failure::NeverEstablished(error.to_string())));
+    }
+
+    pub(super) fn fail_tls(&mut self, link: LinkId, cause: String) {
+        self.failed.push((link, Failure::Tls(cause)));
     }
 
     /// Closes the failed links, and returns them.
-    pub(super) fn take_failed(&mut self) -> Vec<(LinkId, Option<String>)> {
+    pub(super) fn take_failed(&mut self) -> Vec<(LinkId, Failure)> {
         let failed = std::mem::take(&mut self.failed);
         failed.iter().for_each(|&(link, _)| self.close(link));
         failed
@@ -82,90 +103,131 @@ impl Sockets {
 pub(super) struct Socket {
     pub link: LinkId,
     /// Shared with the reading thread, which does not hold the lock.
-    pub stream: Arc<TcpStream>,
-    pub is_connected: bool,
-    outgoing: VecDeque<Outgoing>,
-    /// Bytes of the first element of `outgoing` that have been written.
-    written: usize,
+    stream: Arc<TcpStream>,
+    state: State,
+    plaintext: Plaintext,
+    /// None: the client does not use TLS.
+    ciphertext: Option<Ciphertext>,
     /// The last write was partial. The next one waits until the socket is writable again.
     is_blocked: bool,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum State {
+    Connecting,
+    /// TCP is connected, and TLS has not verified the broker yet.
+    Handshaking,
+    /// The engine has been told of the connection.
+    Established,
+}
+
+/// The parts of a socket that the reading thread uses without the lock.
+pub(super) struct ReadHalf {
+    pub stream: Arc<TcpStream>,
+    pub cipher: Option<Arc<Cipher>>,
+    /// The socket is still connecting, or had no room for the last write.
+    pub awaits_writable: bool,
+}
+
 impl Socket {
-    pub(super) fn new(link: LinkId, stream: TcpStream) -> Self {
+    fn new(link: LinkId, stream: TcpStream, cipher: Option<Cipher>) -> Self {
         Self {
             link,
             stream: Arc::new(stream),
-            is_connected: false,
-            outgoing: VecDeque::new(),
-            written: 0,
+            state: State::Connecting,
+            plaintext: Plaintext::default(),
+            ciphertext: cipher.map(Ciphertext::new),
             is_blocked: false,
         }
     }
 
-    pub(super) fn push(&mut self, bytes: Outgoing) {
-        self.outgoing.push_back(bytes);
+    pub(super) fn read_half(&self) -> ReadHalf {
+        ReadHalf {
+            stream: Arc::clone(&self.stream),
+            cipher: self.ciphertext.as_ref().map(|ciphertext| Arc::clone(ciphertext.cipher())),
+            awaits_writable: self.state == State::Connecting || self.is_blocked,
+        }
     }
 
-    pub(super) fn unblock(&mut self) {
+    /// Lets writes go on, or completes the TCP connection. Returns whether that has established the link.
+    pub(super) fn on_writable(&mut self) -> io::Result<bool> {
         self.is_blocked = false;
+        if self.state != State::Connecting {
+            return Ok(false);
+        }
+        match (self.stream.take_error(), self.stream.peer_addr()) {
+            (Ok(None), Ok(_)) => {}
+            // Not connected yet: there will be another event.
+            (Ok(None), Err(error)) if error.kind() == ErrorKind::NotConnected => return Ok(false),
+            (Ok(Some(error)) | Err(error), _) | (_, Err(error)) => return Err(error),
+        }
+        crate::net::set_options(&(&*self.stream).into());
+        self.state = State::Handshaking;
+        self.continue_handshake()
     }
 
-    /// Whether the socket is still connecting, or had no room for the last write.
-    pub(super) fn awaits_writable(&self) -> bool {
-        !self.is_connected || self.is_blocked
+    /// Queues the next messages of the TLS handshake, if there is one. Returns whether the link is established by now,
+    /// and was not before.
+    pub(super) fn continue_handshake(&mut self) -> io::Result<bool> {
+        if self.state != State::Handshaking {
+            return Ok(false);
+        }
+        if let Some(ciphertext) = &mut self.ciphertext {
+            ciphertext.add_handshake()?;
+            if !ciphertext.cipher().is_established() {
+                return Ok(false);
+            }
+        }
+        self.state = State::Established;
+        Ok(true)
+    }
+
+    pub(super) fn is_established(&self) -> bool {
+        self.state == State::Established
+    }
+
+    pub(super) fn push(&mut self, bytes: Outgoing) {
+        self.plaintext.push(bytes);
     }
 
     /// Whether a write makes sense now.
     pub(super) fn may_write(&self) -> bool {
-        self.is_connected && !self.is_blocked && !self.outgoing.is_empty()
+        let has_plaintext = self.is_established() && !self.plaintext.is_empty();
+        let has_ciphertext = self.ciphertext.as_ref().is_some_and(|it| !it.unwritten().is_empty());
+        !self.is_blocked && (has_plaintext || has_ciphertext)
     }
 
-    /// Writes as much as the socket takes in one call. Returns the bytes written.
+    /// Writes as much as the socket takes in one call. Returns the engine's bytes that the broker can read as a result.
     pub(super) fn write(&mut self) -> io::Result<usize> {
-        let mut slices = [IoSlice::new(&[]); PIECES_MAX];
-        let mut count = 0;
-        let mut bytes = 0;
-        let mut skip = self.written;
-        'fill: for outgoing in &self.outgoing {
-            for piece in outgoing.pieces() {
-                let passed = skip.min(piece.len());
-                skip -= passed;
-                let piece = &piece[passed..];
-                if piece.is_empty() {
-                    continue;
-                }
-                if count == PIECES_MAX {
-                    break 'fill;
-                }
-                slices[count] = IoSlice::new(piece);
-                bytes += piece.len();
-                count += 1;
-            }
-        }
-        let socket = SockRef::from(&*self.stream);
-        let written = loop {
-            // `send` and `sendmsg` skip the file layer that `writev` passes through.
-            let sent = match &slices[..count] {
-                [only] => socket.send_with_flags(only, SEND_FLAGS),
-                several => socket.send_vectored_with_flags(several, SEND_FLAGS),
-            };
-            match sent {
-                Ok(written) => break written,
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) if error.kind() == ErrorKind::WouldBlock => break 0,
-                Err(error) => return Err(error),
-            }
+        let Some(ciphertext) = &mut self.ciphertext else {
+            let mut slices = [IoSlice::new(&[]); PIECES_MAX];
+            let slices = self.plaintext.peek(&mut slices, usize::MAX);
+            let written = send(&self.stream, slices)?;
+            self.is_blocked = written < slices.iter().map(|slice| slice.len()).sum();
+            self.plaintext.advance(written);
+            return Ok(written);
         };
-        self.is_blocked = written < bytes;
-        self.written += written;
-        while let Some(first) = self.outgoing.front()
-            && first.len() <= self.written
-        {
-            self.written -= first.len();
-            self.outgoing.pop_front();
+        ciphertext.refill(&mut self.plaintext)?;
+        let written = send(&self.stream, &[IoSlice::new(ciphertext.unwritten())])?;
+        self.is_blocked = written < ciphertext.unwritten().len();
+        Ok(ciphertext.on_written(written))
+    }
+}
+
+/// Returns the number of bytes that the socket has taken.
+fn send(stream: &TcpStream, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+    let socket = SockRef::from(stream);
+    loop {
+        // `send` and `sendmsg` skip the file layer that `writev` passes through.
+        let sent = match slices {
+            [only] => socket.send_with_flags(only, SEND_FLAGS),
+            several => socket.send_vectored_with_flags(several, SEND_FLAGS),
+        };
+        match sent {
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(0),
+            sent => return sent,
         }
-        Ok(written)
     }
 }
 
@@ -183,7 +245,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let stream = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         stream.shutdown(Shutdown::Write).unwrap();
-        let mut socket = Socket::new(LinkId(1), TcpStream::from_std(stream));
+        let mut socket = Socket::new(LinkId(1), TcpStream::from_std(stream), None);
         // One slice goes through `send`, and two go through `sendmsg`.
         for slices in 1..=2 {
             socket.push(Outgoing::frames(vec![0; 8]));

@@ -4,4 +4,6 @@
 mod kafka_partitions;
 mod peer;
 mod thread_driver;
+#[cfg(feature = "tls")]
+mod tls;
 mod waits_in_callbacks;

@@ -28,12 +28,21 @@ pub struct Peer {
 
 impl Peer {
     pub fn start() -> (Arc<Self>, SocketAddr) {
+        Self::start_with(|socket| socket)
+    }
+
+    /// `wrap` makes the stream of each connection.
+    pub fn start_with<S: Read + Write + Send + 'static>(
+        wrap: impl Fn(TcpStream) -> S + Send + 'static,
+    ) -> (Arc<Self>, SocketAddr) {
         let peer = Arc::new(Self::default());
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let accepting = Arc::clone(&peer);
         std::thread::spawn(move || {
-            for stream in listener.incoming().flatten() {
+            for socket in listener.incoming().flatten() {
+                _ = socket.set_nodelay(true);
+                let stream = wrap(socket);
                 let peer = Arc::clone(&accepting);
                 std::thread::spawn(move || peer.serve(stream));
             }
@@ -42,8 +51,7 @@ impl Peer {
     }
 
     /// Serves a connection. Returns None when the client has closed it.
-    fn serve(&self, mut stream: TcpStream) -> Option<()> {
-        stream.set_nodelay(true).ok()?;
+    fn serve(&self, mut stream: impl Read + Write) -> Option<()> {
         let mut preamble = [0; 16];
         stream.read_exact(&mut preamble).ok()?;
         let shard = Preamble::decode(&preamble).unwrap().shard;
@@ -57,7 +65,7 @@ impl Peer {
             let control = header.control(&frame).unwrap();
             let payload = header.payload(&frame).unwrap();
             let reply = self.reply(shard, &header, control, payload)?;
-            stream.write_all(&reply).ok()?;
+            stream.write_all(&reply).and_then(|()| stream.flush()).ok()?;
         }
     }
 

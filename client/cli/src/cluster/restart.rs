@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog::cluster::{BrokerStatus, ClusterStatusReply, Operation};
-use corelog::{Admin, BrokerId, Client, Error};
+use corelog::{Admin, BrokerId, Error};
 use serde_json::json;
 
 use super::brokers_text;
@@ -236,7 +236,7 @@ impl Restart<'_> {
     fn uptime(&self, broker: BrokerId) -> Option<Duration> {
         let status = self.admin.cluster().ok()?;
         let place = status.brokers.iter().find(|it| it.id == broker)?;
-        let client = Client::builder().address(place.address).name("corelog-cli").connect().ok()?;
+        let client = self.context.at(place.address).builder().connect().ok()?;
         let admin = client.admin().timeout(Duration::from_secs(2));
         let uptime = Duration::from_millis(admin.status("uptime").ok()?.uptime_ms);
         // The client may have reached another broker instead.

@@ -71,7 +71,7 @@ fn ask_all(context: &Context, admin: &Admin) -> Result<Vec<Answer>, Failure> {
 
 fn ask(context: &Context, address: &str) -> Option<Answer> {
     let timeout = context.timeout.min(PATIENCE);
-    let context = Context { broker: address.into(), timeout, delivery_timeout: Some(timeout) };
+    let context = Context { timeout, delivery_timeout: Some(timeout), ..context.at(address) };
     let health = context.admin(&context.connect().ok()?).health().ok()?;
     Some(Answer { health, address: Some(context.broker) })
 }

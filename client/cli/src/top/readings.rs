@@ -48,7 +48,7 @@ impl Readings {
         let cluster =
             context.admin(&client).cluster().map_err(|error| context.of_broker(&error))?;
         let timeout = context.delivery_timeout.unwrap_or(PATIENCE);
-        let context = Context { broker: context.broker.clone(), timeout, ..*context };
+        let context = Context { timeout, ..context.clone() };
         let readings = Self { latest: Arc::default(), interval };
         let mut addresses = BTreeMap::new();
         readings.on_cluster(&context, cluster, &mut addresses);

@@ -33,7 +33,7 @@ pub fn small_broker() -> Option<(TempDir, Config)> {
 
 pub fn command(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_corelog"));
-    command.args(arguments).env_remove("CORELOG_BROKER");
+    command.args(arguments).env_remove("CORELOG_BROKER").env_remove("CORELOG_PROFILE");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }

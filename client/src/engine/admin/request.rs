@@ -22,6 +22,8 @@ use std::time::Duration;
 pub enum AdminRequest {
     /// Creates a topic.
     CreateTopic { name: String, settings: TopicSettings, configs: Vec<TopicConfig> },
+    /// The identity under which a broker serves this client now.
+    Session,
     /// Names, partitions and replicas of all topics.
     ListTopics,
     /// Settings, partitions and leaders of a topic.
@@ -66,6 +68,8 @@ pub enum AdminRequest {
 pub enum AdminReply {
     /// The new topic.
     Created(TopicInfo),
+    /// The result of the login.
+    Session(crate::Session),
     /// All topics, sorted by name.
     Topics(Vec<TopicSummary>),
     /// The described topic.
@@ -169,6 +173,8 @@ impl AdminRequest {
 pub(super) enum Answer {
     Reply(AdminReply),
     Page { topics: Vec<TopicSummary>, more: bool },
+    /// The session of the link is alive.
+    Pong,
     Refused(ErrorCode),
     FailedPrecondition(FailedPrecondition),
 }
@@ -195,6 +201,7 @@ pub(super) fn read_answer(
             let reply = TopicAlterReply::decode(control).map_err(|_| MALFORMED)?;
             AdminReply::Altered(reply.topic)
         }
+        (AdminRequest::Session, FrameKind::Pong) => return Ok(Answer::Pong),
         (AdminRequest::ListTopics, FrameKind::TopicListReply) => {
             let reply = TopicListReply::decode(control).map_err(|_| MALFORMED)?;
             return Ok(Answer::Page { topics: reply.topics, more: reply.more });

@@ -331,7 +331,8 @@ impl<T> Member<'_, T> {
         session.failures = session.failures.saturating_add(1);
         let code = if let Error::Refused(refusal) = &error { Some(refusal.code) } else { None };
         // Requests are checked before they are sent, so a malformed one was damaged in transit.
-        let is_temporary = code.is_none_or(|it| {
+        let is_login_failure = matches!(error, Error::Tls { .. } | Error::Login { .. });
+        let is_temporary = !is_login_failure && code.is_none_or(|it| {
             it.may_retry()
                 || !it.is_definite()
                 || [StaleMemberEpoch, ErrorCode::BrokerRemoved, ErrorCode::Malformed].contains(&it)

@@ -10,6 +10,7 @@ mod failover;
 mod follower_fetch;
 mod hostile;
 mod idempotence;
+mod login;
 mod members;
 pub mod peer;
 mod producing;

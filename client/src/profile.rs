@@ -1,0 +1,345 @@
+//! Profiles: the addresses of a cluster, the authorities that vouch for its brokers, and the client's credentials, in one
+//! TOML file. The crate's README describes the file. No error of this module quotes a value from it.
+
+use corelog_protocol::secret::{ExposeSecret, SecretString};
+use std::fs::{File, OpenOptions};
+use std::io::{self, ErrorKind, Read, Write};
+use std::path::{Path, PathBuf};
+use toml::{Table, Value};
+
+/// Maximum bytes of a profile or a token file. A bundle of all public authorities takes a quarter of it.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Everything that a client needs to use a secured cluster. `corelogd init` and `corelog user add` write profiles.
+///
+/// ```no_run
+/// use corelog::{Client, Profile};
+///
+/// let profile = Profile::load("shop.profile".as_ref())?;
+/// let client = Client::builder().profile(&profile).connect()?;
+/// println!("logged in as {}", client.login()?.principal);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Default, Debug)]
+pub struct Profile {
+    /// Bootstrap addresses, as `host:port`.
+    pub addresses: Vec<String>,
+    /// Bootstrap addresses for Kafka's clients. This client only passes them on to new profiles.
+    pub kafka_addresses: Vec<String>,
+    /// None: connections are not encrypted, and brokers are not verified.
+    pub tls: Option<Tls>,
+    /// None: the client's certificate identifies it, or the cluster is not secured.
+    pub login: Option<Login>,
+}
+
+/// How a client verifies brokers. There is no way to skip the verification.
+#[derive(Clone, Debug)]
+pub struct Tls {
+    /// Certificates of the authorities that may sign for the brokers. The system's authorities are not trusted.
+    pub authorities_pem: String,
+    /// The name that the certificate of every broker must have, whatever its address.
+    pub server_name: String,
+    /// The client's own certificate, for mutual TLS.
+    pub certificate: Option<ClientCertificate>,
+}
+
+/// A certificate that identifies the client, with its private key.
+#[derive(Clone, Debug)]
+pub struct ClientCertificate {
+    /// The certificate, followed by those of intermediate authorities.
+    pub certificate_pem: String,
+    /// The private key.
+    pub key_pem: SecretString,
+    /// The cluster key has issued the certificate, and not an authority of the brokers' setting `tls.client_ca`.
+    pub is_of_cluster_key: bool,
+}
+
+/// The credentials with which a client logs in.
+#[derive(Clone, Debug)]
+pub enum Login {
+    /// SCRAM-SHA-256. The password never leaves the client.
+    Password {
+        /// The user's name, without `User:`.
+        user: String,
+        /// The user's password.
+        password: SecretString,
+    },
+    /// A JSON Web Token. The client cannot log in after it has expired. Needs TLS.
+    Token(SecretString),
+    /// A file with a JSON Web Token, which another program renews. The client reads it for each connection, and before
+    /// a session expires. Needs TLS.
+    TokenFile(PathBuf),
+}
+
+/// Why a profile cannot be used or written.
+#[derive(Debug, thiserror::Error)]
+#[error("profile{}: {problem}", .path.as_ref().map_or(String::new(), |path| format!(" {}", path.display())))]
+pub struct ProfileError {
+    path: Option<PathBuf>,
+    problem: String,
+}
+
+impl From<ProfileError> for io::Error {
+    fn from(error: ProfileError) -> Self {
+        Self::new(ErrorKind::InvalidData, error)
+    }
+}
+
+impl Login {
+    /// The login of a user with a password.
+    #[must_use]
+    pub fn password(user: impl Into<String>, password: impl Into<SecretString>) -> Self {
+        Self::Password { user: user.into(), password: password.into() }
+    }
+}
+
+impl Profile {
+    /// The environment variable that names the file of a profile.
+    pub const VARIABLE: &str = "CORELOG_PROFILE";
+
+    /// Loads the profile that `CORELOG_PROFILE` names. None: the variable is not set.
+    ///
+    /// # Errors
+    /// As for [`load`](Self::load). An empty variable is an error too, so that a mistake never turns TLS off.
+    pub fn from_env() -> Result<Option<Self>, ProfileError> {
+        match std::env::var_os(Self::VARIABLE) {
+            None => Ok(None),
+            Some(path) if path.is_empty() => {
+                let problem = format!("{} is empty: set it to a file, or unset it", Self::VARIABLE);
+                Err(ProfileError { path: None, problem })
+            }
+            Some(path) => Self::load(path.as_ref()).map(Some),
+        }
+    }
+
+    /// Reads a profile. A relative `token_file` starts in the profile's folder.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or as for [`from_toml`](Self::from_toml).
+    pub fn load(path: &Path) -> Result<Self, ProfileError> {
+        let named = |problem| ProfileError { path: Some(path.to_owned()), problem };
+        let text = read_secret(path).map_err(|error| named(format!("cannot be read: {error}")))?;
+        let mut profile = parse(text.expose_secret()).map_err(named)?;
+        if let (Some(Login::TokenFile(file)), Some(folder)) = (&mut profile.login, path.parent()) {
+            *file = folder.join(&*file);
+        }
+        Ok(profile)
+    }
+
+    /// Parses a profile.
+    ///
+    /// # Errors
+    /// If the text is not TOML, a key is unknown or lacks its counterpart, or a value has the wrong type.
+    pub fn from_toml(text: &str) -> Result<Self, ProfileError> {
+        parse(text).map_err(|problem| ProfileError { path: None, problem })
+    }
+
+    /// The text of the profile's file.
+    #[must_use]
+    pub fn to_toml(&self) -> SecretString {
+        let mut text = String::from("# A profile for Corelog's clients. Keep it private.\n");
+        let mut add = |key: &str, value: Value| text.push_str(&format!("{key} = {value}\n"));
+        add("addresses", self.addresses.clone().into());
+        if !self.kafka_addresses.is_empty() {
+            add("kafka_addresses", self.kafka_addresses.clone().into());
+        }
+        match &self.login {
+            Some(Login::Password { user, password }) => {
+                add("user", user.as_str().into());
+                add("password", password.expose_secret().into());
+            }
+            Some(Login::Token(token)) => add("token", token.expose_secret().into()),
+            Some(Login::TokenFile(path)) => add("token_file", path.display().to_string().into()),
+            None => {}
+        }
+        if let Some(tls) = &self.tls {
+            add("server_name", tls.server_name.as_str().into());
+            add("authorities", tls.authorities_pem.as_str().into());
+            if let Some(certificate) = &tls.certificate {
+                add("certificate", certificate.certificate_pem.as_str().into());
+                add("key", certificate.key_pem.expose_secret().into());
+                if certificate.is_of_cluster_key {
+                    add("is_of_cluster_key", true.into());
+                }
+            }
+        }
+        text.into()
+    }
+
+    /// Writes the profile into a new file that only its owner can read.
+    ///
+    /// # Errors
+    /// If the file exists, or cannot be written.
+    pub fn save(&self, path: &Path) -> Result<(), ProfileError> {
+        let mut options = OpenOptions::new();
+        options.write(true).create_new(true);
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        let written = options.open(path).and_then(|mut file| {
+            file.write_all(self.to_toml().expose_secret().as_bytes())?;
+            file.sync_all()
+        });
+        written.map_err(|error| ProfileError {
+            path: Some(path.to_owned()),
+            problem: format!("cannot be written: {error}"),
+        })
+    }
+}
+
+/// Reads a text file of bounded size.
+pub(crate) fn read_secret(path: &Path) -> io::Result<SecretString> {
+    let mut text = String::new();
+    File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_string(&mut text)?;
+    if text.len() as u64 > FILE_BYTES_MAX {
+        return Err(io::Error::new(ErrorKind::FileTooLarge, "the file is larger than 1 MiB"));
+    }
+    Ok(text.into())
+}
+
+fn parse(text: &str) -> Result<Profile, String> {
+    // The parser's own message shows the line, which may hold the password.
+    let table = text.parse::<Table>().map_err(|error| {
+        let start = error.span().map_or(0, |span| span.start);
+        let line = 1 + text.bytes().take(start).filter(|byte| *byte == b'\n').count();
+        format!("line {line} is not valid TOML")
+    })?;
+    let mut keys = Keys(table);
+    let profile = Profile {
+        addresses: keys.take_list("addresses")?,
+        kafka_addresses: keys.take_list("kafka_addresses")?,
+        tls: keys.take_tls()?,
+        login: keys.take_login()?,
+    };
+    match keys.0.keys().next() {
+        Some(unknown) => Err(format!("the key `{}` is unknown", unknown.escape_debug())),
+        None => Ok(profile),
+    }
+}
+
+/// The keys of a profile that have not been read yet.
+struct Keys(Table);
+
+impl Keys {
+    fn take_tls(&mut self) -> Result<Option<Tls>, String> {
+        let is_of_cluster_key = match self.0.remove("is_of_cluster_key") {
+            Some(value) => value.as_bool().ok_or("`is_of_cluster_key` must be true or false")?,
+            None => false,
+        };
+        let certificate = self.take_pair("certificate", "key")?.map(|(certificate_pem, key)| {
+            ClientCertificate { certificate_pem, key_pem: key.into(), is_of_cluster_key }
+        });
+        if is_of_cluster_key && certificate.is_none() {
+            return Err("`is_of_cluster_key` needs `certificate` and `key`".into());
+        }
+        match self.take_pair("authorities", "server_name")? {
+            Some((authorities_pem, server_name)) => {
+                Ok(Some(Tls { authorities_pem, server_name, certificate }))
+            }
+            None if certificate.is_none() => Ok(None),
+            None => Err("`certificate` needs `authorities` and `server_name`".into()),
+        }
+    }
+
+    fn take_login(&mut self) -> Result<Option<Login>, String> {
+        let password = self.take_pair("user", "password")?;
+        match (password, self.take_text("token")?, self.take_text("token_file")?) {
+            (None, None, None) => Ok(None),
+            (Some((user, password)), None, None) => Ok(Some(Login::password(user, password))),
+            (None, Some(token), None) => Ok(Some(Login::Token(token.into()))),
+            (None, None, Some(path)) => Ok(Some(Login::TokenFile(path.into()))),
+            _ => Err("give only one of `password`, `token` and `token_file`".into()),
+        }
+    }
+
+    /// Takes two keys that make sense only together.
+    fn take_pair(&mut self, first: &str, second: &str) -> Result<Option<(String, String)>, String> {
+        match (self.take_text(first)?, self.take_text(second)?) {
+            (Some(first), Some(second)) => Ok(Some((first, second))),
+            (None, None) => Ok(None),
+            (Some(_), None) => Err(format!("`{first}` needs `{second}`")),
+            (None, Some(_)) => Err(format!("`{second}` needs `{first}`")),
+        }
+    }
+
+    fn take_text(&mut self, key: &str) -> Result<Option<String>, String> {
+        match self.0.remove(key) {
+            None => Ok(None),
+            Some(Value::String(text)) if !text.is_empty() => Ok(Some(text)),
+            Some(_) => Err(format!("`{key}` must be a string that is not empty")),
+        }
+    }
+
+    fn take_list(&mut self, key: &str) -> Result<Vec<String>, String> {
+        let Some(value) = self.0.remove(key) else { return Ok(Vec::new()) };
+        value.try_into().map_err(|_| format!("`{key}` must be a list, as in [\"10.0.0.1:7420\"]"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECRET: &str = "86753091";
+
+    fn full() -> Profile {
+        let certificate = ClientCertificate {
+            certificate_pem: "-----BEGIN\nclient\n".into(),
+            key_pem: format!("-----BEGIN\n{SECRET}\n").into(),
+            is_of_cluster_key: true,
+        };
+        Profile {
+            addresses: vec!["10.0.0.1:7420".into(), "[::1]:7420".into()],
+            kafka_addresses: vec!["10.0.0.1:9092".into()],
+            tls: Some(Tls {
+                authorities_pem: "-----BEGIN\nauthority\n".into(),
+                server_name: "cluster.example".into(),
+                certificate: Some(certificate),
+            }),
+            login: Some(Login::password("shop", format!("\"'''\\\n{SECRET}"))),
+        }
+    }
+
+    #[test]
+    fn written_profile_is_read_back_the_same() {
+        let text = full().to_toml();
+        let read = Profile::from_toml(text.expose_secret()).unwrap();
+        assert_eq!(format!("{read:?}"), format!("{:?}", full()));
+        // `Debug` hides the secrets.
+        assert_eq!(read.to_toml().expose_secret(), text.expose_secret());
+    }
+
+    /// Case A9, for profiles.
+    #[test]
+    fn errors_name_the_key_or_line_and_never_show_a_secret() {
+        assert!(!format!("{:?}", full()).contains(SECRET));
+        for (text, problem) in [
+            ("user = 'a'\npassword = \"#", "line 2 is not valid TOML"),
+            ("user = 'a'\npassword = #", "`password` must be a string"),
+            ("addresses = '#'", "`addresses` must be a list"),
+            ("pasword = '#'", "`pasword` is unknown"),
+            ("password = '#'", "`password` needs `user`"),
+            ("token = '#'\ntoken_file = 'a'", "only one of"),
+            ("token = '#'\nserver_name = 'a'", "`server_name` needs `authorities`"),
+            ("token = '#'\nserver_name = 'a'\nauthorities = ''", "`authorities` must be"),
+            ("key = '#'\ncertificate = 'a'", "`certificate` needs `authorities`"),
+        ] {
+            let error = Profile::from_toml(&text.replace('#', SECRET)).unwrap_err();
+            assert!(error.to_string().contains(problem), "{error}");
+            assert!(!format!("{error} {error:?}").contains(SECRET), "{error}");
+        }
+    }
+
+    #[test]
+    #[cfg(unix)]
+    fn saved_profile_is_private_and_never_replaces_a_file() {
+        use std::os::unix::fs::PermissionsExt;
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("shop.profile");
+        let profile = Profile { login: Some(Login::TokenFile("token".into())), ..full() };
+        profile.save(&path).unwrap();
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        assert!(full().save(&path).is_err());
+        let login = Profile::load(&path).unwrap().login;
+        assert!(matches!(login, Some(Login::TokenFile(file)) if file == folder.path().join("token")));
+    }
+}

@@ -1,0 +1,28 @@
+//! Turns the login of a profile into the engine's credentials. The engine itself has no files and no true randomness.
+
+use crate::engine::{Credentials, TokenSource};
+use crate::profile::read_secret;
+use crate::{ExposeSecret, Login};
+use corelog_protocol::secret::Secret;
+use std::io::{self, ErrorKind};
+
+/// Fails if a token would travel without TLS. SCRAM needs none, since it reveals no password.
+pub(super) fn of_login(login: Login, has_tls: bool) -> io::Result<Credentials> {
+    let source = match login {
+        Login::Password { user, password } => {
+            let mut random = [0; 32];
+            getrandom::fill(&mut random).map_err(|error| io::Error::other(error.to_string()))?;
+            return Ok(Credentials::Password { user, password, nonce_key: Secret::new(random) });
+        }
+        Login::Token(_) | Login::TokenFile(_) if !has_tls => {
+            let problem = "profile: a token needs TLS; add `authorities` and `server_name`";
+            return Err(io::Error::new(ErrorKind::InvalidData, problem));
+        }
+        Login::Token(token) => TokenSource::new(move || Ok(token.clone())),
+        Login::TokenFile(path) => TokenSource::new(move || match read_secret(&path) {
+            Ok(text) => Ok(text.expose_secret().trim().into()),
+            Err(error) => Err(format!("cannot read the token file {}: {error}", path.display())),
+        }),
+    };
+    Ok(Credentials::Token(source))
+}

@@ -1,0 +1,164 @@
+//! TLS between the engine and its sockets. The engine sees plaintext only, and learns of a connection only after the
+//! broker's certificate has been verified. So an impostor gets no credential and no record.
+//!
+//! Senders encrypt under the client's lock, and the reading thread decrypts without it. So each [`Cipher`] has a lock of
+//! its own. A thread that holds that lock takes no other one, and makes no system call.
+
+use crate::{ExposeSecret, Tls};
+use rustls::client::Resumption;
+use rustls::crypto::aws_lc_rs::{self, cipher_suite};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{AlertDescription, CertificateError, ClientConfig, ClientConnection, RootCertStore};
+use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Application protocols. The second one asks the broker to use the cluster key's authority on both sides.
+const ALPN_CLIENT: &[u8] = b"corelog";
+const ALPN_CLUSTER_KEY: &[u8] = b"corelog-key";
+
+/// The TLS settings of a client.
+#[derive(Debug)]
+pub(super) struct Connector {
+    config: Arc<ClientConfig>,
+    server_name: ServerName<'static>,
+}
+
+/// The TLS state of one connection.
+#[derive(Debug)]
+pub(super) struct Cipher(Mutex<ClientConnection>);
+
+impl Connector {
+    /// Fails with `InvalidData` if a certificate, the key or the name is invalid.
+    pub(super) fn new(tls: &Tls) -> io::Result<Self> {
+        let server_name = ServerName::try_from(tls.server_name.clone())
+            .map_err(|_| invalid("`server_name` is neither a host name nor an IP address"))?;
+        let mut roots = RootCertStore::empty();
+        for authority in certificates("authorities", &tls.authorities_pem)? {
+            roots.add(authority).map_err(|error| invalid(&format!("`authorities`: {error}")))?;
+        }
+        let mut provider = aws_lc_rs::default_provider();
+        // The fastest one first.
+        provider.cipher_suites = vec![
+            cipher_suite::TLS13_AES_128_GCM_SHA256,
+            cipher_suite::TLS13_AES_256_GCM_SHA384,
+            cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
+        ];
+        let builder = ClientConfig::builder_with_provider(Arc::new(provider))
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .map_err(io::Error::other)?
+            .with_root_certificates(roots);
+        let mut config = match &tls.certificate {
+            None => builder.with_no_client_auth(),
+            Some(own) => {
+                // The parser's error may quote a line of the key.
+                let key = PrivateKeyDer::from_pem_slice(own.key_pem.expose_secret().as_bytes())
+                    .map_err(|_| invalid("`key` is not a private key in PEM format"))?;
+                builder
+                    .with_client_auth_cert(certificates("certificate", &own.certificate_pem)?, key)
+                    .map_err(|error| invalid(&format!("`certificate` and `key`: {error}")))?
+            }
+        };
+        let has_cluster_key = tls.certificate.as_ref().is_some_and(|own| own.is_of_cluster_key);
+        let protocol = if has_cluster_key { ALPN_CLUSTER_KEY } else { ALPN_CLIENT };
+        config.alpn_protocols = vec![protocol.to_vec()];
+        // A resumed session would outlive a revoked certificate.
+        config.resumption = Resumption::disabled();
+        Ok(Self { config: Arc::new(config), server_name })
+    }
+
+    /// Begins a handshake.
+    pub(super) fn begin(&self) -> io::Result<Cipher> {
+        let connection = ClientConnection::new(Arc::clone(&self.config), self.server_name.clone());
+        Ok(Cipher(Mutex::new(connection.map_err(io::Error::other)?)))
+    }
+}
+
+impl Cipher {
+    fn lock(&self) -> MutexGuard<'_, ClientConnection> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the handshake is complete, so that the broker has been verified.
+    pub(super) fn is_established(&self) -> bool {
+        !self.lock().is_handshaking()
+    }
+
+    /// Appends the messages that TLS itself has to send, and then the encrypted `plaintext`, to `ciphertext`.
+    pub(super) fn encrypt(
+        &self,
+        plaintext: &[IoSlice<'_>],
+        ciphertext: &mut Vec<u8>,
+    ) -> io::Result<usize> {
+        let mut connection = self.lock();
+        let taken = connection.writer().write_vectored(plaintext)?;
+        while connection.wants_write() {
+            connection.write_tls(ciphertext)?;
+        }
+        Ok(taken)
+    }
+
+    /// Appends the content of all complete records to `plaintext`, also if a later record is invalid. No plaintext stays
+    /// behind, since it would cause no event of the socket. The error is a cause for people.
+    pub(super) fn decrypt(
+        &self,
+        mut ciphertext: &[u8],
+        plaintext: &mut Vec<u8>,
+    ) -> Result<(), String> {
+        while !ciphertext.is_empty() {
+            // Locked anew for each few KiB, so that a sender does not wait for a whole fetch reply.
+            let mut connection = self.lock();
+            if connection.read_tls(&mut ciphertext).map_err(|error| error.to_string())? == 0 {
+                // The broker has announced the end of the connection.
+                break;
+            }
+            let processed = connection.process_new_packets();
+            let mut reader = connection.reader();
+            while let Ok(chunk @ [_, ..]) = reader.fill_buf() {
+                let bytes = chunk.len();
+                plaintext.extend_from_slice(chunk);
+                reader.consume(bytes);
+            }
+            processed.map_err(|error| explain(&error))?;
+        }
+        Ok(())
+    }
+}
+
+fn certificates(key: &str, pem: &str) -> io::Result<Vec<CertificateDer<'static>>> {
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    let found = parsed.ok().filter(|found| !found.is_empty());
+    found.ok_or_else(|| invalid(&format!("`{key}` is not a list of certificates in PEM format")))
+}
+
+fn invalid(problem: &str) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, format!("profile: {problem}"))
+}
+
+/// Says what an error of TLS means to the user of a profile.
+fn explain(error: &rustls::Error) -> String {
+    use AlertDescription::{
+        AccessDenied, BadCertificate, CertificateExpired, CertificateRequired, CertificateRevoked,
+        CertificateUnknown, DecryptError, UnknownCA,
+    };
+    use CertificateError::{BadSignature, NotValidForName, NotValidForNameContext, UnknownIssuer};
+    let meaning = match error {
+        rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature) => {
+            "no authority of the profile has signed the broker's certificate; the profile is for another cluster, or \
+             older than a rotation of its key"
+        }
+        rustls::Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }) => {
+            "the broker's certificate lacks the profile's `server_name`"
+        }
+        rustls::Error::InvalidCertificate(_) => "the broker's certificate is not valid",
+        rustls::Error::AlertReceived(
+            AccessDenied | BadCertificate | CertificateExpired | CertificateRequired
+            | CertificateRevoked | CertificateUnknown | DecryptError | UnknownCA,
+        ) => "the broker does not accept the client's certificate",
+        rustls::Error::InvalidMessage(_) => {
+            "the answer is not TLS; a broker without a cluster key needs no profile"
+        }
+        _ => return error.to_string(),
+    };
+    format!("{meaning} ({error})")
+}

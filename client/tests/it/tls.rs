@@ -1,0 +1,174 @@
+//! The threaded driver under TLS, against the in-memory broker and against impostors.
+
+use crate::peer::Peer;
+use crate::thread_driver::{PATIENCE, record};
+use corelog::{Client, ClientCertificate, Durability, Error, Login, Offset, Position, Profile, Tls};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
+use rustls::pki_types::PrivateKeyDer;
+use rustls::server::WebPkiClientVerifier;
+use rustls::{RootCertStore, ServerConfig, ServerConnection, StreamOwned};
+use std::io::{ErrorKind, Read, Write};
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+const NAME: &str = "cluster.example";
+const TOKEN: &str = "marked-token";
+
+struct Authority(CertifiedIssuer<'static, KeyPair>);
+
+impl Authority {
+    fn new() -> Self {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        Self(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
+    }
+
+    fn issue(&self, name: &str) -> (rcgen::Certificate, KeyPair) {
+        let key = KeyPair::generate().unwrap();
+        let params = CertificateParams::new([name.to_owned()]).unwrap();
+        (params.signed_by(&key, &self.0).unwrap(), key)
+    }
+
+    /// `clients`: the authority of the clients' certificates, if they need one.
+    fn server(&self, name: &str, clients: Option<&Self>) -> Arc<ServerConfig> {
+        let verifier = clients.map_or_else(WebPkiClientVerifier::no_client_auth, |authority| {
+            let mut roots = RootCertStore::empty();
+            roots.add(authority.0.der().clone()).unwrap();
+            WebPkiClientVerifier::builder(Arc::new(roots)).build().unwrap()
+        });
+        let (certificate, key) = self.issue(name);
+        let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
+        let builder = ServerConfig::builder().with_client_cert_verifier(verifier);
+        Arc::new(builder.with_single_cert(vec![certificate.into()], key).unwrap())
+    }
+
+    /// A profile with a token, which the client would hand to any server that it trusts.
+    fn profile(&self, address: SocketAddr) -> Profile {
+        Profile {
+            addresses: vec![address.to_string()],
+            tls: Some(Tls { authorities_pem: self.0.pem(), server_name: NAME.into(), certificate: None }),
+            login: Some(Login::Token(TOKEN.into())),
+            ..Profile::default()
+        }
+    }
+}
+
+fn start_peer(config: Arc<ServerConfig>) -> (Arc<Peer>, SocketAddr) {
+    Peer::start_with(move |socket| {
+        StreamOwned::new(ServerConnection::new(Arc::clone(&config)).unwrap(), socket)
+    })
+}
+
+fn connect(profile: &Profile) -> Client {
+    Client::builder().profile(profile).connect().unwrap()
+}
+
+/// The records are more than the sockets hold, so writes end within TLS records. Some connections are cut meanwhile.
+#[test]
+fn small_and_large_records_pass_through_tls_in_order() {
+    let authority = Authority::new();
+    let (peer, address) = start_peer(authority.server(NAME, None));
+    peer.cuts.store(2, Ordering::Relaxed);
+    let client = connect(&authority.profile(address));
+    let value = |number: usize| format!("{number:04}").repeat([1, 4_096, 4_097, 50_000][number % 4]);
+    let producer = client.producer();
+    let send = |number| producer.send(&record(0, &value(number))).unwrap();
+    let deliveries: Vec<_> = (0..240).map(send).collect();
+    for (offset, delivery) in (0..).zip(deliveries) {
+        assert_eq!(delivery.wait().unwrap().offset, Some(Offset(offset)));
+    }
+    let mut consumer = client.consumer();
+    consumer.assign("t", 0, Position::Offset(Offset(0)));
+    let mut next = 0;
+    while next < 240 {
+        for record in consumer.poll(PATIENCE).unwrap().expect("there is more").records() {
+            assert!(record.value == Some(value(next).as_bytes()), "record {next}");
+            next += 1;
+        }
+    }
+    assert_eq!(client.counters().protocol_errors, 0);
+}
+
+#[test]
+fn records_of_level_none_have_left_the_client_when_they_count_as_delivered() {
+    let authority = Authority::new();
+    let (_peer, address) = start_peer(authority.server(NAME, None));
+    let profile = authority.profile(address);
+    let (producer, value) = (connect(&profile).producer(), "x".repeat(100_000));
+    let send = |_| producer.send(&record(0, &value).level(Durability::None)).unwrap();
+    let deliveries: Vec<_> = (0..100).map(send).collect();
+    deliveries.into_iter().for_each(|delivery| drop(delivery.wait().unwrap()));
+    drop(producer);
+    let mut consumer = connect(&profile).consumer();
+    consumer.assign("t", 0, Position::Offset(Offset(99)));
+    assert!(consumer.poll(PATIENCE).unwrap().is_some());
+}
+
+/// Case T6: a server with another name, or another authority.
+#[test]
+fn server_with_a_wrong_certificate_gets_no_byte_of_plaintext() {
+    let authority = Authority::new();
+    for (server, meaning) in [
+        (authority.server("other.example", None), "`server_name`"),
+        (Authority::new().server(NAME, None), "another cluster"),
+    ] {
+        let (peer, address) = start_peer(server);
+        let producer = connect(&authority.profile(address)).producer();
+        let error = producer.send(&record(0, "secret")).unwrap().wait().unwrap_err();
+        assert!(matches!(&error, Error::Tls { cause, .. } if cause.contains(meaning)), "{error}");
+        // The preamble is the first plaintext.
+        assert_eq!(*peer.shards_seen.lock().unwrap(), []);
+    }
+}
+
+/// Case T6: a server without TLS.
+#[test]
+fn server_without_tls_gets_only_the_client_hello() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let profile = Authority::new().profile(listener.local_addr().unwrap());
+    let producer = Client::builder().profile(&profile).connect_lazy().unwrap().producer();
+    let delivery = producer.send(&record(0, "secret")).unwrap();
+    let (mut socket, _) = listener.accept().unwrap();
+    socket.write_all(b"CLOG, or any other greeting").unwrap();
+    let mut received = Vec::new();
+    socket.read_to_end(&mut received).unwrap();
+    let length = usize::from(u16::from_be_bytes([received[3], received[4]]));
+    assert_eq!((received[0], received.len()), (22, 5 + length), "one handshake record");
+    let error = delivery.wait().unwrap_err();
+    assert!(matches!(&error, Error::Tls { cause, .. } if cause.contains("not TLS")), "{error}");
+}
+
+#[test]
+fn client_certificate_is_presented_and_its_refusal_is_final() {
+    let (authority, clients) = (Authority::new(), Authority::new());
+    let (_peer, address) = start_peer(authority.server(NAME, Some(&clients)));
+    let login = |issuer: &Authority| {
+        let (certificate, key) = issuer.issue("shop");
+        let mut profile = Profile { login: None, ..authority.profile(address) };
+        profile.tls.as_mut().unwrap().certificate = Some(ClientCertificate {
+            certificate_pem: certificate.pem(),
+            key_pem: key.serialize_pem().into(),
+            is_of_cluster_key: false,
+        });
+        connect(&profile).login()
+    };
+    login(&clients).unwrap();
+    let error = login(&authority).unwrap_err();
+    assert!(matches!(&error, Error::Tls { cause, .. } if cause.contains("client's certificate")), "{error}");
+}
+
+#[test]
+fn unusable_profile_is_refused_before_any_connection() {
+    let good = Authority::new().profile("127.0.0.1:1".parse().unwrap());
+    let tls = good.tls.clone().unwrap();
+    for (tls, problem) in [
+        (None, "a token needs TLS"),
+        (Some(Tls { authorities_pem: "no PEM".into(), ..tls.clone() }), "`authorities`"),
+        (Some(Tls { server_name: "no name".into(), ..tls }), "`server_name`"),
+    ] {
+        let error = Client::builder().profile(&Profile { tls, ..good.clone() }).connect().unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::InvalidData);
+        assert!(error.to_string().contains(problem), "{error}");
+    }
+}
