@@ -3,6 +3,7 @@
 use crate::Unreachable;
 use crate::cluster::NoPlan;
 use corelog_protocol::ErrorCode;
+use corelog_protocol::access::Denial;
 use corelog_protocol::compression::PackFault;
 use corelog_protocol::ids::{LaneId, Offset};
 use corelog_protocol::message::FailedPrecondition;
@@ -144,12 +145,14 @@ pub struct Refusal {
     pub retry_after_ms: u32,
     /// Explanation by the broker, for people. Its wording may change.
     pub message: Box<str>,
+    /// With `AccessDenied`: the right that the call lacks, if it is known.
+    pub denial: Option<Box<Denial>>,
 }
 
 impl Refusal {
     /// A refusal without hint and message.
     pub(crate) fn new(code: ErrorCode) -> Self {
-        Self { code, retry_after_ms: 0, message: Box::from("") }
+        Self { code, retry_after_ms: 0, message: Box::from(""), denial: None }
     }
 
     /// `retry_after_ms` in nanoseconds.

@@ -340,6 +340,8 @@ mod tests {
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
         assert!(full().save(&path).is_err());
         let login = Profile::load(&path).unwrap().login;
-        assert!(matches!(login, Some(Login::TokenFile(file)) if file == folder.path().join("token")));
+        assert!(
+            matches!(login, Some(Login::TokenFile(file)) if file == folder.path().join("token"))
+        );
     }
 }

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use corelog::engine::{
-    AdminRequest, Config, ConsumerConfig, ConsumerId, Effect, Effects, Engine, Event, LinkId,
-    Credentials, TokenSource, Monotonic, Now, Position, Wall,
+    AdminRequest, Config, ConsumerConfig, ConsumerId, Credentials, Effect, Effects, Engine, Event,
+    LinkId, Monotonic, Now, Position, TokenSource, Wall,
 };
 use corelog::{Durability, ExposeSecret, Profile, Record};
 use corelog_protocol::ErrorCode;
@@ -20,9 +20,9 @@ use corelog_protocol::ids::{
     BrokerId, ClusterId, Epoch, Incarnation, LaneId, Offset, PartitionId, ShardId, TopicId,
 };
 use corelog_protocol::message::{
-    AuthChallenge, Hello, Brokers, Encoder, ErrorReply, Fetch, FetchReply, FetchedPartition, HelloReply, Message,
-    Offsets, OffsetsAnswer, OffsetsReply, PartitionPlace, TopicDescribeReply, TopicInfo,
-    TopicListReply, TopicSettings,
+    AuthChallenge, Brokers, Encoder, ErrorReply, Fetch, FetchReply, FetchedPartition, Hello,
+    HelloReply, Message, Offsets, OffsetsAnswer, OffsetsReply, PartitionPlace, TopicDescribeReply,
+    TopicInfo, TopicListReply, TopicSettings,
 };
 use corelog_protocol::preamble::PREAMBLE_BYTES;
 use corelog_protocol::produce::{Produce, ProduceAck};
@@ -376,7 +376,9 @@ impl Asked {
                 Some(challenge) => frame_of(&challenge, correlation),
                 None => frame_of(&hello(mood), correlation),
             },
-            FrameKind::AuthResponse | FrameKind::Reauthenticate => frame_of(&hello(mood), correlation),
+            FrameKind::AuthResponse | FrameKind::Reauthenticate => {
+                frame_of(&hello(mood), correlation)
+            }
             FrameKind::Ping => {
                 FrameHeader::new(FrameKind::Pong, correlation, &[], 0).encode().to_vec()
             }
@@ -472,9 +474,9 @@ fn hello(mood: u8) -> HelloReply {
         frame_bytes_max: if mood == 255 { 1 } else { 1 << 20 },
         software: "hostile".into(),
         connection: 0,
-proof: Vec::new(),
-principal: String::new(),
-lifetime_ms: 1_000 * u64::from(mood),
+        proof: Vec::new(),
+        principal: String::new(),
+        lifetime_ms: 1_000 * u64::from(mood),
     }
 }
 
@@ -524,7 +526,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
     ];
     let renewed = produced.clone().numbers(&[7]).u16(300).numbers(&[1]);
     seeds.extend([WITH_PASSWORD, WITH_TOKEN].map(|login| [login, &renewed.0].concat()));
-    seeds.push(b"addresses = ['a:1']\nuser = 'u'\npassword = 'p'\nauthorities = 'a'\nserver_name = 'n'".into());
+    seeds.push(
+        b"addresses = ['a:1']\nuser = 'u'\npassword = 'p'\nauthorities = 'a'\nserver_name = 'n'"
+            .into(),
+    );
     seeds.extend([5, 12, 32, 40, 60, 96].map(|at| changed(at).0));
     seeds
 }

@@ -87,7 +87,11 @@ struct NewPartitions {
 
 impl NewPartitions {
     fn new(context: &Context, partitions: &[u32]) -> Self {
-        let context = Context { timeout: PARTITION_CHECK_TIME_MAX, delivery_timeout: None, ..context.clone() };
+        let context = Context {
+            timeout: PARTITION_CHECK_TIME_MAX,
+            delivery_timeout: None,
+            ..context.clone()
+        };
         Self { context, looked_at: Instant::now(), known: partitions.iter().copied().collect() }
     }
 

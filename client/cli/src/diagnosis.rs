@@ -39,7 +39,13 @@ fn watch(client: Builder, json: bool) {
             }),
             // The command may have the rights that it needs, without the right to see the cluster.
             Err(Error::Refused(refusal))
-                if matches!(refusal.code, ErrorCode::AccessDenied | ErrorCode::AuthFailed | ErrorCode::AuthRequired) => return,
+                if matches!(
+                    refusal.code,
+                    ErrorCode::AccessDenied | ErrorCode::AuthFailed | ErrorCode::AuthRequired
+                ) =>
+            {
+                return;
+            }
             Err(Error::Tls { .. } | Error::Login { .. }) => return,
             Err(Error::Refused(refusal)) => Some(refusal.message.into()),
             // The command reports that by itself.

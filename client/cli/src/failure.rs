@@ -10,8 +10,7 @@ use corelog::{ConsumeError, Error, ErrorCode};
 pub const QUORUM_FIX: &str = "see `corelog cluster status`, and start the missing brokers";
 
 /// The next step without a usable profile.
-pub const PROFILE_FIX: &str =
-    "set --profile or CORELOG_PROFILE to a file that `corelogd init` or `corelog user add` has written for this cluster";
+pub const PROFILE_FIX: &str = "set --profile or CORELOG_PROFILE to a file that `corelogd init` or `corelog user add` has written for this cluster";
 
 /// Shown by `corelog --help`, and listed in the README.
 pub const EXIT_CODES: &str = "\

@@ -496,7 +496,10 @@ impl<T> Engine<T> {
         let may_retry = refusal.code.may_retry() || is_stale || is_for_another;
         let Some(pending) = cx.requests.pending.get_mut(&id) else { return };
         if !may_retry || cx.now.after(wait) >= deadline {
-            let error = pending.request.error(refusal);
+            let error = match topic {
+                Some(topic) => cx.refused_request(refusal, &cx.topics[topic].name),
+                None => pending.request.error(refusal),
+            };
             return cx.answer(id, Err(error), effects);
         }
         pending.redirects = redirects.saturating_add(1);

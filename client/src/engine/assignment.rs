@@ -507,7 +507,12 @@ impl Consumers {
     }
 
     /// Fails an assignment that has been taken from the list of its connection, unless it has failed already.
-    pub(super) fn fail_queued<T>(&mut self, id: AssignmentId, error: &Error, effects: &mut Effects<T>) {
+    pub(super) fn fail_queued<T>(
+        &mut self,
+        id: AssignmentId,
+        error: &Error,
+        effects: &mut Effects<T>,
+    ) {
         let Some(at) = self.assignments.get_mut(&id) else { return };
         at.unqueue();
         if at.stage != Stage::Failed {

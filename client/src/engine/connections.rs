@@ -278,10 +278,16 @@ impl Context {
         let wake = |it: &ShardConnection| match &it.link {
             Some(link) => {
                 let second = it.second.as_ref().and_then(Link::next_deadline);
-                [self.next_suspicion(it), link.next_deadline(), link.liveness.next_check(), link.login.next_wake(), second]
-                    .into_iter()
-                    .flatten()
-                    .min()
+                [
+                    self.next_suspicion(it),
+                    link.next_deadline(),
+                    link.liveness.next_check(),
+                    link.login.next_wake(),
+                    second,
+                ]
+                .into_iter()
+                .flatten()
+                .min()
             }
             None => it.wants_link().then_some(it.not_before),
         };

@@ -13,6 +13,7 @@ use super::wire::ProtocolViolation;
 use super::{Effects, OutOfRange};
 use crate::{Error, Refusal};
 use corelog_protocol::ErrorCode;
+use corelog_protocol::access::Operation;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
@@ -87,7 +88,8 @@ impl Consumers {
         // Reads change nothing, so they are retried after indefinite errors too.
         let is_indefinite = !refusal.code.is_definite() && refusal.code != ErrorCode::Unrecognized;
         if !is_stale && !is_indefinite && !refusal.code.may_retry() {
-            return self.fail(id, Error::Refused(refusal), effects);
+            let error = cx.refused(refusal, Operation::Read, &at.name);
+            return self.fail(id, error, effects);
         }
         let redirects = at.leader.redirects.count;
         let wait = match is_stale && has_peers {

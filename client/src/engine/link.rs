@@ -1,12 +1,12 @@
 //! One TCP connection to a broker shard: handshake, stream positions, requests in flight, and reassembly of frames.
 //! Knows correlation ids, but not the content of requests.
 
-use super::{LinkId, Session};
 use super::fetch::FetchRequest;
 use super::liveness::Liveness;
 use super::login::LinkLogin;
 use super::request_table::{ControlRequest, Request, RequestTable};
 use super::time::Monotonic;
+use super::{LinkId, Session};
 use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader};
 use corelog_protocol::ids::ClusterId;
 use std::collections::VecDeque;

@@ -11,6 +11,7 @@ use super::wire::ProtocolViolation;
 use super::{Effects, Engine, OutOfRange};
 use crate::{Error, Refusal};
 use corelog_protocol::ErrorCode;
+use corelog_protocol::access::Operation;
 use corelog_protocol::message::{PartitionPlace, TopicInfo};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -60,11 +61,12 @@ impl<T> Engine<T> {
     pub(super) fn fail_topic(&mut self, topic: usize, error: &Error, effects: &mut Effects<T>) {
         let Self { context: cx, producer, consumers, .. } = self;
         cx.topics[topic].on_denied();
-        producer.fail_pending(cx, topic, error, effects);
+        let of_records = cx.needing(error, Operation::Write, topic);
+        producer.fail_pending(cx, topic, &of_records, effects);
         for partition in cx.topics[topic].partitions.clone() {
-            producer.fail_waiting(cx, partition, error, effects);
+            producer.fail_waiting(cx, partition, &of_records, effects);
         }
-        consumers.fail_topic(topic, error, effects);
+        consumers.fail_topic(topic, &cx.needing(error, Operation::Read, topic), effects);
         cx.fail_requests(topic, error, effects);
     }
 

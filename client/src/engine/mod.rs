@@ -31,7 +31,7 @@
 //!
 //! | owner | state | files |
 //! | --- | --- | --- |
-//! | `Context` | settings, time, connections, list of brokers, topics, admin requests | `context`, `addresses`, `connections`, `link`, `liveness`, `login`, `request_table`, `cluster`, `topics`, `admin` |
+//! | `Context` | settings, time, connections, list of brokers, topics, admin requests | `context`, `addresses`, `connections`, `link`, `liveness`, `login`, `denial`, `request_table`, `cluster`, `topics`, `admin` |
 //! | `Producer` | records until they are delivered or failed | `produce`, `pending`, `queue`, `batch`, `sequencer`, `split`, `outcomes`, `flushes`, `deadlines`, `pool`, `latency`, `objective/` |
 //! | `Consumers` | positions, fetch budgets, fetched batches | `consumer`, `assignment`, `fetch`, `accept`, `follower_fetch`, `outage`, `subscription` |
 //! | `Members` | sessions, partitions and commits in consumer groups | `group/` |
@@ -55,6 +55,7 @@ mod consumed;
 mod consumer;
 mod context;
 mod deadlines;
+mod denial;
 mod dispatch;
 pub mod event;
 mod fetch;

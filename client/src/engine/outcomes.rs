@@ -8,6 +8,7 @@ use super::request_table::ProduceRequest;
 use super::{Delivered, Effect, Effects, Failed};
 use crate::{Error, Leader, Refusal};
 use corelog_protocol::ErrorCode;
+use corelog_protocol::access::Operation;
 use corelog_protocol::produce::ProduceAck;
 use std::sync::Arc;
 
@@ -160,7 +161,9 @@ impl<T> Producer<T> {
         if may_retry {
             queue.on_refused(id, Error::Refused(refusal), retry_nanos);
         } else {
-            self.fail_in_flight(cx, at, id, Error::Refused(refusal), effects);
+            let topic = &cx.topics[cx.topics.partitions[at].topic].name;
+            let error = cx.refused(refusal, Operation::Write, topic);
+            self.fail_in_flight(cx, at, id, error, effects);
         }
         self.reschedule_queue(cx, at);
     }

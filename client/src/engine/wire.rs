@@ -30,6 +30,7 @@ pub(super) fn refusal(control: &[u8]) -> Result<Refusal, ProtocolViolation> {
         code: error.code,
         retry_after_ms: error.retry_after_ms,
         message: error.message.into_boxed_str(),
+        denial: error.denial.map(Box::new),
     })
 }
 

@@ -379,7 +379,12 @@ impl Core {
         self.on_connect_progress(now, link, is_established);
     }
 
-    fn on_connect_progress(&mut self, now: Now, link: LinkId, is_established: std::io::Result<bool>) {
+    fn on_connect_progress(
+        &mut self,
+        now: Now,
+        link: LinkId,
+        is_established: std::io::Result<bool>,
+    ) {
         match is_established {
             Ok(false) => {}
             Ok(true) => self.engine.on_event(now, Event::Connected { link }, &mut self.effects),

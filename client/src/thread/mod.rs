@@ -428,8 +428,10 @@ impl Builder {
 
     /// Applies the profile, and checks the settings. Returns the settings for TLS, if the profile has any.
     fn prepare(mut self) -> Result<(Self, Option<tls::Connector>), IoError> {
-        let profile =
-            self.profile.clone().map_err(|problem| IoError::new(ErrorKind::InvalidData, problem))?;
+        let profile = self
+            .profile
+            .clone()
+            .map_err(|problem| IoError::new(ErrorKind::InvalidData, problem))?;
         if self.config.addresses.is_empty() && self.config.names.is_empty() {
             self = profile.addresses.iter().fold(self, Self::address);
         }
@@ -454,7 +456,11 @@ impl Builder {
     }
 
     /// `first`: the bootstrap address to begin with, as configured and resolved.
-    fn start(self, connector: Option<tls::Connector>, first: Option<(String, SocketAddr)>) -> Result<Client, IoError> {
+    fn start(
+        self,
+        connector: Option<tls::Connector>,
+        first: Option<(String, SocketAddr)>,
+    ) -> Result<Client, IoError> {
         let Self { config, spin, io_core, listener, .. } = self;
         let delivery_max = Duration::from_nanos(config.producer.delivery_nanos_max);
         let may_lend = spin.is_zero() && io_core.is_none();

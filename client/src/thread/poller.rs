@@ -49,9 +49,15 @@ struct Buffers {
 /// The result of one read.
 enum Input<'a> {
     /// `is_buffer_full`: the socket may hold more.
-    Bytes { plaintext: &'a [u8], is_buffer_full: bool },
+    Bytes {
+        plaintext: &'a [u8],
+        is_buffer_full: bool,
+    },
     /// An invalid TLS record or an alert, after valid records with this content.
-    TlsFailure { plaintext: &'a [u8], cause: String },
+    TlsFailure {
+        plaintext: &'a [u8],
+        cause: String,
+    },
     Nothing,
     /// The broker has closed the connection, or the read has failed.
     End(Option<io::Error>),

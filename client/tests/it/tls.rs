@@ -2,7 +2,9 @@
 
 use crate::peer::Peer;
 use crate::thread_driver::{PATIENCE, record};
-use corelog::{Client, ClientCertificate, Durability, Error, Login, Offset, Position, Profile, Tls};
+use corelog::{
+    Client, ClientCertificate, Durability, Error, Login, Offset, Position, Profile, Tls,
+};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::server::WebPkiClientVerifier;
@@ -47,7 +49,11 @@ impl Authority {
     fn profile(&self, address: SocketAddr) -> Profile {
         Profile {
             addresses: vec![address.to_string()],
-            tls: Some(Tls { authorities_pem: self.0.pem(), server_name: NAME.into(), certificate: None }),
+            tls: Some(Tls {
+                authorities_pem: self.0.pem(),
+                server_name: NAME.into(),
+                certificate: None,
+            }),
             login: Some(Login::Token(TOKEN.into())),
             ..Profile::default()
         }
@@ -71,7 +77,8 @@ fn small_and_large_records_pass_through_tls_in_order() {
     let (peer, address) = start_peer(authority.server(NAME, None));
     peer.cuts.store(2, Ordering::Relaxed);
     let client = connect(&authority.profile(address));
-    let value = |number: usize| format!("{number:04}").repeat([1, 4_096, 4_097, 50_000][number % 4]);
+    let value =
+        |number: usize| format!("{number:04}").repeat([1, 4_096, 4_097, 50_000][number % 4]);
     let producer = client.producer();
     let send = |number| producer.send(&record(0, &value(number))).unwrap();
     let deliveries: Vec<_> = (0..240).map(send).collect();
@@ -155,7 +162,10 @@ fn client_certificate_is_presented_and_its_refusal_is_final() {
     };
     login(&clients).unwrap();
     let error = login(&authority).unwrap_err();
-    assert!(matches!(&error, Error::Tls { cause, .. } if cause.contains("client's certificate")), "{error}");
+    assert!(
+        matches!(&error, Error::Tls { cause, .. } if cause.contains("client's certificate")),
+        "{error}"
+    );
 }
 
 #[test]
@@ -167,7 +177,8 @@ fn unusable_profile_is_refused_before_any_connection() {
         (Some(Tls { authorities_pem: "no PEM".into(), ..tls.clone() }), "`authorities`"),
         (Some(Tls { server_name: "no name".into(), ..tls }), "`server_name`"),
     ] {
-        let error = Client::builder().profile(&Profile { tls, ..good.clone() }).connect().unwrap_err();
+        let error =
+            Client::builder().profile(&Profile { tls, ..good.clone() }).connect().unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidData);
         assert!(error.to_string().contains(problem), "{error}");
     }

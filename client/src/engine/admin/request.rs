@@ -172,7 +172,10 @@ impl AdminRequest {
 
 pub(super) enum Answer {
     Reply(AdminReply),
-    Page { topics: Vec<TopicSummary>, more: bool },
+    Page {
+        topics: Vec<TopicSummary>,
+        more: bool,
+    },
     /// The session of the link is alive.
     Pong,
     Refused(ErrorCode),

@@ -332,11 +332,13 @@ impl<T> Member<'_, T> {
         let code = if let Error::Refused(refusal) = &error { Some(refusal.code) } else { None };
         // Requests are checked before they are sent, so a malformed one was damaged in transit.
         let is_login_failure = matches!(error, Error::Tls { .. } | Error::Login { .. });
-        let is_temporary = !is_login_failure && code.is_none_or(|it| {
-            it.may_retry()
-                || !it.is_definite()
-                || [StaleMemberEpoch, ErrorCode::BrokerRemoved, ErrorCode::Malformed].contains(&it)
-        });
+        let is_temporary = !is_login_failure
+            && code.is_none_or(|it| {
+                it.may_retry()
+                    || !it.is_definite()
+                    || [StaleMemberEpoch, ErrorCode::BrokerRemoved, ErrorCode::Malformed]
+                        .contains(&it)
+            });
         match (code, session.life) {
             (_, Life::Leaving(_, deadline)) if deadline <= now || !is_temporary => {
                 self.end(Err(error))

@@ -107,7 +107,10 @@ fn challenge_with_iterations_out_of_bounds_fails_at_once() {
         scene.answer(&hello, &AuthChallenge { data: honest.replace("i=4096", iterations).into() });
         assert_eq!(scene.engine.counters().bytes_sent, sent_before);
         let error = final_error(&mut scene);
-        assert!(matches!(&error, Error::Login { cause, .. } if cause.contains("iterations")), "{error}");
+        assert!(
+            matches!(&error, Error::Login { cause, .. } if cause.contains("iterations")),
+            "{error}"
+        );
     }
 }
 
@@ -209,7 +212,10 @@ fn session_is_renewed_with_each_newer_token_and_requests_go_on_meanwhile() {
             scene.sleep(1_000);
             renewal = only_request(&mut scene, FrameKind::Reauthenticate);
         }
-        assert_eq!(Reauthenticate::decode(&renewal.control).unwrap().credentials, Bearer::encode(newer));
+        assert_eq!(
+            Reauthenticate::decode(&renewal.control).unwrap().credentials,
+            Bearer::encode(newer)
+        );
         scene.send("t", Some(0), "more", Durability::None, 2).unwrap();
         only_request(&mut scene, FrameKind::Produce);
         scene.answer(&renewal, &lasting);
@@ -254,4 +260,36 @@ fn wrong_certificate_after_a_successful_connection_is_only_an_outage() {
     fail_tls(&mut scene);
     scene.sleep(50);
     assert_eq!(scene.resent()[0].values(), ["patient"]);
+}
+
+#[test]
+fn denial_names_the_topic_and_the_operation_that_the_caller_needs() {
+    let mut scene = with_password(config());
+    let lacks = |error: &Error| match error {
+        Error::Refused(refusal) => refusal.denial.as_ref().unwrap().to_string(),
+        other => panic!("{other}"),
+    };
+    for may_describe in [false, true] {
+        scene.produce("forbidden", 1);
+        let consumer = scene.consume(ConsumerConfig::default(), [0], 0);
+        if !may_describe {
+            accept(&mut scene);
+        }
+        let describe = only_request(&mut scene, FrameKind::TopicDescribe);
+        if may_describe {
+            scene.answer(&describe, &TopicDescribeReply { topic: topic("t", &[0]) });
+            let [produce, fetch] = &scene.requests()[..] else { panic!("two requests") };
+            scene.refuse(produce, ErrorCode::AccessDenied, 0);
+            scene.refuse_partition(fetch, 0, ErrorCode::AccessDenied);
+        } else {
+            scene.refuse(&describe, ErrorCode::AccessDenied, 0);
+        }
+        let [Report::Failed { error, .. }] = &scene.reports()[..] else {
+            panic!("the record fails")
+        };
+        assert_eq!(lacks(error), r#"User:shop lacks Write on Topic "t""#);
+        let taken = scene.engine.take(scene.now, consumer, &mut scene.effects);
+        let Some(Fetched::Error { error, .. }) = taken else { panic!("the reader fails") };
+        assert_eq!(lacks(&error), r#"User:shop lacks Read on Topic "t""#);
+    }
 }

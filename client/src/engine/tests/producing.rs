@@ -15,7 +15,7 @@ fn delivered(base: u64, tokens: &[u64]) -> Report {
 }
 
 fn refused(code: ErrorCode, retry_after_ms: u32) -> Error {
-    Error::Refused(crate::Refusal { code, retry_after_ms, message: "no".into() })
+    Error::Refused(crate::Refusal { code, retry_after_ms, message: "no".into(), denial: None })
 }
 
 #[test]
