@@ -7,11 +7,12 @@
 //! A [`Request`] says what is wanted, and a [`Caller`] where the result goes. Each request gets exactly one result: a
 //! [`Reply`] or a [`Refusal`]. The same types travel between the shards of a broker.
 //!
-//! This crate owns these types and the rules that a request must obey by itself ([`Request::validate`]). It knows no
-//! frames, no protocol versions and no state of a shard.
+//! This crate owns these types and the rules that a request must obey by itself ([`Request::validate`]). It also
+//! owns the rights that each request needs ([`Grants::check`]). It knows no frames, no protocol versions and no state of a shard.
 
 #![forbid(unsafe_code)]
 
+mod access;
 mod caller;
 mod change;
 pub mod kafka_group;
@@ -21,6 +22,7 @@ mod reply_bytes;
 mod request;
 mod validate;
 
+pub use access::{Allowed, Denial, Denied, Grants, Objection, Rights, Subject};
 pub use caller::{Caller, Callers, ClientCaller, Ticket, Token};
 pub use change::ChangeOutcome;
 pub use refusal::Refusal;

@@ -2,6 +2,7 @@
 
 use corelog_base::limits::RETRY_AFTER_MS;
 use corelog_protocol::ErrorCode;
+use corelog_protocol::access::ResourceKind;
 
 /// Why a request failed. The code says whether the request may have taken effect all the same.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,7 +23,25 @@ impl Refusal {
     pub const fn retry_soon(code: ErrorCode, message: &'static str) -> Self {
         Self { code, retry_after_ms: RETRY_AFTER_MS, message }
     }
+
+    /// The kind of resource on which a right is missing, if that is the reason.
+    pub fn denied_kind(&self) -> Option<ResourceKind> {
+        match *self {
+            TOPIC_DENIED => Some(ResourceKind::Topic),
+            GROUP_DENIED => Some(ResourceKind::Group),
+            _ => (self.code == ErrorCode::AccessDenied).then_some(ResourceKind::Cluster),
+        }
+    }
 }
+
+pub const TOPIC_DENIED: Refusal =
+    Refusal::new(ErrorCode::AccessDenied, "no rule allows this operation on the topic");
+
+pub const GROUP_DENIED: Refusal =
+    Refusal::new(ErrorCode::AccessDenied, "no rule allows this operation on the group or queue");
+
+pub const CLUSTER_DENIED: Refusal =
+    Refusal::new(ErrorCode::AccessDenied, "no rule allows this operation on the cluster");
 
 pub const OVERLOADED: Refusal =
     Refusal::retry_soon(ErrorCode::Overloaded, "the shard's memory budget is used up");

@@ -19,7 +19,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use corelog_api::{Payload, Refusal, Reply, Request};
+use corelog_api::{Grants, Payload, Refusal, Reply, Request, Subject};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Nanos, Now};
@@ -49,6 +49,8 @@ pub struct Surroundings<'a> {
     pub identity: Identity,
     pub settings: Settings,
     pub view: &'a Arc<View>,
+    /// The rights of the connection's client.
+    pub grants: &'a Grants,
     pub now: Now,
     /// Bytes that the shard's memory budget still admits.
     pub room_bytes: usize,
@@ -82,6 +84,7 @@ struct Shared {
     settings: Settings,
     header: RequestHeader,
     client_address: IpAddr,
+    subject: Subject,
     mailbox: RefCell<Mailbox>,
 }
 
@@ -137,8 +140,9 @@ impl Exchange {
             disconnect_reason: None,
         });
         let Surroundings { identity, settings, .. } = shard;
-        let broker =
-            Broker(Rc::new(Shared { identity, settings, header, client_address, mailbox }));
+        let subject = shard.grants.subject().cloned().unwrap_or_default();
+        let shared = Shared { identity, settings, header, client_address, subject, mailbox };
+        let broker = Broker(Rc::new(shared));
         let translating = translate::start(&broker, &mut reader)?;
         let decoded_bytes = heap_bytes_max - reader.heap_bytes_left();
         broker.mailbox().held_bytes = EXCHANGE_BYTES + 3 * decoded_bytes;
@@ -255,6 +259,10 @@ impl Broker {
     /// The client's IP address as Kafka shows it for a member of a group, with a leading slash.
     pub fn client_host(&self) -> String {
         format!("/{}", self.0.client_address)
+    }
+
+    pub fn subject(&self) -> &Subject {
+        &self.0.subject
     }
 
     pub fn identity(&self) -> Identity {

@@ -38,20 +38,32 @@ pub fn topic_id(cluster: ClusterId, uuid: Uuid) -> Option<TopicId> {
     (topic_uuid(cluster, id) == uuid).then_some(id)
 }
 
-/// Finds a topic that Kafka's clients may see.
-pub fn topic_by_name<'v>(view: &'v View, name: &str) -> Result<&'v Arc<Topic>, KafkaError> {
+/// Finds a topic that Kafka's clients may see. A name that is not allowed gets the same error whether it exists or not.
+pub fn topic_by_name<'v>(
+    view: &'v View,
+    name: &str,
+    is_allowed: impl FnOnce(&str) -> bool,
+) -> Result<&'v Arc<Topic>, KafkaError> {
+    if !is_allowed(name) {
+        return Err(KafkaError::TOPIC_AUTHORIZATION_FAILED);
+    }
     let topic = view.topic(name).filter(|_| name != GROUPS_TOPIC);
     topic.ok_or(KafkaError::UNKNOWN_TOPIC_OR_PARTITION)
 }
 
-/// Finds a topic that Kafka's clients may see.
+/// Finds a topic that Kafka's clients may see, if its name is allowed.
 pub fn topic_by_uuid(
     view: &View,
     cluster: ClusterId,
     uuid: Uuid,
+    is_allowed: impl FnOnce(&str) -> bool,
 ) -> Result<&Arc<Topic>, KafkaError> {
     let topic = topic_id(cluster, uuid).and_then(|id| view.state().topic_with_id(id));
-    topic.filter(|topic| &*topic.name != GROUPS_TOPIC).ok_or(KafkaError::UNKNOWN_TOPIC_ID)
+    match topic.filter(|topic| &*topic.name != GROUPS_TOPIC) {
+        Some(topic) if is_allowed(&topic.name) => Ok(topic),
+        Some(_) => Err(KafkaError::TOPIC_AUTHORIZATION_FAILED),
+        None => Err(KafkaError::UNKNOWN_TOPIC_ID),
+    }
 }
 
 /// Finds the partition with this number.

@@ -10,10 +10,12 @@
 //! | `produce` | Produce: read as a stream, pipelined, and answered in order |
 //! | `exchange` | any other request: an `async fn` that the shard polls within its step |
 //! | `translate` | those functions, and the table of the APIs that the broker announces |
+//! | `access` | what the client of an exchange may do |
 //! | [`ids`] | Kafka's names for the cluster, topics and partitions |
 
 #![forbid(unsafe_code)]
 
+mod access;
 pub mod codec;
 mod error;
 mod exchange;

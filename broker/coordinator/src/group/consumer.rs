@@ -42,7 +42,7 @@ impl GroupHandler<'_> {
     ) -> Result<ConsumerReply, GroupError> {
         match request {
             ConsumerRequest::Commit(commit) => self.commit_kafka(commit),
-            ConsumerRequest::FetchOffsets(fetch) => self.group.fetch_offsets(&fetch),
+            ConsumerRequest::FetchOffsets(fetch) => self.group.fetch_offsets(self.cx, &fetch),
             ConsumerRequest::DeleteOffsets(partitions) => self.delete_offsets(partitions),
             ConsumerRequest::Heartbeat(heartbeat) => {
                 self.consumer_heartbeat(&heartbeat).map(ConsumerReply::Heartbeat)
@@ -163,6 +163,7 @@ impl GroupHandler<'_> {
             return Ok(self.consumer_reply(id, false));
         }
         self.member(id).outdated_since = None;
+        self.adopt_subject(id)?;
 
         let reported = match &request.owned {
             Some(numbers) => resolve_partitions(self.cx, numbers),
@@ -220,9 +221,9 @@ impl GroupHandler<'_> {
 
     /// `is_known`: the member needs no assignment.
     fn consumer_reply(&mut self, id: &str, is_known: bool) -> ConsumerHeartbeatReply {
-        let (interval_ms, metadata) = (self.schedule_heartbeat(id), self.cx.metadata);
+        let (interval_ms, cx) = (self.schedule_heartbeat(id), self.cx);
         let member = self.member(id);
-        let assigned = || topics::by_topic(metadata, member.partitions(Ownership::Assigned));
+        let assigned = || topics::by_topic(cx, member.partitions(Ownership::Assigned));
         let assignment = (!is_known).then(assigned);
         ConsumerHeartbeatReply { epoch: member.registration.epoch, interval_ms, assignment }
     }
@@ -270,9 +271,13 @@ impl Group {
                 epoch: if is_away { GroupHeartbeat::RESTART } else { registration.epoch },
                 client_id: client.client_id,
                 client_host: client.host,
-                subscription: registration.subscription.clone(),
-                assigned: topics::by_topic(cx.metadata, member.partitions(Ownership::Assigned)),
-                target: topics::by_topic(cx.metadata, member.target.iter().copied()),
+                subscription: topics::visible(
+                    cx,
+                    &registration.subscription,
+                    &registration.subject,
+                ),
+                assigned: topics::by_topic(cx, member.partitions(Ownership::Assigned)),
+                target: topics::by_topic(cx, member.target.iter().copied()),
             }
         });
         Ok(ConsumerGroup {

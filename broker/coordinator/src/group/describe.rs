@@ -53,7 +53,11 @@ impl Group {
             instance: member.registration.instance.clone(),
             rack: member.registration.rack.clone(),
             epoch: member.registration.epoch,
-            subscription: Some(member.registration.subscription.clone()),
+            subscription: Some(topics::visible(
+                cx,
+                &member.registration.subscription,
+                &member.registration.subject,
+            )),
             assigned: member.partitions(Ownership::Assigned).count() as u32,
             revoking: member.partitions(Ownership::Revoking).count() as u32,
             target: member.target.len() as u32,
@@ -76,6 +80,7 @@ impl Group {
         let missing: BTreeSet<_> = lacking
             .flat_map(|member| {
                 topics::missing(cx.metadata, &member.registration.subscription)
+                    .filter(|name| cx.may_see_topic(name))
                     .take(MISSING_TOPICS_MAX)
             })
             .collect();
@@ -84,8 +89,11 @@ impl Group {
             state: self.state(cx),
             members: members.collect(),
             missing_topics: missing.into_iter().take(MISSING_TOPICS_MAX).cloned().collect(),
-            standstill: self.setbacks.standstill(cx.metadata),
-            loss: self.setbacks.loss(cx.metadata),
+            standstill: self
+                .setbacks
+                .standstill(cx.metadata)
+                .filter(|at| cx.may_see_topic(&at.topic)),
+            loss: self.setbacks.loss(cx.metadata).filter(|loss| cx.may_see_topic(&loss.topic)),
             protocol_type: String::new(),
             protocol: String::new(),
         }
@@ -106,7 +114,11 @@ impl Group {
         cx: &Context<'_>,
         first: PartitionId,
     ) -> Result<GroupOffsetsReply, GroupError> {
-        let committed = self.offsets.range(first..).take(PAGE + 1);
+        // Unknown partitions stay, for the check below.
+        let is_hidden =
+            |id: PartitionId| !cx.may_see_partition(id) && cx.metadata.topic_of(id).is_some();
+        let committed =
+            self.offsets.range(first..).filter(|(id, _)| !is_hidden(**id)).take(PAGE + 1);
         let mut owners: BTreeMap<_, _> = committed.map(|(id, _)| (*id, "")).collect();
         for (id, member) in &self.members {
             owners.extend(member.owned.range(first..).map(|(partition, _)| (*partition, &**id)));
@@ -117,11 +129,12 @@ impl Group {
         if newer.any(|(id, _)| cx.metadata.topic_of(*id).is_none()) {
             return Err(METADATA_BEHIND);
         }
-        let mut all = owners.into_iter().filter_map(|(id, owner)| {
-            let committed = self.offsets.get(&id).map(|offset| CommittedOffset::clone(offset));
-            let named = topics::name_partition(cx.metadata, id)?;
-            Some(GroupPartition { owner: owner.to_owned(), committed, ..named })
-        });
+        let mut all =
+            owners.into_iter().filter(|(id, _)| !is_hidden(*id)).filter_map(|(id, owner)| {
+                let committed = self.offsets.get(&id).map(|offset| CommittedOffset::clone(offset));
+                let named = topics::name_partition(cx.metadata, id)?;
+                Some(GroupPartition { owner: owner.to_owned(), committed, ..named })
+            });
         let partitions = all.by_ref().take(PAGE).collect();
         Ok(GroupOffsetsReply { partitions, more: all.next().is_some() })
     }

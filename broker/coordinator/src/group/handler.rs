@@ -1,6 +1,6 @@
 //! Changes one group: deadlines, targets and offsets. Heartbeats are in `heartbeat`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use corelog_api::kafka_group::Assignor;
@@ -208,12 +208,7 @@ impl GroupHandler<'_> {
     fn compute_targets(&mut self) {
         let assignor = self.group.assignor();
         let (metadata, members) = (self.cx.metadata, &mut self.group.members);
-        let subscriptions: BTreeSet<_> =
-            members.values().map(|member| &member.registration.subscription).collect();
-        let resolved: BTreeMap<_, _> = subscriptions
-            .into_iter()
-            .map(|subscription| (subscription, topics::resolve(metadata, subscription)))
-            .collect();
+        let resolved = topics::resolve_all(metadata, members);
         let topic_ids: BTreeSet<_> = resolved.values().flatten().collect();
         let subscribed = topic_ids.into_iter().filter_map(|id| metadata.topic_with_id(*id));
         let partitions =
@@ -221,7 +216,7 @@ impl GroupHandler<'_> {
         let targets = match assignor {
             Assignor::Uniform => {
                 let candidates = members.values().map(|member| Candidate {
-                    topics: &resolved[&member.registration.subscription],
+                    topics: &resolved[&member.registration.interest()],
                     rack: &member.registration.rack,
                     assigned: member.partitions(Ownership::Assigned).collect(),
                     may_gain: member.late_at.is_some() && !member.registration.is_away,
@@ -233,7 +228,7 @@ impl GroupHandler<'_> {
                 let subscribers = members.iter().map(|(id, member)| {
                     let instance = &member.registration.instance;
                     Subscriber {
-                        topics: &resolved[&member.registration.subscription],
+                        topics: &resolved[&member.registration.interest()],
                         name: if instance.is_empty() { id } else { instance },
                     }
                 });

@@ -77,6 +77,7 @@ impl GroupHandler<'_> {
             return Ok(self.reply(&id, None));
         }
         self.member(&id).outdated_since = None;
+        self.adopt_subject(&id)?;
         if let Some(subscription) = request.subscription
             && subscription != registration.subscription
         {
@@ -91,6 +92,20 @@ impl GroupHandler<'_> {
             request.owned.unwrap_or_else(|| self.member(&id).owned.keys().copied().collect());
         self.reconcile(&id, &reported);
         Ok(self.reply(&id, Some(&reported)))
+    }
+
+    /// A member has the rights of the sender of its heartbeats, whose address or principal may change with a connection.
+    pub fn adopt_subject(&mut self, id: &Arc<str>) -> Result<(), GroupError> {
+        let subject = self.cx.subject;
+        if self.member(id).registration.subject == *subject {
+            return Ok(());
+        }
+        if !self.may_grow() {
+            return Err(NO_MEMORY);
+        }
+        self.amend(id, |registration| registration.subject = subject.clone());
+        self.group.rebalance = Rebalance::Due;
+        Ok(())
     }
 
     /// A member with an outdated epoch releases nothing, so it may renew its session for one session timeout only.
@@ -197,6 +212,7 @@ impl GroupHandler<'_> {
             reconnect_grace_ms,
             subscription,
             kafka,
+            subject: self.cx.subject.clone(),
             ..Registration::default()
         };
         self.write(Record::Member(Arc::clone(&id), Arc::new(registration)));
@@ -337,7 +353,7 @@ impl GroupHandler<'_> {
             let committed =
                 committed.map(|offset| CommittedOffset { text: String::new(), ..**offset });
             let named = topics::name_partition(self.cx.metadata, partition)?;
-            Some(GroupPartition { committed, ..named })
+            self.cx.may_see_topic(&named.topic).then_some(GroupPartition { committed, ..named })
         };
         let session = member.deadline() - now;
         let lease =
@@ -345,7 +361,8 @@ impl GroupHandler<'_> {
         let mut missing_topics = Vec::new();
         if member.lacks_topics {
             let missing = topics::missing(self.cx.metadata, &member.registration.subscription);
-            missing_topics.extend(missing.take(MISSING_TOPICS_MAX).cloned());
+            let visible = missing.filter(|name| self.cx.may_see_topic(name));
+            missing_topics.extend(visible.take(MISSING_TOPICS_MAX).cloned());
         }
         GroupHeartbeatReply {
             epoch: member.registration.epoch,

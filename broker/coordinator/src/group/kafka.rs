@@ -60,7 +60,7 @@ impl Coordinator {
                 result.map(KafkaGroupReply::Consumer)
             }),
             KafkaGroupRequest::List { after, .. } => {
-                let names = self.names_after(&after, PAGE + 1);
+                let names = self.visible_names_after(cx, &after);
                 let page = names.iter().take(PAGE).filter_map(|name| self.groups.get(name));
                 let groups = page.map(Group::listed).collect();
                 Ok(KafkaGroupReply::Listed { groups, more: names.len() > PAGE })

@@ -21,7 +21,7 @@ use corelog_protocol::message::CommittedOffset;
 use super::handler::{GroupHandler, NOT_EMPTY, STALE_EPOCH, UNKNOWN_GROUP, UNKNOWN_MEMBER};
 use super::record::Record;
 use super::state::{Group, Member};
-use super::{GroupError, topics};
+use super::{Context, GroupError, topics};
 
 /// A page of offsets ends when it has reached this size.
 const PAGE_BYTES: usize = 256 << 10;
@@ -112,16 +112,19 @@ impl GroupHandler<'_> {
             let existing = names.into_iter().filter_map(|name| self.cx.metadata.topic(name));
             return Ok(existing.map(|topic| topic.id).collect());
         }
-        let members = self.group.members.values();
-        let distinct: BTreeSet<_> =
-            members.map(|member| &member.registration.subscription).collect();
-        let resolve = |subscription| topics::resolve(self.cx.metadata, subscription);
-        Ok(distinct.into_iter().flat_map(resolve).collect())
+        Ok(topics::resolve_all(self.cx.metadata, &self.group.members)
+            .into_values()
+            .flatten()
+            .collect())
     }
 }
 
 impl Group {
-    pub fn fetch_offsets(&self, fetch: &OffsetFetch) -> Result<ConsumerReply, GroupError> {
+    pub fn fetch_offsets(
+        &self,
+        cx: &Context<'_>,
+        fetch: &OffsetFetch,
+    ) -> Result<ConsumerReply, GroupError> {
         // Kafka checks no member in a group that is classic or unknown.
         if let Some(claim) = &fetch.member
             && self.is_consumer_group()
@@ -132,9 +135,9 @@ impl Group {
         Ok(match &fetch.partitions {
             Some(partitions) => {
                 let wanted = partitions.iter().filter(|partition| **partition >= fetch.first);
-                page_of(wanted.filter_map(|partition| self.offsets.get(partition)))
+                page_of(cx, wanted.filter_map(|partition| self.offsets.get(partition)))
             }
-            None => page_of(self.offsets.range(fetch.first..).map(|(_, offset)| offset)),
+            None => page_of(cx, self.offsets.range(fetch.first..).map(|(_, offset)| offset)),
         })
     }
 
@@ -162,7 +165,14 @@ impl Group {
     }
 }
 
-fn page_of<'a>(mut all: impl Iterator<Item = &'a Arc<CommittedOffset>>) -> ConsumerReply {
+fn page_of<'a>(
+    cx: &Context<'_>,
+    all: impl Iterator<Item = &'a Arc<CommittedOffset>>,
+) -> ConsumerReply {
+    // An unknown partition stays, since the sender's view may be newer. The sender asks the rules for its name.
+    let is_unknown = |partition| cx.metadata.topic_of(partition).is_none();
+    let mut all =
+        all.filter(|offset| cx.may_see_partition(offset.partition) || is_unknown(offset.partition));
     let (mut offsets, mut bytes) = (Vec::new(), 0);
     while bytes < PAGE_BYTES
         && let Some(offset) = all.next()

@@ -51,12 +51,14 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 pub use classic::Answer;
+use corelog_api::{Rights, Subject};
 use corelog_base::io::connection::Conn;
 use corelog_base::io::time::{Monotonic, Nanos, Now};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::State;
 use corelog_protocol::ErrorCode;
-use corelog_protocol::ids::ShardId;
+use corelog_protocol::access::Operation;
+use corelog_protocol::ids::{PartitionId, ShardId};
 use corelog_protocol::message::{
     GroupChanged, GroupListReply, GroupLoss, GroupReply, GroupRequest, GroupStandstill, GroupState,
     GroupSummary,
@@ -107,6 +109,22 @@ pub struct Context<'a> {
     pub is_wall_trusted: bool,
     /// The connection on which the current request has arrived.
     pub connection: Option<ConnectionId>,
+    /// The sender of the current request. Its answer names only the groups and topics that this subject may describe.
+    pub subject: &'a Subject,
+}
+
+impl Context<'_> {
+    fn rights(&self) -> Rights<'_> {
+        Rights::new(self.subject, self.metadata)
+    }
+
+    fn may_see_topic(&self, name: &str) -> bool {
+        self.rights().on_topic(Operation::Describe, name)
+    }
+
+    fn may_see_partition(&self, partition: PartitionId) -> bool {
+        self.rights().on_partition(Operation::Describe, partition)
+    }
 }
 
 /// A client's connection to a shard of this broker. The coordinator only compares it.
@@ -209,7 +227,7 @@ impl Coordinator {
         request: GroupRequest,
     ) -> Result<GroupReply, GroupError> {
         if let GroupRequest::List(list) = &request {
-            let names = self.names_after(&list.after, PAGE + 1);
+            let names = self.visible_names_after(cx, &list.after);
             let groups =
                 names.iter().take(PAGE).map(|name| self.groups[name].summary(cx)).collect();
             return Ok(GroupReply::List(GroupListReply { groups, more: names.len() > PAGE }));
@@ -286,6 +304,13 @@ impl Coordinator {
 
     pub fn usage(&self) -> Usage {
         Usage { groups: self.groups.len(), ..self.usage }
+    }
+
+    /// The names for one page of a list, and one more if there is one. Hidden groups take no place in a page.
+    fn visible_names_after(&self, cx: &Context<'_>, name: &str) -> Vec<Arc<str>> {
+        let after = self.groups.range::<str, _>((Bound::Excluded(name), Bound::Unbounded));
+        let visible = after.filter(|(name, _)| cx.rights().on_group(Operation::Describe, name));
+        visible.take(PAGE + 1).map(|(name, _)| Arc::clone(name)).collect()
     }
 
     fn names_after(&self, name: &str, count: usize) -> Vec<Arc<str>> {

@@ -12,12 +12,15 @@
 //! tag 5 Ownership:     member, partition u32, u8 (0 released, 1 assigned, 2 revoking)
 //! tag 6 Offset:        partition u32, offset u64, leader epoch u64, text, lost records u64
 //! tag 7 OffsetRemoved: partition u32
+//! tag 8 Member of a cluster with a key: as tag 3, then the subject: u8 (0 nobody, 2 superuser, 3 user), and for a user
+//!                      its principal and its address
 //! tag 16 ImagePart:    position u32, length of the image u32, bytes; see `classic/image.rs`
 //! tag 17 MemberRemoved of a classic group: id
 //! ```
 
 use std::sync::Arc;
 
+use corelog_api::Subject;
 use corelog_api::kafka_group::Assignor;
 use corelog_base::codec::{DecodeError, Reader, Writer};
 use corelog_base::io::time::Wall;
@@ -82,6 +85,21 @@ pub struct Registration {
     pub subscription: Subscription,
     /// Set for a member that speaks KIP-848.
     pub kafka: Option<KafkaClient>,
+    /// The sender of the last heartbeat. The member gets only partitions that this subject may read.
+    pub subject: Subject,
+}
+
+/// The values that decide which topics a member reads.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Interest<'a> {
+    pub subscription: &'a Subscription,
+    pub subject: &'a Subject,
+}
+
+impl Registration {
+    pub fn interest(&self) -> Interest<'_> {
+        Interest { subscription: &self.subscription, subject: &self.subject }
+    }
 }
 
 /// The values that only a member of KIP-848 has.
@@ -154,6 +172,9 @@ impl JournalRecord for Record {
                 member.subscription.topics.iter().for_each(|topic| out.text(topic));
                 out.u8(member.kafka.is_some().into());
                 member.kafka.iter().for_each(|client| client.encode(&mut out));
+                if member.subject != Subject::Anyone {
+                    out.put(&member.subject);
+                }
             }
             Self::MemberRemoved(id) => out.text(id),
             Self::Ownership(id, partition, ownership) => {
@@ -192,7 +213,7 @@ impl JournalRecord for Record {
                 },
             }),
             2 => Self::Deleted,
-            3 => Self::Member(
+            3 | 8 => Self::Member(
                 fields.text()?.into(),
                 Arc::new(Registration {
                     epoch: fields.u32()?.cast_signed(),
@@ -210,6 +231,10 @@ impl JournalRecord for Record {
                     kafka: match fields.get()? {
                         true => Some(KafkaClient::decode(&mut fields)?),
                         false => None,
+                    },
+                    subject: match tag {
+                        3 => Subject::Anyone,
+                        _ => fields.get_if(|subject| *subject != Subject::Anyone)?,
                     },
                 }),
             ),
@@ -256,7 +281,8 @@ impl Record {
         match self {
             Self::Header(_) => 1,
             Self::Deleted => 2,
-            Self::Member(..) => 3,
+            Self::Member(_, member) if member.subject == Subject::Anyone => 3,
+            Self::Member(..) => 8,
             Self::MemberRemoved(_) => 4,
             Self::Ownership(..) => 5,
             Self::Offset(_) => 6,

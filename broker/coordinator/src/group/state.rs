@@ -120,10 +120,11 @@ impl Member {
     }
 
     fn bytes(&self, id: &str) -> usize {
-        let Registration { instance, rack, subscription, kafka, .. } = &*self.registration;
+        let Registration { instance, rack, subscription, kafka, subject, .. } = &*self.registration;
         let names = subscription.bytes() + subscription.topics.len() * TOPIC_NAME_BYTES;
         let client = kafka.as_ref().map_or(0, |client| client.client_id.len() + client.host.len());
-        let strings = id.len() + instance.len() + rack.len() + names + client;
+        let principal = subject.principal().map_or(0, |principal| principal.as_str().len());
+        let strings = id.len() + instance.len() + rack.len() + names + client + principal;
         MEMBER_BYTES + strings + self.owned.len() * OWNERSHIP_BYTES
     }
 }

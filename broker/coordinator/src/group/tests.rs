@@ -1,5 +1,6 @@
 //! Rules of a coordinator that depend on exact times or limits. The simulator checks the rest.
 
+use corelog_api::Subject;
 use corelog_api::kafka_group::{KafkaGroupReply, KafkaGroupRequest};
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::{Monotonic, Wall};
@@ -51,6 +52,7 @@ impl Scene {
             room,
             is_wall_trusted: true,
             connection: None,
+            subject: &Subject::Anyone,
         };
         work(&mut self.coordinator, &cx)
     }

@@ -1,12 +1,19 @@
 //! Looks up subscriptions and partitions in the cluster's metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use corelog_api::kafka_group::AssignedTopic;
-use corelog_controller::State;
+use corelog_api::{Rights, Subject};
+use corelog_controller::{State, Topic};
+use corelog_protocol::access::{Operation, ResourceKind};
 use corelog_protocol::ids::{PartitionId, TopicId};
 use corelog_protocol::message::{GROUPS_TOPIC, GroupPartition, Subscription};
 use regex_lite::{Regex, RegexBuilder};
+
+use super::Context;
+use super::record::Interest;
+use super::state::Member;
 
 /// Maximum size of a compiled pattern. The time of a match grows with it.
 const COMPILED_BYTES_MAX: usize = 12 << 10;
@@ -18,19 +25,49 @@ pub fn compile(pattern: &str) -> Option<Regex> {
     build(pattern).and_then(|_| build(&format!("^(?:{pattern})$")))
 }
 
+/// The existing topics that each member has subscribed to, and may read.
+pub fn resolve_all<'a>(
+    metadata: &State,
+    members: &'a BTreeMap<Arc<str>, Box<Member>>,
+) -> BTreeMap<Interest<'a>, BTreeSet<TopicId>> {
+    // Many members share a subscription, whose pattern is matched only once.
+    let (mut subscribed, mut readable) = (BTreeMap::new(), BTreeMap::new());
+    for member in members.values() {
+        let interest @ Interest { subscription, subject } = member.registration.interest();
+        readable.entry(interest).or_insert_with(|| {
+            let topics =
+                subscribed.entry(subscription).or_insert_with(|| resolve(metadata, subscription));
+            let rights = Rights::new(subject, metadata);
+            let allowed =
+                topics.iter().filter(|topic| rights.on_topic(Operation::Read, &topic.name));
+            allowed.map(|topic| topic.id).collect()
+        });
+    }
+    readable
+}
+
 /// The existing topics of a subscription.
-pub fn resolve(metadata: &State, subscription: &Subscription) -> BTreeSet<TopicId> {
+fn resolve<'a>(metadata: &'a State, subscription: &Subscription) -> Vec<&'a Arc<Topic>> {
     let listed = subscription.topics.iter().filter_map(|name| metadata.topic(name));
     let pattern =
         Some(&*subscription.pattern).filter(|pattern| !pattern.is_empty()).and_then(compile);
     let matched = pattern
         .iter()
         .flat_map(|regex| metadata.topics().values().filter(|topic| regex.is_match(&topic.name)));
-    listed
-        .chain(matched)
-        .filter(|topic| &*topic.name != GROUPS_TOPIC)
-        .map(|topic| topic.id)
-        .collect()
+    listed.chain(matched).filter(|topic| &*topic.name != GROUPS_TOPIC).collect()
+}
+
+/// A member's subscription as the sender of the current request may see it.
+pub fn visible(cx: &Context<'_>, subscription: &Subscription, member: &Subject) -> Subscription {
+    let topics = subscription.topics.iter().filter(|name| cx.may_see_topic(name));
+    // A pattern may spell out any name.
+    let is_pattern_visible = member.principal().is_some()
+        && member.principal() == cx.subject.principal()
+        || cx.rights().on_every(Operation::Describe, ResourceKind::Topic);
+    Subscription {
+        topics: topics.cloned().collect(),
+        pattern: if is_pattern_visible { subscription.pattern.clone() } else { String::new() },
+    }
 }
 
 /// Whether a partition has a replica in a rack.
@@ -50,14 +87,14 @@ pub fn name_partition(metadata: &State, id: PartitionId) -> Option<GroupPartitio
     Some(GroupPartition { id, topic: topic.name.to_string(), index, ..GroupPartition::default() })
 }
 
-/// Groups ascending partitions by their topics. Leaves out those that do not exist.
+/// Groups ascending partitions by their topics. Leaves out those that do not exist, or that the sender may not see.
 pub fn by_topic(
-    metadata: &State,
+    cx: &Context<'_>,
     partitions: impl Iterator<Item = PartitionId>,
 ) -> Vec<AssignedTopic> {
     let mut topics = BTreeMap::new();
     for partition in partitions {
-        let Some(topic) = metadata.topic_of(partition) else { continue };
+        let Some(topic) = cx.metadata.topic_of(partition) else { continue };
         let assigned = topics.entry(topic.id).or_insert_with(|| AssignedTopic {
             id: topic.id,
             name: topic.name.to_string(),
@@ -65,7 +102,7 @@ pub fn by_topic(
         });
         assigned.indexes.extend(topic.index_of(partition));
     }
-    topics.into_values().collect()
+    topics.into_values().filter(|topic| cx.may_see_topic(&topic.name)).collect()
 }
 
 /// The listed topics of a subscription that do not exist.

@@ -40,6 +40,7 @@ mod window;
 use std::ops::Range;
 use std::sync::Arc;
 
+use corelog_api::Subject;
 use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::batch::{self, BatchView};
@@ -136,10 +137,11 @@ impl Queue {
         cx: &mut Context<'_>,
         name: Arc<str>,
         settings: QueueSettings,
+        owner: Subject,
         start: Offset,
     ) -> Self {
         let mut queue = Self::resume(cx, name, Progress::default());
-        queue.configure(cx, settings);
+        queue.configure(cx, settings, owner);
         queue.drop_records(cx, Outcome::Uncounted, Offset(0)..start);
         queue
     }
@@ -158,8 +160,13 @@ impl Queue {
         queue
     }
 
-    pub fn configure(&mut self, cx: &mut Context<'_>, settings: QueueSettings) {
-        self.write(cx.journal, Record::Settings(settings));
+    /// The subject that has chosen the settings. Dead letters are written with its rights.
+    pub fn owner(&self) -> &Subject {
+        &self.progress.owner
+    }
+
+    pub fn configure(&mut self, cx: &mut Context<'_>, settings: QueueSettings, owner: Subject) {
+        self.write(cx.journal, Record::settings(settings, owner));
         self.reschedule();
     }
 
@@ -555,7 +562,7 @@ impl Queue {
 
     /// `end`: the partition's high watermark.
     pub fn status(&self, end: Offset, oldest_max: u32) -> QueueStatus {
-        let Progress { settings, finished, attempts, totals } = &self.progress;
+        let Progress { settings, finished, attempts, totals, .. } = &self.progress;
         let Totals { accepted, rejected, expired, unreadable } = *totals;
         let first = finished.next_missing(Offset(0));
         let unfinished =

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use corelog_api::Subject;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{QueueSettings, REASON_BYTES_MAX};
@@ -17,6 +18,8 @@ const ATTEMPT_BYTES: usize = 120 + REASON_BYTES_MAX;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Progress {
     pub(super) settings: QueueSettings,
+    /// The subject that has chosen the settings.
+    pub(super) owner: Subject,
     pub(super) finished: OffsetSet,
     pub(super) attempts: BTreeMap<Offset, Attempt>,
     pub(super) totals: Totals,
@@ -31,7 +34,12 @@ pub struct Replay {
 impl Progress {
     pub(super) fn apply(&mut self, record: &Record) {
         match record {
-            Record::Settings(settings) => self.settings = settings.clone(),
+            Record::Settings(settings) => {
+                (self.settings, self.owner) = (settings.clone(), Subject::Anyone)
+            }
+            Record::OwnedSettings { settings, owner } => {
+                (self.settings, self.owner) = (settings.clone(), owner.clone())
+            }
             Record::Deleted | Record::Barrier => {}
             Record::Leased { ranges } => {
                 for offset in ranges.iter().flat_map(|range| range.start.0..range.end.0) {
@@ -78,8 +86,10 @@ impl Progress {
         let words: Vec<_> =
             self.finished.words().filter(|_| !is_planted(Bug::SnapshotOmitsFinished)).collect();
         let attempts: Vec<_> = self.attempts.clone().into_iter().collect();
-        let mut records =
-            vec![Record::Settings(self.settings.clone()), Record::Totals(self.totals)];
+        let mut records = vec![
+            Record::settings(self.settings.clone(), self.owner.clone()),
+            Record::Totals(self.totals),
+        ];
         let outcome = Outcome::Uncounted;
         for chunk in runs.chunks(RANGES_MAX) {
             records.push(Record::Finished { outcome, ranges: chunk.into() });
@@ -111,7 +121,9 @@ impl Replay {
                 if is_planted(Bug::AcceptanceNotReplayed) => {}
             Record::Leased { .. } if is_planted(Bug::DeliveriesNotReplayed) => {}
             Record::Deleted => _ = self.queues.remove(name),
-            Record::Settings(_) => self.queues.entry(name.into()).or_default().apply(&record),
+            Record::Settings(_) | Record::OwnedSettings { .. } => {
+                self.queues.entry(name.into()).or_default().apply(&record)
+            }
             // The queue is missing only if its settings were lost.
             _ => {
                 if let Some(progress) = self.queues.get_mut(name) {

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use corelog_api::Subject;
 use corelog_base::codec::{
     self, DecodeError, OFFSET_MAX, Reader, fields, read_offset, values, variants,
 };
@@ -41,6 +42,11 @@ pub enum Record {
     },
     /// In a snapshot.
     Totals(Totals),
+    /// As `Settings`, in a cluster with a key. Dead letters are written with the rights of the `owner`.
+    OwnedSettings {
+        settings: QueueSettings,
+        owner: Subject,
+    },
 }
 
 /// The state of a record that was leased at least once, and is not finished.
@@ -84,6 +90,15 @@ pub struct Totals {
     pub unreadable: u64,
 }
 
+impl Record {
+    pub(super) fn settings(settings: QueueSettings, owner: Subject) -> Self {
+        match owner {
+            Subject::Anyone => Self::Settings(settings),
+            owner => Self::OwnedSettings { settings, owner },
+        }
+    }
+}
+
 impl JournalRecord for Record {
     fn encode(&self) -> Vec<u8> {
         codec::encode(FORMAT, &(), self)
@@ -111,6 +126,7 @@ variants!(Record {
     6 => Finished { outcome, ranges },
     7 => FinishedWords { words(read_words) },
     8 => Totals(totals),
+    9 => OwnedSettings { settings, owner },
 });
 variants!(Stage {
     0 => Leased,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use corelog_api::Subject;
 use corelog_base::io::random::Random;
 use corelog_protocol::batch::{BatchBuilder, Header, NewRecord};
 use corelog_protocol::message::queue_headers::DELAY_MS;
@@ -44,7 +45,8 @@ impl Surroundings {
 impl Rig {
     fn new(settings: QueueSettings) -> Self {
         let mut world = Surroundings::default();
-        let queue = Queue::create(&mut world.cx(), "q".into(), settings, Offset(0));
+        let queue =
+            Queue::create(&mut world.cx(), "q".into(), settings, Subject::Anyone, Offset(0));
         Self {
             queue,
             world,

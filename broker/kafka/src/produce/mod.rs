@@ -170,10 +170,12 @@ impl Produces {
                 self.open.push_back(request);
             }
             Item::Topic(name) => {
+                // `dispatch` checks each batch too. But the errors before that would tell that the topic exists.
+                let may_write = |name: &str| shard.grants.may_write(shard.view.state(), name);
                 let topic = match &name {
-                    TopicName::Name(name) => ids::topic_by_name(shard.view, name),
+                    TopicName::Name(name) => ids::topic_by_name(shard.view, name, may_write),
                     TopicName::Id(id) => {
-                        ids::topic_by_uuid(shard.view, shard.identity.cluster, *id)
+                        ids::topic_by_uuid(shard.view, shard.identity.cluster, *id, may_write)
                     }
                 };
                 arriving.topic = topic.cloned();

@@ -244,6 +244,7 @@ impl From<Refusal> for BatchRefusal {
             ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => {
                 KafkaError::UNKNOWN_TOPIC_OR_PARTITION
             }
+            ErrorCode::AccessDenied => KafkaError::TOPIC_AUTHORIZATION_FAILED,
             // Clients retry this code, and take the batch as not stored.
             ErrorCode::Overloaded | ErrorCode::NoQuorum => KafkaError::NOT_ENOUGH_REPLICAS,
             ErrorCode::StorageFull | ErrorCode::StorageUnavailable => {

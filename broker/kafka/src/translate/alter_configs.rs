@@ -5,12 +5,15 @@
 
 use corelog_api::{AdminRequest, TopicCheck};
 use corelog_controller::{ConfigEdit, ConfigError, ConfigKey};
+use corelog_protocol::access;
 use corelog_protocol::message::{
     ConfigAction, ConfigChange, GROUPS_TOPIC, TopicAlter, TopicChanges,
 };
 
 use super::changes::{Failure, error_of, make_changes, repeated};
-use super::describe_configs::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, group_configs};
+use super::describe_configs::{
+    BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, group_configs, require_resource,
+};
 use super::shortened;
 use super::topics::check_name;
 use crate::message::{
@@ -96,6 +99,8 @@ async fn alter(
         resources.iter().map(|resource| (resource.resource_type, &resource.resource_name)),
     );
     let changes_of = |resource: &Resource| {
+        let operation = access::Operation::AlterConfigs;
+        require_resource(broker, operation, resource.resource_type, &resource.resource_name)?;
         if duplicates.contains(&(resource.resource_type, &resource.resource_name)) {
             return Err(Failure::invalid_request("the request names this resource more than once"));
         }

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use corelog_api::{AdminRequest, Refusal, Reply};
+use corelog_api::refusal::TOPIC_DENIED;
+use corelog_api::{AdminRequest, Denial, Refusal, Reply};
 use corelog_base::io::time::Nanos;
 use corelog_controller::View;
 use corelog_protocol::ErrorCode;
@@ -38,11 +39,27 @@ impl Failure {
     pub fn unknown_topic() -> Self {
         Self::new(KafkaError::UNKNOWN_TOPIC_OR_PARTITION, "no topic has this name")
     }
+
+    /// Explains why a topic was not found by its name or id.
+    pub fn of_lookup(code: KafkaError) -> Self {
+        match code {
+            KafkaError::TOPIC_AUTHORIZATION_FAILED => Self::new(code, TOPIC_DENIED.message),
+            KafkaError::UNKNOWN_TOPIC_ID => Self::new(code, "no topic has this id"),
+            _ => Self::unknown_topic(),
+        }
+    }
+}
+
+impl From<Denial> for Failure {
+    fn from(denial: Denial) -> Self {
+        Self::new(KafkaError::denied(denial.kind()), denial.to_string())
+    }
 }
 
 impl From<Refusal> for Failure {
     fn from(refusal: Refusal) -> Self {
         let code = match refusal.code {
+            _ if let Some(kind) = refusal.denied_kind() => KafkaError::denied(kind),
             ErrorCode::TopicExists => KafkaError::TOPIC_ALREADY_EXISTS,
             ErrorCode::UnknownTopic => KafkaError::UNKNOWN_TOPIC_OR_PARTITION,
             ErrorCode::InvalidTopic => KafkaError::INVALID_TOPIC_EXCEPTION,

@@ -8,6 +8,7 @@ use corelog_api::kafka_group::classic::{
 };
 use corelog_api::kafka_group::{KafkaGroupReply, KafkaGroupRequest};
 use corelog_api::{Refusal, Reply};
+use corelog_protocol::access::Operation;
 use corelog_protocol::message::GROUP_NAME_BYTES_MAX;
 
 use super::coordinator::{coordinator_error, is_group_name};
@@ -174,6 +175,7 @@ async fn ask(
     group: String,
     request: ClassicRequest,
 ) -> Result<ClassicReply, KafkaError> {
+    broker.require_group(Operation::Read, &group)?;
     if !is_group_name(&group) {
         return Err(KafkaError::INVALID_GROUP_ID);
     }

@@ -6,6 +6,7 @@ use corelog_api::kafka_group::{
     ConsumerHeartbeatReply, ConsumerMember, ConsumerReply, ConsumerRequest, PartitionNumber,
 };
 use corelog_protocol::ErrorCode;
+use corelog_protocol::access::Operation;
 use corelog_protocol::message::GroupHeartbeat;
 
 use super::coordinator::{GroupFailure, WRONG_REPLY, ask_coordinator, is_group_name};
@@ -24,8 +25,6 @@ use crate::{Broker, KafkaError, ids};
 const CLIENT_CHOOSES_ID_FROM: i16 = 1;
 /// The type of a member that speaks the consumer protocol. Native members are shown as such too.
 const MEMBER_TYPE_CONSUMER: i8 = 1;
-/// The bits of the operations on a group: read, delete, describe, describe configs, alter configs. Every client may do all.
-pub(super) const GROUP_OPERATIONS: i32 = 1 << 3 | 1 << 6 | 1 << 8 | 1 << 10 | 1 << 11;
 
 const INVALID_NAME: GroupFailure =
     GroupFailure::new(KafkaError::INVALID_GROUP_ID, "a group name has 1 to 249 bytes");
@@ -73,6 +72,7 @@ async fn send_heartbeat(
     request: ConsumerGroupHeartbeatRequest,
 ) -> Result<ConsumerHeartbeatReply, GroupFailure> {
     let (group, epoch) = (request.group_id, request.member_epoch);
+    broker.require_group(Operation::Read, &group)?;
     if group.is_empty() {
         return Err(GroupFailure { error: KafkaError::INVALID_REQUEST, ..INVALID_NAME });
     }
@@ -151,7 +151,7 @@ pub(super) async fn consumer_group_describe(
                 let members = group.members.into_iter();
                 described.members = members.map(|member| describe_member(broker, member)).collect();
                 if request.include_authorized_operations {
-                    described.authorized_operations = GROUP_OPERATIONS;
+                    described.authorized_operations = broker.group_operations(&group_id);
                 }
             }
             // After `GROUP_ID_NOT_FOUND`, tools ask with DescribeGroups for a classic group.
@@ -166,6 +166,7 @@ pub(super) async fn consumer_group_describe(
 }
 
 async fn describe(broker: &Broker, group: &str) -> Result<ConsumerGroup, GroupFailure> {
+    broker.require_group(Operation::Describe, group)?;
     if !is_group_name(group) {
         return Err(INVALID_NAME);
     }

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use corelog_api::kafka_group::{
     ConsumerReply, ConsumerRequest, KafkaGroupReply, KafkaGroupRequest,
 };
-use corelog_api::{AdminRequest, LiveView, Refusal, Reply, Request};
+use corelog_api::{AdminRequest, Denial, LiveView, Refusal, Reply, Request};
 use corelog_base::io::time::Nanos;
 use corelog_controller::nodes::Node;
 use corelog_protocol::ErrorCode;
+use corelog_protocol::access::Operation;
 use corelog_protocol::message::{
     GROUP_NAME_BYTES_MAX, GROUPS_TOPIC, GroupDelete, GroupRequest, TopicDescribe, group_home,
 };
@@ -50,6 +51,12 @@ impl GroupFailure {
     }
 }
 
+impl From<Denial> for GroupFailure {
+    fn from(denial: Denial) -> Self {
+        denial.refusal().into()
+    }
+}
+
 impl From<Refusal> for GroupFailure {
     fn from(refusal: Refusal) -> Self {
         Self::new(coordinator_error(refusal), refusal.message)
@@ -59,6 +66,7 @@ impl From<Refusal> for GroupFailure {
 /// The error for a request that a group's coordinator has refused, or has not got.
 pub(super) fn coordinator_error(refusal: Refusal) -> KafkaError {
     match refusal.code {
+        _ if let Some(kind) = refusal.denied_kind() => KafkaError::denied(kind),
         ErrorCode::NotLeader | ErrorCode::Stopping | ErrorCode::BrokerRemoved => {
             KafkaError::NOT_COORDINATOR
         }
@@ -132,7 +140,11 @@ pub(super) async fn find_coordinator(
     };
     let answer = |key: String| {
         let cluster = cluster.as_ref().map_err(|failure| *failure);
-        match cluster.and_then(|cluster| coordinator_node(cluster, &key)) {
+        let node = match broker.require_group(Operation::Describe, &key) {
+            Err(denial) if request.key_type == KEY_GROUP => Err(denial.into()),
+            _ => cluster.and_then(|cluster| coordinator_node(cluster, &key)),
+        };
+        match node {
             Ok(node) => FindCoordinatorResponseCoordinator {
                 key,
                 node_id: node.id,
@@ -204,9 +216,12 @@ pub(super) async fn delete_groups(
     for group_id in names {
         let failure = match is_group_name(&group_id) {
             true => deleted.next().unwrap_or(Err(WRONG_REPLY)).err().map(GroupFailure::from),
-            false => {
-                Some(GroupFailure::new(KafkaError::GROUP_ID_NOT_FOUND, "no group of this name"))
-            }
+            false => Some(match broker.require_group(Operation::Delete, &group_id) {
+                Ok(()) => {
+                    GroupFailure::new(KafkaError::GROUP_ID_NOT_FOUND, "no group of this name")
+                }
+                Err(denial) => denial.into(),
+            }),
         };
         results.push(DeleteGroupsResponseDeletableGroupResult {
             group_id,

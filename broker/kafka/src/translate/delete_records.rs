@@ -2,6 +2,7 @@
 
 use corelog_api::{Reply, Request};
 use corelog_base::io::time::Nanos;
+use corelog_protocol::access::Operation;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{CleanupPolicy, DeleteRecords, OffsetsQuery};
 
@@ -85,7 +86,7 @@ async fn resolve(
     let named = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|named| (topic.name.as_str(), named.partition_index))
     });
-    let resolver = Resolver::new(broker, named).await;
+    let resolver = Resolver::new(broker, Operation::Delete, named).await;
     let (mut topics, mut deletions) = (Vec::new(), Vec::new());
     for topic in &request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());

@@ -1,9 +1,11 @@
 //! DescribeConfigs and ListConfigResources: the configs of topics, and a read-only excerpt of the broker's settings under
 //! Kafka's names.
 
+use corelog_api::Denial;
 use corelog_controller::{ConfigKey, ConfigType, TopicConfigs, View};
+use corelog_protocol::access::Operation;
 use corelog_protocol::ids::ShardId;
-use corelog_protocol::message::{GROUPS_TOPIC, RETENTION_MS_DEFAULT};
+use corelog_protocol::message::RETENTION_MS_DEFAULT;
 
 use super::changes::{Failure, confirmed_view, error_of};
 use super::topics::check_name;
@@ -13,7 +15,7 @@ use crate::message::{
     DescribeConfigsResponseSynonym, ListConfigResourcesRequest, ListConfigResourcesResponse,
     ListConfigResourcesResponseResource,
 };
-use crate::{Broker, KafkaError, ids};
+use crate::{Broker, KafkaError};
 
 /// Kafka's types of resources that have configs.
 pub(super) const TOPIC: i8 = 2;
@@ -104,6 +106,10 @@ pub(super) async fn list_config_resources(
 ) -> ListConfigResourcesResponse {
     const ALL: [i8; 5] = [TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP];
     let mut response = ListConfigResourcesResponse::default();
+    if let Err(denial) = broker.require_cluster(Operation::DescribeConfigs) {
+        response.error_code = denial.into();
+        return response;
+    }
     let types: &[i8] = match &request.resource_types[..] {
         // Version 0 asks only for subscriptions to the metrics of clients.
         _ if broker.version() == 0 => return response,
@@ -127,7 +133,9 @@ pub(super) async fn list_config_resources(
             .extend(view.nodes().map(|node| resource(BROKER, node.id.to_string())));
     }
     if types.contains(&TOPIC) {
-        let topics = || view.state().topics_after("").filter(|topic| &*topic.name != GROUPS_TOPIC);
+        let is_visible =
+            |name: &str| broker.topic_by_name(&view, Operation::Describe, name).is_ok();
+        let topics = || view.state().topics_after("").filter(|topic| is_visible(&topic.name));
         broker.reserve(topics().map(|topic| CONFIG_BYTES + 2 * topic.name.len()).sum()).await;
         response
             .config_resources
@@ -136,16 +144,32 @@ pub(super) async fn list_config_resources(
     response
 }
 
+/// Checks an operation on a resource with configs. All but topics and groups count as the cluster.
+pub(super) fn require_resource(
+    broker: &Broker,
+    operation: Operation,
+    resource_type: i8,
+    name: &str,
+) -> Result<(), Denial> {
+    match resource_type {
+        TOPIC => broker.require_topic(operation, name),
+        GROUP => broker.require_group(operation, name),
+        _ => broker.require_cluster(operation),
+    }
+}
+
 fn configs_of(
     broker: &Broker,
     view: &View,
     resource: &DescribeConfigsRequestResource,
 ) -> Result<Vec<Config>, Failure> {
     let name = resource.resource_name.as_str();
+    require_resource(broker, Operation::DescribeConfigs, resource.resource_type, name)?;
     match resource.resource_type {
         TOPIC => {
             check_name(name)?;
-            let topic = ids::topic_by_name(view, name).map_err(|_| Failure::unknown_topic())?;
+            let topic = broker.topic_by_name(view, Operation::DescribeConfigs, name);
+            let topic = topic.map_err(Failure::of_lookup)?;
             Ok(topic_configs(view, &topic.configs).collect())
         }
         // The empty name stands for the values that were set for all brokers while they run. There are none.

@@ -10,6 +10,7 @@ use corelog_base::io::time::Nanos;
 use corelog_base::limits::{KAFKA_FETCH_PARTITIONS_MAX, RETRY_AFTER_MS};
 use corelog_controller::view::View;
 use corelog_protocol::ErrorCode;
+use corelog_protocol::access::Operation;
 use corelog_protocol::ids::{LaneId, Offset, PartitionId};
 use corelog_protocol::message::{Fetch, FetchPartition, FetchedPartition};
 
@@ -98,8 +99,8 @@ fn resolve(broker: &Broker, request: &FetchRequest) -> (FetchResponse, Vec<Wante
     let mut seen = BTreeSet::new();
     for asked in request.topics.iter().filter(|topic| !topic.partitions.is_empty()) {
         let topic = match broker.version() >= TOPIC_IDS_FROM {
-            true => ids::topic_by_uuid(&view, broker.identity().cluster, asked.topic_id),
-            false => ids::topic_by_name(&view, &asked.topic),
+            true => broker.topic_by_uuid(&view, Operation::Read, asked.topic_id),
+            false => broker.topic_by_name(&view, Operation::Read, &asked.topic),
         };
         let mut partitions = Vec::with_capacity(asked.partitions.len());
         for asked in &asked.partitions {
@@ -223,6 +224,7 @@ fn fill(answer: &mut FetchResponsePartition, result: &FetchedPartition, version:
         None | Some(ErrorCode::Moved) => KafkaError::NONE,
         Some(ErrorCode::OffsetOutOfRange) => KafkaError::OFFSET_OUT_OF_RANGE,
         Some(ErrorCode::UnknownPartition) => KafkaError::UNKNOWN_TOPIC_OR_PARTITION,
+        Some(ErrorCode::AccessDenied) => KafkaError::TOPIC_AUTHORIZATION_FAILED,
         Some(ErrorCode::RangeCorrupt) => KafkaError::CORRUPT_MESSAGE,
         Some(ErrorCode::StorageUnavailable) if version >= STORAGE_ERROR_FROM => {
             KafkaError::KAFKA_STORAGE_ERROR

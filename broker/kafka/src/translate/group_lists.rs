@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use corelog_api::Reply;
 use corelog_api::kafka_group::classic::{ClassicError, ClassicReply, ClassicRequest, Description};
 use corelog_api::kafka_group::{KafkaGroupReply, KafkaGroupRequest, ListedGroup};
+use corelog_protocol::access::Operation;
 use corelog_protocol::message::GROUPS_TOPIC;
 
 use super::classic_groups::{classic_reply, error_of};
-use super::consumer_groups::GROUP_OPERATIONS;
 use super::coordinator::{confirmed_live_view, is_group_name};
 use crate::message::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribeGroupsResponseDescribedGroup,
@@ -105,7 +105,9 @@ pub(super) async fn describe_groups(
     broker.reserve(request.groups.len() * DESCRIPTION_BYTES).await;
     let mut groups = Vec::new();
     for group in request.groups {
-        let result = if is_group_name(&group) {
+        let result = if let Err(denial) = broker.require_group(Operation::Describe, &group) {
+            Err(denial.into())
+        } else if is_group_name(&group) {
             let describe = KafkaGroupRequest::Classic {
                 group: group.clone(),
                 request: ClassicRequest::Describe,
@@ -123,7 +125,7 @@ pub(super) async fn describe_groups(
             },
         };
         if request.include_authorized_operations && described.error_code == KafkaError::NONE {
-            described.authorized_operations = GROUP_OPERATIONS;
+            described.authorized_operations = broker.group_operations(&group);
         }
         described.group_id = group;
         groups.push(described);

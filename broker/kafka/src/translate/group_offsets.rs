@@ -14,6 +14,7 @@ use corelog_controller::Topic;
 use corelog_controller::nodes::NO_LEADER_EPOCH;
 use corelog_controller::view::View;
 use corelog_protocol::ErrorCode;
+use corelog_protocol::access::Operation;
 use corelog_protocol::ids::{Epoch, Offset, PartitionId};
 use corelog_protocol::message::{CommittedOffset, GROUP_PAGE_MAX, OFFSET_TEXT_BYTES_MAX};
 
@@ -48,12 +49,13 @@ const NO_OFFSET: i64 = -1;
 fn find_topic<'a>(
     broker: &Broker,
     view: &'a View,
+    operation: Operation,
     name: &str,
     id: Uuid,
 ) -> Result<&'a Arc<Topic>, KafkaError> {
     match broker.version() >= TOPIC_IDS_FROM {
-        true => ids::topic_by_uuid(view, broker.identity().cluster, id),
-        false => ids::topic_by_name(view, name),
+        true => broker.topic_by_uuid(view, operation, id),
+        false => broker.topic_by_name(view, operation, name),
     }
 }
 
@@ -70,14 +72,16 @@ pub(super) async fn offset_commit(
         instance: request.group_instance_id,
         epoch: request.generation_id_or_member_epoch,
     };
-    let view = view_for_commit(broker, &request.topics).await;
+    let view = view_for_commit(broker, &request.group_id, &request.topics).await;
 
     // For each partition of the request: its id if it goes to the coordinator, else its error.
     let mut changes = Vec::new();
     let mut outcomes = Vec::new();
     for topic in &request.topics {
         let view = view.as_ref().map_err(|error| *error);
-        let found = view.and_then(|view| find_topic(broker, view, &topic.name, topic.topic_id));
+        let found = view.and_then(|view| {
+            find_topic(broker, view, Operation::Read, &topic.name, topic.topic_id)
+        });
         for partition in &topic.partitions {
             let change = found.and_then(|topic| offset_change(topic, partition));
             outcomes.push(change.as_ref().map(OffsetChange::partition).map_err(|error| *error));
@@ -104,14 +108,19 @@ pub(super) async fn offset_commit(
 /// The shard's view if it has all partitions of the commit, which is the rule. Else a confirmed view.
 async fn view_for_commit(
     broker: &Broker,
+    group: &str,
     topics: &[OffsetCommitRequestTopic],
 ) -> Result<Arc<View>, KafkaError> {
+    broker.require_group(Operation::Read, group)?;
     let view = broker.view();
     let is_known = |wanted: &OffsetCommitRequestTopic| {
-        find_topic(broker, &view, &wanted.name, wanted.topic_id).is_ok_and(|topic| {
-            let mut indexes = wanted.partitions.iter().map(|partition| partition.partition_index);
-            indexes.all(|index| find_partition(topic, index).is_ok())
-        })
+        find_topic(broker, &view, Operation::Read, &wanted.name, wanted.topic_id).is_ok_and(
+            |topic| {
+                let mut indexes =
+                    wanted.partitions.iter().map(|partition| partition.partition_index);
+                indexes.all(|index| find_partition(topic, index).is_ok())
+            },
+        )
     };
     if topics.iter().all(is_known) {
         return Ok(view);
@@ -236,7 +245,8 @@ async fn fetch_group(
     let listed = wanted.topics.iter().flatten();
     let partitions: usize = listed.clone().map(|topic| topic.partition_indexes.len()).sum();
     broker.reserve(partitions * size_of::<OffsetFetchResponsePartitions>()).await;
-    let result = match view {
+    let allowed = broker.require_group(Operation::Describe, &wanted.group_id);
+    let result = match allowed.map_err(KafkaError::from).and(view) {
         Ok(view) => fetch_topics(broker, view, &wanted).await,
         Err(error) => Err(error),
     };
@@ -269,9 +279,12 @@ async fn fetch_topics(
         return Ok(answer_all(broker, view, &reader.offsets));
     };
 
+    let find = |topic: &OffsetFetchRequestTopics| {
+        find_topic(broker, view, Operation::Describe, &topic.name, topic.topic_id)
+    };
     let mut partitions = BTreeSet::new();
     for topic in listed {
-        let Ok(found) = find_topic(broker, view, &topic.name, topic.topic_id) else { continue };
+        let Ok(found) = find(topic) else { continue };
         let indexes = topic.partition_indexes.iter();
         partitions.extend(indexes.filter_map(|index| find_partition(found, *index).ok()));
     }
@@ -286,13 +299,13 @@ async fn fetch_topics(
 
     let mut topics = Vec::new();
     for topic in listed {
-        let found = find_topic(broker, view, &topic.name, topic.topic_id);
+        let found = find(topic);
         let committed = |index| reader.offsets.get(&find_partition(found.ok()?, index).ok()?);
         // A request may name a partition with a long text any number of times.
         let texts = topic.partition_indexes.iter().filter_map(|index| committed(*index));
         broker.reserve(texts.map(|offset| offset.text.len()).sum()).await;
         // An unknown name is no error.
-        let error = found.err().filter(|error| *error == KafkaError::UNKNOWN_TOPIC_ID);
+        let error = found.err().filter(|error| *error != KafkaError::UNKNOWN_TOPIC_OR_PARTITION);
         topics.push(answer_topic(topic, |index| match committed(index) {
             Some(offset) => with_offset(index, offset),
             None => without_offset(index, error.unwrap_or_default()),
@@ -348,6 +361,9 @@ fn answer_all(
     for (id, offset) in offsets {
         let Some(topic) = view.state().topic_of(*id) else { continue };
         let Some(index) = topic.index_of(*id) else { continue };
+        if !broker.rights(view).on_topic(Operation::Describe, &topic.name) {
+            continue;
+        }
         let answer = topics.entry(topic.id).or_insert_with(|| OffsetFetchResponseTopics {
             name: topic.name.to_string(),
             topic_id: ids::topic_uuid(broker.identity().cluster, topic.id),
@@ -405,11 +421,14 @@ async fn delete_offsets(
     broker: &Broker,
     request: OffsetDeleteRequest,
 ) -> Result<Vec<OffsetDeleteResponseTopic>, KafkaError> {
+    broker.require_group(Operation::Delete, &request.group_id)?;
     if !is_group_name(&request.group_id) {
         return Err(KafkaError::INVALID_GROUP_ID);
     }
     let view = confirmed_live_view(broker).await.map_err(|failure| failure.error)?.view;
-    let find = |name: &str, index| find_partition(ids::topic_by_name(&view, name)?, index);
+    let find = |name: &str, index| {
+        find_partition(broker.topic_by_name(&view, Operation::Read, name)?, index)
+    };
     let mut partitions = BTreeSet::new();
     for topic in &request.topics {
         let indexes = topic.partitions.iter().map(|partition| partition.partition_index);

@@ -4,6 +4,7 @@
 //! leader's log. The high watermark would not do: a follower may have served records that the leader has not flushed
 //! yet, and an end below a consumer's position moves that consumer back.
 
+use corelog_protocol::access::Operation;
 use corelog_protocol::message::{OffsetSearch, OffsetsQuery};
 
 use super::partitions::{Resolver, query_offsets};
@@ -29,7 +30,7 @@ pub(super) async fn offset_for_leader_epoch(
     let named = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|named| (topic.topic.as_str(), named.partition))
     });
-    let resolver = Resolver::new(broker, named).await;
+    let resolver = Resolver::new(broker, Operation::Describe, named).await;
 
     let (mut topics, mut queries, mut asked) = (Vec::new(), Vec::new(), Vec::new());
     for topic in &request.topics {

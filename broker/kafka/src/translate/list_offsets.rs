@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use corelog_protocol::access::Operation;
 use corelog_protocol::message::{OffsetSearch, OffsetsAnswer, OffsetsQuery};
 
 use super::partitions::{Resolver, query_offsets};
@@ -65,7 +66,7 @@ pub(super) async fn list_offsets(
             *mentions.entry((&topic.name, partition.partition_index)).or_default() += 1;
         }
     }
-    let resolver = Resolver::new(broker, mentions.keys().copied()).await;
+    let resolver = Resolver::new(broker, Operation::Describe, mentions.keys().copied()).await;
     let plan = |name: &str,
                 asked: &ListOffsetsRequestPartition|
      -> Result<(Wanted, ids::Partition), KafkaError> {

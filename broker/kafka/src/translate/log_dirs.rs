@@ -8,13 +8,14 @@ use corelog_api::{AdminRequest, DirectoryReport, Reply};
 use corelog_base::limits::PARTITIONS_PER_REQUEST_MAX;
 use corelog_controller::topic::Topic;
 use corelog_controller::view::View;
+use corelog_protocol::access::Operation;
 use corelog_protocol::ids::PartitionId;
 
 use crate::message::{
     DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResponsePartition,
     DescribeLogDirsResponseResult, DescribeLogDirsResponseTopic,
 };
-use crate::{Broker, KafkaError, ids};
+use crate::{Broker, KafkaError};
 
 /// Heap bytes of a partition in the response, and in its encoding.
 const PARTITION_BYTES: usize = 96;
@@ -26,6 +27,9 @@ pub(super) async fn describe_log_dirs(
     broker: &Broker,
     request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
+    if let Err(denial) = broker.require_cluster(Operation::Describe) {
+        return DescribeLogDirsResponse { error_code: denial.into(), ..Default::default() };
+    }
     let view = broker.view();
     // `None`: all topics. Unknown topics and partitions are left out.
     let wanted: Option<BTreeSet<Name<'_>>> = request.topics.as_ref().map(|topics| {
@@ -38,7 +42,8 @@ pub(super) async fn describe_log_dirs(
         let has_topic = |wanted: &BTreeSet<Name<'_>>| {
             wanted.range((name, i32::MIN)..=(name, i32::MAX)).next().is_some()
         };
-        wanted.as_ref().is_none_or(has_topic) && ids::topic_by_name(&view, name).is_ok()
+        wanted.as_ref().is_none_or(has_topic)
+            && broker.topic_by_name(&view, Operation::Describe, name).is_ok()
     };
     let topics = view.state().topics().values().filter(|topic| has_wanted(&topic.name));
     let mut partitions = topics

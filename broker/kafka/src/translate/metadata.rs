@@ -19,11 +19,6 @@ use crate::message::{
 };
 use crate::{Broker, KafkaError};
 
-/// Every client may do everything. The bits have the numbers of Kafka's operations: read, write, create, delete, alter
-/// and describe (3 to 8), describe and alter configs (10, 11).
-const TOPIC_OPERATIONS: i32 = 0b1101_1111_1000;
-/// Create (5), alter, describe, cluster action, describe and alter configs, idempotent write (7 to 12).
-const CLUSTER_OPERATIONS: i32 = 0b1_1111_1010_0000;
 /// In place of the operations, if the client has not asked for them.
 const OPERATIONS_OMITTED: i32 = i32::MIN;
 
@@ -90,7 +85,7 @@ pub(super) async fn metadata(broker: &Broker, request: MetadataRequest) -> Metad
         return invalid_metadata(request.topics.as_deref().unwrap_or_default());
     };
     let mut cluster = Cluster::confirmed(broker).await;
-    let mut pending = BTreeSet::new();
+    let mut missing = BTreeSet::new();
     if let Wanted::Names(names) = &wanted
         && request.allow_auto_topic_creation
         && broker.settings().auto_create_topics
@@ -99,8 +94,12 @@ pub(super) async fn metadata(broker: &Broker, request: MetadataRequest) -> Metad
             matches!(cluster.topic(name), Err(KafkaError::UNKNOWN_TOPIC_OR_PARTITION))
                 && !INTERNAL_TOPICS.contains(name)
         };
-        pending = names.iter().copied().filter(is_missing).collect();
+        missing = names.iter().copied().filter(is_missing).collect();
     }
+    let view = broker.view();
+    let may_create = |name: &&str| broker.rights(&view).require_creation(name).is_ok();
+    let (mut pending, denied): (BTreeSet<_>, BTreeSet<_>) =
+        missing.into_iter().partition(may_create);
     if !pending.is_empty() {
         create_missing(broker, &mut pending).await;
         cluster = Cluster::confirmed(broker).await;
@@ -108,9 +107,14 @@ pub(super) async fn metadata(broker: &Broker, request: MetadataRequest) -> Metad
 
     broker.reserve(wanted.response_bytes(&cluster)).await;
     let mut topics = metadata_topics(&cluster, &wanted, &pending, broker.version());
-    if request.include_topic_authorized_operations {
-        for topic in topics.iter_mut().filter(|topic| topic.name.is_some()) {
-            topic.topic_authorized_operations = TOPIC_OPERATIONS;
+    for topic in &mut topics {
+        let Some(name) = topic.name.as_deref() else { continue };
+        // As in Kafka, a client learns that it lacks the right to create a missing topic.
+        if denied.contains(name) && topic.error_code != KafkaError::NONE {
+            topic.error_code = KafkaError::TOPIC_AUTHORIZATION_FAILED;
+        }
+        if request.include_topic_authorized_operations {
+            topic.topic_authorized_operations = broker.topic_operations(name);
         }
     }
     let live_nodes = cluster.nodes().filter(|node| cluster.is_live(node));
@@ -126,6 +130,7 @@ pub(super) async fn metadata(broker: &Broker, request: MetadataRequest) -> Metad
         controller_id: cluster.controller(),
         topics,
         cluster_authorized_operations: cluster_operations(
+            broker,
             request.include_cluster_authorized_operations,
         ),
         ..MetadataResponse::default()
@@ -232,8 +237,8 @@ fn invalid_metadata(topics: &[MetadataRequestTopic]) -> MetadataResponse {
     }
 }
 
-fn cluster_operations(are_wanted: bool) -> i32 {
-    if are_wanted { CLUSTER_OPERATIONS } else { OPERATIONS_OMITTED }
+fn cluster_operations(broker: &Broker, are_wanted: bool) -> i32 {
+    if are_wanted { broker.cluster_operations() } else { OPERATIONS_OMITTED }
 }
 
 pub(super) async fn describe_cluster(
@@ -262,6 +267,7 @@ pub(super) async fn describe_cluster(
         controller_id: cluster.controller(),
         brokers: nodes.filter(|node| !node.is_fenced || request.include_fenced_brokers).collect(),
         cluster_authorized_operations: cluster_operations(
+            broker,
             request.include_cluster_authorized_operations,
         ),
         ..DescribeClusterResponse::default()
@@ -272,7 +278,7 @@ pub(super) async fn describe_topic_partitions(
     broker: &Broker,
     request: DescribeTopicPartitionsRequest,
 ) -> DescribeTopicPartitionsResponse {
-    let page = partitions_page(&Cluster::confirmed(broker).await, &request);
+    let page = partitions_page(broker, &Cluster::confirmed(broker).await, &request);
     // A page is small enough to be built first. Its bytes may wait long for a slow client.
     let topic_bytes = |topic: &DescribeTopicPartitionsResponseTopic| {
         description_bytes(topic.name.as_deref().unwrap_or_default(), topic.partitions.len())
@@ -283,6 +289,7 @@ pub(super) async fn describe_topic_partitions(
 
 /// Describes the topics in the order of their names, from the request's cursor up to its limit. No names mean all topics.
 fn partitions_page(
+    broker: &Broker,
     cluster: &Cluster,
     request: &DescribeTopicPartitionsRequest,
 ) -> DescribeTopicPartitionsResponse {
@@ -314,7 +321,7 @@ fn partitions_page(
             Err(error) => {
                 let failed = failed_topic(name, error);
                 page.topics.push(DescribeTopicPartitionsResponseTopic {
-                    topic_authorized_operations: TOPIC_OPERATIONS,
+                    topic_authorized_operations: broker.topic_operations(name),
                     ..failed
                 });
                 continue;
@@ -328,7 +335,7 @@ fn partitions_page(
             name: Some(name.into()),
             topic_id: cluster.uuid_of(topic),
             partitions,
-            topic_authorized_operations: TOPIC_OPERATIONS,
+            topic_authorized_operations: broker.topic_operations(name),
             ..DescribeTopicPartitionsResponseTopic::default()
         });
         if let Some((index, _)) = rest.next() {

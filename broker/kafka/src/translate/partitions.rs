@@ -7,12 +7,16 @@ use corelog_base::limits::PARTITIONS_PER_REQUEST_MAX;
 use corelog_controller::topic::Topic;
 use corelog_controller::view::View;
 use corelog_protocol::ErrorCode;
+use corelog_protocol::access::Operation;
 use corelog_protocol::message::{OffsetsAnswer, OffsetsQuery};
 
 use crate::{Broker, KafkaError, ids};
 
 /// A view in which the partitions of one request are looked up.
 pub(super) struct Resolver {
+    broker: Broker,
+    /// What the request does to its topics.
+    operation: Operation,
     view: Arc<View>,
     /// The answer for a partition that the view lacks.
     if_missing: KafkaError,
@@ -20,14 +24,19 @@ pub(super) struct Resolver {
 
 impl Resolver {
     /// Takes the shard's view if it has all `named` partitions. Only a confirmed view may deny that one exists (I19).
-    pub async fn new<'a>(broker: &Broker, mut named: impl Iterator<Item = (&'a str, i32)>) -> Self {
-        let own = Self { view: broker.view(), if_missing: KafkaError::NOT_LEADER_OR_FOLLOWER };
-        if named.all(|(name, index)| own.find(name, index).is_ok()) {
+    pub async fn new<'a>(
+        broker: &Broker,
+        operation: Operation,
+        mut named: impl Iterator<Item = (&'a str, i32)>,
+    ) -> Self {
+        let if_missing = KafkaError::NOT_LEADER_OR_FOLLOWER;
+        let own = Self { broker: broker.clone(), operation, view: broker.view(), if_missing };
+        if named.all(|(name, index)| own.find(name, index).err() != Some(if_missing)) {
             return own;
         }
         match broker.call(AdminRequest::LiveView).await {
             Ok(Reply::LiveView(live)) => {
-                Self { view: live.view, if_missing: KafkaError::UNKNOWN_TOPIC_OR_PARTITION }
+                Self { view: live.view, if_missing: KafkaError::UNKNOWN_TOPIC_OR_PARTITION, ..own }
             }
             _ => own,
         }
@@ -38,7 +47,10 @@ impl Resolver {
     }
 
     pub fn find(&self, name: &str, index: i32) -> Result<(&Topic, ids::Partition), KafkaError> {
-        let topic = ids::topic_by_name(&self.view, name).or(Err(self.if_missing))?;
+        let topic = match self.broker.topic_by_name(&self.view, self.operation, name) {
+            Err(KafkaError::UNKNOWN_TOPIC_OR_PARTITION) => return Err(self.if_missing),
+            found => found?,
+        };
         Ok((topic, ids::partition(topic, index).or(Err(self.if_missing))?))
     }
 
@@ -78,10 +90,11 @@ pub(super) async fn query_offsets(
     results
 }
 
-/// Clients retry after each of these errors, except for an offset out of range.
+/// Clients retry after each of these errors, except for an offset out of range and a denial.
 pub(super) fn partition_error(code: ErrorCode) -> KafkaError {
     match code {
         ErrorCode::UnknownPartition => KafkaError::UNKNOWN_TOPIC_OR_PARTITION,
+        ErrorCode::AccessDenied => KafkaError::TOPIC_AUTHORIZATION_FAILED,
         ErrorCode::OffsetOutOfRange => KafkaError::OFFSET_OUT_OF_RANGE,
         ErrorCode::StorageUnavailable
         | ErrorCode::StorageFailed

@@ -7,7 +7,8 @@ use corelog_api::{AdminRequest, LiveView, Reply};
 use corelog_controller::nodes::Node;
 use corelog_controller::topic::is_valid_name;
 use corelog_controller::{LaneRecord, Topic};
-use corelog_protocol::ids::{ClusterId, ShardId};
+use corelog_protocol::access::Operation;
+use corelog_protocol::ids::ShardId;
 use corelog_protocol::message::GROUPS_TOPIC;
 
 use crate::codec::Uuid;
@@ -28,9 +29,9 @@ pub(super) struct Placement {
     pub offline: Vec<i32>,
 }
 
-/// The cluster at one moment.
+/// The cluster at one moment, as far as the client may describe it.
 pub(super) struct Cluster {
-    id: ClusterId,
+    broker: Broker,
     live: LiveView,
     /// By lane, from lane 1 on. Many partitions share a lane, so each is worked out once.
     placements: Vec<Placement>,
@@ -45,11 +46,11 @@ impl Cluster {
             Err(refusal) => broker.disconnect(refusal.message).await,
         };
         let placements = live.view.state().lanes().iter().map(|lane| place(&live, lane)).collect();
-        Self { id: broker.identity().cluster, live, placements }
+        Self { broker: broker.clone(), live, placements }
     }
 
     pub fn name(&self) -> String {
-        ids::cluster_name(self.id)
+        ids::cluster_name(self.broker.identity().cluster)
     }
 
     /// The node for administrative requests. Every broker passes them on to the controller, from its shard 0.
@@ -66,26 +67,31 @@ impl Cluster {
         self.live.is_live(node.broker)
     }
 
-    /// The topics that clients may see, sorted by name, from `first` on.
+    /// The topics that the client may see, sorted by name, from `first` on.
     pub fn topics_from<'a>(&'a self, first: &'a str) -> impl Iterator<Item = &'a Topic> {
         let state = self.live.view.state();
         let topics = state.topic(first).into_iter().chain(state.topics_after(first));
-        topics.map(|topic| &**topic).filter(|topic| &*topic.name != GROUPS_TOPIC)
+        let rights = self.broker.rights(&self.live.view);
+        topics.map(|topic| &**topic).filter(move |topic| {
+            &*topic.name != GROUPS_TOPIC && rights.on_topic(Operation::Describe, &topic.name)
+        })
     }
 
     pub fn topic(&self, name: &str) -> Result<&Topic, KafkaError> {
-        if !is_valid_name(name) {
-            return Err(KafkaError::INVALID_TOPIC_EXCEPTION);
+        match self.broker.topic_by_name(&self.live.view, Operation::Describe, name) {
+            Err(KafkaError::UNKNOWN_TOPIC_OR_PARTITION) if !is_valid_name(name) => {
+                Err(KafkaError::INVALID_TOPIC_EXCEPTION)
+            }
+            found => found.map(|topic| &**topic),
         }
-        ids::topic_by_name(&self.live.view, name).map(|topic| &**topic)
     }
 
     pub fn topic_by_uuid(&self, uuid: Uuid) -> Result<&Topic, KafkaError> {
-        ids::topic_by_uuid(&self.live.view, self.id, uuid).map(|topic| &**topic)
+        self.broker.topic_by_uuid(&self.live.view, Operation::Describe, uuid).map(|topic| &**topic)
     }
 
     pub fn uuid_of(&self, topic: &Topic) -> Uuid {
-        ids::topic_uuid(self.id, topic.id)
+        ids::topic_uuid(self.broker.identity().cluster, topic.id)
     }
 
     /// Index and placement of each partition of a topic.

@@ -1,5 +1,6 @@
 //! InitProducerId: an id for an idempotent producer. The id is drawn as native producers draw theirs, and not stored.
 
+use corelog_protocol::access::{Operation, ResourceKind};
 use corelog_protocol::ids::ProducerId;
 
 use crate::message::{InitProducerIdRequest, InitProducerIdResponse};
@@ -15,6 +16,7 @@ pub(super) async fn init_producer_id(
         Some("") => KafkaError::INVALID_REQUEST,
         // Clients give up at once after this error. The broker has no transactions.
         Some(_) => KafkaError::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+        None if !may_produce(broker) => KafkaError::CLUSTER_AUTHORIZATION_FAILED,
         None if has_half_an_id => KafkaError::INVALID_REQUEST,
         None => {
             let producer_id = ProducerId::draw(broker.now().wall, broker.random()).0.cast_signed();
@@ -22,4 +24,12 @@ pub(super) async fn init_producer_id(
         }
     };
     InitProducerIdResponse { error_code, producer_epoch: -1, ..Default::default() }
+}
+
+/// Kafka's rule since KIP-679. The topic need not exist yet.
+fn may_produce(broker: &Broker) -> bool {
+    let view = broker.view();
+    let rights = broker.rights(&view);
+    rights.on_some(Operation::Write, ResourceKind::Topic)
+        || rights.on_cluster(Operation::IdempotentWrite)
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use corelog_api::{AdminRequest, TopicCheck, new_topic_configs};
 use corelog_controller::{TopicConfigs, View};
+use corelog_protocol::access::Operation;
 use corelog_protocol::ids::TopicId;
 use corelog_protocol::message::{
     ConfigAction, GROUPS_TOPIC, PARTITIONS_PER_TOPIC_MAX, TopicAlter, TopicChanges, TopicConfig,
@@ -51,6 +52,7 @@ pub(super) async fn create_topics(
     let view = confirmed_view(broker).await;
     let (topics, duplicates) = without_duplicates(request.topics, |topic| topic.name.clone());
     let check = |topic: &CreateTopicsRequestCreatableTopic| {
+        broker.rights(&broker.view()).require_creation(&topic.name)?;
         let view = view.as_ref().map_err(Failure::clone)?;
         check_unique(&duplicates, &topic.name)?;
         check_new_topic(broker, view, topic)
@@ -232,16 +234,19 @@ pub(super) async fn delete_topics(
     let key = |topic: &DeleteTopicsRequestDeleteTopicState| (topic.name.clone(), topic.topic_id.0);
     let (topics, duplicates) = without_duplicates(topics, key);
     let deletion = |topic: &DeleteTopicsRequestDeleteTopicState| {
+        if let Some(name) = &topic.name {
+            broker.require_topic(Operation::Delete, name)?;
+        }
         let view = view.as_ref().map_err(Failure::clone)?;
         check_unique(&duplicates, &key(topic))?;
         match (&topic.name, topic.topic_id != Uuid::default()) {
             (Some(name), false) => {
-                ids::topic_by_name(view, name).map_err(|_| Failure::unknown_topic())?;
+                broker.topic_by_name(view, Operation::Delete, name).map_err(Failure::of_lookup)?;
                 Ok(AdminRequest::TopicDelete(TopicDelete { name: name.clone(), timeout_ms: 0 }))
             }
-            (None, true) => match ids::topic_by_uuid(view, cluster, topic.topic_id) {
+            (None, true) => match broker.topic_by_uuid(view, Operation::Delete, topic.topic_id) {
                 Ok(found) => Ok(AdminRequest::TopicDeleteById(found.id)),
-                Err(code) => Err(Failure::new(code, "no topic has this id")),
+                Err(code) => Err(Failure::of_lookup(code)),
             },
             _ => Err(Failure::invalid_request("name a topic either by its name or by its id")),
         }
@@ -274,9 +279,10 @@ pub(super) async fn create_partitions(
     let view = confirmed_view(broker).await;
     let (topics, duplicates) = without_duplicates(request.topics, |topic| topic.name.clone());
     let changes = topics.iter().map(|topic| {
+        broker.require_topic(Operation::Alter, &topic.name)?;
         let view = view.as_ref().map_err(Failure::clone)?;
         check_unique(&duplicates, &topic.name)?;
-        let alter = check_new_partitions(view, topic)?;
+        let alter = check_new_partitions(broker, view, topic)?;
         Ok(match request.validate_only {
             true => AdminRequest::TopicCheck(TopicCheck::Alter(alter)),
             false => AdminRequest::TopicAlter(alter),
@@ -301,10 +307,12 @@ pub(super) async fn create_partitions(
 }
 
 fn check_new_partitions(
+    broker: &Broker,
     view: &View,
     wanted: &CreatePartitionsRequestTopic,
 ) -> Result<TopicAlter, Failure> {
-    let topic = ids::topic_by_name(view, &wanted.name).map_err(|_| Failure::unknown_topic())?;
+    let topic =
+        broker.topic_by_name(view, Operation::Alter, &wanted.name).map_err(Failure::of_lookup)?;
     let current = topic.settings.partitions;
     let invalid = |message| Failure::new(KafkaError::INVALID_PARTITIONS, message);
     let count = match u32::try_from(wanted.count) {

@@ -5,10 +5,11 @@
 use std::sync::Arc;
 
 use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED};
-use corelog_api::{Refusal, Reply, TopicCheck, config_edits, new_topic_configs};
+use corelog_api::{Refusal, Reply, Rights, Subject, TopicCheck, config_edits, new_topic_configs};
 use corelog_controller::view::View;
 use corelog_controller::{Change, Topic, TopicConfigs, TopicSettings};
 use corelog_protocol::ErrorCode;
+use corelog_protocol::access::Operation;
 use corelog_protocol::ids::TopicId;
 use corelog_protocol::message::{
     GROUP_HOMES, GROUPS_TOPIC, Operate, TOPIC_LIST_MAX, TopicAlter, TopicCreate, TopicDelete,
@@ -23,8 +24,8 @@ use crate::lanes::Lanes;
 const TOPIC_PENDING: Refusal =
     Refusal { message: "the topic __groups is being created", ..NOT_LEADER };
 
-/// Returns one page of topics, by name.
-pub(crate) fn list(cx: &Cx<'_>, list: &TopicList) -> Result<Reply, Refusal> {
+/// Returns one page of topics, by name. Topics that the subject may not describe take no place in it.
+pub(crate) fn list(cx: &Cx<'_>, subject: &Subject, list: &TopicList) -> Result<Reply, Refusal> {
     let wanted = match list.count_max as usize {
         0 => TOPIC_LIST_MAX,
         count => count.min(TOPIC_LIST_MAX),
@@ -34,8 +35,10 @@ pub(crate) fn list(cx: &Cx<'_>, list: &TopicList) -> Result<Reply, Refusal> {
     if !cx.can_hold(cx.view.state().topics().size().min(count_max) * TOPIC_BYTES) {
         return Err(OVERLOADED);
     }
-    let mut after =
-        cx.view.state().topics_after(&list.after).filter(|topic| &*topic.name != GROUPS_TOPIC);
+    let rights = Rights::new(subject, cx.view.state());
+    let mut after = cx.view.state().topics_after(&list.after).filter(|topic| {
+        &*topic.name != GROUPS_TOPIC && rights.on_topic(Operation::Describe, &topic.name)
+    });
     let summary = |topic: &Arc<Topic>| TopicSummary {
         id: topic.id,
         name: topic.name.to_string(),

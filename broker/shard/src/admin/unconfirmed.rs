@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use corelog_api::{Caller, Callers, Request};
+use corelog_api::{Allowed, Caller, Callers, Request};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_replica::ConfirmationTicket;
 
@@ -26,13 +26,13 @@ pub(crate) enum Tickets {
 #[derive(Debug)]
 pub(crate) struct UnconfirmedRequest {
     pub caller: Caller,
-    pub request: Request,
+    pub request: Allowed,
     pub tickets: Tickets,
     deadline: Monotonic,
 }
 
 impl UnconfirmedRequest {
-    pub fn new(now: Monotonic, caller: Caller, request: Request, tickets: Tickets) -> Self {
+    pub fn new(now: Monotonic, caller: Caller, request: Allowed, tickets: Tickets) -> Self {
         Self { caller, request, tickets, deadline: now + WAIT_MAX }
     }
 
@@ -103,9 +103,7 @@ impl Unconfirmed {
     pub fn finish_fetch(&mut self, caller: Caller) {
         let all = self.checked.iter_mut().chain(&mut self.unchecked).chain(&mut self.newer);
         for waiting in all.filter(|waiting| waiting.caller == caller) {
-            if let Request::Fetch(fetch, _) = &mut waiting.request {
-                fetch.wait_max_ms = 0;
-            }
+            waiting.request.end_long_poll();
         }
     }
 

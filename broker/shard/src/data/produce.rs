@@ -9,7 +9,7 @@
 //!   That does not hold behind an unconfirmed batch of the same connection, which could never be stored afterwards.
 
 use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION};
-use corelog_api::{Batch, Caller, Dialect, ProduceRequest, Refusal};
+use corelog_api::{Allowed, Batch, Caller, Dialect, ProduceRequest, Refusal, Request};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Monotonic;
 use corelog_base::limits::{PRODUCERS_MAX, RETRY_AFTER_MS, SESSION_QUANTUM_BYTES};
@@ -380,18 +380,23 @@ impl ProduceHandler<'_> {
 }
 
 /// Checks a received batch for another shard, and copies it out of the receive buffer.
-pub(crate) fn copy_for_forwarding(
-    cx: &mut Cx<'_>,
-    request: ProduceRequest,
-) -> Result<ProduceRequest, Refusal> {
-    let Batch::Received { piece, .. } = request.batch else { return Ok(request) };
-    let ProduceRequest { header, is_query, dialect, .. } = request;
+pub(crate) fn copy_for_forwarding(cx: &mut Cx<'_>, allowed: &mut Allowed) -> Result<(), Refusal> {
+    let Request::Produce(ProduceRequest {
+        header,
+        is_query,
+        dialect,
+        batch: Batch::Received { piece, .. },
+    }) = **allowed
+    else {
+        return Ok(());
+    };
     if piece.len as usize > storable_bytes_max(cx.config) {
         return Err(BATCH_TOO_LARGE);
     }
     CheckedBatch::of_request(dialect, is_query, header.partition, cx.memory.piece(piece))
         .map_err(|error| batch_refusal(cx, dialect, error))?;
-    Ok(ProduceRequest { batch: Batch::Forwarded(cx.memory.piece(piece).to_vec()), ..request })
+    allowed.set_batch_copy(cx.memory.piece(piece).to_vec());
+    Ok(())
 }
 
 fn batch_refusal(cx: &mut Cx<'_>, dialect: Dialect, error: BatchError) -> Refusal {

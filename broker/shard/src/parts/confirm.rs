@@ -12,7 +12,7 @@
 //! That costs one round trip and no flush. Without a confirmation the request is refused with a retriable error.
 
 use corelog_api::refusal::{CANCELED, NOT_LEADER, OVERLOADED, STOPPING};
-use corelog_api::{Caller, Callers, Refusal, Request};
+use corelog_api::{Allowed, Caller, Callers, Refusal, Request};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{FetchPartition, GroupRequest, QueueRequest};
@@ -38,9 +38,9 @@ impl Parts {
         &mut self,
         cx: &mut Cx<'_>,
         caller: Caller,
-        request: Request,
+        request: Allowed,
     ) {
-        let needs_view = matches!(&request, Request::Admin(request) if freshness::needs_confirmed_view(cx, request))
+        let needs_view = matches!(&*request, Request::Admin(request) if freshness::needs_confirmed_view(cx, request))
             && !is_planted(Bug::ViewNotConfirmed);
         if !needs_view && self.lanes_to_confirm(&request).is_empty() {
             return self.execute(cx, caller, request);
@@ -96,7 +96,7 @@ impl Parts {
         let (is_confirmed, if_overdue) = match &mut waiting.tickets {
             Tickets::View(ticket) => {
                 let controller = self.controller.as_ref();
-                if let Request::Admin(request) = &waiting.request {
+                if let Request::Admin(request) = &*waiting.request {
                     freshness::check(cx, controller, request)?;
                 }
                 let is_confirmed = controller

@@ -1,21 +1,26 @@
 //! The one way in: every request passes [`Parts::dispatch`], whether a client sent it or another shard forwarded it.
 //!
 //! ```text
-//! dispatch ─▶ admit ─▶ route ─┬─▶ confirm ─▶ execute ─▶ handler ─▶ Connections::reply
-//!  count      validate        ├─▶ forward to the shard that owns the subject
-//!             limits, state   └─▶ fan out to several shards
+//! dispatch ─▶ check ─▶ admit ─▶ route ─┬─▶ confirm ─▶ execute ─▶ handler ─▶ Connections::reply
+//!  count      rights   validate        ├─▶ forward to the shard that owns the subject
+//!                      limits, state   └─▶ fan out to several shards, and check each part
 //! ```
+//! The rights come first, so that the answer to a forbidden request depends on nothing else (I20). A forwarded request
+//! was checked by the shard that has its client, and enters at `admit`.
+//!
 //! `route` does not check that this shard *leads* a partition: the handler does. `docs/internals/CONTRIBUTING.md` lists
 //! the steps for a new kind of request.
 
 use corelog_api::refusal::{NOT_LEADER, REMOVED, STOPPING};
 use corelog_api::{
-    AdminRequest, Caller, Callers, Invalid, ProduceRequest, Refusal, Reply, Request,
+    AdminRequest, Allowed, Caller, Callers, Invalid, Refusal, Reply, Request, Subject,
 };
 use corelog_base::io::connection::Conn;
+use corelog_protocol::access::Operation;
 use corelog_protocol::ids::{PartitionId, ShardId};
 
 use super::Parts;
+use super::denial::refusal_of;
 use crate::Cx;
 use crate::admin::{access, freshness, live_view, space, topics};
 use crate::route::{Merged, Part, partition_owner};
@@ -36,6 +41,23 @@ impl Parts {
     #[inline(always)]
     pub(super) fn dispatch(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Request) -> Flow {
         let within_limit = self.connections.begin_request(cx, caller);
+        match self.connections.check(cx, caller, request) {
+            Ok(request) => self.dispatch_allowed(cx, caller, request, within_limit),
+            Err(denied) => {
+                self.on_denied(cx, caller, *denied, within_limit);
+                Flow::Done
+            }
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn dispatch_allowed(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        request: Allowed,
+        within_limit: Result<(), Refusal>,
+    ) -> Flow {
         let route = match request.validate() {
             Ok(()) => match self.admit(cx, caller, &request, within_limit) {
                 Ok(()) => self.route(cx, caller, &request),
@@ -51,12 +73,12 @@ impl Parts {
             self.connections.begin_change(cx, caller, description);
         }
         match route {
-            Ok(Route::Here) => match request {
-                Request::Produce(produce) => return self.execute_produce(cx, caller, produce),
-                request => self.execute_when_confirmed(cx, caller, request),
-            },
+            Ok(Route::Here) if matches!(*request, Request::Produce(_)) => {
+                return self.execute_produce(cx, caller, request);
+            }
+            Ok(Route::Here) => self.execute_when_confirmed(cx, caller, request),
             Ok(Route::Shard(shard)) => self.forward(cx, caller, shard, request),
-            Ok(Route::Split) => self.fan_out(cx, caller, request),
+            Ok(Route::Split) => self.fan_out(cx, caller, request.into_parts().0),
             Err(refusal) => self.connections.refuse(cx, caller, refusal),
         }
         Flow::Done
@@ -64,7 +86,7 @@ impl Parts {
 
     /// Checks whether this shard takes the request in its present state.
     #[inline(always)]
-    fn admit(
+    pub(super) fn admit(
         &self,
         cx: &mut Cx<'_>,
         caller: Caller,
@@ -173,12 +195,10 @@ impl Parts {
     }
 
     #[inline(always)]
-    fn execute_produce(
-        &mut self,
-        cx: &mut Cx<'_>,
-        caller: Caller,
-        produce: ProduceRequest,
-    ) -> Flow {
+    fn execute_produce(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Allowed) -> Flow {
+        let (Request::Produce(produce), _) = request.into_parts() else {
+            unreachable!("the caller has matched it")
+        };
         let flow = self.produce().on_request(cx, caller, produce);
         if flow != Flow::Done {
             self.connections.end_request(caller);
@@ -187,23 +207,32 @@ impl Parts {
     }
 
     /// Passes a request to its handler on this shard.
-    pub(super) fn execute(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Request) {
+    pub(super) fn execute(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Allowed) {
+        let (request, subject) = request.into_parts();
         match request {
             Request::Produce(_) => unreachable!("`dispatch` executes it"),
             Request::Fetch(fetch, dialect) => self.fetches.start(cx, caller, fetch, dialect),
             Request::Offsets(queries) => self.offsets().start(cx, caller, queries),
             Request::DeleteRecords(deletion) => self.deletions().start(cx, caller, deletion),
-            Request::Group(request) => self.groups().on_request(cx, caller, *request),
-            Request::KafkaGroup(request) => self.groups().on_kafka_request(cx, caller, *request),
-            Request::Queue(request) => self.queues().on_request(cx, caller, *request),
-            Request::Admin(request) => self.execute_admin(cx, caller, *request),
+            Request::Group(request) => self.groups().on_request(cx, caller, &subject, *request),
+            Request::KafkaGroup(request) => {
+                self.groups().on_kafka_request(cx, caller, &subject, *request)
+            }
+            Request::Queue(request) => self.queues().on_request(cx, caller, subject, *request),
+            Request::Admin(request) => self.execute_admin(cx, caller, &subject, *request),
         }
     }
 
     #[inline(never)]
-    fn execute_admin(&mut self, cx: &mut Cx<'_>, caller: Caller, request: AdminRequest) {
+    fn execute_admin(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        subject: &Subject,
+        request: AdminRequest,
+    ) {
         let result = match request {
-            AdminRequest::TopicList(list) => topics::list(cx, &list),
+            AdminRequest::TopicList(list) => topics::list(cx, subject, &list),
             AdminRequest::TopicDescribe(describe) => {
                 let result = topics::describe(cx, &self.lanes, &describe.name);
                 if let Some(change) = topics::internal_topic_on_demand(cx.view, &describe.name) {
@@ -256,26 +285,31 @@ impl Parts {
     }
 
     #[inline(never)]
-    fn forward(&mut self, cx: &mut Cx<'_>, caller: Caller, shard: ShardId, request: Request) {
-        let request = match request {
-            Request::Produce(produce) => {
-                crate::data::produce::copy_for_forwarding(cx, produce).map(Request::Produce)
-            }
-            request => Ok(request),
-        };
-        match request {
-            Ok(request) => self.forwards.send(cx, &mut self.connections, caller, shard, request),
+    fn forward(&mut self, cx: &mut Cx<'_>, caller: Caller, shard: ShardId, mut request: Allowed) {
+        match crate::data::produce::copy_for_forwarding(cx, &mut request) {
+            Ok(()) => self.forwards.send(cx, &mut self.connections, caller, shard, request),
             Err(refusal) => self.connections.refuse(cx, caller, refusal),
         }
     }
 
+    /// Splits a request. Each part passes the check by itself, so the request may have forbidden partitions.
     #[inline(never)]
-    fn fan_out(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Request) {
+    pub(super) fn fan_out(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Request) {
+        let mut check = |operation, partition| {
+            let verdict = self.connections.check_partition(cx, caller, operation, partition);
+            verdict.map_err(|objection| refusal_of(cx, &objection))
+        };
         let parts = match request {
             Request::Fetch(fetch, dialect) => {
-                Ok(self.fan_outs.split_fetch(cx, caller, fetch, &dialect))
+                Ok(self
+                    .fan_outs
+                    .split_fetch(cx, caller, fetch, &dialect, |id| check(Operation::Read, id)))
             }
-            Request::Offsets(queries) => Ok(self.fan_outs.split_offsets(cx, caller, queries)),
+            Request::Offsets(queries) => {
+                Ok(self
+                    .fan_outs
+                    .split_offsets(cx, caller, queries, |id| check(Operation::Describe, id)))
+            }
             Request::Admin(request) => match *request {
                 AdminRequest::Space(request) => self.fan_outs.split_report(
                     cx,
@@ -291,10 +325,15 @@ impl Parts {
             Err(refusal) => return self.connections.refuse(cx, caller, refusal),
         };
         for Part { shard, caller, request } in parts {
-            if shard == cx.config.shard {
-                self.execute_when_confirmed(cx, caller, request);
-            } else {
-                self.forward(cx, caller, shard, request);
+            match (shard, self.connections.check(cx, caller, request)) {
+                (Err(refusal), _) => self.connections.refuse(cx, caller, refusal),
+                (_, Err(denied)) => {
+                    self.connections.refuse(cx, caller, refusal_of(cx, &denied.reason))
+                }
+                (Ok(shard), Ok(request)) if shard == cx.config.shard => {
+                    self.execute_when_confirmed(cx, caller, request)
+                }
+                (Ok(shard), Ok(request)) => self.forward(cx, caller, shard, request),
             }
         }
         self.merge_parts(cx);

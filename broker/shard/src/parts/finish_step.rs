@@ -23,6 +23,9 @@ const PARTITIONS_PER_STEP: usize = 8 * PARTITIONS_PER_REQUEST_MAX;
 
 impl Parts {
     pub(super) fn finish_step(&mut self, cx: &mut Cx<'_>) {
+        if self.connections.is_reviewing() {
+            self.connections.continue_review(cx);
+        }
         if self.connections.runnable_exchange_count() > 0 {
             self.run_exchanges(cx);
         }
@@ -288,6 +291,7 @@ impl Parts {
         self.timers.order_turn(cx, || {
             self.connections.ready_count() > 0
                 || self.connections.runnable_exchange_count() > 0
+                || self.connections.is_reviewing()
                 || self.fetches.has_ready()
                 || self.offsets.has_ready()
                 || self.unconfirmed.has_work()

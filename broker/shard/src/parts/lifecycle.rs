@@ -111,6 +111,9 @@ impl Parts {
         }
         self.apply_view_to_lanes(cx, &lanes);
         self.groups.on_view(&new, cx.now.monotonic);
+        if new.security_version() != old.security_version() {
+            self.connections.begin_review();
+        }
         if new.is_self_removed() && !old.is_self_removed() {
             self.connections.dismiss_clients();
         }

@@ -7,6 +7,7 @@
 //! | `receive` | the loop over the frames of a connection |
 //! | `kafka` | the same for Kafka's clients, and the turns of their exchanges |
 //! | `dispatch` | the one way in for requests |
+//! | `denial` | requests that the rules do not allow |
 //! | `confirm` | requests that wait until this broker knows that it is up to date |
 //! | `finish_step` | the end of each step: events of the logs, fetches, sends, the next deadline |
 //! | `replication`, `damage` | inputs and orders of the lanes' replicas |
@@ -17,6 +18,7 @@
 mod confirm;
 mod controller;
 mod damage;
+mod denial;
 mod dispatch;
 mod finish_step;
 mod kafka;
@@ -276,9 +278,9 @@ impl Parts {
     fn on_shard_message(&mut self, cx: &mut Cx<'_>, from: ShardId, message: ShardMessage) {
         match message {
             ShardMessage::Request { token, request } => {
-                cx.counters.requests_adopted += u64::from(!matches!(request, Request::Admin(_)));
+                cx.counters.requests_adopted += u64::from(!matches!(*request, Request::Admin(_)));
                 // A forwarded batch waits in its lane, so the flow is always `Done`.
-                self.dispatch(cx, Caller::Shard { shard: from, token }, request);
+                self.dispatch_allowed(cx, Caller::Shard { shard: from, token }, request, Ok(()));
             }
             ShardMessage::Reply { token, result } => {
                 self.forwards.on_reply(cx, &mut self.connections, from, token, result);

@@ -40,7 +40,8 @@ struct FanOut {
 
 /// One shard's part of a request. The caller of this module runs or forwards it.
 pub(crate) struct Part {
-    pub shard: ShardId,
+    /// An error for partitions that the client may not use.
+    pub shard: Result<ShardId, Refusal>,
     pub caller: Caller,
     pub request: Request,
 }
@@ -52,9 +53,9 @@ pub(crate) enum Merged {
     FinishParts(Vec<Caller>),
 }
 
-/// The positions in a request of the partitions that one shard serves.
+/// The positions in a request of the partitions that one shard serves, or that are refused for one reason.
 struct Share {
-    shard: ShardId,
+    shard: Result<ShardId, Refusal>,
     positions: Vec<u16>,
 }
 
@@ -63,15 +64,21 @@ impl FanOuts {
         self.jobs.is_empty()
     }
 
+    /// `check` says whether the client may use a partition.
     pub fn split_fetch(
         &mut self,
         cx: &Cx<'_>,
         caller: Caller,
         fetch: Fetch,
         dialect: &FetchDialect,
+        check: impl FnMut(PartitionId) -> Result<(), Refusal>,
     ) -> Vec<Part> {
-        let shares =
-            shares(cx, fetch.partitions.iter().map(|wanted| wanted.partition), fetch.any_replica);
+        let shares = shares(
+            cx,
+            fetch.partitions.iter().map(|wanted| wanted.partition),
+            fetch.any_replica,
+            check,
+        );
         // Each part gets an equal share of the byte limits.
         let count = shares.len() as u32;
         let bytes_min = fetch.bytes_min.div_ceil(count);
@@ -90,8 +97,9 @@ impl FanOuts {
         cx: &Cx<'_>,
         caller: Caller,
         queries: Vec<OffsetsQuery>,
+        check: impl FnMut(PartitionId) -> Result<(), Refusal>,
     ) -> Vec<Part> {
-        let shares = shares(cx, queries.iter().map(|query| query.partition), false);
+        let shares = shares(cx, queries.iter().map(|query| query.partition), false, check);
         self.start(caller, shares, Merge::offsets(&queries), |positions| {
             Request::Offsets(pick(&queries, positions))
         })
@@ -115,7 +123,8 @@ impl FanOuts {
         }
         self.report_count += 1;
         let shards = std::iter::once(cx.config.shard).chain(cx.other_shards());
-        let shares = shards.map(|shard| Share { shard, positions: Vec::new() }).collect();
+        let shares =
+            shards.map(|shard| Share { shard: Ok(shard), positions: Vec::new() }).collect();
         Ok(self.start(caller, shares, Merge::Report(None), |_| request.clone().into()))
     }
 
@@ -197,6 +206,7 @@ fn shares(
     cx: &Cx<'_>,
     partitions: impl Iterator<Item = PartitionId>,
     any_replica: bool,
+    mut check: impl FnMut(PartitionId) -> Result<(), Refusal>,
 ) -> Vec<Share> {
     let mut shares: Vec<Share> = Vec::new();
     for (position, partition) in (0..).zip(partitions) {
@@ -204,7 +214,7 @@ fn shares(
         let follower =
             || cx.view.local_replica_shard(partition, cx.config.shards).filter(|_| any_replica);
         // Partitions that no shard of this broker serves are refused by this shard.
-        let shard = leader.or_else(follower).unwrap_or(cx.config.shard);
+        let shard = check(partition).map(|()| leader.or_else(follower).unwrap_or(cx.config.shard));
         match shares.iter_mut().find(|share| share.shard == shard) {
             Some(share) => share.positions.push(position),
             None => shares.push(Share { shard, positions: vec![position] }),

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_api::refusal::OVERLOADED;
 use corelog_api::{
-    AdminRequest, Batch, Caller, Callers, Payload, ProduceRequest, Refusal, Reply, Request,
-    RequestClass, Token,
+    AdminRequest, Allowed, Batch, Caller, Callers, Payload, ProduceRequest, Refusal, Reply,
+    Request, RequestClass, Token,
 };
 use corelog_base::io::connection::Conn;
 use corelog_base::io::jobs::{JobId, Jobs};
@@ -66,10 +66,11 @@ impl Forwards {
         connections: &mut Connections,
         caller: Caller,
         shard: ShardId,
-        request: Request,
+        allowed: Allowed,
     ) {
+        let request = &*allowed;
         assert!(shard != cx.config.shard, "a shard asks itself nothing");
-        let held_bytes = held_bytes(&request);
+        let held_bytes = held_bytes(request);
         // These kinds may be large. The other kinds are small, or had their room checked when they were admitted.
         let needs_room = matches!(
             request,
@@ -78,7 +79,7 @@ impl Forwards {
         // Fetches, watches and joins wait for seconds, and must leave room for the requests that end their wait.
         let may_wait_long = matches!(request, Request::Fetch(..))
             || request.class() == RequestClass::Watch
-            || matches!(&request, Request::KafkaGroup(request) if request.may_be_parked());
+            || matches!(request, Request::KafkaGroup(request) if request.may_be_parked());
         if self.jobs.len() >= if may_wait_long { FORWARDS_MAX / 2 } else { FORWARDS_MAX } {
             return connections.refuse(cx, caller, TOO_MANY_FORWARDS);
         }
@@ -87,7 +88,7 @@ impl Forwards {
         }
         cx.hold(held_bytes);
         cx.counters.requests_forwarded += u64::from(!matches!(request, Request::Admin(_)));
-        let is_read_only = match &request {
+        let is_read_only = match request {
             Request::Group(request) => request.is_read_only(),
             Request::KafkaGroup(request) => request.is_read_only(),
             Request::Queue(request) => request.is_read_only(),
@@ -104,11 +105,11 @@ impl Forwards {
             self.waiting.insert(caller, id);
         }
         let token = token_of(caller, id);
-        if matches!(&request, Request::Group(request) if matches!(**request, GroupRequest::Heartbeat(_)))
+        if matches!(request, Request::Group(request) if matches!(**request, GroupRequest::Heartbeat(_)))
         {
             self.coordinators.entry(token.conn).or_default().insert(shard);
         }
-        cx.send_to_shard(shard, ShardMessage::Request { token, request });
+        cx.send_to_shard(shard, ShardMessage::Request { token, request: allowed });
     }
 
     /// Tells the other shard to answer a part of a fetch now.

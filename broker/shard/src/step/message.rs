@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use corelog_api::{Refusal, Reply, Request, Token};
+use corelog_api::{Allowed, Refusal, Reply, Request, Token};
 use corelog_base::io::connection::Conn;
 use corelog_base::io::disk::DirectoryId;
 use corelog_controller::Change;
@@ -14,10 +14,11 @@ use corelog_replica::LaneReport;
 /// Clients that connect to the right shard cause no such messages, except for metadata changes and reports.
 #[derive(Debug)]
 pub enum ShardMessage {
-    /// A request whose subject belongs to the receiver. It is answered exactly once, with `Reply` and the same token.
+    /// A request whose subject belongs to the receiver. The sender has checked its rights.
+    /// It is answered exactly once, with `Reply` and the same token.
     Request {
         token: Token,
-        request: Request,
+        request: Allowed,
     },
     Reply {
         token: Token,
@@ -58,7 +59,7 @@ impl ShardMessage {
     /// Whether a client at the wrong shard waits for this message, so that more like it will probably follow.
     pub fn is_forwarded_traffic(&self) -> bool {
         match self {
-            Self::Request { request, .. } => !matches!(request, Request::Admin(_)),
+            Self::Request { request, .. } => !matches!(**request, Request::Admin(_)),
             message => matches!(message, Self::Reply { .. }),
         }
     }

@@ -1,8 +1,9 @@
 //! [`Connections`]: opens and closes the connections of a shard, counts their timeouts, and sends their queued frames.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
-use corelog_api::RequestClass;
+use corelog_api::{Grants, RequestClass, Subject};
 use corelog_base::io::connection::{Conn, RemoteAddr, Transport};
 use corelog_base::io::memory::Piece;
 use corelog_base::limits::{
@@ -46,6 +47,8 @@ pub(crate) struct Connections {
     pub(super) links: Links,
     pub(super) warnings: Warnings,
     pub(super) changes: ChangeLog,
+    /// Indexes of the connections whose grants have not been reviewed since the rules changed.
+    pub(super) unreviewed: Range<usize>,
 }
 
 /// The consequence of a closed connection for the rest of the shard.
@@ -94,7 +97,7 @@ impl Connections {
     }
 
     /// `reserved`: the number of connections above the limits that this kind of session may use.
-    fn open(&mut self, cx: &mut Cx<'_>, session: Session, reserved: u32, is_stopping: bool) {
+    fn open(&mut self, cx: &mut Cx<'_>, mut session: Session, reserved: u32, is_stopping: bool) {
         let (conn, peer) = (session.conn, session.peer);
         let is_full = self.is_at_connection_limit(cx, peer, reserved);
         if is_full {
@@ -106,6 +109,9 @@ impl Connections {
             return;
         }
         cx.counters.connections_opened += 1;
+        if cx.config.security.is_none() {
+            session.grants = Grants::new(Subject::Anyone);
+        }
         self.sessions.insert(session);
         self.order_receive(cx, conn, None);
         self.watch(conn);

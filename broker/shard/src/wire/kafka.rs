@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Display;
 
-use corelog_api::{Batch, Caller, ProduceRequest, Refusal, Reply, Request, Ticket};
+use corelog_api::{Batch, Caller, Grants, ProduceRequest, Refusal, Reply, Request, Ticket};
 use corelog_base::io::connection::Conn;
 use corelog_base::io::memory::Piece;
 use corelog_base::io::random::Random;
@@ -127,7 +127,7 @@ impl Exchanges {
     }
 }
 
-fn surroundings<'a>(cx: &'a Cx<'_>) -> Surroundings<'a> {
+fn surroundings<'a>(cx: &'a Cx<'_>, grants: &'a Grants) -> Surroundings<'a> {
     let config = &*cx.config;
     let identity = Identity {
         cluster: config.cluster,
@@ -145,6 +145,7 @@ fn surroundings<'a>(cx: &'a Cx<'_>) -> Surroundings<'a> {
         identity,
         settings: config.kafka,
         view: cx.view,
+        grants,
         now: cx.now,
         room_bytes: cx.room(),
     }
@@ -225,14 +226,14 @@ fn read_next(
     rest: Option<Piece>,
     exchanges: &mut Exchanges,
 ) -> Result<Read, String> {
-    let Session { conn, peer, kafka: Some(kafka), incoming, .. } = session else {
+    let Session { conn, peer, kafka: Some(kafka), incoming, grants, .. } = session else {
         unreachable!("the connection is a Kafka client's")
     };
     let random = Random::new(cx.random.next_u64());
     let bytes = rest.map_or(&[][..], |rest| cx.memory.piece(rest));
     let mut read = if !kafka.produces.is_arriving() {
         let new_exchange = |request: &[u8]| {
-            Exchange::new(request, peer.socket_address().ip(), random, surroundings(cx))
+            Exchange::new(request, peer.socket_address().ip(), random, surroundings(cx, grants))
         };
         let read = begin_request(kafka, bytes, new_exchange)?;
         if matches!(read, Read::Consumed(_)) {
@@ -245,7 +246,11 @@ fn read_next(
     } else if rest.is_some() && !kafka.produces.is_at_batch() && kafka.has_too_many_batches(cx) {
         Read::WaitForResults
     } else {
-        match kafka.produces.read(bytes, &surroundings(cx)).map_err(|error| error.to_string())? {
+        match kafka
+            .produces
+            .read(bytes, &surroundings(cx, grants))
+            .map_err(|error| error.to_string())?
+        {
             ProduceStep::Consumed(bytes) => Read::Consumed(bytes),
             ProduceStep::Need(bytes) => Read::Need(bytes),
             ProduceStep::Batch(batch) => Read::Batch(batch),
@@ -414,11 +419,12 @@ impl Connections {
     /// Polls the exchange that has been runnable for longest. Returns its connection if it has calls for `dispatch`.
     pub fn poll_exchange(&mut self, cx: &mut Cx<'_>) -> Option<Conn> {
         let conn = self.exchanges.runnable.pop_front()?;
-        let kafka = self.sessions.answerable(conn)?.kafka.as_mut()?;
+        let session = self.sessions.answerable(conn)?;
+        let kafka = session.kafka.as_mut()?;
         kafka.is_runnable = false;
         let exchange = kafka.exchange.as_mut()?;
         self.exchanges.cancel_wake(conn, exchange);
-        let progress = exchange.poll(surroundings(cx));
+        let progress = exchange.poll(surroundings(cx, &session.grants));
         let has_calls = exchange.has_calls();
         self.exchanges.sleeping.extend(exchange.wake_at().map(|at| (at, conn)));
         let answered = kafka.exchange.take_if(|_| matches!(progress, Progress::Answered(_)));

@@ -14,6 +14,7 @@
 //! | `kafka` | Kafka's protocol: the buffers and turns of its requests |
 //! | `hello` | the first request of a client |
 //! | `replies` | the count of open requests, and [`Connections::reply`], the one way out for every result |
+//! | `rights` | the check of each request, and the review of sessions when the rules change |
 //! | `change_log` | a log line for each administrative change |
 //! | `links/` | connections to other brokers |
 
@@ -25,6 +26,7 @@ mod links;
 mod native;
 mod receive;
 mod replies;
+mod rights;
 mod session;
 mod warnings;
 

@@ -7,6 +7,7 @@ const INTERVAL: Nanos = Nanos::from_millis(60_000);
 #[derive(Debug, Default)]
 pub(crate) struct Warnings {
     pub connection_limit: Warning,
+    pub denial: Warning,
     pub full_disk: Warning,
     pub kafka_disconnect: Warning,
 }

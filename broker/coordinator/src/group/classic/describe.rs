@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use corelog_api::kafka_group::classic::{ClassicError, DescribedMember, Description, Opaque};
 use corelog_controller::State;
 use corelog_controller::topic::is_valid_name;
+use corelog_protocol::access::{Operation, ResourceKind};
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
     GroupDescribeReply, GroupMember, GroupState, MISSING_TOPICS_MAX, SUBSCRIPTION_BYTES_MAX,
@@ -17,7 +18,7 @@ use crate::group::state::Group;
 use crate::group::{Context, topics};
 
 impl Group {
-    pub(super) fn describe_classic(&self) -> Result<Description, ClassicError> {
+    pub(super) fn describe_classic(&self, cx: &Context<'_>) -> Result<Description, ClassicError> {
         if self.is_void() {
             return Err(ClassicError::UnknownGroup);
         }
@@ -26,14 +27,15 @@ impl Group {
         }
         let classic = &self.classic;
         let is_stable = classic.phase == Phase::Stable;
-        let if_stable =
-            |data: Option<&Opaque>| data.filter(|_| is_stable).cloned().unwrap_or_default();
+        let shows_data = is_stable && classic.is_data_visible(cx);
+        let if_shown =
+            |data: Option<&Opaque>| data.filter(|_| shows_data).cloned().unwrap_or_default();
         let members = classic.members.iter().map(|(id, member)| DescribedMember {
             name: member.name(id),
             client_id: member.profile.client_id.clone(),
             client_host: member.profile.client_host.clone(),
-            metadata: if_stable(member.profile.metadata(&classic.protocol)),
-            assignment: if_stable(Some(&member.assignment)),
+            metadata: if_shown(member.profile.metadata(&classic.protocol)),
+            assignment: if_shown(Some(&member.assignment)),
         });
         Ok(Description {
             state: classic.kafka_state(),
@@ -80,7 +82,8 @@ impl Classic {
         let mut members = Vec::new();
         let mut missing = BTreeSet::new();
         for (id, member) in &self.members {
-            let subscription = self.subscription_to_show(member);
+            let mut subscription = self.subscription_to_show(member);
+            subscription.topics.retain(|name| cx.may_see_topic(name));
             let lacking = topics::missing(cx.metadata, &subscription);
             missing.extend(lacking.take(MISSING_TOPICS_MAX).cloned());
             let assigned = self.assigned_partitions(member).len() as u32;
@@ -109,6 +112,19 @@ impl Classic {
             protocol: self.protocol.clone(),
             ..GroupDescribeReply::default()
         }
+    }
+
+    /// Whether the sender may see the data of consumers, which is opaque and names their topics: all of it, or none.
+    fn is_data_visible(&self, cx: &Context<'_>) -> bool {
+        if self.protocol_type != CONSUMER
+            || cx.rights().on_every(Operation::Describe, ResourceKind::Topic)
+        {
+            return true;
+        }
+        let Some(mut topics) = self.subscribed_topics() else { return false };
+        let assigned = self.members.values().flat_map(|member| self.assigned_partitions(member));
+        topics.extend(assigned.map(|partition| partition.topic));
+        topics.into_iter().all(|name| cx.may_see_topic(name))
     }
 
     /// The topics that the members read. `None` if they are no consumers, or a subscription cannot be decoded.

@@ -309,9 +309,10 @@ impl ClassicHandler<'_> {
                 self.continue_rebalance();
                 Ok(Some(ClassicReply::Left(results)))
             }
-            ClassicRequest::Describe => {
-                self.group.describe_classic().map(|group| Some(ClassicReply::Described(group)))
-            }
+            ClassicRequest::Describe => self
+                .group
+                .describe_classic(self.cx)
+                .map(|group| Some(ClassicReply::Described(group))),
         };
         self.group.classic.recount();
         result.unwrap_or_else(|error| Some(ClassicReply::Failed(error)))

@@ -1,5 +1,6 @@
 //! The rules of classic groups, with a journal that the tests can cut and replay.
 
+use corelog_api::Subject;
 use corelog_api::kafka_group::classic::{
     Join, JoinKind, Joined, MemberData, Membership, Protocol, SyncAssignments,
 };
@@ -68,6 +69,7 @@ impl Scene {
             room: if self.is_full { Room::None } else { Room::Plenty },
             is_wall_trusted: true,
             connection: None,
+            subject: &Subject::Anyone,
         };
         let result = call(&mut self.coordinator, &cx, &mut self.journal);
         for Answer { caller, reply } in self.coordinator.take_answers() {

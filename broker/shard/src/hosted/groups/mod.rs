@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use corelog_api::kafka_group::KafkaGroupRequest;
 use corelog_api::refusal::{CANCELED, NOT_LEADER};
-use corelog_api::{Caller, Callers, Refusal, Reply};
+use corelog_api::{Caller, Callers, Refusal, Reply, Subject};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos, Now};
 use corelog_controller::view::View;
@@ -178,6 +178,7 @@ impl Groups {
             },
             is_wall_trusted: self.wall.is_trusted(cx.now),
             connection: None,
+            subject: &Subject::Nobody,
         }
     }
 }
@@ -219,10 +220,16 @@ pub(crate) struct GroupsHandler<'a> {
 }
 
 impl GroupsHandler<'_> {
-    pub fn on_request(&mut self, cx: &mut Cx<'_>, caller: Caller, request: GroupRequest) {
+    pub fn on_request(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        subject: &Subject,
+        request: GroupRequest,
+    ) {
         cx.counters.group_heartbeats += u64::from(matches!(request, GroupRequest::Heartbeat(_)));
         cx.counters.group_commits += u64::from(matches!(request, GroupRequest::Commit(_)));
-        if let Some(result) = self.execute(cx, caller, request).transpose() {
+        if let Some(result) = self.execute(cx, caller, subject, request).transpose() {
             self.connections.reply(cx, caller, result.map(Reply::from));
         }
     }
@@ -232,13 +239,17 @@ impl GroupsHandler<'_> {
         &mut self,
         cx: &mut Cx<'_>,
         caller: Caller,
+        subject: &Subject,
         request: GroupRequest,
     ) -> Result<Option<GroupReply>, Refusal> {
         let partition = self.groups.home(request.home()).ok_or(NOT_LEADER)?;
         self.follow_leadership(cx, partition);
         let view = Arc::clone(cx.view);
-        let context =
-            Context { connection: connection_of(cx, caller), ..self.groups.context(cx, &view) };
+        let context = Context {
+            connection: connection_of(cx, caller),
+            subject,
+            ..self.groups.context(cx, &view)
+        };
         let home = self.groups.homes.get_mut(&partition).ok_or(NOT_LEADER)?;
         if matches!(request, GroupRequest::Heartbeat(_)) {
             self.groups.member_connections.extend(context.connection);
@@ -254,9 +265,10 @@ impl GroupsHandler<'_> {
         &mut self,
         cx: &mut Cx<'_>,
         caller: Caller,
+        subject: &Subject,
         request: KafkaGroupRequest,
     ) {
-        if let Some(result) = self.execute_kafka(cx, caller, request).transpose() {
+        if let Some(result) = self.execute_kafka(cx, caller, subject, request).transpose() {
             self.connections.reply(cx, caller, result);
         }
     }
@@ -266,12 +278,13 @@ impl GroupsHandler<'_> {
         &mut self,
         cx: &mut Cx<'_>,
         caller: Caller,
+        subject: &Subject,
         request: KafkaGroupRequest,
     ) -> Result<Option<Reply>, Refusal> {
         let partition = self.groups.home(request.home()).ok_or(NOT_LEADER)?;
         self.follow_leadership(cx, partition);
         let view = Arc::clone(cx.view);
-        let context = self.groups.context(cx, &view);
+        let context = Context { subject, ..self.groups.context(cx, &view) };
         let home = self.groups.homes.get_mut(&partition).ok_or(NOT_LEADER)?;
         let result =
             home::execute_kafka(home, &mut self.groups.parked, cx, &context, caller, request);

@@ -5,6 +5,7 @@
 //!
 //! | The dead-letter topic | The queue |
 //! | --- | --- |
+//! | is forbidden to the queue's owner, the subject that has configured it | refuses it |
 //! | is compacted | refuses it: produce demands keys there, and compaction would delete letters with equal keys |
 //! | has a partition in the lane | appends to that partition |
 //! | does not exist, or its name ends in `.dead` and it has no queue with order by key | asks the controller for a partition |
@@ -16,12 +17,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use corelog_api::Refusal;
+use corelog_api::{Refusal, Rights};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::RECEIVE_BYTES;
 use corelog_controller::{Change, State};
 use corelog_coordinator::queue::{Context, Queue};
 use corelog_protocol::ErrorCode;
+use corelog_protocol::access::Operation;
 use corelog_protocol::ids::{LaneId, PartitionId};
 
 use crate::Cx;
@@ -49,6 +51,9 @@ const NO_PARTITION_YET: &str = "the controller adds no partition to the dead-let
      check the cluster's status, and its limits of topics and partitions";
 
 const DISK_FULL: &str = "the disk is full, and dead letters are new records: free disk space";
+
+const FORBIDDEN: &str = "the user that has configured the queue may no longer read its topic, or write or create the \
+     dead-letter topic: grant that again, or alter the queue";
 
 /// Checks that a topic can take the dead letters of all partitions of `partition`'s topic.
 pub fn check_topic(metadata: &State, partition: PartitionId, name: &str) -> Result<(), Refusal> {
@@ -126,8 +131,15 @@ impl DeadLetters {
         let Some(source) = view.state().topic_of(context.partition) else { return };
         let name = queue.settings().dead_letter_topic.as_str();
         let now = cx.now.monotonic;
+        let rights = Rights::new(queue.owner(), view.state());
+        let may_copy = rights.on_topic(Operation::Read, &source.name)
+            && rights.on_topic(Operation::Write, name);
         let target = match find_target(view.state(), name, lane.id()) {
             _ if name.is_empty() => None,
+            _ if !may_copy => return stall.on_wait(now, &source.name, queue, FORBIDDEN),
+            Ok(None) if rights.require_creation(name).is_err() => {
+                return stall.on_wait(now, &source.name, queue, FORBIDDEN);
+            }
             Ok(Some(_)) if own_batch::is_full(lane) => {
                 return stall.on_wait(now, &source.name, queue, DISK_FULL);
             }

@@ -21,7 +21,7 @@ mod waiters;
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, RECOVERING};
-use corelog_api::{Caller, Callers, Refusal};
+use corelog_api::{Caller, Callers, Refusal, Subject};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::lane_log::DiskState;
@@ -212,8 +212,14 @@ pub(crate) struct QueuesHandler<'a> {
 }
 
 impl QueuesHandler<'_> {
-    pub fn on_request(&mut self, cx: &mut Cx<'_>, caller: Caller, request: QueueRequest) {
-        if let Err(refusal) = self.execute(cx, caller, request) {
+    pub fn on_request(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        subject: Subject,
+        request: QueueRequest,
+    ) {
+        if let Err(refusal) = self.execute(cx, caller, subject, request) {
             self.connections.refuse(cx, caller, refusal);
         }
     }
@@ -223,6 +229,7 @@ impl QueuesHandler<'_> {
         &mut self,
         cx: &mut Cx<'_>,
         caller: Caller,
+        subject: Subject,
         request: QueueRequest,
     ) -> Result<(), Refusal> {
         let (partition, now) = (request.partition(), cx.now.monotonic);
@@ -256,7 +263,7 @@ impl QueuesHandler<'_> {
         hosted.continue_load(cx, lane, *usage);
         let result = match hosted.handler(cx, lane, *usage) {
             Some(mut handler) => {
-                handler.execute(cx, caller, request, usage.has_room_for_watches(cx))
+                handler.execute(cx, caller, subject, request, usage.has_room_for_watches(cx))
             }
             None => Err(LOADING),
         };

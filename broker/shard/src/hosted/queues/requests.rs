@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use corelog_api::refusal::OVERLOADED;
-use corelog_api::{Caller, Refusal};
+use corelog_api::{Caller, Refusal, Rights, Subject};
 use corelog_coordinator::queue::{Availability, Queue};
 use corelog_protocol::ErrorCode;
+use corelog_protocol::access::Operation;
 use corelog_protocol::message::{
     QUEUES_PER_TOPIC_MAX, QueueConfigure, QueueDescribe, QueueDescribeReply, QueueFetch,
     QueueFetchReply, QueueReply, QueueRequest, QueueStatus, QueueWatch,
@@ -35,6 +36,7 @@ impl PartitionQueuesHandler<'_> {
         &mut self,
         cx: &mut Cx<'_>,
         caller: Caller,
+        subject: Subject,
         request: QueueRequest,
         may_wait: bool,
     ) -> Result<(), Refusal> {
@@ -49,10 +51,13 @@ impl PartitionQueuesHandler<'_> {
                 (reader_of(caller), self.watch(caller, &watch, may_wait)?)
             }
             QueueRequest::Configure(configure) => {
-                (writer_of(caller), self.configure(cx, configure))
+                (writer_of(caller), self.configure(cx, subject, configure))
             }
             QueueRequest::Delete(delete) => (writer_of(caller), self.delete(cx, &delete.queue)),
-            QueueRequest::Describe(describe) => (reader_of(caller), self.describe(&describe)),
+            QueueRequest::Describe(describe) => (
+                reader_of(caller),
+                self.describe(Rights::new(&subject, cx.view.state()), &describe),
+            ),
         };
         let Some(result) = executed.transpose() else { return Ok(()) };
         let finds_nothing = match &result {
@@ -108,7 +113,7 @@ impl PartitionQueuesHandler<'_> {
         }
     }
 
-    fn configure(&mut self, cx: &Cx<'_>, request: QueueConfigure) -> Executed {
+    fn configure(&mut self, cx: &Cx<'_>, subject: Subject, request: QueueConfigure) -> Executed {
         let (context, queues) = (&mut self.context, &mut self.state.queues);
         let settings = request.settings.unwrap_or_default();
         let topic = cx.view.state().topic_of(context.partition);
@@ -133,7 +138,7 @@ impl PartitionQueuesHandler<'_> {
         }
         if let Some(ActiveQueue { queue, .. }) = queues.get_mut(&*request.queue) {
             if request.replace {
-                queue.configure(context, settings);
+                queue.configure(context, settings, subject);
                 return changed(queue.status(context.readable.end, 0));
             }
             return described([queue.status(context.readable.end, 0)]);
@@ -144,7 +149,7 @@ impl PartitionQueuesHandler<'_> {
         let name: Arc<str> = request.queue.into();
         let start =
             if request.start_at_end { context.readable.end } else { context.readable.start };
-        let queue = Queue::create(context, Arc::clone(&name), settings, start);
+        let queue = Queue::create(context, Arc::clone(&name), settings, subject, start);
         let status = queue.status(context.readable.end, 0);
         queues.insert(name, ActiveQueue::new(queue));
         self.state.created_end = context.journal.end();
@@ -164,10 +169,14 @@ impl PartitionQueuesHandler<'_> {
         changed(status)
     }
 
-    fn describe(&self, request: &QueueDescribe) -> Executed {
+    fn describe(&self, rights: Rights<'_>, request: &QueueDescribe) -> Executed {
         let (queues, end) = (&self.state.queues, self.context.readable.end);
         match &*request.queue {
-            "" => described(queues.values().map(|active| active.queue.status(end, 0))),
+            "" => {
+                let visible =
+                    queues.iter().filter(|(name, _)| rights.on_group(Operation::Describe, name));
+                described(visible.map(|(_, active)| active.queue.status(end, 0)))
+            }
             name => described(
                 queues.get(name).map(|active| active.queue.status(end, request.oldest_max)),
             ),

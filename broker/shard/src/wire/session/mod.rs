@@ -7,7 +7,7 @@ pub mod incoming;
 pub mod outgoing;
 pub mod table;
 
-use corelog_api::RequestClass;
+use corelog_api::{Grants, RequestClass};
 use corelog_base::io::connection::{Conn, RemoteAddr, Transport};
 use corelog_protocol::ids::{BrokerId, ShardId};
 use incoming::Incoming;
@@ -70,6 +70,8 @@ pub struct Session {
     /// What the TLS handshake of an accepted connection has proved. `Plain` for a connection that this broker dialed.
     pub transport: Transport,
     pub role: Role,
+    /// The client's subject, and the rights that it has used.
+    pub grants: Grants,
     /// Present if the client speaks Kafka's protocol.
     pub kafka: Option<Box<KafkaSession>>,
     pub phase: Phase,
@@ -141,6 +143,7 @@ impl Session {
             peer,
             transport,
             role: Role::Client,
+            grants: Grants::default(),
             kafka: None,
             phase: Phase::BeforeHello,
             reading: Reading::Paused,

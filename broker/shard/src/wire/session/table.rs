@@ -86,6 +86,11 @@ impl Sessions {
         (session.conn == conn).then_some(session)
     }
 
+    /// All connection indexes in use are below this number.
+    pub fn slot_count(&self) -> usize {
+        self.slots.len()
+    }
+
     /// The session that has this connection index now.
     pub fn at_index(&self, index: usize) -> Option<&Session> {
         self.slots.get(index)?.as_deref()

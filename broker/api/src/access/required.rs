@@ -1,0 +1,245 @@
+//! The rights that each request needs. No match over kinds of requests has a `_` arm here, so a new kind does not
+//! compile without a rule.
+
+use corelog_controller::State;
+use corelog_protocol::access::Operation::{Alter, AlterConfigs, Delete, Describe, Read, Write};
+use corelog_protocol::access::ResourceKind::{Cluster, Group, Topic};
+use corelog_protocol::access::{CLUSTER_NAME, Operation};
+use corelog_protocol::ids::PartitionId;
+use corelog_protocol::message::{GroupRequest, QueueRequest, TopicAlter, TopicChanges};
+
+use super::{Denial, Grants, Objection, Rights, Subject};
+use crate::kafka_group::classic::ClassicRequest;
+use crate::kafka_group::{ConsumerRequest, KafkaGroupRequest, OffsetChange};
+use crate::{AdminRequest, Request, TopicCheck};
+
+type Verdict = Result<(), Objection>;
+
+/// Returns the subject for which the request is allowed.
+#[inline(never)]
+pub(super) fn require(
+    grants: &mut Grants,
+    metadata: &State,
+    request: &Request,
+) -> Result<Subject, Objection> {
+    let Some(subject) = grants.subject().cloned() else {
+        return Err(grants.rights(metadata).denial(Describe, Cluster, CLUSTER_NAME).into());
+    };
+    if !subject.is_unlimited() {
+        Check { grants, metadata, rights: Rights::new(&subject, metadata) }.request(request)?;
+    }
+    Ok(subject)
+}
+
+/// Borrows what the check of one request needs.
+struct Check<'a> {
+    grants: &'a mut Grants,
+    metadata: &'a State,
+    rights: Rights<'a>,
+}
+
+impl Check<'_> {
+    fn request(&mut self, request: &Request) -> Verdict {
+        match request {
+            Request::Produce(produce) => self.partitions(Write, [produce.header.partition]),
+            Request::Fetch(fetch, _) => {
+                self.partitions(Read, fetch.partitions.iter().map(|wanted| wanted.partition))
+            }
+            Request::Offsets(queries) => {
+                self.partitions(Describe, queries.iter().map(|query| query.partition))
+            }
+            Request::DeleteRecords(deletion) => self.partitions(Delete, [deletion.partition]),
+            Request::Group(request) => self.group_request(request),
+            Request::KafkaGroup(request) => self.kafka_group_request(request),
+            Request::Queue(request) => self.queue_request(request),
+            Request::Admin(request) => self.admin_request(request),
+        }
+    }
+
+    fn group_request(&mut self, request: &GroupRequest) -> Verdict {
+        let group = request.group();
+        match request {
+            // The coordinator matches a pattern only against the topics that the member may read.
+            GroupRequest::Heartbeat(heartbeat) => {
+                self.membership(group)?;
+                self.topics(Read, heartbeat.subscription.iter().flat_map(|wanted| &wanted.topics))?;
+                self.offsets(Read, heartbeat.stalled_at.iter().map(|record| record.partition))
+            }
+            GroupRequest::Commit(commit) => {
+                self.membership(group)?;
+                self.offsets(Read, commit.offsets.iter().map(|offset| offset.partition))
+            }
+            GroupRequest::Reset(reset) => {
+                self.group(Read, group)?;
+                self.offsets(Read, reset.offsets.iter().map(|offset| offset.partition))
+            }
+            GroupRequest::RemoveMember(_) => self.group(Read, group),
+            GroupRequest::Delete(_) => self.group(Delete, group),
+            // The coordinator filters the topics in these answers, and the groups in a list.
+            GroupRequest::Offsets(_) | GroupRequest::Describe(_) => self.group(Describe, group),
+            GroupRequest::List(_) => Ok(()),
+        }
+    }
+
+    fn kafka_group_request(&mut self, request: &KafkaGroupRequest) -> Verdict {
+        match request {
+            KafkaGroupRequest::Classic { group, request } => match request {
+                ClassicRequest::Join(_)
+                | ClassicRequest::Sync(_)
+                | ClassicRequest::Heartbeat(_)
+                | ClassicRequest::Leave(_) => self.membership(group),
+                ClassicRequest::Describe => self.group(Describe, group),
+            },
+            KafkaGroupRequest::Consumer { group, request } => match request {
+                ConsumerRequest::Heartbeat(heartbeat) => {
+                    self.membership(group)?;
+                    self.topics(Read, heartbeat.topics.iter().flatten())
+                }
+                ConsumerRequest::Commit(commit) => {
+                    self.membership(group)?;
+                    self.offsets(Read, commit.changes.iter().map(OffsetChange::partition))
+                }
+                ConsumerRequest::DeleteOffsets(partitions) => {
+                    self.group(Delete, group)?;
+                    self.offsets(Read, partitions.iter().copied())
+                }
+                // The coordinator filters the topics in these answers, and the groups in a list.
+                ConsumerRequest::FetchOffsets(_) | ConsumerRequest::Describe => {
+                    self.group(Describe, group)
+                }
+            },
+            KafkaGroupRequest::List { .. } => Ok(()),
+        }
+    }
+
+    /// A queue counts as a group, like Kafka's share groups.
+    fn queue_request(&mut self, request: &QueueRequest) -> Verdict {
+        let on_topic = match request {
+            QueueRequest::Fetch(fetch) => self.membership(&fetch.queue).map(|()| Read),
+            QueueRequest::Watch(watch) => self.membership(&watch.queue).map(|()| Read),
+            QueueRequest::Configure(configure) => {
+                self.group(if configure.replace { AlterConfigs } else { Read }, &configure.queue)?;
+                // The broker will create and write this topic in the subject's name.
+                let settings = configure.settings.iter();
+                let targets = settings.map(|settings| &settings.dead_letter_topic);
+                for target in targets.filter(|target| !target.is_empty()) {
+                    self.rights.require(Write, Topic, target)?;
+                    self.rights.require_creation(target)?;
+                }
+                Ok(Read)
+            }
+            QueueRequest::Delete(delete) => self.group(Delete, &delete.queue).map(|()| Read),
+            // The handler filters the list of all queues.
+            QueueRequest::Describe(describe) if describe.queue.is_empty() => Ok(Describe),
+            QueueRequest::Describe(describe) => {
+                self.group(Describe, &describe.queue).map(|()| Describe)
+            }
+        };
+        self.partitions(on_topic?, [request.partition()])
+    }
+
+    fn admin_request(&mut self, request: &AdminRequest) -> Verdict {
+        let rights = self.rights;
+        let verdict = match request {
+            // The handler filters the list. Only Kafka's translations get the view, and they filter what they show.
+            AdminRequest::TopicList(_) | AdminRequest::LiveView => Ok(()),
+            AdminRequest::TopicDescribe(describe) => {
+                rights.require(Describe, Topic, &describe.name)
+            }
+            AdminRequest::TopicCreate(create)
+            | AdminRequest::TopicCheck(TopicCheck::Create(create)) => {
+                rights.require_creation(&create.name)
+            }
+            AdminRequest::TopicAlter(alter)
+            | AdminRequest::TopicCheck(TopicCheck::Alter(alter)) => alteration(rights, alter),
+            AdminRequest::TopicDelete(delete) => rights.require(Delete, Topic, &delete.name),
+            AdminRequest::TopicDeleteById(id) => {
+                let topic = self.metadata.topic_with_id(*id).ok_or(Objection::UnknownTopic)?;
+                rights.require_unnamed(Delete, &topic.name)
+            }
+            AdminRequest::Operate(_) => rights.require_cluster(AlterConfigs),
+            AdminRequest::ClusterStatus | AdminRequest::Status(_) => {
+                rights.require_cluster(Describe)
+            }
+            AdminRequest::Health | AdminRequest::SlowRequests(_) => report(rights),
+            AdminRequest::Space(space) => space_report(rights, space.pause_cleaner),
+            AdminRequest::SpacePage(page) => space_report(rights, page.pause_cleaner),
+            AdminRequest::Directories(partitions) => {
+                rights.require_cluster(Describe)?;
+                return self.offsets(Describe, partitions.iter().copied());
+            }
+            AdminRequest::AccessChange(_) => rights.require_cluster(Alter),
+            AdminRequest::AccessDescribe(_) => rights.require_cluster(Describe),
+        };
+        Ok(verdict?)
+    }
+
+    fn partitions(
+        &mut self,
+        operation: Operation,
+        partitions: impl IntoIterator<Item = PartitionId>,
+    ) -> Verdict {
+        let require =
+            |partition| self.grants.require_partition(self.metadata, operation, partition);
+        partitions.into_iter().try_for_each(require)
+    }
+
+    /// Like [`Self::partitions`], for handlers that ignore deleted partitions. Those must not hold up the others.
+    fn offsets(
+        &mut self,
+        operation: Operation,
+        partitions: impl Iterator<Item = PartitionId>,
+    ) -> Verdict {
+        for partition in partitions {
+            match self.grants.require_partition(self.metadata, operation, partition) {
+                Err(Objection::UnknownPartition(_)) if self.metadata.is_deleted(partition) => {}
+                verdict => verdict?,
+            }
+        }
+        Ok(())
+    }
+
+    fn topics<'n>(
+        &self,
+        operation: Operation,
+        mut names: impl Iterator<Item = &'n String>,
+    ) -> Verdict {
+        Ok(names.try_for_each(|name| self.rights.require(operation, Topic, name))?)
+    }
+
+    fn group(&self, operation: Operation, name: &str) -> Verdict {
+        Ok(self.rights.require(operation, Group, name)?)
+    }
+
+    /// Read on a group or queue, for a request that is frequent or may wait.
+    fn membership(&mut self, name: &str) -> Verdict {
+        Ok(self.grants.require_membership(self.metadata, name)?)
+    }
+}
+
+/// More partitions need Alter. Anything else needs AlterConfigs, even a request that changes nothing.
+fn alteration(rights: Rights<'_>, alter: &TopicAlter) -> Result<(), Denial> {
+    let TopicChanges { partitions, force, .. } = alter.changes;
+    if partitions.is_some() {
+        rights.require(Alter, Topic, &alter.name)?;
+        let only_partitions = TopicChanges { partitions, force, ..TopicChanges::default() };
+        if alter.changes == only_partitions && alter.configs.is_empty() {
+            return Ok(());
+        }
+    }
+    rights.require(AlterConfigs, Topic, &alter.name)
+}
+
+/// A report may name any topic and any group, also within a sentence, where no filter could find the name.
+fn report(rights: Rights<'_>) -> Result<(), Denial> {
+    rights.require_cluster(Describe)?;
+    rights.require_every(Describe, Topic)?;
+    rights.require_every(Describe, Group)
+}
+
+fn space_report(rights: Rights<'_>, pause_cleaner: Option<bool>) -> Result<(), Denial> {
+    if pause_cleaner.is_some() {
+        rights.require_cluster(AlterConfigs)?;
+    }
+    report(rights)
+}

@@ -1,0 +1,167 @@
+//! [`Rights`]: what the rules allow to one subject. [`Denial`]: the right that a request lacks.
+
+use std::fmt;
+
+use corelog_controller::State;
+use corelog_protocol::access::{self, CLUSTER_NAME, Operation, ResourceKind};
+use corelog_protocol::ids::PartitionId;
+
+use super::Subject;
+use crate::Refusal;
+use crate::refusal::{CLUSTER_DENIED, GROUP_DENIED, TOPIC_DENIED};
+
+/// A denial repeats at most this many bytes of a name. No valid name is longer.
+const NAME_BYTES_MAX: usize = 249;
+
+/// The rights of one subject under one version of the metadata.
+#[derive(Clone, Copy, Debug)]
+pub struct Rights<'a> {
+    subject: &'a Subject,
+    metadata: &'a State,
+}
+
+impl<'a> Rights<'a> {
+    pub fn new(subject: &'a Subject, metadata: &'a State) -> Self {
+        Self { subject, metadata }
+    }
+
+    /// Whether the subject may do this to the resource with this name, which need not exist.
+    pub fn allows(self, operation: Operation, kind: ResourceKind, name: &str) -> bool {
+        let Subject::User { principal, address } = self.subject else {
+            return self.subject.is_unlimited();
+        };
+        self.metadata.access().decide(principal, *address, operation, kind, name).is_allowed()
+    }
+
+    pub fn on_topic(self, operation: Operation, name: &str) -> bool {
+        self.allows(operation, ResourceKind::Topic, name)
+    }
+
+    /// For groups, and for queues.
+    pub fn on_group(self, operation: Operation, name: &str) -> bool {
+        self.allows(operation, ResourceKind::Group, name)
+    }
+
+    pub fn on_cluster(self, operation: Operation) -> bool {
+        self.allows(operation, ResourceKind::Cluster, CLUSTER_NAME)
+    }
+
+    /// Whether the subject may do this to a partition's topic. No rule allows anything for an unknown partition.
+    pub fn on_partition(self, operation: Operation, partition: PartitionId) -> bool {
+        let topic = || self.metadata.topic_of(partition);
+        self.subject.is_unlimited()
+            || topic().is_some_and(|topic| self.on_topic(operation, &topic.name))
+    }
+
+    /// Whether the subject may do this to all resources of a kind, without any exception.
+    pub fn on_every(self, operation: Operation, kind: ResourceKind) -> bool {
+        let Subject::User { principal, address } = self.subject else {
+            return self.subject.is_unlimited();
+        };
+        self.metadata.access().allows_every(principal, *address, operation, kind)
+    }
+
+    /// Whether the subject may do this to at least one resource of a kind.
+    pub fn on_some(self, operation: Operation, kind: ResourceKind) -> bool {
+        let Subject::User { principal, address } = self.subject else {
+            return self.subject.is_unlimited();
+        };
+        self.metadata.access().allows_some(principal, *address, operation, kind)
+    }
+
+    /// # Errors
+    /// The subject lacks this right.
+    pub fn require(
+        self,
+        operation: Operation,
+        kind: ResourceKind,
+        name: &str,
+    ) -> Result<(), Denial> {
+        match self.allows(operation, kind, name) {
+            true => Ok(()),
+            false => Err(self.denial(operation, kind, name)),
+        }
+    }
+
+    /// # Errors
+    /// The subject lacks this right.
+    pub fn require_cluster(self, operation: Operation) -> Result<(), Denial> {
+        self.require(operation, ResourceKind::Cluster, CLUSTER_NAME)
+    }
+
+    /// # Errors
+    /// The subject may create neither this topic nor all topics.
+    pub fn require_creation(self, topic: &str) -> Result<(), Denial> {
+        match self.on_cluster(Operation::Create) {
+            true => Ok(()),
+            false => self.require(Operation::Create, ResourceKind::Topic, topic),
+        }
+    }
+
+    /// For a topic that the client has named by an id. The denial has its name only if the subject may describe it.
+    pub(super) fn require_unnamed(self, operation: Operation, topic: &str) -> Result<(), Denial> {
+        if self.on_topic(operation, topic) {
+            return Ok(());
+        }
+        let name = if self.on_topic(Operation::Describe, topic) { topic } else { "" };
+        Err(self.denial(operation, ResourceKind::Topic, name))
+    }
+
+    pub(super) fn require_every(
+        self,
+        operation: Operation,
+        kind: ResourceKind,
+    ) -> Result<(), Denial> {
+        match self.on_every(operation, kind) {
+            true => Ok(()),
+            false => Err(self.denial(operation, kind, "*")),
+        }
+    }
+
+    pub(super) fn denial(self, operation: Operation, kind: ResourceKind, name: &str) -> Denial {
+        let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX)];
+        let details = self.subject.principal().map(|principal| access::Denial {
+            principal: principal.clone(),
+            operation,
+            kind,
+            name: name.into(),
+        });
+        Denial { kind, details }
+    }
+}
+
+/// A right that a subject lacks. It says nothing about whether the resource exists.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Denial {
+    kind: ResourceKind,
+    details: Option<access::Denial>,
+}
+
+impl Denial {
+    pub fn kind(&self) -> ResourceKind {
+        self.kind
+    }
+
+    /// The missing right, for the client. `None` if it has not logged in.
+    pub fn details(&self) -> Option<&access::Denial> {
+        self.details.as_ref()
+    }
+
+    /// The refusal without the details.
+    pub fn refusal(&self) -> Refusal {
+        match self.kind {
+            ResourceKind::Topic => TOPIC_DENIED,
+            ResourceKind::Group => GROUP_DENIED,
+            ResourceKind::Cluster | ResourceKind::TransactionalId => CLUSTER_DENIED,
+        }
+    }
+}
+
+impl fmt::Display for Denial {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.details {
+            Some(details) => details.fmt(f),
+            None => f.write_str("the client has not logged in"),
+        }
+    }
+}

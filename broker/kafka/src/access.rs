@@ -1,0 +1,125 @@
+//! What the client of an exchange may do, in Kafka's terms.
+//!
+//! `dispatch` checks every call of a translation. But a translation also looks names up in a view, and so could tell
+//! whether a forbidden topic exists. So each lookup names the operation that it is for, and asks the rules first (I20).
+
+use std::sync::Arc;
+
+use corelog_api::{Denial, Rights};
+use corelog_controller::{Topic, View};
+use corelog_protocol::access::{Operation, ResourceKind};
+
+use crate::codec::Uuid;
+use crate::{Broker, KafkaError, ids};
+
+/// The operations that Kafka reports for each kind of resource, with the numbers of their bits.
+const TOPIC_OPERATIONS: &[(Operation, u8)] = &[
+    (Operation::Read, 3),
+    (Operation::Write, 4),
+    (Operation::Create, 5),
+    (Operation::Delete, 6),
+    (Operation::Alter, 7),
+    (Operation::Describe, 8),
+    (Operation::DescribeConfigs, 10),
+    (Operation::AlterConfigs, 11),
+];
+const GROUP_OPERATIONS: &[(Operation, u8)] = &[
+    (Operation::Read, 3),
+    (Operation::Delete, 6),
+    (Operation::Describe, 8),
+    (Operation::DescribeConfigs, 10),
+    (Operation::AlterConfigs, 11),
+];
+const CLUSTER_OPERATIONS: &[(Operation, u8)] = &[
+    (Operation::Create, 5),
+    (Operation::Alter, 7),
+    (Operation::Describe, 8),
+    (Operation::ClusterAction, 9),
+    (Operation::DescribeConfigs, 10),
+    (Operation::AlterConfigs, 11),
+    (Operation::IdempotentWrite, 12),
+];
+
+impl Broker {
+    /// The client's rights under the rules of this view.
+    pub fn rights<'a>(&'a self, view: &'a View) -> Rights<'a> {
+        Rights::new(self.subject(), view.state())
+    }
+
+    /// Finds a topic for an operation. A forbidden name gets the same error whether it exists or not.
+    pub fn topic_by_name<'v>(
+        &self,
+        view: &'v View,
+        operation: Operation,
+        name: &str,
+    ) -> Result<&'v Arc<Topic>, KafkaError> {
+        ids::topic_by_name(view, name, |name| self.rights(view).on_topic(operation, name))
+    }
+
+    /// Finds a topic for an operation.
+    pub fn topic_by_uuid<'v>(
+        &self,
+        view: &'v View,
+        operation: Operation,
+        uuid: Uuid,
+    ) -> Result<&'v Arc<Topic>, KafkaError> {
+        let is_allowed = |name: &str| self.rights(view).on_topic(operation, name);
+        ids::topic_by_uuid(view, self.identity().cluster, uuid, is_allowed)
+    }
+
+    pub fn require_topic(&self, operation: Operation, name: &str) -> Result<(), Denial> {
+        self.rights(&self.view()).require(operation, ResourceKind::Topic, name)
+    }
+
+    pub fn require_group(&self, operation: Operation, name: &str) -> Result<(), Denial> {
+        self.rights(&self.view()).require(operation, ResourceKind::Group, name)
+    }
+
+    pub fn require_cluster(&self, operation: Operation) -> Result<(), Denial> {
+        self.rights(&self.view()).require_cluster(operation)
+    }
+
+    /// The field `authorized_operations` for a topic.
+    pub fn topic_operations(&self, name: &str) -> i32 {
+        operation_bits(TOPIC_OPERATIONS, |operation| {
+            self.rights(&self.view()).on_topic(operation, name)
+        })
+    }
+
+    /// The field `authorized_operations` for a group.
+    pub fn group_operations(&self, name: &str) -> i32 {
+        operation_bits(GROUP_OPERATIONS, |operation| {
+            self.rights(&self.view()).on_group(operation, name)
+        })
+    }
+
+    /// The field `authorized_operations` for the cluster.
+    pub fn cluster_operations(&self) -> i32 {
+        operation_bits(CLUSTER_OPERATIONS, |operation| {
+            self.rights(&self.view()).on_cluster(operation)
+        })
+    }
+}
+
+fn operation_bits(all: &[(Operation, u8)], is_allowed: impl Fn(Operation) -> bool) -> i32 {
+    let allowed = all.iter().filter(|(operation, _)| is_allowed(*operation));
+    allowed.map(|(_, bit)| 1 << bit).sum()
+}
+
+impl KafkaError {
+    /// Kafka's error for a missing right on this kind of resource.
+    pub(crate) fn denied(kind: ResourceKind) -> Self {
+        match kind {
+            ResourceKind::Topic => Self::TOPIC_AUTHORIZATION_FAILED,
+            ResourceKind::Group => Self::GROUP_AUTHORIZATION_FAILED,
+            ResourceKind::Cluster => Self::CLUSTER_AUTHORIZATION_FAILED,
+            ResourceKind::TransactionalId => Self::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+        }
+    }
+}
+
+impl From<Denial> for KafkaError {
+    fn from(denial: Denial) -> Self {
+        Self::denied(denial.kind())
+    }
+}

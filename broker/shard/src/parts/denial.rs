@@ -1,0 +1,54 @@
+//! Answers the requests that the rules do not allow.
+
+use corelog_api::refusal::NOT_LEADER;
+use corelog_api::{Caller, Denied, Invalid, Objection, Refusal, Request};
+use corelog_protocol::ErrorCode;
+
+use super::Parts;
+use crate::Cx;
+use crate::route::unknown_partition;
+
+impl Parts {
+    /// Refuses a request. One for several partitions is answered for each, so its allowed partitions are served.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn on_denied(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        denied: Denied,
+        within_limit: Result<(), Refusal>,
+    ) {
+        let Denied { request, reason } = denied;
+        if let Objection::Missing(denial) = &reason {
+            self.connections.note_denial(cx, caller, denial);
+        }
+        let refusal = match (&request, &reason) {
+            (Request::Fetch(..) | Request::Offsets(_), _) => {
+                let admit =
+                    |()| self.admit(cx, caller, &request, within_limit).map_err(Invalid::Refused);
+                match request.validate().and_then(admit) {
+                    Ok(()) => return self.fan_out(cx, caller, request),
+                    Err(Invalid::Refused(refusal)) => refusal,
+                    Err(Invalid::Malformed(reason)) => {
+                        return self.connections.refuse_malformed(cx, caller, reason);
+                    }
+                }
+            }
+            (_, Objection::Missing(denial)) => return self.connections.deny(cx, caller, denial),
+            // As in `route`: workers look up the metadata again after `NotLeader`, whatever the reason was.
+            (Request::Queue(_), _) => NOT_LEADER,
+            _ => refusal_of(cx, &reason),
+        };
+        self.connections.refuse(cx, caller, refusal);
+    }
+}
+
+/// An unknown id gets the same answer as in a cluster without a key.
+pub(super) fn refusal_of(cx: &Cx<'_>, objection: &Objection) -> Refusal {
+    match objection {
+        Objection::Missing(denial) => denial.refusal(),
+        Objection::UnknownPartition(partition) => unknown_partition(cx, *partition),
+        Objection::UnknownTopic => Refusal::new(ErrorCode::UnknownTopic, "no topic has this id"),
+    }
+}
