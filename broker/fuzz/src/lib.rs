@@ -2,7 +2,7 @@
 //!
 //! They cover three directions:
 //!
-//! - from a client to a broker: [`protocol`], [`shard`] and [`kafka`]
+//! - from a client to a broker: [`protocol`], [`shard`], [`kafka`] and [`login`]
 //! - from a broker to a client: [`client`] and [`unpack`]
 //! - from a disk or another broker: [`images`], [`metadata`], [`segment`] and [`consensus`]
 //!
@@ -17,6 +17,7 @@ pub mod consensus;
 pub mod corpus;
 pub mod images;
 pub mod kafka;
+pub mod login;
 pub mod metadata;
 pub mod protocol;
 pub mod segment;
@@ -36,7 +37,7 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 13] = [
+pub const TARGETS: [Target; 14] = [
     Target { name: "frame", run: protocol::frame, seeds: protocol::frame_seeds },
     Target { name: "message", run: protocol::message, seeds: protocol::message_seeds },
     Target { name: "batch", run: protocol::batch, seeds: protocol::batch_seeds },
@@ -48,6 +49,7 @@ pub const TARGETS: [Target; 13] = [
     Target { name: "shard", run: shard::run, seeds: shard::seeds },
     Target { name: "kafka-message", run: kafka::decode, seeds: kafka::decode_seeds },
     Target { name: "kafka-shard", run: kafka::run, seeds: kafka::seeds },
+    Target { name: "login", run: login::run, seeds: login::seeds },
     Target { name: "client", run: client::run, seeds: client::seeds },
     Target { name: "unpack", run: unpack::run, seeds: unpack::seeds },
 ];

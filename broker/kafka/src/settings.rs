@@ -29,6 +29,8 @@ pub struct Identity {
     pub shards: u16,
     /// False for a lone broker.
     pub is_clustered: bool,
+    /// Whether the broker has a cluster key, so that its clients log in.
+    pub has_logins: bool,
     pub groups: GroupTimes,
 }
 

@@ -6,6 +6,7 @@
 
 mod cluster;
 mod groups;
+mod login;
 mod offsets;
 mod records;
 mod topics;
@@ -15,6 +16,7 @@ use std::ops::RangeInclusive;
 
 pub use cluster::*;
 pub use groups::*;
+pub use login::*;
 pub use offsets::*;
 pub use records::*;
 pub use topics::*;

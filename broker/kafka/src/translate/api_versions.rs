@@ -7,7 +7,7 @@ use crate::codec::Encoded;
 use crate::message::{
     Api, ApiVersionsRequest, ApiVersionsResponse, ApiVersionsResponseApiVersion,
     ApiVersionsResponseFinalizedFeatureKey, ApiVersionsResponseSupportedFeatureKey, ProduceRequest,
-    encode_response,
+    SaslAuthenticateRequest, SaslHandshakeRequest, encode_response,
 };
 use crate::{Broker, KafkaError, ids};
 
@@ -25,6 +25,10 @@ pub(super) async fn api_versions(
     // Produce is announced from version 0, as by Kafka. Older librdkafka would otherwise send without compression.
     let mut api_keys = vec![announce(ProduceRequest::KEY, &(0..=*ProduceRequest::VERSIONS.end()))];
     api_keys.extend(super::TRANSLATIONS.iter().map(|api| announce(api.key, &api.versions)));
+    if broker.identity().has_logins {
+        api_keys.push(announce(SaslHandshakeRequest::KEY, &SaslHandshakeRequest::VERSIONS));
+        api_keys.push(announce(SaslAuthenticateRequest::KEY, &SaslAuthenticateRequest::VERSIONS));
+    }
     api_keys.sort_by_key(|api| api.api_key);
     ApiVersionsResponse {
         api_keys,

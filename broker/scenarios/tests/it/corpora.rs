@@ -57,6 +57,7 @@ replays! {
     shard_corpus_replays: "shard",
     kafka_message_corpus_replays: "kafka-message",
     kafka_shard_corpus_replays: "kafka-shard",
+    login_corpus_replays: "login",
     client_corpus_replays: "client",
     unpack_corpus_replays: "unpack",
 }

@@ -210,7 +210,7 @@ impl Parts {
             Event::Received { conn, piece } => self.on_received(cx, conn, piece),
             Event::Sent { conn } => self.connections.on_sent(conn),
             Event::Closed { conn } => self.on_closed(cx, conn),
-            Event::Verified { conn, .. } => self.connections.close(cx, conn, false),
+            Event::Verified { conn, verdict } => self.connections.on_verified(cx, conn, verdict),
             Event::Disk { op, done } => self.on_disk(cx, op, done),
             Event::FromShard { from, message } => self.on_shard_message(cx, from, *message),
             Event::AddressesResolved { brokers } => self.on_addresses_resolved(cx, &brokers),
@@ -257,6 +257,7 @@ impl Parts {
         self.timers.on_woken();
         self.fetches.expire(now);
         self.connections.wake_exchanges(now);
+        self.connections.wake_logins(cx);
         for lane in self.lanes.indexes() {
             self.lanes[lane].log_mut().on_wake(&mut cx.io());
             self.produce().expire_pending(cx, lane);

@@ -28,6 +28,18 @@ counters! {
     connections_timed_out,
     /// Connections closed because the client did not read its replies.
     connections_stalled,
+    /// Connections closed because their password was changed or deleted.
+    connections_revoked,
+    /// Connections closed because their token, certificate or previous password has expired.
+    connections_expired,
+    /// Successful logins, with repeated ones on an open connection.
+    logins,
+    /// Logins with wrong credentials, or without any.
+    logins_failed,
+    /// Logins that were told to try again: the broker was recovering or busy, or their address had failed too often.
+    logins_postponed,
+    /// Logins that had to wait because their address had failed often.
+    logins_delayed,
     /// Connections closed because the bytes received were no frame.
     frames_garbled,
     frames_too_large,

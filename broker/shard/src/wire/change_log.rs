@@ -34,6 +34,11 @@ impl ChangeLog {
         self.open.is_empty()
     }
 
+    /// Whether a connection waits for the reply to a change.
+    pub fn has_open(&self, conn: Conn) -> bool {
+        self.open.range(Callers::OfConnection(conn).range()).next().is_some()
+    }
+
     pub fn on_request(
         &mut self,
         cx: &mut Cx<'_>,

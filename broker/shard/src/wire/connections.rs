@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use corelog_api::{Grants, RequestClass, Subject};
-use corelog_base::io::connection::{Conn, RemoteAddr, Transport};
+use corelog_base::io::connection::{Conn, KeyHolder, RemoteAddr, Transport};
 use corelog_base::io::memory::Piece;
 use corelog_base::limits::{
     FRAME_BYTES_PER_TICK_MIN, FRAME_TICKS_MAX, HELLO_TICKS_MAX, PEER_CONNECTIONS_RESERVED,
@@ -16,6 +16,7 @@ use corelog_protocol::message::Encoder;
 use super::change_log::ChangeLog;
 use super::kafka::Exchanges;
 use super::links::Links;
+use super::login::Logins;
 use super::session::outgoing::Outgoing;
 use super::session::{Role, Session};
 use super::warnings::Warnings;
@@ -42,6 +43,7 @@ pub(crate) struct Connections {
     /// Results of parts, until the step merges them into their fan-outs.
     pub(super) part_results: VecDeque<PartResult>,
     pub(super) exchanges: Exchanges,
+    pub(super) logins: Logins,
     pub(super) encoder: Encoder,
     /// Links to the other brokers of the cluster.
     pub(super) links: Links,
@@ -92,8 +94,11 @@ impl Connections {
         transport: Transport,
         is_stopping: bool,
     ) {
-        let is_refused = is_stopping || cx.view.is_self_removed() || cx.config.security.is_some();
-        self.open(cx, Session::for_kafka(conn, peer, transport), 0, is_refused);
+        let mut session = Session::for_kafka(conn, peer, transport);
+        if cx.config.security.is_some() {
+            session.phase = Phase::Authenticating;
+        }
+        self.open(cx, session, 0, is_stopping || cx.view.is_self_removed());
     }
 
     /// `reserved`: the number of connections above the limits that this kind of session may use.
@@ -112,7 +117,11 @@ impl Connections {
         if cx.config.security.is_none() {
             session.grants = Grants::new(Subject::Anyone);
         }
+        let is_broker = matches!(session.transport, Transport::ClusterKey(KeyHolder::Broker(_)));
         self.sessions.insert(session);
+        if cx.config.security.is_some() && !is_broker {
+            self.await_login(cx, conn, peer.socket_address().ip());
+        }
         self.order_receive(cx, conn, None);
         self.watch(conn);
     }
@@ -122,6 +131,7 @@ impl Connections {
         let Some(mut session) = self.sessions.remove(conn) else { return Closed::Quietly };
         cx.counters.connections_closed += 1;
         self.changes.on_closed(cx, conn);
+        self.forget_login(&session);
         if !is_planted(Bug::SlotLeaked) {
             session.incoming.release(cx.memory);
         }
@@ -308,11 +318,17 @@ impl Connections {
         if session.phase == Phase::Closing {
             return is_sending;
         }
-        if session.phase == Phase::BeforeHello {
+        if session.phase.is_before_login() {
             session.timeouts.ticks_hello += 1;
             if session.timeouts.ticks_hello > HELLO_TICKS_MAX {
-                cx.counters.connections_timed_out += 1;
-                self.close(cx, conn, true);
+                if session.kafka.is_some() && session.login.may_use_certificate(&session.transport)
+                {
+                    // The client is idle, and will not use SASL.
+                    self.log_in_without_sasl(cx, conn);
+                } else {
+                    cx.counters.connections_timed_out += 1;
+                    self.close(cx, conn, true);
+                }
             }
             return true;
         }

@@ -1,12 +1,12 @@
-//! Hello: the first request of a client connection. Checks protocol version and cluster, and enforces connection
-//! limits.
+//! Hello: the first request of a client connection. Checks protocol version and cluster, starts the login if the
+//! broker has a cluster key, and enforces connection limits.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::Ipv6Addr;
 
 use corelog_api::refusal::REMOVED;
 use corelog_api::{Refusal, Ticket};
-use corelog_base::io::connection::{Conn, KeyHolder, RemoteAddr, Transport};
+use corelog_base::io::connection::{Conn, RemoteAddr};
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::RETRY_AFTER_MS;
 use corelog_protocol::ErrorCode;
@@ -15,7 +15,7 @@ use corelog_protocol::message::{ErrorReply, Hello, HelloReply};
 use super::connections::Connections;
 use crate::Cx;
 use crate::step::config::ShardConfig;
-use crate::wire::session::{Phase, Role, Session, Wait};
+use crate::wire::session::{Greeting, Phase, Role, Session, Wait};
 
 const SOFTWARE: &str = concat!("corelogd ", env!("CARGO_PKG_VERSION"));
 
@@ -29,12 +29,19 @@ const ARRIVING: Nanos = Nanos::from_millis(500);
 /// The bits of a connection's name that hold its index.
 const INDEX_MASK: u64 = (1 << 24) - 1;
 
-/// Name of a connection for its client, never 0. Any client that knows the name can close the connection, so the bits above the index
-/// are a hash that includes the random number of this process.
+/// Name of a connection for its client, never 0. A client of the same principal that knows the name can close the
+/// connection, so the bits above the index are a hash that includes a random number of this process.
 fn name_of(config: &ShardConfig, conn: Conn) -> u64 {
     let mut hasher = DefaultHasher::new();
     (config.life, config.broker.0, config.shard.0, conn.index, conn.generation).hash(&mut hasher);
-    (hasher.finish() & !INDEX_MASK).max(INDEX_MASK + 1) | u64::from(conn.index)
+    let mut hash = hasher.finish();
+    // Other brokers know `life`, and the hash is not made to keep it secret.
+    if let Some(security) = &config.security {
+        let [b0, b1, b2, b3, b4, b5, b6, b7, ..] =
+            security.secret.derive(&[b"connection", &hash.to_le_bytes()]);
+        hash = u64::from_le_bytes([b0, b1, b2, b3, b4, b5, b6, b7]);
+    }
+    (hash & !INDEX_MASK).max(INDEX_MASK + 1) | u64::from(conn.index)
 }
 
 /// Whether a connection has a reason to leave a ping unanswered: the batch before the ping waits for the disk, or is
@@ -68,13 +75,48 @@ impl Connections {
             return self.refuse_and_close(cx, conn, ticket, refusal);
         }
         let Some(session) = self.sessions.answerable(conn) else { return };
-        let peer = session.peer;
-        let is_superuser = session.transport == Transport::ClusterKey(KeyHolder::Superuser);
-        if cx.config.security.is_some() && !is_superuser {
-            let refusal = Refusal::new(ErrorCode::AuthRequired, "this broker requires a login");
-            return self.refuse_and_close(cx, conn, ticket, refusal);
+        session.greeting = Greeting { version, replaces: hello.replaces };
+        match cx.config.security {
+            Some(_) => self.log_in_with_hello(cx, conn, ticket, hello),
+            None => self.complete_hello(cx, conn, ticket, Vec::new()),
         }
-        let replaced = self.named(cx.config, hello.replaces);
+    }
+
+    /// Opens the session of a client that has logged in or needs no login, and sends the `HelloReply`. A session that has
+    /// logged in again is open already. `proof` is the last message of SCRAM.
+    pub(super) fn complete_hello(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        ticket: Ticket,
+        proof: Vec<u8>,
+    ) {
+        if self.sessions.answerable(conn).is_some_and(|session| session.phase.is_before_login()) {
+            self.admit_client(cx, conn, ticket);
+        }
+        let Some(session) = self.sessions.answerable(conn) else { return };
+        let reply = HelloReply {
+            version: session.greeting.version,
+            cluster: cx.config.cluster,
+            incarnation: cx.config.incarnation,
+            shard: cx.config.shard,
+            shards: cx.config.shards,
+            frame_bytes_max: cx.config.frame_bytes_max as u32,
+            software: SOFTWARE.to_owned(),
+            connection: name_of(cx.config, conn),
+            proof,
+            principal: session.login.principal_name().to_owned(),
+            lifetime_ms: session.login.lifetime_ms(cx.now.monotonic),
+        };
+        self.send_message(cx, conn, ticket.number, &reply);
+    }
+
+    /// Opens a session, and closes the one that it replaces. Closes the new one instead if a limit keeps it out.
+    fn admit_client(&mut self, cx: &mut Cx<'_>, conn: Conn, ticket: Ticket) {
+        let Some(new) = self.sessions.get(conn) else { return };
+        let peer = new.peer;
+        let replaced = self.named(cx.config, new.greeting.replaces);
+        let replaced = replaced.filter(|old| old.login.has_principal_of(&new.login));
         if replaced.is_some_and(|session| is_only_slow(cx, session)) {
             return self.refuse_and_close(cx, conn, ticket, ONLY_SLOW);
         }
@@ -98,20 +140,6 @@ impl Connections {
         if let Some(session) = self.sessions.answerable(conn) {
             session.phase = Phase::Open;
         }
-        let reply = HelloReply {
-            version,
-            cluster: cx.config.cluster,
-            incarnation: cx.config.incarnation,
-            shard: cx.config.shard,
-            shards: cx.config.shards,
-            frame_bytes_max: cx.config.frame_bytes_max as u32,
-            software: SOFTWARE.to_owned(),
-            connection: name_of(cx.config, conn),
-            proof: Vec::new(),
-            principal: String::new(),
-            lifetime_ms: 0,
-        };
-        self.send_message(cx, conn, ticket.number, &reply);
     }
 
     /// The open client session with this name.

@@ -24,6 +24,7 @@ use corelog_kafka::{
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::preamble::PREAMBLE_MAGIC;
 
+use super::login::kafka::Screened;
 use super::receive::ParseEnd;
 use super::session::{Session, Wait};
 use super::{Connections, Unparsed};
@@ -34,8 +35,8 @@ pub(super) const TICKET_TAG: u8 = u8::MAX;
 const _: () = assert!(FrameKind::from_wire(TICKET_TAG).is_none());
 
 /// Each request begins with its length, and then its API key.
-const LENGTH_BYTES: usize = 4;
-const START_BYTES: usize = LENGTH_BYTES + 2;
+pub(super) const LENGTH_BYTES: usize = 4;
+pub(super) const START_BYTES: usize = LENGTH_BYTES + 2;
 
 /// A stored batch up to this size is copied into the response. One system call sends only 64 pieces.
 const COPIED_BATCH_BYTES_MAX: u32 = 8 << 10;
@@ -78,6 +79,10 @@ enum Read {
     Need(usize),
     /// The next part must wait for the results of earlier requests.
     WaitForResults,
+    /// A whole request of a login, of this size.
+    Login(usize),
+    /// The next request needs a login, and the session has none.
+    LoginMissing,
 }
 
 impl KafkaSession {
@@ -135,6 +140,7 @@ fn surroundings<'a>(cx: &'a Cx<'_>, grants: &'a Grants) -> Surroundings<'a> {
         shard: config.shard,
         shards: config.shards,
         is_clustered: config.is_clustered(),
+        has_logins: config.security.is_some(),
         groups: GroupTimes {
             session_timeout_ms: config.groups.session_timeout_ms,
             heartbeat_interval_ms: config.groups.heartbeat_interval_ms,
@@ -184,6 +190,14 @@ impl Connections {
                 }
                 Ok(Read::Need(bytes)) => break ParseEnd::Partial(bytes),
                 Ok(Read::WaitForResults) => break ParseEnd::Waiting(Wait::Results),
+                Ok(Read::Login(bytes)) => {
+                    unparsed.consume(session, bytes, 0);
+                    let request =
+                        rest.and_then(|rest| cx.memory.piece(rest).get(LENGTH_BYTES..bytes));
+                    let request = request.unwrap_or_default().to_vec();
+                    self.on_kafka_login(cx, conn, &request);
+                }
+                Ok(Read::LoginMissing) => self.log_in_without_sasl(cx, conn),
                 Err(reason) => self.disconnect(cx, conn, reason),
             }
         };
@@ -226,7 +240,8 @@ fn read_next(
     rest: Option<Piece>,
     exchanges: &mut Exchanges,
 ) -> Result<Read, String> {
-    let Session { conn, peer, kafka: Some(kafka), incoming, grants, .. } = session else {
+    let Session { conn, peer, kafka: Some(kafka), incoming, phase, login, grants, .. } = session
+    else {
         unreachable!("the connection is a Kafka client's")
     };
     let random = Random::new(cx.random.next_u64());
@@ -235,8 +250,23 @@ fn read_next(
         let new_exchange = |request: &[u8]| {
             Exchange::new(request, peer.socket_address().ip(), random, surroundings(cx, grants))
         };
-        let read = begin_request(kafka, bytes, new_exchange)?;
+        let screened = match cx.config.security {
+            Some(_) => login.screen(*phase, bytes)?,
+            None => Screened::Ordinary,
+        };
+        let read = match screened {
+            Screened::Ordinary => begin_request(kafka, bytes, new_exchange)?,
+            Screened::Need(bytes) => Read::Need(bytes),
+            // The responses of a login, too, leave in the order of the requests.
+            _ if kafka.exchange.is_some() || !kafka.produces.is_empty() => Read::WaitForResults,
+            Screened::Wait => Read::WaitForResults,
+            Screened::Login(bytes) => Read::Login(bytes),
+            Screened::LoginMissing => Read::LoginMissing,
+        };
         if matches!(read, Read::Consumed(_)) {
+            if phase.is_before_login() {
+                login.count_early_request();
+            }
             cx.counters.kafka_requests += 1;
             if kafka.exchange.is_some() {
                 exchanges.make_runnable(*conn, kafka);
@@ -379,7 +409,7 @@ impl Connections {
     }
 
     /// Gives a turn to a connection that has waited for results.
-    fn continue_reading(&mut self, cx: &Cx<'_>, conn: Conn) {
+    pub(super) fn continue_reading(&mut self, cx: &Cx<'_>, conn: Conn) {
         if let Some(session) = self.sessions.answerable(conn)
             && session.wait == Wait::Results
             && session.kafka.as_ref().is_some_and(|kafka| !kafka.has_too_many_batches(cx))

@@ -13,6 +13,7 @@
 //! | `native` | the native protocol: frames to requests, and replies to frames |
 //! | `kafka` | Kafka's protocol: the buffers and turns of its requests |
 //! | `hello` | the first request of a client |
+//! | `login/` | logins of both protocols, and the end of sessions whose credential is gone |
 //! | `replies` | the count of open requests, and [`Connections::reply`], the one way out for every result |
 //! | `rights` | the check of each request, and the review of sessions when the rules change |
 //! | `change_log` | a log line for each administrative change |
@@ -23,6 +24,7 @@ mod connections;
 mod hello;
 mod kafka;
 mod links;
+mod login;
 mod native;
 mod receive;
 mod replies;

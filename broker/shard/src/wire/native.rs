@@ -1,6 +1,6 @@
 //! The native protocol: decodes frames into requests, and encodes results into frames. `protocol/WIRE.md` has the bytes.
 //!
-//! Hello and ping concern only the connection, and are answered here.
+//! Hello, login and ping concern only the connection, and are answered here.
 
 use corelog_api::{
     AdminRequest, Batch, Caller, Dialect, FetchDialect, ProduceRequest, Refusal, Reply, Request,
@@ -11,11 +11,12 @@ use corelog_base::io::memory::Piece;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::message::{
-    AccessChange, AccessDescribe, ClusterStatus, DeleteRecords, DeleteRecordsReply, ErrorReply,
-    Fetch, FetchReply, GroupReply, GroupRequest, Health, Hello, Message, Offsets, OffsetsReply,
-    Operate, OperateReply, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN, QueueReply, QueueRequest,
-    SlowRequests, Space, Status, TopicAlter, TopicAlterReply, TopicCreate, TopicCreateReply,
-    TopicDelete, TopicDeleteReply, TopicDescribe, TopicDescribeReply, TopicList,
+    AccessChange, AccessDescribe, AuthResponse, ClusterStatus, DeleteRecords, DeleteRecordsReply,
+    ErrorReply, Fetch, FetchReply, GroupReply, GroupRequest, Health, Hello, Message, Offsets,
+    OffsetsReply, Operate, OperateReply, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN, QueueReply,
+    QueueRequest, Reauthenticate, SlowRequests, Space, Status, TopicAlter, TopicAlterReply,
+    TopicCreate, TopicCreateReply, TopicDelete, TopicDeleteReply, TopicDescribe,
+    TopicDescribeReply, TopicList,
 };
 use corelog_protocol::peer::PeerHello;
 use corelog_protocol::produce::{Produce, ProduceAck};
@@ -97,6 +98,7 @@ impl Connections {
                 Ok(self.decode_message_of_peer(cx, conn, (broker, shard), frame))
             }
             (Role::Client, Phase::Open) => self.decode_after_hello(cx, conn, frame),
+            (Role::Client, Phase::Authenticating) => self.decode_during_login(cx, conn, frame),
             (Role::Client, _) => self.decode_first_frame(cx, conn, frame),
         };
         input.unwrap_or_else(|error| {
@@ -129,6 +131,22 @@ impl Connections {
         Ok(Input::Handled)
     }
 
+    fn decode_during_login(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        frame: &Frame,
+    ) -> Result<Input, MalformedError> {
+        let ticket = ticket_of(&frame.header);
+        if frame.header.kind == FrameKind::AuthResponse && frame.header.payload_len == 0 {
+            let response = AuthResponse::decode(frame.control(cx.memory))?;
+            self.on_auth_response(cx, conn, ticket, &response);
+        } else {
+            self.refuse_before_login(cx, conn, ticket);
+        }
+        Ok(Input::Handled)
+    }
+
     fn decode_after_hello(
         &mut self,
         cx: &mut Cx<'_>,
@@ -141,8 +159,16 @@ impl Connections {
             // Only brokers send these kinds, and only after their own handshake.
             kind if kind.is_between_brokers() => self.refuse_unsupported(cx, conn, ticket),
             _ if header.payload_len > 0 => return Err(MalformedError::new("unexpected payload")),
-            FrameKind::AuthResponse | FrameKind::Reauthenticate => {
-                self.refuse_unsupported(cx, conn, ticket)
+            FrameKind::AuthResponse | FrameKind::Reauthenticate if cx.config.security.is_none() => {
+                return Err(MalformedError::new("a login at a broker without a cluster key"));
+            }
+            FrameKind::AuthResponse => {
+                let response = AuthResponse::decode(frame.control(cx.memory))?;
+                self.on_auth_response(cx, conn, ticket, &response);
+            }
+            FrameKind::Reauthenticate => {
+                let request = Reauthenticate::decode(frame.control(cx.memory))?;
+                self.on_reauthenticate(cx, conn, ticket, &request);
             }
             FrameKind::Ping if !frame.control(cx.memory).is_empty() => {
                 return Err(MalformedError::new("ping: length of control"));

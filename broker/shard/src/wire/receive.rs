@@ -240,7 +240,9 @@ impl Connections {
             };
             let rest = piece.len as usize;
             let frame_bytes_max = match (session.phase, session.role) {
-                (Phase::BeforeHello, _) | (_, Role::Dialed { .. }) => FRAME_BYTES_PRE_HELLO,
+                (Phase::BeforeHello | Phase::Authenticating, _) | (_, Role::Dialed { .. }) => {
+                    FRAME_BYTES_PRE_HELLO
+                }
                 (_, Role::Client) => cx.config.frame_bytes_max,
                 (_, Role::Peer { .. }) => FRAME_BYTES_HARD,
             };
@@ -401,7 +403,7 @@ impl Connections {
         self.refuse_unsupported(cx, conn, Ticket { number: frame.correlation, tag: frame.kind });
         let Some(session) = self.sessions.answerable(conn) else { return rest };
         session.bad_frames.unsupported += 1;
-        if session.phase == Phase::BeforeHello
+        if session.phase.is_before_login()
             && session.bad_frames.unsupported >= FRAMES_UNSUPPORTED_MAX
         {
             self.close(cx, conn, true);
@@ -426,9 +428,7 @@ impl Connections {
         self.send_refusal(cx, conn, ticket, Refusal::new(ErrorCode::Malformed, reason));
         let Some(session) = self.sessions.answerable(conn) else { return };
         session.bad_frames.malformed += 1;
-        if session.phase == Phase::BeforeHello
-            || session.bad_frames.malformed >= FRAMES_MALFORMED_MAX
-        {
+        if session.phase.is_before_login() || session.bad_frames.malformed >= FRAMES_MALFORMED_MAX {
             self.close(cx, conn, true);
         }
     }

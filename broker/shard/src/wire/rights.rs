@@ -93,6 +93,7 @@ impl Connections {
             let Some(conn) = self.sessions.at_index(index).map(|session| session.conn) else {
                 continue;
             };
+            self.review_login(cx, conn);
             let Some(session) = self.sessions.answerable(conn) else { continue };
             // A batch that waits for its acknowledgment was allowed when it was taken, and its answer reveals nothing.
             let is_waiting =

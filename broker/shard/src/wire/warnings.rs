@@ -8,6 +8,7 @@ const INTERVAL: Nanos = Nanos::from_millis(60_000);
 pub(crate) struct Warnings {
     pub connection_limit: Warning,
     pub denial: Warning,
+    pub failed_login: Warning,
     pub full_disk: Warning,
     pub kafka_disconnect: Warning,
 }

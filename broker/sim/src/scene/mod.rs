@@ -26,7 +26,7 @@ pub use frames::{
 };
 pub use kafka::{kafka_fetch, kafka_produce};
 pub use links::{CLIENT_ADDRESS, Client, Dial, Link};
-pub use login::{ADMIN, PASSWORD, security, token, verifier};
+pub use login::{ADMIN, PASSWORD, respond, security, token, verifier};
 
 use crate::kafka::endpoint;
 

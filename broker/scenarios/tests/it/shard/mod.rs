@@ -25,6 +25,7 @@ mod kafka_safety;
 mod kafka_topics;
 mod leadership_transfer;
 mod lifecycle;
+mod login;
 mod lost_files;
 mod lost_votes;
 mod many_producers;

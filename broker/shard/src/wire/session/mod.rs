@@ -14,6 +14,7 @@ use incoming::Incoming;
 use outgoing::Outgoing;
 
 use super::kafka::KafkaSession;
+use super::login::SessionLogin;
 use crate::LaneIndex;
 
 /// Phase of the connection.
@@ -21,9 +22,28 @@ use crate::LaneIndex;
 pub enum Phase {
     /// Only a hello is accepted.
     BeforeHello,
+    /// The first login is not complete, and only its messages are accepted. Only on a broker with a cluster key.
+    Authenticating,
     Open,
     /// `Effect::Close` was ordered. Received bytes are dropped until `Event::Closed`.
     Closing,
+}
+
+impl Phase {
+    /// Whether the remote side is still a stranger. Its frames are small, and its time is limited.
+    #[inline]
+    pub fn is_before_login(self) -> bool {
+        matches!(self, Self::BeforeHello | Self::Authenticating)
+    }
+}
+
+/// The values of a client's hello that are needed again after its login.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Greeting {
+    /// The protocol version of the connection.
+    pub version: u16,
+    /// Name of the connection that this one is to replace. 0: none.
+    pub replaces: u64,
 }
 
 /// Type of the remote side.
@@ -75,6 +95,8 @@ pub struct Session {
     /// Present if the client speaks Kafka's protocol.
     pub kafka: Option<Box<KafkaSession>>,
     pub phase: Phase,
+    pub greeting: Greeting,
+    pub login: SessionLogin,
     pub reading: Reading,
     pub wait: Wait,
     pub incoming: Incoming,
@@ -126,7 +148,7 @@ pub struct BadFrames {
 /// Counts behind the timeouts of a connection.
 #[derive(Debug, Default)]
 pub struct Timeouts {
-    /// Ticks that the connection has spent without hello, with an incomplete frame, or without reading its replies.
+    /// Ticks that the connection has spent without hello or login, with an incomplete frame, or without reading its replies.
     pub ticks_hello: u32,
     pub ticks_frame: u32,
     pub ticks_send: u32,
@@ -146,6 +168,8 @@ impl Session {
             grants: Grants::default(),
             kafka: None,
             phase: Phase::BeforeHello,
+            greeting: Greeting::default(),
+            login: SessionLogin::default(),
             reading: Reading::Paused,
             wait: Wait::No,
             incoming: Incoming::default(),

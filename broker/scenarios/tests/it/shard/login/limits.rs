@@ -1,0 +1,136 @@
+//! The memory, the time and the guesses that a client gets before its login.
+
+use corelog_base::io::connection::Transport;
+use corelog_base::io::memory::Memory;
+use corelog_base::io::time::Nanos;
+use corelog_base::limits::FRAME_BYTES_PRE_HELLO;
+use corelog_kafka::message::{
+    Api, ApiVersionsRequest, SaslAuthenticateRequest, SaslHandshakeRequest, encode_request,
+};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameKind};
+use corelog_protocol::message::{AuthResponse, CREDENTIALS_BYTES_MAX, Hello};
+use corelog_protocol::scram::ClientExchange;
+use corelog_sim::scene::{ADMIN, Client, PASSWORD, World, frame, respond, security};
+
+use super::{SHA_256, hello, log_in, log_in_once};
+
+/// A connection that has the challenge of SCRAM.
+fn challenged(world: &mut World) -> Client {
+    let client = world.connect_with(0, Transport::Tls);
+    world.call(client, 1, &hello(SHA_256.name(), "n,,n=admin,r=abc")).challenge().unwrap();
+    client
+}
+
+fn kafka_start(len: usize, key: i16) -> Vec<u8> {
+    [&(len as u32).to_be_bytes()[..], &key.to_be_bytes()].concat()
+}
+
+/// Case T2: the largest lengths before a login.
+#[test]
+fn frame_above_the_limit_of_a_login_is_refused_at_its_header() {
+    let mut world = World::secured(1);
+    let client = challenged(&mut world);
+    let large = frame(FrameKind::AuthResponse, 2, &[0; FRAME_BYTES_PRE_HELLO + 1], &[]);
+    world.send(client, &large[..FRAME_HEADER_BYTES]);
+    assert_eq!(world.take_one(client).error().code, ErrorCode::FrameTooLarge);
+    assert!(world.is_closed(client));
+
+    let too_long = hello("PLAIN", vec![b'x'; CREDENTIALS_BYTES_MAX + 1]);
+    assert_eq!(log_in_once(&mut world, &too_long).1, Err(ErrorCode::Malformed));
+
+    for key in [0, ApiVersionsRequest::KEY, SaslHandshakeRequest::KEY, SaslAuthenticateRequest::KEY]
+    {
+        for len in [FRAME_BYTES_PRE_HELLO + 1, u32::MAX as usize] {
+            let client = world.connect_kafka_with(0, Transport::Tls);
+            world.send(client, &kafka_start(len, key));
+            assert!(world.is_closed(client), "key {key} with {len} bytes");
+        }
+    }
+}
+
+/// Case T2: frames that never end, and logins that never go on.
+#[test]
+fn unfinished_logins_hold_little_memory_and_end_after_five_seconds() {
+    let mut world = World::secured(1);
+    let before = world.nodes[0].memory.used_bytes();
+    let clients = [challenged(&mut world), challenged(&mut world)];
+    let kafka_clients = [0; 2].map(|_| world.connect_kafka_with(0, Transport::Tls));
+    let endless = frame(FrameKind::AuthResponse, 2, &[0; FRAME_BYTES_PRE_HELLO], &[]);
+    world.send(clients[0], &endless[..endless.len() - 1]);
+    world.send(kafka_clients[0], &kafka_start(FRAME_BYTES_PRE_HELLO, SaslAuthenticateRequest::KEY));
+    world.send(kafka_clients[0], &[0; FRAME_BYTES_PRE_HELLO - 3]);
+    // Two buffers, each rounded up to the next size of the pool.
+    assert!(world.nodes[0].memory.used_bytes() - before <= 4 * FRAME_BYTES_PRE_HELLO);
+
+    let all = [clients, kafka_clients].concat();
+    world.pass(Nanos::from_secs(4));
+    assert!(all.iter().all(|client| !world.is_closed(*client)));
+    world.pass(Nanos::from_secs(3));
+    assert!(all.iter().all(|client| world.is_closed(*client)));
+    assert_eq!(world.counter(0, "connections_timed_out"), 4);
+}
+
+/// Case T2: a stranger asks without end, and does not read.
+#[test]
+fn kafka_client_gets_only_a_few_responses_before_its_login() {
+    let mut world = World::secured(1);
+    let client = world.connect_kafka_with(0, Transport::Tls);
+    world.send(client, &encode_request(&ApiVersionsRequest::default(), 3, 1, "test").repeat(1_000));
+    assert!(world.is_closed(client));
+    let responses =
+        std::iter::from_fn(|| world.kafka_take::<ApiVersionsRequest>(client, 3)).count();
+    assert!((3..=4).contains(&responses), "{responses}");
+}
+
+#[test]
+fn flood_of_strangers_displaces_only_sessions_of_its_own_address() {
+    // This budget has room for 64 strangers.
+    let mut world = World::with(1, |config| {
+        config.security = Some(security());
+        config.memory_bytes = 8 << 20;
+    });
+    let logged_in = world.user(0, ADMIN);
+    let neighbor = world.connect_from(0, [2; 16], Transport::Tls);
+    for _ in 0..200 {
+        world.connect_with(0, Transport::Tls);
+    }
+    assert_eq!(world.counter(0, "connections_refused"), 201 - 64);
+    assert!(!world.is_closed(logged_in));
+    world.log_in(neighbor, Hello::new("test"), SHA_256, ADMIN, PASSWORD).unwrap();
+}
+
+#[test]
+fn failures_slow_down_their_address_and_lock_no_account() {
+    let mut world = World::secured(1);
+    let guess = AuthResponse { data: b"c=biws,r=abc,p=".to_vec() };
+    for _ in 0..11 {
+        let client = challenged(&mut world);
+        assert_eq!(world.call(client, 2, &guess).login(), Err(ErrorCode::AuthFailed));
+    }
+    let neighbor = world.connect_from(0, [2; 16], Transport::Tls);
+    world.log_in(neighbor, Hello::new("test"), SHA_256, ADMIN, PASSWORD).unwrap();
+
+    // The right password waits like a wrong one, so that silence tells a guesser nothing.
+    let (mut exchange, first) = ClientExchange::start(SHA_256, ADMIN, &[3; 16]);
+    let owner = world.connect_with(0, Transport::Tls);
+    let challenge = world.call(owner, 1, &hello(SHA_256.name(), first)).challenge().unwrap();
+    world.ask(
+        owner,
+        2,
+        &AuthResponse { data: respond(&mut exchange, SHA_256, &challenge, PASSWORD) },
+    );
+    assert!(world.take(owner).is_empty());
+
+    let guessers = [0; 40].map(|_| challenged(&mut world));
+    guessers.iter().for_each(|client| world.ask(*client, 2, &guess));
+    assert_eq!(world.take_one(guessers[39]).error().code, ErrorCode::Overloaded);
+    world.pass(Nanos::from_millis(1_050));
+    assert!(world.take_one(owner).login().is_ok());
+    assert_eq!(world.counter(0, "logins_failed"), 11 + 9, "ten checks in a second");
+
+    world.pass(Nanos::from_secs(65));
+    for _ in 0..2 {
+        assert!(log_in(&mut world, ADMIN, PASSWORD).1.is_ok());
+    }
+}

@@ -1,0 +1,85 @@
+//! Logins at a broker with a cluster key, in both protocols.
+
+mod kafka;
+mod limits;
+mod native;
+mod revocation;
+
+use corelog_base::io::connection::Transport;
+use corelog_base::io::time::Wall;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::access::{BuiltInRole, Membership, Principal};
+use corelog_protocol::frame::FrameKind;
+use corelog_protocol::message::{AccessEdit, ClusterStatus, Hello, HelloReply, PasswordVerifier};
+use corelog_protocol::sasl::Bearer;
+use corelog_protocol::scram::{ITERATIONS_MIN, Mechanism, Verifier};
+
+use super::world::{Client, World, token, verifier};
+
+const SHA_256: Mechanism = Mechanism::Sha256;
+
+/// A broker with the user "shop", who has no rights.
+fn with_shop(shards: u16) -> World {
+    let mut world = World::secured(shards);
+    world.add_user("shop", &[]);
+    world
+}
+
+fn hello(mechanism: &str, credentials: impl Into<Vec<u8>>) -> Hello {
+    Hello { mechanism: mechanism.into(), credentials: credentials.into(), ..Hello::new("test") }
+}
+
+/// Logs in with a mechanism that has one message, on a new connection under TLS.
+fn log_in_once(world: &mut World, hello: &Hello) -> (Client, Result<HelloReply, ErrorCode>) {
+    let client = world.connect_with(0, Transport::Tls);
+    (client, world.call(client, 1, hello).login())
+}
+
+/// Logs in with SCRAM, on a new connection under TLS.
+fn log_in(
+    world: &mut World,
+    user: &str,
+    password: &str,
+) -> (Client, Result<HelloReply, ErrorCode>) {
+    let client = world.connect_with(0, Transport::Tls);
+    (client, world.log_in(client, Hello::new("test"), SHA_256, user, password))
+}
+
+fn after_ms(world: &World, ms: i64) -> Wall {
+    Wall(world.now.wall.0 + ms)
+}
+
+/// The message of OAUTHBEARER with a token that expires in `ms`.
+fn bearer(world: &World, subject: &str, ms: i64) -> Vec<u8> {
+    Bearer::encode(&token(subject, after_ms(world, ms)))
+}
+
+fn certificate(world: &World, name: &str, ms: i64) -> Transport {
+    Transport::ClientCertificate { name: name.into(), expires_at: after_ms(world, ms) }
+}
+
+fn make_admin(principal: &str) -> AccessEdit {
+    let member = Principal::parse(principal).unwrap();
+    AccessEdit::AddMember(Membership::new(BuiltInRole::Admin.name(), member).unwrap())
+}
+
+/// Gives a user a password for SHA-256 only, with the salt of the one before.
+fn set_password(name: &str, password: &str, keep_previous_ms: u64) -> AccessEdit {
+    let verifier = Verifier::from_password(
+        SHA_256,
+        password.as_bytes(),
+        &verifier(SHA_256).salt,
+        ITERATIONS_MIN,
+    );
+    let verifiers = vec![PasswordVerifier { mechanism: SHA_256, verifier }];
+    AccessEdit::SetPassword { name: name.into(), verifiers, keep_previous_ms }
+}
+
+/// Whether a session has a right that only some principals have.
+fn may_describe_cluster(world: &mut World, client: Client) -> bool {
+    let frame = world.call(client, 9, &ClusterStatus);
+    frame.kind == FrameKind::ClusterStatusReply || {
+        assert_eq!(frame.error().code, ErrorCode::AccessDenied);
+        false
+    }
+}

@@ -1,0 +1,224 @@
+//! Logins in Kafka's protocol: SaslHandshake names the mechanism, and SaslAuthenticate carries its messages. A client may
+//! repeat both on an open connection (KIP-368).
+//!
+//! Before its login a client may send only these and ApiVersions. A client with a certificate needs no SASL: its first
+//! other request logs it in. If it uses SASL all the same, SASL names the principal.
+
+use corelog_base::io::connection::{Conn, Transport};
+use corelog_base::limits::FRAME_BYTES_PRE_HELLO;
+use corelog_kafka::KafkaError;
+use corelog_kafka::codec::DecodeError;
+use corelog_kafka::message::{
+    Api, ApiVersionsRequest, SaslAuthenticateRequest, SaslAuthenticateResponse,
+    SaslHandshakeRequest, SaslHandshakeResponse, decode_request, encode_response,
+};
+
+use super::mechanisms::{self, Failure};
+use super::{Answer, AnswerTo, SessionLogin};
+use crate::Cx;
+use crate::wire::Connections;
+use crate::wire::kafka::{LENGTH_BYTES, START_BYTES};
+use crate::wire::session::Phase;
+
+/// ApiVersions requests that a client may make before its login. It needs two if its first version is too new. The limit
+/// bounds the responses that a stranger can leave unread.
+const EARLY_REQUESTS_MAX: u8 = 4;
+
+/// Upper limit of the memory of a decoded request of a login.
+const HEAP_BYTES_MAX: usize = 2 * FRAME_BYTES_PRE_HELLO;
+
+/// The form in which the messages of a mechanism travel.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Envelope {
+    /// In SaslAuthenticate.
+    Request { version: i16, correlation: i32 },
+    /// With nothing but their length, after version 0 of SaslHandshake.
+    Bare,
+}
+
+/// The meaning of a connection's next bytes for its login.
+pub(in crate::wire) enum Screened {
+    /// They begin an ordinary request that the session may make.
+    Ordinary,
+    /// The decision needs this many bytes.
+    Need(usize),
+    /// The client's last message of its login has no answer yet.
+    Wait,
+    /// They begin with a whole request of a login, of this size with its length.
+    Login(usize),
+    /// They begin an ordinary request, and the session has not logged in.
+    LoginMissing,
+}
+
+impl SessionLogin {
+    /// Looks at the start of a request, on a broker with a cluster key. An error is the reason to close the connection.
+    pub(in crate::wire) fn screen(&self, phase: Phase, bytes: &[u8]) -> Result<Screened, String> {
+        if self.attempt.is_some() && !self.awaits_message() {
+            return Ok(Screened::Wait);
+        }
+        // Every message of a mechanism is longer than the two bytes of a key.
+        let Some(&[l0, l1, l2, l3, k0, k1]) = bytes.first_chunk::<START_BYTES>() else {
+            return Ok(Screened::Need(START_BYTES));
+        };
+        let (len, key) =
+            (u32::from_be_bytes([l0, l1, l2, l3]) as usize, i16::from_be_bytes([k0, k1]));
+        let is_login = self.attempt.is_some()
+            || key == SaslHandshakeRequest::KEY
+            || key == SaslAuthenticateRequest::KEY;
+        if !is_login && phase == Phase::Open {
+            return Ok(Screened::Ordinary);
+        }
+        if !is_login && key != ApiVersionsRequest::KEY {
+            return Ok(Screened::LoginMissing);
+        }
+        if len > FRAME_BYTES_PRE_HELLO {
+            return Err(format!(
+                "a request of a login claims {len} bytes, above the limit of {FRAME_BYTES_PRE_HELLO}"
+            ));
+        }
+        let end = LENGTH_BYTES + len;
+        match is_login {
+            true if bytes.len() < end => Ok(Screened::Need(end)),
+            true => Ok(Screened::Login(end)),
+            false if self.early_requests < EARLY_REQUESTS_MAX => Ok(Screened::Ordinary),
+            false => Err("too many requests before the login".into()),
+        }
+    }
+
+    /// Counts a request that [`Self::screen`] has let pass before the login.
+    pub(in crate::wire) fn count_early_request(&mut self) {
+        self.early_requests += 1;
+    }
+
+    /// Whether a client has a certificate that names it, and has not begun SASL.
+    pub(in crate::wire) fn may_use_certificate(&self, transport: &Transport) -> bool {
+        self.attempt.is_none() && matches!(transport, Transport::ClientCertificate { .. })
+    }
+
+    fn expects_bare_message(&self) -> bool {
+        self.attempt
+            .as_ref()
+            .is_some_and(|attempt| matches!(attempt.answer_to, AnswerTo::Kafka(Envelope::Bare)))
+    }
+}
+
+impl Connections {
+    /// Handles a request of a login, without its length.
+    pub(in crate::wire) fn on_kafka_login(&mut self, cx: &mut Cx<'_>, conn: Conn, request: &[u8]) {
+        let Some(session) = self.sessions.answerable(conn) else { return };
+        cx.counters.kafka_requests += 1;
+        if session.login.expects_bare_message() {
+            return self.on_login_message(cx, conn, AnswerTo::Kafka(Envelope::Bare), request);
+        }
+        let is_handshake = session.login.attempt.is_none()
+            && request.starts_with(&SaslHandshakeRequest::KEY.to_be_bytes());
+        let result = match is_handshake {
+            true => self.on_sasl_handshake(cx, conn, request),
+            false => self.on_sasl_authenticate(cx, conn, request),
+        };
+        if let Err(error) = result {
+            self.note_failure(
+                cx,
+                conn,
+                &Failure::wrong(format_args!("not the next request of a login: {error}")),
+            );
+            self.close(cx, conn, true);
+        }
+    }
+
+    fn on_sasl_handshake(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        request: &[u8],
+    ) -> Result<(), DecodeError> {
+        let (header, request) = decode_request::<SaslHandshakeRequest>(request, HEAP_BYTES_MAX)?;
+        let (version, correlation) = (header.version, header.correlation);
+        let Some(session) = self.sessions.answerable(conn) else { return Ok(()) };
+        let offered = mechanisms::offered(cx.config, &session.transport);
+        let envelope =
+            if version == 0 { Envelope::Bare } else { Envelope::Request { version, correlation } };
+        let result = self.begin_attempt(cx, conn, &request.mechanism, AnswerTo::Kafka(envelope));
+        let response = SaslHandshakeResponse {
+            error_code: if result.is_ok() {
+                KafkaError::NONE
+            } else {
+                KafkaError::UNSUPPORTED_SASL_MECHANISM
+            },
+            mechanisms: offered.iter().map(|mechanism| mechanism.name().to_owned()).collect(),
+        };
+        self.send_bytes(
+            cx,
+            conn,
+            &encode_response::<SaslHandshakeRequest>(&response, version, correlation).bytes,
+        );
+        if let Err(failure) = result {
+            self.note_failure(cx, conn, &failure);
+            self.close(cx, conn, true);
+        }
+        Ok(())
+    }
+
+    fn on_sasl_authenticate(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        request: &[u8],
+    ) -> Result<(), DecodeError> {
+        let (header, request) = decode_request::<SaslAuthenticateRequest>(request, HEAP_BYTES_MAX)?;
+        let envelope =
+            Envelope::Request { version: header.version, correlation: header.correlation };
+        self.on_login_message(cx, conn, AnswerTo::Kafka(envelope), &request.auth_bytes);
+        Ok(())
+    }
+
+    /// Logs in a Kafka client that has not used SASL, or closes its connection if it has no certificate either.
+    pub(in crate::wire) fn log_in_without_sasl(&mut self, cx: &mut Cx<'_>, conn: Conn) {
+        match self.log_in_by_certificate(cx, conn) {
+            Ok(()) => self.set_phase(conn, Phase::Open),
+            Err(failure) => {
+                self.note_failure(cx, conn, &failure);
+                self.close(cx, conn, true);
+            }
+        }
+    }
+
+    pub(super) fn answer_kafka_login(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        envelope: Envelope,
+        answer: Answer,
+    ) {
+        let Some(session) = self.sessions.answerable(conn) else { return };
+        let mut response = SaslAuthenticateResponse::default();
+        match answer {
+            Answer::Challenge(challenge) => response.auth_bytes = challenge,
+            Answer::Success { proof } => {
+                session.phase = Phase::Open;
+                response.auth_bytes = proof;
+                response.session_lifetime_ms =
+                    i64::try_from(session.login.lifetime_ms(cx.now.monotonic)).unwrap_or(0);
+            }
+            // Clients give up at any error code here. After a close without a response they try again.
+            Answer::Failure(failure) if failure.is_temporary() || envelope == Envelope::Bare => {
+                return;
+            }
+            Answer::Failure(failure) => {
+                response.error_code = KafkaError::SASL_AUTHENTICATION_FAILED;
+                response.error_message = Some(failure.refusal().message.to_owned());
+            }
+        }
+        let bytes = match envelope {
+            Envelope::Request { version, correlation } => {
+                encode_response::<SaslAuthenticateRequest>(&response, version, correlation).bytes
+            }
+            Envelope::Bare => {
+                [&(response.auth_bytes.len() as u32).to_be_bytes()[..], &response.auth_bytes]
+                    .concat()
+            }
+        };
+        self.send_bytes(cx, conn, &bytes);
+        self.continue_reading(cx, conn);
+    }
+}

@@ -1,0 +1,326 @@
+//! Logins on a broker with a cluster key: one state machine for both protocols.
+//!
+//! ```text
+//!  Hello, Reauthenticate, AuthResponse ─ native ─┐                    ┌─ Challenge ─▶ the client's next message
+//!                                                ├─ on_login_message ─┼─ Verify ────▶ driver ─▶ on_verified
+//!  SaslHandshake, SaslAuthenticate ───── kafka ──┘   (may be delayed) ├─ Proved ────▶ the session gets its subject
+//!                                                                     └─ Failure ───▶ an error, then the close
+//! ```
+//! An *attempt* is one login in progress. Its result is an *identity*: a principal, and the credential that proved it.
+//! A session has no subject before its first identity, so `dispatch` would deny all its requests.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `mechanisms` | the steps of SCRAM, PLAIN and OAUTHBEARER, and logins by certificate |
+//! | `native`, `kafka` | the messages of each protocol |
+//! | `addresses` | limits by address: sessions without a login, and the rate of attempts after failures |
+//! | `revocation` | closes the sessions whose credential has expired or is gone (I21) |
+
+mod addresses;
+pub(super) mod kafka;
+mod mechanisms;
+mod native;
+mod revocation;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use corelog_api::{Grants, Subject, Ticket};
+use corelog_base::io::connection::Conn;
+use corelog_base::io::time::Monotonic;
+use corelog_base::io::verify::Verdict;
+use corelog_protocol::sasl::Mechanism;
+use corelog_protocol::secret::{ExposeSecret, SecretSlice};
+
+use self::addresses::{Failures, Strangers};
+use self::mechanisms::{Authenticator, Failure, Identity, Input, Progress, Stage};
+use super::Connections;
+use super::session::{Phase, Session};
+use crate::Cx;
+use crate::step::effect::Effect;
+
+/// The state that the logins of a shard share.
+#[derive(Debug, Default)]
+pub(super) struct Logins {
+    /// Number of nonces issued. Each is an HMAC of this counter.
+    nonces: u64,
+    strangers: Strangers,
+    failures: Failures,
+    /// Attempts whose message waits because their address has failed often, by the time at which they continue.
+    delayed: BTreeSet<(Monotonic, Conn)>,
+    /// Sessions by the time at which they must be closed.
+    expiring: BTreeSet<(Monotonic, Conn)>,
+}
+
+/// The login of one session.
+#[derive(Debug, Default)]
+pub struct SessionLogin {
+    attempt: Option<Box<Attempt>>,
+    identity: Option<Box<Identity>>,
+    /// The session's time in [`Logins::expiring`].
+    expires_at: Option<Monotonic>,
+    /// The address of the browser for which the admin port has connected.
+    on_behalf_of: Option<IpAddr>,
+    /// Requests that a Kafka client has made before its login.
+    early_requests: u8,
+}
+
+#[derive(Debug)]
+struct Attempt {
+    stage: Stage,
+    answer_to: AnswerTo,
+    /// The client's message, while the attempt is in [`Logins::delayed`].
+    delayed_message: Option<SecretSlice<u8>>,
+}
+
+/// The client's latest message of an attempt, as far as its answer needs it.
+#[derive(Clone, Copy, Debug)]
+enum AnswerTo {
+    Native(Ticket),
+    Kafka(kafka::Envelope),
+}
+
+/// The answer to a message of a login, in either protocol.
+enum Answer {
+    Challenge(Vec<u8>),
+    /// The session has its identity. SCRAM has a last message: the server's proof.
+    Success {
+        proof: Vec<u8>,
+    },
+    Failure(Failure),
+}
+
+impl SessionLogin {
+    /// Whether both sessions have logged in as the same principal. Also true if the broker has no logins.
+    pub fn has_principal_of(&self, other: &Self) -> bool {
+        match (&self.identity, &other.identity) {
+            (Some(own), Some(other)) => own.principal == other.principal,
+            (own, other) => own.is_none() && other.is_none(),
+        }
+    }
+
+    /// The principal as the client and the log see it. Empty without a login.
+    pub fn principal_name(&self) -> &str {
+        self.identity.as_ref().map_or("", |identity| identity.name())
+    }
+
+    /// Time until the session is closed, as both protocols state it: 0 means never.
+    pub fn lifetime_ms(&self, now: Monotonic) -> u64 {
+        self.expires_at.map_or(0, |at| (at - now).as_millis().max(1))
+    }
+
+    /// Whether the next step of an attempt is the client's.
+    fn awaits_message(&self) -> bool {
+        let attempt = self.attempt.as_ref();
+        attempt.is_some_and(|attempt| {
+            attempt.stage.awaits_message() && attempt.delayed_message.is_none()
+        })
+    }
+}
+
+/// The address that rules, limits and logs use for a session.
+fn address_of(session: &Session) -> IpAddr {
+    session.login.on_behalf_of.unwrap_or_else(|| session.peer.socket_address().ip())
+}
+
+impl Connections {
+    /// Counts a new session as a stranger until its login. Closes another one if there are too many.
+    pub(super) fn await_login(&mut self, cx: &mut Cx<'_>, conn: Conn, address: IpAddr) {
+        if let Some(evicted) = self.logins.strangers.insert(address, conn, cx.config.memory_bytes) {
+            cx.counters.connections_refused += 1;
+            self.close(cx, evicted, false);
+        }
+    }
+
+    /// Forgets a closed session. Its entry in `delayed` ends by itself within seconds.
+    pub(super) fn forget_login(&mut self, session: &Session) {
+        if session.login.identity.is_none() {
+            self.logins.strangers.remove(session.peer.socket_address().ip(), session.conn);
+        }
+        if let Some(at) = session.login.expires_at {
+            self.logins.expiring.remove(&(at, session.conn));
+        }
+    }
+
+    /// Starts an attempt with the mechanism that the client has named.
+    fn begin_attempt(
+        &mut self,
+        cx: &Cx<'_>,
+        conn: Conn,
+        mechanism: &str,
+        answer_to: AnswerTo,
+    ) -> Result<(), Failure> {
+        let session = self.sessions.answerable(conn).ok_or(Failure::NoLogin)?;
+        let offered = mechanisms::offered(cx.config, &session.transport);
+        let stage = match Mechanism::from_name(mechanism) {
+            Some(mechanism) if offered.contains(&mechanism) => Stage::Chosen(mechanism),
+            _ => return Err(Failure::not_offered(&session.transport)),
+        };
+        session.login.attempt = Some(Box::new(Attempt { stage, answer_to, delayed_message: None }));
+        Ok(())
+    }
+
+    /// Takes the client's next message of its attempt.
+    fn on_login_message(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        answer_to: AnswerTo,
+        message: &[u8],
+    ) {
+        let Some(session) = self.sessions.answerable(conn) else { return };
+        let (address, is_expected) = (address_of(session), session.login.awaits_message());
+        let Some(attempt) = session.login.attempt.as_mut().filter(|_| is_expected) else {
+            return self.fail_login(cx, conn, answer_to, Failure::wrong("a message out of order"));
+        };
+        attempt.answer_to = answer_to;
+        // The check itself waits. If only a failure's answer did, a guesser could take silence for "wrong" and go on.
+        let now = cx.now.monotonic;
+        let turn = match attempt.stage.checks_secret() {
+            true => self.logins.failures.take_turn(address, now),
+            false => Some(now),
+        };
+        match turn {
+            Some(at) if at <= now => self.advance_attempt(cx, conn, Input::Message(message)),
+            Some(at) => {
+                cx.counters.logins_delayed += 1;
+                attempt.delayed_message = Some(message.to_vec().into());
+                self.logins.delayed.insert((at, conn));
+            }
+            None => self.fail_login(cx, conn, answer_to, Failure::TooManyFailures),
+        }
+    }
+
+    /// Takes the result of `Effect::Verify`.
+    pub fn on_verified(&mut self, cx: &mut Cx<'_>, conn: Conn, verdict: Verdict) {
+        self.advance_attempt(cx, conn, Input::Verdict(verdict));
+    }
+
+    /// The time at which a delayed attempt continues, or a session expires.
+    #[inline]
+    pub fn next_login_wake(&self) -> Option<Monotonic> {
+        let first = [self.logins.delayed.first(), self.logins.expiring.first()];
+        first.into_iter().flatten().map(|(at, _)| *at).min()
+    }
+
+    /// Closes the sessions that have expired, and continues the attempts whose delay is over.
+    pub fn wake_logins(&mut self, cx: &mut Cx<'_>) {
+        self.close_expired(cx);
+        while let Some(&(at, conn)) = self.logins.delayed.first()
+            && at <= cx.now.monotonic
+        {
+            self.logins.delayed.pop_first();
+            let attempt =
+                self.sessions.answerable(conn).and_then(|session| session.login.attempt.as_mut());
+            if let Some(message) = attempt.and_then(|attempt| attempt.delayed_message.take()) {
+                self.advance_attempt(cx, conn, Input::Message(message.expose_secret()));
+            }
+        }
+    }
+
+    /// Makes one step of a session's attempt.
+    fn advance_attempt(&mut self, cx: &mut Cx<'_>, conn: Conn, input: Input<'_>) {
+        let Some(session) = self.sessions.answerable(conn) else { return };
+        let Some(attempt) = session.login.attempt.take() else { return };
+        let Attempt { stage, answer_to, .. } = *attempt;
+        let nonces = &mut self.logins.nonces;
+        let progress = Authenticator::new(cx)
+            .and_then(|authenticator| authenticator.advance(stage, input, nonces));
+        let waiting_in =
+            |stage| Some(Box::new(Attempt { stage, answer_to, delayed_message: None }));
+        match progress {
+            Ok(Progress::Challenge(stage, challenge)) => {
+                session.login.attempt = waiting_in(stage);
+                self.answer_login(cx, conn, answer_to, Answer::Challenge(challenge));
+            }
+            Ok(Progress::Verify(stage, credential)) => {
+                session.login.attempt = waiting_in(stage);
+                let credential = Box::new(credential);
+                cx.effects.push(Effect::Verify { conn, peer: session.peer, credential });
+            }
+            Ok(Progress::Proved(identity, proof)) => {
+                match self.adopt_identity(cx, conn, identity) {
+                    Ok(()) => self.answer_login(cx, conn, answer_to, Answer::Success { proof }),
+                    Err(failure) => self.fail_login(cx, conn, answer_to, failure),
+                }
+            }
+            Err(failure) => self.fail_login(cx, conn, answer_to, failure),
+        }
+    }
+
+    /// Gives a session the identity of its client's certificate.
+    fn log_in_by_certificate(&mut self, cx: &mut Cx<'_>, conn: Conn) -> Result<(), Failure> {
+        let session = self.sessions.answerable(conn).ok_or(Failure::NoLogin)?;
+        let identity = mechanisms::identify_certificate(cx, &session.transport)?;
+        self.adopt_identity(cx, conn, identity)
+    }
+
+    /// Ends a successful attempt: the session gets its subject and its lifetime.
+    fn adopt_identity(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        identity: Identity,
+    ) -> Result<(), Failure> {
+        let session = self.sessions.answerable(conn).ok_or(Failure::NoLogin)?;
+        // Open requests and memberships of groups belong to the principal that has made them.
+        if session.login.identity.as_ref().is_some_and(|old| old.principal != identity.principal) {
+            return Err(Failure::wrong("a session cannot change its principal"));
+        }
+        let expires_at = revocation::end_of_session(cx, &session.transport, &identity);
+        if expires_at.is_some_and(|at| at <= cx.now.monotonic) {
+            return Err(Failure::wrong("the credential has expired or was removed"));
+        }
+        let address = address_of(session);
+        if session.grants.subject().is_none() {
+            session.grants = Grants::new(match identity.principal.clone() {
+                Some(principal) => Subject::User { principal, address },
+                None => Subject::Superuser,
+            });
+        }
+        cx.counters.logins += 1;
+        tracing::debug!(client = %address, principal = ?identity.name(), "logged in");
+        session.login.identity = Some(Box::new(identity));
+        self.logins.strangers.remove(session.peer.socket_address().ip(), conn);
+        self.logins.set_expiry(session, expires_at);
+        Ok(())
+    }
+
+    /// Answers a failed attempt, and closes its connection: a connection has only one.
+    fn fail_login(&mut self, cx: &mut Cx<'_>, conn: Conn, answer_to: AnswerTo, failure: Failure) {
+        self.note_failure(cx, conn, &failure);
+        self.answer_login(cx, conn, answer_to, Answer::Failure(failure));
+        self.close(cx, conn, true);
+    }
+
+    /// Counts and logs a failure.
+    fn note_failure(&mut self, cx: &mut Cx<'_>, conn: Conn, failure: &Failure) {
+        let Some(session) = self.sessions.answerable(conn) else { return };
+        let client = address_of(session);
+        if failure.is_temporary() {
+            cx.counters.logins_postponed += 1;
+            return tracing::debug!(%client, reason = failure.reason(), "login postponed");
+        }
+        cx.counters.logins_failed += 1;
+        if matches!(failure, Failure::Wrong { .. }) {
+            self.logins.failures.add(client, cx.now.monotonic);
+        }
+        match self.warnings.failed_login.is_due(cx.now.monotonic) {
+            true => tracing::warn!(%client, reason = failure.reason(), "login failed"),
+            false => tracing::debug!(%client, reason = failure.reason(), "login failed"),
+        }
+    }
+
+    fn answer_login(&mut self, cx: &mut Cx<'_>, conn: Conn, answer_to: AnswerTo, answer: Answer) {
+        match answer_to {
+            AnswerTo::Native(ticket) => self.answer_native_login(cx, conn, ticket, answer),
+            AnswerTo::Kafka(envelope) => self.answer_kafka_login(cx, conn, envelope, answer),
+        }
+    }
+
+    fn set_phase(&mut self, conn: Conn, phase: Phase) {
+        if let Some(session) = self.sessions.answerable(conn) {
+            session.phase = phase;
+        }
+    }
+}

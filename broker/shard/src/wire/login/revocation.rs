@@ -1,0 +1,97 @@
+//! Ends sessions with their credentials (I21): a password that was changed or deleted, and a token or certificate that has
+//! expired. Closing the connection also cancels its waiting requests.
+
+use corelog_api::Grants;
+use corelog_base::io::connection::{Conn, Transport};
+use corelog_base::io::time::{Monotonic, Nanos, Wall};
+
+use super::Logins;
+use super::mechanisms::{Identity, Proof};
+use crate::Cx;
+use crate::wire::Connections;
+use crate::wire::session::Session;
+
+/// A revoked session with an open administrative change stays this long for the reply, without any rights. An
+/// administrator who changes their own password would otherwise never learn the outcome.
+const REPLY_GRACE: Nanos = Nanos::from_millis(750);
+
+/// The end of a password that is its user's current one.
+const NEVER: Wall = Wall(i64::MAX);
+
+/// Returns the time at which a session must be closed, which is now if its credential is gone. `None`: never.
+pub(super) fn end_of_session(
+    cx: &Cx<'_>,
+    transport: &Transport,
+    identity: &Identity,
+) -> Option<Monotonic> {
+    let credential_end = match identity.proof {
+        Proof::Password(id) => {
+            let user = identity.principal.as_ref().and_then(|principal| principal.user_name());
+            let credentials = user.and_then(|user| cx.view.access().credentials(user));
+            credentials.and_then(|credentials| credentials.valid_until(id)).unwrap_or(cx.now.wall)
+        }
+        Proof::Token { expires_at } => expires_at,
+        Proof::Certificate => NEVER,
+    };
+    // A client's certificate bounds the connection also if SASL has named the principal.
+    let end = match transport {
+        Transport::ClientCertificate { expires_at, .. } => credential_end.min(*expires_at),
+        Transport::Plain | Transport::Tls | Transport::ClusterKey(_) => credential_end,
+    };
+    let left_ms = u64::try_from(end.0.saturating_sub(cx.now.wall.0)).unwrap_or(0);
+    let at = cx.now.monotonic.after(left_ms.saturating_mul(Nanos::from_millis(1).0));
+    (at != Monotonic::NEVER).then_some(at)
+}
+
+impl Logins {
+    /// Replaces the time at which a session is closed.
+    pub(super) fn set_expiry(&mut self, session: &mut Session, at: Option<Monotonic>) {
+        if let Some(old) = std::mem::replace(&mut session.login.expires_at, at) {
+            self.expiring.remove(&(old, session.conn));
+        }
+        self.expiring.extend(at.map(|at| (at, session.conn)));
+    }
+}
+
+impl Connections {
+    /// Checks that a session's password is still valid. The review of all sessions calls this after a change of the users.
+    pub(in crate::wire) fn review_login(&mut self, cx: &mut Cx<'_>, conn: Conn) {
+        // A session without a subject has no login yet, or is revoked already.
+        let session =
+            self.sessions.answerable(conn).filter(|session| session.grants.subject().is_some());
+        let Some(session) = session else { return };
+        let Some(identity) = session.login.identity.as_deref() else { return };
+        if !matches!(identity.proof, Proof::Password(_)) {
+            return;
+        }
+        let (end, now) = (end_of_session(cx, &session.transport, identity), cx.now.monotonic);
+        if end.is_none_or(|end| end > now) {
+            return self.logins.set_expiry(session, end);
+        }
+        let client = session.peer.socket_address();
+        tracing::debug!(%client, principal = ?identity.name(), "closing a connection: its password was removed");
+        cx.counters.connections_revoked += 1;
+        session.grants = Grants::default();
+        if self.changes.has_open(conn) {
+            self.logins.set_expiry(session, Some(now + REPLY_GRACE));
+        } else {
+            self.close(cx, conn, true);
+        }
+    }
+
+    pub(super) fn close_expired(&mut self, cx: &mut Cx<'_>) {
+        while let Some(&(at, conn)) = self.logins.expiring.first()
+            && at <= cx.now.monotonic
+        {
+            self.logins.expiring.pop_first();
+            let Some(session) = self.sessions.answerable(conn) else { continue };
+            if session.grants.subject().is_some() {
+                let (client, principal) =
+                    (session.peer.socket_address(), session.login.principal_name());
+                tracing::debug!(%client, ?principal, "closing a connection: its credential has expired");
+                cx.counters.connections_expired += 1;
+            }
+            self.close(cx, conn, true);
+        }
+    }
+}
