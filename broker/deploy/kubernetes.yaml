@@ -9,9 +9,12 @@ data:
     shards = 2
     log_format = "json"
 
-    [admin]
-    # The console would show all records to every pod that can scrape the metrics.
-    console = false
+    [security]
+    key = "/etc/corelog-key/cluster.key"
+
+    [tls]
+    # Kafka clients verify the name of their first address too.
+    hosts = ["corelog"]
 
     [cluster]
     # Kafka clients are told these names too, with port 9092.
@@ -47,7 +50,7 @@ spec:
     - { name: broker, port: 7420 }
     - { name: kafka, port: 9092 }
 ---
-# Corelog has no authentication: only pods of this namespace may connect. Add the namespace of Prometheus for port 9420.
+# A second barrier beside the login: only pods of this namespace may connect. Add the namespace of Prometheus for port 9420.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -89,6 +92,7 @@ spec:
       annotations:
         prometheus.io/scrape: "true"
         prometheus.io/port: "9420"
+        prometheus.io/scheme: https
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -124,10 +128,10 @@ spec:
             requests: { cpu: "2", memory: 2Gi }
             limits: { cpu: "2", memory: 2Gi }
           livenessProbe:
-            httpGet: { path: /livez, port: admin }
+            httpGet: { path: /livez, port: admin, scheme: HTTPS }
             failureThreshold: 6
           readinessProbe:
-            httpGet: { path: /readyz, port: admin }
+            httpGet: { path: /readyz, port: admin, scheme: HTTPS }
             periodSeconds: 2
           securityContext:
             allowPrivilegeEscalation: false
@@ -138,9 +142,13 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /var/lib/corelog }
             - { name: settings, mountPath: /etc/corelog, readOnly: true }
+            - { name: key, mountPath: /etc/corelog-key, readOnly: true }
       volumes:
         - name: settings
           configMap: { name: corelog }
+        - name: key
+          # 288 is the mode 0440.
+          secret: { secretName: corelog-key, defaultMode: 288 }
   volumeClaimTemplates:
     - metadata:
         name: data

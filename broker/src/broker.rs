@@ -23,7 +23,8 @@ impl Broker {
     ///
     /// # Errors
     /// When the host, the configuration or a data directory does not allow it. Nothing is left running then.
-    pub fn start(config: Config) -> Result<Self, StartError> {
+    pub fn start(mut config: Config) -> Result<Self, StartError> {
+        corelog_driver::find_own_number(&mut config)?;
         let prepared = corelog_driver::prepare(&config)?;
         let monitor = Monitor::new(&config);
         // The port opens first, so that probes get answers during the recovery.

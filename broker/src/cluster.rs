@@ -5,11 +5,13 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
+use corelog::Profile;
 use corelog_driver::config::{Config, ConfigError, KafkaSettings, Listen};
 use corelog_driver::{IDENTITY_FILE, LOCAL_CLUSTER_FILE, StartError, random_u128};
 use corelog_protocol::ids::ClusterId;
 
 use crate::Broker;
+use crate::init::{self, KEY_FILE, PROFILE_FILE};
 
 /// Maximum number of brokers in a local cluster.
 pub const LOCAL_BROKERS_MAX: usize = 9;
@@ -22,6 +24,7 @@ pub struct LocalCluster {
     /// The common settings for Kafka's clients, and the number of ports that they give each broker.
     kafka: KafkaSettings,
     kafka_ports: usize,
+    admin_profile: Option<Profile>,
 }
 
 impl LocalCluster {
@@ -36,6 +39,50 @@ impl LocalCluster {
         Self::start_each(folder, count, settings, |_, _| {})
     }
 
+    /// Like [`Self::start`], with TLS, logins and access rules. The first start writes `cluster.key` and `admin.profile`
+    /// into `folder`.
+    ///
+    /// # Errors
+    /// As [`Self::start`]; and if `settings` name a key.
+    pub fn start_secure(folder: &Path, count: usize, settings: &Config) -> Result<Self, StartError> {
+        Self::start_secure_each(folder, count, settings, |_, _| {})
+    }
+
+    /// Combines [`Self::start_secure`] and [`Self::start_each`].
+    ///
+    /// # Errors
+    /// As [`Self::start_secure`].
+    pub fn start_secure_each(
+        folder: &Path,
+        count: usize,
+        settings: &Config,
+        adjust: impl Fn(usize, &mut Config),
+    ) -> Result<Self, StartError> {
+        if settings.has_key() {
+            let text = "`security.key` is set, and --secure would create another key: remove one of them.";
+            return Err(ConfigError(text.into()).into());
+        }
+        let mut settings = settings.clone();
+        settings.security.key = folder.join(KEY_FILE);
+        settings.check_security()?;
+        check_folder(folder, count)?;
+        let profile_path = folder.join(PROFILE_FILE);
+        if !settings.security.key.exists() {
+            init::create_key(folder, &profile_path, &settings)?;
+        }
+        // The operator may have moved the profile to a safer place.
+        let profile = profile_path.exists().then(|| init::load_profile(&profile_path)).transpose()?;
+        let mut cluster = Self::start_each(folder, count, &settings, adjust)?;
+        if let Some(mut profile) = profile {
+            // The ports can differ from those of the last start.
+            profile.addresses = dialable(cluster.addresses());
+            profile.kafka_addresses = dialable(cluster.kafka_addresses());
+            init::save_profile(&profile_path, &profile)?;
+            cluster.admin_profile = Some(profile);
+        }
+        Ok(cluster)
+    }
+
     /// Like [`Self::start`], and `adjust` changes the settings of each broker, for example its rack. It gets the
     /// broker's index, counted from 0.
     ///
@@ -47,14 +94,7 @@ impl LocalCluster {
         settings: &Config,
         adjust: impl Fn(usize, &mut Config),
     ) -> Result<Self, StartError> {
-        if !(1..=LOCAL_BROKERS_MAX).contains(&count) {
-            let text =
-                format!("A local cluster has 1 to {LOCAL_BROKERS_MAX} brokers, not {count}.");
-            return Err(StartError::Config(ConfigError(text)));
-        }
-        if folder.join(IDENTITY_FILE).exists() && !folder.join(LOCAL_CLUSTER_FILE).exists() {
-            return Err(StartError::DirectoryOfSingleBroker { path: folder.to_owned() });
-        }
+        check_folder(folder, count)?;
         let addresses = addresses(settings.listen, count)?;
         let named = |(number, address): (usize, &SocketAddr)| format!("{number}@{address}");
         let brokers: Vec<String> = (1..).zip(&addresses).map(named).collect();
@@ -62,7 +102,7 @@ impl LocalCluster {
         let (sizing, _) = corelog_driver::check_sizing(settings, count)?;
         let kafka_ports = usize::from(settings.kafka.nodes.node_count(sizing.cores.len() as u16));
         let kafka = settings.kafka.clone();
-        let mut cluster = Self { configs: Vec::new(), brokers: Vec::new(), kafka, kafka_ports };
+        let mut cluster = Self { configs: Vec::new(), brokers: Vec::new(), kafka, kafka_ports, admin_profile: None };
         for (number, address) in (1..).zip(&addresses) {
             let mut config = settings.clone();
             config.memory.shard_bytes = sizing.shard_bytes;
@@ -179,9 +219,36 @@ impl LocalCluster {
         self.configs.iter().filter_map(address).collect()
     }
 
+    /// The first admin's profile, with the addresses of the first brokers. `None` unless [`Self::start_secure`] was used.
+    pub fn admin_profile(&self) -> Option<Profile> {
+        self.admin_profile.clone()
+    }
+
     pub fn config(&self, at: usize) -> &Config {
         &self.configs[at]
     }
+}
+
+/// Checks that `folder` can hold a local cluster of `count` brokers.
+fn check_folder(folder: &Path, count: usize) -> Result<(), StartError> {
+        if !(1..=LOCAL_BROKERS_MAX).contains(&count) {
+            let text =
+                format!("A local cluster has 1 to {LOCAL_BROKERS_MAX} brokers, not {count}.");
+            return Err(StartError::Config(ConfigError(text)));
+        }
+        if folder.join(IDENTITY_FILE).exists() && !folder.join(LOCAL_CLUSTER_FILE).exists() {
+            return Err(StartError::DirectoryOfSingleBroker { path: folder.to_owned() });
+        }
+    Ok(())
+}
+
+/// The addresses for a profile. Loopback stands for an address that listens everywhere.
+fn dialable(addresses: Vec<SocketAddr>) -> Vec<String> {
+    let text = |address: SocketAddr| match address.ip().is_unspecified() {
+        true => format!("localhost:{}", address.port()),
+        false => address.to_string(),
+    };
+    addresses.into_iter().map(text).collect()
 }
 
 /// Returns the requested ports, or currently free ones if port 0 was requested.

@@ -6,9 +6,10 @@
 mod admin;
 mod broker;
 mod cluster;
+pub mod init;
 
 pub use broker::Broker;
 pub use cluster::{LOCAL_BROKERS_MAX, LocalCluster};
 pub use corelog_driver::{
-    Counters, Delays, Inspection, ShardCounters, StartError, StopRequest, StopSignal, config, fatal,
+    Counters, Delays, Inspection, ShardCounters, StartError, StopRequest, StopSignal, config, fatal, keys,
 };

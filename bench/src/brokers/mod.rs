@@ -127,6 +127,8 @@ impl Brokers {
         let node = |at: usize| {
             let mut config = config.clone();
             config.listen = network.address(at);
+            // Only this host reaches the namespaces of a benchmark.
+            config.security.insecure = !config.has_key() && !config.listen.ip().is_loopback();
             config.data = vec![folder.join((at + 1).to_string()).join("data")];
             // Each broker begins with the core after the last one of the broker before it.
             config.cores = all_cores().to_vec();

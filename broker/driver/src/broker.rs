@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Nanos;
 use corelog_controller::balance::BalanceConfig;
+use corelog_keys::Keyring;
 use corelog_protocol::ids::{ClusterId, ShardId};
 use corelog_shard::{Shard, ShardConfig, Volume};
 use socket2::Socket;
@@ -34,7 +35,7 @@ use crate::reclaim::Reclaimer;
 use crate::shard_thread::{End, ShardThread};
 use crate::start::{Prepared, Resources};
 use crate::start_error::StartError;
-use crate::{file_watch, port, watchdog};
+use crate::{file_watch, port, security, watchdog};
 
 /// Interval at which the age of the data directories grows. A copy of a disk that is restored within this time may go
 /// unnoticed.
@@ -64,6 +65,8 @@ pub struct Driver {
     space_thread: Option<PeriodicThread>,
     file_thread: Option<PeriodicThread>,
     monitor_thread: Option<PeriodicThread>,
+    keyring: Option<Arc<Keyring>>,
+    keyring_threads: Vec<PeriodicThread>,
     /// The locks on the data directories, held until the last shard has ended.
     locks: Vec<File>,
 }
@@ -95,7 +98,7 @@ impl Driver {
         // Each shard's thread moves on to its own core.
         let _pin = HousekeepingPin::enter(&config.runtime.housekeeping_cores)?;
         let shard_configs = shard_configs(config, &prepared)?;
-        let Prepared { resources, identity, addresses, connection_limits } = prepared;
+        let Prepared { resources, identity, addresses, connection_limits, keyring } = prepared;
         let Resources { sizing, directories, locks, listeners, address, kafka } = resources;
         let shards = sizing.cores.len();
         // A shard that is not pinned would inherit the housekeeping cores.
@@ -103,6 +106,7 @@ impl Driver {
 
         let (report_sender, reports) = mpsc::channel();
         let heartbeats: Vec<_> = (0..shards).map(|_| Arc::new(AtomicU64::new(0))).collect();
+        let keyring_threads = keyring.as_ref().map(security::start_threads).transpose();
         let mut broker = Self {
             address,
             kafka_addresses: kafka.iter().flat_map(KafkaPorts::addresses).copied().collect(),
@@ -116,6 +120,8 @@ impl Driver {
             space_thread: None,
             file_thread: None,
             monitor_thread: None,
+            keyring_threads: keyring_threads.map_err(StartError::thread)?.unwrap_or_default(),
+            keyring,
             locks,
         };
         let channels = ShardChannels::connect_all(shards);
@@ -259,6 +265,11 @@ impl Driver {
         &self.kafka_addresses
     }
 
+    /// The keys and certificates. `None` if the broker is not secured.
+    pub fn keyring(&self) -> Option<Arc<Keyring>> {
+        self.keyring.clone()
+    }
+
     /// Number of shards.
     pub fn shards(&self) -> usize {
         self.shards.len()
@@ -375,6 +386,7 @@ impl Driver {
     fn end(&mut self) {
         // An executor that has ended sends no heartbeats. One that hangs is handled below.
         self.watchdog = None;
+        self.keyring_threads.clear();
         self.space_thread = None;
         self.file_thread = None;
         self.monitor_thread = None;
@@ -411,7 +423,7 @@ impl Driver {
 
 /// Builds and checks the configuration of each shard.
 fn shard_configs(config: &Config, prepared: &Prepared) -> Result<Vec<ShardConfig>, StartError> {
-    let Prepared { resources, identity, addresses, connection_limits } = prepared;
+    let Prepared { resources, identity, addresses, connection_limits, keyring } = prepared;
     let shards = resources.sizing.cores.len();
     let process = random_u128() as u64;
     let volume = |path: &PathBuf| Volume {
@@ -451,6 +463,7 @@ fn shard_configs(config: &Config, prepared: &Prepared) -> Result<Vec<ShardConfig
         detect: Nanos::from_millis(config.cluster.detect_ms),
         balance: config.cluster.balance_leaders.then(BalanceConfig::default),
         groups: config.groups,
+        security: keyring.as_ref().map(|keyring| security::shard_settings(config, keyring)),
         records_requests: config.runtime.record_requests,
         ..ShardConfig::new(
             ShardId(shard as u16),

@@ -179,7 +179,7 @@ async fn open(core: &Core, path: &Path, is_new: bool) -> Result<DmaFile, DiskErr
         FlushMethod::Dsync => libc::O_DSYNC,
     };
     let mut options = OpenOptions::new();
-    options.read(true).write(true).create_new(is_new).custom_flags(flags);
+    options.read(true).write(true).create_new(is_new).mode(identity::FILE_MODE).custom_flags(flags);
     options.dma_open(path).await.map_err(disk_error)
 }
 
@@ -369,7 +369,7 @@ async fn open_folder(core: &Core, path: &Path) -> Result<std::fs::File, DiskErro
 /// Creates a folder below `root` with its parents, and makes all their directory entries durable.
 fn make_folder(root: &Path, path: &str) -> io::Result<()> {
     let full = root.join(path);
-    std::fs::create_dir_all(&full)?;
+    identity::make_private_folder(&full)?;
     for folder in full.ancestors() {
         std::fs::File::open(folder)?.sync_all()?;
         if folder == root {

@@ -4,7 +4,7 @@
 //! ```text
 //! 0  magic "CRLGMETA"   8  format u32   12  crc32c u32 (of the block with this field 0)
 //! 16 cluster u128      32  broker u128  48  incarnation u64
-//! 56 place u16         58  places u16   60  age u32    64  number u32    68  zeros to 4096
+//! 56 place u16         58  places u16   60  age u32    64  number u32    68  secured u8    69  zeros to 4096
 //! ```
 //!
 //! The *age* detects disks that were restored from an old copy. It grows soon after each start and regularly while the
@@ -17,7 +17,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use corelog_protocol::ids::{ClusterId, Incarnation};
@@ -34,6 +34,11 @@ pub const FILE: &str = "corelog.meta";
 pub const FOLDERS: [&str; 3] = ["lanes", MANIFESTS, "votes"];
 /// This folder is made before the identity, so a directory without it has lost something.
 pub const MANIFESTS: &str = "manifests";
+
+/// Mode of the files in a data directory. They hold records and the verifiers of passwords.
+pub const FILE_MODE: u32 = 0o600;
+/// Mode of a data directory and of its folders.
+pub const FOLDER_MODE: u32 = 0o700;
 
 const MAGIC: &[u8; 8] = b"CRLGMETA";
 const BLOCK_BYTES: usize = 4096;
@@ -56,6 +61,8 @@ pub struct Identity {
     /// The broker's number in its cluster. Fixed once the cluster has registered the broker; 0 before that. [`STANDALONE`]:
     /// the broker has run without a cluster.
     pub number: u32,
+    /// The broker has started with a cluster key, and never starts without one again.
+    pub is_secured: bool,
 }
 
 /// Stands for a broker without a cluster. Such a broker can later only become broker 1 of a cluster.
@@ -83,6 +90,7 @@ impl Identity {
         block[58..60].copy_from_slice(&self.directory_count.to_le_bytes());
         block[60..64].copy_from_slice(&self.age.to_le_bytes());
         block[64..68].copy_from_slice(&self.number.to_le_bytes());
+        block[68] = u8::from(self.is_secured);
         let crc = crc32c::crc32c(&block);
         block[12..16].copy_from_slice(&crc.to_le_bytes());
         block
@@ -110,6 +118,7 @@ impl Identity {
             directory_count: u16::from_le_bytes(at(block, 58)),
             age: u32::from_le_bytes(at(block, 60)),
             number: u32::from_le_bytes(at(block, 64)),
+            is_secured: block[68] != 0,
         })
     }
 }
@@ -150,15 +159,15 @@ pub fn read(directory: &Path) -> Result<Option<Identity>, StartError> {
 /// Replaces the identity of a directory; `known` is the current one. Durable when it returns.
 fn write(directory: &Path, known: Option<Identity>, identity: &Identity) -> Result<(), StartError> {
     let outcome = (|| -> io::Result<()> {
-        let (age, number) = (identity.age, identity.number);
-        if known.is_some_and(|known| Identity { age, number, ..known } == *identity) {
+        let Identity { age, number, is_secured, .. } = *identity;
+        if known.is_some_and(|known| Identity { age, number, is_secured, ..known } == *identity) {
             return write_over(directory, identity);
         }
-        fs::create_dir_all(directory.join(MANIFESTS))?;
+        make_private_folder(&directory.join(MANIFESTS))?;
         File::open(directory)?.sync_all()?;
         let block = identity.encode();
         let new = directory.join("corelog.meta.new");
-        let mut file = File::create(&new)?;
+        let mut file = File::options().write(true).create(true).truncate(true).mode(FILE_MODE).open(&new)?;
         file.write_all(&block)?;
         file.write_all(&block)?;
         file.sync_all()?;
@@ -171,6 +180,11 @@ fn write(directory: &Path, known: Option<Identity>, identity: &Identity) -> Resu
         Ok(())
     })();
     outcome.map_err(|error| StartError::directory(directory, "write the identity of", error))
+}
+
+/// Creates a folder with its parents, for this user only. One that exists keeps its mode.
+pub fn make_private_folder(path: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(path)
 }
 
 /// Overwrites both copies in turn. A damaged copy is written first, so that one copy is valid at any time.
@@ -210,17 +224,23 @@ pub struct Expected {
     pub number: u32,
     /// The operator accepts the directories although they may be outdated copies.
     pub accepts_outdated_copy: bool,
+    /// The broker has a cluster key.
+    pub has_key: bool,
 }
 
 /// Reads the identities of a broker's directories, or creates them at the first start. The directories must exist and
 /// be locked.
 pub fn establish(
     directories: &[PathBuf],
-    Expected { cluster, number, accepts_outdated_copy }: Expected,
+    Expected { cluster, number, accepts_outdated_copy, has_key }: Expected,
     mut random: impl FnMut() -> u128,
 ) -> Result<Identity, StartError> {
     let mut found: Vec<Option<Identity>> =
         directories.iter().map(|path| read(path)).collect::<Result<_, _>>()?;
+    let is_secured = |identity: &Option<Identity>| identity.is_some_and(|identity| identity.is_secured);
+    if let Some(index) = found.iter().position(is_secured).filter(|_| !has_key) {
+        return Err(StartError::KeyMissing { path: directories[index].clone() });
+    }
     if found[0].is_none() && !directories.iter().any(|path| holds_lanes(path)) {
         // A first start was interrupted between two directories. No data was stored yet, so it starts again.
         found.fill(None);
@@ -249,6 +269,7 @@ pub fn establish(
                 directory_count,
                 age,
                 number: 0,
+                is_secured: has_key,
             }
         }
     };
@@ -264,6 +285,7 @@ pub fn establish(
     if has_lost_metadata(directories) {
         return Err(StartError::MetadataGone { path: directories[0].clone() });
     }
+    let first = Identity { is_secured: has_key, ..first };
     // The first directory is written last. Until it has its identity, an interrupted first start begins again.
     for (directory_index, path) in (0..directory_count).zip(directories).rev() {
         let wanted = Identity { directory_index, directory_count, age, number, ..first };
@@ -396,6 +418,7 @@ mod tests {
         directory_count: 1,
         age: 5,
         number: 3,
+        is_secured: true,
     };
 
     fn numbers() -> impl FnMut() -> u128 {

@@ -16,7 +16,7 @@ use crate::port;
 use crate::start_error::StartError;
 
 /// Distance of the automatic port from the broker's own. With the defaults it is Kafka's usual port.
-const AUTO_PORT_DISTANCE: u16 = 9092 - PORT_DEFAULT;
+pub const AUTO_PORT_DISTANCE: u16 = 9092 - PORT_DEFAULT;
 
 /// Attempts to find free ports in a row, if the kernel chooses the first.
 const RANGE_ATTEMPTS: usize = 32;
@@ -140,7 +140,7 @@ fn failed(address: SocketAddr, error: &io::Error) -> StartError {
 }
 
 /// The host to advertise if the operator has named none for Kafka's clients. `bound`: the address of their port.
-fn default_host(config: &Config, bound: IpAddr) -> String {
+pub fn default_host(config: &Config, bound: IpAddr) -> String {
     let cluster = &config.cluster;
     let named = cluster.named_brokers().unwrap_or_default();
     let own_entry = named.iter().find(|broker| broker.number == cluster.broker);

@@ -8,6 +8,7 @@
 //! - `accept`, `readiness`, `serve` and `dial` handle connections, `disk` and `commit_ring` execute disk orders.
 //! - `monitor` runs the health evaluation, whose results the admin port serves.
 //! - `start` prepares the host, the port and the data directories before any executor runs.
+//! - `security` opens the keyring of a secured broker, and keeps it current.
 //!
 //! This is the only crate of the broker that names glommio or io_uring. It knows nothing of the client.
 
@@ -46,6 +47,7 @@ mod preambles;
 mod readiness;
 mod reclaim;
 mod schedule;
+mod security;
 mod serve;
 mod shard_thread;
 mod side_ring;
@@ -58,11 +60,14 @@ mod tests;
 mod watchdog;
 
 pub use broker::{Driver, random_u128};
+pub use corelog_keys as keys;
 pub use counters::{Counters, ShardCounters};
 pub use delays::Delays;
 pub use identity::FILE as IDENTITY_FILE;
 pub use inspect::Inspection;
 pub use open_files::SHORTAGE_PAUSE;
+pub use name_resolution::find_own_number;
+pub use security::open_keyring;
 pub use signal::{StopRequest, StopSignal};
 pub use start::{LOCAL_CLUSTER_FILE, Prepared, check_sizing, prepare};
 pub use start_error::StartError;

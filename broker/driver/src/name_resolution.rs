@@ -5,12 +5,12 @@
 //! container changes with each start. This happens on a separate thread, since a name server may be slow. Literal
 //! addresses are not resolved again.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::time::Duration;
 
 use corelog_protocol::ids::BrokerId;
 
-use crate::config::{ClusterSettings, ConfigError};
+use crate::config::{ClusterSettings, Config, ConfigError};
 use crate::periodic_thread::PeriodicThread;
 
 /// Interval of name resolution.
@@ -50,6 +50,37 @@ pub fn resolve(
         text => address_of(text, bound).map_err(|why| unknown("cluster.advertise", text, &why))?,
     };
     Ok(BrokerAddresses { brokers, advertise })
+}
+
+/// Sets `cluster.broker`, if it is 0 in a cluster, to the number of the entry that has this broker's address.
+///
+/// # Errors
+/// If not exactly one entry of `cluster.brokers` leads to `listen` on this host.
+pub fn find_own_number(config: &mut Config) -> Result<(), ConfigError> {
+    let named = config.cluster.named_brokers()?;
+    if config.cluster.broker != 0 || named.is_empty() {
+        return Ok(());
+    }
+    let listen = config.listen;
+    let is_own = |address: SocketAddr| {
+        // The kernel binds only the addresses of this host.
+        let is_local = || UdpSocket::bind((address.ip(), 0)).is_ok();
+        let is_served = if listen.ip().is_unspecified() { is_local() } else { address.ip() == listen.ip() };
+        is_served && address.port() == listen.port()
+    };
+    let own: Vec<_> = named.iter().filter(|broker| address_of(&broker.address, listen).is_ok_and(is_own)).collect();
+    let found = match own[..] {
+        [only] => {
+            config.cluster.broker = only.number;
+            return Ok(());
+        }
+        [] => "No entry of `cluster.brokers` leads",
+        _ => "Several entries of `cluster.brokers` lead",
+    };
+    Err(ConfigError(format!(
+        "{found} to {listen} on this host: give this broker's address with --listen, or its number with `cluster.broker` \
+         or CORELOG_CLUSTER_BROKER."
+    )))
 }
 
 fn unknown(key: &str, text: &str, why: &str) -> ConfigError {
@@ -135,6 +166,24 @@ pub fn watch(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn broker_finds_its_number_by_its_address() {
+        let number = |listen: &str, brokers: &str| {
+            let id = "0123456789abcdef0123456789abcdef";
+            let text = format!("listen = '{listen}'\ncluster = {{ id = '{id}', brokers = [{brokers}] }}");
+            let mut config = Config::parse(&text).expect("valid");
+            find_own_number(&mut config).map(|()| config.cluster.broker).map_err(|error| error.0)
+        };
+        // The first address is reserved for documentation, so no host has it.
+        let three = "'1@198.51.100.77:7', '2@127.0.0.1:7', '3@127.0.0.1:8'";
+        assert_eq!(number("0.0.0.0:7", three), Ok(2));
+        assert_eq!(number("0.0.0.0:8", three), Ok(3));
+        assert!(number("0.0.0.0:9", three).expect_err("no such port").starts_with("No entry"));
+        let two = "'1@127.0.0.1:7', '2@127.0.0.2:7'";
+        assert!(number("0.0.0.0:7", two).expect_err("both are local").starts_with("Several"));
+        assert_eq!(number("127.0.0.2:7", two), Ok(2));
+    }
 
     #[test]
     fn own_name_must_resolve_but_other_names_need_not() {

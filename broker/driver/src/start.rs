@@ -6,22 +6,25 @@ use std::fs::{self, File, TryLockError};
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use corelog_base::limits::SHARD_MEMORY_BYTES_DEFAULT;
+use corelog_keys::Keyring;
 use corelog_protocol::ids::ClusterId;
 use corelog_tuning::{Cgroup, Finding, Sizing, Topic, Wanted};
 use socket2::Socket;
 
 use crate::broker::random_u128;
-use crate::config::Config;
+use crate::config::{Config, ConfigError};
 use crate::fatal::FatalReason;
 use crate::identity::{self, Expected, Identity};
 use crate::kafka_ports::KafkaPorts;
 use crate::name_resolution::{self, BrokerAddresses};
 use crate::open_files::ConnectionLimits;
 use crate::start_error::StartError;
-use crate::{file_watch, port};
+use crate::{file_watch, port, security};
 
 /// File with the id of a local cluster, beside the folders of its brokers.
 pub const LOCAL_CLUSTER_FILE: &str = "cluster.id";
@@ -35,6 +38,7 @@ pub struct Prepared {
     pub(crate) identity: Identity,
     pub(crate) addresses: BrokerAddresses,
     pub(crate) connection_limits: ConnectionLimits,
+    pub(crate) keyring: Option<Arc<Keyring>>,
 }
 
 /// The resources of the host that belong to this broker alone.
@@ -56,6 +60,11 @@ impl Prepared {
     pub fn address(&self) -> SocketAddr {
         self.resources.address
     }
+
+    /// The keys and certificates. `None` if the broker is not secured.
+    pub fn keyring(&self) -> Option<Arc<Keyring>> {
+        self.keyring.clone()
+    }
 }
 
 /// Checks the host, locks the data directories and binds the port.
@@ -63,11 +72,18 @@ impl Prepared {
 /// # Errors
 /// When the host, the configuration or a data directory does not allow a start.
 pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
+    config.check()?;
+    if config.cluster.broker == 0 && !config.cluster.brokers.is_empty() {
+        let sentence = "`cluster.brokers` is set but `cluster.broker` is 0: say which of them this broker is.";
+        return Err(ConfigError(sentence.into()).into());
+    }
+    let keyring = security::open_keyring(config)?;
     let resources = acquire(config)?;
     let expected = Expected {
         cluster: config.cluster.cluster_id()?.map(ClusterId),
         number: config.cluster.broker,
         accepts_outdated_copy: config.accepts_outdated_copy,
+        has_key: keyring.is_some(),
     };
     let addresses = name_resolution::resolve(&config.cluster, resources.address)?;
     let identity = identity::establish(&resources.directories, expected, random_u128)?;
@@ -76,30 +92,16 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
             "accepting the data directories although they may be outdated copies: leave out --accept-copy at the next start"
         );
     }
-    if !resources.address.ip().to_canonical().is_loopback() {
-        tracing::warn!(
-        address = %resources.address,
-        "listening beyond loopback without authentication: anybody who reaches this address can read and write records, \
-         delete topics and remove brokers"
-        );
-    }
-    if let Some(address) = resources.kafka.as_ref().and_then(|kafka| kafka.addresses().first())
-        && !address.ip().to_canonical().is_loopback()
-    {
-        tracing::warn!(
-            %address,
-            "listening for Kafka clients beyond loopback without authentication: anybody who reaches this address can \
-             read and write records, and delete topics"
-        );
+    if keyring.is_some() {
+        resources.directories.iter().for_each(|directory| make_private(directory));
     }
     let connections = config.network.connections_max;
     let connection_limits = ConnectionLimits::new(connections, resources.sizing.cores.len());
-    Ok(Prepared { resources, identity, addresses, connection_limits })
+    Ok(Prepared { resources, identity, addresses, connection_limits, keyring })
 }
 
 fn acquire(config: &Config) -> Result<Resources, StartError> {
-    config.check()?;
-    let directories = config.data.iter().map(make_directory).collect::<Result<Vec<_>, _>>()?;
+    let directories = config.data.iter().map(|path| make_directory(path)).collect::<Result<Vec<_>, _>>()?;
     directories.iter().try_for_each(|path| check_mounted(path))?;
     let mut report =
         corelog_tuning::inspect(&Wanted { directories: directories.clone(), ..wanted(config) });
@@ -169,10 +171,23 @@ fn reason_of(topic: Topic) -> FatalReason {
 }
 
 /// Creates a data directory if it does not exist, and returns its absolute path.
-fn make_directory(path: &PathBuf) -> Result<PathBuf, StartError> {
-    fs::create_dir_all(path)
+fn make_directory(path: &Path) -> Result<PathBuf, StartError> {
+    identity::make_private_folder(path)
         .and_then(|()| path.canonicalize())
         .map_err(|error| StartError::directory(path, "make data directory", error))
+}
+
+/// Closes the folders of a data directory to other users. Earlier versions have left them open, and the metadata of a
+/// secured cluster holds the verifiers of passwords.
+fn make_private(directory: &Path) {
+    for folder in identity::FOLDERS.map(|name| directory.join(name)) {
+        let mode = fs::Permissions::from_mode(identity::FOLDER_MODE);
+        if let Err(error) = fs::set_permissions(&folder, mode)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(folder = %folder.display(), %error, "cannot set the mode 0700: other users may read the data");
+        }
+    }
 }
 
 /// Refuses a directory that looks new only because its disk is not mounted.

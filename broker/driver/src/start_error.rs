@@ -4,6 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use corelog_keys::KeyError;
+
 use crate::config::ConfigError;
 use crate::fatal::FatalReason;
 
@@ -12,6 +14,15 @@ use crate::fatal::FatalReason;
 pub enum StartError {
     #[error(transparent)]
     Config(#[from] ConfigError),
+    /// The cluster key, a certificate or their file is wrong.
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    /// Its metadata has users and rules, which a start without the key would not enforce.
+    #[error(
+        "Data directory {path} belongs to a secured cluster, and `security.key` is empty: name the cluster key, or give \
+         --secure to a local cluster."
+    )]
+    KeyMissing { path: PathBuf },
     /// The host is not suitable. The sentence includes the fix.
     #[error("{sentence}")]
     Host { reason: FatalReason, sentence: String },
@@ -94,7 +105,7 @@ impl StartError {
 
     pub fn reason(&self) -> FatalReason {
         match self {
-            Self::Config(_) => FatalReason::Config,
+            Self::Config(_) | Self::Key(_) | Self::KeyMissing { .. } => FatalReason::Config,
             Self::Host { reason, .. } => *reason,
             Self::Listen { .. } => FatalReason::Listen,
             Self::DirectoryInUse { .. } => FatalReason::DirectoryInUse,

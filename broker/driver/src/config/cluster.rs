@@ -14,7 +14,7 @@ pub struct ClusterSettings {
     /// Id of the cluster to which the data must belong, 32 hexadecimal digits. Empty: taken from the data directories,
     /// or chosen at random at the first start.
     pub id: String,
-    /// Number of this broker. 0: it runs without a cluster.
+    /// Number of this broker. 0: the entry of `brokers` with its address; without those, it runs without a cluster.
     pub broker: u32,
     /// The brokers that start the cluster, including this one, as `number@host:port`. For a joining broker: some
     /// existing members, and itself.
@@ -123,20 +123,14 @@ impl ClusterSettings {
             ));
         }
         match self.broker {
-            0 if !named.is_empty() => {
-                return fail(
-                    "`cluster.brokers` is set but `cluster.broker` is 0: say which of them this \
-                     broker is.",
-                );
-            }
-            0 => {}
+            0 if named.is_empty() => {}
             number if named.is_empty() => {
                 return fail(format!(
                     "`cluster.broker` is {number} but `cluster.brokers` is empty: list the brokers \
                      of the cluster, this one among them."
                 ));
             }
-            number if named.iter().all(|broker| broker.number != number) => {
+            number if number != 0 && named.iter().all(|broker| broker.number != number) => {
                 return fail(format!(
                     "`cluster.broker` is {number}, which `cluster.brokers` does not list: add \
                      \"{number}@host:port\"."
@@ -148,7 +142,8 @@ impl ClusterSettings {
                      cluster the same 32 hexadecimal digits, for example from `openssl rand -hex 16`.",
                 );
             }
-            number if self.join && named.len() == 1 => {
+            _ if self.join && named.len() == 1 => {
+                let number = named[0].number;
                 return fail(format!(
                     "`cluster.join` is set but `cluster.brokers` lists broker {number} only: list some \
                      that are there already, too."
@@ -156,7 +151,7 @@ impl ClusterSettings {
             }
             _ => {}
         }
-        if self.join && self.broker == 0 {
+        if self.join && named.is_empty() {
             return fail(
                 "`cluster.join` is set but `cluster.broker` is 0: give this broker a number that no \
                  other one has or had, and list it and some that are there in `cluster.brokers`.",
@@ -238,7 +233,7 @@ mod tests {
         let two = "brokers = [\"1@a:1\", \"2@b:1\"]";
         for (text, part) in [
             ("id = \"12\"".to_owned(), "`cluster.id` is \"12\": write the 32"),
-            (format!("{ID}\n{two}"), "`cluster.broker` is 0: say which"),
+            (two.to_owned(), "`cluster.id` is empty"),
             (format!("{ID}\nbroker = 1"), "`cluster.brokers` is empty: list"),
             (format!("{ID}\nbroker = 3\n{two}"), "add \"3@host:port\""),
             (format!("broker = 1\n{two}"), "`cluster.id` is empty"),

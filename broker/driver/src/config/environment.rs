@@ -10,7 +10,7 @@ use strsim::levenshtein;
 use toml::{Table, Value};
 
 use super::suggest::is_near;
-use super::{Config, ConfigError, sizes};
+use super::{Config, ConfigError, security, sizes};
 
 /// Prefix of all variables.
 pub const PREFIX: &str = "CORELOG_";
@@ -43,6 +43,10 @@ pub fn overlay(
             refuse_near(&variable, &text, known, &settings)?;
             continue;
         };
+        // A script that has failed to fill a variable must not switch off what the file asks for.
+        if text.is_empty() && setting.section.is_some_and(|it| security::SECTIONS.contains(&it)) {
+            return Err(ConfigError(format!("The variable `{variable}` is empty: give it a value, or unset it.")));
+        }
         let value = read(setting.key, setting.default, &text).and_then(|value| {
             // Parsed alone, so that an error names this setting.
             let mut alone = Table::new();

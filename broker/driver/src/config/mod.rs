@@ -5,18 +5,21 @@
 //! An unknown key is an error that suggests the nearest known one. Otherwise a typing error in a setting could go
 //! unnoticed for a long time.
 
+mod addresses;
 mod admin;
 mod cluster;
 pub mod environment;
 mod kafka;
 mod layout;
 mod listen;
+mod security;
 mod sizes;
 mod suggest;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
+pub use addresses::is_reachable_address;
 pub use admin::AdminSettings;
 pub use cluster::{ClusterSettings, NamedBroker};
 use corelog_base::limits::{
@@ -30,6 +33,7 @@ pub use corelog_coordinator::group::GroupSettings;
 pub(crate) use kafka::Advertised;
 pub use kafka::KafkaSettings;
 pub use listen::Listen;
+pub use security::{OauthSettings, SecuritySettings, TlsSettings};
 use serde::{Deserialize, Serialize};
 
 /// The commented configuration file with the default of every key. It is shipped with the broker.
@@ -55,6 +59,9 @@ pub struct Config {
     /// Format of the log lines of `corelogd`.
     pub log_format: LogFormat,
     pub cluster: ClusterSettings,
+    pub security: SecuritySettings,
+    pub tls: TlsSettings,
+    pub oauth: OauthSettings,
     pub admin: AdminSettings,
     pub kafka: KafkaSettings,
     pub groups: GroupSettings,
@@ -169,6 +176,9 @@ impl Default for Config {
             log_level: "info".into(),
             log_format: LogFormat::Text,
             cluster: ClusterSettings::default(),
+            security: SecuritySettings::default(),
+            tls: TlsSettings::default(),
+            oauth: OauthSettings::default(),
             admin: AdminSettings::default(),
             kafka: KafkaSettings::default(),
             groups: GroupSettings::default(),

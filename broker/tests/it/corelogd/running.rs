@@ -185,7 +185,7 @@ fn listener_takes_a_host_name_and_an_ipv6_address() {
 }
 
 #[test]
-fn each_listener_beyond_loopback_warns_once() {
+fn each_insecure_listener_warns_once() {
     let Some(directory) = real_directory() else { return };
     // The broker gets a network of its own, which no other host reaches.
     if !Command::new("unshare").args(["--net", "true"]).status().is_ok_and(|it| it.success()) {
@@ -193,14 +193,14 @@ fn each_listener_beyond_loopback_warns_once() {
     }
     // SAFETY: between fork and exec, one system call that allocates nothing.
     let broker =
-        Process::start(&write_config(directory.path(), "listen = \"0.0.0.0:0\""), |it| unsafe {
-            it.pre_exec(|| match libc::unshare(libc::CLONE_NEWNET) {
+        Process::start(&write_config(directory.path(), "listen = \"0.0.0.0:0\"\nkafka.listen = \"0.0.0.0:0\""), |it| unsafe {
+            it.arg("--insecure").pre_exec(|| match libc::unshare(libc::CLONE_NEWNET) {
                 0 => Ok(()),
                 _ => Err(std::io::Error::last_os_error()),
             })
         });
-    assert_eq!(broker.logged("listening beyond loopback without authentication"), 1);
-    assert_eq!(broker.logged("for Kafka clients beyond loopback without authentication"), 1);
+    assert_eq!(broker.logged("listening beyond loopback without authentication"), 2);
+    assert_eq!(broker.logged("setting=\"kafka.listen\""), 1);
 }
 
 #[test]

@@ -1,20 +1,26 @@
 //! `corelogd`: runs one broker as a process, until it receives SIGTERM or SIGINT. If the broker cannot start, it prints
-//! the reason on stderr in one sentence. SIGHUP reloads the log level.
+//! the reason on stderr in one sentence. SIGHUP reloads the log level, the cluster key and the certificates.
+
+mod tools;
 
 use std::io::{IsTerminal, Write};
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::exit;
+use std::time::SystemTime;
 
-use clap::{Parser, Subcommand};
+use clap::Parser;
 use corelog_broker::config::environment::PREFIX;
 use corelog_broker::config::{Config, ConfigError, Listen, LogFormat, NodeLayout};
-use corelog_broker::{Broker, Inspection, LocalCluster, StartError, StopRequest, StopSignal};
+use corelog_broker::init::{KEY_FILE, PROFILE_FILE};
+use corelog_broker::{Broker, LocalCluster, StartError, StopRequest, StopSignal};
 use sd_notify::NotifyState;
 use tracing::field::Field;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::{Context, Layer};
 use tracing_subscriber::prelude::*;
+
+use crate::tools::Tool;
 
 /// The Corelog broker.
 #[derive(Parser)]
@@ -50,6 +56,12 @@ struct Arguments {
     /// and keep their data in folders of the first data directory.
     #[arg(long, value_name = "BROKERS")]
     local_cluster: Option<usize>,
+    /// Secures the local cluster. Its first start writes cluster.key and admin.profile into the data directory.
+    #[arg(long, requires = "local_cluster", conflicts_with = "insecure")]
+    secure: bool,
+    /// Lets a broker without a cluster key listen beyond loopback. Anybody who reaches it can read and delete everything.
+    #[arg(long)]
+    insecure: bool,
     /// Accepts data directories that were restored from a backup. Use it only if no newer copy exists: everything that
     /// the broker has stored or promised since the backup is lost.
     #[arg(long)]
@@ -73,24 +85,10 @@ struct Arguments {
     log_level: Option<tracing::Level>,
 }
 
-#[derive(Subcommand)]
-enum Tool {
-    /// Checks the data directories of a stopped broker for damaged, missing and outdated files, and shows the space by segment and by topic.
-    ///
-    /// Changes nothing. The exit code is 1 if data is damaged.
-    Inspect {
-        /// Data directories of one broker. The names of topics are in its first one.
-        #[arg(required = true, value_name = "DIRECTORY")]
-        directories: Vec<PathBuf>,
-    },
-}
-
 fn main() {
     let arguments = Arguments::parse();
-    if let Some(Tool::Inspect { directories }) = &arguments.tool {
-        let inspection = Inspection::read(directories).unwrap_or_else(|error| refuse(&error));
-        say(&inspection.to_string());
-        exit(i32::from(inspection.damaged_files() > 0));
+    if let Some(tool) = &arguments.tool {
+        exit(tool.run().unwrap_or_else(|error| refuse(&error)));
     }
     if arguments.print_config {
         say(corelog_broker::config::DOCUMENTED.trim_end());
@@ -112,10 +110,7 @@ fn main() {
     // Also shows messages of the `log` crate, which glommio uses.
     tracing_subscriber::registry().with(filter).with(HideIopollProbe).with(lines).init();
     if arguments.check_config {
-        let brokers = arguments.local_cluster.unwrap_or(1);
-        let (_, warnings) =
-            corelog_driver::check_sizing(&config, brokers).unwrap_or_else(|error| refuse(&error));
-        warnings.iter().for_each(|finding| tracing::warn!("{}", finding.sentence));
+        check_config(&arguments, &config).unwrap_or_else(|error| refuse(&error));
         say("The configuration is valid.");
         return;
     }
@@ -131,7 +126,7 @@ fn main() {
         Err(error) => tracing::error!("configuration not reloaded: {error}"),
     };
     if let Some(count) = arguments.local_cluster {
-        return run_local_cluster(&config, count, signal, reload);
+        return run_local_cluster(&config, count, arguments.secure, signal, reload);
     }
     let (broker, signal) = signal.during(|| Broker::start(config.clone()));
     let broker = broker.unwrap_or_else(|error| refuse_start(&config, &error));
@@ -140,9 +135,34 @@ fn main() {
         format!("corelogd listens on {} with {} {shards}.", broker.address(), broker.shards());
     let status: Vec<String> =
         [status].into_iter().chain(kafka_line(broker.kafka_addresses())).collect();
-    serve(&config, &status, &signal, reload);
+    serve(&config, &status, &signal, || {
+        reload_keys([&broker]);
+        reload();
+    });
     broker.stop();
     tracing::info!("stopped");
+}
+
+/// Checks all that a start would check, but for the data directories and the ports.
+fn check_config(arguments: &Arguments, config: &Config) -> Result<(), StartError> {
+    let (_, warnings) = corelog_driver::check_sizing(config, arguments.local_cluster.unwrap_or(1))?;
+    warnings.iter().for_each(|finding| tracing::warn!("{}", finding.sentence));
+    let mut config = config.clone();
+    if arguments.secure {
+        // The key may not exist before the first start.
+        config.security.key = KEY_FILE.into();
+        return Ok(config.check_security()?);
+    }
+    if arguments.local_cluster.is_none() {
+        corelog_driver::find_own_number(&mut config)?;
+    }
+    corelog_driver::open_keyring(&config).map(drop)
+}
+
+fn reload_keys<'a>(brokers: impl IntoIterator<Item = &'a Broker>) {
+    for keyring in brokers.into_iter().filter_map(|broker| broker.keyring()) {
+        keyring.reload(SystemTime::now());
+    }
 }
 
 /// Drops a harmless error of glommio. Its probe for polled I/O can fail with EINVAL on a device with sectors of 4 KiB.
@@ -215,15 +235,22 @@ fn say(line: &str) {
     _ = writeln!(std::io::stdout(), "{line}");
 }
 
-fn run_local_cluster(config: &Config, count: usize, signal: StopSignal, reload: impl Fn()) {
+fn run_local_cluster(config: &Config, count: usize, is_secure: bool, signal: StopSignal, reload: impl Fn()) {
     let folder = config.data.first().cloned().unwrap_or_default();
-    let (cluster, signal) = signal.during(|| LocalCluster::start(&folder, count, config));
+    let start = if is_secure { LocalCluster::start_secure } else { LocalCluster::start };
+    let (cluster, signal) = signal.during(|| start(&folder, count, config));
     let cluster = cluster.unwrap_or_else(|error| refuse_start(config, &error));
     let line = |(number, address)| format!("broker {number} listens on {address}.");
     let mut status: Vec<String> = (1..).zip(cluster.addresses()).map(line).collect();
     let nodes = cluster.brokers().iter().flatten().flat_map(|broker| broker.kafka_addresses());
     status.extend(kafka_line(&nodes.copied().collect::<Vec<_>>()));
-    serve(config, &status, &signal, reload);
+    if cluster.admin_profile().is_some() {
+        status.push(format!("Log in with CORELOG_PROFILE={}", folder.join(PROFILE_FILE).display()));
+    }
+    serve(config, &status, &signal, || {
+        reload_keys(cluster.brokers().iter().flatten());
+        reload();
+    });
     cluster.stop();
     tracing::info!("stopped");
 }
@@ -249,6 +276,10 @@ fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
         variables.push((name.to_owned(), value));
     }
     let mut config = Config::load_with_layout(&text, &layout, variables)?;
+    if let Some(folder) = arguments.config.as_deref().and_then(Path::parent) {
+        config.resolve_key_paths(folder);
+    }
+    config.security.insecure |= arguments.insecure;
     if let Some(listen) = arguments.listen {
         config.listen = listen;
     }
@@ -270,7 +301,7 @@ fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
     config.accepts_outdated_copy = arguments.accept_copy;
     config.accepts_lost_files = arguments.accept_lost_files;
     if arguments.volatile {
-        if config.cluster.broker != 0 {
+        if !config.cluster.brokers.is_empty() {
             return Err(ConfigError("A member of a cluster cannot be --volatile: its memory would count as a disk. Use --local-cluster.".into()).into());
         }
         config.make_volatile();

@@ -1,0 +1,130 @@
+//! Reads names and dates from certificates. It verifies nothing: rustls does that.
+
+use std::path::Path;
+use std::time::SystemTime;
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use serde::{Deserialize, Serialize};
+use x509_cert::Certificate;
+use x509_cert::der::Decode;
+use x509_cert::der::asn1::ObjectIdentifier;
+use x509_cert::ext::pkix::SubjectAltName;
+use x509_cert::ext::pkix::name::{DirectoryString, GeneralName};
+
+use crate::KeyError;
+
+const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
+
+/// The part of a client's certificate that names its principal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PrincipalSource {
+    /// The common name of the subject: `User:CN=shop`.
+    #[default]
+    Cn,
+    /// The URI among the alternative names: `User:URI=spiffe://example.org/shop`.
+    Uri,
+}
+
+/// Why a verified certificate names no principal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum IdentifyError {
+    #[error("the TLS handshake is not complete")]
+    Incomplete,
+    #[error("the client's certificate cannot be parsed")]
+    Malformed,
+    #[error("the client's certificate must have exactly one common name, or `tls.principal` must be \"uri\"")]
+    CommonNames,
+    #[error("the client's certificate must have exactly one URI, or `tls.principal` must be \"cn\"")]
+    Uris,
+    #[error("the certificate of the cluster key names no broker and no other known holder")]
+    UnknownHolder,
+}
+
+/// The life of a certificate that the operator must replace in time.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Expiry {
+    /// The setting that names its file, such as `tls.certificate`.
+    pub setting: &'static str,
+    /// Start of its validity.
+    pub not_before: SystemTime,
+    /// End of its validity.
+    pub not_after: SystemTime,
+}
+
+/// A parsed certificate.
+pub(crate) struct Parsed(Certificate);
+
+impl Parsed {
+    pub(crate) fn new(der: &CertificateDer<'_>) -> Result<Self, IdentifyError> {
+        Certificate::from_der(der).map(Self).map_err(|_| IdentifyError::Malformed)
+    }
+
+    /// The only common name of the subject. With two, different programs would pick different ones.
+    pub(crate) fn common_name(&self) -> Result<String, IdentifyError> {
+        let subject = self.0.tbs_certificate().subject();
+        let names = subject.iter().filter(|attribute| attribute.oid == COMMON_NAME);
+        let name = only(names).ok_or(IdentifyError::CommonNames)?;
+        let name = DirectoryString::try_from(&name.value).map_err(|_| IdentifyError::Malformed)?;
+        Ok(name.value().into_owned())
+    }
+
+    /// The name of the principal, without `User:`.
+    pub(crate) fn principal(&self, source: PrincipalSource) -> Result<String, IdentifyError> {
+        if source == PrincipalSource::Cn {
+            return Ok(format!("CN={}", self.common_name()?));
+        }
+        let extension = self.0.tbs_certificate().get_extension::<SubjectAltName>();
+        let extension = extension.map_err(|_| IdentifyError::Malformed)?;
+        let (_is_critical, names) = extension.ok_or(IdentifyError::Uris)?;
+        let uris = names.0.iter().filter_map(|name| match name {
+            GeneralName::UniformResourceIdentifier(uri) => Some(uri.as_str()),
+            _ => None,
+        });
+        Ok(format!("URI={}", only(uris).ok_or(IdentifyError::Uris)?))
+    }
+
+    pub(crate) fn not_after(&self) -> SystemTime {
+        self.0.tbs_certificate().validity().not_after.to_system_time()
+    }
+
+    pub(crate) fn expiry(&self, setting: &'static str) -> Expiry {
+        let not_before = self.0.tbs_certificate().validity().not_before.to_system_time();
+        Expiry { setting, not_before, not_after: self.not_after() }
+    }
+
+    pub(crate) fn public_key(&self) -> &[u8] {
+        self.0.tbs_certificate().subject_public_key_info().subject_public_key.raw_bytes()
+    }
+}
+
+/// The life of the certificate that ends first.
+pub(crate) fn first_expiry<'a>(
+    setting: &'static str,
+    certificates: impl IntoIterator<Item = &'a CertificateDer<'static>>,
+) -> Option<Expiry> {
+    let parsed = certificates.into_iter().filter_map(|der| Parsed::new(der).ok());
+    parsed.map(|certificate| certificate.expiry(setting)).min_by_key(|expiry| expiry.not_after)
+}
+
+/// Returns all PEM sections of one `kind` from the content of a file. There must be at least one.
+pub(crate) fn pem_sections<T: PemObject>(
+    path: &Path,
+    content: &[u8],
+    kind: &str,
+) -> Result<Vec<T>, KeyError> {
+    // The parser's error quotes the file, which may hold a key.
+    match T::pem_slice_iter(content).collect::<Result<Vec<T>, _>>() {
+        Ok(sections) if !sections.is_empty() => Ok(sections),
+        _ => Err(KeyError::content(
+            path,
+            format!("holds no complete {kind} in the format PEM: check the path, or convert the file"),
+        )),
+    }
+}
+
+fn only<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
+    let first = items.next()?;
+    items.next().is_none().then_some(first)
+}

@@ -1,0 +1,53 @@
+//! Reads and writes the small files that hold keys and certificates.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+use corelog_protocol::secret::SecretSlice;
+
+use crate::{KeyError, hex, random_bytes};
+
+/// Largest file that is read. Revocation lists are the only large ones.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// Reads a whole file. Its content may be secret.
+pub(crate) fn read(path: &Path) -> Result<SecretSlice<u8>, KeyError> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .map_err(|error| KeyError::file(path, "read", error))?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(KeyError::content(path, "is larger than 16 MiB: check the path"));
+    }
+    Ok(bytes.into())
+}
+
+/// Writes a file durably and in one step: a reader finds the old or the new content, never a part of it.
+///
+/// A file that exists keeps its owner and its mode. Only its owner may read a new one.
+///
+/// # Errors
+/// If the file's folder does not allow it.
+pub fn replace_file(path: &Path, content: &[u8]) -> Result<(), KeyError> {
+    // A symbolic link stays, and its target is replaced.
+    let target = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    let temporary = target.with_added_extension(hex(&random_bytes::<4>()));
+    let write = || -> io::Result<()> {
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
+        if let Ok(old) = fs::metadata(&target) {
+            std::os::unix::fs::fchown(&file, Some(old.uid()), Some(old.gid()))?;
+            file.set_permissions(old.permissions())?;
+        }
+        file.write_all(content)?;
+        file.sync_all()?;
+        fs::rename(&temporary, &target)?;
+        let folder = target.parent().filter(|folder| !folder.as_os_str().is_empty());
+        File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+    };
+    write().map_err(|error| {
+        _ = fs::remove_file(&temporary);
+        KeyError::file(path, "write", error)
+    })
+}

@@ -1,0 +1,198 @@
+//! [`KeySource`]: keeps the keys for tokens current, from a file or from an HTTPS address.
+//!
+//! A verification never fetches. A token with an unknown key only asks for a fetch, which another thread makes. So a
+//! stranger can cause one request a minute to the identity provider, and can delay no other login.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use corelog_protocol::secret::ExposeSecret;
+use rustls::pki_types::CertificateDer;
+use ureq::tls::{Certificate, RootCerts, TlsConfig};
+
+use crate::certificate::pem_sections;
+use crate::tls::PROVIDER;
+use crate::watched::{Content, Watched};
+use crate::{KeyError, KeySet, TokenError, VerifiedToken, files};
+
+/// Pause between two fetches, so that a key that the provider has withdrawn is dropped.
+const FETCH_INTERVAL: Duration = Duration::from_secs(300);
+/// Shortest pause before a fetch that a token with an unknown key has asked for.
+const ASKED_FETCH_INTERVAL: Duration = Duration::from_secs(60);
+/// Pause after a fetch that has failed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+const FETCH_TIME_MAX: Duration = Duration::from_secs(5);
+const KEY_SET_BYTES_MAX: u64 = 1 << 20;
+
+/// Where Linux distributions keep the public authorities.
+const SYSTEM_AUTHORITIES: [&str; 3] =
+    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem"];
+
+/// Which tokens a broker accepts.
+#[derive(Clone, Debug)]
+pub struct TokenSettings {
+    /// The required claim `iss`.
+    pub issuer: String,
+    /// A value that the claim `aud` must include.
+    pub audience: String,
+    pub keys: KeySetLocation,
+}
+
+/// The place of the identity provider's JSON Web Key Set.
+#[derive(Clone, Debug)]
+pub enum KeySetLocation {
+    File(PathBuf),
+    Https {
+        url: String,
+        /// The authorities that verify the server. `None`: those of the operating system.
+        authorities: Option<PathBuf>,
+    },
+}
+
+pub(crate) struct KeySource {
+    settings: TokenSettings,
+    /// Locked during a reload, so verifications never use it.
+    file: Option<Mutex<Watched<Arc<KeySet>>>>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    keys: Arc<KeySet>,
+    /// Start of the last fetch.
+    fetched_at: Option<Instant>,
+    /// Why the last fetch or reload has failed.
+    problem: Option<String>,
+    /// A token had an unknown key since the last fetch.
+    is_fetch_asked: bool,
+    /// Start of the last fetch that a token has asked for.
+    asked_fetch_at: Option<Instant>,
+}
+
+impl State {
+    fn may_fetch_on_request(&self, now: Instant) -> bool {
+        self.asked_fetch_at.is_none_or(|last| now >= last + ASKED_FETCH_INTERVAL)
+    }
+}
+
+impl KeySource {
+    pub(crate) fn open(settings: TokenSettings) -> Result<Self, KeyError> {
+        let mut state = State::default();
+        let file = match &settings.keys {
+            KeySetLocation::File(path) => {
+                let file = Watched::open("oauth.keys", vec![path.clone()], parse_file)?;
+                state.keys = Arc::clone(file.value());
+                Some(Mutex::new(file))
+            }
+            KeySetLocation::Https { authorities, .. } => {
+                // This is a wrong setting, while a provider that is down must not prevent the start.
+                read_authorities(authorities.as_deref())?;
+                None
+            }
+        };
+        let source = Self { settings, file, state: Mutex::new(state) };
+        source.fetch_if_due(Instant::now());
+        Ok(source)
+    }
+
+    pub(crate) fn is_remote(&self) -> bool {
+        self.file.is_none()
+    }
+
+    pub(crate) fn verify(&self, token: &[u8], now: SystemTime) -> Result<VerifiedToken, TokenError> {
+        let keys = Arc::clone(&lock(&self.state).keys);
+        let result = keys.verify(token, &self.settings.issuer, &self.settings.audience, now);
+        if result != Err(TokenError::UnknownKey) || !self.is_remote() {
+            return result;
+        }
+        let mut state = lock(&self.state);
+        state.is_fetch_asked |= state.may_fetch_on_request(Instant::now());
+        let has_changed = !Arc::ptr_eq(&keys, &state.keys);
+        if state.is_fetch_asked || state.problem.is_some() || has_changed {
+            return Err(TokenError::KeyPending);
+        }
+        result
+    }
+
+    pub(crate) fn reload_file(&self) {
+        let Some(mut file) = self.file.as_ref().map(lock) else { return };
+        file.reload(parse_file);
+        let mut state = lock(&self.state);
+        (state.keys, state.problem) = (Arc::clone(file.value()), file.problem().map(str::to_owned));
+    }
+
+    /// A failed fetch keeps the former keys.
+    pub(crate) fn fetch_if_due(&self, now: Instant) {
+        let KeySetLocation::Https { url, authorities } = &self.settings.keys else { return };
+        let state = lock(&self.state);
+        let pause = if state.problem.is_some() { RETRY_INTERVAL } else { FETCH_INTERVAL };
+        let is_asked = state.is_fetch_asked;
+        if !is_asked && state.fetched_at.is_some_and(|last| now < last + pause) {
+            return;
+        }
+        drop(state);
+        let fetched = fetch(url, authorities.as_deref());
+        let mut state = lock(&self.state);
+        state.fetched_at = Some(now);
+        if is_asked {
+            (state.is_fetch_asked, state.asked_fetch_at) = (false, Some(now));
+        }
+        match fetched {
+            Ok(keys) => (state.keys, state.problem) = (Arc::new(keys), None),
+            Err(error) => {
+                if state.problem.replace(error.to_string()).is_none() {
+                    tracing::error!("{error}");
+                }
+            }
+        }
+    }
+
+    pub(crate) fn problem(&self) -> Option<String> {
+        lock(&self.state).problem.clone()
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn parse_file(contents: &[Content]) -> Result<Arc<KeySet>, KeyError> {
+    KeySet::parse(contents[0].bytes()).map(Arc::new).map_err(|reason| {
+        let problem = format!("cannot be used ({reason}): save the provider's `jwks_uri` in it");
+        KeyError::content(&contents[0].path, problem)
+    })
+}
+
+fn read_authorities(path: Option<&Path>) -> Result<RootCerts, KeyError> {
+    let of_system = || SYSTEM_AUTHORITIES.map(Path::new).into_iter().find(|path| path.exists());
+    let path = path.or_else(of_system).ok_or_else(|| {
+        let problem = "does not exist: install the package ca-certificates, or set `oauth.keys_ca`";
+        KeyError::content(Path::new(SYSTEM_AUTHORITIES[0]), problem)
+    })?;
+    let certificates: Vec<CertificateDer<'_>> =
+        pem_sections(path, files::read(path)?.expose_secret(), "certificate")?;
+    let certificates = certificates.iter().map(|der| Certificate::from_der(der).to_owned());
+    Ok(RootCerts::Specific(Arc::new(certificates.collect())))
+}
+
+fn fetch(url: &str, authorities: Option<&Path>) -> Result<KeySet, KeyError> {
+    let failed = |reason: String| KeyError::Fetch { url: url.to_owned(), reason };
+    let tls = TlsConfig::builder()
+        .root_certs(read_authorities(authorities)?)
+        .unversioned_rustls_crypto_provider(Arc::clone(&PROVIDER))
+        .build();
+    let config = ureq::Agent::config_builder()
+        .tls_config(tls)
+        .https_only(true)
+        // Keys come from the configured address only.
+        .max_redirects(0)
+        .timeout_global(Some(FETCH_TIME_MAX))
+        .build();
+    let mut response = config.new_agent().get(url).call().map_err(|error| failed(error.to_string()))?;
+    if response.status() != 200 {
+        return Err(failed(format!("status {}", response.status())));
+    }
+    let body = response.body_mut().with_config().limit(KEY_SET_BYTES_MAX).read_to_vec();
+    KeySet::parse(&body.map_err(|error| failed(error.to_string()))?).map_err(|reason| failed(reason.into()))
+}

@@ -1,0 +1,403 @@
+//! [`Keyring`]: the keys and certificates of a running broker.
+//!
+//! A reload reads files, which may block. It works on `Files`, and then publishes a new `Current`. A handshake only clones
+//! the pointer to that, so it never waits for a disk.
+
+use std::fmt;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use corelog_base::io::connection::{KeyHolder, Transport};
+use corelog_base::io::time::Wall;
+use corelog_protocol::ids::BrokerId;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::sign::CertifiedKey;
+use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection};
+
+use crate::authority::{DAY, holder_named, link_name};
+use crate::certificate::{Parsed, first_expiry, pem_sections};
+use crate::key_source::KeySource;
+use crate::tls::{ALPN_KEY, Configs, PROVIDER, Port, Sources};
+use crate::watched::{Content, Watched};
+use crate::{
+    ClusterKey, Expiry, Identity, IdentifyError, KeyError, PrincipalSource, TokenError,
+    TokenSettings, VerifiedToken,
+};
+
+/// The files and names from which a [`Keyring`] is made.
+#[derive(Clone, Debug)]
+pub struct KeyringSettings {
+    /// The file of the cluster key.
+    pub key: PathBuf,
+    /// The number of this broker.
+    pub broker: BrokerId,
+    /// Host names and IP addresses under which clients reach this broker.
+    pub hosts: Vec<String>,
+    pub own_certificate: Option<OwnCertificate>,
+    pub client_authority: Option<ClientAuthority>,
+    pub tokens: Option<TokenSettings>,
+}
+
+/// The operator's server certificate, which clients and browsers get in place of the issued one.
+#[derive(Clone, Debug)]
+pub struct OwnCertificate {
+    /// The certificate, followed by its intermediate authorities.
+    pub chain: PathBuf,
+    pub key: PathBuf,
+}
+
+/// The operator's authorities for the certificates of clients.
+#[derive(Clone, Debug)]
+pub struct ClientAuthority {
+    pub certificates: PathBuf,
+    /// With this file, each authority of a client's chain needs a list in it.
+    pub revocation_lists: Option<PathBuf>,
+    pub principal: PrincipalSource,
+}
+
+/// Counters that grow when an open connection may have lost its trust. See [`Keyring::still_trusts`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct TrustVersions {
+    /// Changes of the authorities for clients, and of their revocation lists.
+    pub client_ca: u64,
+    /// Authorities that were dropped from the cluster key.
+    pub cluster_key: u64,
+}
+
+/// The keys and certificates of a running broker. All its threads share one.
+pub struct Keyring {
+    settings: KeyringSettings,
+    files: Mutex<Files>,
+    current: RwLock<Arc<Current>>,
+    /// The problems of `files` after the last reload. A reader must not wait for the next one.
+    problems: Mutex<Vec<String>>,
+    tokens: Option<KeySource>,
+}
+
+/// The last valid content of each file.
+struct Files {
+    key: Watched<Arc<ClusterKey>>,
+    own: Option<Watched<Arc<CertifiedKey>>>,
+    clients: Option<Watched<ClientTrust>>,
+    key_version: u64,
+    trust_versions: TrustVersions,
+    /// When the certificates in use were issued. `None`: the files have changed since then.
+    issued_at: Option<SystemTime>,
+}
+
+struct ClientTrust {
+    verifier: Arc<dyn ClientCertVerifier>,
+    expiry: Option<Expiry>,
+}
+
+struct Current {
+    key: Arc<ClusterKey>,
+    configs: Configs,
+    key_version: u64,
+    trust_versions: TrustVersions,
+    expiries: Vec<Expiry>,
+}
+
+impl Keyring {
+    /// Reads all files, and issues the broker's certificates.
+    ///
+    /// # Errors
+    /// If a file is missing or wrong. An identity provider that does not answer is no error.
+    pub fn open(settings: KeyringSettings, now: SystemTime) -> Result<Self, KeyError> {
+        let key = Watched::open("security.key", vec![settings.key.clone()], parse_key)?;
+        if std::fs::metadata(&settings.key).is_ok_and(|file| file.permissions().mode() & 0o007 != 0) {
+            let path = settings.key.display();
+            tracing::warn!(%path, "every user of this host may use the cluster key: set its mode to 0600");
+        }
+        let own = settings.own_certificate.clone().map(|own| {
+            Watched::open("tls.certificate", vec![own.chain, own.key], parse_own_certificate)
+        });
+        let clients = settings.client_authority.clone().map(|authority| {
+            let paths = [authority.certificates].into_iter().chain(authority.revocation_lists);
+            Watched::open("tls.client_ca", paths.collect(), parse_client_trust)
+        });
+        let files = Files {
+            key,
+            own: own.transpose()?,
+            clients: clients.transpose()?,
+            key_version: 0,
+            trust_versions: TrustVersions::default(),
+            issued_at: Some(now),
+        };
+        let current = RwLock::new(Arc::new(files.issue(&settings, now)?));
+        let tokens = settings.tokens.clone().map(KeySource::open).transpose()?;
+        Ok(Self { settings, files: Mutex::new(files), current, problems: Mutex::default(), tokens })
+    }
+
+    /// Applies the files that have changed, and renews the issued certificates once a day. Open connections are not touched.
+    ///
+    /// A wrong file is logged, and its former content stays in use. Blocks while it reads.
+    pub fn reload(&self, now: SystemTime) {
+        if let Some(tokens) = &self.tokens {
+            tokens.reload_file();
+        }
+        let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+        files.reload();
+        *self.problems.lock().unwrap_or_else(PoisonError::into_inner) = files.problems();
+        // A clock that was set back also needs new certificates.
+        let age = files.issued_at.and_then(|issued_at| now.duration_since(issued_at).ok());
+        if age.is_some_and(|age| age < DAY) {
+            return;
+        }
+        match files.issue(&self.settings, now) {
+            Ok(current) => {
+                *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(current);
+                files.issued_at = Some(now);
+            }
+            Err(error) => tracing::error!("keeping the former certificates: {error}"),
+        }
+    }
+
+    /// Fetches the keys for tokens if that is due, which blocks for up to 5 s. Should be called every second if
+    /// [`Self::fetches_token_keys`].
+    pub fn fetch_token_keys(&self, now: Instant) {
+        if let Some(tokens) = &self.tokens {
+            tokens.fetch_if_due(now);
+        }
+    }
+
+    /// Whether the keys for tokens come from an HTTPS address.
+    pub fn fetches_token_keys(&self) -> bool {
+        self.tokens.as_ref().is_some_and(KeySource::is_remote)
+    }
+
+    /// Returns the configuration for a connection whose ClientHello has offered these application protocols.
+    pub fn server_config<'a>(
+        &self,
+        port: Port,
+        offered_alpn: impl IntoIterator<Item = &'a [u8]>,
+    ) -> Arc<ServerConfig> {
+        let configs = &self.current().configs;
+        let holds_key = offered_alpn.into_iter().any(|protocol| protocol == ALPN_KEY);
+        Arc::clone(match port {
+            Port::Native if holds_key => &configs.key_holders,
+            Port::Native => &configs.native,
+            Port::Kafka => &configs.kafka,
+            Port::Admin => &configs.admin,
+        })
+    }
+
+    /// Returns the configuration for a link, and the name to verify. No other broker than `to` passes the handshake.
+    pub fn link_config(&self, to: BrokerId) -> (Arc<ClientConfig>, ServerName<'static>) {
+        let current = self.current();
+        let name = ServerName::try_from(link_name(to, current.key.server_name()));
+        (Arc::clone(&current.configs.link), name.expect("checked when the key is parsed"))
+    }
+
+    /// Returns what the complete handshake of an accepted connection has proved.
+    ///
+    /// # Errors
+    /// If its certificate names no principal. The connection must be closed then.
+    pub fn identify(&self, connection: &ServerConnection) -> Result<Transport, IdentifyError> {
+        if connection.is_handshaking() {
+            return Err(IdentifyError::Incomplete);
+        }
+        let certificate = connection.peer_certificates().and_then(<[_]>::first);
+        let certificate = certificate.map(Parsed::new).transpose()?;
+        // Only one configuration selects this protocol, and it trusts the cluster's authorities alone.
+        if connection.alpn_protocol() == Some(ALPN_KEY) {
+            let name = certificate.ok_or(IdentifyError::UnknownHolder)?.common_name()?;
+            return holder_named(&name).map(Transport::ClusterKey).ok_or(IdentifyError::UnknownHolder);
+        }
+        let Some((certificate, authority)) = certificate.zip(self.settings.client_authority.as_ref())
+        else {
+            return Ok(Transport::Tls);
+        };
+        let end = certificate.not_after().duration_since(UNIX_EPOCH).unwrap_or_default();
+        Ok(Transport::ClientCertificate {
+            name: certificate.principal(authority.principal)?,
+            expires_at: Wall(i64::try_from(end.as_millis()).unwrap_or(i64::MAX)),
+        })
+    }
+
+    /// Tells when open connections must be checked again.
+    pub fn trust_versions(&self) -> TrustVersions {
+        self.current().trust_versions
+    }
+
+    /// Whether the certificate of an accepted connection would still be accepted. True if it has shown none.
+    pub fn still_trusts(&self, connection: &ServerConnection) -> bool {
+        let Some((leaf, chain)) = connection.peer_certificates().and_then(<[_]>::split_first) else {
+            return true;
+        };
+        let configs = &self.current().configs;
+        let holds_key = connection.alpn_protocol() == Some(ALPN_KEY);
+        let verifier = if holds_key { &configs.holder_verifier } else { &configs.client_verifier };
+        verifier.verify_client_cert(leaf, chain, UnixTime::now()).is_ok()
+    }
+
+    /// Whether the certificate of a broker that this one has dialed would still be accepted.
+    pub fn still_trusts_link(&self, connection: &ClientConnection) -> bool {
+        let current = self.current();
+        let certificates = connection.peer_certificates().and_then(<[_]>::split_first);
+        let name = ServerName::try_from(current.key.server_name());
+        certificates.zip(name.ok()).is_some_and(|((leaf, chain), name)| {
+            let verifier = &current.configs.link_verifier;
+            verifier.verify_server_cert(leaf, chain, &name, &[], UnixTime::now()).is_ok()
+        })
+    }
+
+    /// Whether tokens can be verified.
+    pub fn accepts_tokens(&self) -> bool {
+        self.tokens.is_some()
+    }
+
+    /// Verifies the signature and the claims of a token. Never waits for a file or the network.
+    ///
+    /// # Errors
+    /// If the token is not valid at `now`, or its key is not known.
+    pub fn verify_token(&self, token: &[u8], now: SystemTime) -> Result<VerifiedToken, TokenError> {
+        self.tokens.as_ref().ok_or(TokenError::NotConfigured)?.verify(token, now)
+    }
+
+    /// The cluster key in use.
+    pub fn key(&self) -> Arc<ClusterKey> {
+        Arc::clone(&self.current().key)
+    }
+
+    /// Grows with each change of the cluster key. An [`Identity`] from before should then be issued again.
+    pub fn key_version(&self) -> u64 {
+        self.current().key_version
+    }
+
+    /// Issues a certificate with the key in use.
+    ///
+    /// # Errors
+    /// As [`ClusterKey::issue`].
+    pub fn issue(&self, holder: KeyHolder) -> Result<Identity, KeyError> {
+        self.current().key.issue(holder)
+    }
+
+    /// For each setting with certificates that the broker cannot renew: the one that ends first.
+    pub fn expiries(&self) -> Vec<Expiry> {
+        self.current().expiries.clone()
+    }
+
+    /// One sentence for each file whose present content is not in use. Never waits for a file.
+    pub fn problems(&self) -> Vec<String> {
+        let mut problems = self.problems.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        problems.extend(self.tokens.as_ref().and_then(KeySource::problem));
+        problems
+    }
+
+    fn current(&self) -> Arc<Current> {
+        Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl fmt::Debug for Keyring {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Keyring").field("settings", &self.settings).finish_non_exhaustive()
+    }
+}
+
+impl Files {
+    fn reload(&mut self) {
+        let server_name = self.key.value().server_name().to_owned();
+        let former_key = self.key.reload(|contents| {
+            let key = parse_key(contents)?;
+            if key.server_name() != server_name {
+                let problem = "is the key of another cluster: put this cluster's key back";
+                return Err(KeyError::content(&contents[0].path, problem));
+            }
+            Ok(key)
+        });
+        if let Some(former) = former_key {
+            let key = self.key.value();
+            let has_dropped = former.roots().any(|old| key.roots().all(|new| new != old));
+            self.trust_versions.cluster_key += u64::from(has_dropped);
+            self.key_version += 1;
+            self.issued_at = None;
+        }
+        if self.own.as_mut().and_then(|own| own.reload(parse_own_certificate)).is_some() {
+            self.issued_at = None;
+        }
+        if self.clients.as_mut().and_then(|clients| clients.reload(parse_client_trust)).is_some() {
+            self.trust_versions.client_ca += 1;
+            self.issued_at = None;
+        }
+    }
+
+    fn problems(&self) -> Vec<String> {
+        let own = self.own.as_ref().and_then(Watched::problem);
+        let clients = self.clients.as_ref().and_then(Watched::problem);
+        [self.key.problem(), own, clients].into_iter().flatten().map(str::to_owned).collect()
+    }
+
+    fn issue(&self, settings: &KeyringSettings, now: SystemTime) -> Result<Current, KeyError> {
+        let key = self.key.value();
+        let own = self.own.as_ref().map(Watched::value);
+        let clients = self.clients.as_ref().map(Watched::value);
+        let sources = Sources {
+            key,
+            broker: settings.broker,
+            hosts: &settings.hosts,
+            own: own.cloned(),
+            clients: clients.map(|trust| Arc::clone(&trust.verifier)),
+        };
+        let expiries = [
+            first_expiry("security.key", [&key.authority.root().der]),
+            own.and_then(|own| first_expiry("tls.certificate", &own.cert)),
+            clients.and_then(|trust| trust.expiry.clone()),
+        ];
+        Ok(Current {
+            key: Arc::clone(key),
+            configs: Configs::build(sources, now)?,
+            key_version: self.key_version,
+            trust_versions: self.trust_versions,
+            expiries: expiries.into_iter().flatten().collect(),
+        })
+    }
+}
+
+fn parse_key(contents: &[Content]) -> Result<Arc<ClusterKey>, KeyError> {
+    ClusterKey::parse(&contents[0].path, contents[0].bytes()).map(Arc::new)
+}
+
+/// `contents`: the chain, then the private key.
+fn parse_own_certificate(contents: &[Content]) -> Result<Arc<CertifiedKey>, KeyError> {
+    let (chain_file, key_file) = (&contents[0], &contents[1]);
+    let chain = pem_sections(&chain_file.path, chain_file.bytes(), "certificate")?;
+    let kind = "private key without a password";
+    let key = pem_sections::<PrivateKeyDer<'_>>(&key_file.path, key_file.bytes(), kind)?.remove(0);
+    CertifiedKey::from_der(chain, key, &PROVIDER).map(Arc::new).map_err(|error| {
+        let key_path = key_file.path.display();
+        let problem = format!(
+            "cannot be used with the key in {key_path} ({error}): its first certificate must be that of this key"
+        );
+        KeyError::content(&chain_file.path, problem)
+    })
+}
+
+/// `contents`: the authorities, then perhaps the revocation lists.
+fn parse_client_trust(contents: &[Content]) -> Result<ClientTrust, KeyError> {
+    let file = &contents[0];
+    let certificates: Vec<CertificateDer<'_>> = pem_sections(&file.path, file.bytes(), "certificate")?;
+    let expiry = first_expiry("tls.client_ca", &certificates);
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates {
+        roots.add(certificate).map_err(|error| {
+            KeyError::content(&file.path, format!("has a wrong certificate ({error}): replace it"))
+        })?;
+    }
+    // A client without a certificate logs in with a password or a token.
+    let mut builder = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&PROVIDER))
+        .allow_unauthenticated();
+    if let Some(lists) = contents.get(1) {
+        builder = builder.with_crls(pem_sections(&lists.path, lists.bytes(), "revocation list")?);
+    }
+    let verifier = builder.build().map_err(|error| {
+        let path = &contents.get(1).unwrap_or(file).path;
+        KeyError::content(path, format!("cannot be used ({error}): replace it"))
+    })?;
+    Ok(ClientTrust { verifier, expiry })
+}

@@ -1,0 +1,49 @@
+//! The cluster key, and everything that a broker derives from it or checks beside it.
+//!
+//! A [`ClusterKey`] is the one secret file of a cluster. It holds a certificate *authority*, with which each broker issues
+//! its own certificates in memory. A [`Keyring`] holds these for a running broker, as configurations of rustls.
+//! This crate accepts no connection and runs no thread: the driver does both.
+//!
+//! | To read about | see |
+//! | --- | --- |
+//! | the key's file and its rotation | `cluster_key`, `key_file` |
+//! | the certificates that are issued | `authority` |
+//! | what each port offers and accepts | `tls` |
+//! | renewal, and files that change | `keyring`, `watched` |
+//! | tokens of an identity provider | `token`, `key_source` |
+
+mod authority;
+mod certificate;
+mod cluster_key;
+mod error;
+mod files;
+mod key_file;
+mod key_source;
+mod keyring;
+pub mod testing;
+#[cfg(test)]
+mod tests;
+mod tls;
+mod token;
+mod watched;
+
+pub use certificate::{Expiry, IdentifyError, PrincipalSource};
+pub use cluster_key::{AdminVerifiers, ClusterKey, Identity, RotationStep};
+pub use corelog_base::io::connection::KeyHolder;
+pub use error::KeyError;
+pub use files::replace_file;
+pub use key_source::{KeySetLocation, TokenSettings};
+pub use keyring::{ClientAuthority, Keyring, KeyringSettings, OwnCertificate, TrustVersions};
+pub use tls::{ALPN_CLIENT, ALPN_KEY, Port};
+pub use token::{KeySet, TokenError, VerifiedToken};
+
+/// Returns bytes from the operating system's generator.
+pub fn random_bytes<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    aws_lc_rs::rand::fill(&mut bytes).expect("the operating system has random bytes");
+    bytes
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}

@@ -1,0 +1,130 @@
+//! The commands of `corelogd` that start no broker.
+
+use std::path::{Path, PathBuf};
+
+use clap::Subcommand;
+use corelog_broker::init::{self, AUTHORITIES_FILE, CONFIG_FILE, KEY_FILE, PROFILE_FILE};
+use corelog_broker::keys::RotationStep;
+use corelog_broker::{Inspection, StartError};
+
+use crate::say;
+
+#[derive(Subcommand)]
+pub enum Tool {
+    /// Creates a secured cluster: writes its configuration, its key, and the profile of its first admin.
+    ///
+    /// Run it once, on any machine. It starts nothing, and overwrites no key and no profile.
+    Init {
+        /// Host name or IP address of each broker, with or without :PORT.
+        #[arg(value_name = "HOST", required_unless_present = "config")]
+        hosts: Vec<String>,
+        /// Secures an existing cluster instead: writes a key beside this configuration, and names the key in it.
+        #[arg(long, value_name = "FILE", conflicts_with_all = ["hosts", "folder"])]
+        config: Option<PathBuf>,
+        /// Folder for the files that each broker needs.
+        #[arg(long, default_value = "cluster")]
+        folder: PathBuf,
+        /// File for the first admin's profile.
+        #[arg(long, value_name = "FILE", default_value = PROFILE_FILE)]
+        profile: PathBuf,
+    },
+    /// Makes the next of three steps that replace the authority in a cluster key: trust a new one, sign with it, drop the old one.
+    ///
+    /// After each step, copy the key to all brokers. They need no restart.
+    RotateKey {
+        /// File of the cluster key.
+        #[arg(value_name = "KEY")]
+        key: PathBuf,
+        /// Also writes the trusted authorities into this profile. Repeat the option for several.
+        #[arg(long, value_name = "FILE")]
+        profile: Vec<PathBuf>,
+        /// Makes no step, and only updates the profiles.
+        #[arg(long, requires = "profile")]
+        profiles_only: bool,
+    },
+    /// Checks the data directories of a stopped broker for damaged, missing and outdated files, and shows the space by segment and by topic.
+    ///
+    /// Changes nothing. The exit code is 1 if data is damaged.
+    Inspect {
+        /// Data directories of one broker. The names of topics are in its first one.
+        #[arg(required = true, value_name = "DIRECTORY")]
+        directories: Vec<PathBuf>,
+    },
+}
+
+impl Tool {
+    /// Returns the exit code.
+    pub fn run(&self) -> Result<i32, StartError> {
+        match self {
+            Self::Init { config: Some(file), profile, .. } => {
+                init::secure_existing(file, profile)?;
+                let key = file.with_file_name(KEY_FILE);
+                say(&format!(
+                    "Wrote {} and {}, and named the key in {}.\n\n\
+                     1. Copy the key to each broker, beside its configuration, and set `key = \"{KEY_FILE}\"` in [security] there.\n\
+                     2. Stop all brokers, then start them. A secured broker does not talk to one without the key.\n{}",
+                    key.display(),
+                    profile.display(),
+                    file.display(),
+                    last_step(profile)
+                ));
+            }
+            Self::Init { hosts, config: None, folder, profile } => {
+                init::new_cluster(hosts, folder, profile)?;
+                let config = folder.join(CONFIG_FILE);
+                say(&format!(
+                    "Wrote {config}, {} and {}.\n\n\
+                     1. Copy the folder {} to each host.\n\
+                     2. Start each broker: corelogd --config {config}\n{}",
+                    folder.join(KEY_FILE).display(),
+                    profile.display(),
+                    folder.display(),
+                    last_step(profile),
+                    config = config.display(),
+                ));
+            }
+            Self::RotateKey { key, profile, profiles_only: true } => {
+                init::update_profiles(key, profile)?;
+                say("The profiles now trust the authorities of the key.");
+            }
+            Self::RotateKey { key, profile, profiles_only: false } => {
+                say(&rotation_advice(init::rotate_key(key, profile)?, key));
+            }
+            Self::Inspect { directories } => {
+                let inspection = Inspection::read(directories)?;
+                say(&inspection.to_string());
+                return Ok(i32::from(inspection.damaged_files() > 0));
+            }
+        }
+        Ok(0)
+    }
+}
+
+fn last_step(profile: &Path) -> String {
+    format!(
+        "3. Add a user: CORELOG_PROFILE={} corelog user add NAME --produce TOPIC > NAME.profile\n\n\
+         Keep the key and the profile secret: each gives full access.",
+        profile.display()
+    )
+}
+
+fn rotation_advice(step: RotationStep, key: &Path) -> String {
+    let copy = format!("Copy {} to all brokers. Each applies it within 10 s, or at SIGHUP.", key.display());
+    let authorities = key.with_file_name(AUTHORITIES_FILE);
+    let authorities = authorities.display();
+    match step {
+        RotationStep::TrustNew => format!(
+            "Step 1 of 3: the key trusts a new authority beside the old one.\n{copy}\n\
+             Give all clients both authorities from {authorities}; --profiles-only writes them into profiles.\n\
+             Run this command again only after both: the next step locks out each broker and client that lacks the new one."
+        ),
+        RotationStep::SignWithNew => format!(
+            "Step 2 of 3: the new authority signs, and the old one is still trusted.\n{copy}\n\
+             Run this command again when all brokers have it."
+        ),
+        RotationStep::DropOld => format!(
+            "Step 3 of 3: the old authority is dropped.\n{copy}\n\
+             Clients trust the old one until they get {authorities} again."
+        ),
+    }
+}

@@ -1,0 +1,239 @@
+//! Creates the files of a secured cluster, and rotates its key. All of it works offline: no broker takes part.
+
+use std::fs::{self, DirBuilder};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use corelog::{ExposeSecret, Login, Profile, SecretString, Tls};
+use corelog_driver::config::{Config, ConfigError};
+use corelog_driver::keys::{ClusterKey, RotationStep, random_bytes, replace_file};
+use corelog_driver::{StartError, random_u128};
+
+/// Name of the cluster key's file.
+pub const KEY_FILE: &str = "cluster.key";
+/// Name of the file with the certificates of the cluster's authorities, beside the key. Browsers and Prometheus need it.
+pub const AUTHORITIES_FILE: &str = "ca.pem";
+/// Name of the first admin's profile.
+pub const PROFILE_FILE: &str = "admin.profile";
+/// Name of the configuration of a new cluster.
+pub const CONFIG_FILE: &str = "corelogd.toml";
+
+const FIRST_ADMIN: &str = "admin";
+
+/// Writes the configuration and the key of a new cluster into `folder`, and the first admin's `profile`. Each of the `hosts`
+/// is a name or an IP address, with or without a port. Returns the configuration.
+///
+/// # Errors
+/// If a host is malformed, or one of the files exists or cannot be written.
+pub fn new_cluster(hosts: &[String], folder: &Path, profile: &Path) -> Result<Config, StartError> {
+    let text = config_text(hosts)?;
+    let config = Config::parse(&text)?;
+    let config_path = folder.join(CONFIG_FILE);
+    refuse_existing(&[&config_path, &folder.join(KEY_FILE), profile])?;
+    create_key(folder, profile, &config)?;
+    write_public(&config_path, &text)?;
+    Ok(config)
+}
+
+/// Secures the cluster that the configuration `file` describes: writes a key beside it, names the key in it, and writes the
+/// first admin's `profile`.
+///
+/// # Errors
+/// If the configuration is invalid or has a key, or a file cannot be written.
+pub fn secure_existing(file: &Path, profile: &Path) -> Result<(), StartError> {
+    let failed = |error| StartError::Directory { path: file.to_owned(), action: "read", error };
+    let text = fs::read_to_string(file).map_err(failed)?;
+    let mut config = Config::parse(&text)?;
+    if config.has_key() {
+        let sentence = format!("{} names a key already: change it with `corelogd rotate-key`.", file.display());
+        return Err(ConfigError(sentence).into());
+    }
+    (config.security.key, config.security.insecure) = (KEY_FILE.into(), false);
+    let secured = with_key(&text);
+    if Config::parse(&secured).as_ref() != Ok(&config) {
+        let sentence = format!("Cannot add the key to {}: write its settings of security as a table [security].", file.display());
+        return Err(ConfigError(sentence).into());
+    }
+    let folder = file.parent().unwrap_or(Path::new(""));
+    refuse_existing(&[&folder.join(KEY_FILE), profile])?;
+    create_key(folder, profile, &config)?;
+    Ok(replace_file(file, secured.as_bytes())?)
+}
+
+/// Makes the next step of the rotation in the key's `file`. Writes the trusted authorities beside it, and into `profiles`.
+///
+/// # Errors
+/// If a file cannot be read or written, or a profile is for another cluster. The key is unchanged then.
+pub fn rotate_key(file: &Path, profiles: &[PathBuf]) -> Result<RotationStep, StartError> {
+    let mut key = ClusterKey::load(file)?;
+    let step = key.rotate()?;
+    let updated: Vec<Profile> = profiles.iter().map(|path| with_authorities(path, &key)).collect::<Result<_, _>>()?;
+    // The key comes last, so that the command can be repeated after an error. Each file fits the old key as well.
+    for (path, profile) in profiles.iter().zip(&updated) {
+        save_profile(path, profile)?;
+    }
+    write_public(&file.with_file_name(AUTHORITIES_FILE), &key.authorities_pem())?;
+    key.save(file)?;
+    Ok(step)
+}
+
+/// Writes the authorities that the key in `file` trusts into `profiles`, and leaves the key as it is.
+///
+/// # Errors
+/// As [`rotate_key`].
+pub fn update_profiles(file: &Path, profiles: &[PathBuf]) -> Result<(), StartError> {
+    let key = ClusterKey::load(file)?;
+    profiles.iter().try_for_each(|path| save_profile(path, &with_authorities(path, &key)?))
+}
+
+/// Writes a new key into `folder`, and the profile of its first admin with the addresses of `config`.
+pub(crate) fn create_key(folder: &Path, profile: &Path, config: &Config) -> Result<(), StartError> {
+    let password = SecretString::from(URL_SAFE_NO_PAD.encode(random_bytes::<24>()));
+    let key = ClusterKey::generate(FIRST_ADMIN, &password)?;
+    let tls = Tls { authorities_pem: key.authorities_pem(), server_name: key.server_name().to_owned(), certificate: None };
+    let (addresses, kafka_addresses) = config.bootstrap_addresses()?;
+    let login = Login::password(FIRST_ADMIN, password);
+    let failed = |error| StartError::Directory { path: folder.to_owned(), action: "make", error };
+    DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed)?;
+    // Only the profile has the password, so no key may exist without it.
+    save_profile(profile, &Profile { addresses, kafka_addresses, tls: Some(tls), login: Some(login) })?;
+    write_public(&folder.join(AUTHORITIES_FILE), &key.authorities_pem())?;
+    Ok(key.save(&folder.join(KEY_FILE))?)
+}
+
+pub(crate) fn load_profile(path: &Path) -> Result<Profile, StartError> {
+    let failed = |error| StartError::Directory { path: path.to_owned(), action: "read", error };
+    let text = SecretString::from(fs::read_to_string(path).map_err(failed)?);
+    // `Profile::load` would change a relative path in it.
+    Profile::from_toml(text.expose_secret())
+        .map_err(|error| ConfigError(format!("{} is no valid {error}.", path.display())).into())
+}
+
+pub(crate) fn save_profile(path: &Path, profile: &Profile) -> Result<(), StartError> {
+    Ok(replace_file(path, profile.to_toml().expose_secret().as_bytes())?)
+}
+
+fn with_authorities(path: &Path, key: &ClusterKey) -> Result<Profile, StartError> {
+    let mut profile = load_profile(path)?;
+    let Some(tls) = profile.tls.as_mut().filter(|tls| tls.server_name == key.server_name()) else {
+        let sentence = format!("The profile {} does not rely on this cluster's key: leave it out.", path.display());
+        return Err(ConfigError(sentence).into());
+    };
+    tls.authorities_pem = key.authorities_pem();
+    Ok(profile)
+}
+
+fn write_public(path: &Path, text: &str) -> Result<(), StartError> {
+    replace_file(path, text.as_bytes())?;
+    fs::set_permissions(path, fs::Permissions::from_mode(0o644))
+        .map_err(|error| StartError::Directory { path: path.to_owned(), action: "write", error })
+}
+
+fn refuse_existing(paths: &[&Path]) -> Result<(), ConfigError> {
+    match paths.iter().find(|path| path.symlink_metadata().is_ok()) {
+        Some(path) => Err(ConfigError(format!(
+            "{} exists, and a running cluster may need it: move it away, or choose another place.",
+            path.display()
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn config_text(hosts: &[String]) -> Result<String, ConfigError> {
+    let addresses: Vec<String> = hosts.iter().map(|host| with_port(host)).collect::<Result<_, _>>()?;
+    let first = addresses.first().ok_or_else(|| ConfigError("Name the host of at least one broker.".into()))?;
+    let port = first.rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or_default();
+    let ip: IpAddr = match first.parse::<SocketAddr>() {
+        Ok(address) if address.ip().is_loopback() => address.ip(),
+        Ok(SocketAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
+        _ if first.starts_with("localhost:") => Ipv4Addr::LOCALHOST.into(),
+        _ => Ipv4Addr::UNSPECIFIED.into(),
+    };
+    let listen = SocketAddr::new(ip, port);
+    let entries = (1..).zip(&addresses).map(|(number, address)| format!("\"{number}@{address}\""));
+    let brokers = entries.collect::<Vec<_>>().join(", ");
+    let id = random_u128();
+    Ok(format!(
+        "# The same file serves all brokers. `corelogd --print-config` explains every setting.\n\
+         listen = \"{listen}\"\n\
+         # One directory per disk. A relative path starts at the working directory.\n\
+         data = [\"data\"]\n\
+         \n\
+         [cluster]\n\
+         id = \"{id:032x}\"\n\
+         # Each broker finds its number by its address. Behind a translation of addresses, set `broker`.\n\
+         brokers = [{brokers}]\n\
+         \n\
+         [security]\n\
+         # A relative path starts at the folder of this file.\n\
+         key = \"{KEY_FILE}\"\n"
+    ))
+}
+
+/// Returns `host:port`, with the default port if `host` has none.
+fn with_port(host: &str) -> Result<String, ConfigError> {
+    let default_port = Config::default().listen.port();
+    let address = match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(ip) => SocketAddr::new(ip, default_port).to_string(),
+        Err(_) if host.contains(':') => host.to_owned(),
+        Err(_) => format!("{host}:{default_port}"),
+    };
+    if !corelog_driver::config::is_reachable_address(&address) {
+        return Err(ConfigError(format!(
+            "{host:?} is no address of a broker: write a host name or an IP address, with or without :PORT."
+        )));
+    }
+    Ok(address)
+}
+
+/// Returns the text of a configuration with `security.key` set, and without `security.insecure`. Comments stay.
+fn with_key(text: &str) -> String {
+    let table = format!("[security]\nkey = \"{KEY_FILE}\"\n");
+    let (mut result, mut is_inside, mut has_table) = (String::new(), false, false);
+    let is_replaced = |line: &str| line.split_once('=').is_some_and(|(key, _)| matches!(key.trim(), "key" | "insecure"));
+    for line in text.lines() {
+        if line.trim_start().starts_with('[') {
+            is_inside = line.trim_start().starts_with("[security]");
+            if is_inside {
+                has_table = true;
+                result += &table;
+                continue;
+            }
+        }
+        if !(is_inside && is_replaced(line)) {
+            result += &format!("{line}\n");
+        }
+    }
+    if has_table { result } else { format!("{result}\n{table}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_driver::config::DOCUMENTED;
+
+    use super::*;
+
+    #[test]
+    fn hosts_of_every_form_become_numbered_brokers() {
+        let hosts = ["10.0.0.1", "b.example:7000", "fd00::3", "[fd00::4]:1"].map(String::from);
+        let config = Config::parse(&config_text(&hosts).expect("valid")).expect("valid");
+        assert_eq!(config.cluster.brokers, ["1@10.0.0.1:7420", "2@b.example:7000", "3@[fd00::3]:7420", "4@[fd00::4]:1"]);
+        assert_eq!(config.listen.to_string(), "0.0.0.0:7420");
+        for host in ["", "0.0.0.0", "a b", "a\"b", "a:0", "a:b", "http://a"] {
+            let error = config_text(&[host.to_owned()]).expect_err(host);
+            assert!(error.0.contains("is no address of a broker"), "{error}");
+        }
+    }
+
+    #[test]
+    fn key_is_added_with_and_without_a_table_for_it() {
+        for text in ["shards = 2", "[security]\ninsecure = true\n[tls]\nkey = 'own.key'", DOCUMENTED] {
+            let mut expected = Config::parse(text).expect("valid");
+            (expected.security.key, expected.security.insecure) = (KEY_FILE.into(), false);
+            assert_eq!(Config::parse(&with_key(text)), Ok(expected));
+        }
+    }
+}
