@@ -65,6 +65,21 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "The clock of a broker is wrong. Run `corelog cluster status` for the next step." }
+      - alert: CorelogCertificateExpired
+        expr: max by (job) (corelog_health_findings{condition="certificate_expired"}) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations: { summary: "A certificate has expired, or will within a day. Run `corelog cluster status` for the next step." }
+      - alert: CorelogCertificateExpiring
+        expr: max by (job) (corelog_health_findings{condition="certificate_expiring"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "A certificate expires soon. Run `corelog cluster status` for the next step." }
+      - alert: CorelogKeysNotReloaded
+        expr: max by (job) (corelog_health_findings{condition="keys_not_reloaded"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "A broker cannot reload a key or a certificate. Run `corelog cluster status` for the next step." }
       - alert: CorelogConnectionsRefused
         expr: max by (job) (max_over_time(corelog_health_findings{condition="connections_refused"}[5m])) > 0
         labels: { severity: warning }

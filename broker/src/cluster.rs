@@ -44,7 +44,11 @@ impl LocalCluster {
     ///
     /// # Errors
     /// As [`Self::start`]; and if `settings` name a key.
-    pub fn start_secure(folder: &Path, count: usize, settings: &Config) -> Result<Self, StartError> {
+    pub fn start_secure(
+        folder: &Path,
+        count: usize,
+        settings: &Config,
+    ) -> Result<Self, StartError> {
         Self::start_secure_each(folder, count, settings, |_, _| {})
     }
 
@@ -59,7 +63,8 @@ impl LocalCluster {
         adjust: impl Fn(usize, &mut Config),
     ) -> Result<Self, StartError> {
         if settings.has_key() {
-            let text = "`security.key` is set, and --secure would create another key: remove one of them.";
+            let text =
+                "`security.key` is set, and --secure would create another key: remove one of them.";
             return Err(ConfigError(text.into()).into());
         }
         let mut settings = settings.clone();
@@ -71,7 +76,8 @@ impl LocalCluster {
             init::create_key(folder, &profile_path, &settings)?;
         }
         // The operator may have moved the profile to a safer place.
-        let profile = profile_path.exists().then(|| init::load_profile(&profile_path)).transpose()?;
+        let profile =
+            profile_path.exists().then(|| init::load_profile(&profile_path)).transpose()?;
         let mut cluster = Self::start_each(folder, count, &settings, adjust)?;
         if let Some(mut profile) = profile {
             // The ports can differ from those of the last start.
@@ -102,7 +108,13 @@ impl LocalCluster {
         let (sizing, _) = corelog_driver::check_sizing(settings, count)?;
         let kafka_ports = usize::from(settings.kafka.nodes.node_count(sizing.cores.len() as u16));
         let kafka = settings.kafka.clone();
-        let mut cluster = Self { configs: Vec::new(), brokers: Vec::new(), kafka, kafka_ports, admin_profile: None };
+        let mut cluster = Self {
+            configs: Vec::new(),
+            brokers: Vec::new(),
+            kafka,
+            kafka_ports,
+            admin_profile: None,
+        };
         for (number, address) in (1..).zip(&addresses) {
             let mut config = settings.clone();
             config.memory.shard_bytes = sizing.shard_bytes;
@@ -231,14 +243,13 @@ impl LocalCluster {
 
 /// Checks that `folder` can hold a local cluster of `count` brokers.
 fn check_folder(folder: &Path, count: usize) -> Result<(), StartError> {
-        if !(1..=LOCAL_BROKERS_MAX).contains(&count) {
-            let text =
-                format!("A local cluster has 1 to {LOCAL_BROKERS_MAX} brokers, not {count}.");
-            return Err(StartError::Config(ConfigError(text)));
-        }
-        if folder.join(IDENTITY_FILE).exists() && !folder.join(LOCAL_CLUSTER_FILE).exists() {
-            return Err(StartError::DirectoryOfSingleBroker { path: folder.to_owned() });
-        }
+    if !(1..=LOCAL_BROKERS_MAX).contains(&count) {
+        let text = format!("A local cluster has 1 to {LOCAL_BROKERS_MAX} brokers, not {count}.");
+        return Err(StartError::Config(ConfigError(text)));
+    }
+    if folder.join(IDENTITY_FILE).exists() && !folder.join(LOCAL_CLUSTER_FILE).exists() {
+        return Err(StartError::DirectoryOfSingleBroker { path: folder.to_owned() });
+    }
     Ok(())
 }
 

@@ -48,13 +48,19 @@ pub fn secure_existing(file: &Path, profile: &Path) -> Result<(), StartError> {
     let text = fs::read_to_string(file).map_err(failed)?;
     let mut config = Config::parse(&text)?;
     if config.has_key() {
-        let sentence = format!("{} names a key already: change it with `corelogd rotate-key`.", file.display());
+        let sentence = format!(
+            "{} names a key already: change it with `corelogd rotate-key`.",
+            file.display()
+        );
         return Err(ConfigError(sentence).into());
     }
     (config.security.key, config.security.insecure) = (KEY_FILE.into(), false);
     let secured = with_key(&text);
     if Config::parse(&secured).as_ref() != Ok(&config) {
-        let sentence = format!("Cannot add the key to {}: write its settings of security as a table [security].", file.display());
+        let sentence = format!(
+            "Cannot add the key to {}: write its settings of security as a table [security].",
+            file.display()
+        );
         return Err(ConfigError(sentence).into());
     }
     let folder = file.parent().unwrap_or(Path::new(""));
@@ -70,7 +76,8 @@ pub fn secure_existing(file: &Path, profile: &Path) -> Result<(), StartError> {
 pub fn rotate_key(file: &Path, profiles: &[PathBuf]) -> Result<RotationStep, StartError> {
     let mut key = ClusterKey::load(file)?;
     let step = key.rotate()?;
-    let updated: Vec<Profile> = profiles.iter().map(|path| with_authorities(path, &key)).collect::<Result<_, _>>()?;
+    let updated: Vec<Profile> =
+        profiles.iter().map(|path| with_authorities(path, &key)).collect::<Result<_, _>>()?;
     // The key comes last, so that the command can be repeated after an error. Each file fits the old key as well.
     for (path, profile) in profiles.iter().zip(&updated) {
         save_profile(path, profile)?;
@@ -93,13 +100,20 @@ pub fn update_profiles(file: &Path, profiles: &[PathBuf]) -> Result<(), StartErr
 pub(crate) fn create_key(folder: &Path, profile: &Path, config: &Config) -> Result<(), StartError> {
     let password = SecretString::from(URL_SAFE_NO_PAD.encode(random_bytes::<24>()));
     let key = ClusterKey::generate(FIRST_ADMIN, &password)?;
-    let tls = Tls { authorities_pem: key.authorities_pem(), server_name: key.server_name().to_owned(), certificate: None };
+    let tls = Tls {
+        authorities_pem: key.authorities_pem(),
+        server_name: key.server_name().to_owned(),
+        certificate: None,
+    };
     let (addresses, kafka_addresses) = config.bootstrap_addresses()?;
     let login = Login::password(FIRST_ADMIN, password);
     let failed = |error| StartError::Directory { path: folder.to_owned(), action: "make", error };
     DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed)?;
     // Only the profile has the password, so no key may exist without it.
-    save_profile(profile, &Profile { addresses, kafka_addresses, tls: Some(tls), login: Some(login) })?;
+    save_profile(
+        profile,
+        &Profile { addresses, kafka_addresses, tls: Some(tls), login: Some(login) },
+    )?;
     write_public(&folder.join(AUTHORITIES_FILE), &key.authorities_pem())?;
     Ok(key.save(&folder.join(KEY_FILE))?)
 }
@@ -119,7 +133,10 @@ pub(crate) fn save_profile(path: &Path, profile: &Profile) -> Result<(), StartEr
 fn with_authorities(path: &Path, key: &ClusterKey) -> Result<Profile, StartError> {
     let mut profile = load_profile(path)?;
     let Some(tls) = profile.tls.as_mut().filter(|tls| tls.server_name == key.server_name()) else {
-        let sentence = format!("The profile {} does not rely on this cluster's key: leave it out.", path.display());
+        let sentence = format!(
+            "The profile {} does not rely on this cluster's key: leave it out.",
+            path.display()
+        );
         return Err(ConfigError(sentence).into());
     };
     tls.authorities_pem = key.authorities_pem();
@@ -143,8 +160,11 @@ fn refuse_existing(paths: &[&Path]) -> Result<(), ConfigError> {
 }
 
 fn config_text(hosts: &[String]) -> Result<String, ConfigError> {
-    let addresses: Vec<String> = hosts.iter().map(|host| with_port(host)).collect::<Result<_, _>>()?;
-    let first = addresses.first().ok_or_else(|| ConfigError("Name the host of at least one broker.".into()))?;
+    let addresses: Vec<String> =
+        hosts.iter().map(|host| with_port(host)).collect::<Result<_, _>>()?;
+    let first = addresses
+        .first()
+        .ok_or_else(|| ConfigError("Name the host of at least one broker.".into()))?;
     let port = first.rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or_default();
     let ip: IpAddr = match first.parse::<SocketAddr>() {
         Ok(address) if address.ip().is_loopback() => address.ip(),
@@ -193,7 +213,9 @@ fn with_port(host: &str) -> Result<String, ConfigError> {
 fn with_key(text: &str) -> String {
     let table = format!("[security]\nkey = \"{KEY_FILE}\"\n");
     let (mut result, mut is_inside, mut has_table) = (String::new(), false, false);
-    let is_replaced = |line: &str| line.split_once('=').is_some_and(|(key, _)| matches!(key.trim(), "key" | "insecure"));
+    let is_replaced = |line: &str| {
+        line.split_once('=').is_some_and(|(key, _)| matches!(key.trim(), "key" | "insecure"))
+    };
     for line in text.lines() {
         if line.trim_start().starts_with('[') {
             is_inside = line.trim_start().starts_with("[security]");
@@ -220,7 +242,10 @@ mod tests {
     fn hosts_of_every_form_become_numbered_brokers() {
         let hosts = ["10.0.0.1", "b.example:7000", "fd00::3", "[fd00::4]:1"].map(String::from);
         let config = Config::parse(&config_text(&hosts).expect("valid")).expect("valid");
-        assert_eq!(config.cluster.brokers, ["1@10.0.0.1:7420", "2@b.example:7000", "3@[fd00::3]:7420", "4@[fd00::4]:1"]);
+        assert_eq!(
+            config.cluster.brokers,
+            ["1@10.0.0.1:7420", "2@b.example:7000", "3@[fd00::3]:7420", "4@[fd00::4]:1"]
+        );
         assert_eq!(config.listen.to_string(), "0.0.0.0:7420");
         for host in ["", "0.0.0.0", "a b", "a\"b", "a:0", "a:b", "http://a"] {
             let error = config_text(&[host.to_owned()]).expect_err(host);
@@ -230,7 +255,9 @@ mod tests {
 
     #[test]
     fn key_is_added_with_and_without_a_table_for_it() {
-        for text in ["shards = 2", "[security]\ninsecure = true\n[tls]\nkey = 'own.key'", DOCUMENTED] {
+        for text in
+            ["shards = 2", "[security]\ninsecure = true\n[tls]\nkey = 'own.key'", DOCUMENTED]
+        {
             let mut expected = Config::parse(text).expect("valid");
             (expected.security.key, expected.security.insecure) = (KEY_FILE.into(), false);
             assert_eq!(Config::parse(&with_key(text)), Ok(expected));

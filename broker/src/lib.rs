@@ -11,5 +11,6 @@ pub mod init;
 pub use broker::Broker;
 pub use cluster::{LOCAL_BROKERS_MAX, LocalCluster};
 pub use corelog_driver::{
-    Counters, Delays, Inspection, ShardCounters, StartError, StopRequest, StopSignal, config, fatal, keys,
+    Counters, Delays, Inspection, ShardCounters, StartError, StopRequest, StopSignal, config,
+    fatal, keys,
 };

@@ -176,7 +176,8 @@ impl Driver {
         );
         tracing::info!(%address, shards, cluster = %format_args!("{:032x}", identity.cluster.0),
             "broker ready");
-        let monitor_thread = monitor.start(broker.handles(), config.admin.series_max as usize);
+        let monitor_thread =
+            monitor.start(broker.handles(), broker.keyring(), config.admin.series_max as usize);
         broker.monitor_thread = Some(monitor_thread.map_err(StartError::thread)?);
         Ok(broker)
     }

@@ -167,7 +167,8 @@ fn write(directory: &Path, known: Option<Identity>, identity: &Identity) -> Resu
         File::open(directory)?.sync_all()?;
         let block = identity.encode();
         let new = directory.join("corelog.meta.new");
-        let mut file = File::options().write(true).create(true).truncate(true).mode(FILE_MODE).open(&new)?;
+        let mut file =
+            File::options().write(true).create(true).truncate(true).mode(FILE_MODE).open(&new)?;
         file.write_all(&block)?;
         file.write_all(&block)?;
         file.sync_all()?;
@@ -237,7 +238,8 @@ pub fn establish(
 ) -> Result<Identity, StartError> {
     let mut found: Vec<Option<Identity>> =
         directories.iter().map(|path| read(path)).collect::<Result<_, _>>()?;
-    let is_secured = |identity: &Option<Identity>| identity.is_some_and(|identity| identity.is_secured);
+    let is_secured =
+        |identity: &Option<Identity>| identity.is_some_and(|identity| identity.is_secured);
     if let Some(index) = found.iter().position(is_secured).filter(|_| !has_key) {
         return Err(StartError::KeyMissing { path: directories[index].clone() });
     }

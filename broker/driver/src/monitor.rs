@@ -3,19 +3,21 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use corelog_base::io::time::Nanos;
 use corelog_controller::view::View;
 use corelog_health::observation::Depth;
 use corelog_health::report::Membership;
 use corelog_health::{Change, Condition, Evaluator, Reporter};
+use corelog_keys::Keyring;
 use corelog_protocol::ids::BrokerId;
 use corelog_protocol::message::{Finding, HealthReply, Severity};
 
 use crate::command::{Command, ShardHandle};
 use crate::config::Config;
 use crate::periodic_thread::PeriodicThread;
+use crate::security;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Replaces the interval until the broker has caught up, so that its readiness shows soon.
@@ -38,6 +40,8 @@ pub struct Results {
     pub health: HealthReply,
     pub view: Arc<View>,
     pub shards: Vec<ShardHandle>,
+    /// `None` if the broker is not secured.
+    pub keyring: Option<Arc<Keyring>>,
     /// Busy percent of the shards of each reachable broker, by round, oldest first.
     pub history: VecDeque<BTreeMap<BrokerId, Vec<u8>>>,
     /// Changes with their Unix time in ms, newest first.
@@ -68,9 +72,11 @@ impl Monitor {
     pub fn start(
         self: Arc<Self>,
         shards: Vec<ShardHandle>,
+        keyring: Option<Arc<Keyring>>,
         groups_max: usize,
     ) -> io::Result<PeriodicThread> {
         self.lock().shards.clone_from(&shards);
+        self.lock().keyring = keyring;
         let mut rounds = 0;
         let mut work = move || {
             let depth = match rounds % ROUNDS_PER_INVENTORY {
@@ -102,7 +108,11 @@ impl Monitor {
         let mut observations = ask_shards(shards, |reply| Command::Observe(depth, reply)).ok()?;
         let facts = observations.first_mut()?.cluster.take()?;
         let mut results = self.lock();
-        let report = results.reporter.report(&facts, observations);
+        let mut report = results.reporter.report(&facts, observations);
+        if let Some(keyring) = &results.keyring {
+            report.faults.extend(security::faults(keyring, SystemTime::now()));
+            report.truncate();
+        }
         if !facts.linked.is_empty() {
             shards[0].send(Command::HealthReport(report.encode()));
         }

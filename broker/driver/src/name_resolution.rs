@@ -65,10 +65,14 @@ pub fn find_own_number(config: &mut Config) -> Result<(), ConfigError> {
     let is_own = |address: SocketAddr| {
         // The kernel binds only the addresses of this host.
         let is_local = || UdpSocket::bind((address.ip(), 0)).is_ok();
-        let is_served = if listen.ip().is_unspecified() { is_local() } else { address.ip() == listen.ip() };
+        let is_served =
+            if listen.ip().is_unspecified() { is_local() } else { address.ip() == listen.ip() };
         is_served && address.port() == listen.port()
     };
-    let own: Vec<_> = named.iter().filter(|broker| address_of(&broker.address, listen).is_ok_and(is_own)).collect();
+    let own: Vec<_> = named
+        .iter()
+        .filter(|broker| address_of(&broker.address, listen).is_ok_and(is_own))
+        .collect();
     let found = match own[..] {
         [only] => {
             config.cluster.broker = only.number;
@@ -171,7 +175,8 @@ mod tests {
     fn broker_finds_its_number_by_its_address() {
         let number = |listen: &str, brokers: &str| {
             let id = "0123456789abcdef0123456789abcdef";
-            let text = format!("listen = '{listen}'\ncluster = {{ id = '{id}', brokers = [{brokers}] }}");
+            let text =
+                format!("listen = '{listen}'\ncluster = {{ id = '{id}', brokers = [{brokers}] }}");
             let mut config = Config::parse(&text).expect("valid");
             find_own_number(&mut config).map(|()| config.cluster.broker).map_err(|error| error.0)
         };

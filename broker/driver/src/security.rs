@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use corelog_health::report::Fault;
 use corelog_keys::{AdminVerifiers, Keyring, KeyringSettings, random_bytes};
 use corelog_protocol::secret::Secret;
 use corelog_shard::{FirstAdmin, SecurityConfig};
@@ -54,7 +55,8 @@ fn certified_hosts(config: &Config) -> Vec<String> {
     let named = config.cluster.named_brokers().unwrap_or_default();
     let own = named.iter().find(|broker| broker.number == config.cluster.broker);
     let addresses = [&config.cluster.advertise, &config.kafka.advertise].into_iter();
-    let advertised = addresses.chain(own.map(|own| &own.address)).filter_map(|text| Advertised::parse(text));
+    let advertised =
+        addresses.chain(own.map(|own| &own.address)).filter_map(|text| Advertised::parse(text));
     let mut hosts: BTreeSet<String> = advertised.map(|address| address.host.to_owned()).collect();
 
     let ip_of = |listen| match listen {
@@ -103,6 +105,19 @@ pub(crate) fn start_threads(keyring: &Arc<Keyring>) -> io::Result<Vec<PeriodicTh
     Ok(threads)
 }
 
+/// The keyring's part of the broker's health report.
+pub(crate) fn faults(keyring: &Keyring, now: SystemTime) -> Vec<Fault> {
+    let ending = keyring.expiries().into_iter().filter_map(|expiry| {
+        let seconds_since =
+            |start| expiry.not_after.duration_since(start).unwrap_or_default().as_secs();
+        Fault::of_certificate(expiry.setting, seconds_since(expiry.not_before), seconds_since(now))
+    });
+    let problems = keyring.problems().into_iter();
+    ending
+        .chain(problems.map(|problem| Fault::KeysNotReloaded { problem: problem.into() }))
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -113,6 +128,18 @@ mod tests {
                     admin = { listen = '10.1.1.1:9420', hosts = ['console'] }\n[cluster]\nbroker = 2\n\
                     id = '0123456789abcdef0123456789abcdef'\nbrokers = ['1@one:7420', '2@[fd00::2]:7420']";
         let hosts = certified_hosts(&Config::parse(text).expect("valid"));
-        assert_eq!(hosts, ["10.1.1.1", "127.0.0.1", "::1", "console", "fd00::2", "localhost", "outside", "service"]);
+        assert_eq!(
+            hosts,
+            [
+                "10.1.1.1",
+                "127.0.0.1",
+                "::1",
+                "console",
+                "fd00::2",
+                "localhost",
+                "outside",
+                "service"
+            ]
+        );
     }
 }

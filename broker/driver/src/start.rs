@@ -74,7 +74,8 @@ impl Prepared {
 pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
     config.check()?;
     if config.cluster.broker == 0 && !config.cluster.brokers.is_empty() {
-        let sentence = "`cluster.brokers` is set but `cluster.broker` is 0: say which of them this broker is.";
+        let sentence =
+            "`cluster.brokers` is set but `cluster.broker` is 0: say which of them this broker is.";
         return Err(ConfigError(sentence.into()).into());
     }
     let keyring = security::open_keyring(config)?;
@@ -101,7 +102,8 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
 }
 
 fn acquire(config: &Config) -> Result<Resources, StartError> {
-    let directories = config.data.iter().map(|path| make_directory(path)).collect::<Result<Vec<_>, _>>()?;
+    let directories =
+        config.data.iter().map(|path| make_directory(path)).collect::<Result<Vec<_>, _>>()?;
     directories.iter().try_for_each(|path| check_mounted(path))?;
     let mut report =
         corelog_tuning::inspect(&Wanted { directories: directories.clone(), ..wanted(config) });

@@ -2,7 +2,7 @@
 //!
 //! They cover three directions:
 //!
-//! - from a client to a broker: [`protocol`], [`shard`], [`kafka`] and [`login`]
+//! - from a client to a broker: [`protocol`], [`shard`], [`kafka`], [`login`] and `keys`
 //! - from a broker to a client: [`client`] and [`unpack`]
 //! - from a disk or another broker: [`images`], [`metadata`], [`segment`] and [`consensus`]
 //!
@@ -17,6 +17,8 @@ pub mod consensus;
 pub mod corpus;
 pub mod images;
 pub mod kafka;
+#[cfg(feature = "keys")]
+pub mod keys;
 pub mod login;
 pub mod metadata;
 pub mod protocol;
@@ -37,7 +39,7 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 14] = [
+pub const TARGETS: &[Target] = &[
     Target { name: "frame", run: protocol::frame, seeds: protocol::frame_seeds },
     Target { name: "message", run: protocol::message, seeds: protocol::message_seeds },
     Target { name: "batch", run: protocol::batch, seeds: protocol::batch_seeds },
@@ -52,10 +54,12 @@ pub const TARGETS: [Target; 14] = [
     Target { name: "login", run: login::run, seeds: login::seeds },
     Target { name: "client", run: client::run, seeds: client::seeds },
     Target { name: "unpack", run: unpack::run, seeds: unpack::seeds },
+    #[cfg(feature = "keys")]
+    Target { name: "keys", run: keys::run, seeds: keys::seeds },
 ];
 
 /// Returns the target with this name.
 #[must_use]
 pub fn target(name: &str) -> Option<Target> {
-    TARGETS.into_iter().find(|target| target.name == name)
+    TARGETS.iter().copied().find(|target| target.name == name)
 }

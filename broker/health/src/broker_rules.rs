@@ -13,6 +13,8 @@ use super::wording::duration;
 /// A disk that fills within this time is nearly full, once its growth has lasted for `GROWTH`.
 const FULL_SOON_SECONDS: u64 = 3_600;
 const GROWTH: Nanos = Nanos::from_secs(120);
+/// A certificate that ends within this time is a critical problem.
+const CERTIFICATE_CRITICAL_SECONDS: u64 = 86_400;
 
 pub fn apply(round: &mut Round<'_>) {
     // Problems of a disk do not end when its broker becomes unreachable, so old reports count here.
@@ -25,6 +27,7 @@ pub fn apply(round: &mut Round<'_>) {
     }
     for (id, report) in round.reports() {
         report.faults.iter().for_each(|fault| check_activity(round, id, fault));
+        report.faults.iter().for_each(|fault| check_keys(round, id, fault));
     }
 }
 
@@ -182,6 +185,35 @@ fn add_lost_records(round: &mut Round<'_>, partition: PartitionId, first: Offset
         last.0.saturating_add(1)
     );
     round.add(Condition::DataLost, format!("{name}/{index}"), summary, &advice);
+}
+
+fn check_keys(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
+    match fault {
+        Fault::CertificateEnds { setting, seconds_left } => {
+            let condition = match *seconds_left {
+                ..=CERTIFICATE_CRITICAL_SECONDS => Condition::CertificateExpired,
+                _ => Condition::CertificateExpiring,
+            };
+            let state = match *seconds_left {
+                0 => "has expired".to_owned(),
+                seconds => format!("expires in {}", duration(seconds)),
+            };
+            let summary = format!("a certificate in `{setting}` of {} {state}", round.broker(id));
+            let advice = match &**setting {
+                "security.key" => "replace the authority with `corelogd rotate-key`",
+                _ => "replace it in the file; the broker needs no restart",
+            };
+            round.add(condition, format!("{id}/{setting}"), summary, advice);
+        }
+        Fault::KeysNotReloaded { problem } => {
+            let problem = problem.trim_end_matches('.');
+            let summary =
+                format!("{} keeps its former keys or certificates: {problem}", round.broker(id));
+            let advice = "mend it before the broker restarts, since a start refuses a wrong file";
+            round.add(Condition::KeysNotReloaded, id, summary, advice);
+        }
+        _ => {}
+    }
 }
 
 fn check_activity(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {

@@ -30,6 +30,7 @@ conditions! {
     QuorumLost: "quorum_lost", Critical;
     BrokerCutOff: "broker_cut_off", Critical;
     DataLost: "data_lost", Critical;
+    CertificateExpired: "certificate_expired", Critical;
     BrokerNotReady: "broker_not_ready", Degraded;
     BrokerUnreachable: "broker_unreachable", Degraded;
     QuorumAtRisk: "quorum_at_risk", Degraded;
@@ -38,6 +39,8 @@ conditions! {
     DiskNearlyFull: "disk_nearly_full", Degraded;
     DataRepairing: "data_repairing", Degraded;
     ClockOff: "clock_off", Degraded;
+    CertificateExpiring: "certificate_expiring", Degraded;
+    KeysNotReloaded: "keys_not_reloaded", Degraded;
     ConnectionsRefused: "connections_refused", Degraded;
     ProducersEvicted: "producers_evicted", Degraded;
     GroupStuck: "group_stuck", Degraded;

@@ -14,6 +14,7 @@ pub const TOPICS_MAX: usize = 200;
 /// The rules take time in proportion to disks times faults.
 const DISKS_MAX: usize = 256;
 const FAULTS_MAX: usize = 4_096;
+const CERTIFICATE_WARNING_SECONDS: u64 = 30 * 86_400;
 const SERVED_MAX: usize = SHARDS_MAX as usize * LANES_PER_SHARD_MAX as usize;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -121,6 +122,25 @@ pub enum Fault {
         index: u32,
         records: u64,
     },
+    /// A certificate in the file of this `setting` ends soon, or has ended.
+    CertificateEnds {
+        setting: Box<str>,
+        seconds_left: u64,
+    },
+    /// The present content of a file with keys or certificates is not in use. `problem` is a sentence.
+    KeysNotReloaded {
+        problem: Box<str>,
+    },
+}
+
+impl Fault {
+    /// Returns the fault of a certificate in its last 30 days. A short-lived one is renewed late, so it gets only the
+    /// last fifth of its life.
+    pub fn of_certificate(setting: &str, life_seconds: u64, seconds_left: u64) -> Option<Self> {
+        let warning_seconds = (life_seconds / 5).min(CERTIFICATE_WARNING_SECONDS);
+        (seconds_left <= warning_seconds)
+            .then(|| Self::CertificateEnds { setting: setting.into(), seconds_left })
+    }
 }
 
 impl BrokerReport {
@@ -196,4 +216,6 @@ variants!(Fault {
     20 => FileLost { lane, directory, problem },
     30 => GroupStandstill { name, topic, index, offset, removals, reason },
     31 => GroupLostRecords { name, topic, index, records },
+    40 => CertificateEnds { setting, seconds_left },
+    41 => KeysNotReloaded { problem },
 });

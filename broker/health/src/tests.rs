@@ -265,3 +265,28 @@ fn overlong_lists_are_rejected_and_never_sent() {
     assert_eq!(report.faults[0], Fault::LogFull { directory: 0 });
     assert_eq!(BrokerReport::decode(&report.encode()), Ok(report));
 }
+
+#[test]
+fn certificate_warns_before_its_end_and_is_critical_on_its_last_day() {
+    const DAY: u64 = 86_400;
+    let mut rig = Rig::new(3, 3);
+    for (life, left, conditions) in [
+        (365 * DAY, 31 * DAY, ""),
+        (365 * DAY, 30 * DAY, "certificate_expiring"),
+        (90 * DAY, 19 * DAY, ""),
+        (90 * DAY, 18 * DAY, "certificate_expiring"),
+        (90 * DAY, DAY, "certificate_expired"),
+        (DAY, DAY / 2, ""),
+        (DAY, 0, "certificate_expired"),
+    ] {
+        rig.reports[1].faults =
+            Fault::of_certificate("tls.certificate", life, left).into_iter().collect();
+        assert_eq!(rig.after(1), conditions, "{left} of {life} seconds");
+    }
+    assert_eq!(
+        rig.evaluator.reply().findings[0].summary,
+        "a certificate in `tls.certificate` of broker 2 has expired"
+    );
+    rig.reports[1].faults = vec![Fault::KeysNotReloaded { problem: "own.pem is empty.".into() }];
+    assert_eq!(rig.after(1), "keys_not_reloaded");
+}

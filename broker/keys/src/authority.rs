@@ -121,7 +121,10 @@ impl Authority {
 }
 
 impl Issued {
-    pub(crate) fn certified(&self, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, KeyError> {
+    pub(crate) fn certified(
+        &self,
+        provider: &CryptoProvider,
+    ) -> Result<Arc<CertifiedKey>, KeyError> {
         let chain = vec![self.certificate.der().clone()];
         let key = PrivatePkcs8KeyDer::from(self.key.serialize_der());
         Ok(Arc::new(CertifiedKey::from_der(chain, key.into(), provider)?))

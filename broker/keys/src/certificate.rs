@@ -34,9 +34,13 @@ pub enum IdentifyError {
     Incomplete,
     #[error("the client's certificate cannot be parsed")]
     Malformed,
-    #[error("the client's certificate must have exactly one common name, or `tls.principal` must be \"uri\"")]
+    #[error(
+        "the client's certificate must have exactly one common name, or `tls.principal` must be \"uri\""
+    )]
     CommonNames,
-    #[error("the client's certificate must have exactly one URI, or `tls.principal` must be \"cn\"")]
+    #[error(
+        "the client's certificate must have exactly one URI, or `tls.principal` must be \"cn\""
+    )]
     Uris,
     #[error("the certificate of the cluster key names no broker and no other known holder")]
     UnknownHolder,
@@ -119,7 +123,9 @@ pub(crate) fn pem_sections<T: PemObject>(
         Ok(sections) if !sections.is_empty() => Ok(sections),
         _ => Err(KeyError::content(
             path,
-            format!("holds no complete {kind} in the format PEM: check the path, or convert the file"),
+            format!(
+                "holds no complete {kind} in the format PEM: check the path, or convert the file"
+            ),
         )),
     }
 }

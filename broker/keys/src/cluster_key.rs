@@ -70,7 +70,12 @@ impl ClusterKey {
     pub fn generate(user: &str, password: &SecretString) -> Result<Self, KeyError> {
         let verifier = |mechanism| {
             let salt = random_bytes::<SALT_BYTES>();
-            Verifier::from_password(mechanism, password.expose_secret().as_bytes(), &salt, ITERATIONS_MIN)
+            Verifier::from_password(
+                mechanism,
+                password.expose_secret().as_bytes(),
+                &salt,
+                ITERATIONS_MIN,
+            )
         };
         Ok(Self {
             // No name server knows the name: `.internal` is reserved.

@@ -15,7 +15,9 @@ pub enum KeyError {
     Issue(#[from] rcgen::Error),
     #[error("Cannot set up TLS ({0}): check the cluster key.")]
     Tls(#[from] rustls::Error),
-    #[error("Cannot fetch the keys for tokens from {url} ({reason}): check `oauth.keys` and `oauth.keys_ca`.")]
+    #[error(
+        "Cannot fetch the keys for tokens from {url} ({reason}): check `oauth.keys` and `oauth.keys_ca`."
+    )]
     Fetch { url: String, reason: String },
 }
 

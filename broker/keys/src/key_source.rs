@@ -26,8 +26,11 @@ const FETCH_TIME_MAX: Duration = Duration::from_secs(5);
 const KEY_SET_BYTES_MAX: u64 = 1 << 20;
 
 /// Where Linux distributions keep the public authorities.
-const SYSTEM_AUTHORITIES: [&str; 3] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem"];
+const SYSTEM_AUTHORITIES: [&str; 3] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+];
 
 /// Which tokens a broker accepts.
 #[derive(Clone, Debug)]
@@ -100,7 +103,11 @@ impl KeySource {
         self.file.is_none()
     }
 
-    pub(crate) fn verify(&self, token: &[u8], now: SystemTime) -> Result<VerifiedToken, TokenError> {
+    pub(crate) fn verify(
+        &self,
+        token: &[u8],
+        now: SystemTime,
+    ) -> Result<VerifiedToken, TokenError> {
         let keys = Arc::clone(&lock(&self.state).keys);
         let result = keys.verify(token, &self.settings.issuer, &self.settings.audience, now);
         if result != Err(TokenError::UnknownKey) || !self.is_remote() {
@@ -189,10 +196,12 @@ fn fetch(url: &str, authorities: Option<&Path>) -> Result<KeySet, KeyError> {
         .max_redirects(0)
         .timeout_global(Some(FETCH_TIME_MAX))
         .build();
-    let mut response = config.new_agent().get(url).call().map_err(|error| failed(error.to_string()))?;
+    let mut response =
+        config.new_agent().get(url).call().map_err(|error| failed(error.to_string()))?;
     if response.status() != 200 {
         return Err(failed(format!("status {}", response.status())));
     }
     let body = response.body_mut().with_config().limit(KEY_SET_BYTES_MAX).read_to_vec();
-    KeySet::parse(&body.map_err(|error| failed(error.to_string()))?).map_err(|reason| failed(reason.into()))
+    KeySet::parse(&body.map_err(|error| failed(error.to_string()))?)
+        .map_err(|reason| failed(reason.into()))
 }

@@ -24,7 +24,7 @@ use crate::key_source::KeySource;
 use crate::tls::{ALPN_KEY, Configs, PROVIDER, Port, Sources};
 use crate::watched::{Content, Watched};
 use crate::{
-    ClusterKey, Expiry, Identity, IdentifyError, KeyError, PrincipalSource, TokenError,
+    ClusterKey, Expiry, IdentifyError, Identity, KeyError, PrincipalSource, TokenError,
     TokenSettings, VerifiedToken,
 };
 
@@ -109,7 +109,8 @@ impl Keyring {
     /// If a file is missing or wrong. An identity provider that does not answer is no error.
     pub fn open(settings: KeyringSettings, now: SystemTime) -> Result<Self, KeyError> {
         let key = Watched::open("security.key", vec![settings.key.clone()], parse_key)?;
-        if std::fs::metadata(&settings.key).is_ok_and(|file| file.permissions().mode() & 0o007 != 0) {
+        if std::fs::metadata(&settings.key).is_ok_and(|file| file.permissions().mode() & 0o007 != 0)
+        {
             let path = settings.key.display();
             tracing::warn!(%path, "every user of this host may use the cluster key: set its mode to 0600");
         }
@@ -206,9 +207,12 @@ impl Keyring {
         // Only one configuration selects this protocol, and it trusts the cluster's authorities alone.
         if connection.alpn_protocol() == Some(ALPN_KEY) {
             let name = certificate.ok_or(IdentifyError::UnknownHolder)?.common_name()?;
-            return holder_named(&name).map(Transport::ClusterKey).ok_or(IdentifyError::UnknownHolder);
+            return holder_named(&name)
+                .map(Transport::ClusterKey)
+                .ok_or(IdentifyError::UnknownHolder);
         }
-        let Some((certificate, authority)) = certificate.zip(self.settings.client_authority.as_ref())
+        let Some((certificate, authority)) =
+            certificate.zip(self.settings.client_authority.as_ref())
         else {
             return Ok(Transport::Tls);
         };
@@ -226,7 +230,8 @@ impl Keyring {
 
     /// Whether the certificate of an accepted connection would still be accepted. True if it has shown none.
     pub fn still_trusts(&self, connection: &ServerConnection) -> bool {
-        let Some((leaf, chain)) = connection.peer_certificates().and_then(<[_]>::split_first) else {
+        let Some((leaf, chain)) = connection.peer_certificates().and_then(<[_]>::split_first)
+        else {
             return true;
         };
         let configs = &self.current().configs;
@@ -381,7 +386,8 @@ fn parse_own_certificate(contents: &[Content]) -> Result<Arc<CertifiedKey>, KeyE
 /// `contents`: the authorities, then perhaps the revocation lists.
 fn parse_client_trust(contents: &[Content]) -> Result<ClientTrust, KeyError> {
     let file = &contents[0];
-    let certificates: Vec<CertificateDer<'_>> = pem_sections(&file.path, file.bytes(), "certificate")?;
+    let certificates: Vec<CertificateDer<'_>> =
+        pem_sections(&file.path, file.bytes(), "certificate")?;
     let expiry = first_expiry("tls.client_ca", &certificates);
     let mut roots = RootCertStore::empty();
     for certificate in certificates {
@@ -390,8 +396,9 @@ fn parse_client_trust(contents: &[Content]) -> Result<ClientTrust, KeyError> {
         })?;
     }
     // A client without a certificate logs in with a password or a token.
-    let mut builder = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&PROVIDER))
-        .allow_unauthenticated();
+    let mut builder =
+        WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&PROVIDER))
+            .allow_unauthenticated();
     if let Some(lists) = contents.get(1) {
         builder = builder.with_crls(pem_sections(&lists.path, lists.bytes(), "revocation list")?);
     }

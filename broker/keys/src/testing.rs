@@ -7,8 +7,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::{Algorithm, EncodingKey};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer,
-    ExtendedKeyUsagePurpose, IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType,
-    SerialNumber,
+    ExtendedKeyUsagePurpose, IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams,
+    SanType, SerialNumber,
 };
 use serde_json::{Value, json};
 
@@ -103,7 +103,10 @@ impl TestIssuer {
 
     /// Creates a provider whose key has this `kid`.
     pub fn generate(key_id: &str) -> Self {
-        Self { key_id: key_id.to_owned(), key: KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key") }
+        Self {
+            key_id: key_id.to_owned(),
+            key: KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"),
+        }
     }
 
     /// The content for `oauth.keys`.
@@ -111,13 +114,16 @@ impl TestIssuer {
         // The first byte names the encoding of the point.
         let (x, y) = self.key.public_key_raw()[1..].split_at(32);
         let (x, y) = (URL_SAFE_NO_PAD.encode(x), URL_SAFE_NO_PAD.encode(y));
-        json!({ "keys": [{ "kty": "EC", "crv": "P-256", "kid": self.key_id, "x": x, "y": y }] }).to_string()
+        json!({ "keys": [{ "kty": "EC", "crv": "P-256", "kid": self.key_id, "x": x, "y": y }] })
+            .to_string()
     }
 
     /// Returns a valid token.
     pub fn token(&self, subject: &str, until: SystemTime) -> String {
         let end = until.duration_since(SystemTime::UNIX_EPOCH).expect("after 1970").as_secs();
-        self.sign(&json!({ "iss": Self::ISSUER, "aud": Self::AUDIENCE, "sub": subject, "exp": end }))
+        self.sign(
+            &json!({ "iss": Self::ISSUER, "aud": Self::AUDIENCE, "sub": subject, "exp": end }),
+        )
     }
 
     /// Returns a token with any claims.
@@ -128,7 +134,8 @@ impl TestIssuer {
 
     /// Returns a token with a right signature over any bytes.
     pub fn sign_bytes(&self, header: &[u8], claims: &[u8]) -> String {
-        let message = format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(claims));
+        let message =
+            format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(claims));
         let key = EncodingKey::from_ec_der(self.key.serialized_der());
         let signature = jsonwebtoken::crypto::sign(message.as_bytes(), &key, Algorithm::ES256);
         format!("{message}.{}", signature.expect("a signature"))

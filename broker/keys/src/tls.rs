@@ -98,15 +98,18 @@ impl Configs {
         let holder_verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&PROVIDER));
         let holder_verifier = holder_verifier.build().map_err(failed)?;
-        let link_verifier = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&PROVIDER));
+        let link_verifier =
+            WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&PROVIDER));
         let link_verifier = link_verifier.build().map_err(failed)?;
         let client_verifier = clients.unwrap_or_else(WebPkiClientVerifier::no_client_auth);
 
-        let as_holder = key.authority.issue_for_holder(KeyHolder::Broker(broker), &key.server_name)?;
+        let as_holder =
+            key.authority.issue_for_holder(KeyHolder::Broker(broker), &key.server_name)?;
         let as_holder = Arc::new(SingleCertAndKey::from(as_holder.certified(&PROVIDER)?));
         let names = [key.server_name.clone()].into_iter().chain(hosts.iter().cloned()).collect();
         let issued = key.authority.issue_for_server(broker, names, now)?.certified(&PROVIDER)?;
-        let as_server = Arc::new(ServerCertificates { server_name: key.server_name.clone(), issued, own });
+        let as_server =
+            Arc::new(ServerCertificates { server_name: key.server_name.clone(), issued, own });
 
         let mut link = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
             .with_protocol_versions(&[&TLS13])?

@@ -114,7 +114,10 @@ impl KeySet {
         now: SystemTime,
     ) -> Result<VerifiedToken, TokenError> {
         let header = jsonwebtoken::decode_header(token).map_err(|_| TokenError::Malformed)?;
-        if !matches!(header.alg, Algorithm::RS256 | Algorithm::PS256 | Algorithm::ES256 | Algorithm::EdDSA) {
+        if !matches!(
+            header.alg,
+            Algorithm::RS256 | Algorithm::PS256 | Algorithm::ES256 | Algorithm::EdDSA
+        ) {
             return Err(TokenError::Algorithm);
         }
         let mut validation = Validation::new(header.alg);
@@ -149,7 +152,8 @@ impl KeySet {
 
 impl Key {
     fn new(jwk: Jwk) -> Option<Self> {
-        if jwk.common.public_key_use.as_ref().is_some_and(|usage| *usage != PublicKeyUse::Signature) {
+        if jwk.common.public_key_use.as_ref().is_some_and(|usage| *usage != PublicKeyUse::Signature)
+        {
             return None;
         }
         use AlgorithmParameters::{EllipticCurve as Ec, OctetKeyPair, RSA};
@@ -160,7 +164,9 @@ impl Key {
             (Ec(key), None | Some(KeyAlgorithm::ES256)) if key.curve == EllipticCurve::P256 => {
                 &[Algorithm::ES256]
             }
-            (OctetKeyPair(key), None | Some(KeyAlgorithm::EdDSA)) if key.curve == EllipticCurve::Ed25519 => {
+            (OctetKeyPair(key), None | Some(KeyAlgorithm::EdDSA))
+                if key.curve == EllipticCurve::Ed25519 =>
+            {
                 &[Algorithm::EdDSA]
             }
             _ => return None,

@@ -73,7 +73,10 @@ impl<T> Watched<T> {
             Err(error) => {
                 let problem = error.to_string();
                 if self.problem.as_ref() != Some(&problem) {
-                    tracing::error!(setting = self.setting, "keeping the former content: {problem}");
+                    tracing::error!(
+                        setting = self.setting,
+                        "keeping the former content: {problem}"
+                    );
                 }
                 self.problem = Some(problem);
                 None

@@ -2,7 +2,9 @@
 //! the numbers of brokers and topics describe the whole cluster.
 
 use std::sync::Arc;
+use std::time::SystemTime;
 
+use corelog_driver::keys::Keyring;
 use corelog_driver::monitor::{Results, shard_status};
 use corelog_health::Condition;
 use corelog_health::report::{BrokerReport, Disk};
@@ -20,6 +22,9 @@ pub fn page(site: &Arc<Site>) -> Result<String, HttpError> {
     let results = site.monitor.results()?;
     write_health(&mut page, &results);
     write_disks(&mut page, own_report(&results).map_or(&[], |it| &it.disks));
+    if let Some(keyring) = &results.keyring {
+        write_certificates(&mut page, keyring);
+    }
     let (shards, usage) = (results.shards.clone(), Usage::copy(&results));
     // The walk over all partitions must not delay the evaluation or the probes.
     drop(results);
@@ -58,6 +63,17 @@ fn write_health(page: &mut Exposition, results: &Results) {
         page.sample(&[("peer", id)], broker.clock_ahead_ms as f64 / 1e3);
     }
     page.family("topics", "Topics of the cluster.").sample(&[], view.state().topics().size());
+}
+
+fn write_certificates(page: &mut Exposition, keyring: &Keyring) {
+    page.family(
+        "certificate_expiry_seconds",
+        "Time until the first certificate in a setting's file expires.",
+    );
+    for expiry in keyring.expiries() {
+        let left = expiry.not_after.duration_since(SystemTime::now()).unwrap_or_default();
+        page.sample(&[("setting", &expiry.setting)], left.as_secs());
+    }
 }
 
 fn write_disks(page: &mut Exposition, disks: &[Disk]) {

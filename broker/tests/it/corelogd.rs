@@ -3,6 +3,7 @@
 
 mod deployment;
 mod running;
+mod secured;
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};

@@ -31,7 +31,8 @@ impl Config {
                 Listen::Auto => native.port?.checked_add(AUTO_PORT_DISTANCE)?,
                 Listen::At(address) => address.port(),
             };
-            let Advertised { host, port } = advertised.unwrap_or(Advertised { port: None, ..native });
+            let Advertised { host, port } =
+                advertised.unwrap_or(Advertised { port: None, ..native });
             Some(join(host, port.unwrap_or(bound_port)))
         };
         let mut kafka: Vec<String> = native.iter().filter_map(kafka_address).collect();
@@ -58,7 +59,9 @@ mod tests {
             (format!("{two}\nkafka.advertise = 'outside:6'"), "a:7420 [::1]:7421", "outside:6"),
             ("cluster.advertise = 'a:1'\nkafka.listen = 'off'".to_owned(), "a:1", ""),
         ] {
-            let found = Config::parse(&text).and_then(|config| config.bootstrap_addresses()).expect("valid");
+            let found = Config::parse(&text)
+                .and_then(|config| config.bootstrap_addresses())
+                .expect("valid");
             assert_eq!((found.0.join(" "), found.1.join(" ")), (native.into(), kafka.into()));
         }
     }

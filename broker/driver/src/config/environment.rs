@@ -45,7 +45,9 @@ pub fn overlay(
         };
         // A script that has failed to fill a variable must not switch off what the file asks for.
         if text.is_empty() && setting.section.is_some_and(|it| security::SECTIONS.contains(&it)) {
-            return Err(ConfigError(format!("The variable `{variable}` is empty: give it a value, or unset it.")));
+            return Err(ConfigError(format!(
+                "The variable `{variable}` is empty: give it a value, or unset it."
+            )));
         }
         let value = read(setting.key, setting.default, &text).and_then(|value| {
             // Parsed alone, so that an error names this setting.

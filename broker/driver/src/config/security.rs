@@ -5,7 +5,9 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use corelog_keys::{ClientAuthority, KeySetLocation, OwnCertificate, PrincipalSource, TokenSettings};
+use corelog_keys::{
+    ClientAuthority, KeySetLocation, OwnCertificate, PrincipalSource, TokenSettings,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{Config, ConfigError, Listen};
@@ -67,7 +69,14 @@ impl Config {
     /// Lets the relative paths of keys and certificates start in `folder`, that of the configuration file.
     pub fn resolve_key_paths(&mut self, folder: &Path) {
         let TlsSettings { certificate, key, client_ca, client_crl, .. } = &mut self.tls;
-        let paths = [&mut self.security.key, certificate, key, client_ca, client_crl, &mut self.oauth.keys_ca];
+        let paths = [
+            &mut self.security.key,
+            certificate,
+            key,
+            client_ca,
+            client_crl,
+            &mut self.oauth.keys_ca,
+        ];
         for path in paths.into_iter().filter(|path| is_set(path)) {
             *path = folder.join(&*path);
         }
@@ -111,11 +120,15 @@ impl Config {
         ];
         for ((setting, is_given), (needed, is_needed_given)) in pairs {
             if is_given && !is_needed_given {
-                return Err(ConfigError(format!("`{setting}` is set but `{needed}` is empty: set both, or neither.")));
+                return Err(ConfigError(format!(
+                    "`{setting}` is set but `{needed}` is empty: set both, or neither."
+                )));
             }
         }
         if oauth.keys.contains("://") && !oauth.keys.starts_with(HTTPS) {
-            return Err(ConfigError(format!("`oauth.keys` must be a file, or begin with {HTTPS}.")));
+            return Err(ConfigError(format!(
+                "`oauth.keys` must be a file, or begin with {HTTPS}."
+            )));
         }
         Ok(())
     }
@@ -143,14 +156,18 @@ impl Config {
 
     /// The named addresses that other hosts can reach, each with its setting. An automatic port is never more open
     /// than `listen`.
-    pub(crate) fn addresses_beyond_loopback(&self) -> impl Iterator<Item = (&'static str, SocketAddr)> {
+    pub(crate) fn addresses_beyond_loopback(
+        &self,
+    ) -> impl Iterator<Item = (&'static str, SocketAddr)> {
         let ports = [
             ("listen", Listen::At(self.listen)),
             ("kafka.listen", self.kafka.listen),
             ("admin.listen", self.admin.listen),
         ];
         ports.into_iter().filter_map(|(setting, listen)| match listen {
-            Listen::At(address) if !address.ip().to_canonical().is_loopback() => Some((setting, address)),
+            Listen::At(address) if !address.ip().to_canonical().is_loopback() => {
+                Some((setting, address))
+            }
             _ => None,
         })
     }
@@ -208,7 +225,8 @@ mod tests {
     }
 
     fn file(settings: impl IntoIterator<Item = (&'static str, &'static str)>) -> String {
-        let lines: String = settings.into_iter().map(|(key, value)| format!("{key} = '{value}'\n")).collect();
+        let lines: String =
+            settings.into_iter().map(|(key, value)| format!("{key} = '{value}'\n")).collect();
         format!("tls.client_crl = 'revoked.pem'\n{lines}")
     }
 
@@ -220,7 +238,10 @@ mod tests {
     #[test]
     fn missing_or_empty_setting_refuses_the_start() {
         assert_eq!(check(&file(SETTINGS), vec![]), Ok(()));
-        assert_eq!(check(&file([]), SETTINGS.map(|(key, value)| variable(key, value)).into()), Ok(()));
+        assert_eq!(
+            check(&file([]), SETTINGS.map(|(key, value)| variable(key, value)).into()),
+            Ok(())
+        );
         for (key, _) in SETTINGS {
             let others = SETTINGS.into_iter().filter(|(other, _)| *other != key);
             let as_variables = others.clone().map(|(key, value)| variable(key, value)).collect();
@@ -266,7 +287,10 @@ mod tests {
         for (text, part) in [
             ("security = { key = 'k', insecure = true }", "remove one of them"),
             ("security = { plaintext_clients = true, insecure = true }", "`security.key` is empty"),
-            ("security.key = 'k'\noauth = { issuer = 'i', audience = 'a', keys = 'http://a' }", "https://"),
+            (
+                "security.key = 'k'\noauth = { issuer = 'i', audience = 'a', keys = 'http://a' }",
+                "https://",
+            ),
         ] {
             let error = check(text, vec![]).expect_err(text);
             assert!(error.0.contains(part), "{text}: {error}");

@@ -19,7 +19,8 @@ fn tomorrow() -> SystemTime {
 
 fn trust_clients(host: &mut Host, authorities: &str, principal: PrincipalSource) {
     let certificates = host.write("clients.pem", authorities);
-    host.settings.client_authority = Some(ClientAuthority { certificates, revocation_lists: None, principal });
+    host.settings.client_authority =
+        Some(ClientAuthority { certificates, revocation_lists: None, principal });
 }
 
 #[test]
@@ -27,7 +28,9 @@ fn client_verifies_the_server_name_or_a_host_on_every_port() {
     let key = new_key();
     let keyring = Host::new(&key, 1).open();
     for port in PORTS {
-        let with = |authorities: &str, name| transport(dialer(authorities, name, None, &[]), &keyring, port);
+        let with = |authorities: &str, name| {
+            transport(dialer(authorities, name, None, &[]), &keyring, port)
+        };
         for name in [key.server_name(), "10.0.0.1", "kafka.example.org"] {
             assert_eq!(with(&key.authorities_pem(), name), Some(Transport::Tls));
         }
@@ -61,7 +64,10 @@ fn key_holders_are_recognized_on_the_native_port_only() {
     let keyring = Host::new(&key, 1).open();
     for holder in [KeyHolder::Broker(BrokerId(7)), KeyHolder::Superuser, KeyHolder::AdminPort] {
         let client = as_holder(&key.issue(holder).unwrap());
-        assert_eq!(transport(client.clone(), &keyring, Port::Native), Some(Transport::ClusterKey(holder)));
+        assert_eq!(
+            transport(client.clone(), &keyring, Port::Native),
+            Some(Transport::ClusterKey(holder))
+        );
         assert_eq!(transport(client.clone(), &keyring, Port::Kafka), Some(Transport::Tls));
         assert_eq!(transport(client, &keyring, Port::Admin), None);
     }
@@ -90,7 +96,8 @@ fn no_other_certificate_passes_as_a_key_holder() {
 #[test]
 fn link_verifies_the_number_whatever_the_clocks_say() {
     let key = new_key();
-    let open_at = |broker, now| Keyring::open(Host::new(&key, broker).settings.clone(), now).unwrap();
+    let open_at =
+        |broker, now| Keyring::open(Host::new(&key, broker).settings.clone(), now).unwrap();
     let (one, two) = (open_at(1, UNIX_EPOCH), open_at(2, SystemTime::now() + DAY * 10_000));
     let from = |number| Some(Transport::ClusterKey(KeyHolder::Broker(BrokerId(number))));
     assert_eq!(transport(one.link_config(BrokerId(2)), &two, Port::Native), from(1));
@@ -126,7 +133,8 @@ fn own_certificate_is_replaced_only_by_a_matching_pair() {
     let authorities = [TestAuthority::generate(), TestAuthority::generate()];
     let [old, new] = authorities.each_ref().map(|authority| authority.server(&["own.example.org"]));
     let mut host = Host::new(&key, 1);
-    let (chain, own_key) = (host.write("own.pem", &old.certificate_pem), host.write("own.key", &old.key_pem));
+    let (chain, own_key) =
+        (host.write("own.pem", &old.certificate_pem), host.write("own.key", &old.key_pem));
     host.settings.own_certificate = Some(OwnCertificate { chain, key: own_key });
     let keyring = host.open();
     let verifies = || {
@@ -139,7 +147,11 @@ fn own_certificate_is_replaced_only_by_a_matching_pair() {
     assert_eq!(verifies(), [true, false]);
     host.write("own.pem", &new.certificate_pem);
     assert_eq!(verifies(), [true, false]);
-    assert!(keyring.problems()[0].contains("cannot be used with the key in"), "{:?}", keyring.problems());
+    assert!(
+        keyring.problems()[0].contains("cannot be used with the key in"),
+        "{:?}",
+        keyring.problems()
+    );
     assert!(Keyring::open(host.settings.clone(), SystemTime::now()).is_err());
     host.write("own.key", &new.key_pem);
     assert_eq!((verifies(), keyring.problems()), ([false, true], vec![]));
@@ -157,20 +169,30 @@ fn client_certificate_needs_exactly_one_name() {
     let mut identify = |principal, certificate: &TestCertificate| {
         trust_clients(&mut host, &operator.pem(), principal);
         let keyring = host.open();
-        keyring.identify(&connect(as_client(&key, Some(certificate)), &keyring, Port::Kafka).unwrap().1)
+        keyring.identify(
+            &connect(as_client(&key, Some(certificate)), &keyring, Port::Kafka).unwrap().1,
+        )
     };
     let end = UNIX_EPOCH + Duration::from_secs(4_000_000_000);
-    let named = |name: &str| Ok(Transport::ClientCertificate { name: name.into(), expires_at: Wall(4_000_000_000_000) });
+    let named = |name: &str| {
+        Ok(Transport::ClientCertificate { name: name.into(), expires_at: Wall(4_000_000_000_000) })
+    };
     let shop = operator.client("shop", &["spiffe://a/shop"], end);
     assert_eq!(identify(PrincipalSource::Cn, &shop), named("CN=shop"));
     assert_eq!(identify(PrincipalSource::Uri, &shop), named("URI=spiffe://a/shop"));
     for uris in [&[][..], &["spiffe://a/one", "spiffe://a/two"]] {
-        assert_eq!(identify(PrincipalSource::Uri, &operator.client("shop", uris, end)), Err(IdentifyError::Uris));
+        assert_eq!(
+            identify(PrincipalSource::Uri, &operator.client("shop", uris, end)),
+            Err(IdentifyError::Uris)
+        );
     }
     let mut params = leaf_params("shop", Vec::new()).unwrap();
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 3]), "admin");
-    assert_eq!(identify(PrincipalSource::Cn, &operator.sign(params, end)), Err(IdentifyError::CommonNames));
+    assert_eq!(
+        identify(PrincipalSource::Cn, &operator.sign(params, end)),
+        Err(IdentifyError::CommonNames)
+    );
 }
 
 #[test]
@@ -181,7 +203,9 @@ fn foreign_expired_and_revoked_client_certificates_are_refused() {
     let lists = host.write("revoked.pem", &operator.revocation_list(&[]));
     host.settings.client_authority.as_mut().unwrap().revocation_lists = Some(lists);
     let keyring = host.open();
-    let accept = |certificate| connect(as_client(&key, certificate), &keyring, Port::Native).map(|(_, server)| server);
+    let accept = |certificate| {
+        connect(as_client(&key, certificate), &keyring, Port::Native).map(|(_, server)| server)
+    };
     let foreign = TestAuthority::generate().client("shop", &[], tomorrow());
     let expired = operator.client("shop", &[], SystemTime::now() - DAY / 2);
     assert!(accept(Some(&foreign)).is_err() && accept(Some(&expired)).is_err());

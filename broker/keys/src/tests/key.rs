@@ -37,7 +37,10 @@ fn damaged_key_is_refused_without_quoting_it() {
         (text.replace(&private_key(&text), &foreign), "an authority is damaged"),
     ] {
         let path = host.write("damaged.key", &damaged);
-        let expected = format!("{} is no cluster key ({reason}): copy the file that `corelogd init` wrote.", path.display());
+        let expected = format!(
+            "{} is no cluster key ({reason}): copy the file that `corelogd init` wrote.",
+            path.display()
+        );
         assert_eq!(ClusterKey::load(&path).unwrap_err().to_string(), expected);
     }
 }
@@ -49,7 +52,8 @@ fn brokers_one_step_apart_trust_each_other_through_a_rotation() {
     let hosts = [Host::new(&key, 1), Host::new(&key, 2)];
     let [one, two] = hosts.each_ref().map(Host::open);
     let old_superuser = key.issue(KeyHolder::Superuser).unwrap();
-    let (old_dialed, old_accepted) = connect(one.link_config(BrokerId(2)), &two, Port::Native).unwrap();
+    let (old_dialed, old_accepted) =
+        connect(one.link_config(BrokerId(2)), &two, Port::Native).unwrap();
 
     for step in [RotationStep::TrustNew, RotationStep::SignWithNew, RotationStep::DropOld] {
         assert!(one.still_trusts_link(&old_dialed) && two.still_trusts(&old_accepted));

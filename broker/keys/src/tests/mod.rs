@@ -65,7 +65,8 @@ fn dialer(authorities: &str, name: &str, pair: Option<(&str, &str)>, alpn: &[&[u
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(certificates(authorities));
     let builder = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER));
-    let builder = builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
+    let builder =
+        builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
     let mut config = match pair {
         Some((certificate, key)) => {
             let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();

@@ -25,22 +25,27 @@ fn claims() -> Value {
 }
 
 fn verify(key_set: &str, token: &str) -> Result<VerifiedToken, TokenError> {
-    let (keys, now) = (KeySet::parse(key_set.as_bytes()).unwrap(), UNIX_EPOCH + Duration::from_secs(NOW));
+    let (keys, now) =
+        (KeySet::parse(key_set.as_bytes()).unwrap(), UNIX_EPOCH + Duration::from_secs(NOW));
     keys.verify(token.as_bytes(), TestIssuer::ISSUER, TestIssuer::AUDIENCE, now)
 }
 
 /// A token with valid claims, which `sign` signs.
 fn token_with(header: &Value, sign: impl Fn(&[u8]) -> Vec<u8>) -> String {
-    let message = format!("{}.{}", BASE64.encode(header.to_string()), BASE64.encode(claims().to_string()));
+    let message =
+        format!("{}.{}", BASE64.encode(header.to_string()), BASE64.encode(claims().to_string()));
     format!("{message}.{}", BASE64.encode(sign(message.as_bytes())))
 }
 
 #[test]
 fn tokens_of_all_four_algorithms_are_accepted() {
-    let (rsa, edwards) = (rsa::KeyPair::generate(KeySize::Rsa2048).unwrap(), Ed25519KeyPair::generate().unwrap());
+    let (rsa, edwards) =
+        (rsa::KeyPair::generate(KeySize::Rsa2048).unwrap(), Ed25519KeyPair::generate().unwrap());
     let public = rsa::PublicKeyComponents::<Vec<u8>>::from(rsa.public_key());
-    let rsa_key = json!({ "kty": "RSA", "n": BASE64.encode(public.n), "e": BASE64.encode(public.e) });
-    let edwards_key = json!({ "kty": "OKP", "crv": "Ed25519", "x": BASE64.encode(edwards.public_key()) });
+    let rsa_key =
+        json!({ "kty": "RSA", "n": BASE64.encode(public.n), "e": BASE64.encode(public.e) });
+    let edwards_key =
+        json!({ "kty": "OKP", "crv": "Ed25519", "x": BASE64.encode(edwards.public_key()) });
     let keys = json!({ "keys": [{ "kty": "unknown" }, rsa_key, edwards_key] }).to_string();
     let with_rsa = |name: &str, padding: &'static dyn signature::RsaEncoding| {
         token_with(&json!({ "alg": name }), |message| {
@@ -49,11 +54,18 @@ fn tokens_of_all_four_algorithms_are_accepted() {
             bytes
         })
     };
-    let accepted = Ok(VerifiedToken { subject: "shop".into(), expires_at: UNIX_EPOCH + Duration::from_secs(NOW + 1) });
+    let accepted = Ok(VerifiedToken {
+        subject: "shop".into(),
+        expires_at: UNIX_EPOCH + Duration::from_secs(NOW + 1),
+    });
     assert_eq!(verify(&keys, &with_rsa("RS256", &signature::RSA_PKCS1_SHA256)), accepted);
     assert_eq!(verify(&keys, &with_rsa("PS256", &signature::RSA_PSS_SHA256)), accepted);
-    assert_eq!(verify(&keys, &with_rsa("RS512", &signature::RSA_PKCS1_SHA512)), Err(TokenError::Algorithm));
-    let token = token_with(&json!({ "alg": "EdDSA" }), |message| edwards.sign(message).as_ref().to_vec());
+    assert_eq!(
+        verify(&keys, &with_rsa("RS512", &signature::RSA_PKCS1_SHA512)),
+        Err(TokenError::Algorithm)
+    );
+    let token =
+        token_with(&json!({ "alg": "EdDSA" }), |message| edwards.sign(message).as_ref().to_vec());
     assert_eq!(verify(&keys, &token), accepted);
     let issuer = TestIssuer::generate("a");
     assert_eq!(verify(&issuer.key_set(), &issuer.sign(&claims())), accepted);
@@ -79,11 +91,20 @@ fn token_without_the_providers_signature_is_refused() {
     assert_eq!(verify(&keys, &token), Err(TokenError::Algorithm));
     assert!(KeySet::parse(br#"{"keys": [{"kty": "oct", "k": "c2VjcmV0"}]}"#).is_err());
 
-    assert_eq!(verify(&keys, &TestIssuer::generate("a").sign(&claims())), Err(TokenError::Signature));
-    assert_eq!(verify(&keys, &TestIssuer::generate("b").sign(&claims())), Err(TokenError::UnknownKey));
+    assert_eq!(
+        verify(&keys, &TestIssuer::generate("a").sign(&claims())),
+        Err(TokenError::Signature)
+    );
+    assert_eq!(
+        verify(&keys, &TestIssuer::generate("b").sign(&claims())),
+        Err(TokenError::UnknownKey)
+    );
     let foreign = Ed25519KeyPair::generate().unwrap();
-    let embedded = json!({ "kty": "OKP", "crv": "Ed25519", "x": BASE64.encode(foreign.public_key()) });
-    let token = token_with(&json!({ "alg": "EdDSA", "jwk": embedded }), |message| foreign.sign(message).as_ref().to_vec());
+    let embedded =
+        json!({ "kty": "OKP", "crv": "Ed25519", "x": BASE64.encode(foreign.public_key()) });
+    let token = token_with(&json!({ "alg": "EdDSA", "jwk": embedded }), |message| {
+        foreign.sign(message).as_ref().to_vec()
+    });
     assert_eq!(verify(&keys, &token), Err(TokenError::UnknownKey));
 }
 
@@ -137,11 +158,17 @@ fn changed_key_file_replaces_the_keys() {
     assert_eq!(login(&host.open(), &old), Err(TokenError::NotConfigured));
     let file = host.write("keys.json", &old.key_set());
     let keyring = open_with_keys(&mut host, KeySetLocation::File(file));
-    assert_eq!((login(&keyring, &old), login(&keyring, &new)), (Ok(()), Err(TokenError::UnknownKey)));
+    assert_eq!(
+        (login(&keyring, &old), login(&keyring, &new)),
+        (Ok(()), Err(TokenError::UnknownKey))
+    );
     for content in [&new.key_set(), "{"] {
         host.write("keys.json", content);
         keyring.reload(SystemTime::now());
-        assert_eq!((login(&keyring, &old), login(&keyring, &new)), (Err(TokenError::UnknownKey), Ok(())));
+        assert_eq!(
+            (login(&keyring, &old), login(&keyring, &new)),
+            (Err(TokenError::UnknownKey), Ok(()))
+        );
     }
 }
 
@@ -155,7 +182,8 @@ struct Provider {
 impl Provider {
     /// Returns the server and its address. Its thread ends with the test program.
     fn start(certificate: &TestCertificate, body: String) -> (Arc<Self>, String) {
-        let chain = vec![CertificateDer::from_pem_slice(certificate.certificate_pem.as_bytes()).unwrap()];
+        let chain =
+            vec![CertificateDer::from_pem_slice(certificate.certificate_pem.as_bytes()).unwrap()];
         let key = PrivateKeyDer::from_pem_slice(certificate.key_pem.as_bytes()).unwrap();
         let builder = rustls::ServerConfig::builder_with_provider(Arc::clone(&PROVIDER));
         let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
@@ -209,13 +237,17 @@ fn unknown_key_fetches_once_a_minute_and_a_failed_fetch_keeps_the_keys() {
     assert_eq!((requests_after(301), login(&keyring, &new)), (3, Ok(())));
     assert!(keyring.problems()[0].contains("no JSON Web Key Set"), "{:?}", keyring.problems());
     *provider.body.lock().unwrap() = old.key_set();
-    assert_eq!((requests_after(312), login(&keyring, &old), keyring.problems()), (4, Ok(()), vec![]));
+    assert_eq!(
+        (requests_after(312), login(&keyring, &old), keyring.problems()),
+        (4, Ok(()), vec![])
+    );
 }
 
 #[test]
 fn keys_from_a_server_of_another_authority_are_not_used() {
     let issuer = TestIssuer::generate("a");
-    let (provider, url) = Provider::start(&TestAuthority::generate().server(&["127.0.0.1"]), issuer.key_set());
+    let (provider, url) =
+        Provider::start(&TestAuthority::generate().server(&["127.0.0.1"]), issuer.key_set());
     let mut host = Host::new(&new_key(), 1);
     let authorities = Some(host.write("provider.pem", &TestAuthority::generate().pem()));
     let keyring = open_with_keys(&mut host, KeySetLocation::Https { url, authorities });

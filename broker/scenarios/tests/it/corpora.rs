@@ -60,4 +60,5 @@ replays! {
     login_corpus_replays: "login",
     client_corpus_replays: "client",
     unpack_corpus_replays: "unpack",
+    keys_corpus_replays: "keys",
 }

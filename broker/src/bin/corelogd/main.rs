@@ -235,7 +235,13 @@ fn say(line: &str) {
     _ = writeln!(std::io::stdout(), "{line}");
 }
 
-fn run_local_cluster(config: &Config, count: usize, is_secure: bool, signal: StopSignal, reload: impl Fn()) {
+fn run_local_cluster(
+    config: &Config,
+    count: usize,
+    is_secure: bool,
+    signal: StopSignal,
+    reload: impl Fn(),
+) {
     let folder = config.data.first().cloned().unwrap_or_default();
     let start = if is_secure { LocalCluster::start_secure } else { LocalCluster::start };
     let (cluster, signal) = signal.during(|| start(&folder, count, config));

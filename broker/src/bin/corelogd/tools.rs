@@ -109,7 +109,10 @@ fn last_step(profile: &Path) -> String {
 }
 
 fn rotation_advice(step: RotationStep, key: &Path) -> String {
-    let copy = format!("Copy {} to all brokers. Each applies it within 10 s, or at SIGHUP.", key.display());
+    let copy = format!(
+        "Copy {} to all brokers. Each applies it within 10 s, or at SIGHUP.",
+        key.display()
+    );
     let authorities = key.with_file_name(AUTHORITIES_FILE);
     let authorities = authorities.display();
     match step {

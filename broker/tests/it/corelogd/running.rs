@@ -16,14 +16,14 @@ use super::{corelogd, refusal, write_config};
 use crate::support::{PATIENCE, eventually, real_directory};
 
 /// A broker that is killed when dropped.
-struct Process {
+pub struct Process {
     child: Child,
-    address: String,
+    pub address: String,
     log: PathBuf,
 }
 
 impl Process {
-    fn start(config: &Path, adjust: impl FnOnce(&mut Command) -> &mut Command) -> Self {
+    pub fn start(config: &Path, adjust: impl FnOnce(&mut Command) -> &mut Command) -> Self {
         let log = config.with_extension("log");
         let mut command = Command::new(env!("CARGO_BIN_EXE_corelogd"));
         command.arg("--config").arg(config).env("CORELOG_LOG_SEGMENT_BYTES", "2097152");
@@ -38,17 +38,17 @@ impl Process {
         process
     }
 
-    fn client(&self) -> Client {
+    pub fn client(&self) -> Client {
         Client::builder().address(&self.address).connect().unwrap()
     }
 
-    fn signal(&self, signal: i32) {
+    pub fn signal(&self, signal: i32) {
         // SAFETY: the child is ours and has not been waited for.
         assert_eq!(unsafe { libc::kill(self.child.id() as i32, signal) }, 0);
     }
 
     /// Waits until the log has this text, and returns how often.
-    fn logged(&self, text: &str) -> usize {
+    pub fn logged(&self, text: &str) -> usize {
         eventually(PATIENCE, || {
             let log = fs::read_to_string(&self.log).unwrap();
             Some(log.matches(text).count()).filter(|count| *count > 0).ok_or(log)
@@ -192,13 +192,15 @@ fn each_insecure_listener_warns_once() {
         return println!("skipped: no network namespace");
     }
     // SAFETY: between fork and exec, one system call that allocates nothing.
-    let broker =
-        Process::start(&write_config(directory.path(), "listen = \"0.0.0.0:0\"\nkafka.listen = \"0.0.0.0:0\""), |it| unsafe {
+    let broker = Process::start(
+        &write_config(directory.path(), "listen = \"0.0.0.0:0\"\nkafka.listen = \"0.0.0.0:0\""),
+        |it| unsafe {
             it.arg("--insecure").pre_exec(|| match libc::unshare(libc::CLONE_NEWNET) {
                 0 => Ok(()),
                 _ => Err(std::io::Error::last_os_error()),
             })
-        });
+        },
+    );
     assert_eq!(broker.logged("listening beyond loopback without authentication"), 2);
     assert_eq!(broker.logged("setting=\"kafka.listen\""), 1);
 }

@@ -24,7 +24,7 @@ pub fn remove(
     let onto: Vec<BrokerId> = onto.iter().copied().map(BrokerId).collect();
     let plan = |status: &ClusterStatusReply| plan_removal(status, broker, &onto);
     let done = format!(
-        "broker {broker} is removed permanently: stop it if it is running; its number cannot be reused"
+        "broker {broker} is removed permanently: stop it if it is running; its number cannot be reused; if the cluster is secured, its host still has the cluster key"
     );
     carry_out(context, output, admin, plan, (&done, how))
 }

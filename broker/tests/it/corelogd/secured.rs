@@ -1,0 +1,200 @@
+//! `corelogd` with a cluster key: `init`, `rotate-key`, reloads, and the starts that it refuses.
+
+use std::fs;
+use std::net::TcpListener;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::Path;
+use std::process::{Command, Output};
+
+use corelog::{Client, Position, Profile, Record};
+use corelog_broker::fatal::FatalReason;
+use corelog_broker::keys::testing::TestAuthority;
+use corelog_broker::{Broker, LocalCluster, init};
+
+use super::running::Process;
+use super::{corelogd, refusal, write_config};
+use crate::support::{PATIENCE, eventually, real_directory, small_config};
+
+fn run_in(folder: &Path, arguments: &[&str]) -> Output {
+    Command::new(env!("CARGO_BIN_EXE_corelogd"))
+        .args(arguments)
+        .current_dir(folder)
+        .output()
+        .unwrap()
+}
+
+fn succeed_in(folder: &Path, arguments: &[&str]) -> String {
+    let output = run_in(folder, arguments);
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn mode(path: &Path) -> u32 {
+    fs::metadata(path).unwrap().permissions().mode() & 0o777
+}
+
+fn client(profile: &Profile, address: &str) -> Client {
+    Client::builder().address(address).profile(profile).connect().unwrap()
+}
+
+fn principal(profile: &Profile, address: &str) -> Result<String, corelog::Error> {
+    Ok(client(profile, address).login()?.principal)
+}
+
+#[test]
+fn init_gives_a_cluster_whose_key_rotates_without_a_restart() {
+    let Some(directory) = real_directory() else { return };
+    let folder = directory.path();
+    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    succeed_in(folder, &["init", &address]);
+    let profile = folder.join("admin.profile");
+    assert_eq!([&profile, &folder.join("cluster/cluster.key")].map(|path| mode(path)), [0o600; 2]);
+    let again = refusal(&run_in(folder, &["init", &address]), FatalReason::Config);
+    assert!(again.contains("exists, and a running cluster may need it"), "{again}");
+
+    let broker = Process::start(&folder.join("cluster/corelogd.toml"), |command| {
+        command
+            .current_dir(folder)
+            .envs([("CORELOG_SHARDS", "1"), ("CORELOG_FREE_BYTES_MIN", "0")]);
+        command.env("CORELOG_ADMIN_LISTEN", "off").env("CORELOG_KAFKA_LISTEN", "off")
+    });
+    let first = Profile::load(&profile).unwrap();
+    assert_eq!(first.addresses, [address.as_str()]);
+    assert_eq!(principal(&first, &address).unwrap(), "User:admin");
+
+    for step in 1..=3 {
+        let advice = succeed_in(
+            folder,
+            &["rotate-key", "cluster/cluster.key", "--profile", "admin.profile"],
+        );
+        assert!(advice.starts_with(&format!("Step {step} of 3")), "{advice}");
+        broker.signal(libc::SIGHUP);
+        // The broker logs this after it has applied the key.
+        eventually(PATIENCE, || {
+            (broker.logged("configuration reloaded") == step).then_some(()).ok_or(step)
+        });
+        assert_eq!(principal(&Profile::load(&profile).unwrap(), &address).unwrap(), "User:admin");
+        assert_eq!(
+            principal(&first, &address).is_ok(),
+            step == 1,
+            "the first profile has only the old authority"
+        );
+    }
+}
+
+/// Case T7: the key is missing, empty or unreadable after the cluster has been secured.
+#[test]
+fn secured_cluster_keeps_its_records_and_never_starts_without_the_key() {
+    let Some(directory) = real_directory() else { return };
+    let folder = directory.path();
+    let config = write_config(folder, "admin.listen = 'off'");
+    let broker = Process::start(&config, |command| command);
+    broker.client().admin().create_topic("t", 1).unwrap();
+    broker.client().producer().send(&Record::to("t").value("before")).unwrap().wait().unwrap();
+    drop(broker);
+    let lanes = folder.join("data/lanes");
+    let segment = fs::read_dir(lanes.join("0")).unwrap().next().unwrap().unwrap().path();
+    assert_eq!([&folder.join("data"), &lanes, &lanes.join("0")].map(|path| mode(path)), [0o700; 3]);
+    assert_eq!([&segment, &folder.join("data/corelog.meta")].map(|path| mode(path)), [0o600; 2]);
+    // As an earlier version has left it.
+    fs::set_permissions(&lanes, fs::Permissions::from_mode(0o755)).unwrap();
+
+    succeed_in(folder, &["init", "--config", "corelogd.toml"]);
+    let broker = Process::start(&config, |command| command);
+    let mut consumer =
+        client(&Profile::load(&folder.join("admin.profile")).unwrap(), &broker.address).consumer();
+    consumer.assign("t", 0, Position::Beginning);
+    assert_eq!(consumer.next_record(PATIENCE).unwrap().unwrap().value(), Some(&b"before"[..]));
+    assert_eq!(mode(&lanes), 0o700);
+    drop((consumer, broker));
+
+    let refused = |command: &mut Command, part: &str| {
+        let sentence = refusal(&command.output().unwrap(), FatalReason::Config);
+        assert!(sentence.contains(part), "{sentence}");
+    };
+    refused(corelogd(&config).env("CORELOG_SECURITY_KEY", ""), "is empty: give it a value");
+    refused(corelogd(&config).arg("--insecure"), "remove one of them");
+    fs::write(folder.join("cluster.key"), "").unwrap();
+    refused(&mut corelogd(&config), "is no cluster key");
+    fs::remove_file(folder.join("cluster.key")).unwrap();
+    refused(corelogd(&config).arg("--check-config"), "Cannot read");
+    for lines in ["", "security.key = ''", "security.insecure = true"] {
+        refused(&mut corelogd(&write_config(folder, lines)), "belongs to a secured cluster");
+    }
+}
+
+#[test]
+fn address_beyond_loopback_without_a_key_is_refused_before_anything_is_created() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = write_config(directory.path(), "");
+    // The address is reserved for documentation, so a broker that overlooks it still opens no port.
+    for variable in ["CORELOG_LISTEN", "CORELOG_KAFKA_LISTEN", "CORELOG_ADMIN_LISTEN"] {
+        for options in [&[][..], &["--check-config"]] {
+            let output = corelogd(&config).env(variable, "198.51.100.77:7").args(options).output();
+            let sentence = refusal(&output.unwrap(), FatalReason::Config);
+            assert!(sentence.contains("`corelogd init`"), "{sentence}");
+        }
+    }
+    assert!(!directory.path().join("data").exists());
+}
+
+/// Case T5: a symbolic link is swapped, and the new files have the modification time of the old ones. No signal is sent.
+#[test]
+fn renewed_certificate_reaches_new_connections_and_breaks_no_open_one() {
+    let Some(directory) = real_directory() else { return };
+    let folder = directory.path();
+    init::new_cluster(
+        &["localhost".into()],
+        &folder.join("cluster"),
+        &folder.join("admin.profile"),
+    )
+    .unwrap();
+    let [old, new] = ["old", "new"].map(|name| {
+        let authority = TestAuthority::generate();
+        let issued = authority.server(&["own.example.org"]);
+        fs::create_dir(folder.join(name)).unwrap();
+        for (file, content) in [("own.pem", &issued.certificate_pem), ("own.key", &issued.key_pem)]
+        {
+            let path = folder.join(name).join(file);
+            fs::write(&path, content).unwrap();
+            fs::File::open(path).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+        }
+        let mut profile = Profile::load(&folder.join("admin.profile")).unwrap();
+        let tls = profile.tls.as_mut().unwrap();
+        (tls.authorities_pem, tls.server_name) = (authority.pem(), "own.example.org".into());
+        profile
+    });
+    symlink("old", folder.join("current")).unwrap();
+    let mut config = small_config(&folder.join("data"));
+    config.security.key = folder.join("cluster/cluster.key");
+    (config.tls.certificate, config.tls.key) =
+        (folder.join("current/own.pem"), folder.join("current/own.key"));
+    let broker = Broker::start(config).unwrap();
+    let address = broker.address().to_string();
+    let open = client(&old, &address);
+    open.admin().create_topic("t", 1).unwrap();
+    let send = || open.producer().send(&Record::to("t").value("v")).unwrap().wait().unwrap();
+    send();
+    assert!(principal(&new, &address).is_err());
+
+    symlink("new", folder.join("next")).unwrap();
+    fs::rename(folder.join("next"), folder.join("current")).unwrap();
+    eventually(PATIENCE, || principal(&new, &address));
+    assert!(principal(&old, &address).is_err());
+    // This client could not connect again, so its connection has survived.
+    assert_eq!(send().offset, Some(corelog::Offset(1)));
+}
+
+#[test]
+fn secure_local_cluster_keeps_its_admin_through_a_restart() {
+    let Some(directory) = real_directory() else { return };
+    let (folder, settings) = (directory.path(), small_config(directory.path()));
+    for _ in 0..2 {
+        let cluster = LocalCluster::start_secure(folder, 1, &settings).unwrap();
+        let profile = Profile::load(&folder.join(init::PROFILE_FILE)).unwrap();
+        assert_eq!(principal(&profile, &profile.addresses[0]).unwrap(), "User:admin");
+        cluster.stop();
+    }
+    let error = LocalCluster::start(folder, 1, &settings).unwrap_err();
+    assert!(error.to_string().contains("give --secure"), "{error}");
+}
