@@ -34,14 +34,15 @@ impl Authority {
 
     /// `clients`: the authority of the clients' certificates, if they need one.
     fn server(&self, name: &str, clients: Option<&Self>) -> Arc<ServerConfig> {
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier = clients.map_or_else(WebPkiClientVerifier::no_client_auth, |authority| {
             let mut roots = RootCertStore::empty();
             roots.add(authority.0.der().clone()).unwrap();
-            WebPkiClientVerifier::builder(Arc::new(roots)).build().unwrap()
+            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider)).build().unwrap()
         });
         let (certificate, key) = self.issue(name);
         let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
-        let builder = ServerConfig::builder().with_client_cert_verifier(verifier);
+        let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap().with_client_cert_verifier(verifier);
         Arc::new(builder.with_single_cert(vec![certificate.into()], key).unwrap())
     }
 
