@@ -32,6 +32,9 @@ pub struct Arguments {
     /// File with the addresses of a secured cluster and a user's credentials, from `corelogd init` or `corelog user add`.
     #[arg(long, global = true, value_name = "FILE", env = "CORELOG_PROFILE")]
     pub profile: Option<PathBuf>,
+    /// Act as superuser with this cluster key, and not as the profile's user: after a lost password, or without a quorum.
+    #[arg(long, global = true, value_name = "FILE")]
+    pub cluster_key: Option<PathBuf>,
     /// Print JSON instead of text.
     #[arg(long, global = true)]
     pub json: bool,

@@ -5,7 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use corelog::cluster::{BrokerStatus, ClusterStatusReply};
-use corelog::{Admin, Builder, Client, Error, Profile};
+use corelog::{Admin, Builder, Client, ClientCertificate, Error, Profile, Tls};
+use corelog_keys::{ClusterKey, Identity, KeyHolder};
 
 use crate::failure::{Exit, Failure, PROFILE_FIX};
 
@@ -71,10 +72,17 @@ impl Context {
     }
 }
 
-/// Loads the profile that `--profile` names.
-pub fn load_profile(path: Option<&Path>) -> Result<Option<Profile>, Failure> {
+/// Loads the profile that `--profile` names. With `--cluster-key`, only its addresses count.
+pub fn load_profile(path: Option<&Path>, cluster_key: Option<&Path>) -> Result<Option<Profile>, Failure> {
     let loaded = path.map(Profile::load).transpose();
-    loaded.map_err(|error| Failure::new(Exit::Input, error.to_string()).fix(PROFILE_FIX))
+    let profile = loaded.map_err(|error| Failure::new(Exit::Input, error.to_string()).fix(PROFILE_FIX))?;
+    let Some(cluster_key) = cluster_key else { return Ok(profile) };
+    let issued = ClusterKey::load(cluster_key).and_then(|key| key.issue(KeyHolder::Superuser));
+    let Identity { certificate_pem, key_pem, authorities_pem, server_name } =
+        issued.map_err(|error| Failure::new(Exit::Input, error.to_string()))?;
+    let certificate = Some(ClientCertificate { certificate_pem, key_pem, is_of_cluster_key: true });
+    let tls = Some(Tls { authorities_pem, server_name, certificate });
+    Ok(Some(Profile { tls, login: None, ..profile.unwrap_or_default() }))
 }
 
 /// The addresses to use without `--broker`.

@@ -3,4 +3,5 @@
 
 mod cluster;
 mod command_line;
+mod profiles;
 mod support;

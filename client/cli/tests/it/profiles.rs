@@ -1,0 +1,64 @@
+//! `--profile` and `--cluster-key`, against a broker with a key.
+
+use std::path::Path;
+
+use corelog::{ExposeSecret, Login, Profile, Tls};
+use corelog_broker::LocalCluster;
+use corelog_keys::ClusterKey;
+
+use crate::support::{Ran, command, feed, small_broker};
+
+/// Runs a command with one line of input. Its timeout is so long that only a final error ends it.
+fn run(folder: &Path, words: &str) -> Ran {
+    let mut command = command(&words.split(' ').collect::<Vec<_>>());
+    command.args(["--timeout", "1h"]).current_dir(folder);
+    feed(command, b"one record\n")
+}
+
+/// Case T6, for the command line: a broker with another name or another authority. Also wrong and missing credentials.
+#[test]
+fn right_profile_or_cluster_key_works_and_each_wrong_one_is_explained_without_retries() {
+    let Some((folder, config)) = small_broker() else { return };
+    let folder = folder.path();
+    let cluster = LocalCluster::start_secure(&folder.join("cluster"), 1, &config).unwrap();
+    let (admin, address) = (cluster.admin_profile().unwrap(), cluster.addresses()[0]);
+    admin.save(&folder.join("admin")).unwrap();
+    for words in [
+        "--profile admin topic create orders".to_owned(),
+        "--profile admin produce orders".to_owned(),
+        format!("--cluster-key cluster/cluster.key --broker {address} produce orders"),
+    ] {
+        let ran = run(folder, &words);
+        assert_eq!(ran.code, Some(0), "{words}: {}", ran.stderr);
+    }
+
+    let tls = admin.tls.clone().unwrap();
+    let foreign = ClusterKey::generate("admin", &"unused".into()).unwrap();
+    foreign.save(&folder.join("foreign.key")).unwrap();
+    let with_tls = |tls| Profile { tls, ..admin.clone() };
+    for (name, profile) in [
+        ("name", with_tls(Some(Tls { server_name: "other.example".into(), ..tls.clone() }))),
+        ("authority", with_tls(Some(Tls { authorities_pem: foreign.authorities_pem(), ..tls }))),
+        ("password", Profile { login: Some(Login::password("admin", "guess")), ..admin.clone() }),
+        ("anonymous", Profile { login: None, ..admin.clone() }),
+    ] {
+        profile.save(&folder.join(name)).unwrap();
+    }
+    let Some(Login::Password { password, .. }) = &admin.login else { panic!("a password") };
+    for (options, code, cause) in [
+        ("--profile name", 1, "`server_name`"),
+        ("--profile authority", 1, "another cluster"),
+        ("--profile admin --cluster-key foreign.key", 1, "another cluster"),
+        ("--profile password", 1, "cannot log in"),
+        ("--profile anonymous", 1, "cannot log in"),
+        (&format!("--broker {address}"), 1, "cannot log in"),
+        ("--profile missing", 2, "profile missing: cannot be read"),
+    ] {
+        let ran = run(folder, &format!("{options} produce orders"));
+        assert_eq!(ran.code, Some(code), "{options}: {}", ran.stderr);
+        assert!(ran.stderr.contains(cause), "{options}: {}", ran.stderr);
+        assert!(ran.stderr.contains("fix: set --profile"), "{options}: {}", ran.stderr);
+        assert!(!ran.stderr.contains(password.expose_secret()));
+    }
+    assert_eq!(run(folder, "--profile admin consume orders").stdout, "one record\n".repeat(2));
+}
