@@ -4,6 +4,7 @@
 //! [`network`] can cut the connections between brokers. [`volume`] is a file system for a single broker.
 
 pub mod network;
+mod security;
 mod volume;
 
 use std::fs::{self, File};
@@ -19,7 +20,6 @@ use corelog_broker::config::{AdminSettings, Config, KafkaSettings, Listen, NodeL
 use corelog_protocol::ids::BrokerId;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::load::admin::Admin;
 use crate::os;
 use network::Network;
 use volume::Volume;
@@ -73,6 +73,8 @@ pub struct Brokers {
     last_id: u32,
     /// Each broker gets a file system of its own when it first starts.
     has_volumes: bool,
+    /// None: the brokers have no cluster key.
+    admin_profile: Option<corelog::Profile>,
 }
 
 /// An address in the network, and the broker there.
@@ -154,6 +156,7 @@ impl Brokers {
             folder: folder.to_owned(),
             last_id: count as u32,
             has_volumes: false,
+            admin_profile: None,
         })
     }
 
@@ -300,7 +303,7 @@ impl Brokers {
 
     fn wait_for_answer(&mut self, at: usize) -> Result<()> {
         let begin = Instant::now();
-        while Admin::connect(self.network.address(at)).is_err() {
+        while !self.answers(at) {
             self.check()?;
             ensure!(begin.elapsed() <= START_MAX, self.failure(at, "does not answer"));
             std::thread::sleep(Duration::from_millis(2));

@@ -35,6 +35,9 @@ pub struct Arguments {
     /// Environment variable of B's broker
     #[arg(long, value_name = "NAME=VALUE")]
     b_env: Vec<String>,
+    /// Give B's broker a cluster key, as `broker.secure` does
+    #[arg(long)]
+    b_secure: bool,
     /// Layouts of `corelog-tune plan` for the two brokers and their load
     #[arg(long, num_args = 2, value_names = ["A", "B"])]
     layouts: Vec<PathBuf>,
@@ -103,6 +106,10 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     );
     let mut sides =
         [side(arguments, &arguments.a, &[])?, side(arguments, &arguments.b, &arguments.b_env)?];
+    if arguments.b_secure {
+        sides[1].scenario.broker.secure = true;
+        sides[1].name.push_str(", secured");
+    }
     for (side, layout) in sides.iter_mut().zip(&arguments.layouts) {
         side.name = format!("layout {}, {}", stem(&layout.to_string_lossy()), side.name);
         side.target.layout = Some(layout.clone());

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
+use corelog::Profile;
 use corelog_broker::config::Config;
 use corelog_protocol::checksum::crc32c;
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,9 @@ pub struct Target {
     /// Addresses of brokers that already run (default: start brokers as the scenario says)
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub broker: Vec<String>,
+    /// Credentials for the brokers of --broker, if they are secured (default: CORELOG_PROFILE)
+    #[arg(long, value_name = "FILE", requires = "broker")]
+    pub profile: Option<PathBuf>,
     /// Start this corelogd instead of the broker that is linked into the bench
     #[arg(long, value_name = "PATH", conflicts_with = "broker")]
     pub binary: Option<PathBuf>,
@@ -148,6 +152,8 @@ pub struct Session {
     /// `None`: they were already running.
     brokers: Option<Brokers>,
     addresses: Vec<SocketAddr>,
+    /// Empty if the brokers are not secured.
+    profile: Profile,
     pub label: Label,
     /// Cores of the load. Another session may have moved the calling thread since the start.
     load_cores: Vec<usize>,
@@ -178,10 +184,15 @@ impl Session {
             let label = Label { origin: Origin::Given, text, settings: String::new() };
             (None, addresses, label)
         };
+        let profile = match (&brokers, &target.profile) {
+            (Some(brokers), _) => brokers.add_load_user()?,
+            (None, Some(path)) => Profile::load(path)?,
+            (None, None) => Profile::from_env()?.unwrap_or_default(),
+        };
         // Brokers that were already running may have topics of other runs.
         let seed = crate::seed_from_clock() & 0xffff_ffff_ffff;
         let load_cores = corelog_tuning::allowed_cores();
-        Ok(Self { kind: target.driver, brokers, addresses, label, load_cores, seed, folder })
+        Ok(Self { kind: target.driver, brokers, addresses, profile, label, load_cores, seed, folder })
     }
 
     pub fn measure(&mut self, scenario: &Scenario, progress: Progress) -> Result<Measured> {
@@ -198,13 +209,13 @@ impl Session {
     pub fn driver(&self, scenario: &Scenario) -> Result<Box<dyn Driver>> {
         Ok(match self.kind {
             #[cfg(feature = "kafka")]
-            Kind::Kafka => Box::new(drivers::kafka::Kafka::connect(&self.addresses, scenario)?),
+            Kind::Kafka => Box::new(drivers::kafka::Kafka::connect(&self.addresses, &self.profile, scenario)?),
             #[cfg(feature = "nats")]
             Kind::Nats => Box::new(drivers::nats::Nats::connect(self.addresses[0])?),
             #[cfg(feature = "redis")]
             Kind::Redis => Box::new(drivers::redis::Redis::connect(self.addresses[0])?),
             // `Kind::check` has refused the drivers that this build lacks.
-            _ => Box::new(drivers::corelog::Corelog::connect(&self.addresses, &scenario.messages)?),
+            _ => Box::new(drivers::corelog::Corelog::connect(&self.addresses, &self.profile, &scenario.messages)?),
         })
     }
 }
@@ -251,6 +262,9 @@ fn start_brokers(target: &Target, scenario: &Scenario, folder: &Path) -> Result<
     if target.driver == Kind::Kafka {
         brokers.open_kafka_ports()?;
     }
+    if wanted.secure {
+        brokers.secure()?;
+    }
     brokers.start_all()?;
     os::pin_to_any(&cores.load)?;
     let (origin, name) = match &program {
@@ -263,6 +277,7 @@ fn start_brokers(target: &Target, scenario: &Scenario, folder: &Path) -> Result<
     };
     let shards =
         if config.shards == 1 { "1 shard".into() } else { format!("{} shards", config.shards) };
+    let name = if wanted.secure { format!("{name}, secured") } else { name };
     let text = match wanted.count {
         1 => format!("{name} ({shards} in all)"),
         count => format!("{count} x {name} ({shards} each)"),

@@ -99,6 +99,32 @@ fn a_running_broker_is_measured_and_keeps_running() {
 }
 
 #[test]
+fn secured_brokers_are_started_and_measured() {
+    let _machine = machine::shared();
+    let folder = tempfile::tempdir().unwrap();
+    let scenario = scenario(folder.path(), "[broker]\ncount = 3\nsecure = true\n");
+    let result = verified(&[&scenario], &folder.path().join("out"));
+    assert!(result["brokers"].as_str().unwrap().contains("secured"));
+    assert_eq!(result["shards"].as_array().unwrap().len(), 3);
+}
+
+/// Case T6, for the bench.
+#[test]
+fn running_broker_that_the_profile_does_not_vouch_for_gets_no_load() {
+    let _machine = machine::shared();
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = LocalCluster::start_secure(folder.path(), 1, &config(folder.path())).unwrap();
+    let mut profile = cluster.admin_profile().unwrap();
+    profile.tls.as_mut().unwrap().server_name = "other.example".into();
+    let path = folder.path().join("other.profile");
+    profile.save(&path).unwrap();
+    let arguments = [&scenario(folder.path(), ""), "--broker", &profile.addresses[0]];
+    let mut command = run(&arguments, &folder.path().join("out"));
+    command.env("CORELOG_PROFILE", path);
+    fails(command, "lacks the profile's `server_name`");
+}
+
+#[test]
 fn one_address_is_enough_for_a_running_cluster() {
     let _machine = machine::shared();
     let folder = tempfile::tempdir().unwrap();

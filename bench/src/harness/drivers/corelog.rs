@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use corelog::{
     Admin, BrokerId, CallbackProducer, Client, Consumer, ConsumerConfig, Leader, Offset,
-    PartitionPlace, Position, Record as Sending, TopicSettings,
+    PartitionPlace, Position, Profile, Record as Sending, TopicSettings,
 };
 
 use super::{
@@ -17,10 +17,10 @@ use super::{
 };
 use crate::harness::scenario::Messages;
 use crate::history::Partition;
-use crate::load;
 
 pub struct Corelog {
     addresses: Vec<SocketAddr>,
+    profile: Profile,
     messages: Messages,
     /// The whole cluster, including brokers whose addresses were not given.
     brokers: Vec<(BrokerId, SocketAddr)>,
@@ -48,8 +48,8 @@ const FORMING_TIME_MAX: Duration = Duration::from_secs(30);
 const CORES_PER_BROKER: u32 = 1 << 16;
 
 impl Corelog {
-    pub fn connect(addresses: &[SocketAddr], messages: &Messages) -> Result<Self> {
-        let client = builder(addresses).connect()?;
+    pub fn connect(addresses: &[SocketAddr], profile: &Profile, messages: &Messages) -> Result<Self> {
+        let client = builder(addresses, profile).connect()?;
         let begin = Instant::now();
         let cluster = loop {
             let cluster = client.admin().cluster()?;
@@ -69,6 +69,7 @@ impl Corelog {
         let replicas = cluster.lanes.iter().map(|lane| lane.replicas.len()).max().unwrap_or(1);
         Ok(Self {
             addresses: addresses.to_vec(),
+            profile: profile.clone(),
             messages: messages.clone(),
             brokers,
             replicas,
@@ -117,7 +118,7 @@ impl Corelog {
     /// A client for a producer, which has found the topics.
     fn sender(&self, names: &[String]) -> Result<Client> {
         let linger = Duration::from_micros(self.messages.linger_us);
-        let client = builder(&self.addresses).linger(linger).connect_lazy()?;
+        let client = builder(&self.addresses, &self.profile).linger(linger).connect_lazy()?;
         let mut finder = client.consumer_with(ConsumerConfig::default());
         for name in names {
             finder.assign(name, 0, Position::Offset(Offset(0)));
@@ -133,8 +134,8 @@ impl Corelog {
     }
 }
 
-fn builder(addresses: &[SocketAddr]) -> corelog::Builder {
-    let builder = Client::builder().name("corelog-bench");
+fn builder(addresses: &[SocketAddr], profile: &Profile) -> corelog::Builder {
+    let builder = Client::builder().name("corelog-bench").profile(profile);
     addresses.iter().fold(builder, |builder, address| builder.address(address))
 }
 
@@ -195,7 +196,7 @@ impl Driver for Corelog {
 
     fn reader(&self, plan: &TopicPlan) -> Result<Box<dyn Reader>> {
         let topics = self.topics()?;
-        let client = builder(&self.addresses).connect_lazy()?;
+        let client = builder(&self.addresses, &self.profile).connect_lazy()?;
         let mut consumer = client.consumer_with(ConsumerConfig::default());
         for name in &topics.names {
             for partition in 0..plan.partitions {
@@ -215,10 +216,9 @@ impl Driver for Corelog {
     fn shards(&self) -> Result<Vec<ShardWork>> {
         let mut shards = Vec::new();
         for &(broker, address) in &self.brokers {
-            let status =
-                load::admin::Admin::connect(address).and_then(|mut admin| admin.status(""));
-            // A broker that was killed does not answer.
-            let Ok(status) = status else { continue };
+            // A new client knows only this broker. One that was killed does not answer.
+            let Ok(client) = builder(&[address], &self.profile).connect() else { continue };
+            let Ok(status) = client.admin().timeout(Duration::from_secs(10)).status("") else { continue };
             for shard in &status.shards {
                 let value = |name: &str| {
                     let column = status.names.iter().position(|known| known == name);

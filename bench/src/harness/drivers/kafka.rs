@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use corelog_protocol::ids::BrokerId;
+use corelog::{ExposeSecret, Login, Profile};
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use rdkafka::client::DefaultClientContext;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
@@ -62,7 +63,7 @@ pub struct Kafka {
 }
 
 impl Kafka {
-    pub fn connect(addresses: &[SocketAddr], scenario: &Scenario) -> Result<Self> {
+    pub fn connect(addresses: &[SocketAddr], profile: &Profile, scenario: &Scenario) -> Result<Self> {
         let servers: Vec<_> = addresses.iter().map(ToString::to_string).collect();
         let servers = servers.join(",");
         let mut config = ClientConfig::new();
@@ -72,6 +73,7 @@ impl Kafka {
             .set("socket.nagle.disable", "true")
             // Connects to all brokers at once, and not at the first message for each.
             .set("enable.sparse.connections", "false");
+        apply_profile(profile, &mut config)?;
         let admin: AdminClient<DefaultClientContext> = config.create()?;
         let answer = admin.inner().fetch_metadata(None, TIMEOUT);
         answer.with_context(|| format!("no Kafka broker answers at {servers}"))?;
@@ -159,6 +161,23 @@ fn warm_up_topic(plan: &TopicPlan) -> String {
 
 fn topic_names(plan: &TopicPlan) -> Vec<String> {
     (0..plan.count).map(|topic| plan.name(topic)).collect()
+}
+
+/// Sets TLS and SCRAM. Kafka's clients verify the host of each broker, not the profile's server name.
+fn apply_profile(profile: &Profile, config: &mut ClientConfig) -> Result<()> {
+    match (&profile.tls, &profile.login) {
+        (None, None) => {}
+        (Some(tls), Some(Login::Password { user, password })) if tls.certificate.is_none() => {
+            config
+                .set("security.protocol", "SASL_SSL")
+                .set("ssl.ca.pem", &tls.authorities_pem)
+                .set("sasl.mechanism", "SCRAM-SHA-256")
+                .set("sasl.username", user)
+                .set("sasl.password", password.expose_secret());
+        }
+        _ => anyhow::bail!("--driver kafka needs a profile with `authorities` and a password"),
+    }
+    Ok(())
 }
 
 impl Driver for Kafka {

@@ -104,6 +104,9 @@ pub struct Brokers {
     pub count: usize,
     /// Shards of each broker. 0: half of the cores (the load uses the other half), or 1 in a cluster.
     pub shards: usize,
+    /// The brokers have a cluster key. The load uses TLS, and logs in as a user with rules.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub secure: bool,
     /// Settings as in `corelogd.toml`.
     pub settings: toml::Table,
 }
@@ -174,7 +177,7 @@ impl Default for Topics {
 
 impl Default for Brokers {
     fn default() -> Self {
-        Self { count: 1, shards: 0, settings: toml::Table::new() }
+        Self { count: 1, shards: 0, secure: false, settings: toml::Table::new() }
     }
 }
 

@@ -1,0 +1,63 @@
+//! Secures the brokers of a measurement: a cluster key, and a user for the load.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use corelog::access::{AccessEdit, BuiltInRole, Membership, Operation, Pattern, Principal, ResourceKind, Rule};
+use corelog::{Client, Login, Profile, Tls};
+use corelog_broker::keys::{ClusterKey, random_bytes};
+
+use super::Brokers;
+
+const ADMIN: &str = "admin";
+const USER: &str = "bench";
+
+/// Time for one attempt to log in at a broker that is starting.
+const LOGIN_TIME_MAX: Duration = Duration::from_secs(5);
+
+impl Brokers {
+    /// Gives all brokers a new cluster key. Call it before the first start.
+    pub fn secure(&mut self) -> Result<()> {
+        let password = random_password();
+        let key = ClusterKey::generate(ADMIN, &password.as_str().into())?;
+        let path = self.folder.join("cluster.key");
+        key.save(&path)?;
+        self.nodes.iter_mut().for_each(|node| node.config.security.key.clone_from(&path));
+        let (authorities_pem, server_name) = (key.authorities_pem(), key.server_name().to_owned());
+        self.admin_profile = Some(Profile {
+            tls: Some(Tls { authorities_pem, server_name, certificate: None }),
+            login: Some(Login::password(ADMIN, password)),
+            ..Profile::default()
+        });
+        Ok(())
+    }
+
+    /// Returns the profile for the load, which is empty if the brokers have no key. Otherwise this creates a user with
+    /// ordinary rules, since the checks of an admin cost less.
+    pub fn add_load_user(&self) -> Result<Profile> {
+        let Some(admin) = &self.admin_profile else { return Ok(Profile::default()) };
+        let (member, password) = (Principal::user(USER)?, random_password());
+        let allow = |operation| {
+            AccessEdit::AddRule(Rule::allow(member.clone(), operation, ResourceKind::Topic, Pattern::from_text("*")))
+        };
+        let mut edits = [Operation::Create, Operation::Write, Operation::Read].map(allow).to_vec();
+        edits.push(AccessEdit::AddMember(Membership { role: BuiltInRole::Monitor.principal(), member }));
+        let client = Client::builder().address(self.network.address(0)).profile(admin).connect()?;
+        client.admin().create_user(USER, &password, &edits)?;
+        Ok(Profile { login: Some(Login::password(USER, password)), ..admin.clone() })
+    }
+
+    /// Whether a broker completes a hello, with a login if it has a key.
+    pub(super) fn answers(&self, at: usize) -> bool {
+        let address = self.network.address(at);
+        let Some(profile) = &self.admin_profile else {
+            return crate::load::admin::Admin::connect(address).is_ok();
+        };
+        let client = Client::builder().address(address).profile(profile).connect();
+        client.is_ok_and(|client| client.admin().timeout(LOGIN_TIME_MAX).login().is_ok())
+    }
+}
+
+fn random_password() -> String {
+    format!("{:032x}", u128::from_le_bytes(random_bytes()))
+}
