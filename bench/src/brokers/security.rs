@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use corelog::access::{AccessEdit, BuiltInRole, Membership, Operation, Pattern, Principal, ResourceKind, Rule};
+use corelog::access::{
+    AccessEdit, BuiltInRole, Membership, Operation, Pattern, Principal, ResourceKind, Rule,
+};
 use corelog::{Client, Login, Profile, Tls};
 use corelog_broker::keys::{ClusterKey, random_bytes};
 
@@ -38,10 +40,18 @@ impl Brokers {
         let Some(admin) = &self.admin_profile else { return Ok(Profile::default()) };
         let (member, password) = (Principal::user(USER)?, random_password());
         let allow = |operation| {
-            AccessEdit::AddRule(Rule::allow(member.clone(), operation, ResourceKind::Topic, Pattern::from_text("*")))
+            AccessEdit::AddRule(Rule::allow(
+                member.clone(),
+                operation,
+                ResourceKind::Topic,
+                Pattern::from_text("*"),
+            ))
         };
         let mut edits = [Operation::Create, Operation::Write, Operation::Read].map(allow).to_vec();
-        edits.push(AccessEdit::AddMember(Membership { role: BuiltInRole::Monitor.principal(), member }));
+        edits.push(AccessEdit::AddMember(Membership {
+            role: BuiltInRole::Monitor.principal(),
+            member,
+        }));
         let client = Client::builder().address(self.network.address(0)).profile(admin).connect()?;
         client.admin().create_user(USER, &password, &edits)?;
         Ok(Profile { login: Some(Login::password(USER, password)), ..admin.clone() })

@@ -96,7 +96,8 @@ fn run_in(folder: &Path, times: Times, bar: &ProgressBar) -> Result<bool> {
         keys: u64::from(producer) * 1000,
         level: Durability::ALL[topic as usize],
     });
-    let driver = Corelog::connect(&brokers.addresses(), &brokers.add_load_user()?, &scenario.messages)?;
+    let driver =
+        Corelog::connect(&brokers.addresses(), &brokers.add_load_user()?, &scenario.messages)?;
     let history = History::new(std::process::id().into(), &streams)
         .promising(|level| level == Durability::QuorumDurable);
     let (events, finished) = Prepared::new(&scenario, &driver, history)?

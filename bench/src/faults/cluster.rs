@@ -90,7 +90,8 @@ fn run_in(arguments: &Arguments, folder: &Path) -> Result<bool> {
     }
     brokers.start_all()?;
     let (scenario, streams) = load(arguments.per_second);
-    let driver = Corelog::connect(&brokers.addresses(), &brokers.add_load_user()?, &scenario.messages)?;
+    let driver =
+        Corelog::connect(&brokers.addresses(), &brokers.add_load_user()?, &scenario.messages)?;
     let history =
         History::new(seed, &streams).promising(|level| level == Durability::QuorumDurable);
     let mut faults = Vec::new();

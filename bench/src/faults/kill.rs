@@ -48,7 +48,8 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     let program = Program::corelogd(arguments.broker.as_deref());
     let mut brokers = Brokers::running(program, folder, 1, &config)?;
     let (scenario, streams) = load(arguments.per_second);
-    let driver = Corelog::connect(&brokers.addresses(), &brokers.add_load_user()?, &scenario.messages)?;
+    let driver =
+        Corelog::connect(&brokers.addresses(), &brokers.add_load_user()?, &scenario.messages)?;
     let history = History::new(seed, &streams).promising(Durability::is_durable);
     let mut random = Random::new(seed);
     let mut longest = Duration::ZERO;

@@ -192,7 +192,16 @@ impl Session {
         // Brokers that were already running may have topics of other runs.
         let seed = crate::seed_from_clock() & 0xffff_ffff_ffff;
         let load_cores = corelog_tuning::allowed_cores();
-        Ok(Self { kind: target.driver, brokers, addresses, profile, label, load_cores, seed, folder })
+        Ok(Self {
+            kind: target.driver,
+            brokers,
+            addresses,
+            profile,
+            label,
+            load_cores,
+            seed,
+            folder,
+        })
     }
 
     pub fn measure(&mut self, scenario: &Scenario, progress: Progress) -> Result<Measured> {
@@ -209,13 +218,19 @@ impl Session {
     pub fn driver(&self, scenario: &Scenario) -> Result<Box<dyn Driver>> {
         Ok(match self.kind {
             #[cfg(feature = "kafka")]
-            Kind::Kafka => Box::new(drivers::kafka::Kafka::connect(&self.addresses, &self.profile, scenario)?),
+            Kind::Kafka => {
+                Box::new(drivers::kafka::Kafka::connect(&self.addresses, &self.profile, scenario)?)
+            }
             #[cfg(feature = "nats")]
             Kind::Nats => Box::new(drivers::nats::Nats::connect(self.addresses[0])?),
             #[cfg(feature = "redis")]
             Kind::Redis => Box::new(drivers::redis::Redis::connect(self.addresses[0])?),
             // `Kind::check` has refused the drivers that this build lacks.
-            _ => Box::new(drivers::corelog::Corelog::connect(&self.addresses, &self.profile, &scenario.messages)?),
+            _ => Box::new(drivers::corelog::Corelog::connect(
+                &self.addresses,
+                &self.profile,
+                &scenario.messages,
+            )?),
         })
     }
 }

@@ -73,9 +73,13 @@ impl Context {
 }
 
 /// Loads the profile that `--profile` names. With `--cluster-key`, only its addresses count.
-pub fn load_profile(path: Option<&Path>, cluster_key: Option<&Path>) -> Result<Option<Profile>, Failure> {
+pub fn load_profile(
+    path: Option<&Path>,
+    cluster_key: Option<&Path>,
+) -> Result<Option<Profile>, Failure> {
     let loaded = path.map(Profile::load).transpose();
-    let profile = loaded.map_err(|error| Failure::new(Exit::Input, error.to_string()).fix(PROFILE_FIX))?;
+    let profile =
+        loaded.map_err(|error| Failure::new(Exit::Input, error.to_string()).fix(PROFILE_FIX))?;
     let Some(cluster_key) = cluster_key else { return Ok(profile) };
     let issued = ClusterKey::load(cluster_key).and_then(|key| key.issue(KeyHolder::Superuser));
     let Identity { certificate_pem, key_pem, authorities_pem, server_name } =

@@ -48,7 +48,11 @@ const FORMING_TIME_MAX: Duration = Duration::from_secs(30);
 const CORES_PER_BROKER: u32 = 1 << 16;
 
 impl Corelog {
-    pub fn connect(addresses: &[SocketAddr], profile: &Profile, messages: &Messages) -> Result<Self> {
+    pub fn connect(
+        addresses: &[SocketAddr],
+        profile: &Profile,
+        messages: &Messages,
+    ) -> Result<Self> {
         let client = builder(addresses, profile).connect()?;
         let begin = Instant::now();
         let cluster = loop {
@@ -218,7 +222,9 @@ impl Driver for Corelog {
         for &(broker, address) in &self.brokers {
             // A new client knows only this broker. One that was killed does not answer.
             let Ok(client) = builder(&[address], &self.profile).connect() else { continue };
-            let Ok(status) = client.admin().timeout(Duration::from_secs(10)).status("") else { continue };
+            let Ok(status) = client.admin().timeout(Duration::from_secs(10)).status("") else {
+                continue;
+            };
             for shard in &status.shards {
                 let value = |name: &str| {
                     let column = status.names.iter().position(|known| known == name);

@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use corelog_protocol::ids::BrokerId;
 use corelog::{ExposeSecret, Login, Profile};
+use corelog_protocol::ids::BrokerId;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use rdkafka::client::DefaultClientContext;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
@@ -63,7 +63,11 @@ pub struct Kafka {
 }
 
 impl Kafka {
-    pub fn connect(addresses: &[SocketAddr], profile: &Profile, scenario: &Scenario) -> Result<Self> {
+    pub fn connect(
+        addresses: &[SocketAddr],
+        profile: &Profile,
+        scenario: &Scenario,
+    ) -> Result<Self> {
         let servers: Vec<_> = addresses.iter().map(ToString::to_string).collect();
         let servers = servers.join(",");
         let mut config = ClientConfig::new();

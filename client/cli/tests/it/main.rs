@@ -5,3 +5,4 @@ mod cluster;
 mod command_line;
 mod profiles;
 mod support;
+mod tokens;
