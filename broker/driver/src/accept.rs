@@ -1,5 +1,7 @@
 //! Accepts connections. On the native port it reads exactly the preamble, and passes the socket to the shard that the
 //! preamble names. All later bytes are read by that shard. A Kafka client stays on the shard that has accepted it.
+//!
+//! A broker with a cluster key passes each socket to the `gate` instead, unread.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -16,6 +18,7 @@ use glommio::timer::{Timer, sleep};
 use socket2::{SockRef, TcpKeepalive};
 
 use crate::core::{Core, Inner, Life};
+use crate::gate::{Arrival, GateHandle};
 use crate::mail::Mail;
 use crate::open_files::SHORTAGE_PAUSE;
 use crate::task::yield_to_io;
@@ -31,6 +34,9 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The kernel drops a connection whose data or probes are not acknowledged for this long (`TCP_USER_TIMEOUT`).
 const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// Pause before a socket is offered again to a gate that is behind.
+const GATE_PAUSE: Duration = Duration::from_millis(1);
 
 /// The protocol of a listening socket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -68,6 +74,7 @@ pub async fn accept_loop(
     };
     // SAFETY: a listening socket that was just given up by its owner.
     let listener = unsafe { TcpListener::from_raw_fd(listener.into_raw_fd()) };
+    let gate = core.with(|inner| inner.gate.clone());
     let mut accepted: u64 = 0;
     let mut at_once = 0;
     loop {
@@ -85,10 +92,20 @@ pub async fn accept_loop(
             Ok(stream) => {
                 // The peer has already disconnected.
                 let Ok(peer) = stream.peer_addr() else { continue };
+                if let Some(gate) = &gate {
+                    match take_socket(&stream) {
+                        Ok(socket) => {
+                            drop(stream);
+                            pass_to_gate(gate, Arrival { socket, peer, protocol }).await;
+                        }
+                        Err(reason) => refuse(&core, peer, &reason),
+                    }
+                    continue;
+                }
                 if protocol == Protocol::Kafka {
                     // The shard applies its limits on connections at once.
                     match take_socket(&stream) {
-                        Ok(socket) => core.open_kafka(socket, peer),
+                        Ok(socket) => core.open_plain(socket, protocol, peer),
                         Err(reason) => refuse(&core, peer, &reason),
                     }
                     continue;
@@ -132,6 +149,14 @@ pub async fn accept_loop(
     }
 }
 
+/// Waits while the gate is behind. Further connections stay in the kernel's backlog meanwhile.
+async fn pass_to_gate(gate: &GateHandle, mut arrival: Arrival) {
+    while let Err(returned) = gate.accept(arrival) {
+        arrival = returned;
+        sleep(GATE_PAUSE).await;
+    }
+}
+
 fn route(
     core: &Rc<Core>,
     preamble: Preamble,
@@ -142,7 +167,7 @@ fn route(
     let wanted = usize::from(preamble.shard.0);
     // A client may name any shard, or a shard number from a time when the broker had more shards: both are served here.
     if wanted == config.shard || wanted >= config.shards {
-        return core.open(socket, peer);
+        return core.open_plain(socket, Protocol::Native, peer);
     }
     core.with(|inner| {
         inner.counters.sockets_handed_over += 1;

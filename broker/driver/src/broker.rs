@@ -16,6 +16,7 @@ use corelog_controller::balance::BalanceConfig;
 use corelog_keys::Keyring;
 use corelog_protocol::ids::{ClusterId, ShardId};
 use corelog_shard::{Shard, ShardConfig, Volume};
+use corelog_tuning::Sizing;
 use socket2::Socket;
 
 use crate::accept::{AcceptConfig, Protocol};
@@ -23,6 +24,7 @@ use crate::command::{Command, ShardHandle, ShardReport};
 use crate::config::{Config, ConfigError};
 use crate::counters::{Counters, ShardCounters};
 use crate::executor::Setup;
+use crate::gate::{Gate, GateConfig};
 use crate::housekeeping::HousekeepingPin;
 use crate::identity::{self, Identity};
 use crate::kafka_ports::KafkaPorts;
@@ -67,6 +69,7 @@ pub struct Driver {
     monitor_thread: Option<PeriodicThread>,
     keyring: Option<Arc<Keyring>>,
     keyring_threads: Vec<PeriodicThread>,
+    gate: Option<Gate>,
     /// The locks on the data directories, held until the last shard has ended.
     locks: Vec<File>,
 }
@@ -122,12 +125,20 @@ impl Driver {
             monitor_thread: None,
             keyring_threads: keyring_threads.map_err(StartError::thread)?.unwrap_or_default(),
             keyring,
+            gate: None,
             locks,
         };
         let channels = ShardChannels::connect_all(shards);
-        for (shard, (shard_config, channels)) in shard_configs.into_iter().zip(channels).enumerate()
-        {
-            let (handle, command_receiver) = ShardHandle::new().map_err(StartError::thread)?;
+        let handles: io::Result<(Vec<_>, Vec<_>)> =
+            (0..shards).map(|_| ShardHandle::new()).collect();
+        let (handles, receivers) = handles.map_err(StartError::thread)?;
+        if let Some(keyring) = broker.keyring() {
+            let gate_config = GateConfig::new(config, connection_limits.preambles * shards);
+            let gate = Gate::start(gate_config, keyring, handles.clone());
+            broker.gate = Some(gate.map_err(StartError::thread)?);
+        }
+        let parts = shard_configs.into_iter().zip(channels).zip(receivers);
+        for (shard, ((shard_config, channels), command_receiver)) in parts.enumerate() {
             let setup = Setup {
                 shard,
                 machine: machine(shard_config),
@@ -142,13 +153,14 @@ impl Driver {
                     preambles_max: connection_limits.preambles,
                     preamble_time_max: Duration::from_millis(config.network.preamble_ms_max),
                 },
+                gate: broker.gate.as_ref().map(|gate| gate.handle(shard)),
                 channels,
                 command_receiver,
                 heartbeats: Arc::clone(&heartbeats[shard]),
                 reports: report_sender.clone(),
             };
             let core = is_pinned.then_some(sizing.cores[shard]);
-            broker.shards.push(ShardThread::start(handle, setup, core, config)?);
+            broker.shards.push(ShardThread::start(handles[shard].clone(), setup, core, config)?);
         }
         drop(report_sender);
         let patience = Duration::from_millis(config.runtime.watchdog_ms);
@@ -165,15 +177,7 @@ impl Driver {
             let age_thread = broker.start_age_thread(directories, config.cluster.broker);
             broker.age_thread = Some(age_thread.map_err(StartError::thread)?);
         }
-        tracing::info!(
-            shard_cores = ?if is_pinned { &sizing.cores[..] } else { &[] },
-            housekeeping_cores = ?config.runtime.housekeeping_cores,
-            lanes_per_shard = config.log.lanes_per_shard,
-            commits_in_flight = config.log.commits_in_flight,
-            flush = ?config.log.flush,
-            shard_bytes = sizing.shard_bytes,
-            "layout"
-        );
+        log_layout(config, &sizing, is_pinned);
         tracing::info!(%address, shards, cluster = %format_args!("{:032x}", identity.cluster.0),
             "broker ready");
         let monitor_thread =
@@ -394,6 +398,9 @@ impl Driver {
         // The age thread queries the first shard and writes to the directories, so it ends first.
         let deadline = Instant::now() + self.stop_time_max;
         let mut hung = self.age_thread.take().is_some_and(|ages| !ages.end(deadline));
+        if let Some(gate) = self.gate.take() {
+            gate.end(deadline);
+        }
         for shard in &self.shards {
             shard.handle.send(Command::Exit);
         }
@@ -420,6 +427,18 @@ impl Driver {
         self.locks.clear();
         self.names = None;
     }
+}
+
+fn log_layout(config: &Config, sizing: &Sizing, is_pinned: bool) {
+    tracing::info!(
+        shard_cores = ?if is_pinned { &sizing.cores[..] } else { &[] },
+        housekeeping_cores = ?config.runtime.housekeeping_cores,
+        lanes_per_shard = config.log.lanes_per_shard,
+        commits_in_flight = config.log.commits_in_flight,
+        flush = ?config.log.flush,
+        shard_bytes = sizing.shard_bytes,
+        "layout"
+    );
 }
 
 /// Builds and checks the configuration of each shard.

@@ -7,16 +7,20 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 
+use corelog_base::io::connection::{Conn, DialId, Transport};
 use corelog_base::io::disk::{DirectoryId, FileId};
+use corelog_base::io::verify::Verdict;
 use corelog_health::observation::{Depth, Observation};
+use corelog_keys::Keyring;
 use corelog_protocol::ids::BrokerId;
 use corelog_protocol::message::HealthReply;
 
 use crate::accept::Protocol;
+use crate::conn::Stream;
 use crate::counters::ShardCounters;
 use crate::file_watch::NamedFile;
 
-/// Commands from the thread that owns the [`Broker`](super::Broker).
+/// Commands from the thread that owns the [`Driver`](super::Driver), and from its other threads.
 #[derive(Debug)]
 pub enum Command {
     /// All shards have recovered: accept connections.
@@ -45,6 +49,21 @@ pub enum Command {
     /// The name of a listed file does not lead to it. The shard itself may have changed that meanwhile.
     FileMissed(FileId, NamedFile),
     DirectoryLost(DirectoryId),
+    /// From the gate: an accepted connection for this shard.
+    Admit {
+        stream: Stream,
+        protocol: Protocol,
+        peer: SocketAddr,
+        transport: Transport,
+    },
+    /// From the gate: the end of this shard's connection attempt.
+    Dialed(DialId, Option<Stream>),
+    /// From the gate: the answer to `Effect::Verify`.
+    Verified(Conn, Verdict),
+    /// From the gate: it has rejected this many further connections.
+    Rejected(u64),
+    /// From the gate: authorities or revocations have changed, so the certificates of open connections need a check.
+    TrustChanged(Arc<Keyring>),
 }
 
 /// Reports from a shard to that thread.

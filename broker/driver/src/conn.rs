@@ -1,17 +1,16 @@
 //! The connections of one shard: where their next bytes are read to, and which bytes are still to be sent.
 
 use std::collections::VecDeque;
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, Write};
 use std::os::fd::OwnedFd;
 
 use corelog_base::io::connection::Conn;
 use corelog_base::io::memory::{Memory, Piece};
-use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
-use socket2::SockRef;
 
 use crate::memory::DmaMemory;
 use crate::task::WaitingTask;
+use crate::tls::{CIPHERTEXT_BYTES, SocketWriter, Tls};
 
 /// Pieces in one system call. A step produces few replies; Linux accepts up to 1,024 pieces.
 const PIECES_PER_SEND: usize = 64;
@@ -37,6 +36,51 @@ pub enum Input {
     Available,
     /// The peer has closed or reset the connection. No further event follows, so reads go on until they report that.
     Ended,
+}
+
+impl Input {
+    /// Reads from the socket without blocking, and notes whether that has emptied it. The end of the stream is an error.
+    fn receive(&mut self, socket: &OwnedFd, target: &mut [u8]) -> io::Result<usize> {
+        let room = target.len();
+        match recv(socket, target, RecvFlags::DONTWAIT) {
+            Ok((0, _)) => Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok((count, _)) => {
+                if count < room && *self == Self::Available {
+                    *self = Self::Drained;
+                }
+                Ok(count)
+            }
+            Err(rustix::io::Errno::AGAIN) => {
+                *self = Self::Drained;
+                Err(io::ErrorKind::WouldBlock.into())
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+/// Result of reading from a connection.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Received {
+    /// So many bytes are in the target. 0: the bytes from the socket have completed no TLS record with data.
+    Bytes(usize),
+    /// The connection has no input. Its next input wakes the task.
+    Nothing,
+    /// The peer has closed the connection, or it is broken.
+    Ended,
+}
+
+/// A connection that is ready for a shard: its handshake and its preamble, if it has any, are complete.
+#[derive(Debug)]
+pub struct Stream {
+    pub socket: OwnedFd,
+    pub tls: Option<Box<Tls>>,
+}
+
+impl Stream {
+    pub fn plain(socket: OwnedFd) -> Self {
+        Self { socket, tls: None }
+    }
 }
 
 /// A piece that the kernel has not accepted in full yet.
@@ -67,6 +111,11 @@ pub struct Connection {
     /// The task of this connection.
     pub task: WaitingTask,
     queue: VecDeque<Outgoing>,
+    tls: Option<Box<Tls>>,
+    /// Sends that are encrypted in full, but whose ciphertext the kernel has not taken yet.
+    encrypted_sends: u32,
+    /// Bytes of the TLS buffers that the memory pool counts as used.
+    counted_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,7 +126,7 @@ pub enum Closing {
 }
 
 impl Connection {
-    pub fn new(socket: OwnedFd) -> Self {
+    pub fn new(Stream { socket, tls }: Stream) -> Self {
         Self {
             socket,
             reading: Reading::Paused,
@@ -85,6 +134,9 @@ impl Connection {
             closing: Closing::No,
             task: WaitingTask::default(),
             queue: VecDeque::new(),
+            tls,
+            encrypted_sends: 0,
+            counted_bytes: 0,
         }
     }
 
@@ -114,30 +166,46 @@ impl Connection {
         }
     }
 
-    /// Reads without blocking. `None`: the socket is empty, and its next input wakes the task.
-    pub fn read(&mut self, target: &mut [u8]) -> Option<io::Result<usize>> {
-        if self.input == Input::Drained {
-            return None;
+    pub fn tls_session(&self) -> Option<&rustls::Connection> {
+        self.tls.as_ref().map(|tls| tls.session())
+    }
+
+    /// Whether a read may return something, although no further event announces it.
+    pub fn has_input(&self) -> bool {
+        self.input != Input::Drained || self.tls.as_ref().is_some_and(|tls| tls.has_input())
+    }
+
+    /// Reads without blocking, and with at most one system call. `scratch` takes the ciphertext.
+    pub fn read(&mut self, target: &mut [u8], scratch: &mut [u8; CIPHERTEXT_BYTES]) -> Received {
+        let Self { socket, input, tls, .. } = self;
+        let result = match tls {
+            Some(tls) if tls.has_ended() => return Received::Ended,
+            Some(tls) if tls.has_input() => tls.decrypt(target),
+            _ if *input == Input::Drained => return Received::Nothing,
+            Some(tls) => tls.receive(scratch, target, |room| input.receive(socket, room)),
+            None => input.receive(socket, target),
+        };
+        match result {
+            Ok(count) => Received::Bytes(count),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Received::Nothing,
+            Err(_) => Received::Ended,
         }
-        let room = target.len();
-        match recv(&self.socket, target, RecvFlags::DONTWAIT) {
-            Ok((count, _)) => {
-                if count < room && self.input == Input::Available {
-                    self.input = Input::Drained;
-                }
-                Some(Ok(count))
-            }
-            Err(Errno::AGAIN) => {
-                self.input = Input::Drained;
-                None
-            }
-            Err(error) => Some(Err(error.into())),
+    }
+
+    /// Counts the TLS buffers against the shard's memory budget. Called after each read and each flush.
+    #[inline]
+    pub fn count_buffers(&mut self, memory: &mut DmaMemory) {
+        if let Some(tls) = &self.tls {
+            memory.count_external(&mut self.counted_bytes, tls.held_bytes());
         }
     }
 
     /// Stops reading, and lets the task close the connection.
     pub fn close(&mut self, closing: Closing) {
-        self.closing = closing;
+        // A connection that must close at once never waits for its sends again.
+        if self.closing != Closing::Now {
+            self.closing = closing;
+        }
         self.reading = Reading::Paused;
         self.task.wake();
     }
@@ -151,69 +219,108 @@ impl Connection {
     }
 
     pub fn has_queue(&self) -> bool {
-        !self.queue.is_empty()
+        !self.queue.is_empty() || self.tls.as_ref().is_some_and(|tls| tls.has_unsent())
     }
 
     /// Sends as much as the kernel accepts without blocking. Adds the completed sends to `sent`.
     pub fn flush(&mut self, memory: &mut DmaMemory, sent: &mut u32, calls: &mut u64) -> Flushed {
+        let result = match self.tls {
+            Some(_) => self.flush_encrypted(memory, sent, calls),
+            None => self.flush_plain(memory, sent, calls),
+        };
+        self.count_buffers(memory);
+        match result {
+            Ok(()) => Flushed::Empty,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Flushed::Blocked,
+            Err(_) => Flushed::Broken,
+        }
+    }
+
+    fn flush_plain(
+        &mut self,
+        memory: &mut DmaMemory,
+        sent: &mut u32,
+        calls: &mut u64,
+    ) -> io::Result<()> {
         while !self.queue.is_empty() {
             let mut slices = [IoSlice::new(&[]); PIECES_PER_SEND];
-            let mut count = 0;
-            let mut total = 0;
-            for (slice, outgoing) in slices.iter_mut().zip(&self.queue) {
-                let bytes = memory.piece(outgoing.piece);
-                *slice = IoSlice::new(bytes);
-                total += bytes.len();
-                count += 1;
-            }
+            let slices = first_pieces(&self.queue, memory, &mut slices);
+            let total: usize = slices.iter().map(|slice| slice.len()).sum();
             *calls += 1;
-            let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
-            let socket = SockRef::from(&self.socket);
-            let sent_now = match &slices[..count] {
-                // Most sends are a single piece, for which the kernel need not copy a list of buffers.
-                [only] => socket.send_with_flags(only, flags),
-                several => socket.send_vectored_with_flags(several, flags),
-            };
-            match sent_now {
-                Ok(taken) => {
-                    self.advance(taken, memory, sent);
-                    if taken < total {
-                        return Flushed::Blocked;
-                    }
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Flushed::Blocked,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(_) => return Flushed::Broken,
+            let taken = SocketWriter::new(&self.socket).write_vectored(slices)?;
+            *sent += advance(&mut self.queue, taken, memory);
+            if taken < total {
+                return Err(io::ErrorKind::WouldBlock.into());
             }
         }
-        Flushed::Empty
+        Ok(())
     }
 
-    /// Removes `taken` bytes from the head of the queue.
-    fn advance(&mut self, mut taken: usize, memory: &mut DmaMemory, sent: &mut u32) {
-        while let Some(outgoing) = self.queue.front_mut() {
-            let len = outgoing.piece.len as usize;
-            if taken < len {
-                outgoing.piece.start += taken as u32;
-                outgoing.piece.len -= taken as u32;
-                return;
+    /// Encrypts more only when the kernel has all earlier ciphertext. A send is complete at that time too.
+    fn flush_encrypted(
+        &mut self,
+        memory: &mut DmaMemory,
+        sent: &mut u32,
+        calls: &mut u64,
+    ) -> io::Result<()> {
+        let Some(tls) = &mut self.tls else { return Ok(()) };
+        loop {
+            tls.send(&self.socket, calls)?;
+            *sent += std::mem::take(&mut self.encrypted_sends);
+            if self.queue.is_empty() {
+                return Ok(());
             }
-            taken -= len;
-            let outgoing = self.queue.pop_front().expect("it was there");
-            memory.give_back(outgoing.piece.slot);
-            memory.release(outgoing.piece.slot);
-            *sent += u32::from(outgoing.last);
+            let mut slices = [IoSlice::new(&[]); PIECES_PER_SEND];
+            let taken = tls.encrypt(first_pieces(&self.queue, memory, &mut slices))?;
+            self.encrypted_sends = advance(&mut self.queue, taken, memory);
         }
-        assert_eq!(taken, 0, "the kernel took more than it was given");
     }
 
-    /// Releases all unsent pieces.
-    pub fn drop_queue(&mut self, memory: &mut DmaMemory) {
+    /// Ends TLS, and releases all unsent pieces and all buffers. Returns the socket.
+    pub fn release(mut self, memory: &mut DmaMemory) -> OwnedFd {
+        if let Some(tls) = &mut self.tls {
+            tls.close(&self.socket);
+        }
+        memory.count_external(&mut self.counted_bytes, 0);
         for outgoing in self.queue.drain(..) {
             memory.give_back(outgoing.piece.slot);
             memory.release(outgoing.piece.slot);
         }
+        self.socket
     }
+}
+
+/// Fills `slices` with the first pieces of the queue. Returns the filled part.
+#[inline]
+fn first_pieces<'a, 'm>(
+    queue: &VecDeque<Outgoing>,
+    memory: &'m DmaMemory,
+    slices: &'a mut [IoSlice<'m>; PIECES_PER_SEND],
+) -> &'a [IoSlice<'m>] {
+    for (slice, outgoing) in slices.iter_mut().zip(queue) {
+        *slice = IoSlice::new(memory.piece(outgoing.piece));
+    }
+    &slices[..queue.len().min(PIECES_PER_SEND)]
+}
+
+/// Removes `taken` bytes from the head of the queue. Returns the number of sends that end in them.
+fn advance(queue: &mut VecDeque<Outgoing>, mut taken: usize, memory: &mut DmaMemory) -> u32 {
+    let mut sends = 0;
+    while let Some(outgoing) = queue.front_mut() {
+        let len = outgoing.piece.len as usize;
+        if taken < len {
+            outgoing.piece.start += taken as u32;
+            outgoing.piece.len -= taken as u32;
+            return sends;
+        }
+        taken -= len;
+        let outgoing = queue.pop_front().expect("it was there");
+        memory.give_back(outgoing.piece.slot);
+        memory.release(outgoing.piece.slot);
+        sends += u32::from(outgoing.last);
+    }
+    assert_eq!(taken, 0, "more was taken than was queued");
+    sends
 }
 
 /// The connections by index. An index is reused with a new generation.
@@ -265,6 +372,18 @@ impl Connections {
         entry.generation = entry.generation.wrapping_add(1);
         self.free.push(conn.index);
         Some(connection)
+    }
+
+    /// The connections whose peer has shown a certificate.
+    pub fn with_certificates(&self) -> Vec<Conn> {
+        let mut found = Vec::new();
+        for (index, entry) in (0..).zip(&self.entries) {
+            let session = entry.connection.as_ref().and_then(Connection::tls_session);
+            if session.is_some_and(|session| session.peer_certificates().is_some()) {
+                found.push(Conn { index, generation: entry.generation });
+            }
+        }
+        found
     }
 
     /// Counts a connection that starts to linger. Returns false above `LINGERING_MAX`.

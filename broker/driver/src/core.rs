@@ -27,6 +27,7 @@ use crate::conn::{Closing, Connection, Connections, Reading};
 use crate::counters::DriverCounters;
 use crate::dial_queue::{Dial, DialQueue};
 use crate::disks::Disks;
+use crate::gate::GateHandle;
 use crate::log_limit::LogLimit;
 use crate::machine::Machine;
 use crate::mail::{Mail, Outbox};
@@ -35,6 +36,7 @@ use crate::preambles::PendingPreambles;
 use crate::readiness::Readiness;
 use crate::schedule::Schedule;
 use crate::task::WaitingTask;
+use crate::tls::CIPHERTEXT_BYTES;
 
 /// Yields after which a shard counts as busy. A request needs one each for its connection, the turn, and a task that the turn
 /// wakes. The last one shows that no task is left.
@@ -61,6 +63,10 @@ pub struct Inner {
     pub memory: DmaMemory,
     /// Buffer into which all connections receive, unless the shard names another one.
     pub receive: Slot,
+    /// Buffer into which all connections with TLS receive, before they decrypt.
+    pub ciphertext: Box<[u8; CIPHERTEXT_BYTES]>,
+    /// Present if the broker has a cluster key. Then no connection bypasses it.
+    pub gate: Option<GateHandle>,
     pub connections: Connections,
     pub readiness: Rc<Readiness>,
     pub disks: Disks,
@@ -101,6 +107,7 @@ impl Core {
         readiness: Rc<Readiness>,
         disks: Disks,
         shards: usize,
+        gate: Option<GateHandle>,
     ) -> Rc<Self> {
         let mut memory = DmaMemory::new();
         let receive = memory.allocate(RECEIVE_BYTES);
@@ -109,6 +116,8 @@ impl Core {
                 machine,
                 memory,
                 receive,
+                ciphertext: Box::new([0; CIPHERTEXT_BYTES]),
+                gate,
                 connections: Connections::default(),
                 readiness,
                 disks,
@@ -234,12 +243,16 @@ impl Inner {
                     connection.close(if after_sends { Closing::AfterSends } else { Closing::Now });
                 }
             }
-            Effect::Dial { dial, address, shard } => {
-                self.dials.push(Dial { dial, address, shard });
+            Effect::Dial { dial, address, broker, shard } => {
+                self.dials.push(Dial { dial, address, broker, shard });
             }
-            Effect::Verify { conn, .. } => {
-                self.pending.push_back(Event::Verified { conn, verdict: Verdict::Busy });
-            }
+            Effect::Verify { conn, peer, credential } => match &self.gate {
+                Some(gate) => gate.verify(conn, peer.socket_address(), credential),
+                None => {
+                    let verdict = Verdict::Refused { reason: "this broker has no key".into() };
+                    self.pending.push_back(Event::Verified { conn, verdict });
+                }
+            },
             Effect::Disk { op, order } => self.disks.push(op, order),
             Effect::SendToShard { to, message } => {
                 self.outboxes[usize::from(to.0)].push(Mail::Message(message));
@@ -347,8 +360,13 @@ mod tests {
     fn becomes_idle(other_task: impl AsyncFnOnce(&Core) + 'static) -> bool {
         glommio::LocalExecutor::default().run(async {
             let disks = Disks::new(Vec::new(), FlushMethod::Fdatasync, Reclaimer::start(), None);
-            let core =
-                Core::new(Box::new(IgnoresEvents), Rc::new(Readiness::new().unwrap()), disks, 1);
+            let core = Core::new(
+                Box::new(IgnoresEvents),
+                Rc::new(Readiness::new().unwrap()),
+                disks,
+                1,
+                None,
+            );
             let shared = Rc::clone(&core);
             let task = glommio::spawn_local(async move { other_task(&shared).await });
             let is_idle = core.run_until_idle(0).await;

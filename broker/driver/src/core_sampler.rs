@@ -52,7 +52,8 @@ fn read_schedstat(file: &File) -> Option<[u64; 3]> {
     Some([next()?, next()?, next()?]).filter(|sums| *sums != [0; 3])
 }
 
-fn cpu_time_ns() -> u64 {
+/// Processor time of the calling thread.
+pub fn cpu_time_ns() -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` has room for the result.
     unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) };

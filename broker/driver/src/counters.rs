@@ -46,6 +46,10 @@ pub struct DriverCounters {
     pub request_wait_hits: u64,
     pub sockets_handed_over: u64,
     pub preambles_refused: u64,
+    /// Connections with TLS, accepted or dialed.
+    pub tls_connections: u64,
+    /// Connections closed because their certificate was revoked, or its authority dropped.
+    pub tls_distrusted: u64,
 }
 
 impl DriverCounters {
@@ -73,5 +77,7 @@ impl DriverCounters {
         visit("driver_request_wait_hits", self.request_wait_hits);
         visit("driver_sockets_handed_over", self.sockets_handed_over);
         visit("driver_preambles_refused", self.preambles_refused);
+        visit("driver_tls_connections", self.tls_connections);
+        visit("driver_tls_distrusted", self.tls_distrusted);
     }
 }

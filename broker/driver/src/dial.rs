@@ -1,9 +1,10 @@
 //! Opens connections to other brokers: connects, sends the preamble, and passes the socket to the shard.
+//! With a cluster key the `gate` takes the connected socket, and sends the preamble inside TLS.
 //!
 //! If the shard no longer wants a connection when it is established, the shard closes it.
 
 use std::future::poll_fn;
-use std::io;
+use std::io::{self, Write};
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::rc::Rc;
 use std::task::Poll;
@@ -14,8 +15,10 @@ use corelog_shard::event::Event;
 use glommio::net::TcpStream;
 use socket2::SockRef;
 
+use crate::conn::Stream;
 use crate::core::{Core, Life};
 use crate::dial_queue::Dial;
+use crate::tls::SocketWriter;
 
 /// A connection ends when the other host has not acknowledged sent data for this long (`TCP_USER_TIMEOUT`).
 const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_secs(2);
@@ -35,38 +38,40 @@ pub async fn dial_loop(core: Rc<Core>) {
             })
         });
         let Some(dial) = next.await else { return };
-        let core = Rc::clone(&core);
-        glommio::spawn_local(async move {
-            let connected = connect(dial).await;
-            core.with(|inner| inner.dials.finish_attempt());
-            match connected {
-                Ok(socket) => core.open_dialed(socket, dial.dial),
-                Err(error) => {
-                    tracing::debug!(address = %dial.address, %error, "cannot connect to a broker");
-                    core.deliver(match error.kind() {
-                        io::ErrorKind::ConnectionRefused => Event::DialRefused { dial: dial.dial },
-                        _ => Event::Dialed { dial: dial.dial, conn: None },
-                    });
-                }
-            }
-        })
-        .detach();
+        glommio::spawn_local(attempt(Rc::clone(&core), dial)).detach();
     }
+}
+
+async fn attempt(core: Rc<Core>, dial: Dial) {
+    let result = match (connect(dial).await, core.with(|inner| inner.gate.clone())) {
+        (Ok(socket), Some(gate)) => return gate.dial(socket, dial),
+        (Ok(socket), None) => send_preamble(&socket, dial).map(|()| Stream::plain(socket)),
+        (Err(error), _) => Err(error),
+    };
+    if let Err(error) = &result {
+        tracing::debug!(address = %dial.address, %error, "cannot connect to a broker");
+        if error.kind() == io::ErrorKind::ConnectionRefused {
+            core.with(|inner| inner.dials.finish_attempt());
+            return core.deliver(Event::DialRefused { dial: dial.dial });
+        }
+    }
+    core.on_dialed(dial.dial, result.ok());
 }
 
 async fn connect(dial: Dial) -> io::Result<OwnedFd> {
     let stream = TcpStream::connect_timeout(dial.address, CONNECT_TIME_MAX).await?;
     stream.set_nodelay(true)?;
-    let preamble = Preamble { shard: dial.shard }.encode();
     // SAFETY: the stream owns the descriptor and lives until the end of this function.
     let descriptor = unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) };
-    let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
-    // These are the first bytes of the connection: even the smallest send buffer takes them.
-    let socket = SockRef::from(&descriptor);
     // After a network outage the kernel retransmits with growing delays, while a new connection works immediately.
-    socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIME_MAX))?;
-    match socket.send_with_flags(&preamble, flags)? {
-        PREAMBLE_BYTES => descriptor.try_clone_to_owned(),
+    SockRef::from(&descriptor).set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIME_MAX))?;
+    descriptor.try_clone_to_owned()
+}
+
+fn send_preamble(socket: &OwnedFd, dial: Dial) -> io::Result<()> {
+    // These are the first bytes of the connection: even the smallest send buffer takes them.
+    match SocketWriter::new(socket).write(&Preamble { shard: dial.shard }.encode())? {
+        PREAMBLE_BYTES => Ok(()),
         _ => Err(io::Error::other("the preamble does not fit into the socket")),
     }
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::task::{Context, Poll};
 
 use corelog_base::io::connection::DialId;
-use corelog_protocol::ids::ShardId;
+use corelog_protocol::ids::{BrokerId, ShardId};
 
 use crate::task::WaitingTask;
 
@@ -18,6 +18,7 @@ const DIALS_MAX: usize = 64;
 pub struct Dial {
     pub dial: DialId,
     pub address: SocketAddr,
+    pub broker: BrokerId,
     pub shard: ShardId,
 }
 

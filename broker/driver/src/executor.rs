@@ -18,7 +18,7 @@ use glommio::channels::shared_channel::{SharedReceiver, SharedSender};
 use glommio::net::UnixStream;
 use glommio::timer::{Timer, sleep};
 
-use crate::accept::{self, AcceptConfig};
+use crate::accept::{self, AcceptConfig, Protocol};
 use crate::command::{Command, CommandReceiver, ShardReport};
 use crate::commit_ring::CommitRing;
 use crate::config::FlushMethod;
@@ -28,10 +28,12 @@ use crate::counters::ShardCounters;
 use crate::dial::dial_loop;
 use crate::disk;
 use crate::disks::Disks;
+use crate::gate::GateHandle;
 use crate::machine::Machine;
 use crate::mail::{Mail, ShardChannels};
 use crate::readiness::{self, Readiness};
 use crate::reclaim::Reclaimer;
+use crate::serve::close_distrusted;
 use crate::side_ring::SideRing;
 use crate::task::yield_to_io;
 
@@ -53,6 +55,7 @@ pub struct Setup {
     /// Started outside the executor, whose core its thread would inherit.
     pub reclaimer: Reclaimer,
     pub accept_config: AcceptConfig,
+    pub gate: Option<GateHandle>,
     pub channels: ShardChannels,
     pub command_receiver: CommandReceiver,
     /// Counts heartbeats for the watchdog.
@@ -86,7 +89,7 @@ pub async fn run(setup: Setup) {
         None
     });
     let disks = Disks::new(directories, setup.flush, setup.reclaimer, commit_ring);
-    let core = Core::new(machine(), readiness, disks, channels.senders.len());
+    let core = Core::new(machine(), readiness, disks, channels.senders.len(), setup.gate);
     disk::spawn_workers(&core);
     let poll_task = glommio::spawn_local(readiness::poll_loop(Rc::clone(&core), poll_ring));
     glommio::spawn_local(turn_loop(Rc::clone(&core))).detach();
@@ -114,48 +117,58 @@ pub async fn run(setup: Setup) {
     while open {
         open = wait_for_wake(&mut wake_socket).await;
         while let Some(command) = command_receiver.commands.pop() {
-            match command {
-                Command::Serve(listener, protocol) => {
-                    let task =
-                        accept::accept_loop(Rc::clone(&core), listener, protocol, accept_config);
-                    glommio::spawn_local(task).detach();
-                }
-                // The listener stays open: until the shard has released its lanes, other brokers must still be able to
-                // connect to it.
-                Command::Stop => core.deliver(Event::Stop),
-                Command::Exit => open = false,
-                Command::Located(brokers) => core.deliver(Event::AddressesResolved { brokers }),
-                Command::SpaceMeasured(free_bytes) => {
-                    core.deliver(Event::SpaceMeasured { free_bytes })
-                }
-                Command::ListFiles(index, reply) => {
-                    _ = reply.send((index, core.with(|inner| inner.disks.files_to_check())));
-                }
-                Command::FileMissed(id, file) => {
-                    if core.with(|inner| inner.disks.confirm_loss(id, &file)) {
-                        core.deliver(Event::DirectoryLost { directory: file.directory });
-                    }
-                }
-                Command::DirectoryLost(directory) => {
-                    core.deliver(Event::DirectoryLost { directory })
-                }
-                Command::ClockAhead(time) => super::delays::CLOCK_AHEAD.set(time),
-                Command::Delays(delays) => super::delays::DELAYS.set(delays),
-                Command::Aged(age) => core.deliver(Event::DirectoriesAged { age }),
-                Command::Status(reply) => core
-                    .with(|inner| inner.inspect(&reply, |it, now, memory| it.status(now, memory))),
-                Command::Observe(depth, reply) => core.with(|inner| {
-                    inner.inspect(&reply, |it, now, memory| it.observe(now, memory, depth));
-                }),
-                Command::HealthReport(report) => core.deliver(Event::HealthReported { report }),
-                Command::HealthEvaluated(reply) => core.deliver(Event::HealthEvaluated { reply }),
-                // The receiver may have timed out.
-                Command::Counters(reply) => _ = reply.send(counters(&core, shard)),
-            }
+            open &= !matches!(command, Command::Exit);
+            execute(&core, command, accept_config);
         }
     }
     poll_task.cancel().await;
     end(&core).await;
+}
+
+fn execute(core: &Rc<Core>, command: Command, accept_config: AcceptConfig) {
+    match command {
+        Command::Serve(listener, protocol) => {
+            let task = accept::accept_loop(Rc::clone(core), listener, protocol, accept_config);
+            glommio::spawn_local(task).detach();
+        }
+        // The listener stays open: until the shard has released its lanes, other brokers must still be able to
+        // connect to it.
+        Command::Stop => core.deliver(Event::Stop),
+        Command::Exit => {}
+        Command::Located(brokers) => core.deliver(Event::AddressesResolved { brokers }),
+        Command::SpaceMeasured(free_bytes) => core.deliver(Event::SpaceMeasured { free_bytes }),
+        Command::ListFiles(index, reply) => {
+            _ = reply.send((index, core.with(|inner| inner.disks.files_to_check())));
+        }
+        Command::FileMissed(id, file) => {
+            if core.with(|inner| inner.disks.confirm_loss(id, &file)) {
+                core.deliver(Event::DirectoryLost { directory: file.directory });
+            }
+        }
+        Command::DirectoryLost(directory) => core.deliver(Event::DirectoryLost { directory }),
+        Command::ClockAhead(time) => super::delays::CLOCK_AHEAD.set(time),
+        Command::Delays(delays) => super::delays::DELAYS.set(delays),
+        Command::Aged(age) => core.deliver(Event::DirectoriesAged { age }),
+        Command::Status(reply) => {
+            core.with(|inner| inner.inspect(&reply, |it, now, memory| it.status(now, memory)))
+        }
+        Command::Observe(depth, reply) => core.with(|inner| {
+            inner.inspect(&reply, |it, now, memory| it.observe(now, memory, depth));
+        }),
+        Command::HealthReport(report) => core.deliver(Event::HealthReported { report }),
+        Command::HealthEvaluated(reply) => core.deliver(Event::HealthEvaluated { reply }),
+        Command::Admit { stream, protocol, peer, transport } => {
+            core.open(stream, protocol, peer, transport)
+        }
+        Command::Dialed(dial, stream) => core.on_dialed(dial, stream),
+        Command::Verified(conn, verdict) => core.deliver(Event::Verified { conn, verdict }),
+        Command::Rejected(count) => core.with(|inner| inner.counters.preambles_refused += count),
+        Command::TrustChanged(keyring) => {
+            glommio::spawn_local(close_distrusted(Rc::clone(core), keyring)).detach();
+        }
+        // The receiver may have timed out.
+        Command::Counters(reply) => _ = reply.send(counters(core, accept_config.shard)),
+    }
 }
 
 /// Ends the shard. Waits until the kernel no longer uses its memory and files, and releases everything. Queued disk
@@ -291,7 +304,9 @@ async fn receive_loop(core: Rc<Core>, from: usize, receiver: SharedReceiver<Mail
     let receiver = receiver.connect().await;
     while let Some(mail) = receiver.recv().await {
         match mail {
-            Mail::Socket { descriptor, peer } => core.open(descriptor, peer),
+            Mail::Socket { descriptor, peer } => {
+                core.open_plain(descriptor, Protocol::Native, peer)
+            }
             Mail::Message(message) => {
                 if message.is_forwarded_traffic()
                     && let Some(ring) = core.with(|inner| inner.disks.commit_ring.clone())

@@ -6,6 +6,7 @@
 //! - `core` is the state of one shard and the loop around `step`.
 //! - `executor` holds the tasks around it; `command` and `mail` are their messages.
 //! - `accept`, `readiness`, `serve` and `dial` handle connections, `disk` and `commit_ring` execute disk orders.
+//! - `gate` runs TLS handshakes and password checks on a thread of its own, and `tls` encrypts on the shards.
 //! - `monitor` runs the health evaluation, whose results the admin port serves.
 //! - `start` prepares the host, the port and the data directories before any executor runs.
 //! - `security` opens the keyring of a secured broker, and keeps it current.
@@ -30,6 +31,7 @@ mod disks;
 mod executor;
 pub mod fatal;
 mod file_watch;
+mod gate;
 mod housekeeping;
 mod identity;
 mod inspect;
@@ -57,6 +59,7 @@ mod start_error;
 mod task;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod watchdog;
 
 pub use broker::{Driver, random_u128};

@@ -222,6 +222,14 @@ impl DmaMemory {
         self.state_mut(slot).lent += 1;
     }
 
+    /// Counts `bytes` outside of the pool as used, in place of the `counted` bytes of the same owner. The owner is a
+    /// connection with TLS buffers.
+    #[inline]
+    pub fn count_external(&mut self, counted: &mut usize, bytes: usize) {
+        self.used_bytes = self.used_bytes - *counted + bytes;
+        *counted = bytes;
+    }
+
     /// Ends [`Self::lend`].
     pub fn give_back(&mut self, slot: Slot) {
         let state = self.state_mut(slot);

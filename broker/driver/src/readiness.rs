@@ -107,16 +107,18 @@ mod tests {
     use rustix::event::{PollFd, PollFlags, poll};
 
     use super::*;
-    use crate::conn::Connection;
+    use crate::conn::{Connection, Received, Stream};
+    use crate::tls::CIPHERTEXT_BYTES;
 
     /// Lets a client send, and then close if `closes`. Returns the results of two reads after a single event.
-    fn read_twice(closes: bool) -> [Option<usize>; 2] {
+    fn read_twice(closes: bool) -> [Received; 2] {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let mut connection = Connection::new(listener.accept().unwrap().0.into());
+        let mut connection = Connection::new(Stream::plain(listener.accept().unwrap().0.into()));
+        let scratch = &mut [0; CIPHERTEXT_BYTES];
         let (readiness, conn) = (Readiness::new().unwrap(), Conn { index: 3, generation: 9 });
         readiness.watch(connection.socket.as_fd(), conn).unwrap();
-        assert!(connection.read(&mut [0; 64]).is_none());
+        assert_eq!(connection.read(&mut [0; 64], scratch), Received::Nothing);
         client.write_all(b"request").unwrap();
         if closes {
             client.shutdown(std::net::Shutdown::Write).unwrap();
@@ -128,16 +130,16 @@ mod tests {
             assert_eq!(reported, conn);
             connection.on_ready(input);
         });
-        [(); 2].map(|()| connection.read(&mut [0; 64]).map(Result::unwrap))
+        [(); 2].map(|()| connection.read(&mut [0; 64], scratch))
     }
 
     #[test]
     fn connection_waits_for_an_event_after_a_short_read() {
-        assert_eq!(read_twice(false), [Some(7), None]);
+        assert_eq!(read_twice(false), [Received::Bytes(7), Received::Nothing]);
     }
 
     #[test]
     fn close_that_arrives_with_the_last_bytes_is_read_without_a_further_event() {
-        assert_eq!(read_twice(true), [Some(7), Some(0)]);
+        assert_eq!(read_twice(true), [Received::Bytes(7), Received::Ended]);
     }
 }

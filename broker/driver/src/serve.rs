@@ -5,46 +5,54 @@ use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::os::fd::{AsFd, FromRawFd, IntoRawFd, OwnedFd};
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use corelog_base::io::connection::{Conn, DialId, RemoteAddr, Transport};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::limits::RECEIVE_BYTES;
+use corelog_keys::Keyring;
 use corelog_shard::event::Event;
 use futures_io::AsyncRead;
 use glommio::net::TcpStream;
 
-use crate::conn::{Closing, Connection, Flushed, Reading};
+use crate::accept::Protocol;
+use crate::conn::{Closing, Connection, Flushed, Reading, Received, Stream};
 use crate::core::{Core, Inner, Life};
 use crate::task::yield_to_io;
+use crate::tls::is_still_trusted;
 
 /// Full reads of one connection in a row. 4 x 64 KiB is about 0.1 ms of copying, the longest delay for other
 /// connections.
 const FULL_READS_MAX: u32 = 4;
 
 impl Core {
-    /// Registers an accepted connection whose preamble was read, and spawns its task.
-    pub fn open(self: &Rc<Self>, socket: OwnedFd, peer: SocketAddr) {
-        self.start_connection(socket, |conn| Event::Opened {
-            conn,
-            peer: remote_addr(peer),
-            transport: Transport::Plain,
+    /// Registers an accepted connection, and spawns its task. The preamble of a native connection was read.
+    pub fn open(
+        self: &Rc<Self>,
+        stream: Stream,
+        protocol: Protocol,
+        peer: SocketAddr,
+        transport: Transport,
+    ) {
+        let peer = remote_addr(peer);
+        self.start_connection(stream, |conn| match protocol {
+            Protocol::Native => Event::Opened { conn, peer, transport },
+            Protocol::Kafka => Event::KafkaOpened { conn, peer, transport },
         });
     }
 
-    /// Registers a connection of a Kafka client, and spawns its task.
-    pub fn open_kafka(self: &Rc<Self>, socket: OwnedFd, peer: SocketAddr) {
-        self.start_connection(socket, |conn| Event::KafkaOpened {
-            conn,
-            peer: remote_addr(peer),
-            transport: Transport::Plain,
-        });
+    /// Registers an accepted connection of a broker without a cluster key.
+    pub fn open_plain(self: &Rc<Self>, socket: OwnedFd, protocol: Protocol, peer: SocketAddr) {
+        self.open(Stream::plain(socket), protocol, peer, Transport::Plain);
     }
 
-    /// Registers a connection to another broker, whose preamble was sent, and spawns its task.
-    pub fn open_dialed(self: &Rc<Self>, socket: OwnedFd, dial: DialId) {
-        if !self.start_connection(socket, |conn| Event::Dialed { dial, conn: Some(conn) }) {
+    /// Reports a connection to another broker, whose preamble was sent, and spawns its task. `None`: the attempt has failed.
+    pub fn on_dialed(self: &Rc<Self>, dial: DialId, stream: Option<Stream>) {
+        self.with(|inner| inner.dials.finish_attempt());
+        let event = |conn| Event::Dialed { dial, conn: Some(conn) };
+        if !stream.is_some_and(|stream| self.start_connection(stream, event)) {
             self.deliver(Event::Dialed { dial, conn: None });
         }
     }
@@ -52,14 +60,15 @@ impl Core {
     /// Returns false if the shard cannot take the connection.
     fn start_connection(
         self: &Rc<Self>,
-        socket: OwnedFd,
+        stream: Stream,
         event: impl FnOnce(Conn) -> Event,
     ) -> bool {
         let conn = self.with(|inner| {
             if inner.life() != Life::Ready {
                 return None;
             }
-            let conn = inner.connections.insert(Connection::new(socket));
+            inner.counters.tls_connections += u64::from(stream.tls.is_some());
+            let conn = inner.connections.insert(Connection::new(stream));
             if let Err(error) = inner.readiness.watch(inner.connections.get(conn)?.socket.as_fd(), conn) {
                 inner.connections.remove(conn);
                 if let Some(left_out) = inner.rejection_log.pass() {
@@ -94,6 +103,29 @@ async fn serve(core: Rc<Core>, conn: Conn) {
                 return;
             }
         }
+    }
+}
+
+/// Closes the connections whose certificate the keyring no longer trusts. Each check verifies a signature, so other
+/// tasks run after each.
+pub async fn close_distrusted(core: Rc<Core>, keyring: Arc<Keyring>) {
+    let mut closed = 0;
+    for conn in core.with(|inner| inner.connections.with_certificates()) {
+        core.with(|inner| {
+            if let Some(connection) = inner.connections.get(conn)
+                && connection
+                    .tls_session()
+                    .is_some_and(|session| !is_still_trusted(session, &keyring))
+            {
+                connection.close(Closing::Now);
+                inner.counters.tls_distrusted += 1;
+                closed += 1;
+            }
+        });
+        yield_to_io().await;
+    }
+    if closed > 0 {
+        tracing::info!(closed, "closed connections whose certificate is no longer trusted");
     }
 }
 
@@ -156,7 +188,7 @@ impl Inner {
     /// Polls a connection once: sends what is queued, closes if the shard has ordered it, and reads if the shard wants
     /// data.
     fn poll_connection(&mut self, conn: Conn, cx: &mut Context<'_>) -> Poll<ConnectionPoll> {
-        // Full reads in a row. After `FULL_READS_MAX` other connections have their turn.
+        // Reads in a row that have left input behind. After `FULL_READS_MAX` other connections have their turn.
         let mut full_reads = 0;
         loop {
             if self.life() == Life::Dead {
@@ -192,31 +224,32 @@ impl Inner {
             };
             let start = range.start;
             let target = &mut self.memory.bytes_mut(slot)[range];
-            let room = target.len();
-            match connection.read(target) {
-                None => return connection.task.wait(cx),
-                Some(Ok(0) | Err(_)) => return self.closed(conn),
-                Some(Ok(count)) => {
+            let received = connection.read(target, &mut self.ciphertext);
+            connection.count_buffers(&mut self.memory);
+            let has_more = connection.has_input();
+            match received {
+                Received::Nothing => return connection.task.wait(cx),
+                Received::Ended => return self.closed(conn),
+                Received::Bytes(0) => {}
+                Received::Bytes(count) => {
                     if matches!(connection.reading, Reading::Target(_)) {
                         connection.reading = Reading::Paused;
                     }
                     self.counters.receives += 1;
                     self.deliver(Event::Received { conn, piece: Piece::new(slot, start, count) });
-                    if count == room {
-                        full_reads += 1;
-                        if full_reads >= FULL_READS_MAX {
-                            return Poll::Ready(ConnectionPoll::Yielded);
-                        }
-                    }
                 }
+            }
+            full_reads += u32::from(has_more);
+            if full_reads >= FULL_READS_MAX {
+                return Poll::Ready(ConnectionPoll::Yielded);
             }
         }
     }
 
     /// Removes a connection that either side has closed.
     fn closed(&mut self, conn: Conn) -> Poll<ConnectionPoll> {
-        if let Some(mut connection) = self.connections.remove(conn) {
-            connection.drop_queue(&mut self.memory);
+        if let Some(connection) = self.connections.remove(conn) {
+            drop(connection.release(&mut self.memory));
             self.deliver_pending();
             self.deliver(Event::Closed { conn });
         }
@@ -225,12 +258,10 @@ impl Inner {
 
     /// Removes a connection after its last reply was sent, and returns its socket for the lingering close.
     fn closed_after_sends(&mut self, conn: Conn) -> Poll<ConnectionPoll> {
-        let connection = self.connections.remove(conn);
+        let socket = self.connections.remove(conn).map(|gone| gone.release(&mut self.memory));
         self.deliver_pending();
         self.deliver(Event::Closed { conn });
-        Poll::Ready(
-            connection.map_or(ConnectionPoll::Closed, |gone| ConnectionPoll::Linger(gone.socket)),
-        )
+        Poll::Ready(socket.map_or(ConnectionPoll::Closed, ConnectionPoll::Linger))
     }
 }
 

@@ -10,7 +10,7 @@ use corelog_base::io::connection::{Conn, DialId};
 use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, DiskOrder, DiskPath, FileId, OpId};
 use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::io::time::{Nanos, Now};
-use corelog_protocol::ids::ShardId;
+use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::preamble::Preamble;
 use corelog_shard::ShardConfig;
 use corelog_shard::effect::{Effect, Effects};
@@ -151,7 +151,12 @@ impl TestMachine {
                 let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
                 self.dialing = Some(Dialing { asked: conn, left, refused: 0, made: Vec::new() });
                 for dial in (0..left).map(DialId) {
-                    effects.push(Effect::Dial { dial, address, shard: ShardId(3) });
+                    effects.push(Effect::Dial {
+                        dial,
+                        address,
+                        broker: BrokerId(2),
+                        shard: ShardId(3),
+                    });
                 }
             }
             "bye" => {

@@ -77,7 +77,9 @@ const METRICS: &[(&str, &str, &str)] = &[
     ("driver_commit_ring_orders", "driver_commit_ring_orders_total", "Writes and flushes for which the shard waited on its own ring."),
     ("driver_request_wait_hits", "driver_request_wait_hits_total", "Requests that came after a flush, before the executor had parked."),
     ("driver_sockets_handed_over", "driver_sockets_handed_over_total", "Connections passed on to the shard that the client named."),
-    ("driver_preambles_refused", "driver_preambles_refused_total", "Connections closed because their first bytes were wrong or late."),
+    ("driver_preambles_refused", "driver_preambles_refused_total", "Connections closed because their first bytes or their TLS handshake were wrong or late."),
+    ("driver_tls_connections", "driver_tls_connections_total", "Connections with TLS, accepted or dialed."),
+    ("driver_tls_distrusted", "driver_tls_distrusted_total", "Connections closed because their certificate is no longer trusted."),
 ];
 
 /// `shards`: the status counters of each shard.

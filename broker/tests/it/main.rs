@@ -11,5 +11,6 @@ mod kafka_nodes;
 mod lost_files;
 mod nearest;
 mod replicated;
+mod security;
 mod space;
 mod support;

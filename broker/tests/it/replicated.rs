@@ -369,7 +369,7 @@ fn produce(client: &Client, sent: &mut u64, count: u64) {
     println!("{count} records in {:?}", started.elapsed());
 }
 
-fn consume_topic(client: &Client, topic: &str, wanted: u64) -> u64 {
+pub fn consume_topic(client: &Client, topic: &str, wanted: u64) -> u64 {
     let mut consumer = client.consumer();
     for partition in 0..PARTITIONS {
         consumer.assign(topic, partition, Position::Beginning);

@@ -137,9 +137,10 @@ pub struct NetworkSettings {
     pub connections_max: u32,
     /// Maximum number of connections per shard from one address.
     pub connections_per_address_max: u32,
-    /// Maximum number of connections per shard from one address that have not sent their preamble yet.
+    /// Maximum number of connections per shard from one address that have not sent their preamble yet. A broker
+    /// with a cluster key ignores it: there the address with the most handshakes loses one when 1,024 are pending.
     pub preambles_per_address_max: u32,
-    /// Time limit for the first 16 bytes of a connection.
+    /// Time limit for the first 16 bytes of a connection, including its TLS handshake.
     pub preamble_ms_max: u64,
 }
 

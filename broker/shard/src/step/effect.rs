@@ -12,7 +12,7 @@ use corelog_base::io::disk::{DiskOrder, DiskQueue, OpId};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Monotonic;
 use corelog_base::io::verify::Credential;
-use corelog_protocol::ids::ShardId;
+use corelog_protocol::ids::{BrokerId, ShardId};
 
 use crate::step::message::ShardMessage;
 
@@ -37,10 +37,12 @@ pub enum Effect {
         conn: Conn,
         after_sends: bool,
     },
-    /// Connect to a shard of another broker, and report `Dialed` within about a second.
+    /// Connect to a shard of another broker, and report `Dialed` within about a second. A TLS handshake may add a few seconds.
     Dial {
         dial: DialId,
         address: SocketAddr,
+        /// With a cluster key, the other side must prove this number.
+        broker: BrokerId,
         shard: ShardId,
     },
     /// Check a password or a token on another thread, and report `Verified` exactly once. A connection has at most one

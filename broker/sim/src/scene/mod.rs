@@ -262,7 +262,7 @@ impl World {
                     self.hang_up_at(shard, conn.index as usize);
                 }
             }
-            Effect::Dial { dial, address, shard: wanted } => match self.is_networked {
+            Effect::Dial { dial, address, shard: wanted, .. } => match self.is_networked {
                 true => self.dials.push(Dial { shard, dial, address, wanted }),
                 // A world of its own has no other broker.
                 false => self.events.push_back((shard, Event::Dialed { dial, conn: None })),

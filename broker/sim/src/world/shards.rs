@@ -107,7 +107,7 @@ impl World {
             Effect::Close { conn, after_sends } => {
                 self.shard_closes(broker, shard, conn, after_sends)
             }
-            Effect::Dial { dial, address, shard: wanted } => {
+            Effect::Dial { dial, address, shard: wanted, .. } => {
                 let Some(life) = self.machines[broker].life() else { return };
                 let owner = Owner::Dialer { broker, life, shard, dial };
                 self.open_stream(broker, owner, address, Some(wanted));

@@ -20,7 +20,7 @@ impl Links {
             return;
         }
         let mut due_at = Monotonic::NEVER;
-        for (&(_, shard), link) in &mut self.links {
+        for (&(broker, shard), link) in &mut self.links {
             let LinkState::Waiting { until } = link.state else { continue };
             if cx.now.monotonic < until {
                 due_at = due_at.min(until);
@@ -30,7 +30,7 @@ impl Links {
             self.next_dial += 1;
             link.state = LinkState::Dialing { dial };
             cx.counters.peer_dials += 1;
-            cx.effects.push(Effect::Dial { dial, address: link.address, shard });
+            cx.effects.push(Effect::Dial { dial, address: link.address, broker, shard });
         }
         self.due_at = due_at;
     }

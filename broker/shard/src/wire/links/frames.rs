@@ -1,8 +1,9 @@
 //! Decodes the frames that other brokers send, and encodes the frames for them.
 
-use corelog_api::Ticket;
-use corelog_base::io::connection::Conn;
+use corelog_api::{Refusal, Ticket};
+use corelog_base::io::connection::{Conn, KeyHolder, Transport};
 use corelog_base::io::memory::Piece;
+use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::message::ErrorReply;
@@ -13,6 +14,11 @@ use crate::Cx;
 use crate::wire::native::ticket_of;
 use crate::wire::session::Phase;
 use crate::wire::{Connections, Frame, Input};
+
+const NOT_CERTIFIED: Refusal = Refusal::new(
+    ErrorCode::AuthFailed,
+    "a link needs the certificate of the broker that it names: give that broker the same `cluster.key`",
+);
 
 /// A frame of another broker, for the rest of the shard.
 pub(crate) enum LinkInput {
@@ -44,6 +50,15 @@ impl Connections {
         ticket: Ticket,
         hello: PeerHello,
     ) -> Input {
+        // Comes before all other checks, whose answers tell something about the cluster.
+        let certified = Transport::ClusterKey(KeyHolder::Broker(hello.from.broker));
+        let is_certified =
+            self.sessions.get(conn).is_some_and(|session| session.transport == certified);
+        if cx.config.security.is_some() && !is_certified {
+            cx.counters.peer_hellos_refused += 1;
+            self.refuse_and_close(cx, conn, ticket, NOT_CERTIFIED);
+            return Input::Handled;
+        }
         if common_peer_version(hello.version).is_none() {
             self.refuse_version(cx, conn, ticket, &hello);
             return Input::Handled;

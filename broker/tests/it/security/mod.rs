@@ -1,0 +1,3 @@
+//! Tests with brokers that have a cluster key.
+
+mod gate;
