@@ -220,6 +220,7 @@ fn listed(noun: &str, ids: impl IntoIterator<Item: ToString>) -> String {
 
 fn status(context: &Context, output: &mut Output, admin: &Admin, all: bool) -> Result<(), Failure> {
     let survey::Survey { health, address, silent } = survey::survey(context, admin)?;
+    health::warn_if_insecure(context, output, &health);
     // The tables come from the same broker as the findings.
     let client = address.map(|broker| context.at(broker).connect()).transpose()?;
     let admin = client.as_ref().map_or_else(|| admin.clone(), |client| context.admin(client));

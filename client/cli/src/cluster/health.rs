@@ -1,10 +1,13 @@
 //! The health part of `corelog cluster status`: its first lines and its exit code.
 
+use std::net::{SocketAddr, ToSocketAddrs};
+
 use corelog::BrokerId;
 use corelog::cluster::{Finding, HealthReply, Severity};
 use serde_json::{Value, json};
 
-use crate::failure::{Exit, Failure};
+use crate::context::Context;
+use crate::failure::{Exit, Failure, warn};
 use crate::output::Output;
 
 /// `silent`: the brokers that have not answered.
@@ -34,6 +37,30 @@ pub fn print(
     output.line(&format!("\nas seen by broker {}{unasked}", health.broker))
 }
 
+/// Warns if a cluster beyond loopback has answered without a login, which only brokers with `--insecure` do. It is no
+/// finding, since the operator has chosen it: the exit code and the probes stay as they are.
+pub fn warn_if_insecure(context: &Context, output: &Output, health: &HealthReply) {
+    if context
+        .profile
+        .as_ref()
+        .is_some_and(|profile| profile.tls.is_some() || profile.login.is_some())
+    {
+        return;
+    }
+    let peers = health.peers.iter().map(|peer| peer.address.as_str());
+    if let Some(address) = first_beyond_loopback(context.broker.split(',').chain(peers)) {
+        let message = format!(
+            "insecure: anybody who reaches {address} can read and delete everything; secure the cluster with `corelogd init --config FILE`"
+        );
+        warn(output.json, &message);
+    }
+}
+
+fn first_beyond_loopback<'a>(addresses: impl Iterator<Item = &'a str>) -> Option<SocketAddr> {
+    let resolved = addresses.filter_map(|address| address.trim().to_socket_addrs().ok());
+    resolved.flatten().find(|address| !address.ip().to_canonical().is_loopback())
+}
+
 pub fn to_json(health: &HealthReply, silent: &[BrokerId]) -> Value {
     let findings = health.findings.iter().map(|Finding { condition, severity, summary, advice, since_ms, .. }| {
         json!({ "condition": condition, "severity": severity.name(), "summary": summary, "advice": advice, "since_ms": since_ms })
@@ -48,5 +75,18 @@ pub fn outcome(health: &HealthReply) -> Result<(), Failure> {
         None => Ok(()),
         Some(Severity::Degraded) => Err(Failure::new(Exit::Degraded, "")),
         Some(Severity::Critical) => Err(Failure::new(Exit::Critical, "")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_address_beyond_loopback_counts_as_insecure() {
+        let first =
+            |list: &str| first_beyond_loopback(list.split(',')).map(|found| found.to_string());
+        assert_eq!(first("127.0.0.1:1,[::1]:2,"), None);
+        assert_eq!(first("127.0.0.1:1, 10.0.0.2:2").as_deref(), Some("10.0.0.2:2"));
     }
 }
