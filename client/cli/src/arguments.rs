@@ -77,6 +77,25 @@ pub enum Command {
         #[command(subcommand)]
         command: ClusterCommand,
     },
+    /// Add, list and delete the users of a secured cluster, and change their passwords.
+    User {
+        #[command(subcommand)]
+        command: crate::access::UserCommand,
+    },
+    /// Give rights to a user or a role.
+    Grant(crate::access::Change),
+    /// Take back rights that `grant` or `user add` gave. Open connections lose them too.
+    Revoke(crate::access::Change),
+    /// List roles, and change their members.
+    Role {
+        #[command(subcommand)]
+        command: crate::access::RoleCommand,
+    },
+    /// List the rules that allow and deny requests, and explain their decisions.
+    Acl {
+        #[command(subcommand)]
+        command: crate::access::AclCommand,
+    },
     /// Print the completion script for a shell.
     ///
     /// For bash: corelog completion bash > ~/.local/share/bash-completion/completions/corelog

@@ -6,6 +6,8 @@ use std::process::ExitCode;
 use corelog::cluster::{FailedPrecondition, NoPlan};
 use corelog::{ConsumeError, Error, ErrorCode};
 
+use crate::access::denial_fix;
+
 /// The next step after a lost quorum. Trying again does not help.
 pub const QUORUM_FIX: &str = "see `corelog cluster status`, and start the missing brokers";
 
@@ -19,8 +21,8 @@ Exit codes:
   1  rejected or failed; nothing was changed except what the message says
   2  invalid command line or input
   3  no broker answers
-  4  unknown topic, partition, group, queue, lane or broker
-  5  the topic exists already
+  4  unknown topic, partition, group, queue, lane, broker, user or rule
+  5  the topic or user exists already
   6  some records were definitely not stored
   7  the outcome of a change or record is unknown
   8  the position is not in the partition, or its data is corrupt
@@ -163,6 +165,11 @@ impl Failure {
                         format!("change it with `corelog topic alter {topic}`, or create with --if-missing"),
                     )
                 }
+                ErrorCode::AccessDenied => match &refusal.denial {
+                    Some(denial) => Self::new(Exit::Refused, format!("access denied: {denial}")).fix(denial_fix(denial)),
+                    None => Self::new(Exit::Refused, what(&format!("access denied: {}", refusal.message)))
+                        .fix("an admin can show the user's rules with `corelog acl list USER`"),
+                },
                 ErrorCode::UnknownTopic => {
                     Self::new(Exit::NotFound, what(&refusal.message))
                 }
@@ -185,6 +192,8 @@ impl Failure {
                         ErrorCode::Unsupported => {
                             failure.fix("the broker has another version: use the `corelog` command of that version")
                         }
+                        ErrorCode::SecurityDisabled => failure.fix("give the cluster a key with `corelogd init`"),
+                        ErrorCode::LastAdmin => failure.fix("first add another with `corelog user add NAME --role admin`"),
                         ErrorCode::NoQuorum => failure.fix(QUORUM_FIX),
                         // The client has tried again until the timeout.
                         ErrorCode::NotLeader | ErrorCode::Recovering | ErrorCode::StorageUnavailable => {

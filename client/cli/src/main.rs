@@ -3,6 +3,7 @@
 //!
 //! Results go to stdout, as text or as JSON. Everything else goes to stderr.
 
+mod access;
 mod arguments;
 mod cluster;
 mod consume;
@@ -79,6 +80,11 @@ fn run(arguments: Arguments) -> Result<(), Failure> {
         Command::WhySlow(command) => why_slow::run(&context, &mut output, &command)?,
         Command::Cleaner { action } => space::cleaner(&context, &mut output, action)?,
         Command::Cluster { command } => cluster::run(&context, &mut output, command)?,
+        Command::User { command } => access::user(&context, &mut output, command)?,
+        Command::Grant(change) => access::grant(&context, &mut output, &change)?,
+        Command::Revoke(change) => access::revoke(&context, &mut output, &change)?,
+        Command::Role { command } => access::role(&context, &mut output, &command)?,
+        Command::Acl { command } => access::acl(&context, &mut output, command)?,
         Command::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Arguments::command(), "corelog", &mut script);

@@ -1,12 +1,15 @@
 //! Output on stdout: text and tables, or JSON. Write errors are returned, so that a closed pipe ends a command quietly
 //! instead of with a panic.
 
+use std::fs::{File, Permissions};
 use std::io::{self, BufWriter, IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::PermissionsExt;
 
 use comfy_table::{CellAlignment, Table, presets};
 use serde::Serialize;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, warn};
 
 pub struct Output {
     pub json: bool,
@@ -33,6 +36,16 @@ impl Output {
 
     pub fn is_terminal(&self) -> bool {
         io::stdout().is_terminal()
+    }
+
+    /// Gives the output mode 0600 if it is a file, before a secret is written to it.
+    pub fn make_private(&self) {
+        let Ok(file) = io::stdout().as_fd().try_clone_to_owned().map(File::from) else { return };
+        if file.metadata().is_ok_and(|metadata| metadata.is_file())
+            && let Err(error) = file.set_permissions(Permissions::from_mode(0o600))
+        {
+            warn(self.json, &format!("other users may be able to read the output file: {error}"));
+        }
     }
 
     pub fn line(&mut self, text: &str) -> Result<(), Failure> {

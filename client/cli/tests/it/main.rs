@@ -1,6 +1,7 @@
 //! The integration tests of the command line, as one program, since each program links the broker.
 //! Only `latency/` stands apart: its tests need a quiet machine.
 
+mod access;
 mod cluster;
 mod command_line;
 mod profiles;

@@ -1,0 +1,218 @@
+//! The options that name rights, and the rules that they stand for.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use clap::Args;
+use corelog::access::Operation::{Create, Describe, Read, Write};
+use corelog::access::ResourceKind::{Cluster, Group, Topic};
+use corelog::access::{
+    Denial, Membership, Operation, Pattern, Permission, Principal, ResourceKind, Rule, WILDCARD,
+};
+use corelog::queue::QueueConfig;
+
+use crate::failure::Failure;
+
+/// The topic in which the brokers keep the state of consumer groups.
+const GROUPS_TOPIC: &str = "__groups";
+
+#[derive(Args, Debug, Default)]
+#[command(next_help_heading = "Rights (each may be repeated; a name that ends with * is a prefix)")]
+pub struct Rights {
+    /// Produce to a topic: Write on it.
+    #[arg(long, value_name = "TOPIC")]
+    produce: Vec<String>,
+    /// Consume a topic: Read on it. A member of a group also needs --group.
+    #[arg(long, value_name = "TOPIC")]
+    consume: Vec<String>,
+    /// Be a member of a consumer group, or a worker of a queue with this name: Read on it.
+    #[arg(long, value_name = "GROUP")]
+    group: Vec<String>,
+    /// Work on a topic's queue `default`: Read on both, and Write and Create on TOPIC.dead.
+    #[arg(long, value_name = "TOPIC")]
+    work: Vec<String>,
+    /// Be a member of a role. Built in: admin, operator and monitor.
+    #[arg(long, value_name = "ROLE", value_parser = super::name)]
+    role: Vec<String>,
+    /// Any other right, as in create:topic:logs-*, delete:group:shop or describe:cluster.
+    #[arg(long, value_name = "OPERATION:KIND:NAME", value_parser = Right::parse)]
+    allow: Vec<Right>,
+    /// A rule that denies, as in read:topic:salaries. It wins over every rule that allows.
+    #[arg(long, value_name = "OPERATION:KIND:NAME", value_parser = Right::parse)]
+    deny: Vec<Right>,
+    /// The rules apply only to clients with this IP address.
+    #[arg(long, value_name = "ADDRESS", conflicts_with = "role")]
+    host: Option<IpAddr>,
+}
+
+impl Rights {
+    /// Returns the rules for a principal, sorted and without duplicates.
+    pub fn rules(&self, principal: &Principal) -> Result<Vec<Rule>, Failure> {
+        let mut allowed = self.allow.clone();
+        allowed.extend(self.produce.iter().map(|topic| Right::new(Write, Topic, topic)));
+        allowed.extend(self.consume.iter().map(|topic| Right::new(Read, Topic, topic)));
+        allowed.extend(self.group.iter().map(|group| Right::new(Read, Group, group)));
+        allowed.extend(self.work.iter().flat_map(|topic| worker_rights(topic)));
+
+        let mut rules = Vec::new();
+        for (permission, rights) in [(Permission::Allow, &allowed), (Permission::Deny, &self.deny)]
+        {
+            for Right { operation, kind, pattern } in rights.iter().cloned() {
+                let principal = principal.clone();
+                let rule =
+                    Rule { principal, kind, pattern, operation, permission, host: self.host };
+                rule.check()?;
+                rules.push(rule);
+            }
+        }
+        rules.sort();
+        rules.dedup();
+        Ok(rules)
+    }
+
+    pub fn memberships(&self, member: &Principal) -> Result<Vec<Membership>, Failure> {
+        self.role.iter().map(|role| Ok(Membership::new(role, member.clone())?)).collect()
+    }
+}
+
+/// The rights of a worker with default settings.
+fn worker_rights(topics: &str) -> [Right; 4] {
+    let defaults = QueueConfig::new(topics);
+    // No pattern can say "ends with .dead". The prefix covers the dead letters of its topics, and the topics too.
+    let dead_letters = match topics.ends_with(WILDCARD) {
+        true => topics,
+        false => &defaults.settings.dead_letter_topic,
+    };
+    [
+        Right::new(Read, Topic, topics),
+        Right::new(Read, Group, &defaults.queue),
+        Right::new(Write, Topic, dead_letters),
+        Right::new(Create, Topic, dead_letters),
+    ]
+}
+
+/// An operation on some resources.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Right {
+    pub operation: Operation,
+    pub kind: ResourceKind,
+    pub pattern: Pattern,
+}
+
+impl Right {
+    fn new(operation: Operation, kind: ResourceKind, pattern: &str) -> Self {
+        Self { operation, kind, pattern: Pattern::from_text(pattern) }
+    }
+
+    /// Reads `OPERATION:KIND:NAME`, or `OPERATION:cluster`. The name may have colons.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let mut parts = text.splitn(3, ':');
+        let operation = parts.next().and_then(Operation::from_name).ok_or_else(|| {
+            let names: Vec<_> = Operation::ALL.iter().map(|it| it.name()).collect();
+            format!("begin with one of the operations {}", names.join(", "))
+        })?;
+        let kind = parts.next().and_then(ResourceKind::from_name);
+        match (kind, parts.next()) {
+            (Some(Cluster), None) => {
+                Ok(Self { operation, kind: Cluster, pattern: Pattern::cluster() })
+            }
+            (Some(kind), Some(name)) if kind != Cluster => Ok(Self::new(operation, kind, name)),
+            _ => Err("use OPERATION:topic:NAME, OPERATION:group:NAME or OPERATION:cluster".into()),
+        }
+    }
+}
+
+/// The form that [`Right::parse`] reads.
+impl fmt::Display for Right {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", format!("{}:{}", self.operation, self.kind).to_lowercase())?;
+        match self.kind {
+            Cluster => Ok(()),
+            _ => write!(f, ":{}", self.pattern),
+        }
+    }
+}
+
+/// Returns the advice after a denial: the command that would allow the request.
+pub fn denial_fix(denial: &Denial) -> String {
+    let Denial { principal, operation, kind, name } = denial;
+    // The broker hides the name if the request had only an id.
+    let name = if name.is_empty() { "NAME" } else { name };
+    let (option, value) = match (*operation, *kind) {
+        (_, Topic) if name == GROUPS_TOPIC => ("--role", "admin".to_owned()),
+        (Describe, Topic | Group) if name == WILDCARD => ("--role", "monitor".to_owned()),
+        (Write, Topic) => ("--produce", name.to_owned()),
+        (Read, Topic) => ("--consume", name.to_owned()),
+        (Read, Group) => ("--group", name.to_owned()),
+        (operation, kind) => ("--allow", Right::new(operation, kind, name).to_string()),
+    };
+    // A word that begins with a hyphen would be taken for an option.
+    let principal =
+        principal.user_name().filter(|it| !it.starts_with('-')).unwrap_or(principal.as_str());
+    let separator = if value.starts_with('-') { '=' } else { ' ' };
+    format!(
+        "an admin can allow it with `corelog grant {} {option}{separator}{}`, unless a rule denies it",
+        shell_word(principal),
+        shell_word(&value)
+    )
+}
+
+/// Quotes a text for a shell, if necessary. Control characters are replaced, so that they cannot reach the terminal.
+fn shell_word(text: &str) -> String {
+    match text.chars().all(|it| it.is_ascii_alphanumeric() || "._-@:=/".contains(it)) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace(char::is_control, "?").replace('\'', r"'\''")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shop() -> Principal {
+        Principal::user("shop").unwrap()
+    }
+
+    #[test]
+    fn worker_gets_its_topic_its_queue_and_the_dead_letters() {
+        let rights = Rights {
+            work: vec!["mails".into()],
+            consume: vec!["mails".into()],
+            ..Rights::default()
+        };
+        let rules: Vec<_> = rights.rules(&shop()).unwrap().iter().map(Rule::to_string).collect();
+        let expected = [
+            "allow User:shop Read on Topic mails",
+            "allow User:shop Write on Topic mails.dead",
+            "allow User:shop Create on Topic mails.dead",
+            "allow User:shop Read on Group default",
+        ];
+        assert_eq!(rules, expected);
+    }
+
+    #[test]
+    fn right_is_read_as_it_is_printed_and_a_malformed_one_is_refused() {
+        for text in [
+            "alterconfigs:cluster",
+            "read:group:a:b",
+            "all:topic:logs-*",
+            "write:transactionalid:*",
+        ] {
+            assert_eq!(Right::parse(text).unwrap().to_string(), text);
+        }
+        for text in ["", "read", "read:topic", "eat:topic:a", "read:table:a", "alter:cluster:mine"]
+        {
+            assert!(Right::parse(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn suggested_grant_quotes_hostile_names() {
+        let fix = |principal, name: &str| {
+            denial_fix(&Denial { principal, operation: Read, kind: Group, name: name.into() })
+        };
+        assert!(fix(shop(), "-x").contains("`corelog grant shop --group=-x`"));
+        let hostile = fix(Principal::token("$(id)").unwrap(), "a'; rm\u{1b}");
+        assert!(hostile.contains(r"grant 'User:JWT=$(id)' --group 'a'\''; rm?'`"), "{hostile}");
+    }
+}

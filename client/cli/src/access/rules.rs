@@ -1,0 +1,331 @@
+//! `corelog grant`, `revoke`, `role` and `acl`.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+
+use clap::{Args, Subcommand};
+use corelog::Admin;
+use corelog::access::{
+    AccessDecision, AccessEdit, AccessQuestion, BuiltInRole, Membership, Pattern, Principal,
+    ResourceKind, Rule,
+};
+use serde_json::{Value, json};
+
+use super::report_brokers_behind;
+use super::rights::{Right, Rights};
+use crate::context::Context;
+use crate::failure::{Exit, Failure, warn};
+use crate::output::{Column, Output};
+
+#[derive(Args, Debug)]
+pub struct Change {
+    /// A user's name, Role:NAME, CN=NAME or URI=NAME for a certificate, JWT=SUBJECT for a token, or * for all.
+    #[arg(value_parser = super::principal)]
+    principal: Principal,
+    #[command(flatten)]
+    rights: Rights,
+}
+
+#[derive(Subcommand, Debug)]
+pub enum RoleCommand {
+    /// List the roles with their members.
+    List,
+    /// Add members to a role. Give the role its rights with `corelog grant Role:NAME`.
+    Add(Members),
+    /// Remove members from a role.
+    Remove(Members),
+}
+
+#[derive(Args, Debug)]
+pub struct Members {
+    /// Name of the role. Built in: admin, operator and monitor.
+    #[arg(value_parser = super::name)]
+    role: String,
+    /// Users' names, CN=NAME or URI=NAME for certificates, or JWT=SUBJECT for tokens.
+    #[arg(required = true, value_parser = super::principal)]
+    members: Vec<Principal>,
+}
+
+#[derive(Subcommand, Debug)]
+pub enum AclCommand {
+    /// List the rules.
+    List {
+        /// Only the rules that apply to this principal: its own, those of its roles, and those for all.
+        #[arg(value_parser = super::principal)]
+        principal: Option<Principal>,
+    },
+    /// Show whether a request would be allowed, and the rule that decides it.
+    Explain {
+        /// A user's name, CN=NAME or URI=NAME for a certificate, or JWT=SUBJECT for a token.
+        #[arg(value_parser = super::principal)]
+        principal: Principal,
+        /// The right in question, as in write:topic:orders, read:group:shop or alter:cluster.
+        #[arg(value_name = "OPERATION:KIND:NAME", value_parser = Right::parse)]
+        right: Right,
+        /// IP address of the client. Without it, rules that name a host are ignored.
+        #[arg(long, value_name = "ADDRESS")]
+        host: Option<IpAddr>,
+    },
+}
+
+/// Rules and memberships that one command adds or removes.
+pub struct Entries {
+    rules: Vec<Rule>,
+    memberships: Vec<Membership>,
+}
+
+impl Entries {
+    pub fn of(principal: &Principal, rights: &Rights) -> Result<Self, Failure> {
+        Ok(Self { rules: rights.rules(principal)?, memberships: rights.memberships(principal)? })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.rules.is_empty() && self.memberships.is_empty()
+    }
+
+    pub fn additions(&self) -> Vec<AccessEdit> {
+        self.edits(AccessEdit::AddRule, AccessEdit::AddMember)
+    }
+
+    fn edits(
+        &self,
+        of_rule: fn(Rule) -> AccessEdit,
+        of_membership: fn(Membership) -> AccessEdit,
+    ) -> Vec<AccessEdit> {
+        let rules = self.rules.iter().cloned().map(of_rule);
+        rules.chain(self.memberships.iter().cloned().map(of_membership)).collect()
+    }
+
+    /// One line for each entry.
+    fn lines(&self) -> Vec<String> {
+        let memberships = self.memberships.iter().map(|it| format!("{} in {}", it.member, it.role));
+        self.rules.iter().map(Rule::to_string).chain(memberships).collect()
+    }
+}
+
+impl Change {
+    fn entries(&self) -> Result<Entries, Failure> {
+        let entries = Entries::of(&self.principal, &self.rights)?;
+        if entries.is_empty() {
+            return Err(Failure::new(Exit::Input, "the command names no right")
+                .fix("add --produce, --consume, --group, --work, --role, --allow or --deny"));
+        }
+        Ok(entries)
+    }
+}
+
+impl Members {
+    fn entries(&self) -> Result<Entries, Failure> {
+        let memberships =
+            self.members.iter().map(|member| Membership::new(&self.role, member.clone()));
+        Ok(Entries { rules: Vec::new(), memberships: memberships.collect::<Result<_, _>>()? })
+    }
+}
+
+pub fn grant(context: &Context, output: &mut Output, change: &Change) -> Result<(), Failure> {
+    add(context, output, &change.entries()?)
+}
+
+pub fn revoke(context: &Context, output: &mut Output, change: &Change) -> Result<(), Failure> {
+    remove(context, output, change.entries()?)
+}
+
+fn add(context: &Context, output: &mut Output, entries: &Entries) -> Result<(), Failure> {
+    let client = context.connect()?;
+    let admin = context.admin(&client);
+    apply(context, output, &admin, "added", entries, &entries.additions())?;
+    // A rule for a missing user is legal, but more often a typo. The change is made, so a failed list does not matter.
+    let Ok(users) = admin.list_users() else { return Ok(()) };
+    let principals = entries.rules.iter().map(|rule| &rule.principal);
+    let principals = principals.chain(entries.memberships.iter().map(|it| &it.member));
+    let mut missing: Vec<_> = principals.filter_map(Principal::user_name).collect();
+    missing.dedup();
+    for name in missing.into_iter().filter(|name| !users.iter().any(|user| user.name == *name)) {
+        warn(
+            output.json,
+            &format!("user {name} does not exist yet: add it with `corelog user add {name}`"),
+        );
+    }
+    Ok(())
+}
+
+/// The broker ignores the removal of a missing entry. An operator must not take that for a revocation, so it is reported.
+fn remove(context: &Context, output: &mut Output, wanted: Entries) -> Result<(), Failure> {
+    let client = context.connect()?;
+    let admin = context.admin(&client);
+    let stored = list_entries(context, &admin)?;
+    let (rules, missing_rules) = wanted.rules.into_iter().partition(|it| stored.rules.contains(it));
+    let (memberships, missing_memberships) =
+        wanted.memberships.into_iter().partition(|it| stored.memberships.contains(it));
+    let found = Entries { rules, memberships };
+    let missing = Entries { rules: missing_rules, memberships: missing_memberships }.lines();
+    if found.is_empty() {
+        return Err(Failure::new(Exit::NotFound, format!("not found: {}", missing.join("; ")))
+            .fix("name them as `corelog acl list` and `corelog role list` show them"));
+    }
+    missing.iter().for_each(|line| warn(output.json, &format!("not found: {line}")));
+    let edits = found.edits(AccessEdit::RemoveRule, AccessEdit::RemoveMember);
+    apply(context, output, &admin, "removed", &found, &edits)
+}
+
+fn apply(
+    context: &Context,
+    output: &mut Output,
+    admin: &Admin,
+    verb: &str,
+    entries: &Entries,
+    edits: &[AccessEdit],
+) -> Result<(), Failure> {
+    let reply = admin.change_access(edits).map_err(|error| context.of_broker(&error))?;
+    let brokers_behind = report_brokers_behind(output.json, &reply);
+    if output.json {
+        let membership =
+            |it: &Membership| json!({ "role": it.role.role_name(), "member": it.member.as_str() });
+        return output.json(&json!({
+            "rules": entries.rules.iter().map(rule_json).collect::<Value>(),
+            "memberships": entries.memberships.iter().map(membership).collect::<Value>(),
+            "brokers_behind": brokers_behind,
+        }));
+    }
+    entries.lines().iter().try_for_each(|line| output.line(&format!("{verb}: {line}")))
+}
+
+fn list_entries(context: &Context, admin: &Admin) -> Result<Entries, Failure> {
+    let failed = |error| context.of_broker(&error);
+    let rules = admin.list_rules().map_err(failed)?;
+    Ok(Entries { rules, memberships: admin.list_role_members().map_err(failed)? })
+}
+
+pub fn role(context: &Context, output: &mut Output, command: &RoleCommand) -> Result<(), Failure> {
+    match command {
+        RoleCommand::List => list_roles(context, output),
+        RoleCommand::Add(members) => add(context, output, &members.entries()?),
+        RoleCommand::Remove(members) => remove(context, output, members.entries()?),
+    }
+}
+
+#[derive(Default)]
+struct Role<'a> {
+    rules: usize,
+    members: Vec<&'a str>,
+}
+
+fn list_roles(context: &Context, output: &mut Output) -> Result<(), Failure> {
+    let stored = list_entries(context, &context.admin(&context.connect()?))?;
+    let mut roles = BTreeMap::from(BuiltInRole::ALL.map(|role| (role.name(), Role::default())));
+    for name in stored.rules.iter().filter_map(|rule| rule.principal.role_name()) {
+        roles.entry(name).or_default().rules += 1;
+    }
+    for Membership { role, member } in &stored.memberships {
+        roles
+            .entry(role.role_name().unwrap_or_default())
+            .or_default()
+            .members
+            .push(member.as_str());
+    }
+    let is_built_in = |name| BuiltInRole::from_name(name).is_some();
+    if output.json {
+        let roles = roles.iter().map(|(name, role)| {
+            json!({ "name": name, "built_in": is_built_in(name), "rules": role.rules, "members": role.members })
+        });
+        return output.json(&roles.collect::<Value>());
+    }
+    let columns = [
+        ("ROLE", Column::Text),
+        ("KIND", Column::Text),
+        ("RULES", Column::Number),
+        ("MEMBERS", Column::Text),
+    ];
+    let rows = roles.iter().map(|(name, role)| {
+        let kind = if is_built_in(name) { "built in" } else { "custom" };
+        vec![(*name).to_owned(), kind.to_owned(), role.rules.to_string(), role.members.join(", ")]
+    });
+    output.table(&columns, rows)
+}
+
+pub fn acl(context: &Context, output: &mut Output, command: AclCommand) -> Result<(), Failure> {
+    match command {
+        AclCommand::List { principal } => list_rules(context, output, principal.as_ref()),
+        AclCommand::Explain { principal, right, host } => {
+            if !principal.is_identity() {
+                return Err(Failure::new(Exit::Input, format!("no client logs in as {principal}"))
+                    .fix("name a user, a certificate or a token"));
+            }
+            let Pattern::Literal(name) = right.pattern else {
+                return Err(Failure::new(
+                    Exit::Input,
+                    "a request names one resource, not a prefix",
+                ));
+            };
+            // No client has the unspecified address.
+            let host = host.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+            let (operation, kind, name) = (right.operation, right.kind, name.into());
+            explain(context, output, &AccessQuestion { principal, host, operation, kind, name })
+        }
+    }
+}
+
+fn list_rules(
+    context: &Context,
+    output: &mut Output,
+    only: Option<&Principal>,
+) -> Result<(), Failure> {
+    let Entries { mut rules, memberships } =
+        list_entries(context, &context.admin(&context.connect()?))?;
+    if let Some(principal) = only {
+        let roles = memberships.into_iter().filter(|it| it.member == *principal).map(|it| it.role);
+        let applicable: Vec<_> = roles.chain([principal.clone(), Principal::everyone()]).collect();
+        rules.retain(|rule| applicable.contains(&rule.principal));
+        for role in BuiltInRole::ALL.into_iter().filter(|it| applicable.contains(&it.principal())) {
+            output.progress().say(format!(
+                "{principal} also has the rights of the built-in role {}",
+                role.name()
+            ));
+        }
+    }
+    if output.json {
+        return output.json(&rules.iter().map(rule_json).collect::<Value>());
+    }
+    let columns = ["PRINCIPAL", "PERMISSION", "OPERATION", "KIND", "NAME", "HOST"]
+        .map(|it| (it, Column::Text));
+    let rows = rules.iter().map(|rule| {
+        vec![
+            rule.principal.to_string(),
+            rule.permission.to_string(),
+            rule.operation.to_string(),
+            rule.kind.to_string(),
+            if rule.kind == ResourceKind::Cluster { "-".into() } else { rule.pattern.to_string() },
+            rule.host.map_or("any".into(), |host| host.to_string()),
+        ]
+    });
+    output.table(&columns, rows)
+}
+
+fn explain(
+    context: &Context,
+    output: &mut Output,
+    question: &AccessQuestion,
+) -> Result<(), Failure> {
+    let client = context.connect()?;
+    let decision = context.admin(&client).explain_access(question);
+    let decision = decision.map_err(|error| context.of_broker(&error))?;
+    if !output.json {
+        return output.line(&decision.to_string());
+    }
+    let (rule, role) = match &decision {
+        AccessDecision::Rule(rule) => (Some(rule_json(rule)), None),
+        AccessDecision::BuiltInRole(role) => (None, Some(role.name())),
+        AccessDecision::NoRule | AccessDecision::InternalTopic => (None, None),
+    };
+    output.json(&json!({
+        "allowed": decision.is_allowed(), "reason": decision.to_string(), "rule": rule, "built_in_role": role,
+    }))
+}
+
+fn rule_json(rule: &Rule) -> Value {
+    json!({
+        "principal": rule.principal.as_str(), "permission": rule.permission.name(), "operation": rule.operation.name(),
+        "kind": rule.kind.name(), "name": rule.pattern.name(), "prefixed": matches!(rule.pattern, Pattern::Prefixed(_)),
+        "host": rule.host,
+    })
+}

@@ -1,0 +1,189 @@
+//! `corelog user`. Passwords are random, and appear only in the file that `add` and `rotate` print.
+
+use std::fs::File;
+use std::io::Read;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use clap::Subcommand;
+use corelog::access::{AccessChangeReply, Principal};
+use corelog::{Error, ErrorCode, ExposeSecret, SecretString};
+use serde_json::{Value, json};
+
+use super::client_file::{ClientFile, FileOptions};
+use super::report_brokers_behind;
+use super::rights::Rights;
+use super::rules::Entries;
+use crate::context::Context;
+use crate::failure::{Exit, Failure};
+use crate::output::{Column, Output};
+use crate::units::span;
+
+const PASSWORD_RANDOM_BYTES: usize = 24;
+
+#[derive(Subcommand, Debug)]
+pub enum UserCommand {
+    /// Add a user with a random password, and print the file with which its clients connect.
+    ///
+    /// Example: corelog user add shop --produce orders --consume 'orders*' --group shop > shop.profile
+    Add {
+        /// Name of the user: 1 to 128 letters, digits, dots, hyphens, underscores and @.
+        #[arg(value_parser = super::name)]
+        name: String,
+        #[command(flatten)]
+        file: FileOptions,
+        #[command(flatten)]
+        rights: Box<Rights>,
+    },
+    /// List the users with their roles.
+    List,
+    /// Give a user a new random password, and print its new file.
+    ///
+    /// Do not redirect the output to the profile that this command uses: the shell would empty it first.
+    Rotate {
+        /// Name of the user.
+        #[arg(value_parser = super::name)]
+        name: String,
+        /// Accept the old password for this long, as in 1h. Default: it ends now, and its connections are closed.
+        #[arg(long, value_name = "TIME", value_parser = span)]
+        keep: Option<Duration>,
+        #[command(flatten)]
+        file: FileOptions,
+    },
+    /// Delete a user with its rules and roles, and close its connections.
+    Delete {
+        /// Name of the user.
+        #[arg(value_parser = super::name)]
+        name: String,
+    },
+}
+
+pub fn run(context: &Context, output: &mut Output, command: UserCommand) -> Result<(), Failure> {
+    match command {
+        UserCommand::Add { name, file, rights } => {
+            let entries = Entries::of(&Principal::user(&name)?, &rights)?;
+            set_password(context, output, &name, &file, |admin, password| {
+                admin.create_user(&name, password, &entries.additions())
+            })?;
+            output.progress().say(match entries.is_empty() {
+                true => format!(
+                    "added user {name}, without rights: give it some with `corelog grant {name}`"
+                ),
+                false => format!("added user {name}"),
+            });
+            Ok(())
+        }
+        UserCommand::Rotate { name, keep, file } => {
+            set_password(context, output, &name, &file, |admin, password| {
+                admin.rotate_user(&name, password, keep.unwrap_or_default())
+            })?;
+            let old = match keep {
+                Some(time) => format!("ends in {}", humantime::format_duration(time)),
+                None => "has ended".into(),
+            };
+            output.progress().say(format!("user {name} has a new password; the old one {old}"));
+            Ok(())
+        }
+        UserCommand::List => list(context, output),
+        UserCommand::Delete { name } => {
+            let deleted = context.admin(&context.connect()?).delete_user(&name);
+            let reply = deleted.map_err(|error| failure(context, &name, &error))?;
+            let brokers_behind = report_brokers_behind(output.json, &reply);
+            match output.json {
+                true => output.json(&json!({ "user": name, "brokers_behind": brokers_behind })),
+                false => output.line(&format!("deleted user {name}")),
+            }
+        }
+    }
+}
+
+/// Stores a new password by `change`, and prints the client's file.
+fn set_password(
+    context: &Context,
+    output: &mut Output,
+    name: &str,
+    options: &FileOptions,
+    change: impl FnOnce(&corelog::Admin, &str) -> Result<AccessChangeReply, Error>,
+) -> Result<(), Failure> {
+    let client = context.connect()?;
+    let admin = context.admin(&client);
+    // All else that can fail comes before the change, since the password exists nowhere but in the output.
+    let password = random_password()?;
+    let text = ClientFile::prepare(context, &admin, options, output)?.text(name, &password);
+    output.make_private();
+
+    let get_another = format!(
+        "if `corelog user list` shows the user, get a password with `corelog user rotate {name}`"
+    );
+    let reply = change(&admin, password.expose_secret()).map_err(|error| {
+        let failure = failure(context, name, &error);
+        if failure.exit == Exit::Unknown { failure.fix(&get_another) } else { failure }
+    })?;
+    let brokers_behind = report_brokers_behind(output.json, &reply);
+    let written = match output.json {
+        true => output.json(&json!({ "user": name, "file": text.expose_secret(), "brokers_behind": brokers_behind })),
+        false => output.bytes(text.expose_secret().as_bytes()),
+    };
+    // A closed pipe is an error here.
+    written.and_then(|()| output.flush()).map_err(|failure| {
+        let what = format!("user {name} has a new password, which is lost: {}", failure.what);
+        Failure::new(Exit::Refused, what).fix(get_another)
+    })
+}
+
+/// The password has only letters, digits, `-` and `_`, so that no format needs to escape it.
+fn random_password() -> Result<SecretString, Failure> {
+    let mut bytes = [0; PASSWORD_RANDOM_BYTES];
+    File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut bytes)).map_err(
+        |error| {
+            Failure::new(Exit::Refused, format!("cannot read /dev/urandom for a password: {error}"))
+        },
+    )?;
+    Ok(BASE64_URL_SAFE_NO_PAD.encode(bytes).into())
+}
+
+fn failure(context: &Context, name: &str, error: &Error) -> Failure {
+    match error {
+        Error::Refused(refusal) if refusal.code == ErrorCode::UserExists => {
+            Failure::new(Exit::Exists, format!("user {name} exists already")).fix(format!(
+                "add rights with `corelog grant {name}`, or get a new file with `corelog user rotate {name}`"
+            ))
+        }
+        Error::Refused(refusal) if refusal.code == ErrorCode::UnknownUser => {
+            Failure::new(Exit::NotFound, format!("user {name} does not exist"))
+                .fix("list the users with `corelog user list`")
+        }
+        error => context.of_broker(error),
+    }
+}
+
+fn list(context: &Context, output: &mut Output) -> Result<(), Failure> {
+    let client = context.connect()?;
+    let admin = context.admin(&client);
+    let users = admin.list_users().map_err(|error| context.of_broker(&error))?;
+    let memberships = admin.list_role_members().map_err(|error| context.of_broker(&error))?;
+    let (mut objects, mut rows) = (Vec::new(), Vec::new());
+    for user in &users {
+        let own = memberships.iter().filter(|it| it.member.user_name() == Some(&user.name));
+        let roles: Vec<_> = own.filter_map(|it| it.role.role_name()).collect();
+        let mechanisms: Vec<_> = user.passwords.iter().map(|it| it.mechanism.name()).collect();
+        let old_until_ms = user.passwords.iter().filter_map(|it| it.previous_until_ms).max();
+        let old_until = old_until_ms.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+        rows.push(vec![
+            user.name.clone(),
+            if roles.is_empty() { "-".into() } else { roles.join(", ") },
+            mechanisms.join(", "),
+            old_until.map_or("-".into(), |time| format!("{time:.0}")),
+        ]);
+        objects.push(json!({
+            "name": user.name, "roles": roles, "mechanisms": mechanisms, "old_password_until_ms": old_until_ms,
+        }));
+    }
+    if output.json {
+        return output.json(&Value::from(objects));
+    }
+    output.table(
+        &["USER", "ROLES", "MECHANISMS", "OLD PASSWORD UNTIL"].map(|it| (it, Column::Text)),
+        rows,
+    )
+}

@@ -1,0 +1,201 @@
+//! Users, roles and rules, on a broker with a key.
+
+use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::Command;
+
+use corelog::Profile;
+use corelog_broker::LocalCluster;
+use corelog_broker::config::Listen;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::support::{Ran, command, feed, small_broker};
+
+/// A broker with the topics `orders` and `salaries`. Its folder has a profile for each user.
+struct Secured {
+    _cluster: LocalCluster,
+    folder: TempDir,
+}
+
+impl Secured {
+    fn start() -> Option<Self> {
+        let (folder, mut config) = small_broker()?;
+        config.kafka.listen = Listen::At("127.0.0.1:0".parse().unwrap());
+        let cluster =
+            LocalCluster::start_secure(&folder.path().join("cluster"), 1, &config).unwrap();
+        cluster.admin_profile().unwrap().save(&folder.path().join("admin")).unwrap();
+        let secured = Self { _cluster: cluster, folder };
+        secured.ok("admin", "topic create orders");
+        secured.ok("admin", "topic create salaries");
+        Some(secured)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    fn command(&self, profile: &str, words: &str) -> Command {
+        let mut command = command(&words.split(' ').collect::<Vec<_>>());
+        command
+            .args(["--timeout", "60s"])
+            .env("CORELOG_PROFILE", self.path(profile))
+            .current_dir(&self.folder);
+        command
+    }
+
+    fn run(&self, profile: &str, words: &str) -> Ran {
+        feed(self.command(profile, words), b"one record\n")
+    }
+
+    #[track_caller]
+    fn ok(&self, profile: &str, words: &str) -> String {
+        let ran = self.run(profile, words);
+        assert_eq!(ran.code, Some(0), "{words}: {}", ran.stderr);
+        ran.stdout
+    }
+
+    #[track_caller]
+    fn fails(&self, profile: &str, words: &str, code: i32) -> String {
+        let ran = self.run(profile, words);
+        assert_eq!(ran.code, Some(code), "{words}: {}", ran.stderr);
+        ran.stderr
+    }
+
+    /// Runs a command as the admin, with its output redirected to a file that all may read.
+    #[track_caller]
+    fn save(&self, words: &str, file: &str) {
+        let output = File::create(self.path(file)).unwrap();
+        output.set_permissions(fs::Permissions::from_mode(0o644)).unwrap();
+        let mut command = self.command("admin", words);
+        command.stdout(output);
+        let ran = feed(command, b"");
+        assert_eq!(ran.code, Some(0), "{words}: {}", ran.stderr);
+    }
+
+    #[track_caller]
+    fn json(&self, words: &str) -> Value {
+        serde_json::from_str(&self.ok("admin", &format!("{words} --json"))).unwrap()
+    }
+}
+
+#[test]
+fn added_user_works_with_its_private_profile_until_rotation_or_deletion() {
+    let Some(broker) = Secured::start() else { return };
+    broker.save("user add shop --produce orders --consume ord* --group shop", "shop");
+    assert_eq!(fs::metadata(broker.path("shop")).unwrap().permissions().mode() & 0o777, 0o600);
+    assert!(Profile::load(&broker.path("shop")).unwrap().tls.unwrap().certificate.is_none());
+    broker.ok("shop", "produce orders");
+    assert_eq!(broker.ok("shop", "consume orders"), "one record\n");
+    let topics = broker.ok("shop", "topic list");
+    assert!(topics.contains("orders") && !topics.contains("salaries"), "{topics}");
+    assert!(broker.fails("admin", "user add shop", 5).contains("corelog user rotate shop"));
+
+    broker.save("user rotate shop --keep 1h", "second");
+    broker.ok("shop", "topic describe orders");
+    broker.ok("second", "topic describe orders");
+    assert!(broker.json("user list")[1]["old_password_until_ms"].is_i64());
+    broker.save("user rotate shop", "third");
+    assert!(broker.fails("second", "topic describe orders", 1).contains("cannot log in"));
+    broker.ok("third", "topic describe orders");
+
+    broker.ok("admin", "user delete shop");
+    assert!(broker.fails("third", "topic describe orders", 1).contains("cannot log in"));
+    assert_eq!(broker.json("acl list"), json!([]));
+    broker.fails("admin", "user delete shop", 4);
+    assert!(broker.fails("admin", "user delete admin", 1).contains("--role admin"));
+}
+
+#[test]
+fn denied_command_succeeds_after_the_grants_that_it_prints() {
+    let Some(broker) = Secured::start() else { return };
+    let commands = [
+        "produce orders",
+        "consume orders",
+        "consume orders --group shop --count 1",
+        "topic create logs",
+        "topic delete salaries --yes",
+        "queue create orders",
+        "cluster status",
+        "user list",
+    ];
+    for (number, words) in commands.into_iter().enumerate() {
+        let user = format!("user{number}");
+        broker.save(&format!("user add {user}"), &user);
+        let mut grants: Vec<String> = Vec::new();
+        loop {
+            let ran = broker.run(&user, words);
+            // The cluster may be degraded on a busy machine.
+            if matches!(ran.code, Some(0 | 9)) {
+                break;
+            }
+            let grant = ran.stderr.split('`').find_map(|part| part.strip_prefix("corelog grant "));
+            let grant =
+                format!("grant {}", grant.unwrap_or_else(|| panic!("{words}: {}", ran.stderr)));
+            assert!(!grants.contains(&grant), "{words}: `{grant}` has not helped");
+            broker.ok("admin", &grant);
+            grants.push(grant);
+        }
+        println!("{words}: {grants:?}");
+        assert!(!grants.is_empty(), "{words} needs no right");
+    }
+}
+
+#[test]
+fn role_gives_its_rules_to_members_and_explain_names_the_deciding_one() {
+    let Some(broker) = Secured::start() else { return };
+    broker.save("user add ann", "ann");
+    broker.ok("admin", "grant Role:readers --consume * --deny read:topic:salaries");
+    broker.ok("admin", "role add readers ann CN=reports");
+    broker.ok("ann", "consume orders");
+    assert!(broker.fails("ann", "consume salaries", 1).contains("User:ann lacks Read"));
+    let explain = |right: &str| broker.ok("admin", &format!("acl explain ann {right}"));
+    assert_eq!(
+        explain("read:topic:salaries"),
+        "denied by the rule: deny Role:readers Read on Topic salaries\n"
+    );
+    assert_eq!(explain("write:topic:orders"), "denied: no rule allows it\n");
+    assert_eq!(broker.json("acl list ann").as_array().unwrap().len(), 2);
+    assert_eq!(broker.json("acl list bob"), json!([]));
+    let readers = json!({ "name": "readers", "built_in": false, "rules": 2, "members": ["User:CN=reports", "User:ann"] });
+    assert_eq!(broker.json("role list")[3], readers);
+
+    // The right comes from the role, so this removes nothing, and must not look like a revocation.
+    assert!(broker.fails("admin", "revoke ann --consume orders", 4).contains("not found"));
+    broker.ok("admin", "role remove readers ann");
+    broker.fails("ann", "consume orders", 1);
+    broker.ok("admin", "revoke Role:readers --consume * --deny read:topic:salaries");
+    assert_eq!(broker.json("acl list"), json!([]));
+    assert!(
+        broker.run("admin", "grant anne --produce orders").stderr.contains("anne does not exist")
+    );
+    broker.fails("admin", "grant ann", 2);
+}
+
+#[test]
+fn files_for_kafka_clients_have_the_address_the_authority_and_the_password() {
+    let Some(broker) = Secured::start() else { return };
+    let admin = Profile::load(&broker.path("admin")).unwrap();
+    let authorities = admin.tls.unwrap().authorities_pem;
+    let property = |text: &str, name: &str| {
+        let joined = text.replace("\\\n  ", "");
+        let value = joined.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+        value.unwrap_or_else(|| panic!("no {name}")).replace("\\n", "\n")
+    };
+
+    let java = broker.ok("admin", "user add reports --format java");
+    assert_eq!(property(&java, "ssl.truststore.certificates"), authorities.trim());
+    assert!(property(&java, "sasl.jaas.config").contains("username=\"reports\" password=\""));
+    assert!(property(&java, "bootstrap.servers").starts_with("127.0.0.1:"));
+
+    let kcat = broker.ok("admin", "user add shop --format librdkafka --consume orders");
+    assert_eq!(fs::read_to_string(property(&kcat, "ssl.ca.location")).unwrap(), authorities);
+    let mut profile = Profile::load(&broker.path("admin")).unwrap();
+    profile.login = Some(corelog::Login::password("shop", property(&kcat, "sasl.password")));
+    profile.save(&broker.path("shop")).unwrap();
+    broker.ok("shop", "consume orders");
+
+    broker.fails("admin", "user add late --format librdkafka --ca-file missing/ca.pem", 1);
+    assert!(!broker.ok("admin", "user list").contains("late"), "no user is left without its file");
+}
