@@ -28,10 +28,16 @@ impl Broker {
         let prepared = corelog_driver::prepare(&config)?;
         let monitor = Monitor::new(&config);
         // The port opens first, so that probes get answers during the recovery.
-        let admin_port = AdminPort::open(&config, prepared.address(), Arc::clone(&monitor))?;
+        let admin_port =
+            AdminPort::open(&config, prepared.address(), Arc::clone(&monitor), prepared.keyring())?;
         let driver = Driver::start(&config, prepared, monitor)?;
         if let Some(port) = &admin_port {
-            tracing::info!("admin port at http://{}/", port.address);
+            let is_https = driver.keyring().is_some() && !port.address.ip().is_loopback();
+            tracing::info!(
+                "admin port at {}://{}/",
+                if is_https { "https" } else { "http" },
+                port.address
+            );
         }
         Ok(Self { admin_port, driver })
     }

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use corelog_base::io::connection::{Conn, DialId, Transport};
 use corelog_base::io::disk::{DirectoryId, FileId};
 use corelog_base::io::verify::Verdict;
+use corelog_controller::View;
 use corelog_health::observation::{Depth, Observation};
 use corelog_keys::Keyring;
 use corelog_protocol::ids::BrokerId;
@@ -33,6 +34,8 @@ pub enum Command {
     /// Asks for the counters of a status reply.
     Status(mpsc::SyncSender<Vec<(String, u64)>>),
     Observe(Depth, mpsc::SyncSender<Observation>),
+    /// Asks for the metadata that the shard has applied. `None` until it has caught up.
+    View(mpsc::SyncSender<Option<Arc<View>>>),
     /// This broker's encoded report, for the other brokers.
     HealthReport(Vec<u8>),
     HealthEvaluated(HealthReply),

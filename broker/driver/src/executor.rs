@@ -155,6 +155,11 @@ fn execute(core: &Rc<Core>, command: Command, accept_config: AcceptConfig) {
         Command::Observe(depth, reply) => core.with(|inner| {
             inner.inspect(&reply, |it, now, memory| it.observe(now, memory, depth));
         }),
+        Command::View(reply) => core.with(|inner| {
+            inner.inspect(&reply, |shard, _, _| {
+                Some(shard.view().clone()).filter(|view| shard.config().is_view_caught_up(view))
+            });
+        }),
         Command::HealthReport(report) => core.deliver(Event::HealthReported { report }),
         Command::HealthEvaluated(reply) => core.deliver(Event::HealthEvaluated { reply }),
         Command::Admit { stream, protocol, peer, transport } => {

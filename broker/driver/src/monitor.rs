@@ -99,6 +99,13 @@ impl Monitor {
         }
     }
 
+    /// Asks shard 0 for the metadata. Unlike [`Results::view`], it has every change that this broker has confirmed.
+    /// There is no result until the broker has caught up, since older metadata may have users that are deleted.
+    pub fn current_view(&self) -> Result<Arc<View>, NoResult> {
+        let first = self.results()?.shards.first().cloned();
+        ask_shards(first.as_slice(), Command::View)?.pop().flatten().ok_or(NoResult::Recovering)
+    }
+
     fn lock(&self) -> MutexGuard<'_, Results> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -2,14 +2,21 @@
 //!
 //! A client lives for one request, so an unwatched broker has none. Their number is bounded, so slow requests cannot
 //! use up the broker's memory, or the threads that probes need.
+//!
+//! With a cluster key, a client logs in as the viewer, so the shards check its requests like any others. Only the clients
+//! that fill the shared caches act for the broker itself.
 
+use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use corelog::{Admin, Client};
+use corelog::{Admin, Builder, Client, ClientCertificate, Login, Profile, Tls};
+use corelog_api::Subject;
+use corelog_driver::keys::{KeyHolder, Keyring};
 
 use super::http::HttpError;
+use super::viewer::Viewer;
 
 /// Time limit for one request to the cluster.
 pub const PATIENCE: Duration = Duration::from_secs(2);
@@ -17,27 +24,64 @@ const CLIENTS_MAX: usize = 8;
 
 pub struct Clients {
     own_address: SocketAddr,
-    /// Each session holds a clone.
+    keyring: Option<Arc<Keyring>>,
+    /// Each open client holds a clone.
     permits: Arc<()>,
 }
 
-pub struct Session {
+pub struct OpenClient {
     pub client: Client,
     pub admin: Admin,
     _permit: Arc<()>,
 }
 
 impl Clients {
-    pub fn new(own_address: SocketAddr) -> Self {
-        Self { own_address, permits: Arc::default() }
+    pub fn new(own_address: SocketAddr, keyring: Option<Arc<Keyring>>) -> Self {
+        Self { own_address, keyring, permits: Arc::default() }
     }
 
-    /// Starts a client at this broker.
-    pub fn open(&self) -> Result<Session, HttpError> {
-        self.open_at(self.own_address)
+    /// Starts a client at this broker, with the rights of the viewer.
+    pub fn open_for(&self, viewer: &Viewer) -> Result<OpenClient, HttpError> {
+        let builder = self.builder(KeyHolder::AdminPort, viewer.login.clone())?;
+        self.start(
+            self.own_address,
+            match viewer.subject {
+                Subject::User { address, .. } => builder.on_behalf_of(address),
+                _ => builder,
+            },
+        )
     }
 
-    pub fn open_at(&self, mut address: SocketAddr) -> Result<Session, HttpError> {
+    /// Starts a client at this broker, with all rights. Its results must be filtered before a viewer gets them.
+    pub fn open_as_broker(&self) -> Result<OpenClient, HttpError> {
+        self.open_as_broker_at(self.own_address)
+    }
+
+    /// Like [`Self::open_as_broker`], at another broker.
+    pub fn open_as_broker_at(&self, address: SocketAddr) -> Result<OpenClient, HttpError> {
+        self.start(address, self.builder(KeyHolder::Superuser, None)?)
+    }
+
+    /// Issues a certificate for each client, so that none outlives a rotation of the key.
+    fn builder(&self, holder: KeyHolder, login: Option<Login>) -> Result<Builder, HttpError> {
+        let builder = Client::builder().name("corelog-admin");
+        let Some(keyring) = &self.keyring else { return Ok(builder) };
+        let identity =
+            keyring.issue(holder).map_err(|error| HttpError::Client(io::Error::other(error)))?;
+        let certificate = ClientCertificate {
+            certificate_pem: identity.certificate_pem,
+            key_pem: identity.key_pem,
+            is_of_cluster_key: true,
+        };
+        let tls = Tls {
+            authorities_pem: identity.authorities_pem,
+            server_name: identity.server_name,
+            certificate: Some(certificate),
+        };
+        Ok(builder.profile(&Profile { tls: Some(tls), login, ..Profile::default() }))
+    }
+
+    fn start(&self, mut address: SocketAddr, builder: Builder) -> Result<OpenClient, HttpError> {
         let permit = Arc::clone(&self.permits);
         if Arc::strong_count(&permit) > 1 + CLIENTS_MAX {
             return Err(HttpError::Busy);
@@ -49,8 +93,7 @@ impl Clients {
                 Ipv6Addr::LOCALHOST.into()
             });
         }
-        let builder = Client::builder().address(address).name("corelog-admin");
-        let client = builder.connect_lazy().map_err(HttpError::Client)?;
-        Ok(Session { admin: client.admin().timeout(PATIENCE), client, _permit: permit })
+        let client = builder.address(address).connect_lazy().map_err(HttpError::Client)?;
+        Ok(OpenClient { admin: client.admin().timeout(PATIENCE), client, _permit: permit })
     }
 }

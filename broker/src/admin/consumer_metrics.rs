@@ -21,7 +21,7 @@ pub fn load(site: &Site) -> Result<String, HttpError> {
     if homes.is_empty() && topics.is_empty() {
         return Ok(page.text);
     }
-    let session = site.clients.open()?;
+    let session = site.clients.open_as_broker()?;
     let admin = &session.admin;
     // A home that does not answer has lost its leader, and the next leader exports its groups.
     let groups: Vec<_> =

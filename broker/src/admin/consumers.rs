@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use corelog::access::Operation::Describe;
+use corelog::access::ResourceKind;
 use corelog::group::{GroupState, Lag, RankedGroup, kind_name};
 use corelog::queue::QueueStatus;
 use corelog::{Admin, Error};
@@ -16,6 +18,7 @@ use serde_json::{Value, json};
 
 use super::Site;
 use super::http::{HttpError, Request};
+use super::viewer::Viewer;
 
 /// A list is left incomplete after this time. In an outage, each of its rows would wait for a timeout.
 pub const LIST_TIME_MAX: Duration = Duration::from_secs(5);
@@ -41,21 +44,28 @@ fn state_name(state: GroupState) -> String {
     format!("{state:?}").to_lowercase()
 }
 
-pub fn groups(site: &Arc<Site>, request: &Request) -> Result<Value, HttpError> {
+pub fn groups(site: &Arc<Site>, request: &Request, viewer: &Viewer) -> Result<Value, HttpError> {
     if !has_groups(site)? {
         return Ok(json!({ "total": 0, "rows": [] }));
     }
     let shared = Arc::clone(site);
     let all = site.group_list.get(move || {
-        let session = shared.clients.open().ok()?;
+        let session = shared.clients.open_as_broker().ok()?;
         session.admin.rank_groups(&session.admin.list_groups().ok()?, LIST_TIME_MAX).ok()
     });
     let all = all.ok_or(HttpError::Pending)?;
-    let found: Vec<_> =
-        all.iter().filter(|it| it.group.name.contains(request.text("filter"))).collect();
-    let rows = request.page(&found)?.iter().map(|ranked| {
+    let (rights, filter) = (viewer.rights(), request.text("filter"));
+    let found: Vec<_> = all
+        .iter()
+        .filter(|it| it.group.name.contains(filter) && rights.on_group(Describe, &it.group.name))
+        .collect();
+    let rows = request.page(&found)?.iter().map(|&ranked| {
+        let mut ranked = ranked.clone();
+        if let Some(topics) = &mut ranked.topics {
+            topics.retain(|topic, _| rights.on_topic(Describe, topic));
+        }
         let (group, lag) = (&ranked.group, ranked.lag());
-        let topics: Vec<_> = worst_topics(ranked).into_iter().map(|(name, _)| name).collect();
+        let topics: Vec<_> = worst_topics(&ranked).into_iter().map(|(name, _)| name).collect();
         json!({
             "name": group.name, "state": state_name(group.state), "members": group.members, "topics": topics,
             "kind": kind_name(&group.protocol_type),
@@ -65,11 +75,13 @@ pub fn groups(site: &Arc<Site>, request: &Request) -> Result<Value, HttpError> {
     Ok(json!({ "total": found.len(), "rows": rows.collect::<Value>() }))
 }
 
-pub fn group(site: &Site, request: &Request) -> Result<Value, HttpError> {
+pub fn group(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, HttpError> {
+    let name = request.text("name");
+    viewer.rights().require(Describe, ResourceKind::Group, name)?;
     if !has_groups(site)? {
         return Err(HttpError::NotFound);
     }
-    let (session, name) = (site.clients.open()?, request.text("name"));
+    let session = site.clients.open_for(viewer)?;
     let (group, lags) = (session.admin.describe_group(name)?, session.admin.group_lag(name)?);
     let members = group.members.iter().map(|it| {
         json!({
@@ -174,17 +186,23 @@ fn queue_sum(admin: &Admin, topic: &str, queue: String) -> Result<QueueSum, Erro
     })
 }
 
-pub fn queues(site: &Arc<Site>, request: &Request) -> Result<Value, HttpError> {
+pub fn queues(site: &Arc<Site>, request: &Request, viewer: &Viewer) -> Result<Value, HttpError> {
     let shared = Arc::clone(site);
     let all = site.queue_list.get(move || {
         let results = shared.monitor.results().ok()?;
         let reports = results.evaluator.brokers.values().filter_map(|it| it.report.as_ref());
         let topics = topic_names(&results, reports.flat_map(|it| &it.queue_topics));
         drop(results);
-        Some(QueueList::load(&shared.clients.open().ok()?.admin, &topics))
+        Some(QueueList::load(&shared.clients.open_as_broker().ok()?.admin, &topics))
     });
     let (all, filter) = (all.ok_or(HttpError::Pending)?, request.text("filter"));
-    let found: Vec<_> = all.queues.iter().filter(|it| it.topic.contains(filter)).collect();
-    let unknown: Vec<_> = all.unknown_topics.iter().filter(|it| it.contains(filter)).collect();
+    let rights = viewer.rights();
+    let is_shown = |topic: &str| topic.contains(filter) && rights.on_topic(Describe, topic);
+    let found: Vec<_> = all
+        .queues
+        .iter()
+        .filter(|it| is_shown(&it.topic) && rights.on_group(Describe, &it.queue))
+        .collect();
+    let unknown: Vec<_> = all.unknown_topics.iter().filter(|it| is_shown(it)).collect();
     Ok(json!({ "total": found.len(), "rows": request.page(&found)?, "unknown": unknown }))
 }

@@ -1,26 +1,27 @@
-//! The part of HTTP/1.1 that the admin port needs: one GET or HEAD per connection, without a body.
+//! The part of HTTP/1.1 that the admin port needs: one request per connection. Only a POST has a body.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read, Write};
-use std::net::TcpStream;
+use std::io::{self, Read};
+use std::net::IpAddr;
 use std::str::FromStr;
-use std::time::{Duration, Instant};
 
 use corelog_driver::monitor::NoResult;
+use serde::de::DeserializeOwned;
 
+use super::stream::Stream;
+
+/// Leaves room for the largest token in an `Authorization` header.
 const HEAD_BYTES_MAX: usize = 16 << 10;
+const BODY_BYTES_MAX: usize = 64 << 10;
 const HEADERS_MAX: usize = 100;
-/// Time limits for a whole request and a whole response, however slowly their bytes flow.
-const READ_TIME_MAX: Duration = Duration::from_secs(5);
-const WRITE_TIME_MAX: Duration = Duration::from_secs(30);
 /// Rows in one page of a list.
 const ROWS: usize = 50;
 
 /// The policy allows only the console's own files, and forbids scripts to turn text into markup.
-const HEADERS: &str = "Allow: GET, HEAD\r\nCache-Control: no-store\r\nConnection: close\r\n\
+const HEADERS: &str = "Cache-Control: no-store\r\nConnection: close\r\n\
     Content-Security-Policy: default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     object-src 'none'; require-trusted-types-for 'script'\r\n\
-    Cross-Origin-Resource-Policy: same-origin\r\nReferrer-Policy: no-referrer\r\nX-Content-Type-Options: nosniff\r\n";
+    Cross-Origin-Resource-Policy: same-origin\r\nReferrer-Policy: same-origin\r\nX-Content-Type-Options: nosniff\r\n";
 
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
@@ -32,8 +33,23 @@ pub enum HttpError {
     UnknownHost,
     #[error("not found")]
     NotFound,
-    #[error("the admin port is read-only")]
+    #[error("this path does not take this method")]
     Method,
+    #[error("the request's body must have a `Content-Length` of at most 64 KiB")]
+    BodyTooLarge,
+    #[error("this port needs HTTPS: use an address that begins with https://")]
+    TlsRequired,
+    #[error("log in first, or send a user and password (Basic) or a token (Bearer)")]
+    LoginRequired,
+    #[error("the user name, password or token is wrong")]
+    LoginFailed,
+    #[error("too many logins from this address have failed: try again in a few seconds")]
+    LoginPaused,
+    #[error("the request does not come from the console's own page: {0}")]
+    Forged(&'static str),
+    /// The text names the principal and the missing right.
+    #[error("{0}")]
+    Denied(String),
     #[error("too many requests at once: try again")]
     Busy,
     #[error("the cluster has not answered yet")]
@@ -50,58 +66,94 @@ pub enum HttpError {
 pub enum Method {
     Get,
     Head,
+    Post,
 }
 
-#[derive(Debug)]
+/// Has no `Debug`, since headers and body hold secrets.
 pub struct Request {
     pub method: Method,
-    pub host: String,
+    /// Address of the browser or scraper.
+    pub peer: IpAddr,
     pub path: String,
     query: BTreeMap<String, String>,
+    /// By lowercase name. Of a repeated header, the last counts.
+    headers: BTreeMap<String, String>,
+    body: Vec<u8>,
 }
 
 impl Request {
-    /// Waits for the first byte of a request.
-    pub fn begins(stream: &TcpStream) -> bool {
-        let peeked =
-            stream.set_read_timeout(Some(READ_TIME_MAX)).and_then(|()| stream.peek(&mut [0]));
-        peeked.map_or_else(|error| error.kind() == io::ErrorKind::Interrupted, |count| count > 0)
-    }
-
-    pub fn read(mut stream: &TcpStream) -> Result<Self, HttpError> {
-        let (mut bytes, mut length, begun) = (vec![0; HEAD_BYTES_MAX], 0, Instant::now());
+    pub fn read(stream: &mut impl Read, peer: IpAddr) -> Result<Self, HttpError> {
+        let (mut bytes, mut length) = (vec![0; HEAD_BYTES_MAX], 0);
         loop {
-            // Once the time is up, `set_read_timeout` rejects the zero duration, which ends the loop.
-            let limited =
-                stream.set_read_timeout(Some(READ_TIME_MAX.saturating_sub(begun.elapsed())));
-            match limited.and_then(|()| stream.read(&mut bytes[length..])) {
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            match stream.read(&mut bytes[length..]) {
                 Ok(0) | Err(_) => return Err(HttpError::Malformed),
                 Ok(count) => length += count,
             }
             let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
             let mut head = httparse::Request::new(&mut headers);
-            if head.parse(&bytes[..length]).map_err(|_| HttpError::Malformed)?.is_complete() {
-                return Self::from_head(&head);
+            let status = head.parse(&bytes[..length]).map_err(|_| HttpError::Malformed)?;
+            if let httparse::Status::Complete(head_bytes) = status {
+                let mut request = Self::from_head(&head, peer)?;
+                if request.method == Method::Post {
+                    request.read_body(bytes[head_bytes..length].chain(stream))?;
+                }
+                return Ok(request);
             }
         }
     }
 
-    fn from_head(head: &httparse::Request<'_, '_>) -> Result<Self, HttpError> {
+    fn from_head(head: &httparse::Request<'_, '_>, peer: IpAddr) -> Result<Self, HttpError> {
         let target = head.path.unwrap_or_default();
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let host = head.headers.iter().find(|it| it.name.eq_ignore_ascii_case("host"));
+        let headers = head.headers.iter().map(|header| {
+            (header.name.to_ascii_lowercase(), String::from_utf8_lossy(header.value).into())
+        });
         Ok(Self {
             method: match head.method {
                 Some("GET") => Method::Get,
                 Some("HEAD") => Method::Head,
+                Some("POST") => Method::Post,
                 _ => return Err(HttpError::Method),
             },
-            // Browsers always send a host. Simple probes may not.
-            host: host.map_or("localhost".into(), |it| String::from_utf8_lossy(it.value).into()),
+            peer,
             path: path.into(),
             query: form_urlencoded::parse(query.as_bytes()).into_owned().collect(),
+            headers: headers.collect(),
+            body: Vec::new(),
         })
+    }
+
+    /// Refuses a body of unknown or excessive length without reading it.
+    fn read_body(&mut self, input: impl Read) -> Result<(), HttpError> {
+        let length = self.header("content-length").and_then(|it| it.parse::<usize>().ok());
+        let length = length
+            .filter(|it| *it <= BODY_BYTES_MAX && self.header("transfer-encoding").is_none())
+            .ok_or(HttpError::BodyTooLarge)?;
+        match input.take(length as u64).read_to_end(&mut self.body) {
+            Ok(count) if count == length => Ok(()),
+            _ => Err(HttpError::Malformed),
+        }
+    }
+
+    /// `name` is in lowercase.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name).map(String::as_str)
+    }
+
+    /// Browsers always send a host. Simple probes may not.
+    pub fn host(&self) -> &str {
+        self.header("host").unwrap_or("localhost")
+    }
+
+    pub fn cookie(&self, name: &str) -> Option<&str> {
+        let mut pairs =
+            self.header("cookie")?.split(';').filter_map(|it| it.trim().split_once('='));
+        pairs.find(|(found, _)| *found == name).map(|(_, value)| value)
+    }
+
+    /// The error leaves out the parser's message, which could quote a password.
+    pub fn json<T: DeserializeOwned>(&self) -> Result<T, HttpError> {
+        serde_json::from_slice(&self.body).map_err(|_| HttpError::Malformed)
     }
 
     /// A parameter of the query. Empty if it is absent.
@@ -121,49 +173,69 @@ impl Request {
     }
 }
 
-#[derive(Debug)]
+/// Has no `Debug`, since it may set a session's cookie.
 pub struct Response {
     status: u16,
     content_type: &'static str,
+    /// Further header lines, each with its line end.
+    headers: String,
     body: String,
 }
 
 impl Response {
     pub fn ok(content_type: &'static str, body: String) -> Self {
-        Self { status: 200, content_type, body }
+        Self { status: 200, content_type, headers: String::new(), body }
+    }
+
+    pub fn json(value: &serde_json::Value) -> Self {
+        Self::ok("application/json", value.to_string())
     }
 
     pub fn text(status: u16, text: &str) -> Self {
-        Self { status, content_type: "text/plain; charset=utf-8", body: format!("{text}\n") }
+        Self { status, ..Self::ok("text/plain; charset=utf-8", format!("{text}\n")) }
     }
 
-    pub fn write(self, mut stream: &TcpStream, method: Method) -> io::Result<()> {
-        let Self { status, content_type, body } = self;
-        let reason = if status == 200 { "OK" } else { "Error" };
+    pub fn redirect(location: &str) -> Self {
+        Self::text(303, &format!("see {location}")).with_header("Location", location)
+    }
+
+    /// Adds a header. The value must not contain text from the request.
+    pub fn with_header(mut self, name: &str, value: &str) -> Self {
+        self.headers += &format!("{name}: {value}\r\n");
+        self
+    }
+
+    pub fn write(self, stream: Stream<'_>, method: Method) -> io::Result<()> {
+        let Self { status, content_type, headers, body } = self;
+        let reason = if status < 400 { "OK" } else { "Error" };
         let text = format!(
-            "HTTP/1.1 {status} {reason}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\n{HEADERS}\r\n{}",
+            "HTTP/1.1 {status} {reason}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\n{HEADERS}{headers}\r\n{}",
             body.len(),
-            if method == Method::Get { body.as_str() } else { "" }
+            if method == Method::Head { "" } else { body.as_str() }
         );
-        let (mut rest, begun) = (text.as_bytes(), Instant::now());
-        while !rest.is_empty() {
-            stream.set_write_timeout(Some(WRITE_TIME_MAX.saturating_sub(begun.elapsed())))?;
-            rest = &rest[stream.write(rest)?..];
-        }
-        Ok(())
+        stream.finish(text.as_bytes())
     }
 }
 
 impl From<HttpError> for Response {
     fn from(error: HttpError) -> Self {
-        use corelog::Error::{UnknownPartition, UnknownTopic};
+        use corelog::Error::{Refused, UnknownPartition, UnknownTopic};
+        use corelog::ErrorCode;
         let status = match error {
-            HttpError::Malformed | HttpError::Parameter(_) => 400,
-            HttpError::UnknownHost => 403,
+            HttpError::Malformed | HttpError::Parameter(_) | HttpError::TlsRequired => 400,
+            HttpError::LoginRequired | HttpError::LoginFailed => 401,
+            HttpError::UnknownHost | HttpError::Forged(_) | HttpError::Denied(_) => 403,
             HttpError::NotFound | HttpError::Cluster(UnknownTopic(_) | UnknownPartition { .. }) => {
                 404
             }
-            HttpError::Method => 405,
+            HttpError::Method => {
+                return Self::text(405, &error.to_string()).with_header("Allow", "GET, HEAD");
+            }
+            HttpError::Cluster(Refused(ref refusal)) if refusal.code == ErrorCode::AccessDenied => {
+                403
+            }
+            HttpError::BodyTooLarge => 413,
+            HttpError::LoginPaused => 429,
             _ => 503,
         };
         Self::text(status, &error.to_string())

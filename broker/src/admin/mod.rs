@@ -1,9 +1,11 @@
 //! The admin port: probes, Prometheus metrics and the web console, over HTTP. It has threads of its own, which sleep
-//! until a request arrives. No request changes the cluster.
+//! until a request arrives. No request changes the cluster. With a cluster key, only the probes and the login page answer
+//! without a login.
 //!
 //! | To read about | see |
 //! | --- | --- |
-//! | connections, requests, responses | `server`, `http`; `host` for the guard against DNS rebinding |
+//! | connections, requests, responses | `server`, `stream`, `http`; `host` for the guard against DNS rebinding |
+//! | logins, with a cluster key | `login`, `sessions`, `throttle`; `viewer` for the rights of a request's sender |
 //! | `/metrics` | `metrics`, `usage_metrics`, `shard_metrics`, `consumer_metrics`, `exposition` |
 //! | the console's data | `overview` (from the monitor), `topics`, `records`, `consumers` (through `clients`) |
 //! | the console's pages | `console/`: plain files without a build step |
@@ -15,13 +17,18 @@ mod consumers;
 mod exposition;
 mod host;
 mod http;
+mod login;
 mod metrics;
 mod overview;
 mod records;
 mod server;
+mod sessions;
 mod shard_metrics;
+mod stream;
+mod throttle;
 mod topics;
 mod usage_metrics;
+mod viewer;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -29,20 +36,35 @@ use std::sync::Arc;
 
 use cached::Cached;
 use clients::Clients;
+use corelog::ExposeSecret;
+use corelog_api::Subject;
+use corelog_controller::View;
 use corelog_driver::config::AdminSettings;
-use corelog_driver::monitor::Monitor;
+use corelog_driver::monitor::{Monitor, NoResult};
 use corelog_protocol::ids::TopicId;
-use http::{HttpError, Request, Response};
-use serde_json::Value;
+use http::{HttpError, Method, Request, Response};
+use login::Logins;
+use serde_json::{Value, json};
 pub use server::AdminPort;
+use viewer::Viewer;
 
+const PAGE: &str = "text/html; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// Path, content type and content of the console's files.
-const FILES: &[(&str, &str, &str)] = &[
-    ("/", "text/html; charset=utf-8", include_str!("console/index.html")),
+/// Path, content type and content.
+type File = (&'static str, &'static str, &'static str);
+
+/// The files of the login page, which need no login.
+const LOGIN_FILES: &[File] = &[
+    ("/login", PAGE, include_str!("console/login.html")),
+    ("/login.js", SCRIPT, include_str!("console/login.js")),
     ("/icon.svg", "image/svg+xml", include_str!("console/icon.svg")),
     ("/style.css", "text/css; charset=utf-8", include_str!("console/style.css")),
+];
+
+/// The other files of the console.
+const FILES: &[File] = &[
+    ("/", PAGE, include_str!("console/index.html")),
     ("/main.js", SCRIPT, include_str!("console/main.js")),
     ("/dom.js", SCRIPT, include_str!("console/dom.js")),
     ("/units.js", SCRIPT, include_str!("console/units.js")),
@@ -56,7 +78,10 @@ struct Site {
     address: SocketAddr,
     settings: AdminSettings,
     monitor: Arc<Monitor>,
+    /// None: the cluster has no key.
+    logins: Option<Logins>,
     clients: Clients,
+    // All viewers share the caches. So the broker loads them in its own name, and each answer is filtered.
     topic_bytes: Cached<BTreeMap<TopicId, u64>>,
     group_list: Cached<Vec<corelog::group::RankedGroup>>,
     queue_list: Cached<consumers::QueueList>,
@@ -70,46 +95,148 @@ impl Site {
         // On a network, scrapers and probes use names that the broker cannot know.
         let is_for_machines = matches!(path, "/livez" | "/readyz" | "/healthz" | "/metrics");
         if self.address.ip().is_loopback() || !is_for_machines {
-            host::check(&request.host, &self.settings.hosts)?;
+            host::check(request.host(), &self.settings.hosts)?;
         }
-        match path {
-            "/livez" => Ok(Response::text(200, "alive")),
-            "/readyz" => Ok(match self.monitor.results()?.evaluator.unready() {
-                None => Response::text(200, "ready"),
-                Some(finding) => Response::text(503, &format!("not ready: {}", finding.summary)),
-            }),
-            "/healthz" => {
-                let health = self.monitor.results()?.health.clone();
-                let mut lines = vec![health.state().to_owned()];
-                lines.extend(
-                    health.findings.iter().map(|it| {
-                        format!("{}: {}. Next: {}.", it.condition, it.summary, it.advice)
-                    }),
-                );
-                Ok(Response::text(
-                    if health.findings.is_empty() { 200 } else { 503 },
-                    &lines.join("\n"),
-                ))
+        if !is_for_machines && !self.settings.console {
+            return Err(HttpError::NotFound);
+        }
+        match (request.method, path, &self.logins) {
+            (Method::Post, "/login", Some(logins)) => logins.log_in(request, &*self.login_view()?),
+            (Method::Post, "/logout", Some(logins)) => {
+                logins.log_out(request, &*self.login_view()?)
             }
-            "/metrics" => Ok(Response::ok(exposition::CONTENT_TYPE, metrics::page(self)?)),
-            _ if !self.settings.console => Err(HttpError::NotFound),
-            _ => match FILES.iter().find(|(known, ..)| *known == path) {
-                Some(&(_, content_type, content)) => Ok(Response::ok(content_type, content.into())),
-                None => Ok(Response::ok("application/json", self.data(request)?.to_string())),
+            (Method::Post, ..) => Err(HttpError::Method),
+            (_, "/livez", _) => Ok(Response::text(200, "alive")),
+            (_, "/readyz", _) => Ok(self.probe_response(self.readiness(), "unready")),
+            (_, "/healthz", _) => Ok(self.probe_response(self.health(), "unknown")),
+            (_, "/login", None) => Ok(Response::redirect("./")),
+            _ => match file(LOGIN_FILES, path) {
+                Some(response) => Ok(response),
+                None => self.answer_after_login(request),
             },
         }
     }
 
-    fn data(self: &Arc<Self>, request: &Request) -> Result<Value, HttpError> {
+    fn readiness(&self) -> Result<Probe, NoResult> {
+        Ok(match self.monitor.results()?.evaluator.unready() {
+            None => Probe { status: 200, word: "ready", text: "ready".into() },
+            Some(finding) => Probe {
+                status: 503,
+                word: "unready",
+                text: format!("not ready: {}", finding.summary),
+            },
+        })
+    }
+
+    fn health(&self) -> Result<Probe, NoResult> {
+        let health = self.monitor.results()?.health.clone();
+        let mut text = health.state().to_owned();
+        for finding in &health.findings {
+            text +=
+                &format!("\n{}: {}. Next: {}.", finding.condition, finding.summary, finding.advice);
+        }
+        Ok(Probe {
+            status: if health.findings.is_empty() { 200 } else { 503 },
+            word: health.state(),
+            text,
+        })
+    }
+
+    /// Probes need no login. So with a key they answer with one word, which names nothing.
+    fn probe_response(
+        &self,
+        probe: Result<Probe, NoResult>,
+        word_without_result: &'static str,
+    ) -> Response {
+        let Probe { status, word, text } = probe.unwrap_or_else(|error| Probe {
+            status: 503,
+            word: word_without_result,
+            text: error.to_string(),
+        });
+        Response::text(status, if self.logins.is_some() { word } else { &text })
+    }
+
+    fn answer_after_login(self: &Arc<Self>, request: &Request) -> Result<Response, HttpError> {
+        let path = request.path.as_str();
+        let viewer = match (self.identify(request), path) {
+            (Err(HttpError::LoginRequired), "/") => return Ok(Response::redirect("login")),
+            // Elsewhere this header would make a browser open its own dialog over the console.
+            (Err(error @ (HttpError::LoginRequired | HttpError::LoginFailed)), "/metrics") => {
+                return Ok(Response::from(error)
+                    .with_header("WWW-Authenticate", "Basic realm=\"Corelog\""));
+            }
+            (viewer, _) => viewer?,
+        };
+        if path == "/metrics" {
+            viewer.require_reports()?;
+            return Ok(Response::ok(exposition::CONTENT_TYPE, metrics::page(self)?));
+        }
+        match file(FILES, path) {
+            Some(response) => Ok(response),
+            None => Ok(Response::json(&self.data(request, &viewer)?)),
+        }
+    }
+
+    fn identify(&self, request: &Request) -> Result<Viewer, HttpError> {
+        match &self.logins {
+            Some(logins) => logins.identify(request, || self.login_view()),
+            // No rule applies, so the console's files need no view, and load during the recovery too.
+            None => Ok(Viewer {
+                subject: Subject::Anyone,
+                view: Arc::default(),
+                login: None,
+                token: None,
+            }),
+        }
+    }
+
+    /// The current metadata, if its users and rules can be trusted. The monitor's copy may be a second old.
+    fn login_view(&self) -> Result<Arc<View>, HttpError> {
+        let view = self.monitor.current_view()?;
+        if view.access().is_initialized() { Ok(view) } else { Err(HttpError::Pending) }
+    }
+
+    fn data(self: &Arc<Self>, request: &Request, viewer: &Viewer) -> Result<Value, HttpError> {
         match request.path.as_str() {
-            "/api/health" => Ok(overview::health(&*self.monitor.results()?)),
-            "/api/brokers" => Ok(overview::brokers(&*self.monitor.results()?)),
-            "/api/topics" => topics::list(self, request),
-            "/api/records" => records::page(self, request),
-            "/api/groups" => consumers::groups(self, request),
-            "/api/group" => consumers::group(self, request),
-            "/api/queues" => consumers::queues(self, request),
+            "/api/session" => self.session(viewer),
+            "/api/health" => {
+                viewer.require_reports()?;
+                Ok(overview::health(&*self.monitor.results()?))
+            }
+            "/api/brokers" => {
+                viewer.require_cluster()?;
+                Ok(overview::brokers(&*self.monitor.results()?))
+            }
+            "/api/topics" => topics::list(self, request, viewer),
+            "/api/records" => records::page(self, request, viewer),
+            "/api/groups" => consumers::groups(self, request, viewer),
+            "/api/group" => consumers::group(self, request, viewer),
+            "/api/queues" => consumers::queues(self, request, viewer),
             _ => Err(HttpError::NotFound),
         }
     }
+
+    /// Tells the console who is logged in, and which of its pages to hide.
+    fn session(&self, viewer: &Viewer) -> Result<Value, HttpError> {
+        let pages = [("health", viewer.require_reports()), ("brokers", viewer.require_cluster())];
+        let denied = pages.iter().filter(|(_, right)| right.is_err()).map(|(page, _)| *page);
+        Ok(json!({
+            "broker": self.monitor.results()?.health.broker.0,
+            "principal": viewer.principal().map(|principal| principal.as_str()),
+            "token": viewer.token.as_ref().map(|token| token.expose_secret()),
+            "denied": denied.collect::<Value>(),
+        }))
+    }
+}
+
+/// The answer to a probe, in a short and a long form.
+struct Probe {
+    status: u16,
+    word: &'static str,
+    text: String,
+}
+
+fn file(files: &[File], path: &str) -> Option<Response> {
+    let &(_, content_type, content) = files.iter().find(|(known, ..)| *known == path)?;
+    Some(Response::ok(content_type, content.into()))
 }

@@ -3,12 +3,14 @@
 use std::time::Instant;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use corelog::access::{Operation, ResourceKind};
 use corelog::{ConsumedRecord, ConsumerConfig, Offset, OutOfRange, Position};
 use serde_json::{Value, json};
 
 use super::Site;
 use super::clients::PATIENCE;
 use super::http::{HttpError, Request};
+use super::viewer::Viewer;
 
 const RECORDS: u64 = 20;
 /// Longer values, keys and headers are cut, so that a page stays within a few MiB.
@@ -17,8 +19,10 @@ const FIELD_BYTES_MAX: usize = 1 << 10;
 const HEADERS_MAX: usize = 32;
 
 /// Begins at the parameter `offset`, or at `time` in Unix ms. Without them, returns the newest records.
-pub fn page(site: &Site, request: &Request) -> Result<Value, HttpError> {
+pub fn page(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, HttpError> {
     let (name, index) = (request.text("topic"), request.number("partition")?.unwrap_or(0));
+    // This comes before the lookup, whose result would tell whether a forbidden topic exists.
+    viewer.rights().require(Operation::Read, ResourceKind::Topic, name)?;
     let topic = site.monitor.results()?.view.topic(name).cloned();
     let topic = topic.ok_or_else(|| corelog::Error::UnknownTopic(name.into()))?;
     let at = match (request.number("offset")?, request.number("time")?) {
@@ -26,7 +30,7 @@ pub fn page(site: &Site, request: &Request) -> Result<Value, HttpError> {
         (None, Some(time_ms)) => Position::Time(time_ms),
         (None, None) => Position::End,
     };
-    let session = site.clients.open()?;
+    let session = site.clients.open_for(viewer)?;
     let bounds = session.admin.offsets(name, index, at)?;
     let (start, end) = (bounds.log_start.0, bounds.committed_end.0);
     let first = if at == Position::End { end.saturating_sub(RECORDS) } else { bounds.found.0 };

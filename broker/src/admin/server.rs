@@ -1,11 +1,12 @@
 //! The listener of the admin port, with a bounded number of threads: one per connection.
 
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Weak};
 use std::{io, thread};
 
 use corelog_driver::config::{Config, Listen};
 use corelog_driver::fatal::FatalReason;
+use corelog_driver::keys::{Keyring, Port};
 use corelog_driver::monitor::Monitor;
 use corelog_driver::{SHORTAGE_PAUSE, StartError};
 use socket2::SockRef;
@@ -14,6 +15,8 @@ use super::Site;
 use super::cached::Cached;
 use super::clients::Clients;
 use super::http::{HttpError, Method, Request, Response};
+use super::login::Logins;
+use super::stream::Stream;
 
 /// A further connection closes the oldest one, so that idle sockets cannot lock out the probes.
 const CONNECTIONS_MAX: usize = 32;
@@ -34,6 +37,7 @@ impl AdminPort {
         config: &Config,
         broker: SocketAddr,
         monitor: Arc<Monitor>,
+        keyring: Option<Arc<Keyring>>,
     ) -> Result<Option<Self>, StartError> {
         let listener = Arc::new(match config.admin.listen {
             Listen::Off => return Ok(None),
@@ -48,14 +52,16 @@ impl AdminPort {
             address,
             settings: config.admin.clone(),
             monitor,
-            clients: Clients::new(broker),
+            logins: keyring.clone().map(Logins::new),
+            clients: Clients::new(broker, keyring.clone()),
             topic_bytes: Cached::default(),
             group_list: Cached::default(),
             queue_list: Cached::default(),
             consumer_metrics: Cached::default(),
         });
         let port = Self { address, listener: Arc::clone(&listener) };
-        spawn(move || accept_loop(&listener, &site)).map_err(StartError::thread)?;
+        spawn(move || accept_loop(&listener, &site, keyring.as_ref()))
+            .map_err(StartError::thread)?;
         Ok(Some(port))
     }
 }
@@ -80,7 +86,7 @@ pub fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<thread::JoinHan
     thread::Builder::new().name("corelog-admin".into()).spawn(work)
 }
 
-fn accept_loop(listener: &TcpListener, site: &Arc<Site>) {
+fn accept_loop(listener: &TcpListener, site: &Arc<Site>, keyring: Option<&Arc<Keyring>>) {
     let mut threads: Vec<thread::JoinHandle<()>> = Vec::new();
     // Oldest first. Each thread owns its socket.
     let mut open: Vec<Weak<TcpStream>> = Vec::new();
@@ -89,18 +95,20 @@ fn accept_loop(listener: &TcpListener, site: &Arc<Site>) {
         threads.retain(|it| !it.is_finished());
         match accepted {
             Ok((stream, _)) if threads.len() >= THREADS_MAX => {
-                _ = Response::from(HttpError::Busy).write(&stream, Method::Get);
+                _ = Response::from(HttpError::Busy).write(Stream::plain(&stream), Method::Get);
             }
-            Ok((stream, _)) => {
+            Ok((stream, peer)) => {
                 open.retain(|it| it.strong_count() > 0);
                 if open.len() >= CONNECTIONS_MAX
                     && let Some(oldest) = open.remove(0).upgrade()
                 {
                     _ = oldest.shutdown(Shutdown::Both);
                 }
-                let (stream, site) = (Arc::new(stream), Arc::clone(site));
+                let (stream, site, keyring) =
+                    (Arc::new(stream), Arc::clone(site), keyring.cloned());
+                let peer = peer.ip().to_canonical();
                 open.push(Arc::downgrade(&stream));
-                threads.extend(spawn(move || serve(&stream, &site)).ok());
+                threads.extend(spawn(move || serve(&stream, peer, &site, keyring.as_deref())).ok());
             }
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => return,
             Err(_) => thread::sleep(SHORTAGE_PAUSE),
@@ -108,14 +116,16 @@ fn accept_loop(listener: &TcpListener, site: &Arc<Site>) {
     }
 }
 
-fn serve(stream: &TcpStream, site: &Arc<Site>) {
-    // Browsers open spare connections, and would take an early error for the answer to their next request.
-    if !Request::begins(stream) {
-        return;
-    }
-    let request = Request::read(stream);
+fn serve(socket: &TcpStream, peer: IpAddr, site: &Arc<Site>, keyring: Option<&Keyring>) {
+    let tls = || keyring.map(|keyring| keyring.server_config(Port::Admin, []));
+    let Some(mut stream) = Stream::accept(socket, tls) else { return };
+    // The request is read in any case: unread bytes would turn the close into a reset, which may destroy the answer.
+    let request = Request::read(&mut stream, peer);
     let method = request.as_ref().map_or(Method::Get, |it| it.method);
-    let response = request.and_then(|it| site.answer(&it)).unwrap_or_else(Response::from);
+    let response = match keyring.is_some() && !stream.is_tls() && !peer.is_loopback() {
+        true => Err(HttpError::TlsRequired),
+        false => request.and_then(|it| site.answer(&it)),
+    };
     // Fails if the client has left, which needs no action.
-    _ = response.write(stream, method);
+    _ = response.unwrap_or_else(Response::from).write(stream, method);
 }

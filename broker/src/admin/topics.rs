@@ -4,17 +4,22 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use corelog::access::Operation::Describe;
 use corelog_protocol::ids::TopicId;
 use corelog_protocol::message::GROUPS_TOPIC;
 use corelog_replica::Traffic;
 use serde_json::{Value, json};
 
 use super::http::{HttpError, Request};
+use super::viewer::Viewer;
 use super::{Site, overview};
 
-pub fn list(site: &Arc<Site>, request: &Request) -> Result<Value, HttpError> {
+pub fn list(site: &Arc<Site>, request: &Request, viewer: &Viewer) -> Result<Value, HttpError> {
     let shared = Arc::clone(site);
-    let sizes = site.topic_bytes.get(move || live_bytes(&shared).ok());
+    // Sizes and rates come from reports about the cluster.
+    let sees_usage = viewer.require_cluster().is_ok();
+    let sizes =
+        sees_usage.then(|| site.topic_bytes.get(move || live_bytes(&shared).ok())).flatten();
     let results = site.monitor.results()?;
     let mut rates: BTreeMap<TopicId, Traffic> = BTreeMap::new();
     let reports = results.evaluator.brokers.values().filter_map(|it| it.current_report());
@@ -25,19 +30,20 @@ pub fn list(site: &Arc<Site>, request: &Request) -> Result<Value, HttpError> {
     drop(results);
 
     let size = |id| sizes.as_ref().map(|it| it.get(&id).copied().unwrap_or(0));
-    let rate = |id| rates.get(&id).copied().unwrap_or_default();
+    let rate = |id| sees_usage.then(|| rates.get(&id).copied().unwrap_or_default());
     let (topics, filter) = (view.state().topics().values(), request.text("filter"));
     let mut topics: Vec<_> =
         topics.filter(|it| &*it.name != GROUPS_TOPIC && it.name.contains(filter)).collect();
+    topics.retain(|it| viewer.rights().on_topic(Describe, &it.name));
     match request.text("sort") {
         "size" => topics.sort_by_cached_key(|it| Reverse(size(it.id))),
-        "rate" => topics.sort_by_cached_key(|it| Reverse(rate(it.id).bytes_in)),
+        "rate" => topics.sort_by_cached_key(|it| Reverse(rate(it.id).map(|rate| rate.bytes_in))),
         _ => topics.sort_unstable_by_key(|&it| &it.name),
     }
     let rows = request.page(&topics)?.iter().map(|it| {
         json!({
             "name": it.name, "partitions": it.settings.partitions, "bytes": size(it.id),
-            "rates": overview::rates(rate(it.id)), "compacts": it.settings.cleanup.policy.compacts(),
+            "rates": rate(it.id).map(overview::rates), "compacts": it.settings.cleanup.policy.compacts(),
             "retention_ms": it.settings.retention_ms, "retention_bytes": it.settings.retention_bytes,
         })
     });
@@ -51,8 +57,8 @@ fn live_bytes(site: &Site) -> Result<BTreeMap<TopicId, u64>, HttpError> {
     let others: Vec<_> = others.filter_map(|(_, it)| it.current_report().and(it.address)).collect();
     drop(results);
     let mut sums = BTreeMap::new();
-    for session in std::iter::once(site.clients.open())
-        .chain(others.into_iter().map(|it| site.clients.open_at(it)))
+    for session in std::iter::once(site.clients.open_as_broker())
+        .chain(others.into_iter().map(|it| site.clients.open_as_broker_at(it)))
     {
         for space in session?.admin.topic_space()? {
             *sums.entry(space.topic).or_default() += space.live;

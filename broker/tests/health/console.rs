@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use corelog::{Client, Header, Record};
+use corelog::access::{AccessEdit, Operation, Pattern, Principal, ResourceKind, Rule};
+use corelog::{Client, Header, Login, Profile, Record, Tls};
+use corelog_broker::keys::ClusterKey;
 use serde_json::json;
 
 use crate::browser::Browser;
@@ -64,6 +66,59 @@ fn every_page_shows_the_live_cluster_and_a_killed_broker() {
     browser.check_layout("health-dark");
     brokers[0].kill();
     browser.sees("#banner", "does not answer");
+}
+
+#[test]
+fn secured_console_asks_for_a_login_until_a_user_is_logged_in() {
+    let (browser, [mut broker]) = (Browser::start(), prepared::<1>());
+    let (key, key_path) = (
+        ClusterKey::generate("admin", &"secret".into()).unwrap(),
+        broker.folder.path().join("cluster.key"),
+    );
+    key.save(&key_path).unwrap();
+    broker.set("SECURITY_KEY", key_path.display()).start();
+    broker.await_health();
+    let tls = Tls {
+        authorities_pem: key.authorities_pem(),
+        server_name: key.server_name().into(),
+        certificate: None,
+    };
+    let profile = Profile {
+        tls: Some(tls),
+        login: Some(Login::password("admin", "secret")),
+        ..Profile::default()
+    };
+    let admin =
+        Client::builder().address(broker.address).profile(&profile).connect().unwrap().admin();
+    admin.create_topic("orders", 1).unwrap();
+    admin.create_topic("salaries", 1).unwrap();
+    let rule = Rule::allow(
+        Principal::user("shop").unwrap(),
+        Operation::Read,
+        ResourceKind::Topic,
+        Pattern::from_text("orders"),
+    );
+    admin.create_user("shop", "apples", &[AccessEdit::AddRule(rule)]).unwrap();
+
+    browser.open(broker.admin);
+    browser.type_into("user", "admin");
+    browser.type_into("password", &format!("wrong{ENTER}"));
+    browser.sees("#problem", "password or token is wrong");
+    browser.check_layout("login");
+    browser.evaluate("document.querySelector('[name=password]').value = ''");
+    browser.type_into("password", &format!("secret{ENTER}"));
+    browser.sees("main", "No problems");
+    browser.sees("#source", "User:admin");
+    browser.check_layout("logged-in");
+    browser.click("Log out");
+
+    browser.type_into("user", "shop");
+    browser.type_into("password", &format!("apples{ENTER}"));
+    until(|| browser.text("tbody a"), |it| it == "orders");
+    assert_eq!(browser.text("nav a:not([hidden])"), "Topics\nGroups\nQueues");
+    browser.check_layout("weak-user");
+    admin.delete_user("shop").unwrap();
+    browser.sees("form", "Password");
 }
 
 fn browse_records(browser: &Browser, client: &Client) {

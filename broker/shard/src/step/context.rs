@@ -100,10 +100,16 @@ impl Cx<'_> {
     /// Whether the view contains everything decided before this broker started. That is so once the view contains the
     /// registration of this process; until then, a topic missing here may exist.
     pub fn is_view_caught_up(&self) -> bool {
-        if !self.config.is_clustered() {
-            return self.view.version() > 0;
+        self.config.is_view_caught_up(&self.view)
+    }
+}
+
+impl ShardConfig {
+    /// Whether a view has all changes that were committed before this broker started.
+    pub fn is_view_caught_up(&self, view: &View) -> bool {
+        if !self.is_clustered() {
+            return view.version() > 0;
         }
-        let own = self.view.broker(self.config.broker);
-        own.is_some_and(|record| record.life == self.config.life)
+        view.broker(self.broker).is_some_and(|record| record.life == self.life)
     }
 }

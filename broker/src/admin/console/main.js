@@ -4,14 +4,17 @@
 // `parameters(query)` for the request, a `section` of the navigation, and `refreshMs`.
 
 import { brokers, health } from "./cluster.js";
-import { h, route, update } from "./dom.js";
+import { h, prose, route, update } from "./dom.js";
 import { group, groups, queues, topics } from "./lists.js";
 import { records } from "./records.js";
 
 const PAGES = { health, brokers, topics, records, groups, group, queues };
 const RETRY_MS = 2000;
-const [banner, source, heading, problem, content, theme] =
-  ["banner", "source", "heading", "problem", "content", "theme"].map((id) => document.getElementById(id));
+const [banner, source, heading, problem, content, theme, logout] =
+  ["banner", "source", "heading", "problem", "content", "theme", "logout"].map((id) => document.getElementById(id));
+
+/** The login page returns to the page that is shown now. */
+const showLogin = () => location.replace(`login${location.hash}`);
 
 /** Loads a path again and again, except in a hidden tab. Returns a function that ends this. */
 function poll(path, { refreshMs, timeoutMs }, onData, onError) {
@@ -21,6 +24,7 @@ function poll(path, { refreshMs, timeoutMs }, onData, onError) {
     const begun = performance.now();
     try {
       const response = await fetch(path, { signal });
+      if (response.status === 401) showLogin();
       if (!response.ok) throw new Error(await response.text());
       onData(await response.json());
       return refreshMs && Math.max(refreshMs, performance.now() - begun);
@@ -64,16 +68,34 @@ function show() {
 }
 
 function showProblem(text) {
-  problem.textContent = text && `Cannot load this page: ${text}`;
+  problem.replaceChildren(...prose(text && `Cannot load this page: ${text}`));
   problem.hidden = !text;
   content.classList.toggle("outdated", Boolean(text));
 }
 
 const showBanner = (state, text) => update(banner, h(`a.${state}`, { href: "#health" }, text));
 
-poll("api/health", { refreshMs: 500, timeoutMs: 2500 }, (data) => {
-  source.textContent = `seen from broker ${data.broker}`;
-  showBanner(data.state, data.headline);
+function watchHealth() {
+  poll("api/health", { refreshMs: 500, timeoutMs: 2500 }, (data) => showBanner(data.state, data.headline),
+    (text) => showBanner("critical", `health unknown: ${text}`));
+}
+
+// The session says who is logged in. A user who may not see the health gets no banner, and begins at the topics.
+poll("api/session", { timeoutMs: 2500 }, (session) => {
+  source.textContent = [session.principal, `seen from broker ${session.broker}`].filter(Boolean).join(" · ");
+  for (const page of session.denied) document.querySelector(`nav a[href="#${page}"]`).hidden = true;
+  if (session.denied.includes("health")) {
+    banner.replaceChildren();
+    document.querySelector(".brand").hash = "topics";
+    if (["", "health"].includes(route().page)) location.replace("#topics");
+  } else {
+    watchHealth();
+  }
+  logout.hidden = !session.token;
+  logout.onclick = async () => {
+    await fetch("logout", { method: "POST", headers: { "Content-Type": "application/json", "X-Corelog-Token": session.token }, body: "{}" });
+    location.reload();
+  };
 }, (text) => showBanner("critical", `health unknown: ${text}`));
 
 const { style } = document.documentElement;

@@ -1,3 +1,4 @@
 //! Tests with brokers that have a cluster key.
 
+mod admin_port;
 mod gate;

@@ -1,0 +1,221 @@
+//! Logins at the admin port of a cluster with a key.
+//!
+//! A browser posts its password once, and gets a cookie. Other programs send `Authorization` with each request. Every
+//! request is checked against the current metadata, so a revocation ends a session at once.
+
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
+use corelog::access::{Mechanism, Principal};
+use corelog::{Login, SecretString};
+use corelog_api::Subject;
+use corelog_base::io::time::Wall;
+use corelog_controller::{CredentialId, View};
+use corelog_driver::keys::{Keyring, random_bytes};
+use corelog_protocol::scram::{ITERATIONS_MIN, SALT_BYTES, Verifier};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::http::{HttpError, Request, Response};
+use super::sessions::{LIFETIME, Session, SessionKey, Sessions};
+use super::throttle::Throttle;
+use super::viewer::Viewer;
+
+pub struct Logins {
+    keyring: Arc<Keyring>,
+    sessions: Mutex<Sessions>,
+    /// Locked during each verification. So guesses take at most one core, and cannot pass the throttle in parallel.
+    throttle: Mutex<Throttle>,
+}
+
+#[derive(Deserialize)]
+struct Form {
+    user: String,
+    password: String,
+}
+
+impl Logins {
+    pub fn new(keyring: Arc<Keyring>) -> Self {
+        Self { keyring, sessions: Mutex::default(), throttle: Mutex::default() }
+    }
+
+    /// Answers `POST /login`. No session exists yet, so there is no token to check.
+    pub fn log_in(&self, request: &Request, view: &View) -> Result<Response, HttpError> {
+        let is_https = check_origin(request)?;
+        let Form { user, password } = request.json()?;
+        let session = self.verify_password(view, request.peer, &user, &password)?;
+        tracing::info!(principal = %session.principal, address = %request.peer, "console login");
+        let cookie = random_text();
+        lock(&self.sessions).insert(SessionKey::of_cookie(&cookie), session);
+        Ok(set_cookie(request, &cookie, LIFETIME.as_secs(), is_https))
+    }
+
+    /// Answers `POST /logout`.
+    pub fn log_out(&self, request: &Request, view: &View) -> Result<Response, HttpError> {
+        let key = cookie_key(request).ok_or(HttpError::LoginRequired)?;
+        let session = self.session(key, view).ok_or(HttpError::LoginRequired)?;
+        let is_https = check_origin(request)?;
+        if !request.header("x-corelog-token").is_some_and(|token| session.has_token(token)) {
+            return Err(HttpError::Forged("`X-Corelog-Token` is missing or wrong"));
+        }
+        lock(&self.sessions).remove(key);
+        Ok(set_cookie(request, "", 0, is_https))
+    }
+
+    /// Finds the sender of a request, by its cookie or else by `Authorization`. Without either, `view` is not called.
+    pub fn identify(
+        &self,
+        request: &Request,
+        view: impl FnOnce() -> Result<Arc<View>, HttpError>,
+    ) -> Result<Viewer, HttpError> {
+        let (cookie, authorization) = (cookie_key(request), request.header("authorization"));
+        if cookie.is_none() && authorization.is_none() {
+            return Err(HttpError::LoginRequired);
+        }
+        let view = view()?;
+        let by_password = |session: &Session| {
+            let user = session.principal.user_name().unwrap_or_default();
+            (session.principal.clone(), Login::password(user, session.password.clone()))
+        };
+        let session = cookie.and_then(|key| self.session(key, &view));
+        let (principal, login) = match (&session, authorization.and_then(|it| it.split_once(' '))) {
+            (Some(session), _) => by_password(session),
+            (None, Some((scheme, value))) if scheme.eq_ignore_ascii_case("basic") => {
+                by_password(&*self.basic_session(&view, request.peer, value.trim())?)
+            }
+            (None, Some((scheme, value))) if scheme.eq_ignore_ascii_case("bearer") => {
+                (self.verify_token(request.peer, value.trim())?, Login::Token(value.trim().into()))
+            }
+            (None, _) => return Err(HttpError::LoginRequired),
+        };
+        let subject = Subject::User { principal, address: request.peer };
+        Ok(Viewer { subject, view, login: Some(login), token: session.map(|it| it.token.clone()) })
+    }
+
+    /// Returns a session unless it has expired, or its password has ended.
+    fn session(&self, key: SessionKey, view: &View) -> Option<Arc<Session>> {
+        let session = lock(&self.sessions).get(key, Instant::now())?;
+        let credentials = view.access().credentials(session.principal.user_name()?)?;
+        (wall_now() < credentials.valid_until(session.credential)?).then_some(session)
+    }
+
+    fn basic_session(
+        &self,
+        view: &View,
+        peer: IpAddr,
+        encoded: &str,
+    ) -> Result<Arc<Session>, HttpError> {
+        let key = SessionKey::of_basic(encoded, peer);
+        if let Some(session) = self.session(key, view) {
+            return Ok(session);
+        }
+        let text = BASE64_STANDARD.decode(encoded).ok().and_then(|it| String::from_utf8(it).ok());
+        let (user, password) =
+            text.as_deref().and_then(|it| it.split_once(':')).ok_or(HttpError::LoginFailed)?;
+        let session = self.verify_password(view, peer, user, password)?;
+        lock(&self.sessions).insert(key, Arc::clone(&session));
+        Ok(session)
+    }
+
+    fn verify_password(
+        &self,
+        view: &View,
+        peer: IpAddr,
+        user: &str,
+        password: &str,
+    ) -> Result<Arc<Session>, HttpError> {
+        let mut throttle = lock(&self.throttle);
+        if throttle.is_paused(peer, Instant::now()) {
+            return Err(HttpError::LoginPaused);
+        }
+        let credential = matching_credential(view, user, password);
+        let Some((principal, credential)) = Principal::user(user).ok().zip(credential) else {
+            // The name is left out: people type passwords into that field.
+            tracing::info!(address = %peer, "a login at the admin port has failed");
+            throttle.on_failure(peer, Instant::now());
+            return Err(HttpError::LoginFailed);
+        };
+        let (password, token) = (password.into(), SecretString::from(random_text()));
+        Ok(Arc::new(Session { principal, password, credential, token, opened_at: Instant::now() }))
+    }
+
+    fn verify_token(&self, peer: IpAddr, token: &str) -> Result<Principal, HttpError> {
+        // A token cannot be guessed, and its check is short, so the throttle is left out. Otherwise the mistakes of a
+        // neighbor behind the same proxy would pause a scraper.
+        match self.keyring.verify_token(token.as_bytes(), SystemTime::now()) {
+            Ok(token) => Principal::token(&token.subject).map_err(|_| HttpError::LoginFailed),
+            Err(error) if error.is_temporary() => Err(HttpError::Pending),
+            Err(error) => {
+                tracing::debug!(address = %peer, %error, "the admin port has refused a token");
+                Err(HttpError::LoginFailed)
+            }
+        }
+    }
+}
+
+/// Returns the credential of the user that the password matches.
+fn matching_credential(view: &View, user: &str, password: &str) -> Option<CredentialId> {
+    let (credentials, now) = (view.access().credentials(user), wall_now());
+    for mechanism in Mechanism::ALL {
+        let mut accepted =
+            credentials.into_iter().flat_map(|it| it.accepted(mechanism, now)).peekable();
+        if accepted.peek().is_some() {
+            let found =
+                accepted.find(|it| it.verifier.matches_password(mechanism, password.as_bytes()));
+            return found.map(|credential| credential.id);
+        }
+    }
+    // An unknown user takes as long as a wrong password.
+    let salt = [0; SALT_BYTES];
+    std::hint::black_box(Verifier::from_password(
+        Mechanism::Sha256,
+        password.as_bytes(),
+        &salt,
+        ITERATIONS_MIN,
+    ));
+    None
+}
+
+/// Refuses a POST that the page of another site may have caused. Returns whether the browser uses HTTPS, perhaps to a proxy.
+fn check_origin(request: &Request) -> Result<bool, HttpError> {
+    // A form of another site cannot send this type.
+    let media_type = request.header("content-type").and_then(|it| it.split(';').next());
+    if !media_type.is_some_and(|it| it.trim().eq_ignore_ascii_case("application/json")) {
+        return Err(HttpError::Forged("`Content-Type` is not application/json"));
+    }
+    match request.header("origin").and_then(|it| it.split_once("://")) {
+        Some((scheme, host)) if host.eq_ignore_ascii_case(request.host()) => Ok(scheme == "https"),
+        _ => Err(HttpError::Forged("`Origin` is missing, or differs from `Host`")),
+    }
+}
+
+/// Browsers share cookies between the ports of a host. The port in the name keeps the consoles of several brokers apart.
+fn cookie_name(request: &Request) -> String {
+    let port = request.host().rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+    format!("corelog-session-{}", port.unwrap_or(0))
+}
+
+fn cookie_key(request: &Request) -> Option<SessionKey> {
+    request.cookie(&cookie_name(request)).map(SessionKey::of_cookie)
+}
+
+/// Some browsers drop a `Secure` cookie that arrives without HTTPS, even from loopback.
+fn set_cookie(request: &Request, value: &str, seconds: u64, is_https: bool) -> Response {
+    let (name, secure) = (cookie_name(request), if is_https { "; Secure" } else { "" });
+    let cookie = format!("{name}={value}; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
+    Response::json(&json!({})).with_header("Set-Cookie", &cookie)
+}
+
+fn random_text() -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(random_bytes::<32>())
+}
+
+fn wall_now() -> Wall {
+    Wall(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

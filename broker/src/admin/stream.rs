@@ -1,0 +1,131 @@
+//! One connection to the admin port, with or without TLS. Time limits cover all its bytes, however slowly they flow.
+
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+
+/// Time limits for the TLS handshake and the request together, and for the response.
+const READ_TIME_MAX: Duration = Duration::from_secs(5);
+const WRITE_TIME_MAX: Duration = Duration::from_secs(30);
+/// First byte of a TLS handshake. No HTTP method begins with it.
+const TLS_HANDSHAKE: u8 = 0x16;
+
+pub enum Stream<'a> {
+    Plain(TimedSocket<'a>),
+    Tls(Box<StreamOwned<ServerConnection, TimedSocket<'a>>>),
+}
+
+impl<'a> Stream<'a> {
+    /// Waits for the first byte, which decides between HTTP and HTTPS. `tls` returns `None` if HTTPS is not offered.
+    ///
+    /// Returns `None` if the client sends nothing. Browsers open spare connections, and would take an early error for
+    /// the answer to their next request.
+    pub fn accept(
+        socket: &'a TcpStream,
+        tls: impl FnOnce() -> Option<Arc<ServerConfig>>,
+    ) -> Option<Self> {
+        let mut first = [0];
+        let waiting = TimedSocket::new(socket, READ_TIME_MAX);
+        waiting.peek(&mut first).ok().filter(|count| *count > 0)?;
+        let socket = TimedSocket::new(socket, READ_TIME_MAX);
+        let Some(config) = (first == [TLS_HANDSHAKE]).then(tls).flatten() else {
+            return Some(Self::Plain(socket));
+        };
+        let mut stream = StreamOwned::new(ServerConnection::new(config).ok()?, socket);
+        while stream.conn.is_handshaking() {
+            stream.conn.complete_io(&mut stream.sock).ok()?;
+        }
+        // A spare connection stays silent after its handshake.
+        io::BufRead::fill_buf(&mut stream).ok().filter(|bytes| !bytes.is_empty())?;
+        Some(Self::Tls(Box::new(stream)))
+    }
+
+    /// A connection that gets an answer before it has sent anything.
+    pub fn plain(socket: &'a TcpStream) -> Self {
+        Self::Plain(TimedSocket::new(socket, READ_TIME_MAX))
+    }
+
+    pub fn is_tls(&self) -> bool {
+        matches!(self, Self::Tls(_))
+    }
+
+    /// Sends the response, and ends the TLS session.
+    pub fn finish(self, response: &[u8]) -> io::Result<()> {
+        match self {
+            Self::Plain(timed) => {
+                TimedSocket::new(timed.socket, WRITE_TIME_MAX).write_all(response)
+            }
+            Self::Tls(mut stream) => {
+                stream.sock = TimedSocket::new(stream.sock.socket, WRITE_TIME_MAX);
+                stream.write_all(response)?;
+                stream.conn.send_close_notify();
+                stream.flush()
+            }
+        }
+    }
+}
+
+impl Read for Stream<'_> {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        match self {
+            Self::Plain(socket) => socket.read(bytes),
+            Self::Tls(stream) => stream.read(bytes),
+        }
+    }
+}
+
+/// A socket whose reads and writes fail after a deadline.
+pub struct TimedSocket<'a> {
+    socket: &'a TcpStream,
+    deadline: Instant,
+}
+
+impl<'a> TimedSocket<'a> {
+    fn new(socket: &'a TcpStream, time_max: Duration) -> Self {
+        Self { socket, deadline: Instant::now() + time_max }
+    }
+
+    fn peek(&self, bytes: &mut [u8]) -> io::Result<usize> {
+        self.within_deadline(TcpStream::set_read_timeout, |socket| socket.peek(bytes))
+    }
+
+    /// Runs a system call with the remaining time as its timeout, and repeats it after a signal.
+    fn within_deadline(
+        &self,
+        set_timeout: fn(&TcpStream, Option<Duration>) -> io::Result<()>,
+        mut call: impl FnMut(&TcpStream) -> io::Result<usize>,
+    ) -> io::Result<usize> {
+        loop {
+            let left = self.deadline.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+            set_timeout(self.socket, Some(left))?;
+            match call(self.socket) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                // rustls would take `WouldBlock` for a socket that is not ready yet.
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                result => return result,
+            }
+        }
+    }
+}
+
+impl Read for TimedSocket<'_> {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        self.within_deadline(TcpStream::set_read_timeout, |mut socket| socket.read(bytes))
+    }
+}
+
+impl Write for TimedSocket<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.within_deadline(TcpStream::set_write_timeout, |mut socket| socket.write(bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

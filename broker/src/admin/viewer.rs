@@ -1,0 +1,56 @@
+//! The sender of a request, and its rights. The rules are those of the other ports: the admin port has none of its own.
+
+use std::sync::Arc;
+
+use corelog::access::Operation::Describe;
+use corelog::access::{Denial, Principal, ResourceKind, WILDCARD};
+use corelog::{Login, SecretString};
+use corelog_api::{Rights, Subject};
+use corelog_controller::View;
+
+use super::http::HttpError;
+
+pub struct Viewer {
+    pub subject: Subject,
+    /// The metadata when the request arrived.
+    pub view: Arc<View>,
+    /// The credentials for clients that work for this viewer. None: the cluster has no key.
+    pub login: Option<Login>,
+    /// The token of a session with a cookie.
+    pub token: Option<SecretString>,
+}
+
+impl Viewer {
+    pub fn principal(&self) -> Option<&Principal> {
+        self.subject.principal()
+    }
+
+    pub fn rights(&self) -> Rights<'_> {
+        Rights::new(&self.subject, self.view.state())
+    }
+
+    /// The right to see the brokers.
+    pub fn require_cluster(&self) -> Result<(), HttpError> {
+        Ok(self.rights().require_cluster(Describe)?)
+    }
+
+    /// The right to see health and metrics, which may name any topic and any group. The role `monitor` has it.
+    pub fn require_reports(&self) -> Result<(), HttpError> {
+        let lacking = [ResourceKind::Topic, ResourceKind::Group]
+            .into_iter()
+            .find(|kind| !self.rights().on_every(Describe, *kind));
+        match (lacking, self.principal().cloned()) {
+            (Some(kind), Some(principal)) => {
+                let denial = Denial { principal, operation: Describe, kind, name: WILDCARD.into() };
+                Err(HttpError::Denied(format!("{denial}, which the role `monitor` has")))
+            }
+            _ => self.require_cluster(),
+        }
+    }
+}
+
+impl From<corelog_api::Denial> for HttpError {
+    fn from(denial: corelog_api::Denial) -> Self {
+        Self::Denied(denial.to_string())
+    }
+}

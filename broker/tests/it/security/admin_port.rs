@@ -1,0 +1,381 @@
+//! The admin port of a broker with a key.
+
+use std::io::{Read, Write};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use corelog::access::{
+    AccessEdit, BuiltInRole, Membership, Operation, Pattern, Principal, ResourceKind, Rule,
+};
+use corelog::group::ResetTo;
+use corelog::queue::{QueueConfig, QueueStart};
+use corelog::{Admin, Client, Position, Record};
+use corelog_broker::LocalCluster;
+use corelog_broker::config::{Config, Listen};
+use corelog_broker::keys::testing::TestIssuer;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
+use tempfile::TempDir;
+
+use crate::support::{PATIENCE, connect, eventually, real_directory, small_config};
+
+const PASSWORD: &str = "correct horse";
+
+/// Each path that needs a login.
+const CLOSED_PATHS: [&str; 12] = [
+    "/metrics",
+    "/main.js",
+    "/api/session",
+    "/api/health",
+    "/api/brokers",
+    "/api/topics",
+    "/api/records?topic=orders",
+    "/api/groups",
+    "/api/group?name=shop",
+    "/api/queues",
+    "/api/unknown",
+    "/login/../api/topics",
+];
+
+#[derive(Debug)]
+struct Answer {
+    status: u16,
+    head: String,
+    body: String,
+}
+
+/// A broker with the topics `orders` and `salaries`, and the user `shop`, who may read `orders` in the group `shop`.
+struct Port {
+    address: SocketAddr,
+    admin: Admin,
+    client: Client,
+    cluster: LocalCluster,
+    _folder: TempDir,
+}
+
+impl Port {
+    fn start() -> Option<Self> {
+        Self::start_with(|_, _| {})
+    }
+
+    fn start_with(adjust: impl FnOnce(&TempDir, &mut Config)) -> Option<Self> {
+        let folder = real_directory()?;
+        let mut config = small_config(folder.path());
+        config.admin.listen = Listen::At("127.0.0.1:0".parse().unwrap());
+        adjust(&folder, &mut config);
+        let cluster = LocalCluster::start_secure(folder.path(), 1, &config).unwrap();
+        let address = cluster.brokers()[0].as_ref().unwrap().admin_address().unwrap();
+        let client =
+            Client::builder().profile(&cluster.admin_profile().unwrap()).connect().unwrap();
+        let admin = client.admin().timeout(PATIENCE);
+        for topic in ["orders", "salaries"] {
+            eventually(PATIENCE, || admin.create_topic_if_missing(topic, 1));
+        }
+        let rules = [read(ResourceKind::Topic, "orders"), read(ResourceKind::Group, "shop")];
+        admin.create_user("shop", PASSWORD, &rules.map(AccessEdit::AddRule)).unwrap();
+        Some(Self { address, admin, client, cluster, _folder: folder })
+    }
+
+    /// `headers`: lines with their ends. Repeats the request while the broker is too busy for it.
+    fn send(&self, method: &str, path: &str, headers: &str, body: &str) -> Answer {
+        let request =
+            format!("{method} {path} HTTP/1.1\r\nHost: {}\r\n{headers}\r\n{body}", self.address);
+        eventually(PATIENCE, || {
+            let answer = exchange(connect(self.address), &request);
+            if answer.status == 503 { Err(answer) } else { Ok(answer) }
+        })
+    }
+
+    fn get(&self, path: &str, headers: &str) -> Answer {
+        self.send("GET", path, headers, "")
+    }
+
+    /// Repeats a request until its answer has a text. Lists come from reports and caches, which lag.
+    fn get_containing(&self, path: &str, headers: &str, text: &str) -> String {
+        eventually(PATIENCE, || {
+            let answer = self.get(path, headers);
+            if answer.body.contains(text) { Ok(answer.body) } else { Err(answer) }
+        })
+    }
+
+    /// The headers with which the console's own page posts.
+    fn own_page(&self) -> String {
+        format!("Origin: http://{}\r\nContent-Type: application/json\r\n", self.address)
+    }
+
+    fn post(&self, path: &str, headers: &str, body: &str) -> Answer {
+        self.send("POST", path, &format!("{headers}Content-Length: {}\r\n", body.len()), body)
+    }
+
+    /// Returns the header with the session's cookie.
+    fn log_in(&self, user: &str, password: &str) -> String {
+        let answer = self.post("/login", &self.own_page(), &form(user, password));
+        let cookie = answer.head.lines().find_map(|line| line.strip_prefix("Set-Cookie: "));
+        let (pair, attributes) =
+            cookie.unwrap_or_else(|| panic!("{answer:?}")).split_once(';').unwrap();
+        assert!(attributes.contains("HttpOnly; SameSite=Strict"));
+        format!("Cookie: other=1; {pair}\r\n")
+    }
+
+    fn add_monitor(&self, name: &str) {
+        let membership =
+            Membership::new(BuiltInRole::Monitor.name(), Principal::user(name).unwrap()).unwrap();
+        self.admin.create_user(name, PASSWORD, &[AccessEdit::AddMember(membership)]).unwrap();
+    }
+}
+
+fn read(kind: ResourceKind, name: &str) -> Rule {
+    Rule::allow(Principal::user("shop").unwrap(), Operation::Read, kind, Pattern::from_text(name))
+}
+
+fn form(user: &str, password: &str) -> String {
+    serde_json::json!({ "user": user, "password": password }).to_string()
+}
+
+fn basic(user: &str, password: &str) -> String {
+    format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(format!("{user}:{password}")))
+}
+
+fn exchange(mut stream: impl Read + Write, request: &str) -> Answer {
+    stream.write_all(request.as_bytes()).unwrap();
+    let mut text = String::new();
+    stream.read_to_string(&mut text).unwrap();
+    let (head, body) = text.split_once("\r\n\r\n").expect("an answer");
+    Answer { status: head[9..12].parse().unwrap(), head: head.into(), body: body.into() }
+}
+
+/// Case H2.
+#[test]
+fn without_a_login_only_the_login_page_and_one_word_probes_answer() {
+    let Some(port) = Port::start() else { return };
+    let forged_cookie = format!("Cookie: corelog-session-{}=guess\r\n", port.address.port());
+    for headers in
+        ["", &forged_cookie, "Authorization: Basic\r\n", "Authorization: Bearer a.b.c\r\n"]
+    {
+        for path in CLOSED_PATHS {
+            assert_eq!(port.get(path, headers).status, 401, "{path} {headers}");
+            assert_eq!(port.send("HEAD", path, headers, "").status, 401, "{path} {headers}");
+        }
+    }
+    assert!(port.get("/", "").head.contains("Location: login"));
+    for path in ["/login", "/login.js", "/style.css", "/icon.svg"] {
+        assert_eq!(port.get(path, "").status, 200, "{path}");
+    }
+    for (path, word) in [("/livez", "alive\n"), ("/readyz", "ready\n"), ("/healthz", "healthy\n")] {
+        assert_eq!(port.get(path, "").body, word);
+    }
+}
+
+/// Case H2: the findings of a probe would name brokers and topics.
+#[test]
+fn probes_of_a_cluster_without_a_quorum_answer_with_one_word() {
+    let Some(folder) = real_directory() else { return };
+    let mut config = small_config(folder.path());
+    config.admin.listen = Listen::At("127.0.0.1:0".parse().unwrap());
+    let mut cluster = LocalCluster::start_secure(folder.path(), 1, &config).unwrap();
+    // The joining broker finds no cluster, so it never becomes ready.
+    cluster.kill(0);
+    let joining = cluster.join().unwrap();
+    let address = cluster.brokers()[joining].as_ref().unwrap().admin_address().unwrap();
+    for path in ["/readyz", "/healthz"] {
+        let answer = exchange(connect(address), &format!("GET {path} HTTP/1.0\r\n\r\n"));
+        assert_eq!((answer.status, answer.body.split_whitespace().count()), (503, 1), "{answer:?}");
+    }
+}
+
+/// Case H1, for the requests that the admin port has: a user gets only what its rules allow.
+#[test]
+fn weak_user_sees_only_its_own_topics_groups_and_queues() {
+    let Some(port) = Port::start() else { return };
+    port.add_monitor("ops");
+    for topic in ["orders", "salaries"] {
+        port.client.producer().send(&Record::to(topic).value("abc")).unwrap().wait().unwrap();
+        for group in ["shop", "payroll"] {
+            let plan =
+                port.admin.plan_reset(group, topic, ResetTo::Position(Position::Beginning)).unwrap();
+            port.admin.reset_group(group, &plan).unwrap();
+            port.admin
+                .create_queue(&QueueConfig::named(topic, group), QueueStart::Beginning)
+                .unwrap();
+        }
+    }
+    let (shop, ops) = (port.log_in("shop", PASSWORD), port.log_in("ops", PASSWORD));
+    for path in ["/api/topics", "/api/groups", "/api/group?name=shop", "/api/queues"] {
+        // The monitor's request has filled the cache with all names.
+        port.get_containing(path, &ops, "salaries");
+        let body = port.get_containing(path, &shop, "orders");
+        assert!(!body.contains("salaries") && !body.contains("payroll"), "{path}: {body}");
+    }
+    port.get_containing("/api/records?topic=orders", &shop, &BASE64_STANDARD.encode("abc"));
+    for path in [
+        "/metrics",
+        "/api/health",
+        "/api/brokers",
+        "/api/group?name=payroll",
+        "/api/records?topic=__groups",
+    ] {
+        assert_eq!(port.get(path, &shop).status, 403, "{path}");
+    }
+    let [existing, missing] = ["salaries", "missing"].map(|topic| {
+        let answer = port.get(&format!("/api/records?topic={topic}"), &shop);
+        (answer.status, answer.body.replace(topic, "NAME"))
+    });
+    assert_eq!((existing.0, &existing), (403, &missing));
+    assert_eq!(
+        port.get("/api/records?topic=orders", &ops).status,
+        403,
+        "a monitor reads no records"
+    );
+    port.get_containing("/metrics", &basic("ops", PASSWORD), "payroll");
+    assert_eq!(port.post("/api/topics", &(shop + &port.own_page()), "{}").status, 405);
+}
+
+#[test]
+fn revoked_rule_and_ended_password_hold_for_the_next_request() {
+    let Some(port) = Port::start() else { return };
+    let logins = [port.log_in("shop", PASSWORD), basic("shop", PASSWORD)];
+    let statuses =
+        || logins.each_ref().map(|login| port.get("/api/records?topic=orders", login).status);
+    assert_eq!(statuses(), [200; 2]);
+    port.admin.rotate_user("shop", "second", Duration::from_secs(3600)).unwrap();
+    assert_eq!(statuses(), [200; 2]);
+    port.admin
+        .change_access(&[AccessEdit::RemoveRule(read(ResourceKind::Topic, "orders"))])
+        .unwrap();
+    assert_eq!(statuses(), [403; 2]);
+    port.admin.rotate_user("shop", "third", Duration::ZERO).unwrap();
+    assert_eq!(statuses(), [401; 2]);
+
+    let cookie = port.log_in("shop", "third");
+    port.admin.delete_user("shop").unwrap();
+    port.admin.create_user("shop", "third", &[]).unwrap();
+    assert_eq!(port.get("/api/session", &cookie).status, 401, "the new user is another one");
+}
+
+/// Case H1: another site can neither log a browser in nor out.
+#[test]
+fn post_needs_the_own_origin_json_and_the_token_of_the_session() {
+    let Some(port) = Port::start() else { return };
+    let cookie = port.log_in("shop", PASSWORD);
+    let session: serde_json::Value =
+        serde_json::from_str(&port.get("/api/session", &cookie).body).unwrap();
+    let token = format!("X-Corelog-Token: {}\r\n", session["token"].as_str().unwrap());
+    let own = port.own_page();
+    let foreign_pages = [
+        own.replace("127.0.0.1", "evil.example"),
+        own.replace(&port.address.port().to_string(), "1"),
+        own.replace("application/json", "text/plain"),
+        own.replace("Origin", "Referer"),
+    ];
+    for page in &foreign_pages {
+        assert_eq!(port.post("/login", page, &form("shop", PASSWORD)).status, 403, "{page}");
+        assert_eq!(
+            port.post("/logout", &format!("{page}{cookie}{token}"), "{}").status,
+            403,
+            "{page}"
+        );
+    }
+    for wrong in ["", "X-Corelog-Token: guess\r\n"] {
+        assert_eq!(port.post("/logout", &format!("{own}{cookie}{wrong}"), "{}").status, 403);
+    }
+    assert_eq!(port.get("/logout", &cookie).status, 404);
+    assert_eq!(port.post("/logout", &format!("{own}{cookie}{token}"), "{}").status, 200);
+    assert_eq!(port.get("/api/session", &cookie).status, 401);
+}
+
+/// Case A8.
+#[test]
+fn wrong_passwords_look_like_unknown_users_and_pause_no_open_session() {
+    let Some(port) = Port::start() else { return };
+    let logins = [port.log_in("shop", PASSWORD), basic("shop", PASSWORD)];
+    assert_eq!(port.get("/api/session", &logins[1]).status, 200);
+    let attempt = |user| {
+        let answer = port.post("/login", &port.own_page(), &form(user, "guess"));
+        (answer.status, answer.head, answer.body)
+    };
+    assert_eq!(attempt("shop").0, 401);
+    assert_eq!(attempt("shop"), attempt("nobody"));
+    eventually(PATIENCE, || {
+        Some(attempt("shop").0).filter(|status| *status == 429).ok_or("no pause")
+    });
+    for login in &logins {
+        assert_eq!(port.get("/api/session", login).status, 200);
+    }
+}
+
+/// Case H3.
+#[test]
+fn endless_body_is_refused_before_and_after_a_login() {
+    let Some(port) = Port::start() else { return };
+    let largest = form("shop", PASSWORD);
+    let largest = largest.clone() + &" ".repeat((64 << 10) - largest.len());
+    assert_eq!(port.post("/login", &port.own_page(), &largest).status, 200);
+    for cookie in [String::new(), port.log_in("shop", PASSWORD)] {
+        for length in [
+            "Content-Length: 65537",
+            "Content-Length: 99999999999999999999",
+            "Transfer-Encoding: chunked",
+        ] {
+            let headers = format!("{}{cookie}{length}\r\n", port.own_page());
+            assert_eq!(port.send("POST", "/login", &headers, "").status, 413, "{length}");
+        }
+        for start in ["POST /logout", "GET /api/topics"] {
+            let mut stream = connect(port.address);
+            stream.set_write_timeout(Some(PATIENCE)).unwrap();
+            write!(stream, "{start} HTTP/1.1\r\n{cookie}Content-Length: 10\r\n\r\n").unwrap();
+            // Only the kernel's buffers take bytes until the broker closes the connection.
+            assert!((0..1024).any(|_| stream.write_all(&[b' '; 64 << 10]).is_err()), "{start}");
+        }
+        assert_eq!(port.get("/livez", "").status, 200);
+    }
+}
+
+#[test]
+fn https_is_verified_by_the_profile_and_sets_a_secure_cookie() {
+    let Some(port) = Port::start() else { return };
+    let tls = port.cluster.admin_profile().unwrap().tls.unwrap();
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add_parsable_certificates(
+        CertificateDer::pem_slice_iter(tls.authorities_pem.as_bytes()).flatten(),
+    );
+    let config =
+        rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider())).with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth();
+    let session =
+        rustls::ClientConnection::new(Arc::new(config), ServerName::from(port.address.ip()))
+            .unwrap();
+    port.log_in("shop", PASSWORD);
+    let (host, body) = (port.address, form("shop", PASSWORD));
+    let request = format!(
+        "POST /login HTTP/1.1\r\nHost: {host}\r\nOrigin: https://{host}\r\nContent-Type: application/json\r\n\
+         Content-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let answer = exchange(rustls::StreamOwned::new(session, connect(port.address)), &request);
+    assert!(answer.status == 200 && answer.head.contains("; Secure"), "{answer:?}");
+}
+
+/// Case A7.
+#[test]
+fn bearer_token_has_the_rights_of_its_own_principal_only() {
+    let issuer = TestIssuer::generate("first");
+    let Some(port) = Port::start_with(|folder, config| {
+        let keys = folder.path().join("keys.json");
+        std::fs::write(&keys, issuer.key_set()).unwrap();
+        config.oauth.keys = keys.display().to_string();
+        config.oauth.issuer = TestIssuer::ISSUER.into();
+        config.oauth.audience = TestIssuer::AUDIENCE.into();
+    }) else {
+        return;
+    };
+    let bearer = |until| format!("Authorization: Bearer {}\r\n", issuer.token("admin", until));
+    let hour = Duration::from_secs(3600);
+    let (valid, expired) = (bearer(SystemTime::now() + hour), bearer(SystemTime::now() - hour));
+    assert_eq!(port.get("/metrics", &valid).status, 403);
+    let membership = Membership::new("admin", Principal::token("admin").unwrap()).unwrap();
+    port.admin.change_access(&[AccessEdit::AddMember(membership)]).unwrap();
+    assert_eq!(port.get("/metrics", &valid).status, 200);
+    assert_eq!(port.get("/api/records?topic=orders", &valid).status, 200);
+    assert_eq!(port.get("/metrics", &expired).status, 401);
+}
