@@ -131,7 +131,9 @@ fn list(context: &Context, output: &mut Output) -> Result<(), Failure> {
         ("ON DISK", Column::Number),
     ];
     let rows = topics.into_iter().map(|topic| {
-        let size = bytes(Some(size(&topic)));
+        // No broker has answered, or the user may not see the sizes.
+        let is_unknown = sizes.is_empty() && !are_sizes_complete;
+        let size = if is_unknown { "-".into() } else { bytes(Some(size(&topic))) };
         vec![topic.name, topic.partitions.to_string(), topic.replicas.to_string(), size]
     });
     output.table(&columns, rows)

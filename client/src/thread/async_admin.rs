@@ -65,6 +65,10 @@ impl AsyncAdmin {
             Err(Error::Refused(refusal)) if refusal.code == ErrorCode::TopicExists => {
                 self.describe_topic(name).await
             }
+            // An existing topic needs no right to create it.
+            Err(Error::Refused(refusal)) if refusal.code == ErrorCode::AccessDenied => {
+                self.describe_topic(name).await.map_err(|_| Error::Refused(refusal))
+            }
             outcome => outcome,
         }
     }

@@ -193,8 +193,10 @@ fn weak_user_sees_only_its_own_topics_groups_and_queues() {
     for topic in ["orders", "salaries"] {
         port.client.producer().send(&Record::to(topic).value("abc")).unwrap().wait().unwrap();
         for group in ["shop", "payroll"] {
-            let plan =
-                port.admin.plan_reset(group, topic, ResetTo::Position(Position::Beginning)).unwrap();
+            let plan = port
+                .admin
+                .plan_reset(group, topic, ResetTo::Position(Position::Beginning))
+                .unwrap();
             port.admin.reset_group(group, &plan).unwrap();
             port.admin
                 .create_queue(&QueueConfig::named(topic, group), QueueStart::Beginning)
@@ -340,8 +342,13 @@ fn https_is_verified_by_the_profile_and_sets_a_secure_cookie() {
     roots.add_parsable_certificates(
         CertificateDer::pem_slice_iter(tls.authorities_pem.as_bytes()).flatten(),
     );
-    let config =
-        rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider())).with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth();
+    let config = rustls::ClientConfig::builder_with_provider(Arc::new(
+        rustls::crypto::aws_lc_rs::default_provider(),
+    ))
+    .with_safe_default_protocol_versions()
+    .unwrap()
+    .with_root_certificates(roots)
+    .with_no_client_auth();
     let session =
         rustls::ClientConnection::new(Arc::new(config), ServerName::from(port.address.ip()))
             .unwrap();

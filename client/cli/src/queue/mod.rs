@@ -95,6 +95,13 @@ fn create(
     let is_topic_new = match admin.create_topic(&name.topic, partitions) {
         Ok(_) => true,
         Err(Error::Refused(refusal)) if refusal.code == ErrorCode::TopicExists => false,
+        // A worker may create a queue without the right to create its topic.
+        Err(Error::Refused(refusal))
+            if refusal.code == ErrorCode::AccessDenied
+                && admin.describe_topic(&name.topic).is_ok() =>
+        {
+            false
+        }
         Err(error) => return Err(failure(error)),
     };
     let Name { topic, queue, .. } = name;

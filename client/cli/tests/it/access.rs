@@ -143,6 +143,19 @@ fn denied_command_succeeds_after_the_grants_that_it_prints() {
 }
 
 #[test]
+fn worker_uses_an_existing_topic_without_the_right_to_create_it() {
+    let Some(broker) = Secured::start() else { return };
+    broker.save("user add mailer --work orders", "mailer");
+    let profile = Profile::load(&broker.path("mailer")).unwrap();
+    let admin = corelog::Client::builder().profile(&profile).connect().unwrap().admin();
+    assert!(admin.create_topic_if_missing("orders", 1).is_ok());
+    assert!(admin.create_topic_if_missing("salaries", 1).is_err());
+    broker.ok("mailer", "queue create orders");
+    broker.ok("admin", "queue send orders");
+    assert!(broker.ok("mailer", "queue receive orders").contains("one record"));
+}
+
+#[test]
 fn role_gives_its_rules_to_members_and_explain_names_the_deciding_one() {
     let Some(broker) = Secured::start() else { return };
     broker.save("user add ann", "ann");
