@@ -133,7 +133,8 @@ impl AccessTable {
         is_allowed
     }
 
-    /// Whether the operation is allowed on at least one possible name of this kind. A producer id needs that.
+    /// Whether the operation is allowed on at least one possible name of this kind. A producer id needs that. The internal
+    /// topic does not count.
     pub fn allows_some(
         &self,
         principal: &Principal,
@@ -143,7 +144,7 @@ impl AccessTable {
     ) -> bool {
         let has_allowed_name = |pattern: &Pattern| match pattern {
             Pattern::Literal(name) if !is_wildcard(pattern) => {
-                self.decide(principal, host, operation, kind, name).is_allowed()
+                !is_internal(kind, name) && self.decide(principal, host, operation, kind, name).is_allowed()
             }
             // No pattern has a control character. So only a denial that covers all of `pattern` matches this name.
             _ => {
