@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 
+use corelog_base::io::connection::{KeyHolder, Transport};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_controller::nodes::NodeLayout;
 use corelog_protocol::frame::FrameKind;
@@ -454,7 +455,12 @@ impl Cluster {
         // A driver does the same with an unknown shard number.
         let shard = usize::from(dial.wanted.0);
         let shard = if shard < world.nodes.len() { shard } else { 0 };
-        let accepted = world.connect(shard);
+        let accepted = match world.nodes[shard].shard.config().security {
+            Some(_) => {
+                world.connect_with(shard, Transport::ClusterKey(KeyHolder::Broker(number(from))))
+            }
+            None => world.connect(shard),
+        };
         let dialed = self.world(from).answer_dial(dial);
         let accepted = self.end(to, accepted);
         let dialed = self.end(from, dialed);

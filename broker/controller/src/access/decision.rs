@@ -144,7 +144,8 @@ impl AccessTable {
     ) -> bool {
         let has_allowed_name = |pattern: &Pattern| match pattern {
             Pattern::Literal(name) if !is_wildcard(pattern) => {
-                !is_internal(kind, name) && self.decide(principal, host, operation, kind, name).is_allowed()
+                !is_internal(kind, name)
+                    && self.decide(principal, host, operation, kind, name).is_allowed()
             }
             // No pattern has a control character. So only a denial that covers all of `pattern` matches this name.
             _ => {

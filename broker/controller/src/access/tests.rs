@@ -390,8 +390,8 @@ fn compare(table: &AccessTable, model: &Model, random: &mut Random) -> (usize, u
         if table.allows_every(&client, host, operation, kind) {
             assert!(!ordinary.contains(&false), "{client} {operation} {kind}");
         }
-            let is_some_allowed = table.allows_some(&client, host, operation, kind);
-            assert_eq!(is_some_allowed, ordinary.contains(&true), "{client} {operation} {kind}");
+        let is_some_allowed = table.allows_some(&client, host, operation, kind);
+        assert_eq!(is_some_allowed, ordinary.contains(&true), "{client} {operation} {kind}");
     }
     let allowed = all.iter().filter(|is_allowed| **is_allowed).count();
     (allowed, all.len() - allowed)

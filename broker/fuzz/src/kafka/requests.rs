@@ -410,4 +410,20 @@ pub(super) const KINDS: &[Kind] = kinds! { |draw, request|
             draw.list(&mut topic.partitions, |draw, part| part.partition_index = draw.partition());
         });
     }
+    DescribeClientQuotasRequest {
+        draw.list(&mut request.components, |draw, part| part.entity_type = draw.text(&["user"]));
+    }
+    DescribeUserScramCredentialsRequest {
+        draw.nullable(&mut request.users, |draw, user| user.name = draw.text(&["admin", "u"]));
+    }
+    AlterUserScramCredentialsRequest {
+        draw.list(&mut request.deletions, |draw, deletion| {
+            (deletion.name, deletion.mechanism) = (draw.text(&["admin", "u"]), draw.int(&[1, 2]) as i8);
+        });
+        draw.list(&mut request.upsertions, |draw, upsertion| {
+            (upsertion.name, upsertion.mechanism) = (draw.text(&["admin", "u"]), draw.int(&[1, 2]) as i8);
+            (upsertion.iterations, upsertion.salt) = (draw.int(&[4_096]), draw.opaque());
+            upsertion.salted_password = vec![1; draw.pick(&[32, 64])];
+        });
+    }
 };

@@ -10,6 +10,7 @@ mod login;
 mod offsets;
 mod records;
 mod topics;
+mod users;
 
 use std::fmt::Debug;
 use std::ops::RangeInclusive;
@@ -20,6 +21,7 @@ pub use login::*;
 pub use offsets::*;
 pub use records::*;
 pub use topics::*;
+pub use users::*;
 
 use crate::codec::{DecodeError, Encoded, Field, Nullable, Reader, Version, Writer};
 

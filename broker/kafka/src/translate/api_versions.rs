@@ -28,6 +28,8 @@ pub(super) async fn api_versions(
     if broker.identity().has_logins {
         api_keys.push(announce(SaslHandshakeRequest::KEY, &SaslHandshakeRequest::VERSIONS));
         api_keys.push(announce(SaslAuthenticateRequest::KEY, &SaslAuthenticateRequest::VERSIONS));
+    } else {
+        api_keys.retain(|api| !super::users::KEYS.contains(&api.api_key));
     }
     api_keys.sort_by_key(|api| api.api_key);
     ApiVersionsResponse {

@@ -1,4 +1,4 @@
-//! The common steps of the requests that change topics. Each topic of such a request has its own call and its own result.
+//! The common steps of the requests that change topics or users. Each topic or user of such a request has its own call and its own result.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -65,6 +65,8 @@ impl From<Refusal> for Failure {
             ErrorCode::InvalidTopic => KafkaError::INVALID_TOPIC_EXCEPTION,
             ErrorCode::InvalidConfig => KafkaError::INVALID_CONFIG,
             ErrorCode::LimitReached | ErrorCode::KeysWouldMove => KafkaError::POLICY_VIOLATION,
+            ErrorCode::UnknownUser => KafkaError::RESOURCE_NOT_FOUND,
+            ErrorCode::LastAdmin => KafkaError::POLICY_VIOLATION,
             ErrorCode::StorageFull | ErrorCode::StorageUnavailable => {
                 KafkaError::KAFKA_STORAGE_ERROR
             }

@@ -23,6 +23,7 @@ mod partitions;
 mod placement;
 mod producer_id;
 mod topics;
+mod users;
 
 use std::ops::RangeInclusive;
 
@@ -76,9 +77,14 @@ const TRANSLATIONS: &[Translation] = translations! {
     ListConfigResourcesRequest => describe_configs::list_config_resources,
     AlterConfigsRequest => alter_configs::alter_configs,
     IncrementalAlterConfigsRequest => alter_configs::incremental_alter_configs,
+
+    // Users and rules.
     DescribeAclsRequest => acls::describe_acls,
     CreateAclsRequest => acls::create_acls,
     DeleteAclsRequest => acls::delete_acls,
+    DescribeUserScramCredentialsRequest => users::describe_user_scram_credentials,
+    AlterUserScramCredentialsRequest => users::alter_user_scram_credentials,
+    DescribeClientQuotasRequest => users::describe_client_quotas,
 
     // Classic groups.
     JoinGroupRequest => classic_groups::join_group,

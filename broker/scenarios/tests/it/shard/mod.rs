@@ -23,6 +23,7 @@ mod kafka_metadata;
 mod kafka_partitions;
 mod kafka_safety;
 mod kafka_topics;
+mod kafka_users;
 mod leadership_transfer;
 mod lifecycle;
 mod login;
@@ -44,5 +45,6 @@ mod reserve;
 mod silence;
 mod status;
 mod timestamps;
+mod users;
 
 use corelog_sim::scene as world;
