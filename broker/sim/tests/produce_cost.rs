@@ -7,19 +7,20 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use corelog_base::io::connection::{Conn, RemoteAddr, Transport};
+use corelog_base::io::connection::{Conn, KeyHolder, RemoteAddr, Transport};
 use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder};
 use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Now, Wall};
 use corelog_protocol::Durability;
+use corelog_protocol::access::{Operation, Pattern, Principal, ResourceKind, Rule};
 use corelog_protocol::ids::{ClusterId, Incarnation, PartitionId, ShardId};
-use corelog_protocol::message::{Encoder, Hello};
+use corelog_protocol::message::{AccessChange, AccessEdit, Encoder, Hello};
 use corelog_protocol::produce::Produce;
 use corelog_shard::effect::{Effect, Effects};
 use corelog_shard::event::Event;
-use corelog_shard::{Shard, ShardConfig};
-use corelog_sim::scene::{batch, produce_head, produce_with, topic_create};
+use corelog_shard::{SecurityConfig, Shard, ShardConfig};
+use corelog_sim::scene::{batch, produce_head, produce_with, security, topic_create};
 
 /// An allocator that counts the allocations of each thread.
 struct Counting;
@@ -119,7 +120,12 @@ struct Rig {
 
 impl Rig {
     fn new() -> Self {
+        Self::with(None)
+    }
+
+    fn with(security: Option<SecurityConfig>) -> Self {
         let mut config = ShardConfig::new(ShardId(0), 1, ClusterId(1), Incarnation(1));
+        config.security = security;
         config.segment_bytes = 64 << 20;
         // A small tail cache is soon full. After that its buffers are reused.
         config.memory_bytes = 16 << 20;
@@ -216,11 +222,15 @@ impl Rig {
     }
 
     fn connect(&mut self, index: u32) -> Conn {
+        self.connect_with(index, Transport::Plain)
+    }
+
+    fn connect_with(&mut self, index: u32, transport: Transport) -> Conn {
         let conn = Conn { index, generation: 1 };
         self.step(Event::Opened {
             conn,
             peer: RemoteAddr { address: [0; 16], port: 1 },
-            transport: Transport::Plain,
+            transport,
         });
         let hello = Encoder::new().encode(&Hello::new("cost"), 1).to_vec();
         self.receive(conn, &hello);
@@ -310,4 +320,32 @@ fn batch_larger_than_the_receive_buffer_does_not_allocate_in_steady_state() {
     // These batches fill one segment, and a roll allocates some twenty times.
     let allocated = rig.allocated_in_step;
     assert!(allocated * 20 < BATCHES, "{allocated} allocations for {BATCHES} batches");
+}
+
+#[test]
+fn check_of_a_batch_does_not_allocate() {
+    const BATCHES: u64 = 3_000;
+    let mut rig = Rig::with(Some(security()));
+    let superuser = rig.connect_with(0, Transport::ClusterKey(KeyHolder::Superuser));
+    let principal = Principal::certificate("CN=shop").unwrap();
+    let rule =
+        Rule::allow(principal, Operation::Write, ResourceKind::Topic, Pattern::from_text("co*"));
+    let grant = AccessChange { edits: vec![AccessEdit::AddRule(rule)] };
+    rig.receive_in_pieces(superuser, Encoder::new().encode(&grant, 2));
+    rig.receive_in_pieces(superuser, Encoder::new().encode(&topic_create("cost", 1), 3));
+    let certificate =
+        Transport::ClientCertificate { name: "CN=shop".into(), expires_at: Wall(i64::MAX) };
+    let conn = rig.connect_with(1, certificate);
+    let head = produce_head(PartitionId(1), Durability::QuorumDurable);
+    let frame = produce_with(head, 4, &batch(&"x".repeat(100), 1));
+    // The first round is the warm-up.
+    for _ in 0..2 {
+        rig.allocated_in_step = 0;
+        for _ in 0..BATCHES {
+            rig.receive_in_pieces(conn, &frame);
+        }
+    }
+    assert_eq!(rig.shard.counters().acks_out, 2 * BATCHES);
+    let allocated = rig.allocated_in_step;
+    assert!(allocated * 100 < BATCHES, "{allocated} allocations for {BATCHES} batches");
 }

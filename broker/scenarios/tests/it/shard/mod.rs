@@ -42,6 +42,7 @@ mod repair;
 mod replication;
 mod request_limits;
 mod reserve;
+mod rights;
 mod silence;
 mod status;
 mod timestamps;

@@ -1,0 +1,174 @@
+//! A right that is taken away ends for open connections, waiting requests and members of groups (I21).
+
+use corelog_kafka::KafkaError;
+use corelog_protocol::Durability;
+use corelog_protocol::ErrorCode::AccessDenied;
+use corelog_protocol::access::Membership;
+use corelog_protocol::access::Operation::{Read, Write};
+use corelog_protocol::access::ResourceKind::{Group, Topic};
+use corelog_protocol::frame::FrameKind;
+use corelog_protocol::ids::PartitionId;
+use corelog_protocol::message::{
+    AccessEdit, GroupHeartbeat, GroupHeartbeatReply, QueueConfigure, QueueSettings, QueueWatch,
+};
+use corelog_sim::scene::{Client, batch, kafka_fetch, kafka_produce, produce};
+
+use super::{MOMENT, Scene, fetch, join, principal, refusal, with};
+
+#[test]
+fn producer_loses_its_right_at_once_and_regains_it_on_the_same_connection() {
+    let mut scene = Scene::new();
+    let right = (Write, Topic, "orders");
+    let (native, kafka) = (scene.native(1, "shop"), scene.kafka(1, "shop"));
+    for is_allowed in [true, false, true] {
+        if is_allowed {
+            scene.allow("shop", &[right])
+        } else {
+            scene.revoke("shop", right)
+        }
+        // The second batch for a partition finds the grant of the first.
+        for index in [0, 1, 0] {
+            let batch = batch("x", 1);
+            scene
+                .world
+                .send(native, &produce(scene.orders[index], Durability::QuorumDurable, 1, &batch));
+            assert_eq!(
+                scene.world.take_one(native).offset().err(),
+                (!is_allowed).then_some(AccessDenied)
+            );
+            let response =
+                scene.kafka_call(kafka, 9, &kafka_produce("orders", index as i32, &batch));
+            let error = response.responses[0].partition_responses[0].error_code;
+            assert_eq!(error == KafkaError::NONE, is_allowed, "{error:?}");
+        }
+    }
+}
+
+#[test]
+fn right_to_write_is_no_right_to_read_or_to_write_the_next_topic() {
+    let mut scene = Scene::new();
+    scene.allow("shop", &[(Write, Topic, "orders")]);
+    let (client, last) = (scene.native(0, "shop"), scene.orders[1]);
+    scene.world.commit(client, last, &batch("x", 1));
+    assert_eq!(scene.fetch(client, &[last]), [Err(AccessDenied)]);
+    scene
+        .world
+        .send(client, &produce(scene.secret[0], Durability::QuorumDurable, 1, &batch("x", 1)));
+    assert_eq!(scene.world.take_one(client).offset(), Err(AccessDenied));
+}
+
+/// Starts long polls at the ends of "orders": on the right shard, on the wrong one, on both, and of Kafka's protocol.
+fn long_polls(scene: &mut Scene, user: &str) -> Vec<Client> {
+    let orders = scene.orders.clone();
+    let mut clients = Vec::new();
+    for partitions in [&orders[..1], &orders[1..], &orders] {
+        let client = scene.native(0, user);
+        scene.world.ask(client, 1, &fetch(partitions, 1, 5_000));
+        clients.push(client);
+    }
+    let client = scene.kafka(0, user);
+    let mut request = kafka_fetch("orders", 0, 1);
+    (request.max_wait_ms, request.min_bytes) = (5_000, 1);
+    scene.world.kafka_ask(client, 12, 1, &request);
+    clients.push(client);
+    clients
+}
+
+#[test]
+fn waiting_fetches_end_with_their_rule_or_role_and_others_go_on() {
+    let mut scene = Scene::new();
+    let right = (Read, Topic, "orders");
+    let membership = Membership::new("admin", principal("boss")).unwrap();
+    scene.allow("gone", &[right]);
+    scene.allow("stays", &[right]);
+    scene.change([AccessEdit::AddMember(membership.clone())]);
+    let [gone, boss, stays] = ["gone", "boss", "stays"].map(|user| long_polls(&mut scene, user));
+    scene.revoke("gone", right);
+    scene.change([AccessEdit::RemoveMember(membership)]);
+    for partition in scene.orders.clone() {
+        scene.world.commit(scene.superuser, partition, &batch("after", 1));
+    }
+    for client in gone.into_iter().chain(boss) {
+        assert!(scene.world.link(client).is_closed);
+        assert!(scene.world.take_bytes(client).is_empty());
+    }
+    for client in stays {
+        assert!(!scene.world.link(client).is_closed);
+        assert!(super::contains(&scene.world.take_bytes(client), "after"));
+    }
+}
+
+#[test]
+fn watch_of_a_queue_ends_with_the_right_to_the_queue() {
+    let mut scene = Scene::new();
+    scene.allow("worker", &[(Read, Topic, "orders"), (Read, Group, "jobs")]);
+    let (client, partition) = (scene.native(0, "worker"), scene.orders[1]);
+    let settings = Some(QueueSettings::default());
+    scene.call(
+        client,
+        &with!(QueueConfigure { partition, queue: "jobs".into(), settings, start_at_end: true }),
+    );
+    scene.world.ask(client, 1, &QueueWatch { partition, queue: "jobs".into(), wait_ms: 5_000 });
+    assert!(!scene.world.link(client).is_closed);
+    scene.revoke("worker", (Read, Group, "jobs"));
+    assert!(scene.world.link(client).is_closed);
+    assert!(scene.world.take_bytes(client).is_empty());
+}
+
+/// A member of the group "shop" that reads every topic.
+struct Member {
+    user: &'static str,
+    heartbeat: GroupHeartbeat,
+}
+
+impl Member {
+    fn new(user: &'static str) -> Self {
+        Self { user, heartbeat: join(user, &[], ".*") }
+    }
+
+    /// Sends a heartbeat, and returns the member's partitions.
+    fn beat(&mut self, scene: &mut Scene, client: Client) -> Vec<PartitionId> {
+        let reply = scene.call(client, &self.heartbeat);
+        assert_eq!(
+            reply.kind,
+            FrameKind::GroupHeartbeatReply,
+            "{}: {:?}",
+            self.user,
+            reply.error()
+        );
+        let reply = GroupHeartbeatReply::decode(&reply.control).unwrap();
+        self.heartbeat.epoch = reply.epoch;
+        if let Some(assignment) = reply.assignment {
+            self.heartbeat.owned = Some(assignment.iter().map(|partition| partition.id).collect());
+        }
+        self.heartbeat.owned.clone().unwrap_or_default()
+    }
+}
+
+#[test]
+fn partitions_move_to_the_members_that_may_still_read_them() {
+    let mut scene = Scene::new();
+    let mut members = ["one", "two"].map(Member::new);
+    for member in &members {
+        scene.allow(member.user, &[(Read, Group, "shop"), (Read, Topic, "orders")]);
+    }
+    let mut settle = |scene: &mut Scene| {
+        let clients = ["one", "two"].map(|user| scene.native(1, user));
+        let mut owned = [Vec::new(), Vec::new()];
+        for _ in 0..4 {
+            owned = [0, 1].map(|at| members[at].beat(scene, clients[at]));
+        }
+        owned
+    };
+    assert_eq!(settle(&mut scene).map(|owned| owned.len()), [1, 1]);
+    scene.revoke("one", (Read, Topic, "orders"));
+    assert_eq!(settle(&mut scene), [Vec::new(), scene.orders.clone()]);
+    // The next coordinator knows the subjects of the members before their first heartbeats.
+    scene.restart();
+    scene.world.pass(MOMENT);
+    assert_eq!(settle(&mut scene), [Vec::new(), scene.orders.clone()]);
+
+    scene.revoke("two", (Read, Group, "shop"));
+    let client = scene.native(0, "two");
+    assert_eq!(refusal(&scene.call(client, &members[1].heartbeat)), Some(AccessDenied));
+}

@@ -1,0 +1,228 @@
+//! Ways to a topic that do not name it: ids, other shards, groups, queues and their dead letters.
+
+#![allow(clippy::needless_update, reason = "`with!` cannot know whether all fields are given")]
+
+use corelog_base::io::time::Nanos;
+use corelog_kafka::KafkaError;
+use corelog_kafka::message::{
+    DeleteTopicsRequest, DeleteTopicsRequestDeleteTopicState, MetadataRequest, MetadataRequestTopic,
+};
+use corelog_protocol::ErrorCode::{AccessDenied, UnknownPartition};
+use corelog_protocol::access::Operation::{All, Create, Describe, Read, Write};
+use corelog_protocol::access::ResourceKind::{Group, Topic};
+use corelog_protocol::access::{Membership, Rule};
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{
+    AccessEdit, AckAction, CommittedOffset, Fetch, FetchReply, GROUPS_TOPIC, GroupCommit, Offsets,
+    OffsetsQuery, OffsetsReply, QueueAck, QueueConfigure, QueueDescribe, QueueDescribeReply,
+    QueueFetch, QueueFetchReply, QueueSettings, TopicDelete,
+};
+use corelog_protocol::{Durability, ErrorCode};
+use corelog_sim::scene::{Client, batch, kafka_fetch, kafka_produce, produce};
+
+use super::{Right, Scene, allowing, fetch, join, principal, refusal, with};
+
+/// The user "shop" may do everything with the names that begin with "s" or "o", but nothing with the topic "secret".
+fn scene_with_exception() -> Scene {
+    let mut scene = Scene::new();
+    scene.allow("shop", &[(All, Topic, "s*"), (All, Topic, "o*"), (All, Group, "*")]);
+    scene.deny("shop", (All, Topic, "secret"));
+    scene
+}
+
+/// Case Z5: the native protocol. Each shard has one partition of each topic, and forwards the requests for the other.
+#[test]
+fn denied_topic_stays_closed_on_every_shard_and_to_groups_and_queues() {
+    let mut scene = scene_with_exception();
+    let (orders, secret) = (scene.orders.clone(), scene.secret.clone());
+    let before = scene.stored();
+    for shard in 0..2 {
+        let client = scene.native(shard, "shop");
+        let mixed = [secret[0], orders[0], secret[1], orders[1], PartitionId(9_999)];
+        let found = scene.fetch(client, &mixed);
+        assert_eq!(
+            [found[0], found[2], found[4]],
+            [Err(AccessDenied), Err(AccessDenied), Err(UnknownPartition)]
+        );
+        assert_eq!([found[1], found[3]], [Ok(true), Ok(true)]);
+        let reply =
+            scene.call(client, &Offsets { partitions: mixed.map(OffsetsQuery::bounds).into() });
+        let answers = OffsetsReply::decode(&reply.control).unwrap().partitions;
+        let errors: Vec<_> = answers.iter().map(|answer| answer.error).collect();
+        assert_eq!(errors, found.iter().map(|result| result.err()).collect::<Vec<_>>());
+
+        let reply = scene.call(client, &Fetch { any_replica: true, ..fetch(&secret, 0, 1_000) });
+        let found = FetchReply::decode(&reply.control).unwrap().partitions;
+        assert!(
+            reply.payload.is_empty() && found.iter().all(|found| found.error == Some(AccessDenied))
+        );
+        assert_eq!(
+            refusal(&scene.call(client, &join("one", &["orders", "secret"], ""))),
+            Some(AccessDenied)
+        );
+        for &partition in &secret {
+            scene
+                .world
+                .send(client, &produce(partition, Durability::QuorumDurable, 1, &batch("x", 1)));
+            assert_eq!(scene.world.take_one(client).offset(), Err(AccessDenied));
+            let offsets = vec![with!(CommittedOffset { partition })];
+            let commit = with!(GroupCommit { group: "shop".into(), offsets });
+            assert_eq!(refusal(&scene.call(client, &commit)), Some(AccessDenied));
+            assert_eq!(configure(&mut scene, client, partition, ""), Some(AccessDenied));
+        }
+    }
+    assert_eq!(scene.stored(), before);
+}
+
+/// Case Z5: Kafka's topic ids.
+#[test]
+fn denied_topic_stays_closed_by_its_kafka_id() {
+    const DENIED: KafkaError = KafkaError::TOPIC_AUTHORIZATION_FAILED;
+    let mut scene = scene_with_exception();
+    let client = scene.kafka(0, "shop");
+    for (topic, expected) in [("secret", DENIED), ("orders", KafkaError::NONE)] {
+        let topic_id = scene.uuid(topic);
+        let mut fetch = kafka_fetch("", 0, 0);
+        fetch.topics[0].topic_id = topic_id;
+        assert_eq!(
+            scene.kafka_call(client, 13, &fetch).responses[0].partitions[0].error_code,
+            expected
+        );
+        let mut produce = kafka_produce("", 0, &batch("x", 1));
+        produce.topic_data[0].topic_id = topic_id;
+        assert_eq!(
+            scene.kafka_call(client, 13, &produce).responses[0].partition_responses[0].error_code,
+            expected
+        );
+        let topics = Some(vec![MetadataRequestTopic { topic_id, name: None }]);
+        let described =
+            scene.kafka_call(client, 12, &with!(MetadataRequest { topics })).topics.remove(0);
+        assert_eq!(
+            (described.error_code, described.name.is_none()),
+            (expected, expected == DENIED)
+        );
+        let topics = vec![DeleteTopicsRequestDeleteTopicState { name: None, topic_id }];
+        let deleted =
+            scene.kafka_call(client, 6, &with!(DeleteTopicsRequest { topics })).responses.remove(0);
+        assert_eq!((deleted.error_code, deleted.name.is_none()), (expected, expected == DENIED));
+        assert!(!deleted.error_message.unwrap_or_default().contains("secret"));
+    }
+}
+
+/// Case B2: Kafka's brokers fetch with a replica id. Here that gives no rights, and moves no high watermark.
+#[test]
+fn kafka_fetch_with_a_replica_id_is_the_fetch_of_a_consumer() {
+    let mut scene = scene_with_exception();
+    let client = scene.kafka(0, "shop");
+    let before = scene.stored();
+    for (topic, expected) in
+        [("secret", KafkaError::TOPIC_AUTHORIZATION_FAILED), ("orders", KafkaError::NONE)]
+    {
+        let mut fetch = kafka_fetch(topic, 0, 0);
+        let as_consumer = scene.kafka_call(client, 12, &fetch);
+        assert_eq!(as_consumer.responses[0].partitions[0].error_code, expected);
+        fetch.replica_id = 1;
+        assert_eq!(
+            format!("{:?}", scene.kafka_call(client, 12, &fetch)),
+            format!("{as_consumer:?}")
+        );
+    }
+    assert_eq!(scene.stored(), before);
+}
+
+#[test]
+fn everybody_finds_the_homes_of_groups_but_only_an_admin_reads_them() {
+    let mut scene = Scene::new();
+    scene.allow("shop", &[(All, Topic, "*"), (All, Topic, "__*"), (All, Group, "*")]);
+    scene.change([AccessEdit::AddMember(Membership::new("admin", principal("boss")).unwrap())]);
+    let [none, shop, boss] = ["none", "shop", "boss"].map(|user| scene.native(0, user));
+    let home = scene.world.describe(none, GROUPS_TOPIC).places[0].partition;
+    assert_eq!(scene.fetch(shop, &[home]), [Err(AccessDenied)]);
+    assert_eq!(scene.fetch(boss, &[home]), [Ok(false)]);
+    // The state of queues lies in a partition that no topic has.
+    let state = scene.orders[0].queue_state();
+    assert_eq!(configure(&mut scene, shop, state.without_queue_state(), ""), None);
+    assert_eq!(scene.fetch(shop, &[state]), [Err(UnknownPartition)]);
+}
+
+#[test]
+fn rule_for_another_host_allows_nothing() {
+    let mut scene = Scene::new();
+    let host = Some("10.9.8.7".parse().unwrap());
+    scene.change([AccessEdit::AddRule(Rule { host, ..allowing("shop", (Read, Topic, "orders")) })]);
+    let client = scene.native(0, "shop");
+    let orders = [scene.orders[0]];
+    assert_eq!(scene.fetch(client, &orders), [Err(AccessDenied)]);
+}
+
+#[test]
+fn commit_passes_although_one_of_its_topics_is_deleted() {
+    let mut scene = scene_with_exception();
+    scene.call(scene.superuser, &TopicDelete { name: "secret".into(), timeout_ms: 0 });
+    let client = scene.native(0, "shop");
+    let joined = scene.call(client, &join("one", &["orders"], ""));
+    assert_eq!(refusal(&joined), None);
+    let offsets = vec![with!(CommittedOffset { partition: scene.secret[0] })];
+    let reply = scene.call(client, &with!(GroupCommit { group: "other".into(), offsets }));
+    // The coordinator's own answer to a client that is no member.
+    assert_eq!(refusal(&reply), Some(UnknownPartition));
+}
+
+const WORKER: [Right; 2] = [(Read, Topic, "orders"), (Read, Group, "jobs")];
+
+fn configure(
+    scene: &mut Scene,
+    client: Client,
+    partition: PartitionId,
+    dead: &str,
+) -> Option<ErrorCode> {
+    let settings = Some(with!(QueueSettings { dead_letter_topic: dead.into() }));
+    refusal(
+        &scene.call(client, &with!(QueueConfigure { partition, queue: "jobs".into(), settings })),
+    )
+}
+
+/// Case Z4: a dead-letter topic that is forbidden from the start.
+#[test]
+fn queue_with_a_forbidden_dead_letter_topic_is_not_created() {
+    let mut scene = Scene::new();
+    scene.allow("worker", &WORKER);
+    scene.allow("worker", &[(Describe, Topic, "secret"), (Write, Topic, "new")]);
+    let (client, partition) = (scene.native(0, "worker"), scene.orders[0]);
+    let before = scene.stored();
+    for topic in ["secret", "new"] {
+        assert_eq!(configure(&mut scene, client, partition, topic), Some(AccessDenied));
+    }
+    assert_eq!(scene.stored(), before);
+}
+
+/// Case Z4: the queue remembers its owner over a restart. Another user's rejection has only the owner's rights.
+#[test]
+fn dead_letter_waits_while_the_owner_of_its_queue_lacks_a_right() {
+    let rights = [(Write, Topic, "dead"), (Create, Topic, "dead"), WORKER[0]];
+    for lost in rights {
+        let mut scene = Scene::new();
+        scene.allow("owner", &[&rights[..], &WORKER[1..]].concat());
+        let (owner, partition) = (scene.native(0, "owner"), scene.orders[0]);
+        assert_eq!(configure(&mut scene, owner, partition, "dead"), None);
+        scene.revoke("owner", lost);
+        scene.restart();
+
+        let request = with!(QueueFetch { partition, queue: "jobs".into() });
+        let reply = scene.call(scene.superuser, &QueueFetch { records_max: 1, ..request.clone() });
+        let lease = QueueFetchReply::decode(&reply.control).unwrap().lease;
+        let acks =
+            vec![with!(QueueAck { lease, first: Offset(0), count: 1, action: AckAction::Reject })];
+        scene.call(scene.superuser, &QueueFetch { acks, ..request });
+        let counts = |scene: &mut Scene| {
+            scene.world.pass(Nanos::from_secs(2));
+            let reply = scene.call(scene.superuser, &with!(QueueDescribe { partition }));
+            let status = QueueDescribeReply::decode(&reply.control).unwrap().queues.remove(0);
+            let has_topic = scene.world.nodes[0].shard.view().topic("dead").is_some();
+            (status.rejecting, status.rejected, has_topic)
+        };
+        assert_eq!(counts(&mut scene), (1, 0, false), "{lost:?}");
+        scene.allow("owner", &[lost]);
+        assert_eq!(counts(&mut scene), (0, 1, true), "{lost:?}");
+    }
+}
