@@ -2,3 +2,4 @@
 
 mod admin_port;
 mod gate;
+mod users;
