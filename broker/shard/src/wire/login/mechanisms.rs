@@ -98,6 +98,8 @@ pub(super) enum Failure {
     Wrong { reason: String },
     /// This broker does not know the current users yet.
     Recovering,
+    /// The metadata of this broker is corrupt or has failed, so it may lack a revocation.
+    MetadataLost,
     /// The driver could not check the credential now.
     Busy,
     /// The client's address has failed so often that its next turn is too far away.
@@ -150,6 +152,10 @@ impl Failure {
                 ErrorCode::Recovering,
                 "the broker does not know the current users yet: try again",
             ),
+            Self::MetadataLost => Refusal::retry_soon(
+                ErrorCode::Recovering,
+                "the broker's metadata is damaged: use another broker, or `corelog --cluster-key`",
+            ),
             Self::Busy => Refusal::retry_soon(
                 ErrorCode::Overloaded,
                 "the broker cannot check the login now: try again",
@@ -196,9 +202,11 @@ pub(super) fn identify_certificate(
     }
 }
 
-/// A view from before this broker's start may have a user that is deleted, or lack one that exists.
+/// An incomplete view, or one from before this broker's start, may have a user that is deleted, or lack one that exists.
 fn check_users_are_known(cx: &Cx<'_>) -> Result<(), Failure> {
-    if cx.is_view_caught_up() && cx.view.access().is_initialized() {
+    if cx.view.is_incomplete() {
+        Err(Failure::MetadataLost)
+    } else if cx.is_view_caught_up() && cx.view.access().is_initialized() {
         Ok(())
     } else {
         Err(Failure::Recovering)

@@ -1,14 +1,19 @@
 //! Each mechanism in the native protocol, and the ways around it that must fail.
 
+use std::sync::Arc;
+
 use corelog_base::io::connection::{KeyHolder, Transport};
+use corelog_controller::view::View;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::{Operation, Pattern, Principal, ResourceKind, Rule};
-use corelog_protocol::ids::BrokerId;
+use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::message::{AccessEdit, AuthResponse, ClusterStatus, Hello, Reauthenticate};
 use corelog_protocol::sasl::Plain;
 use corelog_protocol::scram::{ClientExchange, Mechanism};
 use corelog_protocol::secret::Secret;
 use corelog_shard::SecurityConfig;
+use corelog_shard::event::Event;
+use corelog_shard::message::ShardMessage;
 use corelog_sim::scene::{ADMIN, PASSWORD, World, respond, security};
 
 use super::{
@@ -268,4 +273,18 @@ fn broker_that_does_not_know_its_users_yet_admits_only_the_superuser() {
     assert_eq!(world.call(client, 1, &Hello::new("test")).login(), Err(ErrorCode::Recovering));
     world.superuser(0);
     assert_eq!((world.counter(0, "logins_postponed"), world.counter(0, "logins_failed")), (2, 0));
+}
+
+#[test]
+fn broker_with_damaged_metadata_admits_only_the_superuser() {
+    let mut world = World::secured(2);
+    world.user(1, ADMIN);
+    let view = View::incomplete(BrokerId(1), world.nodes[1].shard.view().state().clone());
+    let message = Box::new(ShardMessage::View(Arc::new(view)));
+    world.tell(1, Event::FromShard { from: ShardId(0), message });
+
+    let client = world.connect_with(1, Transport::Tls);
+    let result = world.log_in(client, Hello::new("test"), SHA_256, ADMIN, PASSWORD);
+    assert_eq!(result, Err(ErrorCode::Recovering));
+    world.superuser(1);
 }
