@@ -26,6 +26,16 @@ const SEND_AHEAD_BYTES: usize = 64 << 10;
 /// parking an unfinished handshake message in rustls.
 const EMPTY_BYTES_MAX: usize = 4 << 10;
 
+/// Each record without plaintext must be paid for by this much plaintext, in either direction. A key update makes the
+/// shard derive keys, which costs about as much as decrypting these bytes.
+const EMPTY_RECORD_PRICE: usize = 64 << 10;
+
+/// The credit of a new connection, and the most that one can save up: enough for 16 records without plaintext.
+const CREDIT_BYTES_MAX: usize = 16 * EMPTY_RECORD_PRICE;
+
+/// Most records of one read. Tiny records would never fill the target, and so keep other connections waiting.
+const RECORDS_PER_READ_MAX: usize = 128;
+
 /// The TLS state of one connection.
 #[derive(Debug)]
 pub struct Tls {
@@ -36,6 +46,8 @@ pub struct Tls {
     plaintext_bytes: usize,
     /// Size of the records since the last one with plaintext.
     empty_bytes: usize,
+    /// Plaintext that has not yet paid for a record without any: see [`EMPTY_RECORD_PRICE`].
+    credit_bytes: usize,
     /// The peer has sent `close_notify`.
     has_peer_closed: bool,
     /// Plaintext whose ciphertext the kernel has not taken in full.
@@ -56,6 +68,7 @@ impl Tls {
             unread,
             plaintext_bytes: state.plaintext_bytes_to_read(),
             empty_bytes: 0,
+            credit_bytes: CREDIT_BYTES_MAX,
             has_peer_closed: state.peer_has_closed(),
             unsent_bytes: 0,
         }))
@@ -122,21 +135,39 @@ impl Tls {
     ) -> io::Result<(usize, usize)> {
         let mut filled = self.take_plaintext(target)?;
         let mut consumed = 0;
-        while filled < target.len() && !self.has_peer_closed {
+        for _ in 0..RECORDS_PER_READ_MAX {
+            if filled == target.len() || self.has_peer_closed {
+                break;
+            }
             let Some(record) = first_record(&ciphertext[consumed..])? else { break };
             consumed += record.len();
             let state = process_record(&mut self.session, record)?;
             self.plaintext_bytes = state.plaintext_bytes_to_read();
             self.has_peer_closed = state.peer_has_closed();
-            self.empty_bytes =
-                if self.plaintext_bytes == 0 { self.empty_bytes + record.len() } else { 0 };
-            if self.empty_bytes > EMPTY_BYTES_MAX {
-                return Err(io::Error::other("too many TLS records without data"));
+            if self.plaintext_bytes > 0 {
+                self.empty_bytes = 0;
+                self.add_credit(self.plaintext_bytes);
+            } else if !self.has_peer_closed {
+                self.charge_empty_record(record.len())?;
             }
             filled += self.take_plaintext(&mut target[filled..])?;
         }
         shrink_buffer(&mut self.session);
         Ok((consumed, filled))
+    }
+
+    fn add_credit(&mut self, plaintext_bytes: usize) {
+        self.credit_bytes = (self.credit_bytes + plaintext_bytes).min(CREDIT_BYTES_MAX);
+    }
+
+    /// Fails if the peer has sent more records without plaintext than an honest one needs.
+    fn charge_empty_record(&mut self, record_bytes: usize) -> io::Result<()> {
+        self.empty_bytes += record_bytes;
+        if self.empty_bytes > EMPTY_BYTES_MAX || self.credit_bytes < EMPTY_RECORD_PRICE {
+            return Err(io::Error::other("too many TLS records without data"));
+        }
+        self.credit_bytes -= EMPTY_RECORD_PRICE;
+        Ok(())
     }
 
     fn take_plaintext(&mut self, target: &mut [u8]) -> io::Result<usize> {
@@ -158,6 +189,7 @@ impl Tls {
             return Err(io::ErrorKind::WriteZero.into());
         }
         self.unsent_bytes += taken;
+        self.add_credit(taken);
         Ok(taken)
     }
 

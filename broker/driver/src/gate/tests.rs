@@ -296,6 +296,37 @@ fn incomplete_record_counts_in_the_budget_and_a_damaged_one_ends_the_connection(
     });
 }
 
+#[test]
+fn read_takes_a_bounded_number_of_tiny_records_and_loses_none() {
+    let (fixture, data) = (Fixture::new(), pattern(1_000));
+    let (mut client, mut connection) = fixture.open(b"");
+    let mut records = Vec::<u8>::new();
+    for byte in &data {
+        client.conn.writer().write_all(&[*byte]).unwrap();
+        client.conn.write_tls(&mut records).unwrap();
+    }
+    client.sock.write_all(&records).unwrap();
+    let (mut received, mut target) = (Vec::<u8>::new(), vec![0_u8; 64 << 10]);
+    while received.len() < data.len() {
+        let count = read_some(&mut connection, &mut target).expect("open");
+        assert!(count <= 128, "{count} records in one read");
+        received.extend_from_slice(&target[..count]);
+    }
+    assert_eq!(received, data);
+}
+
+#[test]
+fn key_updates_with_hardly_any_data_between_them_end_the_connection() {
+    let fixture = Fixture::new();
+    let (mut client, mut connection) = fixture.open(b"");
+    for update in 1..=17 {
+        client.conn.refresh_traffic_keys().unwrap();
+        client.write_all(b"x").unwrap();
+        let expected = (update < 17).then_some(1);
+        assert_eq!(read_some(&mut connection, &mut [0; 64]), expected, "update {update}");
+    }
+}
+
 /// Case T3: each byte of a ClientHello is a record of its own, and each byte of these is sent alone.
 #[test]
 fn client_hello_in_fragments_of_one_byte_completes_the_handshake() {
