@@ -106,7 +106,7 @@ pub fn group(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, H
 }
 
 /// The records of a queue by state, over all partitions.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub struct QueueSum {
     pub topic: String,
     pub queue: String,
@@ -204,5 +204,9 @@ pub fn queues(site: &Arc<Site>, request: &Request, viewer: &Viewer) -> Result<Va
         .filter(|it| is_shown(&it.topic) && rights.on_group(Describe, &it.queue))
         .collect();
     let unknown: Vec<_> = all.unknown_topics.iter().filter(|it| is_shown(it)).collect();
-    Ok(json!({ "total": found.len(), "rows": request.page(&found)?, "unknown": unknown }))
+    let mut rows: Vec<QueueSum> = request.page(&found)?.iter().map(|&row| row.clone()).collect();
+    for row in &mut rows {
+        row.dead_letter_topic.take_if(|topic| !rights.on_topic(Describe, topic));
+    }
+    Ok(json!({ "total": found.len(), "rows": rows, "unknown": unknown }))
 }

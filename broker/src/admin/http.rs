@@ -54,6 +54,8 @@ pub enum HttpError {
     Busy,
     #[error("the cluster has not answered yet")]
     Pending,
+    #[error("this broker's metadata is damaged, so it accepts no login: use another broker")]
+    MetadataDamaged,
     #[error(transparent)]
     Monitor(#[from] NoResult),
     #[error(transparent)]

@@ -193,6 +193,10 @@ impl Site {
     /// The current metadata, if its users and rules can be trusted. The monitor's copy may be a second old.
     fn login_view(&self) -> Result<Arc<View>, HttpError> {
         let view = self.monitor.current_view()?;
+        // Damaged metadata may lack a revocation.
+        if view.is_incomplete() {
+            return Err(HttpError::MetadataDamaged);
+        }
         if view.access().is_initialized() { Ok(view) } else { Err(HttpError::Pending) }
     }
 

@@ -1,5 +1,6 @@
 //! The listener of the admin port, with a bounded number of threads: one per connection.
 
+use std::cmp::Reverse;
 use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Weak};
 use std::{io, thread};
@@ -17,11 +18,14 @@ use super::clients::Clients;
 use super::http::{HttpError, Method, Request, Response};
 use super::login::Logins;
 use super::stream::Stream;
+use super::throttle;
 
-/// A further connection closes the oldest one, so that idle sockets cannot lock out the probes.
+/// A further connection closes an old one, so that idle sockets cannot lock out the probes.
 const CONNECTIONS_MAX: usize = 32;
 /// The thread of a closed connection may still wait for the cluster.
 const THREADS_MAX: usize = 2 * CONNECTIONS_MAX;
+/// Leaves threads for the probes while one host floods the port.
+const THREADS_PER_NETWORK_MAX: usize = THREADS_MAX - 16;
 const AUTO_PORT_DISTANCE: u16 = 2_000;
 
 /// Dropping it closes the port.
@@ -86,29 +90,60 @@ pub fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<thread::JoinHan
     thread::Builder::new().name("corelog-admin".into()).spawn(work)
 }
 
+/// The thread of one connection.
+struct Worker {
+    /// The client's address, or its /64 in IPv6.
+    network: IpAddr,
+    /// The thread owns the socket. Empty after the connection was closed to make room.
+    socket: Weak<TcpStream>,
+    thread: thread::JoinHandle<()>,
+}
+
+impl Worker {
+    fn is_open(&self) -> bool {
+        self.socket.strong_count() > 0
+    }
+}
+
+/// If no connection is free, closes the oldest one of the network that has the most.
+fn make_room(workers: &mut [Worker]) {
+    let open: Vec<IpAddr> =
+        workers.iter().filter(|worker| worker.is_open()).map(|worker| worker.network).collect();
+    if open.len() < CONNECTIONS_MAX {
+        return;
+    }
+    let count = |network: IpAddr| open.iter().filter(|other| **other == network).count();
+    // Of equal elements, `min_by_key` returns the first.
+    let candidates = workers.iter_mut().filter(|worker| worker.is_open());
+    if let Some(worker) = candidates.min_by_key(|worker| Reverse(count(worker.network)))
+        && let Some(socket) = std::mem::take(&mut worker.socket).upgrade()
+    {
+        _ = socket.shutdown(Shutdown::Both);
+    }
+}
+
 fn accept_loop(listener: &TcpListener, site: &Arc<Site>, keyring: Option<&Arc<Keyring>>) {
-    let mut threads: Vec<thread::JoinHandle<()>> = Vec::new();
-    // Oldest first. Each thread owns its socket.
-    let mut open: Vec<Weak<TcpStream>> = Vec::new();
+    // Oldest first.
+    let mut workers: Vec<Worker> = Vec::new();
     loop {
         let accepted = listener.accept();
-        threads.retain(|it| !it.is_finished());
+        workers.retain(|worker| !worker.thread.is_finished());
         match accepted {
-            Ok((stream, _)) if threads.len() >= THREADS_MAX => {
-                _ = Response::from(HttpError::Busy).write(Stream::plain(&stream), Method::Get);
-            }
             Ok((stream, peer)) => {
-                open.retain(|it| it.strong_count() > 0);
-                if open.len() >= CONNECTIONS_MAX
-                    && let Some(oldest) = open.remove(0).upgrade()
-                {
-                    _ = oldest.shutdown(Shutdown::Both);
+                let peer = peer.ip().to_canonical();
+                let network = throttle::network(peer);
+                let own = workers.iter().filter(|worker| worker.network == network).count();
+                if workers.len() >= THREADS_MAX || own >= THREADS_PER_NETWORK_MAX {
+                    _ = Response::from(HttpError::Busy).write(Stream::plain(&stream), Method::Get);
+                    continue;
                 }
+                make_room(&mut workers);
                 let (stream, site, keyring) =
                     (Arc::new(stream), Arc::clone(site), keyring.cloned());
-                let peer = peer.ip().to_canonical();
-                open.push(Arc::downgrade(&stream));
-                threads.extend(spawn(move || serve(&stream, peer, &site, keyring.as_deref())).ok());
+                let socket = Arc::downgrade(&stream);
+                if let Ok(thread) = spawn(move || serve(&stream, peer, &site, keyring.as_deref())) {
+                    workers.push(Worker { network, socket, thread });
+                }
             }
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => return,
             Err(_) => thread::sleep(SHORTAGE_PAUSE),

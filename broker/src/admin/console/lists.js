@@ -100,7 +100,7 @@ export const queues = {
       "#Accepted": (it) => count(it.accepted),
       "#Expired": (it) => count(it.expired),
       "#Rejected": (it) => count(it.rejected + it.rejecting),
-      "Dead letters": (it) => (it.rejected && it.dead_letter_topic ? topicLink(it.dead_letter_topic) : "none"),
+      "Dead letters": (it) => (it.rejected && it.dead_letter_topic ? topicLink(it.dead_letter_topic) : it.rejected && it.dead_letter_topic == null ? "hidden" : "none"),
     }),
     pager(total),
   ],

@@ -209,6 +209,7 @@ fn weak_user_sees_only_its_own_topics_groups_and_queues() {
         port.get_containing(path, &ops, "salaries");
         let body = port.get_containing(path, &shop, "orders");
         assert!(!body.contains("salaries") && !body.contains("payroll"), "{path}: {body}");
+        assert!(!body.contains("orders.dead"), "{path}: {body}");
     }
     port.get_containing("/api/records?topic=orders", &shop, &BASE64_STANDARD.encode("abc"));
     for path in [
@@ -332,6 +333,27 @@ fn endless_body_is_refused_before_and_after_a_login() {
         }
         assert_eq!(port.get("/livez", "").status, 200);
     }
+}
+
+/// Case T1.
+#[test]
+fn flood_from_one_address_does_not_close_the_probe_of_another() {
+    let Some(port) = Port::start() else { return };
+    eventually(PATIENCE, || {
+        let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None)?;
+        socket.bind(&SocketAddr::from(([127, 0, 0, 2], 0)).into())?;
+        socket.connect(&port.address.into())?;
+        let mut probe = std::net::TcpStream::from(socket);
+        let _flood: Vec<_> = (0..100).map(|_| connect(port.address)).collect();
+        // Connections are accepted in order, so the broker has seen the whole flood after this answer.
+        let mut last = connect(port.address);
+        last.write_all(b"GET /livez HTTP/1.0\r\n\r\n")?;
+        _ = last.read_to_end(&mut Vec::new());
+        probe.write_all(b"GET /livez HTTP/1.0\r\n\r\n")?;
+        let mut text = String::new();
+        probe.read_to_string(&mut text)?;
+        if text.ends_with("alive\n") { Ok(()) } else { Err(std::io::Error::other(text)) }
+    });
 }
 
 #[test]
