@@ -86,11 +86,7 @@ pub fn message(input: &[u8]) {
         Some(FrameKind::ProduceAck) => decode!(fixed ProduceAck),
         Some(FrameKind::FetchReply) => {
             decode!(FetchReply);
-            if let Ok(reply) = FetchReply::decode(control)
-                && let Ok(pieces) = reply.split(control)
-            {
-                assert!(pieces.map(|(_, piece)| piece.len()).sum::<usize>() == control.len());
-            }
+            split_fetch_reply(control);
         }
         Some(FrameKind::Hello) => decode!(Hello),
         Some(FrameKind::HelloReply) => decode!(HelloReply),
@@ -163,6 +159,15 @@ pub fn message(input: &[u8]) {
             | FrameKind::PeerSurveyReply,
         )
         | None => {}
+    }
+}
+
+/// Uses the control part as its own payload. The pieces must cover it exactly.
+fn split_fetch_reply(control: &[u8]) {
+    if let Ok(reply) = FetchReply::decode(control)
+        && let Ok(pieces) = reply.split(control)
+    {
+        assert!(pieces.map(|(_, piece)| piece.len()).sum::<usize>() == control.len());
     }
 }
 

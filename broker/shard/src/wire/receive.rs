@@ -338,7 +338,9 @@ impl Connections {
             }
             ParseEnd::Partial(frame_bytes) => {
                 session.wait = Wait::No;
-                let is_roomy = cx.can_hold(cx.config.memory_bytes / 4);
+                // A client that has not logged in gets a buffer for its frame, and none for a stream of them.
+                let is_roomy =
+                    !session.phase.is_before_login() && cx.can_hold(cx.config.memory_bytes / 4);
                 let target = session.incoming.target(cx.memory, frame_bytes, is_roomy);
                 self.order_receive(cx, conn, Some(target));
                 self.watch(conn);

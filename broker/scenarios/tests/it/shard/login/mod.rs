@@ -63,16 +63,15 @@ fn make_admin(principal: &str) -> AccessEdit {
     AccessEdit::AddMember(Membership::new(BuiltInRole::Admin.name(), member).unwrap())
 }
 
-/// Gives a user a password for SHA-256 only, with the salt of the one before.
+/// Gives a user a password with the salt of the one before.
 fn set_password(name: &str, password: &str, keep_previous_ms: u64) -> AccessEdit {
-    let verifier = Verifier::from_password(
-        SHA_256,
-        password.as_bytes(),
-        &verifier(SHA_256).salt,
-        ITERATIONS_MIN,
-    );
-    let verifiers = vec![PasswordVerifier { mechanism: SHA_256, verifier }];
-    AccessEdit::SetPassword { name: name.into(), verifiers, keep_previous_ms }
+    let verifiers = Mechanism::ALL.map(|mechanism| {
+        let salt = verifier(mechanism).salt;
+        let verifier =
+            Verifier::from_password(mechanism, password.as_bytes(), &salt, ITERATIONS_MIN);
+        PasswordVerifier { mechanism, verifier }
+    });
+    AccessEdit::SetPassword { name: name.into(), verifiers: verifiers.into(), keep_previous_ms }
 }
 
 /// Whether a session has a right that only some principals have.

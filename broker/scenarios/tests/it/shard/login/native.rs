@@ -210,10 +210,9 @@ fn unknown_user_looks_like_a_wrong_password_on_every_broker() {
     let verdicts = world.held_verdicts.take().unwrap();
     assert_eq!(verdicts.len(), 2, "an unknown user costs the driver the same work");
     verdicts.into_iter().for_each(|(shard, event)| world.tell(shard, event));
-    assert_eq!(
-        clients.map(|client| world.take_one(client).control),
-        [known_refusal, unknown_refusal]
-    );
+    let [known, unknown] = clients.map(|client| world.take_one(client));
+    assert_eq!(known.error().code, ErrorCode::AuthFailed);
+    assert_eq!(known, unknown);
 }
 
 #[test]
