@@ -20,7 +20,7 @@ use corelog_protocol::message::{
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_sim::scene::{Client, batch, kafka_fetch, kafka_produce, produce};
 
-use super::{Right, Scene, allowing, fetch, join, principal, refusal, with};
+use super::{MOMENT, Right, Scene, allowing, fetch, join, principal, refusal, with};
 
 /// The user "shop" may do everything with the names that begin with "s" or "o", but nothing with the topic "secret".
 fn scene_with_exception() -> Scene {
@@ -207,9 +207,13 @@ fn dead_letter_waits_while_the_owner_of_its_queue_lacks_a_right() {
         assert_eq!(configure(&mut scene, owner, partition, "dead"), None);
         scene.revoke("owner", lost);
         scene.restart();
+        // The first request starts the replay of the queue's state from the disk.
+        scene.call(scene.superuser, &with!(QueueDescribe { partition }));
+        scene.world.pass(MOMENT);
 
         let request = with!(QueueFetch { partition, queue: "jobs".into() });
         let reply = scene.call(scene.superuser, &QueueFetch { records_max: 1, ..request.clone() });
+        assert_eq!(refusal(&reply), None);
         let lease = QueueFetchReply::decode(&reply.control).unwrap().lease;
         let acks =
             vec![with!(QueueAck { lease, first: Offset(0), count: 1, action: AckAction::Reject })];
