@@ -23,7 +23,9 @@ pub fn page(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, Ht
     let (name, index) = (request.text("topic"), request.number("partition")?.unwrap_or(0));
     // This comes before the lookup, whose result would tell whether a forbidden topic exists.
     viewer.rights().require(Operation::Read, ResourceKind::Topic, name)?;
-    let topic = site.monitor.results()?.view.topic(name).cloned();
+    // The viewer's metadata is newer than the monitor's, but empty in a cluster without a key.
+    let of_monitor = site.monitor.results()?.view.topic(name).cloned();
+    let topic = viewer.view.topic(name).cloned().or(of_monitor);
     let topic = topic.ok_or_else(|| corelog::Error::UnknownTopic(name.into()))?;
     let at = match (request.number("offset")?, request.number("time")?) {
         (Some(offset), _) => Position::Offset(Offset(offset)),

@@ -12,7 +12,7 @@ use super::http::HttpError;
 
 pub struct Viewer {
     pub subject: Subject,
-    /// The metadata when the request arrived.
+    /// The metadata when the request arrived. Empty if the cluster has no key.
     pub view: Arc<View>,
     /// The credentials for clients that work for this viewer. None: the cluster has no key.
     pub login: Option<Login>,

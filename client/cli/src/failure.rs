@@ -3,8 +3,9 @@
 use std::io;
 use std::process::ExitCode;
 
+use corelog::access::{Denial, Operation, ResourceKind};
 use corelog::cluster::{FailedPrecondition, NoPlan};
-use corelog::{ConsumeError, Error, ErrorCode};
+use corelog::{ConsumeError, Error, ErrorCode, Refusal};
 
 use crate::access::denial_fix;
 
@@ -59,16 +60,36 @@ pub struct Failure {
     pub fix: Option<String>,
     /// The reader has closed the output, which is not an error.
     pub is_quiet: bool,
+    /// The missing right, if the broker has denied a request.
+    pub denial: Option<Box<Denial>>,
 }
 
 impl Failure {
     pub fn new(exit: Exit, what: impl Into<String>) -> Self {
-        Self { exit, what: what.into(), fix: None, is_quiet: false }
+        Self { exit, what: what.into(), fix: None, is_quiet: false, denial: None }
     }
 
     pub fn fix(mut self, fix: impl Into<String>) -> Self {
         self.fix = Some(fix.into());
         self
+    }
+
+    fn denied(denial: &Denial) -> Self {
+        let failure = Self::new(Exit::Refused, format!("access denied: {denial}"));
+        Self { denial: Some(Box::new(denial.clone())), ..failure.fix(denial_fix(denial)) }
+    }
+
+    /// For a command that describes a topic or group before it uses it. Suggests the right that allows both steps.
+    pub fn needing(self, operation: Operation) -> Self {
+        match self.denial.as_deref().cloned() {
+            Some(denial)
+                if denial.operation == Operation::Describe
+                    && denial.kind != ResourceKind::Cluster =>
+            {
+                self.fix(denial_fix(&Denial { operation, ..denial }))
+            }
+            _ => self,
+        }
     }
 
     pub fn unreachable(what: String) -> Self {
@@ -159,51 +180,7 @@ impl Failure {
                 let what = format!("cannot log in at {broker}: {} ({})", refusal.message, refusal.code);
                 Self::new(Exit::Refused, what).fix(PROFILE_FIX)
             }
-            Error::Refused(refusal) => match refusal.code {
-                ErrorCode::TopicExists => {
-                    Self::new(Exit::Exists, format!("topic {topic} exists already")).fix(
-                        format!("change it with `corelog topic alter {topic}`, or create with --if-missing"),
-                    )
-                }
-                ErrorCode::AccessDenied => match &refusal.denial {
-                    Some(denial) => Self::new(Exit::Refused, format!("access denied: {denial}")).fix(denial_fix(denial)),
-                    None => Self::new(Exit::Refused, what(&format!("access denied: {}", refusal.message)))
-                        .fix("an admin can show the user's rules with `corelog acl list USER`"),
-                },
-                ErrorCode::UnknownTopic => {
-                    Self::new(Exit::NotFound, what(&refusal.message))
-                }
-                code => {
-                    let text = match &*refusal.message {
-                        "" => code.to_string(),
-                        message => format!("{message} ({code})"),
-                    };
-                    let exit = if code.is_definite() { Exit::Refused } else { Exit::Unknown };
-                    let failure = Self::new(exit, what(&text));
-                    match code {
-                        ErrorCode::InvalidTopic => failure
-                            .fix("use 1 to 249 letters, digits, dots, hyphens and underscores"),
-                        ErrorCode::KeysWouldMove => failure
-                            .fix("copy the records into a new topic, or add --force if no old record matters"),
-                        ErrorCode::KeyRequired => failure.fix("give keys with --key-separator or --key"),
-                        ErrorCode::StorageFull => {
-                            failure.fix("free disk space on the broker; it resumes by itself")
-                        }
-                        ErrorCode::Unsupported => {
-                            failure.fix("the broker has another version: use the `corelog` command of that version")
-                        }
-                        ErrorCode::SecurityDisabled => failure.fix("give the cluster a key with `corelogd init`"),
-                        ErrorCode::LastAdmin => failure.fix("first add another with `corelog user add NAME --role admin`"),
-                        ErrorCode::NoQuorum => failure.fix(QUORUM_FIX),
-                        // The client has tried again until the timeout.
-                        ErrorCode::NotLeader | ErrorCode::Recovering | ErrorCode::StorageUnavailable => {
-                            failure.fix("see what is wrong with `corelog cluster status`")
-                        }
-                        code if code.may_retry() => failure.fix("try again in a moment"),
-                        _ => failure,
-                    }
-                }
-            },
+            Error::Refused(refusal) => Self::of_refusal(topic, refusal, what),
             Error::OffsetOutOfRange { .. }
             | Error::RangeCorrupt { .. }
             | Error::Unpack { .. }
@@ -214,6 +191,55 @@ impl Failure {
             }
             error if error.is_definite() => Self::new(Exit::Refused, what(&error.to_string())),
             error => Self::new(Exit::Unknown, what(&error.to_string())),
+        }
+    }
+
+    /// Converts a refusal by the broker. `what` adds the topic to a message.
+    fn of_refusal(topic: &str, refusal: &Refusal, what: impl Fn(&str) -> String) -> Self {
+        match refusal.code {
+            ErrorCode::TopicExists => {
+                Self::new(Exit::Exists, format!("topic {topic} exists already")).fix(format!(
+                    "change it with `corelog topic alter {topic}`, or create with --if-missing"
+                ))
+            }
+            ErrorCode::AccessDenied => match &refusal.denial {
+                Some(denial) => Self::denied(denial),
+                None => {
+                    Self::new(Exit::Refused, what(&format!("access denied: {}", refusal.message)))
+                        .fix("an admin can show the user's rules with `corelog acl list USER`")
+                }
+            },
+            ErrorCode::UnknownTopic => Self::new(Exit::NotFound, what(&refusal.message)),
+            code => {
+                let text = match &*refusal.message {
+                    "" => code.to_string(),
+                    message => format!("{message} ({code})"),
+                };
+                let exit = if code.is_definite() { Exit::Refused } else { Exit::Unknown };
+                let failure = Self::new(exit, what(&text));
+                match code {
+                    ErrorCode::InvalidTopic => failure
+                        .fix("use 1 to 249 letters, digits, dots, hyphens and underscores"),
+                    ErrorCode::KeysWouldMove => failure
+                        .fix("copy the records into a new topic, or add --force if no old record matters"),
+                    ErrorCode::KeyRequired => failure.fix("give keys with --key-separator or --key"),
+                    ErrorCode::StorageFull => {
+                        failure.fix("free disk space on the broker; it resumes by itself")
+                    }
+                    ErrorCode::Unsupported => {
+                        failure.fix("the broker has another version: use the `corelog` command of that version")
+                    }
+                    ErrorCode::SecurityDisabled => failure.fix("give the cluster a key with `corelogd init`"),
+                    ErrorCode::LastAdmin => failure.fix("first add another with `corelog user add NAME --role admin`"),
+                    ErrorCode::NoQuorum => failure.fix(QUORUM_FIX),
+                    // The client has tried again until the timeout.
+                    ErrorCode::NotLeader | ErrorCode::Recovering | ErrorCode::StorageUnavailable => {
+                        failure.fix("see what is wrong with `corelog cluster status`")
+                    }
+                    code if code.may_retry() => failure.fix("try again in a moment"),
+                    _ => failure,
+                }
+            }
         }
     }
 

@@ -26,6 +26,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{CommandFactory, Parser};
+use corelog::access::Operation;
 
 use arguments::{Arguments, Command};
 use context::Context;
@@ -71,8 +72,10 @@ fn run(arguments: Arguments) -> Result<(), Failure> {
     let mut output = Output::new(json);
     match command {
         Command::Topic { command } => topic::run(&context, &mut output, command)?,
-        Command::Produce(command) => produce::run(&context, &mut output, &command)?,
-        Command::Consume(command) => consume::run(&context, &mut output, &command)?,
+        Command::Produce(command) => produce::run(&context, &mut output, &command)
+            .map_err(|failure| failure.needing(Operation::Write))?,
+        Command::Consume(command) => consume::run(&context, &mut output, &command)
+            .map_err(|failure| failure.needing(Operation::Read))?,
         Command::Group { command } => group::run(&context, &mut output, command)?,
         Command::Queue { command } => queue::run(&context, &mut output, command)?,
         Command::Status(command) => status::run(&context, &mut output, &command)?,

@@ -137,7 +137,9 @@ fn denied_command_succeeds_after_the_grants_that_it_prints() {
             broker.ok("admin", &grant);
             grants.push(grant);
         }
-        println!("{words}: {grants:?}");
+        if let Some(verb) = words.strip_suffix(" orders").filter(|verb| !verb.contains(' ')) {
+            assert_eq!(grants, [format!("grant {user} --{verb} orders")]);
+        }
         assert!(!grants.is_empty(), "{words} needs no right");
     }
 }
@@ -159,6 +161,8 @@ fn worker_uses_an_existing_topic_without_the_right_to_create_it() {
 fn role_gives_its_rules_to_members_and_explain_names_the_deciding_one() {
     let Some(broker) = Secured::start() else { return };
     broker.save("user add ann", "ann");
+    // An empty topic is only described, and not read.
+    broker.ok("admin", "produce salaries");
     broker.ok("admin", "grant Role:readers --consume * --deny read:topic:salaries");
     broker.ok("admin", "role add readers ann CN=reports");
     broker.ok("ann", "consume orders");
