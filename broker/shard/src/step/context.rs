@@ -100,7 +100,7 @@ impl Cx<'_> {
     /// Whether the view contains everything decided before this broker started. That is so once the view contains the
     /// registration of this process; until then, a topic missing here may exist.
     pub fn is_view_caught_up(&self) -> bool {
-        self.config.is_view_caught_up(&self.view)
+        self.config.is_view_caught_up(self.view)
     }
 }
 
