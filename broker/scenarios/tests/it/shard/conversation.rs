@@ -3,7 +3,7 @@
 use corelog_base::io::memory::Memory;
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Nanos;
-use corelog_base::limits::{FRAME_BYTES_HARD, TICK_MS};
+use corelog_base::limits::{FRAME_BYTES_HARD, FRAME_BYTES_PRE_HELLO, TICK_MS};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameKind};
 use corelog_protocol::ids::{ClusterId, PartitionId};
@@ -50,7 +50,7 @@ fn hello_for_another_cluster_or_version_is_refused_and_closed() {
 #[test]
 fn invalid_input_before_hello_closes_the_connection_and_leaves_no_memory() {
     let hello = frame(FrameKind::Hello, 5, &[0; 64], &[]);
-    let long = frame(FrameKind::Hello, 5, &[0; 4096], &[1]);
+    let long = frame(FrameKind::Hello, 5, &[0; FRAME_BYTES_PRE_HELLO], &[1]);
     let huge = |control: u32, payload: u32| {
         forged(hello.clone(), |bytes| {
             bytes[8..12].copy_from_slice(&control.to_le_bytes());
