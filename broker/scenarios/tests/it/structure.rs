@@ -109,6 +109,10 @@ fn no_crate_has_more_than_30_000_lines() {
     let mut lines_by_crate = std::collections::BTreeMap::<PathBuf, usize>::new();
     for top in ["bench", "broker", "client", "protocol", "tuning"] {
         for (path, text) in files_below(&repository().join(top)) {
+            // The output of flatc is neither read nor edited. Its schemas are its source.
+            if path.starts_with(repository().join("protocol/src/generated")) {
+                continue;
+            }
             let package = path.ancestors().find(|folder| folder.join("Cargo.toml").exists());
             *lines_by_crate.entry(package.expect("a package").to_owned()).or_default() +=
                 text.lines().count();
