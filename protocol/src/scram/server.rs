@@ -72,7 +72,7 @@ impl ServerExchange {
         server_nonce: &str,
     ) -> Self {
         let both_nonces = format!("{}{server_nonce}", first.nonce);
-        let challenge = format!("r={both_nonces},s={},i={iterations}", BASE64.encode(salt));
+        let challenge = challenge_of(&both_nonces, salt, iterations);
         Self { mechanism, first, both_nonces, challenge }
     }
 
@@ -92,6 +92,12 @@ impl ServerExchange {
     #[must_use]
     pub fn challenge(&self) -> &[u8] {
         self.challenge.as_bytes()
+    }
+
+    /// Whether the challenge has named the salt and the iterations of this verifier. Otherwise no proof can match it.
+    #[must_use]
+    pub fn has_salt_of(&self, verifier: &Verifier) -> bool {
+        self.challenge == challenge_of(&self.both_nonces, &verifier.salt, verifier.iterations)
     }
 
     /// Checks the client's last message against a verifier, and returns the server's last message.
@@ -127,4 +133,8 @@ impl ServerExchange {
         nonce == self.both_nonces
             || nonce.strip_prefix(self.first.nonce.as_str()) == Some(self.both_nonces.as_str())
     }
+}
+
+fn challenge_of(both_nonces: &str, salt: &[u8], iterations: u32) -> String {
+    format!("r={both_nonces},s={},i={iterations}", BASE64.encode(salt))
 }

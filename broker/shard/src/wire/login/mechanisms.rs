@@ -100,7 +100,7 @@ pub(super) enum Failure {
     Recovering,
     /// The metadata of this broker is corrupt or has failed, so it may lack a revocation.
     MetadataLost,
-    /// The driver could not check the credential now.
+    /// The driver could not check the credential now, or the user's password was set during the attempt.
     Busy,
     /// The client's address has failed so often that its next turn is too far away.
     TooManyFailures,
@@ -277,6 +277,11 @@ impl<'a> Authenticator<'a> {
                 Input::Verdict(Verdict::Password { verifier }),
             ) => {
                 let id = credentials.get(verifier).ok_or_else(|| self.wrong_password(&user))?;
+                // The credential was replaced during the check. The new one may have the same password.
+                let current = self.access.credentials(&user);
+                if current.and_then(|current| current.valid_until(*id)).is_none() {
+                    return Err(Failure::Busy);
+                }
                 let identity = identity(Principal::user(&user), Proof::Password(*id))?;
                 Ok(Progress::Proved(identity, Vec::new()))
             }
@@ -328,7 +333,12 @@ impl<'a> Authenticator<'a> {
     }
 
     fn check_proof(&self, exchange: &ServerExchange, message: &[u8]) -> Result<Progress, Failure> {
-        for Candidate { id, verifier } in self.candidates(exchange.mechanism(), exchange.user()) {
+        let candidates = self.candidates(exchange.mechanism(), exchange.user());
+        // The salt has changed since the challenge, so even the right password would give a wrong proof.
+        if !candidates.iter().any(|candidate| exchange.has_salt_of(&candidate.verifier)) {
+            return Err(Failure::Busy);
+        }
+        for Candidate { id, verifier } in candidates {
             match (exchange.finish(message, &verifier), id) {
                 (Ok(proof), Some(id)) => {
                     let identity = identity(Principal::user(exchange.user()), Proof::Password(id))?;

@@ -5,10 +5,11 @@ use corelog_base::io::time::Nanos;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{
-    AccessChange, AccessEdit, AuthResponse, Fetch, FetchPartition, Hello, Reauthenticate,
+    AccessChange, AccessEdit, AuthResponse, Fetch, FetchPartition, Hello, PasswordVerifier,
+    Reauthenticate,
 };
 use corelog_protocol::sasl::Plain;
-use corelog_protocol::scram::ClientExchange;
+use corelog_protocol::scram::{ClientExchange, ITERATIONS_MIN, Mechanism, Verifier};
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_sim::scene::{ADMIN, PASSWORD, World, batch, produce, respond};
 
@@ -49,9 +50,8 @@ fn deleted_user_loses_all_its_connections_and_others_keep_theirs() {
     assert_eq!(log_in(&mut world, "shop", PASSWORD).1, Err(ErrorCode::AuthFailed));
 }
 
-#[test]
-fn user_deleted_in_the_middle_of_its_login_does_not_get_in() {
-    let mut world = with_shop(1);
+/// Makes a change in the middle of two logins of "shop". Returns the errors of the logins with SCRAM and with PLAIN.
+fn errors_of_logins_across(world: &mut World, change: impl FnOnce(&mut World)) -> [ErrorCode; 2] {
     let (mut exchange, first) = ClientExchange::start(SHA_256, "shop", &[3; 16]);
     let with_scram = world.connect_with(0, Transport::Tls);
     let challenge = world.call(with_scram, 1, &hello(SHA_256.name(), first)).challenge().unwrap();
@@ -59,15 +59,49 @@ fn user_deleted_in_the_middle_of_its_login_does_not_get_in() {
     let with_plain = world.connect_with(0, Transport::Tls);
     world.ask(with_plain, 1, &hello("PLAIN", Plain::encode("shop", PASSWORD.as_bytes())));
 
-    world.change_access(&[delete_shop()]);
+    change(world);
     let response = AuthResponse { data: respond(&mut exchange, SHA_256, &challenge, PASSWORD) };
-    assert_eq!(world.call(with_scram, 2, &response).login(), Err(ErrorCode::AuthFailed));
+    let scram = world.call(with_scram, 2, &response).login();
+    let (shard, verdict) = world.held_verdicts.take().unwrap().remove(0);
+    world.tell(shard, verdict);
+    [scram.unwrap_err(), world.take_one(with_plain).login().unwrap_err()]
+}
 
-    // A new user of the same name is another user.
+#[test]
+fn user_deleted_in_the_middle_of_its_login_does_not_get_in() {
+    let mut world = with_shop(1);
+    errors_of_logins_across(&mut world, |world| world.change_access(&[delete_shop()]));
+    assert_eq!(log_in(&mut world, "shop", PASSWORD).1, Err(ErrorCode::AuthFailed));
+}
+
+/// A deployment tool may set the same password on each run. Clients give up after a final error.
+#[test]
+fn login_may_be_retried_if_the_same_password_is_set_again_in_its_middle() {
+    let mut world = with_shop(1);
+    let verifiers = Mechanism::ALL.map(|mechanism| {
+        let verifier =
+            Verifier::from_password(mechanism, PASSWORD.as_bytes(), &[9; 16], ITERATIONS_MIN);
+        PasswordVerifier { mechanism, verifier }
+    });
+    let (name, verifiers) = ("shop".into(), verifiers.into());
+    let set_again = AccessEdit::SetPassword { name, verifiers, keep_previous_ms: 0 };
+    let errors = errors_of_logins_across(&mut world, |world| world.change_access(&[set_again]));
+    assert_eq!(errors.map(ErrorCode::may_retry), [true, true]);
+    assert_eq!(world.counter(0, "logins_failed"), 0);
+    log_in(&mut world, "shop", PASSWORD).1.unwrap();
+}
+
+#[test]
+fn verdict_for_a_deleted_user_does_not_log_in_a_new_user_of_the_same_name() {
+    let mut world = with_shop(1);
+    world.held_verdicts = Some(Vec::new());
+    let client = world.connect_with(0, Transport::Tls);
+    world.ask(client, 1, &hello("PLAIN", Plain::encode("shop", PASSWORD.as_bytes())));
+    world.change_access(&[delete_shop()]);
     world.add_user("shop", &[]);
     let (shard, verdict) = world.held_verdicts.take().unwrap().remove(0);
     world.tell(shard, verdict);
-    assert_eq!(world.take_one(with_plain).login(), Err(ErrorCode::AuthFailed));
+    world.take_one(client).login().unwrap_err();
 }
 
 #[test]
