@@ -317,6 +317,15 @@ mod tests {
     }
 
     #[test]
+    fn skipped_lsn_excuses_no_other_and_is_no_entry() {
+        let (mut disks, mut commits) = (Disks::new(1), Commits::new(1));
+        disks.allow_skipping(1, 0);
+        assert!(commits.claim(1, 2, &disks, "a").is_err(), "LSN 1 is on no disk");
+        let (header, _) = crate::check::entries::entries(&entry(1, 0)[64..]).next().unwrap();
+        assert!(commits.demand(1, 0, disks.original_id(&header), &disks, "a").is_err());
+    }
+
+    #[test]
     fn superseded_leader_may_write_entries_that_never_commit() {
         let (mut disks, mut commits) = (Disks::new(3), Commits::new(2));
         for broker in 0..2 {

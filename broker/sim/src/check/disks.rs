@@ -240,6 +240,12 @@ impl Disks {
         Ok(())
     }
 
+    /// A single broker may leave this LSN without an entry. No entry has the id that stands in, so the broker can neither
+    /// acknowledge nor serve this LSN before it has made a real entry durable there.
+    pub fn allow_skipping(&mut self, lane: u32, lsn: u64) {
+        self.held[0].entry((lane, lsn)).or_insert(Id { epoch: 0, header_crc: 0, body_crc: 0 });
+    }
+
     fn hold(&mut self, broker: usize, key: (u32, u64), id: Id) {
         self.held[broker].insert(key, id);
         self.seen[broker].entry(key).or_default().insert(id);

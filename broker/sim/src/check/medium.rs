@@ -1,7 +1,7 @@
 //! The entries that a medium still attests after it has lost, moved or changed writes.
 //!
 //! A single replica cannot restore them. What still holds: no wrong bytes are served. An entry below the greatest durable end
-//! in any intact header is never truncated: its offsets are there, or give a typed error. From there on the log may end at the
+//! in any intact header or manifest is never truncated: its offsets are there, or give a typed error. From there on the log may end at the
 //! first commit that is not whole at its place, and nowhere before.
 //!
 //! For each lane, this module finds the end of these promises:
@@ -32,6 +32,12 @@ struct Segment {
 }
 
 #[derive(Debug)]
+struct Manifest {
+    lane: u32,
+    durable_end: u64,
+}
+
+#[derive(Debug)]
 struct Commit {
     first_lsn: u64,
     end_lsn: u64,
@@ -46,9 +52,24 @@ struct Lane {
     whole: BTreeMap<u64, u64>,
 }
 
-/// Returns, by lane, the LSN from which on no entry is promised any more.
-pub fn promised_ends(image: &Image) -> BTreeMap<u32, u64> {
+/// The promises of a medium about all its lanes.
+#[derive(Debug)]
+pub struct Promises {
+    /// By lane, the LSN from which on no entry is promised any more.
+    pub ends: BTreeMap<u32, u64>,
+    /// The lanes whose last promised entry is in no whole commit. More entries may have followed it, so recovery may
+    /// count the LSN at the end as lost too, although no entry has had it.
+    pub with_lost_end: Vec<u32>,
+}
+
+/// Reads the promises from the files of a single broker.
+pub fn promises(image: &Image) -> Promises {
     let mut lanes: BTreeMap<u32, Lane> = BTreeMap::new();
+    for (_, bytes) in image.files.iter().filter(|(place, _)| place.path.ends_with(".manifest")) {
+        if let Some(Manifest { lane, durable_end }) = manifest(bytes) {
+            lanes.entry(lane).or_default().durable_end = durable_end;
+        }
+    }
     for (_, bytes) in image.files.iter().filter(|(place, _)| place.path.ends_with(".seg")) {
         let Some(segment) = segment(bytes) else { continue };
         let lane = lanes.entry(segment.lane).or_default();
@@ -64,10 +85,18 @@ pub fn promised_ends(image: &Image) -> BTreeMap<u32, u64> {
             }
         }
     }
-    lanes.iter().map(|(lane, found)| (*lane, found.promised_end())).collect()
+    let with_lost_end = lanes.iter().filter(|(_, found)| found.is_end_lost());
+    Promises {
+        ends: lanes.iter().map(|(lane, found)| (*lane, found.promised_end())).collect(),
+        with_lost_end: with_lost_end.map(|(lane, _)| *lane).collect(),
+    }
 }
 
 impl Lane {
+    fn is_end_lost(&self) -> bool {
+        self.whole.values().max().copied().unwrap_or(0) < self.durable_end
+    }
+
     fn promised_end(&self) -> u64 {
         let mut end = self.durable_end;
         // The commit that holds D, then all that follow without a gap.
@@ -86,6 +115,14 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
 
 fn u64_at(bytes: &[u8], at: usize) -> u64 {
     bytes.get(at..at + 8).and_then(|word| word.try_into().ok()).map_or(0, u64::from_le_bytes)
+}
+
+/// A manifest, if it is intact.
+fn manifest(bytes: &[u8]) -> Option<Manifest> {
+    let sector = bytes.get(..512)?;
+    let is_intact =
+        sector.starts_with(b"CRLGMNFT") && u32_at(sector, 508) == crc32c(&sector[..508]);
+    is_intact.then(|| Manifest { lane: u32_at(sector, 12), durable_end: u64_at(sector, 24) })
 }
 
 /// The first intact copy of a segment's header.
@@ -131,7 +168,13 @@ fn commit(bytes: &[u8], position: u64, nonce: u64) -> Option<Commit> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use corelog_base::io::disk::DirectoryId;
+    use corelog_protocol::ids::{Incarnation, LaneId, Lsn};
+
     use super::*;
+    use crate::disk::image::place;
 
     fn lane(durable_end: u64, whole: &[(u64, u64)]) -> Lane {
         Lane { durable_end, whole: whole.iter().copied().collect() }
@@ -143,5 +186,17 @@ mod tests {
         assert_eq!(lane(5, &[(0, 3), (6, 8)]).promised_end(), 5, "a hole at 5");
         assert_eq!(lane(5, &[(0, 3), (4, 8)]).promised_end(), 8, "5 is inside a whole commit");
         assert_eq!(lane(0, &[]).promised_end(), 0);
+    }
+
+    #[test]
+    fn manifest_promises_entries_whose_write_was_lost() {
+        let mut block = vec![0; BLOCK_BYTES];
+        let mut manifest = corelog_log::format::manifest::Manifest::default();
+        manifest.durable_end = Lsn(41);
+        manifest.encode(LaneId(4), Incarnation(1), &mut block);
+        let file = (place(DirectoryId(0), "manifests/4.manifest"), Arc::new(block));
+        let found = promises(&Image { files: [file].into(), ..Image::default() });
+        assert_eq!((found.ends, found.with_lost_end), ([(4, 41)].into(), vec![4]));
+        assert!(!lane(5, &[(0, 3), (4, 5)]).is_end_lost(), "only LSN 3 is lost");
     }
 }

@@ -31,7 +31,7 @@ pub mod record;
 pub mod reserve;
 pub mod rules;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use answers::{AnswerCheck, Request};
 use commits::Commits;
@@ -120,11 +120,14 @@ impl Checks {
         self.disks.on_power_cut(broker, &self.commits.expired, files)
     }
 
-    /// A single broker's medium attests nothing from these LSNs on. Returns what its partitions have lost.
+    /// A single broker's medium attests only these promises. Returns the records that its partitions have lost.
     pub fn on_damage(
         &mut self,
-        ends: &BTreeMap<u32, u64>,
+        medium::Promises { ends, with_lost_end }: &medium::Promises,
     ) -> impl Iterator<Item = disks::Lost> + use<> {
+        for lane in with_lost_end {
+            self.disks.allow_skipping(*lane, disks::end_of(ends, *lane));
+        }
         self.commits.on_damage(ends, &self.disks);
         self.disks.lost_from(ends)
     }

@@ -11,7 +11,7 @@ use super::corruption::is_data;
 use super::machine::DueCut;
 use super::plan::{CutStyle, DiskFault};
 use crate::check::entries::entries;
-use crate::check::medium::promised_ends;
+use crate::check::medium::promises;
 use crate::disk::{Fault, Image, SECTOR_BYTES};
 
 const HEADER_BYTES: u64 = 2 * BLOCK_BYTES as u64;
@@ -107,8 +107,7 @@ impl World {
     /// Ends the promises about entries that no header on the damaged medium attests.
     pub(super) fn void_lost_entries(&mut self, image: &Image) {
         if self.checks.disks.is_damaged {
-            let ends = promised_ends(image);
-            for lost in self.checks.on_damage(&ends) {
+            for lost in self.checks.on_damage(&promises(image)) {
                 self.line(|| format!("lost from offset {}: {:?}", lost.first, lost.records));
                 self.checks.history.void(lost.first, &lost.records);
             }
