@@ -2,6 +2,7 @@
 //! it gracefully.
 
 mod audit;
+mod costly_batches;
 mod deployment;
 mod running;
 mod secured;

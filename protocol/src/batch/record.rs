@@ -196,7 +196,7 @@ impl<'a> Record<'a> {
         }
         let headers = Headers { remaining: count as u32, bytes: inner };
         for _ in 0..count {
-            take_header(&mut inner)?;
+            check_header(&mut inner)?;
         }
         if !inner.is_empty() {
             return Err(RecordFault::Length);
@@ -241,6 +241,17 @@ fn take_nullable<'a>(inner: &mut &'a [u8]) -> Result<Option<&'a [u8]>, RecordFau
         len if len == u64::from(NULL) => Ok(None),
         len => split(inner, decode_length(len)).map(Some).ok_or(RecordFault::Length),
     }
+}
+
+/// Checks a header as [`take_header`] does. A batch can have 8 million headers, so an ASCII name costs no call here.
+#[inline]
+fn check_header(inner: &mut &[u8]) -> Result<(), RecordFault> {
+    let len = decode_length(take_part(inner)?);
+    let name = split(inner, len).ok_or(RecordFault::Length)?;
+    if !name.iter().all(u8::is_ascii) && str::from_utf8(name).is_err() {
+        return Err(RecordFault::HeaderName);
+    }
+    take_nullable(inner).map(drop)
 }
 
 #[inline]

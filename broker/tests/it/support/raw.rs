@@ -26,6 +26,12 @@ impl RawClient {
 
     /// Sends a batch, and waits until it is durable.
     pub fn produce(&mut self, partition: PartitionId, batch: &[u8]) -> ProduceAck {
+        self.send_batch(partition, batch);
+        self.receive_ack()
+    }
+
+    /// Sends a batch without waiting for its acknowledgment.
+    pub fn send_batch(&mut self, partition: PartitionId, batch: &[u8]) {
         let produce = Produce {
             partition,
             timeout_ms: 30_000,
@@ -35,7 +41,11 @@ impl RawClient {
             former: None,
         };
         let request = [&produce.encode_head(2, batch.len()), batch].concat();
-        ProduceAck::decode(&self.call(&request, FrameKind::ProduceAck).0).expect("valid")
+        self.0.write_all(&request).expect("sent");
+    }
+
+    pub fn receive_ack(&mut self) -> ProduceAck {
+        ProduceAck::decode(&self.receive(FrameKind::ProduceAck).0).expect("valid")
     }
 
     /// Returns entries from `offset` on, as the broker sends them.
@@ -48,9 +58,13 @@ impl RawClient {
         self.call(&request, FrameKind::FetchReply).1
     }
 
-    /// Returns control part and payload of the answer, which must have this kind.
     fn call(&mut self, request: &[u8], kind: FrameKind) -> (Vec<u8>, Vec<u8>) {
         self.0.write_all(request).expect("sent");
+        self.receive(kind)
+    }
+
+    /// Returns control part and payload of the next answer, which must have this kind.
+    fn receive(&mut self, kind: FrameKind) -> (Vec<u8>, Vec<u8>) {
         let mut frame = vec![0; FRAME_HEADER_BYTES];
         self.0.read_exact(&mut frame).expect("an answer");
         let header = FrameHeader::decode(&frame, 1 << 20).expect("a valid frame");
