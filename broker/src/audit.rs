@@ -48,6 +48,7 @@ impl AuditWriter {
         let store = Store {
             broker,
             address,
+            key_version: keyring.key_version(),
             keyring,
             log: Arc::clone(&log),
             waiting: LineQueue::default(),
@@ -120,8 +121,10 @@ struct Store {
     log: Arc<AuditLog>,
     waiting: LineQueue,
     in_flight: Vec<(AuditLine, Delivery)>,
-    /// `None` until the first line, and after a failure.
+    /// `None` until the first line, after a failure, and after a change of the cluster key.
     client: Option<Client>,
+    /// The version of the cluster key at the last check. The client's certificate is at least as new.
+    key_version: u64,
     paused_until: Instant,
 }
 
@@ -145,6 +148,11 @@ impl Store {
                 self.client.take_if(|_| !is_disk_full);
                 self.pause(&error);
             }
+        }
+        // Two steps of a rotation later, the client could not connect any more.
+        let key_version = self.keyring.key_version();
+        if std::mem::replace(&mut self.key_version, key_version) != key_version {
+            self.client = None;
         }
         let mut bytes = 0;
         while bytes < IN_FLIGHT_BYTES_MAX

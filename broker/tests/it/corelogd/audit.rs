@@ -5,6 +5,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -47,7 +48,7 @@ enum Protocol {
     Kafka,
 }
 
-/// A broker with the topic `orders`, and the user `shop`, who may write it.
+/// A broker with the topic `orders`, and with the user `shop` that may write it.
 struct Secured {
     admin: Client,
     process: Process,
@@ -62,6 +63,13 @@ struct Secured {
 
 impl Secured {
     fn start(log_level: &str) -> Option<Self> {
+        Self::start_with(log_level, |command| command)
+    }
+
+    fn start_with(
+        log_level: &str,
+        adjust: impl FnOnce(&mut Command) -> &mut Command,
+    ) -> Option<Self> {
         let folder = real_directory()?;
         let path = |name: &str| folder.path().join(name);
         init::new_cluster(&["localhost".into()], &path("cluster"), &path("admin.profile")).unwrap();
@@ -80,7 +88,7 @@ impl Secured {
             TestIssuer::ISSUER,
             TestIssuer::AUDIENCE,
         );
-        let process = Process::start(&write_config(folder.path(), &lines), |command| command);
+        let process = Process::start(&write_config(folder.path(), &lines), adjust);
         let profile = Profile::load(&path("admin.profile")).unwrap();
         let profile = Profile { addresses: vec![process.address.clone()], ..profile };
         let admin = Client::builder().profile(&profile).connect().unwrap();
@@ -471,4 +479,48 @@ fn flood_of_denials_and_an_unwritable_topic_stop_no_producer_and_the_lines_add_u
         log.lines().any(|line| line.contains(" admin: create user")
             && line.contains("principal=\"User:admin\""))
     );
+}
+
+/// Case Q2, with the broker's log on a full disk: every write to `/dev/full` fails with `ENOSPC`.
+#[test]
+fn denials_stop_no_producer_and_reach_the_topic_while_the_log_cannot_be_written() {
+    const DENIALS: u64 = 200;
+    let full = fs::File::options().write(true).open("/dev/full").unwrap();
+    let Some(broker) = Secured::start_with("info", |command| command.stderr(full)) else { return };
+    let mut stream =
+        broker.log_in_with_scram(Protocol::Native, Mechanism::Sha256, "shop", PASSWORD).unwrap();
+    for number in 1..=DENIALS {
+        let mut frame = Vec::new();
+        TopicDescribe { name: format!("secret-{number}") }.encode(number, &mut frame);
+        assert_eq!(call_native(&mut stream, &frame), None);
+    }
+    broker.admin.producer().send(&Record::to("orders").value("v")).unwrap().wait().unwrap();
+    let lines = broker.stored_lines_until(&format!("secret-{DENIALS}"));
+    assert_eq!(lines.iter().filter(|line| line["result"] == "denied").count() as u64, DENIALS);
+}
+
+#[test]
+fn lines_reach_the_topic_without_a_failed_handshake_after_a_rotation_of_the_key() {
+    let Some(broker) = Secured::start("info") else { return };
+    broker.stored_lines_until("create user");
+    let profile = broker.folder.path().join("admin.profile");
+    for step in 1..=3 {
+        let key = broker.folder.path().join("cluster/cluster.key");
+        init::rotate_key(&key, std::slice::from_ref(&profile)).unwrap();
+        broker.process.signal(libc::SIGHUP);
+        eventually(PATIENCE, || {
+            (broker.process.logged("configuration reloaded") == step).then_some(()).ok_or(step)
+        });
+    }
+    let profile = Profile {
+        addresses: vec![broker.process.address.clone()],
+        ..Profile::load(&profile).unwrap()
+    };
+    let broker =
+        Secured { admin: Client::builder().profile(&profile).connect().unwrap(), ..broker };
+    let failed_handshakes = || broker.log().matches("TLS has failed").count();
+    let failed_before = failed_handshakes();
+    broker.admin.admin().create_topic("marker", 1).unwrap();
+    broker.stored_lines_until("marker");
+    assert_eq!(failed_handshakes(), failed_before);
 }
