@@ -76,12 +76,8 @@ pub fn secure_existing(file: &Path, profile: &Path) -> Result<(), StartError> {
 pub fn rotate_key(file: &Path, profiles: &[PathBuf]) -> Result<RotationStep, StartError> {
     let mut key = ClusterKey::load(file)?;
     let step = key.rotate()?;
-    let updated: Vec<Profile> =
-        profiles.iter().map(|path| with_authorities(path, &key)).collect::<Result<_, _>>()?;
     // The key comes last, so that the command can be repeated after an error. Each file fits the old key as well.
-    for (path, profile) in profiles.iter().zip(&updated) {
-        save_profile(path, profile)?;
-    }
+    write_authorities(&key, profiles)?;
     write_public(&file.with_file_name(AUTHORITIES_FILE), &key.authorities_pem())?;
     key.save(file)?;
     Ok(step)
@@ -92,8 +88,14 @@ pub fn rotate_key(file: &Path, profiles: &[PathBuf]) -> Result<RotationStep, Sta
 /// # Errors
 /// As [`rotate_key`].
 pub fn update_profiles(file: &Path, profiles: &[PathBuf]) -> Result<(), StartError> {
-    let key = ClusterKey::load(file)?;
-    profiles.iter().try_for_each(|path| save_profile(path, &with_authorities(path, &key)?))
+    write_authorities(&ClusterKey::load(file)?, profiles)
+}
+
+/// Reads all profiles first, so that a wrong file among them changes none.
+fn write_authorities(key: &ClusterKey, profiles: &[PathBuf]) -> Result<(), StartError> {
+    let updated: Vec<Profile> =
+        profiles.iter().map(|path| with_authorities(path, key)).collect::<Result<_, _>>()?;
+    profiles.iter().zip(&updated).try_for_each(|(path, profile)| save_profile(path, profile))
 }
 
 /// Writes a new key into `folder`, and the profile of its first admin with the addresses of `config`.

@@ -152,7 +152,7 @@ impl Profile {
     /// Parses a profile.
     ///
     /// # Errors
-    /// If the text is not TOML, a key is unknown or lacks its counterpart, or a value has the wrong type.
+    /// If the text is empty or not TOML, a key is unknown or lacks its counterpart, or a value has the wrong type.
     pub fn from_toml(text: &str) -> Result<Self, ProfileError> {
         parse(text).map_err(|problem| ProfileError { path: None, problem })
     }
@@ -231,6 +231,15 @@ pub(crate) fn read_secret(path: &Path) -> io::Result<SecretString> {
 }
 
 fn parse(text: &str) -> Result<Profile, String> {
+    // A shell empties the target of `>` even if the command then fails. Such a file must not turn TLS off.
+    if text.trim().is_empty() {
+        return Err(
+            "the file is empty, perhaps because the command that should write it has failed".into(),
+        );
+    }
+    if text.lines().any(|line| line.starts_with("bootstrap.servers")) {
+        return Err("the file has settings for Kafka's clients".into());
+    }
     // The parser's own message shows the line, which may hold the password.
     let table = text.parse::<Table>().map_err(|error| {
         let start = error.span().map_or(0, |span| span.start);

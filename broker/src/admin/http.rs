@@ -209,7 +209,8 @@ impl Response {
 
     pub fn write(self, stream: Stream<'_>, method: Method) -> io::Result<()> {
         let Self { status, content_type, headers, body } = self;
-        let reason = if status < 400 { "OK" } else { "Error" };
+        // Clients ignore the reason phrase, and RFC 9112 allows an empty one.
+        let reason = if status == 200 { "OK" } else { "" };
         let text = format!(
             "HTTP/1.1 {status} {reason}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\n{HEADERS}{headers}\r\n{}",
             body.len(),

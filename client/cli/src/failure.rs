@@ -13,7 +13,11 @@ use crate::access::denial_fix;
 pub const QUORUM_FIX: &str = "see `corelog cluster status`, and start the missing brokers";
 
 /// The next step without a usable profile.
-pub const PROFILE_FIX: &str = "set --profile or CORELOG_PROFILE to a file that `corelogd init` or `corelog user add` has written for this cluster";
+pub const PROFILE_FIX: &str = "set --profile or CORELOG_PROFILE to a file that `corelogd init` or `corelog user add` has written for this cluster, or use --cluster-key";
+
+const AUTHORITY_FIX: &str = "use a profile or key of this cluster; after a rotation of the key, update the profile with `corelogd rotate-key KEY --profiles-only --profile FILE`";
+
+const CREDENTIALS_FIX: &str = "an admin, or `corelog --cluster-key FILE`, can see the users with `user list`, and write a new profile with `user rotate NAME`";
 
 /// Shown by `corelog --help`, and listed in the README.
 pub const EXIT_CODES: &str = "\
@@ -173,12 +177,12 @@ impl Failure {
                 Self::new(Exit::Unreachable, what(&error.to_string()))
                     .fix("allow more time with --timeout")
             }
-            Error::Tls { .. } | Error::Login { .. } => {
-                Self::new(Exit::Refused, error.to_string()).fix(PROFILE_FIX)
-            }
+            Error::Tls { .. } => Self::new(Exit::Refused, error.to_string()).fix(AUTHORITY_FIX),
+            Error::Login { .. } => Self::new(Exit::Refused, error.to_string()).fix(PROFILE_FIX),
             Error::Refused(refusal) if matches!(refusal.code, ErrorCode::AuthFailed | ErrorCode::AuthRequired) => {
                 let what = format!("cannot log in at {broker}: {} ({})", refusal.message, refusal.code);
-                Self::new(Exit::Refused, what).fix(PROFILE_FIX)
+                let is_wrong = refusal.code == ErrorCode::AuthFailed;
+                Self::new(Exit::Refused, what).fix(if is_wrong { CREDENTIALS_FIX } else { PROFILE_FIX })
             }
             Error::Refused(refusal) => Self::of_refusal(topic, refusal, what),
             Error::OffsetOutOfRange { .. }

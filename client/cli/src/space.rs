@@ -28,10 +28,10 @@ pub fn ask_each<T>(
         let ask = |client| ask(&context.admin(&client)).map_err(|error| context.of_broker(&error));
         match context.connect().and_then(ask) {
             Ok(answer) => answers.push((broker.id, answer)),
-            Err(failure) => failures.push(Failure::new(
-                failure.exit,
-                format!("broker {}: {}", broker.id, failure.what),
-            )),
+            Err(failure) => {
+                let what = format!("broker {}: {}", broker.id, failure.what);
+                failures.push(Failure { what, fix: None, ..failure });
+            }
         }
     }
     Ok((answers, failures))
@@ -45,7 +45,8 @@ pub fn topic_bytes(
 ) -> (BTreeMap<TopicId, u64>, bool) {
     let (answers, failures) = ask_each(context, admin, Admin::topic_space)
         .unwrap_or_else(|failure| (Vec::new(), vec![failure]));
-    for failure in &failures {
+    // An ordinary user may list its topics, but may not see the cluster. That is no fault.
+    for failure in failures.iter().filter(|failure| failure.denial.is_none()) {
         output.progress().say(format!("the sizes are incomplete: {}", failure.what));
     }
     let mut sums = BTreeMap::<TopicId, u64>::new();

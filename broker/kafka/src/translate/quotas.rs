@@ -32,7 +32,7 @@ const USER_PREFIX: &str = "User:";
 /// Estimate of the memory for one quota or one result in a response.
 const RESULT_BYTES: usize = 768;
 
-/// The first two keys are Kafka's. Kafka has no quotas like the others.
+/// The first two keys are Kafka's. The remaining quotas exist only in Corelog.
 fn key_of(kind: QuotaKind) -> &'static str {
     match kind {
         QuotaKind::BytesIn => "producer_byte_rate",

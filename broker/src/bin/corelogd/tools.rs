@@ -1,5 +1,6 @@
 //! The commands of `corelogd` that start no broker.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
@@ -70,15 +71,17 @@ impl Tool {
                 ));
             }
             Self::Init { hosts, config: None, folder, profile } => {
-                init::new_cluster(hosts, folder, profile)?;
+                let (addresses, _) =
+                    init::new_cluster(hosts, folder, profile)?.bootstrap_addresses()?;
                 let config = folder.join(CONFIG_FILE);
                 say(&format!(
                     "Wrote {config}, {} and {}.\n\n\
                      1. Copy the folder {} to each host.\n\
-                     2. Start each broker: corelogd --config {config}\n{}",
+                     2. Start each broker:{}\n{}",
                     folder.join(KEY_FILE).display(),
                     profile.display(),
                     folder.display(),
+                    start_commands(&config, &addresses),
                     last_step(profile),
                     config = config.display(),
                 ));
@@ -97,6 +100,24 @@ impl Tool {
             }
         }
         Ok(0)
+    }
+}
+
+/// Brokers on loopback share one host, so each needs its own address and its own data directory.
+fn start_commands(config: &Path, addresses: &[String]) -> String {
+    let command = format!("corelogd --config {}", config.display());
+    let on_loopback = |address: &String| {
+        let address: SocketAddr = address.replace("localhost:", "127.0.0.1:").parse().ok()?;
+        address.ip().is_loopback().then_some(address)
+    };
+    match addresses.iter().map(on_loopback).collect::<Option<Vec<_>>>() {
+        Some(addresses) if addresses.len() > 1 => {
+            let lines = (1..).zip(addresses).map(|(number, address)| {
+                format!("\n   {command} --listen {address} --data data-{number}")
+            });
+            lines.collect()
+        }
+        _ => format!(" {command}"),
     }
 }
 
@@ -119,6 +140,7 @@ fn rotation_advice(step: RotationStep, key: &Path) -> String {
         RotationStep::TrustNew => format!(
             "Step 1 of 3: the key trusts a new authority beside the old one.\n{copy}\n\
              Give all clients both authorities from {authorities}; --profiles-only writes them into profiles.\n\
+             For Kafka's clients, put them into the file or setting that has the old authority.\n\
              Run this command again only after both: the next step locks out each broker and client that lacks the new one."
         ),
         RotationStep::SignWithNew => format!(

@@ -42,6 +42,32 @@ fn principal(profile: &Profile, address: &str) -> Result<String, corelog::Error>
 }
 
 #[test]
+fn init_gives_each_broker_on_loopback_a_command_of_its_own() {
+    let folder = tempfile::tempdir().unwrap();
+    let advice = succeed_in(folder.path(), &["init", "127.0.0.1", "127.0.0.2", "localhost:7421"]);
+    assert!(advice.contains("--listen 127.0.0.2:7420 --data data-2\n"), "{advice}");
+    assert!(advice.contains("--listen 127.0.0.1:7421 --data data-3\n"), "{advice}");
+}
+
+#[test]
+fn empty_file_or_kafka_file_among_profiles_is_named_and_no_profile_changes() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    succeed_in(folder, &["init", "localhost"]);
+    succeed_in(folder, &["rotate-key", "cluster/cluster.key"]);
+    let before = fs::read(folder.join("admin.profile")).unwrap();
+    let update =
+        "rotate-key cluster/cluster.key --profiles-only --profile admin.profile --profile wrong";
+    for (text, problem) in [("", "is empty"), ("bootstrap.servers=a:9092\n", "Kafka's clients")] {
+        fs::write(folder.join("wrong"), text).unwrap();
+        let output = run_in(folder, &update.split(' ').collect::<Vec<_>>());
+        let sentence = refusal(&output, FatalReason::Config);
+        assert!(sentence.starts_with("wrong ") && sentence.contains(problem), "{sentence}");
+        assert_eq!(fs::read(folder.join("admin.profile")).unwrap(), before);
+    }
+}
+
+#[test]
 fn init_gives_a_cluster_whose_key_rotates_without_a_restart() {
     let Some(directory) = real_directory() else { return };
     let folder = directory.path();

@@ -8,6 +8,7 @@ use corelog::access::{AccessChangeReply, Principal, Quota, QuotaKind};
 use serde_json::{Value, json};
 
 use super::report_brokers_behind;
+use super::rules::warn_of_missing_users;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{Column, Output};
@@ -94,7 +95,9 @@ pub fn run(context: &Context, output: &mut Output, command: QuotaCommand) -> Res
             let quotas = limits.quotas_of(&principal);
             quotas.iter().try_for_each(Quota::check)?;
             let client = context.connect()?;
-            let reply = context.admin(&client).set_quotas(&quotas).map_err(failed)?;
+            let admin = context.admin(&client);
+            let reply = admin.set_quotas(&quotas).map_err(failed)?;
+            warn_of_missing_users(output, &admin, [&principal]);
             report(output, "set", &quotas, &reply)
         }
         QuotaCommand::List { principal } => {

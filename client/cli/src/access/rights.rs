@@ -157,8 +157,13 @@ pub fn denial_fix(denial: &Denial) -> String {
     let principal =
         principal.user_name().filter(|it| !it.starts_with('-')).unwrap_or(principal.as_str());
     let separator = if value.starts_with('-') { '=' } else { ' ' };
+    let remark = match (*operation, *kind) {
+        (Describe, Cluster) => "; health and status need more, which the role monitor has",
+        (Operation::Alter, Cluster) => "; with that right the user can give any right to any user",
+        _ => ", unless a rule denies it (see corelog acl explain)",
+    };
     format!(
-        "an admin can allow it with `corelog grant {} {option}{separator}{}`, unless a rule denies it",
+        "an admin can allow it with `corelog grant {} {option}{separator}{}`{remark}",
         shell_word(principal),
         shell_word(&value)
     )

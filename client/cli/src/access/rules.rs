@@ -134,11 +134,21 @@ fn add(context: &Context, output: &mut Output, entries: &Entries) -> Result<(), 
     let client = context.connect()?;
     let admin = context.admin(&client);
     apply(context, output, &admin, "added", entries, &entries.additions())?;
-    // A rule for a missing user is legal, but more often a typo. The change is made, so a failed list does not matter.
-    let Ok(users) = admin.list_users() else { return Ok(()) };
     let principals = entries.rules.iter().map(|rule| &rule.principal);
     let principals = principals.chain(entries.memberships.iter().map(|it| &it.member));
-    let mut missing: Vec<_> = principals.filter_map(Principal::user_name).collect();
+    warn_of_missing_users(output, &admin, principals);
+    warn_of_roles_without_rules(context, output, &admin, &entries.memberships);
+    Ok(())
+}
+
+/// An entry for a missing user is legal, but more often a typo. The change is made, so a failed list does not matter.
+pub fn warn_of_missing_users<'a>(
+    output: &Output,
+    admin: &Admin,
+    principals: impl IntoIterator<Item = &'a Principal>,
+) {
+    let Ok(users) = admin.list_users() else { return };
+    let mut missing: Vec<_> = principals.into_iter().filter_map(Principal::user_name).collect();
     missing.dedup();
     for name in missing.into_iter().filter(|name| !users.iter().any(|user| user.name == *name)) {
         warn(
@@ -146,7 +156,26 @@ fn add(context: &Context, output: &mut Output, entries: &Entries) -> Result<(), 
             &format!("user {name} does not exist yet: add it with `corelog user add {name}`"),
         );
     }
-    Ok(())
+}
+
+/// A role needs no creation, so a typo in its name would go unnoticed.
+fn warn_of_roles_without_rules(
+    context: &Context,
+    output: &Output,
+    admin: &Admin,
+    memberships: &[Membership],
+) {
+    for role in memberships.iter().map(|membership| &membership.role) {
+        if role.role_name().and_then(BuiltInRole::from_name).is_none()
+            && let Ok(stored) = list_entries(context, admin)
+            && !stored.rules.iter().any(|rule| rule.principal == *role)
+        {
+            warn(
+                output.json,
+                &format!("{role} is not built in and has no rules yet: it allows nothing"),
+            );
+        }
+    }
 }
 
 /// The broker ignores the removal of a missing entry. An operator must not take that for a revocation, so it is reported.

@@ -162,6 +162,7 @@ fn worker_uses_an_existing_topic_without_the_right_to_create_it() {
     let admin = corelog::Client::builder().profile(&profile).connect().unwrap().admin();
     assert!(admin.create_topic_if_missing("orders", 1).is_ok());
     assert!(admin.create_topic_if_missing("salaries", 1).is_err());
+    assert_eq!(broker.run("mailer", "topic list").stderr, "", "a lack of sizes is no fault");
     broker.ok("mailer", "queue create orders");
     broker.ok("admin", "queue send orders");
     assert!(broker.ok("mailer", "queue receive orders").contains("one record"));
@@ -198,6 +199,8 @@ fn role_gives_its_rules_to_members_and_explain_names_the_deciding_one() {
         broker.run("admin", "grant anne --produce orders").stderr.contains("anne does not exist")
     );
     broker.fails("admin", "grant ann", 2);
+    assert!(broker.run("admin", "grant ann --role monitr").stderr.contains("allows nothing"));
+    assert_eq!(broker.run("admin", "grant ann --role monitor").stderr, "");
 }
 
 #[test]
@@ -301,6 +304,7 @@ fn quotas_are_set_listed_enforced_and_removed() {
         { "principal": "User:shop", "quota": "partitions", "limit": 2 },
     ]);
     assert_eq!(broker.json("quota list shop"), in_force);
+    assert!(broker.run("admin", "quota set shpo --requests 1").stderr.contains("does not exist"));
     broker.ok("shop", "produce orders");
     let refused = broker.run("shop", "topic create shop-a --partitions 3");
     assert!(refused.stderr.contains("quota of partitions"), "{}", refused.stderr);

@@ -45,19 +45,22 @@ fn right_profile_or_cluster_key_works_and_each_wrong_one_is_explained_without_re
         profile.save(&folder.join(name)).unwrap();
     }
     let Some(Login::Password { password, .. }) = &admin.login else { panic!("a password") };
-    for (options, code, cause) in [
-        ("--profile name", 1, "`server_name`"),
-        ("--profile authority", 1, "another cluster"),
-        ("--profile admin --cluster-key foreign.key", 1, "another cluster"),
-        ("--profile password", 1, "cannot log in"),
-        ("--profile anonymous", 1, "cannot log in"),
-        (&format!("--broker {address}"), 1, "cannot log in"),
-        ("--profile missing", 2, "profile missing: cannot be read"),
+    std::fs::write(folder.join("empty"), "").unwrap();
+    let (update, rotate, set) = ("--profiles-only", "`user rotate NAME`", "fix: set --profile");
+    for (options, code, cause, fix) in [
+        ("--profile name", 1, "`server_name`", update),
+        ("--profile authority", 1, "another cluster", update),
+        ("--profile admin --cluster-key foreign.key", 1, "another cluster", update),
+        ("--profile password", 1, "cannot log in", rotate),
+        ("--profile anonymous", 1, "cannot log in", set),
+        (&format!("--broker {address}"), 1, "cannot log in", set),
+        ("--profile missing", 2, "profile missing: cannot be read", set),
+        ("--profile empty", 2, "profile empty: the file is empty", set),
     ] {
         let ran = run(folder, &format!("{options} produce orders"));
         assert_eq!(ran.code, Some(code), "{options}: {}", ran.stderr);
         assert!(ran.stderr.contains(cause), "{options}: {}", ran.stderr);
-        assert!(ran.stderr.contains("fix: set --profile"), "{options}: {}", ran.stderr);
+        assert!(ran.stderr.contains(fix), "{options}: {}", ran.stderr);
         assert!(!ran.stderr.contains(password.expose_secret()));
     }
     assert_eq!(run(folder, "--profile admin consume orders").stdout, "one record\n".repeat(2));
