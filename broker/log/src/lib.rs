@@ -259,6 +259,7 @@ impl Log {
         self.replica.accepted = recovered.accepted;
         self.replica.unreplaced = recovered.unreplaced;
         self.damage.gap = recovered.gap.map_or(GapState::None, GapState::Missing);
+        let is_intact = recovered.report.entries_corrupt == 0 && !recovered.report.has_lost_files;
         self.report = Some(recovered.report);
         self.upkeep.on_recovered(&self.common.config, now);
         if self.common.config.replicated {
@@ -266,6 +267,8 @@ impl Log {
         } else {
             if self.lost_file.is_some() {
                 self.manifest.on_loss_accepted(recovered.next_lsn);
+            } else if is_intact {
+                self.manifest.on_recovered_intact(&self.common.config, now, recovered.next_lsn);
             }
             self.begin_preparation();
         }

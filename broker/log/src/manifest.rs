@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | when a segment becomes active | the end of a start. A roll waits for nothing |
 //! | when a segment leaves the log | the removal of its file, which would otherwise look like a loss |
-//! | [`REFRESH_TICKS`] after the durable end or the vote has changed | nothing |
+//! | [`REFRESH_TICKS`] after the durable end or the vote has changed, or a start has found more than the manifest says | nothing |
 //! | at a stop | the end of the stop |
 //!
 //! So no acknowledgment waits for the manifest. A manifest that is missing or damaged is simply written again.
@@ -91,6 +91,15 @@ impl ManifestFile {
     /// A lane with one copy goes on at `next_lsn` without lost files. Later starts must not refuse the same gaps.
     pub fn on_loss_accepted(&mut self, next_lsn: Lsn) {
         self.content.lost_end = next_lsn.max(Lsn(1));
+    }
+
+    /// A lane with one copy has recovered all its entries up to this end. After a kill, the manifest may lack the last ones.
+    /// The next active segment would record them, but on a full disk there may be none before the stop.
+    pub fn on_recovered_intact(&mut self, config: &LogConfig, now: Monotonic, durable_end: Lsn) {
+        if durable_end > self.content.durable_end {
+            (self.content.durable_end, self.are_segments_changed) = (durable_end, true);
+            self.on_progress(config, now);
+        }
     }
 
     /// A segment has become active, or has left the log.

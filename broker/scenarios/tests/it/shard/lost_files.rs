@@ -218,6 +218,36 @@ fn single_broker_has_every_record_or_names_the_lost_file() {
     assert_eq!([End::Stop, End::Kill].map(sweep_single), [Ok(()), Ok(())]);
 }
 
+/// The start begins no segment, since the disk is full. The stop must still record what that start has recovered.
+#[test]
+fn old_copy_is_noticed_after_a_kill_a_start_on_a_full_disk_and_a_stop() {
+    let mut single = Single::new(End::Stop);
+    single.world.crash_and_restart(1);
+    let before_write = single.world.files.clone();
+    single.write(1);
+    single.world.crash();
+    let (written, _) = (single.world.files.iter())
+        .find(|(place, bytes)| {
+            place.path.starts_with("lanes/1/")
+                && before_write.get(*place).is_some_and(|old| old != *bytes)
+        })
+        .expect("the active segment");
+    let written = written.clone();
+    // Without its spare segments and without space, the lane cannot begin another one.
+    single.world.files.retain(|place, _| {
+        !place.path.starts_with("lanes/1/")
+            || place.path <= written.path && place.path.ends_with(".seg")
+    });
+    single.world.disk_bytes_max = 0;
+    single.world.crash_and_restart(1);
+    single.world.tell(0, Event::Stop);
+    assert!(single.world.nodes[0].is_stopped);
+    single.world.crash();
+    single.world.disk_bytes_max = 1 << 40;
+    Loss::OldCopy.apply(&written, &mut single.world.files, &before_write);
+    assert_eq!(single.check_start(), Ok(true));
+}
+
 fn remove_lane_and_manifest(files: &mut Files) {
     for target in ["lanes/1", "manifests/1.manifest"] {
         Loss::Removed.apply(&path(target), files, &Files::new());
