@@ -87,6 +87,11 @@ impl Addresses {
         self.answered.is_empty() && self.bootstrap.iter().all(|it| self.failed.contains_key(it))
     }
 
+    /// Whether another bootstrap address has not failed so far.
+    pub(super) fn has_untried_beside(&self, address: SocketAddr) -> bool {
+        self.bootstrap.iter().any(|other| *other != address && !self.failed.contains_key(other))
+    }
+
     /// Brings the next lookup forward, since a broker may have moved.
     pub(super) fn resolve_soon(&mut self) {
         self.resolve_at = self.resolve_not_before;

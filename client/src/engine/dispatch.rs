@@ -90,8 +90,11 @@ impl<T> Engine<T> {
             Ok(begun) => begun,
             Err(cause) => return self.abandon_login(connection, id, &cause, effects),
         };
-        if !credentials.is_empty() {
-            // A login takes further round trips, and a broker delays those of an address with recent failures.
+        // A login takes further round trips, and a broker delays those of an address with recent failures. But a broker that
+        // hangs must not keep a new client from its other bootstrap addresses.
+        let has_alternative =
+            !cx.cluster.is_known() && cx.addresses.has_untried_beside(link.address);
+        if !credentials.is_empty() && !has_alternative {
             link.handshake_deadline = cx.now.after(OPEN_NANOS_MAX.min(cx.config.request_nanos_max));
         }
         let hello = Hello {

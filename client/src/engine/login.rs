@@ -6,6 +6,7 @@
 //! ```
 //! A login that fails for good fails all work that waits for its connection. New work tries again.
 
+use super::connections::OPEN_NANOS_MAX;
 use super::context::Context;
 use super::link::{Link, LinkState};
 use super::request_table::{ControlRequest, Request};
@@ -209,6 +210,8 @@ impl Context {
     ) -> Result<(), String> {
         let Some(link) = self.connections[connection].link_by_id(id) else { return Ok(()) };
         let response = self.authenticator.respond(&mut link.login, control)?;
+        // The broker is alive, and may take its time for the verdict.
+        link.handshake_deadline = self.now.after(OPEN_NANOS_MAX.min(self.config.request_nanos_max));
         let correlation = link.begin(Request::Hello, self.now.after(self.config.request_nanos_max));
         let mut bytes = Vec::new();
         response.encode(correlation, &mut bytes);

@@ -148,6 +148,19 @@ fn refused_login_fails_at_once_and_new_work_tries_again() {
 }
 
 #[test]
+fn login_that_gets_no_answer_moves_on_soon_unless_no_address_is_left() {
+    let addresses = [2, 3].map(|host| ([127, 0, 0, host], 1).into());
+    let mut scene = with_password(Config::new(addresses.to_vec()));
+    scene.ask(AdminRequest::ListTopics);
+    let unanswered = hello(&mut scene);
+    scene.sleep(1_100);
+    let second = hello(&mut scene);
+    assert_ne!(scene.links[&unanswered.link].address, scene.links[&second.link].address);
+    scene.sleep(3_000);
+    assert!(scene.open_links().contains(&second.link));
+}
+
+#[test]
 fn login_at_a_recovering_broker_is_repeated_with_a_new_nonce() {
     let mut scene = with_password(config());
     scene.ask(AdminRequest::ListTopics);
