@@ -8,4 +8,5 @@ pub mod codec;
 pub mod io;
 pub mod lane_log;
 pub mod limits;
+pub mod offset_set;
 pub mod planted;

@@ -20,7 +20,7 @@
 //!
 //! | To read about | see |
 //! | --- | --- |
-//! | the durable state | `progress`, `record`, `offset_set` |
+//! | the durable state | `progress`, `record` |
 //! | records before their first delivery | `window`, `spilled`, `keys`, `due` |
 //! | records after attempt | `leases`, `failed`, `dead_letter` |
 
@@ -29,7 +29,6 @@ mod due;
 mod failed;
 mod keys;
 mod leases;
-mod offset_set;
 mod progress;
 mod record;
 mod spilled;

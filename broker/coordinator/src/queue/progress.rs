@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corelog_api::Subject;
+use corelog_base::offset_set::OffsetSet;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{QueueSettings, REASON_BYTES_MAX};
 
-use super::offset_set::OffsetSet;
 use super::record::{ATTEMPTS_MAX, Attempt, Outcome, RANGES_MAX, Record, Stage, Totals};
 
 /// Estimate of the heap bytes of an attempt, with its lease or its reason.

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use corelog_base::io::time::Wall;
+use corelog_base::offset_set::OffsetSet;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Offset;
 
 use super::due::{Rank, later};
-use super::offset_set::OffsetSet;
 
 const ZONE: u64 = 1_024;
 /// Records that are due later stay in the log even if the window has room.

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use corelog_base::io::time::Wall;
+use corelog_base::offset_set::OffsetSet;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::QueueRecord;
 
 use super::due::Rank;
 use super::keys::Keys;
-use super::offset_set::OffsetSet;
 use super::spilled::Spilled;
 
 /// A queue with so many bytes of due records reads no further.

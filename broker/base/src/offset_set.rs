@@ -101,7 +101,7 @@ impl OffsetSet {
 mod tests {
     use std::collections::BTreeSet;
 
-    use corelog_base::io::random::Random;
+    use crate::io::random::Random;
 
     use super::*;
 
