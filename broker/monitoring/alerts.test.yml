@@ -253,7 +253,7 @@ tests:
       - expr: ALERTS
         eval_time: 60m
         exp_samples:
-          - { labels: 'ALERTS{alertname="CorelogQueueLosesJobs", alertstate="firing", severity="warning", job="corelog", topic="t", queue="q", outcome="rejected"}', value: 1 }
+          - { labels: 'ALERTS{alertname="CorelogQueueRejectsJobs", alertstate="firing", severity="warning", job="corelog", topic="t", queue="q", outcome="rejected"}', value: 1 }
   - interval: 1m
     input_series:
       - { series: 'corelog_group_lag_seconds{job="corelog", instance="a", group="g", topic="t"}', values: 5x30 60+60x30 }
@@ -266,10 +266,37 @@ tests:
   - interval: 1m
     input_series:
       - { series: 'corelog_queue_records{job="corelog", instance="a", topic="t", queue="q", state="waiting"}', values: 9000-300x30 1+1x30 }
-      - { series: 'corelog_queue_oldest_record_age_seconds{job="corelog", instance="a", topic="t", queue="q"}', values: 900x30 0+60x30 }
+      - { series: 'corelog_queue_overdue_seconds{job="corelog", instance="a", topic="t", queue="q"}', values: 800x30 0+20x30 }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 30m, exp_samples: [] }
       - expr: ALERTS
         eval_time: 60m
         exp_samples:
           - { labels: 'ALERTS{alertname="CorelogQueueBacklogGrowing", alertstate="firing", severity="warning", job="corelog", topic="t", queue="q"}', value: 1 }
+  - interval: 1m
+    input_series:
+      - { series: 'corelog_health_findings{job="corelog", instance="a", condition="queue_stuck"}', values: 0x30 1x30 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 30m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 60m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="CorelogQueueStuck", alertstate="firing", severity="warning", job="corelog"}', value: 1 }
+  - interval: 1m
+    input_series:
+      - { series: 'corelog_health_findings{job="corelog", instance="a", condition="queue_lost_jobs"}', values: 0x30 1x30 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 30m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 60m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="CorelogQueueLostJobs", alertstate="firing", severity="warning", job="corelog"}', value: 1 }
+  - interval: 1m
+    input_series:
+      - { series: 'corelog_queue_overdue_seconds{job="corelog", instance="a", topic="t", queue="q"}', values: 5x30 60+60x30 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 30m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 60m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="CorelogQueueBehind", alertstate="firing", severity="warning", job="corelog", topic="t", queue="q"}', value: 1 }

@@ -101,6 +101,15 @@ groups:
         expr: max by (job) (corelog_health_findings{condition="group_lost_records"}) > 0
         labels: { severity: warning }
         annotations: { summary: "Records were deleted before a consumer group read them. Run `corelog cluster status` for the next step." }
+      - alert: CorelogQueueStuck
+        expr: max by (job) (corelog_health_findings{condition="queue_stuck"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "A work queue holds back jobs or dead letters. Run `corelog cluster status` for the next step." }
+      - alert: CorelogQueueLostJobs
+        expr: max by (job) (corelog_health_findings{condition="queue_lost_jobs"}) > 0
+        labels: { severity: warning }
+        annotations: { summary: "Jobs were deleted before their queue had finished them. Run `corelog cluster status` for the next step." }
       - alert: CorelogScrapeFailed
         expr: up{job=~"corelog.*"} == 0
         for: 2m
@@ -146,11 +155,16 @@ groups:
         expr: >
           max by (job, topic, queue) (min_over_time(corelog_queue_records{state="waiting"}[10m]))
           > max by (job, topic, queue) (min_over_time(corelog_queue_records{state="waiting"}[10m] offset 10m))
-          and max by (job, topic, queue) (corelog_queue_oldest_record_age_seconds) > 300
+          and max by (job, topic, queue) (corelog_queue_overdue_seconds) > 300
         for: 10m
         labels: { severity: warning }
         annotations: { summary: "The backlog of queue {{ $labels.queue }} of {{ $labels.topic }} grows. Check its workers, or add some." }
-      - alert: CorelogQueueLosesJobs
-        expr: sum by (job, topic, queue, outcome) (increase(corelog_queue_finished_records_total{outcome!="accepted"}[10m])) > 0
+      - alert: CorelogQueueBehind
+        expr: max by (job, topic, queue) (corelog_queue_overdue_seconds) > 900
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "A job of queue {{ $labels.queue }} of {{ $labels.topic }} has been due for over 15 minutes. Check its workers, or add some." }
+      - alert: CorelogQueueRejectsJobs
+        expr: sum by (job, topic, queue, outcome) (increase(corelog_queue_finished_records_total{outcome="rejected"}[10m])) > 0
         labels: { severity: warning }
         annotations: { summary: "Queue {{ $labels.queue }} of {{ $labels.topic }} has {{ $labels.outcome }} jobs. Run `corelog queue describe`." }

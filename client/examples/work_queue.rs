@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use corelog::queue::{Due, QueueConfig, headers};
+use corelog::queue::{QueueConfig, headers};
 use corelog::{Builder, Record};
 
 pub fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -12,14 +12,11 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
     for address in ["ada@example.org", "no address", "bob@down.example"] {
         client.producer().send(&Record::to("mails").value(address))?.wait()?;
     }
-    let later = Due::after(Duration::from_millis(300));
-    client
-        .producer()
-        .send(&Record::to("mails").value("eve@example.org").headers(&[later.header()]))?
-        .wait()?;
+    let later = Record::to("mails").value("eve@example.org").delay(Duration::from_millis(300));
+    client.producer().send(&later)?.wait()?;
 
-    let mut config = QueueConfig::new("mails");
-    (config.settings.deliveries_max, config.settings.backoff_ms) = (3, 50);
+    let backoff = Duration::from_millis(50);
+    let config = QueueConfig::new("mails").deliveries_max(3).backoff(backoff, backoff);
     // One of the four mails is delivered three times.
     for job in client.queue(config)?.iter_blocking().take(6) {
         let job = job?;

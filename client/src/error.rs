@@ -6,7 +6,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Denial;
 use corelog_protocol::compression::PackFault;
 use corelog_protocol::ids::{LaneId, Offset};
-use corelog_protocol::message::FailedPrecondition;
+use corelog_protocol::message::{FailedPrecondition, LeaseEnd};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -47,11 +47,16 @@ pub enum Error {
     /// The member of a group does not own this partition, or no longer.
     #[error("partition {partition} of topic {topic:?} is not assigned to this member")]
     NotAssigned { topic: Arc<str>, partition: u32 },
-    /// The answer to a job changed nothing: its lease had expired, was answered before, or ended with a change of leaders.
+    /// The answer to a job changed nothing, because its lease had ended.
     #[error(
-        "the lease on offset {offset} in partition {partition} of topic {topic:?} has ended, or the receipt is wrong: the job is finished, or will be delivered again"
+        "the lease on offset {offset} in partition {partition} of topic {topic:?} has ended: {cause}"
     )]
-    LeaseEnded { topic: Arc<str>, partition: u32, offset: Offset },
+    LeaseEnded { topic: Arc<str>, partition: u32, offset: Offset, cause: LeaseEnd },
+    /// A worker has chosen settings, and its queue exists with others. The text lists the differences.
+    #[error(
+        "the queue exists with other settings ({0}): change the queue with `corelog queue alter`, or the worker's config"
+    )]
+    QueueSettingsDiffer(Box<str>),
     /// The topic was deleted and recreated while it was read, so the position belongs to the old topic. Seek to
     /// continue.
     #[error("topic {0:?} was deleted and recreated: its old offsets are invalid, seek to continue")]

@@ -1,7 +1,9 @@
 //! A record to be sent. Borrowed by the caller, and copied once, into its batch.
 
 use crate::Durability;
+use crate::queue::Due;
 use corelog_protocol::batch::Header;
+use std::time::Duration;
 
 /// A record to be sent. Borrows everything: the data is copied once, into the batch.
 ///
@@ -27,6 +29,8 @@ pub struct Record<'a> {
     pub level: Option<Durability>,
     /// Whether the broker reports the time spent in each stage.
     pub stages: bool,
+    /// When work queues may deliver the record. None: after the queue's own delay.
+    pub due: Option<Due>,
 }
 
 impl<'a> Record<'a> {
@@ -42,6 +46,7 @@ impl<'a> Record<'a> {
             timestamp_ms: None,
             level: None,
             stages: false,
+            due: None,
         }
     }
 
@@ -77,6 +82,22 @@ impl<'a> Record<'a> {
     #[must_use]
     pub const fn timestamp_ms(mut self, timestamp_ms: i64) -> Self {
         self.timestamp_ms = Some(timestamp_ms);
+        self
+    }
+
+    /// Keeps work queues from delivering the record for this time after its append. Consumers see the record at once.
+    ///
+    /// A broker refuses the record's batch if the topic's retention is not longer than the delay.
+    #[must_use]
+    pub const fn delay(mut self, delay: Duration) -> Self {
+        self.due = Some(Due::After(delay));
+        self
+    }
+
+    /// Like [`delay`](Self::delay), until a time of the broker's clock, in ms since the Unix epoch.
+    #[must_use]
+    pub const fn not_before_ms(mut self, time_ms: i64) -> Self {
+        self.due = Some(Due::AtMs(time_ms));
         self
     }
 

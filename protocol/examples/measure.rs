@@ -58,6 +58,7 @@ fn main() {
         timeout_ms: 1000,
         durability: Durability::QuorumDurable,
         want_stages: true,
+        check_delays: false,
         sent_before: false,
         former: None,
     };

@@ -27,7 +27,7 @@ pub const FRAME_VERSION: u8 = 1;
 macro_rules! frame_kinds {
     ($( $(#[$doc:meta])* $name:ident = $number:literal, )*) => {
         /// Type of a frame. Reserved ranges: 9 to 15 session, 23 to 31 data, 44 to 47 topics,
-        /// 76 to 95 groups, 103 to 127 queues, 138 to 175 replication and metadata.
+        /// 76 to 95 groups, 104 to 127 queues, 138 to 175 replication and metadata.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[repr(u8)]
         pub enum FrameKind {
@@ -182,6 +182,8 @@ frame_kinds! {
     QueueDescribe = 101,
     /// Settings and counts of queues.
     QueueDescribeReply = 102,
+    /// Releases or cancels records of a queue.
+    QueueEdit = 103,
     /// The first frame between two brokers. Fixed control.
     PeerHello = 128,
     /// The answer to a `PeerHello`. Fixed control.

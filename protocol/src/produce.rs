@@ -22,6 +22,8 @@ pub struct Produce {
     pub durability: Durability,
     /// Whether the acknowledgment shall contain stage times.
     pub want_stages: bool,
+    /// Records may have delay headers. The broker opens the batch, and refuses delays that cannot work.
+    pub check_delays: bool,
     /// The client has sent this batch before and has received no answer.
     pub sent_before: bool,
     /// Epoch and sequence of the earlier attempt, if they differ from those of the batch. Only with `sent_before`.
@@ -47,6 +49,8 @@ const SENT_BEFORE: u8 = 2;
 const HAS_FORMER: u8 = 4;
 /// Bit 3.
 const HAS_OLDER: u8 = 8;
+/// Bit 4.
+const CHECK_DELAYS: u8 = 16;
 
 impl Produce {
     /// Length of the control part. A multiple of 8, so it has no padding.
@@ -63,6 +67,7 @@ impl Produce {
         put(&mut bytes, 4, self.timeout_ms.to_le_bytes());
         bytes[8] = self.durability.to_wire();
         bytes[9] = if self.want_stages { WANT_STAGES } else { 0 }
+            | if self.check_delays { CHECK_DELAYS } else { 0 }
             | if self.sent_before { SENT_BEFORE } else { 0 };
         if let Some(former) = self.former {
             bytes[9] |= HAS_FORMER | if former.has_older { HAS_OLDER } else { 0 };
@@ -108,7 +113,7 @@ impl Produce {
             return Err(MalformedError::new("produce: durability"));
         };
         let (sent_before, has_former) = (bytes[9] & SENT_BEFORE != 0, bytes[9] & HAS_FORMER != 0);
-        if bytes[9] & !(WANT_STAGES | SENT_BEFORE | HAS_FORMER | HAS_OLDER) != 0
+        if bytes[9] & !(WANT_STAGES | SENT_BEFORE | HAS_FORMER | HAS_OLDER | CHECK_DELAYS) != 0
             || has_former && !sent_before
         {
             return Err(MalformedError::new("produce: flags"));
@@ -129,6 +134,7 @@ impl Produce {
             timeout_ms: u32_at(bytes, 4),
             durability,
             want_stages: bytes[9] & WANT_STAGES != 0,
+            check_delays: bytes[9] & CHECK_DELAYS != 0,
             sent_before,
             former: has_former.then_some(former),
         })
@@ -298,7 +304,7 @@ mod tests {
     #[test]
     fn layout_equals_the_flatbuffers_schema() {
         assert_eq!(size_of::<wire::Produce>(), Produce::CONTROL_BYTES);
-        for flags in [0, 1, 2, 3, 6, 7, 14] {
+        for flags in [0, 1, 2, 3, 6, 7, 14, 16] {
             let former = PreviousSequence {
                 epoch: 0x0a09,
                 sequence: 0x0e0d_0c0b,
@@ -310,6 +316,7 @@ mod tests {
                 timeout_ms: 0x0807_0605,
                 durability: Durability::LeaderDurable,
                 want_stages: flags & 1 != 0,
+                check_delays: flags & 16 != 0,
                 sent_before: flags & 2 != 0,
                 former,
             };
@@ -353,6 +360,7 @@ mod tests {
             timeout_ms: 0,
             durability: Durability::None,
             want_stages: false,
+            check_delays: false,
             sent_before: false,
             former: None,
         }

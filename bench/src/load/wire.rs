@@ -85,6 +85,7 @@ pub fn produce(partition: PartitionId, durability: Durability, batch: &[u8]) -> 
         timeout_ms: 0,
         durability,
         want_stages: false,
+        check_delays: false,
         sent_before: false,
         former: None,
     };

@@ -23,7 +23,7 @@ pub fn run(arguments: &Arguments, brokers: &Brokers, bounds: &mut Bounds) -> Res
     let before = brokers.resident_bytes(0);
     let first_ms = now() / MILLIS + 2_000 + count / 125;
     let draw =
-        || Some(Due::at_ms((first_ms + random.below(arguments.delay_seconds * 1_000)) as i64));
+        || Some(Due::AtMs((first_ms + random.below(arguments.delay_seconds * 1_000)) as i64));
     fill(&client, &config.topic, count, draw)?;
     ensure!(now() / MILLIS < first_ms, "the first records were due before the last ones were sent");
 

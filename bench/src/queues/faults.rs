@@ -53,6 +53,8 @@ struct Failover {
 fn config() -> QueueConfig {
     let mut config = QueueConfig::new("jobs");
     (config.settings.lease_ms, config.settings.deliveries_max) = (LEASE.as_millis() as u32, 0);
+    // Without renewals, the lease of a slow batch expires.
+    config.processing_max = LEASE / 8;
     config
 }
 

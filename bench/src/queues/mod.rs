@@ -112,11 +112,10 @@ fn fill(
 ) -> Result<()> {
     let producer = client.producer();
     for _ in 0..count {
-        let due = due();
-        let header = due.as_ref().map(Due::header);
-        producer.send_and_forget(
-            &Record::to(topic).value(&[7; VALUE_BYTES]).headers(header.as_slice()),
-        )?;
+        producer.send_and_forget(&Record {
+            due: due(),
+            ..Record::to(topic).value(&[7; VALUE_BYTES])
+        })?;
     }
     producer.flush()?;
     ensure!(client.counters().records_failed == 0, "jobs for topic {topic} were not stored");

@@ -5,7 +5,7 @@
 use corelog_controller::view::View;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
-    DeleteRecords, GroupRequest, GroupReset, QueueReply, QueueRequest, Space,
+    DeleteRecords, EditAction, GroupRequest, GroupReset, QueueEdit, QueueReply, QueueRequest, Space,
 };
 
 use crate::kafka_group::{ConsumerReply, ConsumerRequest, KafkaGroupReply, KafkaGroupRequest};
@@ -130,7 +130,11 @@ fn describe_queue_change(view: &View, request: &QueueRequest) -> Option<String> 
         QueueRequest::Fetch(_) | QueueRequest::Watch(_) | QueueRequest::Describe(_) => None,
         QueueRequest::Configure(configure) => {
             let verb = if configure.replace { "alter" } else { "create" };
-            let start = if configure.start_at_end { ", from the end" } else { "" };
+            let start = match (configure.start_at_end, configure.replay) {
+                (true, _) => ", from the end",
+                (false, true) => ", as a replay",
+                (false, false) => "",
+            };
             let settings = configure.settings.as_ref()?;
             Some(format!(
                 "{verb} queue {:?} of {}{start}: {settings:?}",
@@ -140,6 +144,14 @@ fn describe_queue_change(view: &View, request: &QueueRequest) -> Option<String> 
         }
         QueueRequest::Delete(delete) => {
             Some(format!("delete queue {:?} of {}", delete.queue, partition()))
+        }
+        QueueRequest::Edit(QueueEdit { queue, action, first, end, .. }) => {
+            let verb = match action {
+                EditAction::Release => "release",
+                EditAction::Cancel => "cancel",
+            };
+            let end = if end.0 == u64::MAX { String::new() } else { end.to_string() };
+            Some(format!("{verb} offsets {first}..{end} in queue {queue:?} of {}", partition()))
         }
     }
 }

@@ -31,7 +31,7 @@ pub use caller::{Caller, Callers, ClientCaller, Ticket, Token};
 pub use change::ChangeOutcome;
 pub use refusal::Refusal;
 pub use reply::{DirectoryReport, LiveView, Payload, ReplicaSize, Reply, Volume};
-pub use reply_bytes::{group_reply_bytes, queue_fetch_reply_bytes, queue_reply_bytes};
+pub use reply_bytes::{group_reply_bytes, queue_reply_bytes};
 pub use request::{
     AdminRequest, Batch, Dialect, FetchDialect, ProduceRequest, Request, RequestClass, SpacePage,
     TopicCheck,

@@ -61,7 +61,8 @@ pub fn queue_reply_bytes(reply: &QueueReply) -> usize {
 }
 
 /// Estimate of a reply's heap bytes.
-pub fn queue_fetch_reply_bytes(reply: &QueueFetchReply) -> usize {
+fn queue_fetch_reply_bytes(reply: &QueueFetchReply) -> usize {
     size_of_val(&reply.refused[..])
+        + size_of_val(&reply.causes[..])
         + reply.records.iter().map(QueueRecord::heap_bytes).sum::<usize>()
 }

@@ -163,6 +163,7 @@ fn validate_queue(request: &QueueRequest) -> Result<(), MalformedError> {
         }
         QueueRequest::Watch(watch) => watch.check(),
         QueueRequest::Delete(delete) => delete.check(),
+        QueueRequest::Edit(edit) => edit.check(),
         QueueRequest::Describe(describe) => describe.check(),
     }
 }

@@ -10,3 +10,4 @@ pub mod lane_log;
 pub mod limits;
 pub mod offset_set;
 pub mod planted;
+pub mod removed_jobs;

@@ -6,7 +6,21 @@ use std::ops::Range;
 use corelog_protocol::ids::Offset;
 
 /// Offsets per word.
-const WORD: u64 = u64::BITS as u64;
+pub const WORD: u64 = u64::BITS as u64;
+
+/// Index and bit of the word that stands for an offset.
+pub fn word_of(offset: Offset) -> (u64, u64) {
+    (offset.0 / WORD, 1 << (offset.0 % WORD))
+}
+
+/// The offsets for which a word has bits, ascending.
+pub fn offsets_in(index: u64, mut bits: u64) -> impl Iterator<Item = Offset> {
+    std::iter::from_fn(move || {
+        let lowest = (bits != 0).then(|| bits.trailing_zeros())?;
+        bits &= bits - 1;
+        Some(Offset(index * WORD + u64::from(lowest)))
+    })
+}
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct OffsetSet {
@@ -33,7 +47,7 @@ impl OffsetSet {
     }
 
     pub fn insert_word(&mut self, index: u64, bits: u64) {
-        if self.run_end(index).is_some() {
+        if bits == 0 || self.run_end(index).is_some() {
             return;
         }
         let word = self.words.entry(index).or_default();
@@ -77,6 +91,34 @@ impl OffsetSet {
         }
     }
 
+    pub fn contains(&self, offset: Offset) -> bool {
+        let (index, bit) = word_of(offset);
+        self.bits(index) & bit != 0
+    }
+
+    /// The word with this index.
+    pub fn bits(&self, index: u64) -> u64 {
+        match self.run_end(index) {
+            Some(_) => u64::MAX,
+            None => self.words.get(&index).copied().unwrap_or(0),
+        }
+    }
+
+    /// The offsets that are in both sets.
+    #[must_use]
+    pub fn intersection(&self, other: &Self) -> Self {
+        let mut both = Self::default();
+        for (&first, &end) in &self.runs {
+            let overlapping = other.runs.range(..end).rev().take_while(|(_, end)| **end > first);
+            for (&other_first, &other_end) in overlapping {
+                both.insert_run(first.max(other_first)..end.min(other_end));
+            }
+            other.words.range(first..end).for_each(|(&index, &bits)| both.insert_word(index, bits));
+        }
+        self.words().for_each(|(index, bits)| both.insert_word(index, bits & other.bits(index)));
+        both
+    }
+
     pub fn count(&self) -> u64 {
         self.count
     }
@@ -84,6 +126,21 @@ impl OffsetSet {
     /// Estimate of heap bytes.
     pub fn bytes(&self) -> usize {
         32 * (self.runs.len() + self.words.len())
+    }
+
+    /// All offsets as ascending ranges that do not touch.
+    pub fn ranges(&self) -> Vec<Range<Offset>> {
+        let scattered = self.words().flat_map(|(index, bits)| offsets_in(index, bits));
+        let mut ranges: Vec<_> = self.runs().chain(scattered.map(|at| at..at.next())).collect();
+        ranges.sort_unstable_by_key(|range| range.start);
+        ranges.dedup_by(|next, last| {
+            let touches = last.end == next.start;
+            if touches {
+                last.end = next.end;
+            }
+            touches
+        });
+        ranges
     }
 
     /// The offsets of all full words.
@@ -101,9 +158,30 @@ impl OffsetSet {
 mod tests {
     use std::collections::BTreeSet;
 
+    use super::*;
     use crate::io::random::Random;
 
-    use super::*;
+    #[test]
+    fn intersection_matches_that_of_plain_sets() {
+        for seed in 0..100 {
+            let mut random = Random::new(seed);
+            let [left, right] = [(); 2].map(|()| {
+                let mut set = OffsetSet::default();
+                for _ in 0..10 {
+                    let (first, longest) = (random.below(2_000), 2 << random.below(9));
+                    set.insert(&(Offset(first)..Offset(first + random.below(longest))));
+                }
+                set
+            });
+            let mut expected = OffsetSet::default();
+            for offset in
+                (0..3_000).map(Offset).filter(|at| left.contains(*at) && right.contains(*at))
+            {
+                expected.insert(&(offset..offset.next()));
+            }
+            assert_eq!(left.intersection(&right), expected, "seed {seed}");
+        }
+    }
 
     #[test]
     fn random_ranges_match_a_plain_set_and_merge_into_one_run() {

@@ -162,6 +162,16 @@ pub enum Bug {
     DeadLetterDropped,
     /// Records that do not fit a queue's window are never read again.
     SpilledRecordsForgotten,
+    /// A new leader ends the leases of its predecessor.
+    LeaseEndsWithLeader,
+    /// An answer under an expired lease is told that an earlier answer has succeeded.
+    RevocationForgotten,
+    /// The report of a lost reply also ends the leases that the worker has received.
+    ReceivedLeaseTakenForLost,
+    /// A key whose records were left in the log continues behind some of them.
+    SkippedKeyRecordsOvertaken,
+    /// The log start of a topic with the policy `queue` passes the first unfinished job.
+    UnfinishedJobRemoved,
     /// A member of the metadata group sends its vote before it is durable.
     VoteBeforeDurable,
     /// A follower of the metadata group acknowledges entries before they are durable.
@@ -312,6 +322,11 @@ impl Bug {
         Bug::DeliveryLimitIgnored,
         Bug::DeadLetterDropped,
         Bug::SpilledRecordsForgotten,
+        Bug::LeaseEndsWithLeader,
+        Bug::RevocationForgotten,
+        Bug::ReceivedLeaseTakenForLost,
+        Bug::SkippedKeyRecordsOvertaken,
+        Bug::UnfinishedJobRemoved,
         Bug::StateRefusedOnFullDisk,
     ];
 

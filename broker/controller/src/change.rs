@@ -19,6 +19,7 @@
 //! tag 15, tag 18:       as tag 1 and tag 11, then the creator
 //! tag 16 decided:       version u64, outcome u8, topic u32 (only for outcome 0, else 0), precondition (only for outcome 8)
 //! tag 17 refused:       code u16, retry_after_ms u32
+//! tag 19 TopicSetQueues: topic u32, digest u32
 //! outcomes: 0 done, 1 applied, 2 topic exists, 3 unknown topic, 4 invalid, 5 fewer partitions, 6 limit reached,
 //!           7 dry run succeeded, 8 failed precondition, 9 to 11 keys would move, 12 quorum too small,
 //!           13 refused change of access, with its reason as u8
@@ -75,6 +76,11 @@ pub enum Change {
     TopicSetOrdered {
         topic: TopicId,
         is_ordered: bool,
+    },
+    /// Records which queues the topic has: see `Topic::queues_digest`.
+    TopicSetQueues {
+        topic: TopicId,
+        digest: u32,
     },
     /// Registers a broker or updates its record.
     BrokerRegister {
@@ -155,6 +161,11 @@ impl Change {
                 Some(found) if found.has_ordered_queue == is_ordered => Err(Outcome::Done(topic)),
                 Some(_) => Ok(Command::TopicSetOrdered { topic, is_ordered }),
             },
+            &Self::TopicSetQueues { topic, digest } => match state.topic_with_id(topic) {
+                None => Err(Outcome::UnknownTopic),
+                Some(found) if found.queues_digest == digest => Err(Outcome::Done(topic)),
+                Some(_) => Ok(Command::TopicSetQueues { topic, digest }),
+            },
             Self::BrokerRegister { record } => state.broker_register(record),
             Self::Access { now, edits } => match state.access().edited(edits, *now) {
                 Ok(_) => Ok(Command::Access { now: *now, edits: edits.clone() }),
@@ -195,6 +206,7 @@ impl Variants for Change {
             Self::TopicExtend { creator: None, .. } => 11,
             Self::TopicExtend { .. } => 18,
             Self::TopicSetOrdered { .. } => 12,
+            Self::TopicSetQueues { .. } => 19,
             Self::TopicDeleteById { .. } => 13,
             Self::Access { .. } => 14,
             Self::Operate { operation, .. } => operation.tag(),
@@ -226,6 +238,7 @@ impl Variants for Change {
                 writer.put(topic);
                 writer.put(is_ordered);
             }
+            Self::TopicSetQueues { topic, digest } => writer.put(&(*topic, *digest)),
             Self::Access { now, edits } => {
                 writer.put(now);
                 writer.put(edits);
@@ -258,6 +271,7 @@ impl Variants for Change {
                 creator: (tag == 18).then(|| read_creator(reader)).transpose()?,
             },
             12 => Self::TopicSetOrdered { topic: reader.get()?, is_ordered: reader.get()? },
+            19 => Self::TopicSetQueues { topic: reader.get()?, digest: reader.get()? },
             13 => Self::TopicDeleteById { topic: reader.get()? },
             14 => Self::Access { now: reader.get()?, edits: reader.get()? },
             _ => Self::Operate {
@@ -381,6 +395,7 @@ mod tests {
             Change::TopicAlter { name: "orders".into(), changes, edits },
             Change::BrokerRegister { record },
             Change::TopicSetOrdered { topic: TopicId(3), is_ordered: true },
+            Change::TopicSetQueues { topic: TopicId(3), digest: 64 },
             Change::Access {
                 now: Wall(5),
                 edits: vec![AccessEdit::DeleteUser { name: "a".into() }],

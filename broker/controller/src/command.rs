@@ -22,6 +22,7 @@
 //! tag 21 FirstAdmin:        name, count u32, count x verifier   see `corelog_base::codec` for verifiers
 //! tag 22 Access:            now i64, count u32, count x edit    and for these edits
 //! tag 23 TopicCreateAs:     creator, then as tag 2
+//! tag 24 TopicSetQueues: topic u32, digest u32
 //! configs:  count u8, count x (key u8, value)                   the keys are in `config/key.rs`
 //! edits:    count u32, count x (action u8, key u8, value)
 //! changes:  for each setting 0 u8, or 1 u8 and the new value; then force u8. The settings: partitions u32,
@@ -93,6 +94,11 @@ pub enum Command {
     TopicSetOrdered {
         topic: TopicId,
         is_ordered: bool,
+    },
+    /// Records which queues the topic has: see `Topic::queues_digest`.
+    TopicSetQueues {
+        topic: TopicId,
+        digest: u32,
     },
     /// Registers a broker: at its first start, and after each change of its record.
     BrokerRegister {
@@ -212,6 +218,7 @@ variants!(Command {
     21 => FirstAdmin { name, verifiers },
     22 => Access { now, edits },
     23 => TopicCreateAs { creator(read_creator), name(read_name), configs, lanes },
+    24 => TopicSetQueues { topic, digest },
 });
 
 fn read_sets(reader: &mut Reader<'_>) -> Result<Vec<Arc<[LaneReplica]>>, DecodeError> {
@@ -264,6 +271,7 @@ mod tests {
             },
             Command::TopicDelete { name: "orders".into() },
             Command::TopicSetOrdered { topic: TopicId(3), is_ordered: true },
+            Command::TopicSetQueues { topic: TopicId(3), digest: 64 },
             Command::TopicAlter {
                 topic: TopicId(7),
                 changes: TopicChanges {

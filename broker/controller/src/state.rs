@@ -292,7 +292,12 @@ impl State {
             Command::TopicAlter { topic, changes, edits, lanes_from, lanes } => {
                 self.alter(*topic, *changes, edits, *lanes_from, lanes)
             }
-            Command::TopicSetOrdered { topic, is_ordered } => self.set_ordered(*topic, *is_ordered),
+            Command::TopicSetOrdered { topic, is_ordered } => {
+                self.mark_topic(*topic, |topic| topic.has_ordered_queue = *is_ordered)
+            }
+            Command::TopicSetQueues { topic, digest } => {
+                self.mark_topic(*topic, |topic| topic.queues_digest = *digest)
+            }
             Command::BrokerRegister { record } => self.register(record),
             Command::BrokerRemove { id } => self.remove_broker(*id),
             Command::LaneFence { lane, epoch } => self.fence_lane(*lane, *epoch),
@@ -353,6 +358,7 @@ impl State {
             ranges: vec![range],
             assignments: links,
             has_ordered_queue: false,
+            queues_digest: 0,
         };
         self.topics.insert_mut(id, Arc::new(topic));
         self.config_bytes += configs.stored_bytes();
@@ -397,6 +403,10 @@ impl State {
             return creators::OVER_QUOTA;
         }
         let mut topic = Topic::clone(topic);
+        // Leaders keep the digest up to date only under one policy.
+        if topic.settings.cleanup.policy != settings.cleanup.policy {
+            topic.queues_digest = 0;
+        }
         topic.settings = settings;
         topic.configs = configs;
         self.config_bytes = config_bytes;
@@ -409,9 +419,11 @@ impl State {
         Outcome::Done(id)
     }
 
-    fn set_ordered(&mut self, id: TopicId, has_ordered_queue: bool) -> Outcome {
+    /// Changes what the metadata knows about a topic's queues.
+    fn mark_topic(&mut self, id: TopicId, change: impl FnOnce(&mut Topic)) -> Outcome {
         let Some(topic) = self.topics.get(&id) else { return Outcome::UnknownTopic };
-        let topic = Topic { has_ordered_queue, ..Topic::clone(topic) };
+        let mut topic = Topic::clone(topic);
+        change(&mut topic);
         self.topics.insert_mut(id, Arc::new(topic));
         Outcome::Done(id)
     }

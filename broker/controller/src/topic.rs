@@ -54,7 +54,8 @@ impl TopicSettings {
 
     /// Returns the settings after these changes.
     pub fn with(self, changes: TopicChanges) -> Self {
-        let keeps_limits = changes.cleanup.policy != Some(CleanupPolicy::Compact);
+        let keeps_limits =
+            !matches!(changes.cleanup.policy, Some(CleanupPolicy::Compact | CleanupPolicy::Queue));
         let limit = |new: Option<u64>, old: Option<u64>| {
             new.or(old.filter(|_| keeps_limits)).filter(|&limit| limit > 0)
         };
@@ -134,6 +135,9 @@ pub struct Topic {
     pub assignments: Vec<LaneAssignment>,
     /// A queue of the topic delivers in order by key. The leader of partition 0 keeps this up to date.
     pub has_ordered_queue: bool,
+    /// Checksum of the names of the topic's queues. 0: unknown. The leader of partition 0 keeps this up to date while the
+    /// policy is `queue`.
+    pub queues_digest: u32,
 }
 
 /// Why a change is refused unless it is forced: records of one key would lie in two partitions.

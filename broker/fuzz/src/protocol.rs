@@ -18,10 +18,11 @@ use corelog_protocol::message::{
     GroupHeartbeat, GroupHeartbeatReply, GroupList, GroupListReply, GroupOffsets,
     GroupOffsetsReply, GroupRemoveMember, GroupReset, Health, HealthReply, Hello, HelloReply,
     LaneLoad, LaneStatus, Message, Offsets, OffsetsReply, Operate, OperateReply, Operation,
-    QueueConfigure, QueueDelete, QueueDescribe, QueueDescribeReply, QueueFetch, QueueFetchReply,
-    QueueWatch, Reauthenticate, ReplicaStatus, SlowRequests, SlowRequestsReply, Space, SpaceReply,
-    Status, StatusReply, TopicAlter, TopicAlterReply, TopicCreate, TopicCreateReply, TopicDelete,
-    TopicDeleteReply, TopicDescribe, TopicDescribeReply, TopicList, TopicListReply, TopicSettings,
+    QueueConfigure, QueueDelete, QueueDescribe, QueueDescribeReply, QueueEdit, QueueFetch,
+    QueueFetchReply, QueueWatch, Reauthenticate, ReplicaStatus, SlowRequests, SlowRequestsReply,
+    Space, SpaceReply, Status, StatusReply, TopicAlter, TopicAlterReply, TopicCreate,
+    TopicCreateReply, TopicDelete, TopicDeleteReply, TopicDescribe, TopicDescribeReply, TopicList,
+    TopicListReply, TopicSettings,
 };
 use corelog_protocol::peer::{PeerHello, PeerHelloReply};
 use corelog_protocol::preamble::{PREAMBLE_BYTES, Preamble};
@@ -145,6 +146,7 @@ pub fn message(input: &[u8]) {
         Some(FrameKind::QueueWatch) => decode!(QueueWatch),
         Some(FrameKind::QueueConfigure) => decode!(QueueConfigure),
         Some(FrameKind::QueueDelete) => decode!(QueueDelete),
+        Some(FrameKind::QueueEdit) => decode!(QueueEdit),
         Some(FrameKind::QueueDescribe) => decode!(QueueDescribe),
         Some(FrameKind::QueueDescribeReply) => decode!(QueueDescribeReply),
         Some(FrameKind::PeerHello) => decode!(fixed PeerHello),

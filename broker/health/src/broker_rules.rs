@@ -271,6 +271,33 @@ fn check_activity(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
             let advice = "see `corelog group lag`; raise the topic's retention, or add members; this ends after 10 minutes without a loss";
             round.add(Condition::GroupLostRecords, name, summary, advice);
         }
+        _ => check_queue(round, fault),
+    }
+}
+
+fn check_queue(round: &mut Round<'_>, fault: &Fault) {
+    match fault {
+        Fault::QueueOutOfMemory { name, topic, index } => {
+            let summary = format!(
+                "queue {name:?} of topic {topic} holds back jobs in partition {index}: its retries, delays and keys fill an eighth of `memory.shard_bytes`"
+            );
+            let advice = "raise `memory.shard_bytes`, or let the waiting jobs run: see `corelog queue describe` and `corelog queue release`";
+            round.add(Condition::QueueStuck, format!("{topic}/{name}"), summary, advice);
+        }
+        Fault::DeadLettersStalled { name, topic, index } => {
+            let summary = format!(
+                "queue {name:?} of topic {topic} cannot write the dead letters of partition {index}"
+            );
+            let advice = "the log of the partition's leader names the cause; mend the dead-letter topic, or choose another with `corelog queue alter`";
+            round.add(Condition::QueueStuck, format!("{topic}/{name}/dead"), summary, advice);
+        }
+        Fault::QueueLostJobs { name, topic, index, records } => {
+            let summary = format!(
+                "queue {name:?} of topic {topic} has lost {records} unfinished jobs of partition {index} to retention or a trim"
+            );
+            let advice = "raise the topic's retention, add workers, or delete the queue if it is unused; this ends after 10 minutes without a loss";
+            round.add(Condition::QueueLostJobs, format!("{topic}/{name}"), summary, advice);
+        }
         _ => {}
     }
 }

@@ -46,4 +46,6 @@ conditions! {
     ProducersEvicted: "producers_evicted", Degraded;
     GroupStuck: "group_stuck", Degraded;
     GroupLostRecords: "group_lost_records", Degraded;
+    QueueStuck: "queue_stuck", Degraded;
+    QueueLostJobs: "queue_lost_jobs", Degraded;
 }

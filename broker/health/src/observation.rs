@@ -83,5 +83,5 @@ pub struct Inventory {
     /// Groups that this shard coordinates, the stuck ones first.
     pub groups: Vec<GroupSummary>,
     /// Problems of these groups, and of those that the list omits.
-    pub group_faults: Vec<Fault>,
+    pub consumer_faults: Vec<Fault>,
 }

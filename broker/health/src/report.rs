@@ -122,6 +122,25 @@ pub enum Fault {
         index: u32,
         records: u64,
     },
+    /// A queue holds back jobs in this partition, because its state may not grow.
+    QueueOutOfMemory {
+        name: Box<str>,
+        topic: Box<str>,
+        index: u32,
+    },
+    /// The rejected jobs of a queue wait, because their dead letters cannot be written.
+    DeadLettersStalled {
+        name: Box<str>,
+        topic: Box<str>,
+        index: u32,
+    },
+    /// Jobs were deleted before a queue had finished them.
+    QueueLostJobs {
+        name: Box<str>,
+        topic: Box<str>,
+        index: u32,
+        records: u64,
+    },
     /// A certificate in the file of this `setting` ends soon, or has ended.
     CertificateEnds {
         setting: Box<str>,
@@ -222,6 +241,9 @@ variants!(Fault {
     20 => FileLost { lane, directory, problem },
     30 => GroupStandstill { name, topic, index, offset, removals, reason },
     31 => GroupLostRecords { name, topic, index, records },
+    32 => QueueOutOfMemory { name, topic, index },
+    33 => DeadLettersStalled { name, topic, index },
+    34 => QueueLostJobs { name, topic, index, records },
     40 => CertificateEnds { setting, seconds_left },
     41 => KeysNotReloaded { problem },
     42 => AuditDropped { dropped, unstored },

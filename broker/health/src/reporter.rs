@@ -78,7 +78,7 @@ impl Reporter {
         }
         self.recent.retain(|_, until| now < *until);
         report.faults.extend(self.recent.keys().cloned());
-        report.faults.extend(self.inventories.iter().flat_map(|it| &it.group_faults).cloned());
+        report.faults.extend(self.inventories.iter().flat_map(|it| &it.consumer_faults).cloned());
         report.truncate();
         report
     }

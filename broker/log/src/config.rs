@@ -29,6 +29,15 @@ pub struct Compaction {
     pub tombstone_ms: u64,
 }
 
+/// Which records the cleaner removes from the middle of a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Thinning {
+    /// Records that a later one with the same key supersedes.
+    ByKey(Compaction),
+    /// Records that the state partition lists as [removed jobs](corelog_base::removed_jobs).
+    FinishedJobs,
+}
+
 /// One flat list, since these are independent settings, and most places need only one or two of them.
 #[derive(Clone, Debug)]
 pub struct LogConfig {
@@ -142,7 +151,7 @@ impl LogConfig {
         assert!(self.reserve_least_bytes <= self.reserve_bytes);
     }
 
-    pub(super) fn ticks(&self, count: u64) -> Nanos {
+    pub fn ticks(&self, count: u64) -> Nanos {
         Nanos(self.retention_every.0 * count)
     }
 

@@ -78,7 +78,7 @@ mod writer;
 mod zero_fill;
 
 use common::{Common, Purpose};
-pub use config::{Compaction, LogConfig, Retention};
+pub use config::{Compaction, LogConfig, Retention, Thinning};
 use corelog_base::io::disk::{DiskDone, DiskOrder, OpId};
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Monotonic;
@@ -501,7 +501,7 @@ impl Log {
     /// Deletes a partition for good. The cleaner frees its space.
     pub fn delete_partition(&mut self, partition: PartitionId) {
         self.partitions.delete(partition);
-        self.set_compaction(partition, None);
+        self.set_thinning(partition, None);
     }
 
     /// False during recovery, and forever if it failed. The bounds of partitions are not reliable then, and reads fail.

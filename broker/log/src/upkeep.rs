@@ -20,7 +20,7 @@ use super::format::upkeep::{ClockStep, Tombstones};
 use super::partitions::Partition;
 use super::reserve::ReserveAccess;
 use super::retention::{LaneTime, Retainer};
-use super::{Compaction, Io, Log, State};
+use super::{Io, Log, State, Thinning};
 
 /// Ticks between two lane checkpoints, at least, unless the clock jumps.
 const CHECKPOINT_TICKS: u64 = 3;
@@ -67,19 +67,31 @@ impl Upkeep {
 }
 
 impl Log {
-    /// Compacts a partition by key from now on, or no longer.
-    pub fn set_compaction(&mut self, partition: PartitionId, policy: Option<Compaction>) {
+    /// Thins a partition from now on, or no longer.
+    pub fn set_thinning(&mut self, partition: PartitionId, policy: Option<Thinning>) {
         self.upkeep.compactor.set_policy(partition, policy);
+    }
+
+    /// The leader has listed so many further records of a partition as removed jobs. A round begins when that repays its scan.
+    pub fn on_jobs_removed(&mut self, partition: PartitionId, records: u64) {
+        self.upkeep.compactor.on_jobs_removed(partition, records);
     }
 
     /// Moves a partition's log start to `offset`, at most to the high watermark. [`super::LogEvent::LogStartMoved`]
     /// follows when that is committed. The request is forgotten if this replica stops leading.
     pub fn delete_before(&mut self, partition: PartitionId, offset: Offset) {
+        if self.replica.epoch_started && self.partitions.get(partition).is_some() {
+            self.delete_before_at_next_tick(partition, offset);
+            self.upkeep.tick_before(Monotonic(0));
+        }
+    }
+
+    /// Like [`Self::delete_before`], for frequent calls: one entry serves all those of a tick.
+    pub fn delete_before_at_next_tick(&mut self, partition: PartitionId, offset: Offset) {
         if let Some(partition) =
             self.partitions.get(partition).filter(|_| self.replica.epoch_started)
         {
             self.upkeep.retention.request(partition, offset);
-            self.upkeep.tick_before(Monotonic(0));
         }
     }
 

@@ -86,6 +86,7 @@ fn write_queues(page: &mut Exposition, all: &QueueList, count_max: usize) {
     for it in queues() {
         for (state, count) in [
             ("waiting", it.waiting),
+            ("delayed", it.delayed),
             ("leased", it.leased),
             ("retrying", it.retrying),
             ("rejecting", it.rejecting),
@@ -94,17 +95,20 @@ fn write_queues(page: &mut Exposition, all: &QueueList, count_max: usize) {
         }
     }
     page.family(
-        "queue_oldest_record_age_seconds",
-        "Time since the oldest unfinished record of a queue was sent, also if it is delayed.",
+        "queue_overdue_seconds",
+        "Time for which the oldest due record of a queue has waited for a worker.",
     );
     for it in queues() {
-        page.sample(&[("topic", &it.topic), ("queue", &it.queue)], it.oldest_seconds);
+        page.sample(&[("topic", &it.topic), ("queue", &it.queue)], it.overdue_seconds);
     }
     page.family("queue_finished_records_total", "Finished records since the creation of a queue.");
     for it in queues() {
-        for (outcome, count) in
-            [("accepted", it.accepted), ("rejected", it.rejected), ("expired", it.expired)]
-        {
+        for (outcome, count) in [
+            ("accepted", it.accepted),
+            ("rejected", it.rejected),
+            ("expired", it.expired),
+            ("canceled", it.canceled),
+        ] {
             page.sample(
                 &[("topic", &it.topic), ("queue", &it.queue), ("outcome", &outcome)],
                 count,

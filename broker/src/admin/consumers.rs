@@ -110,22 +110,25 @@ pub fn group(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, H
 pub struct QueueSum {
     pub topic: String,
     pub queue: String,
+    /// Never delivered, and not known to be delayed.
     pub waiting: u64,
+    pub delayed: u64,
     pub leased: u64,
     pub retrying: u64,
     pub rejecting: u64,
     pub accepted: u64,
     pub rejected: u64,
     pub expired: u64,
-    /// Age of the oldest unfinished record. 0 if there is none.
-    pub oldest_seconds: u64,
+    pub canceled: u64,
+    /// Time for which the next record has been due. 0 if there is none.
+    pub overdue_seconds: u64,
     dead_letter_topic: Option<String>,
 }
 
 /// The queues of some topics.
 #[derive(Debug, Default)]
 pub struct QueueList {
-    /// Sorted by the age of the oldest record, then by the number of waiting records, descending.
+    /// Sorted by the time for which the next record has been due, then by the number of waiting records, descending.
     pub queues: Vec<QueueSum>,
     /// The topics that gave no answer in time.
     pub unknown_topics: Vec<String>,
@@ -158,30 +161,29 @@ impl QueueList {
                 _ => list.unknown_topics.push(topic.clone()),
             }
         }
-        list.queues.sort_by_key(|queue| Reverse((queue.oldest_seconds, queue.waiting)));
+        list.queues.sort_by_key(|queue| Reverse((queue.overdue_seconds, queue.waiting)));
         list
     }
 }
 
 fn queue_sum(admin: &Admin, topic: &str, queue: String) -> Result<QueueSum, Error> {
     let partitions = admin.describe_queue(topic, &queue, 1)?;
-    let mut oldest = None;
-    for (partition, status) in (0..).zip(&partitions) {
-        oldest = oldest.max(admin.oldest_job_age(topic, partition, status)?);
-    }
+    let overdue_ms = partitions.iter().map(|status| status.overdue_ms).max();
     let sum = |count: fn(&QueueStatus) -> u64| partitions.iter().map(count).sum();
     let settings = partitions.first().and_then(|it| it.settings.as_ref());
     Ok(QueueSum {
         topic: topic.into(),
         queue,
-        waiting: sum(|it| it.waiting),
+        waiting: sum(|it| it.waiting.saturating_sub(it.delayed)),
+        delayed: sum(|it| it.delayed),
         leased: sum(|it| it.leased),
         retrying: sum(|it| it.retrying),
         rejecting: sum(|it| it.rejecting),
         accepted: sum(|it| it.accepted),
         rejected: sum(|it| it.rejected),
         expired: sum(|it| it.expired),
-        oldest_seconds: oldest.unwrap_or_default().as_secs(),
+        canceled: sum(|it| it.canceled),
+        overdue_seconds: overdue_ms.unwrap_or(0) / 1_000,
         dead_letter_topic: settings.map(|it| it.dead_letter_topic.clone()),
     })
 }

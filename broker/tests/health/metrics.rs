@@ -165,7 +165,7 @@ fn groups_and_queues_that_are_furthest_behind_come_first_and_omissions_are_count
 
     until(|| broker.metric(r#"group_lag_seconds{group="late",topic="orders"}"#), |age| *age >= 1.0);
     assert_eq!(broker.metric(r#"group_lag_records{group="late",topic="orders"}"#), 3.0);
-    let oldest = r#"queue_oldest_record_age_seconds{topic="orders",queue="late"}"#;
+    let oldest = r#"queue_overdue_seconds{topic="orders",queue="late"}"#;
     until(|| broker.metric(oldest), |age| *age >= 1.0);
     until(|| broker.metric("groups_omitted"), |count| *count == 70.0);
     assert_eq!(broker.metric("queues_omitted"), 1.0);
@@ -178,7 +178,7 @@ fn groups_and_queues_that_are_furthest_behind_come_first_and_omissions_are_count
     assert!(broker.json(&["group", "lag", "late"])[0]["lag_seconds"].as_u64() >= Some(1));
     assert_eq!(broker.json(&["group", "lag", "current0"])[0]["lag_seconds"], 0);
     let queue = broker.json(&["queue", "describe", "orders", "--queue", "late"]);
-    assert!(queue["partitions"][0]["oldest_seconds"].as_u64() >= Some(1));
+    assert!(queue["partitions"][0]["overdue_seconds"].as_u64() >= Some(1));
 }
 
 #[test]

@@ -312,14 +312,14 @@ pub struct PlanOptions {
 
 #[derive(Args, Debug)]
 pub struct Retention {
-    /// Time for which records are kept, as in 12h or 7d, or "forever". New topics: 30d, unless the policy is compact.
+    /// Time for which records are kept, as in 12h or 7d, or "forever". New topics: 30d, unless the policy is compact or queue.
     #[arg(long, value_name = "TIME")]
     pub retention: Option<Age>,
     /// Minimum size up to which each partition is kept, as in 500MiB or 10GiB, or "unlimited".
     #[arg(long, value_name = "BYTES")]
     pub retention_bytes: Option<Bytes>,
-    /// Which records are removed: delete (beyond the retention; default), compact (all but the latest of each key), or
-    /// compact,delete (both). Compacted topics refuse records without a key.
+    /// Which records are removed: delete (beyond the retention; default), compact (all but the latest of each key),
+    /// compact,delete (both), or queue (those that all work queues have finished). Compacted topics refuse records without a key.
     #[arg(long, value_name = "POLICY")]
     pub policy: Option<CleanupPolicy>,
     /// Compaction leaves records alone that are younger than this. Default 0s.

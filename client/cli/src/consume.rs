@@ -1,7 +1,7 @@
 //! `corelog consume`: prints the records between two positions.
 
 pub mod format;
-mod member;
+pub mod member;
 mod span;
 
 use std::collections::BTreeSet;

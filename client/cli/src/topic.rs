@@ -61,7 +61,7 @@ fn new_settings(partitions: u32, retention: &Retention) -> Result<TopicSettings,
     let given = changes_of(retention);
     let cleanup = Cleanup::default().with(given.cleanup);
     let defaults = match cleanup.policy {
-        CleanupPolicy::Delete if cleanup != Cleanup::default() => {
+        policy if !policy.compacts() && cleanup != Cleanup { policy, ..Cleanup::default() } => {
             return Err(Failure::new(
                 Exit::Input,
                 "times of compaction are given, but the topic is not compacted",
@@ -70,6 +70,7 @@ fn new_settings(partitions: u32, retention: &Retention) -> Result<TopicSettings,
         }
         CleanupPolicy::Delete | CleanupPolicy::CompactDelete => TopicSettings::new(partitions),
         CleanupPolicy::Compact => TopicSettings::compacted(partitions),
+        CleanupPolicy::Queue => TopicSettings::queue(partitions),
     };
     // In the protocol, unlimited retention is an absent value.
     Ok(TopicSettings {
@@ -233,7 +234,11 @@ fn print_description(
         ("END", Column::Number),
         // After compaction, some offsets have no record.
         (
-            if info.settings.cleanup.policy.compacts() { "OFFSETS" } else { "RECORDS" },
+            if info.settings.cleanup.policy == CleanupPolicy::Delete {
+                "RECORDS"
+            } else {
+                "OFFSETS"
+            },
             Column::Number,
         ),
     ]);
@@ -418,6 +423,13 @@ fn retention_text(info: &TopicInfo) -> String {
         }
     };
     let Cleanup { policy, lag_ms_min, lag_ms_max, tombstone_ms } = info.settings.cleanup;
+    if policy == CleanupPolicy::Queue {
+        let has_limit = info.settings.retention_ms.or(info.settings.retention_bytes).is_some();
+        let limit = if has_limit { format!(", and at most: {kept}") } else { String::new() };
+        return format!(
+            "{partitions}, policy queue: jobs kept until all queues have finished them{limit}"
+        );
+    }
     if !policy.compacts() {
         return format!("{partitions}, {kept}");
     }

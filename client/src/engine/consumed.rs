@@ -74,6 +74,12 @@ impl ConsumedRecord {
         self.get().headers
     }
 
+    /// Value of the last header with this name, if it is text.
+    #[must_use]
+    pub fn header(&self, name: &str) -> Option<&str> {
+        str::from_utf8(self.headers().filter(|header| header.name == name).last()?.value?).ok()
+    }
+
     /// All fields, borrowed.
     #[must_use]
     pub fn get(&self) -> FetchedRecord<'_> {

@@ -16,11 +16,16 @@ use super::time::{MILLIS, Monotonic, Wall};
 use super::{Effect, Effects, FlushId, Outgoing, ProducerConfig};
 use crate::{Durability, Error, Partitioner, Record, Refusal, partition_of_key};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::batch::{BATCH_HEADER_BYTES, NewRecord, PushError, record_bytes_max};
+use corelog_protocol::batch::{
+    BATCH_HEADER_BYTES, Delays, Header, NewRecord, PushError, record_bytes_max,
+};
 use corelog_protocol::compression::Codec;
 use corelog_protocol::produce::Produce;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+
+const INVALID_DELAY: &str =
+    "the headers `corelog-delay-ms` and `corelog-not-before-ms` need an integer of milliseconds";
 
 /// Hard limit of the protocol for a frame, whatever a broker announces.
 pub(super) const FRAME_BYTES_HARD: usize = 16 << 20;
@@ -84,6 +89,21 @@ impl<T> Producer<T> {
         }
     }
 
+    /// Accepts a record with its due time as one more header.
+    #[cold]
+    fn accept_delayed(
+        &mut self,
+        cx: &mut Context,
+        record: &Record<'_>,
+        due: crate::queue::Due,
+        wall: Wall,
+        token: T,
+    ) -> Result<Sendable, (Error, T)> {
+        let (name, value) = due.header();
+        let headers = [record.headers, &[Header { name, value: Some(value.as_bytes()) }]].concat();
+        self.accept(cx, &Record { headers: &headers, due: None, ..*record }, wall, token)
+    }
+
     /// Accepts a record, and sends nothing yet.
     pub(super) fn accept(
         &mut self,
@@ -92,6 +112,9 @@ impl<T> Producer<T> {
         wall: Wall,
         token: T,
     ) -> Result<Sendable, (Error, T)> {
+        if let Some(due) = record.due {
+            return self.accept_delayed(cx, record, due, wall, token);
+        }
         self.accepted_at = wall;
         let new = NewRecord {
             timestamp: record.timestamp_ms.unwrap_or(wall.0),
@@ -112,6 +135,14 @@ impl<T> Producer<T> {
             Ok(topic) => topic,
             Err(error) => return Err((error, token)),
         };
+        if !record.headers.is_empty() {
+            let mut delays = Delays::default();
+            delays.add(record.headers.iter().copied());
+            if delays.has_invalid {
+                return Err((Error::InvalidRecord(INVALID_DELAY), token));
+            }
+            cx.topics[topic].has_delays |= delays != Delays::default();
+        }
         let kind = BatchKind {
             level: record.level.unwrap_or(cx.config.producer.durability),
             stages: record.stages,
@@ -434,6 +465,7 @@ impl<T> Producer<T> {
             timeout_ms: remaining_ms.clamp(1, u64::from(u32::MAX)) as u32,
             durability,
             want_stages: batch.kind.stages,
+            check_delays: cx.topics[partition.topic].has_delays,
             sent_before: batch.outcome_unknown,
             former: batch.earlier.named(),
         };

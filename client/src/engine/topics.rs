@@ -30,6 +30,8 @@ pub(super) struct Topic {
     pub partition_count: u32,
     /// The topic refuses records without a key.
     pub is_compacted: bool,
+    /// This client has sent the topic a delayed record, so brokers have to check the delays of its batches.
+    pub has_delays: bool,
     /// Indexes of the partitions in [`Topics::partitions`]. Longer than `partition_count` if the topic was recreated
     /// with fewer.
     pub partitions: Vec<usize>,
@@ -151,6 +153,7 @@ impl Topic {
             is_known: false,
             partition_count: 0,
             is_compacted: false,
+            has_delays: false,
             partitions: Vec::new(),
             replicas: BTreeMap::new(),
             described_at: Monotonic(0),

@@ -16,6 +16,7 @@ use crate::{
     ConfigChange, Error, Offset, SlowRequestsReply, SpaceReply, StatusReply, TopicChanges,
     TopicConfig, TopicInfo, TopicSettings, TopicSpace, TopicSummary,
 };
+use std::ops::Range;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -117,7 +118,9 @@ impl Admin {
         queue_settings(topic: &str, queue: &str) -> QueueSettings;
         list_queues(topic: &str) -> Vec<String>;
         describe_queue(topic: &str, queue: &str, oldest: u32) -> Vec<QueueStatus>;
-        oldest_job_age(topic: &str, partition: u32, status: &QueueStatus) -> Option<Duration>;
+        release_jobs(topic: &str, queue: &str, partition: u32, offsets: Range<Offset>) -> u64;
+        cancel_jobs(topic: &str, queue: &str, partition: u32, offsets: Range<Offset>) -> u64;
+        purge_queue(topic: &str, queue: &str) -> u64;
         delete_queue(topic: &str, queue: &str) -> ();
         redrive(topic: &str, queue: &str) -> u64;
     }

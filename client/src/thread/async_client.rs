@@ -29,7 +29,7 @@ use std::sync::atomic::Ordering;
 /// ```
 #[derive(Clone, Debug)]
 pub struct AsyncClient {
-    client: Client,
+    pub(super) client: Client,
 }
 
 /// Sends records from async code. Cheap to clone. Records sent by one task keep their order within a partition.
@@ -89,6 +89,12 @@ impl AsyncClient {
     /// As for [`Client::queue`].
     pub fn queue(&self, config: QueueConfig) -> Result<QueueWorker, Error> {
         self.client.queue(config)
+    }
+
+    /// Like [`consumer_with`](Self::consumer_with), with the default settings.
+    #[must_use]
+    pub fn consumer(&self) -> Consumer {
+        self.client.consumer()
     }
 
     /// Creates a consumer without a group. Read it as a stream or with [`Consumer::next_batch`]: its iterators, and its

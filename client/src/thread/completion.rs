@@ -45,7 +45,8 @@ impl Completion {
         std::future::poll_fn(|context| self.answer.poll(context)).await
     }
 
-    /// Blocks until the request is durable on a quorum, or has failed. That takes at most about 30 s.
+    /// Blocks until the request is durable on a quorum, or has failed. That takes at most about 30 s. The final answer to a
+    /// job waits out an outage of any length, unless its worker is closed or dropped.
     ///
     /// # Errors
     /// [`Error::NotAssigned`] or a refusal with `UnknownMember` if the partitions belong to another member by now, or the

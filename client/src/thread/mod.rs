@@ -24,6 +24,7 @@ mod outbox;
 mod poller;
 mod producer;
 mod queue_admin;
+mod runner;
 mod signal;
 mod socket;
 mod standby;
@@ -44,6 +45,7 @@ pub use group_admin::{PartitionLag, Reset, ResetTo};
 pub use group_ranking::{Lag, RankedGroup};
 pub use producer::{CallbackProducer, Producer};
 pub use queue_admin::QueueStart;
+pub use runner::{JobResult, JobRunner};
 pub use stream::Batches;
 pub use worker::{Job, QueueWorker};
 

@@ -1,4 +1,4 @@
-//! Administration of queues: create, alter, describe, delete, redrive.
+//! Administration of queues: create, alter, describe, delete, release, cancel, redrive.
 //!
 //! Each partition stores its own part of a queue. A change goes through the partitions in order, and may be repeated if
 //! it fails on the way. Partitions that lack the queue take its settings from partition 0.
@@ -6,14 +6,16 @@
 use super::async_admin::{AsyncAdmin, WRONG_KIND};
 use super::async_client::AsyncProducer;
 use crate::engine::{AdminReply, AdminRequest, QueueConfig};
-use crate::{Durability, Error, ErrorCode, Header, Offset, Position, Record, Refusal};
+use crate::{
+    CleanupPolicy, Durability, Error, ErrorCode, Header, Offset, Position, Record, Refusal,
+};
 use corelog_protocol::message::queue_headers::{ONLY_QUEUE, ORIGIN, TRUNCATED};
 use corelog_protocol::message::{
-    AckAction, HIDDEN_TOPIC, QUEUE_RECORDS_MAX, QueueAck, QueueConfigure, QueueDelete,
-    QueueDescribe, QueueFetch, QueuePending, QueueRecord, QueueReply, QueueRequest, QueueSettings,
-    QueueStatus,
+    AckAction, EditAction, HIDDEN_TOPIC, QUEUE_RECORDS_MAX, QueueAck, QueueConfigure, QueueDelete,
+    QueueDescribe, QueueEdit, QueueFetch, QueuePending, QueueRecord, QueueReply, QueueRequest,
+    QueueSettings, QueueStatus,
 };
-use std::time::Duration;
+use std::ops::Range;
 
 /// Dead letters that a redrive leases at a time.
 const REDRIVE_RECORDS: u32 = 200;
@@ -21,8 +23,10 @@ const REDRIVE_RECORDS: u32 = 200;
 /// The first record of a new queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum QueueStart {
-    /// The oldest record of the topic.
+    /// The oldest record of the topic. Records that a deleted queue of the same name has finished are left out.
     Beginning,
+    /// The oldest record of the topic, even if a deleted queue of the same name has finished it.
+    Replay,
     /// The next record that is sent.
     End,
 }
@@ -37,11 +41,9 @@ impl AsyncAdmin {
         config: &QueueConfig,
         start: QueueStart,
     ) -> Result<QueueSettings, Error> {
-        self.configure_queue(
-            config,
-            QueueConfigure { start_at_end: start == QueueStart::End, ..config.creation() },
-        )
-        .await
+        let (start_at_end, replay) = (start == QueueStart::End, start == QueueStart::Replay);
+        let request = QueueConfigure { start_at_end, replay, ..config.creation() };
+        self.configure_queue(config, request).await
     }
 
     /// Replaces the settings of a queue, also while it is in use. Running leases keep their deadlines.
@@ -76,6 +78,8 @@ impl AsyncAdmin {
 
     /// Returns the status of a queue by partition, each with its `oldest` unfinished records, at most 1,000.
     ///
+    /// With `oldest` above 0 the leaders also read the due times of the waiting records, for up to 200 ms each.
+    ///
     /// # Errors
     /// As for [`queue_settings`](Self::queue_settings).
     pub async fn describe_queue(
@@ -105,6 +109,7 @@ impl AsyncAdmin {
                 queue: queue.into(),
                 settings,
                 waiting,
+                uncounted: waiting,
                 oldest,
                 ..QueueStatus::default()
             });
@@ -112,23 +117,73 @@ impl AsyncAdmin {
         Ok(all)
     }
 
-    /// Returns the time since the oldest unfinished record of a partition was appended, also if it is delayed. `status`
-    /// comes from [`describe_queue`](Self::describe_queue), with `oldest` above 0. `None`: there is no such record, or
-    /// it is unreadable.
+    /// Makes the leased and retrying jobs with these offsets due at once. Returns their number. The delivery of a leased job
+    /// does not count, and its worker can no longer answer it.
     ///
     /// # Errors
-    /// The reason for which the leader could not be asked.
-    pub async fn oldest_job_age(
+    /// As for [`queue_settings`](Self::queue_settings).
+    pub async fn release_jobs(
         &self,
         topic: &str,
+        queue: &str,
         partition: u32,
-        status: &QueueStatus,
-    ) -> Result<Option<Duration>, Error> {
-        let Some(oldest) = status.oldest.first() else { return Ok(None) };
-        Ok(self.offsets(topic, partition, Position::Offset(oldest.offset)).await?.age)
+        offsets: Range<Offset>,
+    ) -> Result<u64, Error> {
+        self.edit_queue(topic, queue, partition, EditAction::Release, offsets).await
     }
 
-    /// Deletes the state of a queue. The records stay in the topic, and running workers get an error.
+    /// Finishes the unfinished jobs with these offsets, without a further delivery and without dead letters. Returns their
+    /// number. Other queues and the consumers of the topic still get the records.
+    ///
+    /// # Errors
+    /// As for [`queue_settings`](Self::queue_settings).
+    pub async fn cancel_jobs(
+        &self,
+        topic: &str,
+        queue: &str,
+        partition: u32,
+        offsets: Range<Offset>,
+    ) -> Result<u64, Error> {
+        self.edit_queue(topic, queue, partition, EditAction::Cancel, offsets).await
+    }
+
+    /// [Cancels](Self::cancel_jobs) all unfinished jobs of a queue. Returns their number.
+    ///
+    /// # Errors
+    /// As for [`queue_settings`](Self::queue_settings).
+    pub async fn purge_queue(&self, topic: &str, queue: &str) -> Result<u64, Error> {
+        let mut count = 0;
+        for partition in 0..self.describe_topic(topic).await?.settings.partitions {
+            count += self.cancel_jobs(topic, queue, partition, Offset(0)..Offset(u64::MAX)).await?;
+        }
+        Ok(count)
+    }
+
+    async fn edit_queue(
+        &self,
+        topic: &str,
+        queue: &str,
+        partition: u32,
+        action: EditAction,
+        Range { start: first, end }: Range<Offset>,
+    ) -> Result<u64, Error> {
+        let settings = self.queue_settings(topic, queue).await?;
+        // A partition that no worker has reached lacks the queue.
+        if partition > 0 {
+            let create = QueueConfig { settings, ..QueueConfig::named(topic, queue) }.creation();
+            self.ask_status(topic, partition, QueueRequest::Configure(create)).await?;
+        }
+        let (queue, end) = (queue.into(), end.max(first));
+        let edit = QueueEdit { queue, action, first, end, ..QueueEdit::default() };
+        match self.ask(AdminRequest::queue(topic, partition, QueueRequest::Edit(edit))).await? {
+            AdminReply::Queue(QueueReply::Describe(reply)) => Ok(reply.edited),
+            _ => Err(WRONG_KIND),
+        }
+    }
+
+    /// Deletes a queue. Running workers get an error. The records stay in the topic, unless its policy is `queue` and all its
+    /// other queues have finished them. A later queue of the same name does not
+    /// deliver the finished records again, unless it is created with [`QueueStart::Replay`].
     ///
     /// # Errors
     /// As for [`queue_settings`](Self::queue_settings).
@@ -170,11 +225,18 @@ impl AsyncAdmin {
         }
         let partitions = match self.describe_topic(&dead).await {
             Err(Error::UnknownTopic(_)) => 0,
+            // The redrive accepts all letters, also those of other queues.
+            Ok(info) if info.settings.cleanup.policy == CleanupPolicy::Queue => {
+                return Err(Error::InvalidArgument(
+                    "a redrive would remove other dead letters from a topic with the policy queue: give the dead-letter topic the policy delete",
+                ));
+            }
             info => info?.settings.partitions,
         };
         let name = format!("redrive-{:08x}", crc32c::crc32c(format!("{topic}/{queue}").as_bytes()));
         let settings = QueueSettings { deliveries_max: 0, ..QueueSettings::default() };
-        let (letters, mut count) = (QueueConfig { topic: dead, queue: name, settings }, 0);
+        let (letters, mut count) =
+            (QueueConfig { settings, ..QueueConfig::named(&dead, &name) }, 0);
         for partition in 0..partitions {
             count += self.redrive_partition(&letters, partition, topic, queue).await?;
         }

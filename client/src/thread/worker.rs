@@ -6,15 +6,16 @@ use super::delivery::Token;
 use super::signal::Signal;
 use super::{Client, Inner};
 use crate::Error;
-use crate::engine::{Ack, ConsumerId, QueueConfig, QueueError, Receipt, Worker};
+use crate::engine::{Ack, ConsumerId, QueueConfig, QueueError, Receipt, RequestId, Worker};
 use corelog_protocol::message::QueueRecord;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-/// Leases the records of a queue. A topic may have more workers than partitions.
+/// Leases the records of a queue. A topic may have more workers than partitions. [`Client::worker`] has a ready-made loop.
 ///
 /// ```no_run
 /// # use corelog::{Builder, queue::QueueConfig};
@@ -47,6 +48,8 @@ pub struct QueueWorker {
 
 /// A leased record. It may move to another thread or task. Dropping it without an answer releases it.
 ///
+/// The client renews the lease while the job is held, up to [`QueueConfig::processing_max`].
+///
 /// Each answer returns a [`Completion`]. Awaiting that sends the answer at once, and tells whether it is durable.
 /// Otherwise the answer travels with the worker's next fetch, or after at most 25 ms.
 #[derive(Debug)]
@@ -55,6 +58,22 @@ pub struct Job {
     handle: Option<Arc<Handle>>,
     receipt: Receipt,
     record: QueueRecord,
+    /// Set if a runner answers the job, unless its handler does. True once one of them has done so.
+    is_answered: Option<Arc<AtomicBool>>,
+}
+
+/// A runner's part of a job that it has passed to a handler. Dropping it releases the job, unless that is answered.
+#[derive(Debug)]
+pub(super) struct Outstanding {
+    handle: Arc<Handle>,
+    receipt: Receipt,
+    is_answered: Arc<AtomicBool>,
+}
+
+/// Ends a watch of a lease if its future is dropped.
+struct Watching<'a> {
+    handle: &'a Handle,
+    call: Option<RequestId>,
 }
 
 /// Keeps the engine's worker alive for its jobs.
@@ -89,7 +108,8 @@ impl QueueWorker {
     /// Waits for the next job. Canceling loses no job.
     ///
     /// # Errors
-    /// The topic or the queue was deleted, or a partition has failed for 30 s. The worker stays usable.
+    /// The topic or the queue was deleted, the queue has other settings than the chosen ones, or a partition has failed for
+    /// 30 s. The worker stays usable.
     pub async fn recv(&mut self) -> Result<Job, QueueError> {
         Ok(self.recv_batch(1).await?.remove(0))
     }
@@ -140,20 +160,38 @@ impl QueueWorker {
         self.handle.ack(&receipts.into_iter().collect::<Vec<_>>(), ack)
     }
 
-    /// Completes when all answers so far have ended. Async programs await this before they exit.
+    /// Completes when all answers so far have ended. Async programs await this before they exit. It fails if the
+    /// brokers were unreachable for so long that an answer was given up.
     pub fn close(self) -> Completion {
         Completion::begin(&self.handle.inner, |engine, now, effects| {
             engine.worker(now, self.handle.id, effects, |it| it.drain())
         })
     }
 
+    pub(super) fn holds_isolated(&self) -> bool {
+        self.handle.act(|worker| worker.holds_isolated()).unwrap_or(false)
+    }
+
+    /// Gives back the records that arrive from now on.
+    pub(super) fn stop_fetching(&self) {
+        self.handle.act(|worker| worker.cancel());
+    }
+
     fn shared(&self) -> Arc<Shared> {
         Arc::clone(&self.handle.inner.shared)
     }
 
-    fn poll(&self, context: &mut Context<'_>, count: usize) -> Poll<Result<Vec<Job>, QueueError>> {
-        let job =
-            |(receipt, record)| Job { handle: Some(Arc::clone(&self.handle)), receipt, record };
+    pub(super) fn poll(
+        &self,
+        context: &mut Context<'_>,
+        count: usize,
+    ) -> Poll<Result<Vec<Job>, QueueError>> {
+        let job = |(receipt, record)| Job {
+            handle: Some(Arc::clone(&self.handle)),
+            receipt,
+            record,
+            is_answered: None,
+        };
         loop {
             match self.handle.act(|worker| worker.take(count)) {
                 Some(Some(leased)) => {
@@ -217,26 +255,82 @@ impl Job {
         self.finish(&Ack::Reject(reason.into()))
     }
 
-    /// Keeps the lease for at least `length` from now.
-    pub fn renew(&self, length: Duration) -> Completion {
-        self.send(&Ack::Renew(Some(length)))
+    /// Gives the job back untouched, for example at a shutdown. It is due at once, and this delivery does not count.
+    pub fn give_back(self) -> Completion {
+        self.finish(&Ack::Return)
     }
 
-    /// Keeps the lease running without the job. [`QueueWorker::ack`] takes the receipt, also in another process.
+    /// Keeps the lease for at least `length` from now, even if this process stops for that long. Held jobs need no such call.
+    pub fn renew(&self, length: Duration) -> Completion {
+        self.handle().ack(&[self.receipt], &Ack::Renew(Some(length)))
+    }
+
+    /// The time at which the lease ends, unless a renewal is confirmed before. It is not in the future if the lease has ended,
+    /// or may have. A broker also ends the lease 5 s after the worker's connection has closed, if the worker stays away.
+    #[must_use]
+    pub fn deadline(&self) -> Instant {
+        // The clock is read first, so that the result is never too late.
+        Instant::now()
+            + self.handle().act(|worker| worker.time_left(self.receipt)).unwrap_or_default()
+    }
+
+    /// Completes when another worker may have the job: a renewal was refused, or the [`deadline`](Self::deadline) has passed.
+    ///
+    /// A handler that must not run twice at a time stops then. After an outage of the brokers the lease may still be valid, and
+    /// an answer is worth a try.
+    pub async fn lease_lost(&self) {
+        let handle = self.handle();
+        let mut watching = Watching { handle, call: None };
+        let ended = Completion::begin(&handle.inner, |engine, now, effects| {
+            watching.call =
+                engine.worker(now, handle.id, effects, |worker| worker.watch_lease(self.receipt));
+            watching.call
+        });
+        // An error means that the client is closed, which ends the renewals too.
+        _ = ended.await;
+    }
+
+    /// Lets the lease run on without the job and without renewals, also after this process has ended. [`QueueWorker::ack`] takes
+    /// the receipt, also in another process.
     #[must_use]
     pub fn detach(mut self) -> Receipt {
-        self.handle = None;
+        self.disarm().act(|worker| worker.detach(self.receipt));
         self.receipt
     }
 
-    fn finish(mut self, ack: &Ack) -> Completion {
-        let completion = self.send(ack);
-        self.handle = None;
-        completion
+    /// From now on, dropping the job does not release it.
+    pub(super) fn leave_answer_to_runner(&mut self) -> Outstanding {
+        let is_answered = Arc::clone(self.is_answered.insert(Arc::default()));
+        Outstanding { handle: Arc::clone(self.handle()), receipt: self.receipt, is_answered }
     }
 
-    fn send(&self, ack: &Ack) -> Completion {
-        self.handle.as_ref().expect("an answer consumes its job").ack(&[self.receipt], ack)
+    fn finish(mut self, ack: &Ack) -> Completion {
+        self.disarm().ack(&[self.receipt], ack)
+    }
+
+    /// Keeps both the drop and a runner from answering the job.
+    fn disarm(&mut self) -> Arc<Handle> {
+        if let Some(is_answered) = &self.is_answered {
+            is_answered.store(true, Ordering::Relaxed);
+        }
+        self.handle.take().expect("an answer consumes its job")
+    }
+
+    fn handle(&self) -> &Arc<Handle> {
+        self.handle.as_ref().expect("an answer consumes its job")
+    }
+}
+
+impl Outstanding {
+    pub(super) fn receipt(&self) -> Receipt {
+        self.receipt
+    }
+
+    /// Answers the job, unless it has an answer.
+    pub(super) fn answer(&self, ack: &Ack) {
+        if !self.is_answered.swap(true, Ordering::Relaxed) {
+            self.handle.ack(&[self.receipt], ack);
+        }
     }
 }
 
@@ -291,8 +385,22 @@ impl Drop for QueueWorker {
 
 impl Drop for Job {
     fn drop(&mut self) {
-        if self.handle.is_some() {
-            self.send(&Ack::Release(None));
+        if let (Some(handle), None) = (&self.handle, &self.is_answered) {
+            handle.ack(&[self.receipt], &Ack::Release(None));
+        }
+    }
+}
+
+impl Drop for Outstanding {
+    fn drop(&mut self) {
+        self.answer(&Ack::Release(None));
+    }
+}
+
+impl Drop for Watching<'_> {
+    fn drop(&mut self) {
+        if let Some(call) = self.call {
+            self.handle.act(|worker| worker.unwatch_lease(call));
         }
     }
 }

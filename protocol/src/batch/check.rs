@@ -2,8 +2,9 @@
 
 use super::error::{BatchError, RecordFault};
 use super::header::{BatchHeader, Compression};
-use super::record::Record;
+use super::record::{Header, Record};
 use super::view::BatchView;
+use crate::message::queue_headers::{DELAY_MS, NOT_BEFORE_MS, millis};
 
 /// Progress of a check. Borrows nothing, so it can be kept between two steps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,17 +62,55 @@ pub struct RecordSummary {
     pub max_timestamp: i64,
     /// Every record has a key.
     pub has_keys: bool,
+    /// The delays that the records ask of work queues.
+    pub delays: Delays,
+}
+
+/// The latest due times in the headers of some records.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Delays {
+    /// The longest `corelog-delay-ms`.
+    pub delay_ms_max: Option<i64>,
+    /// The latest `corelog-not-before-ms`.
+    pub not_before_ms_max: Option<i64>,
+    /// One of these headers is no integer.
+    pub has_invalid: bool,
+}
+
+impl Delays {
+    /// Adds the headers of one record.
+    pub fn add<'a>(&mut self, headers: impl IntoIterator<Item = Header<'a>>) {
+        for header in headers {
+            let max = match header.name {
+                DELAY_MS => &mut self.delay_ms_max,
+                NOT_BEFORE_MS => &mut self.not_before_ms_max,
+                _ => continue,
+            };
+            let number = millis(header.value);
+            self.has_invalid |= number.is_none();
+            *max = number.max(*max);
+        }
+    }
+
+    /// The longest wait of a record that is appended at this time, in ms. `None`: no record is delayed.
+    #[must_use]
+    pub fn wait_ms_max(&self, now_ms: i64) -> Option<u64> {
+        let until_due = self.not_before_ms_max.map(|due| due.saturating_sub(now_ms));
+        self.delay_ms_max.max(until_due).and_then(|ms| ms.try_into().ok())
+    }
 }
 
 impl RecordSummary {
     /// Checks all records, given uncompressed. Ignores the maximum timestamp of the header.
     pub(crate) fn of(header: &BatchHeader, mut records: &[u8]) -> Result<Self, BatchError> {
         header.check_produced()?;
-        let mut summary = Self { max_timestamp: i64::MIN, has_keys: true };
+        let mut summary =
+            Self { max_timestamp: i64::MIN, has_keys: true, delays: Delays::default() };
         for index in 0..header.record_count {
             let record = take_produced(&mut records, header, index)?;
             summary.max_timestamp = summary.max_timestamp.max(record.timestamp);
             summary.has_keys &= record.key.is_some();
+            summary.delays.add(record.headers());
         }
         match records.len() {
             0 => Ok(summary),

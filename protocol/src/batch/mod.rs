@@ -27,7 +27,7 @@ mod varint;
 mod view;
 
 pub use builder::{BatchBuilder, PushError};
-pub use check::{RecordCheck, RecordSummary};
+pub use check::{Delays, RecordCheck, RecordSummary};
 pub use error::{BatchError, RecordFault};
 pub use header::{
     BATCH_FORMAT, BATCH_HEADER_BYTES, BatchFlags, BatchHeader, Compression, PRODUCER_EPOCH_MAX,

@@ -729,6 +729,8 @@ impl<'a> QueuePending<'a> {
   pub const VT_OFFSET: ::flatbuffers::VOffsetT = 4;
   pub const VT_DELIVERIES: ::flatbuffers::VOffsetT = 6;
   pub const VT_STATE: ::flatbuffers::VOffsetT = 8;
+  pub const VT_WORKER: ::flatbuffers::VOffsetT = 10;
+  pub const VT_WAIT_MS: ::flatbuffers::VOffsetT = 12;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -740,6 +742,8 @@ impl<'a> QueuePending<'a> {
     args: &'args QueuePendingArgs
   ) -> ::flatbuffers::WIPOffset<QueuePending<'bldr>> {
     let mut builder = QueuePendingBuilder::new(_fbb);
+    builder.add_wait_ms(args.wait_ms);
+    builder.add_worker(args.worker);
     builder.add_offset(args.offset);
     builder.add_deliveries(args.deliveries);
     builder.add_state(args.state);
@@ -768,6 +772,20 @@ impl<'a> QueuePending<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u8>(QueuePending::VT_STATE, Some(0)).unwrap()}
   }
+  #[inline]
+  pub fn worker(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(QueuePending::VT_WORKER, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn wait_ms(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(QueuePending::VT_WAIT_MS, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for QueuePending<'_> {
@@ -779,6 +797,8 @@ impl ::flatbuffers::Verifiable for QueuePending<'_> {
      .visit_field::<u64>("offset", Self::VT_OFFSET, false)?
      .visit_field::<u32>("deliveries", Self::VT_DELIVERIES, false)?
      .visit_field::<u8>("state", Self::VT_STATE, false)?
+     .visit_field::<u64>("worker", Self::VT_WORKER, false)?
+     .visit_field::<u64>("wait_ms", Self::VT_WAIT_MS, false)?
      .finish();
     Ok(())
   }
@@ -787,6 +807,8 @@ pub struct QueuePendingArgs {
     pub offset: u64,
     pub deliveries: u32,
     pub state: u8,
+    pub worker: u64,
+    pub wait_ms: u64,
 }
 impl<'a> Default for QueuePendingArgs {
   #[inline]
@@ -795,6 +817,8 @@ impl<'a> Default for QueuePendingArgs {
       offset: 0,
       deliveries: 0,
       state: 0,
+      worker: 0,
+      wait_ms: 0,
     }
   }
 }
@@ -817,6 +841,14 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueuePendingBuilder<'a, 'b, A
     self.fbb_.push_slot::<u8>(QueuePending::VT_STATE, state, 0);
   }
   #[inline]
+  pub fn add_worker(&mut self, worker: u64) {
+    self.fbb_.push_slot::<u64>(QueuePending::VT_WORKER, worker, 0);
+  }
+  #[inline]
+  pub fn add_wait_ms(&mut self, wait_ms: u64) {
+    self.fbb_.push_slot::<u64>(QueuePending::VT_WAIT_MS, wait_ms, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueuePendingBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     QueuePendingBuilder {
@@ -837,6 +869,8 @@ impl ::core::fmt::Debug for QueuePending<'_> {
       ds.field("offset", &self.offset());
       ds.field("deliveries", &self.deliveries());
       ds.field("state", &self.state());
+      ds.field("worker", &self.worker());
+      ds.field("wait_ms", &self.wait_ms());
       ds.finish()
   }
 }
@@ -867,6 +901,11 @@ impl<'a> QueueStatus<'a> {
   pub const VT_EXPIRED: ::flatbuffers::VOffsetT = 20;
   pub const VT_UNREADABLE: ::flatbuffers::VOffsetT = 22;
   pub const VT_OLDEST: ::flatbuffers::VOffsetT = 24;
+  pub const VT_CANCELED: ::flatbuffers::VOffsetT = 26;
+  pub const VT_DELAYED: ::flatbuffers::VOffsetT = 28;
+  pub const VT_UNCOUNTED: ::flatbuffers::VOffsetT = 30;
+  pub const VT_OVERDUE_MS: ::flatbuffers::VOffsetT = 32;
+  pub const VT_IS_OUT_OF_MEMORY: ::flatbuffers::VOffsetT = 34;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -878,6 +917,10 @@ impl<'a> QueueStatus<'a> {
     args: &'args QueueStatusArgs<'args>
   ) -> ::flatbuffers::WIPOffset<QueueStatus<'bldr>> {
     let mut builder = QueueStatusBuilder::new(_fbb);
+    builder.add_overdue_ms(args.overdue_ms);
+    builder.add_uncounted(args.uncounted);
+    builder.add_delayed(args.delayed);
+    builder.add_canceled(args.canceled);
     builder.add_unreadable(args.unreadable);
     builder.add_expired(args.expired);
     builder.add_rejected(args.rejected);
@@ -889,6 +932,7 @@ impl<'a> QueueStatus<'a> {
     if let Some(x) = args.oldest { builder.add_oldest(x); }
     if let Some(x) = args.settings { builder.add_settings(x); }
     if let Some(x) = args.queue { builder.add_queue(x); }
+    builder.add_is_out_of_memory(args.is_out_of_memory);
     builder.finish()
   }
 
@@ -970,6 +1014,41 @@ impl<'a> QueueStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueuePending>>>>(QueueStatus::VT_OLDEST, None)}
   }
+  #[inline]
+  pub fn canceled(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(QueueStatus::VT_CANCELED, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn delayed(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(QueueStatus::VT_DELAYED, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn uncounted(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(QueueStatus::VT_UNCOUNTED, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn overdue_ms(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(QueueStatus::VT_OVERDUE_MS, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn is_out_of_memory(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(QueueStatus::VT_IS_OUT_OF_MEMORY, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for QueueStatus<'_> {
@@ -989,6 +1068,11 @@ impl ::flatbuffers::Verifiable for QueueStatus<'_> {
      .visit_field::<u64>("expired", Self::VT_EXPIRED, false)?
      .visit_field::<u64>("unreadable", Self::VT_UNREADABLE, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<QueuePending>>>>("oldest", Self::VT_OLDEST, false)?
+     .visit_field::<u64>("canceled", Self::VT_CANCELED, false)?
+     .visit_field::<u64>("delayed", Self::VT_DELAYED, false)?
+     .visit_field::<u64>("uncounted", Self::VT_UNCOUNTED, false)?
+     .visit_field::<u64>("overdue_ms", Self::VT_OVERDUE_MS, false)?
+     .visit_field::<bool>("is_out_of_memory", Self::VT_IS_OUT_OF_MEMORY, false)?
      .finish();
     Ok(())
   }
@@ -1005,6 +1089,11 @@ pub struct QueueStatusArgs<'a> {
     pub expired: u64,
     pub unreadable: u64,
     pub oldest: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueuePending<'a>>>>>,
+    pub canceled: u64,
+    pub delayed: u64,
+    pub uncounted: u64,
+    pub overdue_ms: u64,
+    pub is_out_of_memory: bool,
 }
 impl<'a> Default for QueueStatusArgs<'a> {
   #[inline]
@@ -1021,6 +1110,11 @@ impl<'a> Default for QueueStatusArgs<'a> {
       expired: 0,
       unreadable: 0,
       oldest: None,
+      canceled: 0,
+      delayed: 0,
+      uncounted: 0,
+      overdue_ms: 0,
+      is_out_of_memory: false,
     }
   }
 }
@@ -1075,6 +1169,26 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueStatusBuilder<'a, 'b, A>
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueStatus::VT_OLDEST, oldest);
   }
   #[inline]
+  pub fn add_canceled(&mut self, canceled: u64) {
+    self.fbb_.push_slot::<u64>(QueueStatus::VT_CANCELED, canceled, 0);
+  }
+  #[inline]
+  pub fn add_delayed(&mut self, delayed: u64) {
+    self.fbb_.push_slot::<u64>(QueueStatus::VT_DELAYED, delayed, 0);
+  }
+  #[inline]
+  pub fn add_uncounted(&mut self, uncounted: u64) {
+    self.fbb_.push_slot::<u64>(QueueStatus::VT_UNCOUNTED, uncounted, 0);
+  }
+  #[inline]
+  pub fn add_overdue_ms(&mut self, overdue_ms: u64) {
+    self.fbb_.push_slot::<u64>(QueueStatus::VT_OVERDUE_MS, overdue_ms, 0);
+  }
+  #[inline]
+  pub fn add_is_out_of_memory(&mut self, is_out_of_memory: bool) {
+    self.fbb_.push_slot::<bool>(QueueStatus::VT_IS_OUT_OF_MEMORY, is_out_of_memory, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueStatusBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     QueueStatusBuilder {
@@ -1103,6 +1217,11 @@ impl ::core::fmt::Debug for QueueStatus<'_> {
       ds.field("expired", &self.expired());
       ds.field("unreadable", &self.unreadable());
       ds.field("oldest", &self.oldest());
+      ds.field("canceled", &self.canceled());
+      ds.field("delayed", &self.delayed());
+      ds.field("uncounted", &self.uncounted());
+      ds.field("overdue_ms", &self.overdue_ms());
+      ds.field("is_out_of_memory", &self.is_out_of_memory());
       ds.finish()
   }
 }
@@ -1127,6 +1246,11 @@ impl<'a> QueueFetch<'a> {
   pub const VT_ACKS: ::flatbuffers::VOffsetT = 8;
   pub const VT_RECORDS_MAX: ::flatbuffers::VOffsetT = 10;
   pub const VT_PIPELINED: ::flatbuffers::VOffsetT = 12;
+  pub const VT_WORKER: ::flatbuffers::VOffsetT = 14;
+  pub const VT_NUMBER: ::flatbuffers::VOffsetT = 16;
+  pub const VT_LOST_START: ::flatbuffers::VOffsetT = 18;
+  pub const VT_LOST_END: ::flatbuffers::VOffsetT = 20;
+  pub const VT_HOLDS_ISOLATED: ::flatbuffers::VOffsetT = 22;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -1138,10 +1262,15 @@ impl<'a> QueueFetch<'a> {
     args: &'args QueueFetchArgs<'args>
   ) -> ::flatbuffers::WIPOffset<QueueFetch<'bldr>> {
     let mut builder = QueueFetchBuilder::new(_fbb);
+    builder.add_lost_end(args.lost_end);
+    builder.add_lost_start(args.lost_start);
+    builder.add_number(args.number);
+    builder.add_worker(args.worker);
     builder.add_records_max(args.records_max);
     if let Some(x) = args.acks { builder.add_acks(x); }
     if let Some(x) = args.queue { builder.add_queue(x); }
     builder.add_partition(args.partition);
+    builder.add_holds_isolated(args.holds_isolated);
     builder.add_pipelined(args.pipelined);
     builder.finish()
   }
@@ -1182,6 +1311,41 @@ impl<'a> QueueFetch<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(QueueFetch::VT_PIPELINED, Some(false)).unwrap()}
   }
+  #[inline]
+  pub fn worker(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(QueueFetch::VT_WORKER, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn number(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(QueueFetch::VT_NUMBER, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn lost_start(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(QueueFetch::VT_LOST_START, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn lost_end(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(QueueFetch::VT_LOST_END, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn holds_isolated(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(QueueFetch::VT_HOLDS_ISOLATED, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for QueueFetch<'_> {
@@ -1195,6 +1359,11 @@ impl ::flatbuffers::Verifiable for QueueFetch<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<QueueAck>>>>("acks", Self::VT_ACKS, false)?
      .visit_field::<u32>("records_max", Self::VT_RECORDS_MAX, false)?
      .visit_field::<bool>("pipelined", Self::VT_PIPELINED, false)?
+     .visit_field::<u64>("worker", Self::VT_WORKER, false)?
+     .visit_field::<u64>("number", Self::VT_NUMBER, false)?
+     .visit_field::<u64>("lost_start", Self::VT_LOST_START, false)?
+     .visit_field::<u64>("lost_end", Self::VT_LOST_END, false)?
+     .visit_field::<bool>("holds_isolated", Self::VT_HOLDS_ISOLATED, false)?
      .finish();
     Ok(())
   }
@@ -1205,6 +1374,11 @@ pub struct QueueFetchArgs<'a> {
     pub acks: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueueAck<'a>>>>>,
     pub records_max: u32,
     pub pipelined: bool,
+    pub worker: u64,
+    pub number: u64,
+    pub lost_start: u64,
+    pub lost_end: u64,
+    pub holds_isolated: bool,
 }
 impl<'a> Default for QueueFetchArgs<'a> {
   #[inline]
@@ -1215,6 +1389,11 @@ impl<'a> Default for QueueFetchArgs<'a> {
       acks: None,
       records_max: 0,
       pipelined: false,
+      worker: 0,
+      number: 0,
+      lost_start: 0,
+      lost_end: 0,
+      holds_isolated: false,
     }
   }
 }
@@ -1245,6 +1424,26 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueFetchBuilder<'a, 'b, A> 
     self.fbb_.push_slot::<bool>(QueueFetch::VT_PIPELINED, pipelined, false);
   }
   #[inline]
+  pub fn add_worker(&mut self, worker: u64) {
+    self.fbb_.push_slot::<u64>(QueueFetch::VT_WORKER, worker, 0);
+  }
+  #[inline]
+  pub fn add_number(&mut self, number: u64) {
+    self.fbb_.push_slot::<u64>(QueueFetch::VT_NUMBER, number, 0);
+  }
+  #[inline]
+  pub fn add_lost_start(&mut self, lost_start: u64) {
+    self.fbb_.push_slot::<u64>(QueueFetch::VT_LOST_START, lost_start, 0);
+  }
+  #[inline]
+  pub fn add_lost_end(&mut self, lost_end: u64) {
+    self.fbb_.push_slot::<u64>(QueueFetch::VT_LOST_END, lost_end, 0);
+  }
+  #[inline]
+  pub fn add_holds_isolated(&mut self, holds_isolated: bool) {
+    self.fbb_.push_slot::<bool>(QueueFetch::VT_HOLDS_ISOLATED, holds_isolated, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueFetchBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     QueueFetchBuilder {
@@ -1267,6 +1466,11 @@ impl ::core::fmt::Debug for QueueFetch<'_> {
       ds.field("acks", &self.acks());
       ds.field("records_max", &self.records_max());
       ds.field("pipelined", &self.pipelined());
+      ds.field("worker", &self.worker());
+      ds.field("number", &self.number());
+      ds.field("lost_start", &self.lost_start());
+      ds.field("lost_end", &self.lost_end());
+      ds.field("holds_isolated", &self.holds_isolated());
       ds.finish()
   }
 }
@@ -1424,6 +1628,9 @@ impl<'a> QueueFetchReply<'a> {
   pub const VT_JOURNAL_ID: ::flatbuffers::VOffsetT = 14;
   pub const VT_COMMITTED_END: ::flatbuffers::VOffsetT = 16;
   pub const VT_ACKS_END: ::flatbuffers::VOffsetT = 18;
+  pub const VT_CAUSES: ::flatbuffers::VOffsetT = 20;
+  pub const VT_WAITED_MS: ::flatbuffers::VOffsetT = 22;
+  pub const VT_IS_ISOLATED: ::flatbuffers::VOffsetT = 24;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -1439,9 +1646,12 @@ impl<'a> QueueFetchReply<'a> {
     builder.add_committed_end(args.committed_end);
     builder.add_journal_id(args.journal_id);
     builder.add_lease(args.lease);
+    builder.add_waited_ms(args.waited_ms);
+    if let Some(x) = args.causes { builder.add_causes(x); }
     if let Some(x) = args.records { builder.add_records(x); }
     builder.add_lease_ms(args.lease_ms);
     if let Some(x) = args.refused { builder.add_refused(x); }
+    builder.add_is_isolated(args.is_isolated);
     builder.add_more(args.more);
     builder.finish()
   }
@@ -1503,6 +1713,27 @@ impl<'a> QueueFetchReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(QueueFetchReply::VT_ACKS_END, Some(0)).unwrap()}
   }
+  #[inline]
+  pub fn causes(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(QueueFetchReply::VT_CAUSES, None)}
+  }
+  #[inline]
+  pub fn waited_ms(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(QueueFetchReply::VT_WAITED_MS, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn is_isolated(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(QueueFetchReply::VT_IS_ISOLATED, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for QueueFetchReply<'_> {
@@ -1519,6 +1750,9 @@ impl ::flatbuffers::Verifiable for QueueFetchReply<'_> {
      .visit_field::<u64>("journal_id", Self::VT_JOURNAL_ID, false)?
      .visit_field::<u64>("committed_end", Self::VT_COMMITTED_END, false)?
      .visit_field::<u64>("acks_end", Self::VT_ACKS_END, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("causes", Self::VT_CAUSES, false)?
+     .visit_field::<u32>("waited_ms", Self::VT_WAITED_MS, false)?
+     .visit_field::<bool>("is_isolated", Self::VT_IS_ISOLATED, false)?
      .finish();
     Ok(())
   }
@@ -1532,6 +1766,9 @@ pub struct QueueFetchReplyArgs<'a> {
     pub journal_id: u64,
     pub committed_end: u64,
     pub acks_end: u64,
+    pub causes: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub waited_ms: u32,
+    pub is_isolated: bool,
 }
 impl<'a> Default for QueueFetchReplyArgs<'a> {
   #[inline]
@@ -1545,6 +1782,9 @@ impl<'a> Default for QueueFetchReplyArgs<'a> {
       journal_id: 0,
       committed_end: 0,
       acks_end: 0,
+      causes: None,
+      waited_ms: 0,
+      is_isolated: false,
     }
   }
 }
@@ -1587,6 +1827,18 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueFetchReplyBuilder<'a, 'b
     self.fbb_.push_slot::<u64>(QueueFetchReply::VT_ACKS_END, acks_end, 0);
   }
   #[inline]
+  pub fn add_causes(&mut self, causes: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueFetchReply::VT_CAUSES, causes);
+  }
+  #[inline]
+  pub fn add_waited_ms(&mut self, waited_ms: u32) {
+    self.fbb_.push_slot::<u32>(QueueFetchReply::VT_WAITED_MS, waited_ms, 0);
+  }
+  #[inline]
+  pub fn add_is_isolated(&mut self, is_isolated: bool) {
+    self.fbb_.push_slot::<bool>(QueueFetchReply::VT_IS_ISOLATED, is_isolated, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueFetchReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     QueueFetchReplyBuilder {
@@ -1612,6 +1864,9 @@ impl ::core::fmt::Debug for QueueFetchReply<'_> {
       ds.field("journal_id", &self.journal_id());
       ds.field("committed_end", &self.committed_end());
       ds.field("acks_end", &self.acks_end());
+      ds.field("causes", &self.causes());
+      ds.field("waited_ms", &self.waited_ms());
+      ds.field("is_isolated", &self.is_isolated());
       ds.finish()
   }
 }
@@ -1636,6 +1891,7 @@ impl<'a> QueueConfigure<'a> {
   pub const VT_SETTINGS: ::flatbuffers::VOffsetT = 8;
   pub const VT_REPLACE: ::flatbuffers::VOffsetT = 10;
   pub const VT_START_AT_END: ::flatbuffers::VOffsetT = 12;
+  pub const VT_REPLAY: ::flatbuffers::VOffsetT = 14;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -1650,6 +1906,7 @@ impl<'a> QueueConfigure<'a> {
     if let Some(x) = args.settings { builder.add_settings(x); }
     if let Some(x) = args.queue { builder.add_queue(x); }
     builder.add_partition(args.partition);
+    builder.add_replay(args.replay);
     builder.add_start_at_end(args.start_at_end);
     builder.add_replace(args.replace);
     builder.finish()
@@ -1691,6 +1948,13 @@ impl<'a> QueueConfigure<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(QueueConfigure::VT_START_AT_END, Some(false)).unwrap()}
   }
+  #[inline]
+  pub fn replay(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(QueueConfigure::VT_REPLAY, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for QueueConfigure<'_> {
@@ -1704,6 +1968,7 @@ impl ::flatbuffers::Verifiable for QueueConfigure<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<QueueSettings>>("settings", Self::VT_SETTINGS, false)?
      .visit_field::<bool>("replace", Self::VT_REPLACE, false)?
      .visit_field::<bool>("start_at_end", Self::VT_START_AT_END, false)?
+     .visit_field::<bool>("replay", Self::VT_REPLAY, false)?
      .finish();
     Ok(())
   }
@@ -1714,6 +1979,7 @@ pub struct QueueConfigureArgs<'a> {
     pub settings: Option<::flatbuffers::WIPOffset<QueueSettings<'a>>>,
     pub replace: bool,
     pub start_at_end: bool,
+    pub replay: bool,
 }
 impl<'a> Default for QueueConfigureArgs<'a> {
   #[inline]
@@ -1724,6 +1990,7 @@ impl<'a> Default for QueueConfigureArgs<'a> {
       settings: None,
       replace: false,
       start_at_end: false,
+      replay: false,
     }
   }
 }
@@ -1754,6 +2021,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueConfigureBuilder<'a, 'b,
     self.fbb_.push_slot::<bool>(QueueConfigure::VT_START_AT_END, start_at_end, false);
   }
   #[inline]
+  pub fn add_replay(&mut self, replay: bool) {
+    self.fbb_.push_slot::<bool>(QueueConfigure::VT_REPLAY, replay, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueConfigureBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     QueueConfigureBuilder {
@@ -1776,6 +2047,7 @@ impl ::core::fmt::Debug for QueueConfigure<'_> {
       ds.field("settings", &self.settings());
       ds.field("replace", &self.replace());
       ds.field("start_at_end", &self.start_at_end());
+      ds.field("replay", &self.replay());
       ds.finish()
   }
 }
@@ -1889,6 +2161,170 @@ impl ::core::fmt::Debug for QueueDelete<'_> {
     let mut ds = f.debug_struct("QueueDelete");
       ds.field("partition", &self.partition());
       ds.field("queue", &self.queue());
+      ds.finish()
+  }
+}
+pub enum QueueEditOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct QueueEdit<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for QueueEdit<'a> {
+  type Inner = QueueEdit<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> QueueEdit<'a> {
+  pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
+  pub const VT_QUEUE: ::flatbuffers::VOffsetT = 6;
+  pub const VT_ACTION: ::flatbuffers::VOffsetT = 8;
+  pub const VT_FIRST: ::flatbuffers::VOffsetT = 10;
+  pub const VT_END: ::flatbuffers::VOffsetT = 12;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    QueueEdit { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args QueueEditArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<QueueEdit<'bldr>> {
+    let mut builder = QueueEditBuilder::new(_fbb);
+    builder.add_end(args.end);
+    builder.add_first(args.first);
+    if let Some(x) = args.queue { builder.add_queue(x); }
+    builder.add_partition(args.partition);
+    builder.add_action(args.action);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn partition(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(QueueEdit::VT_PARTITION, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn queue(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(QueueEdit::VT_QUEUE, None)}
+  }
+  #[inline]
+  pub fn action(&self) -> u8 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u8>(QueueEdit::VT_ACTION, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn first(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(QueueEdit::VT_FIRST, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn end(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(QueueEdit::VT_END, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for QueueEdit<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("queue", Self::VT_QUEUE, false)?
+     .visit_field::<u8>("action", Self::VT_ACTION, false)?
+     .visit_field::<u64>("first", Self::VT_FIRST, false)?
+     .visit_field::<u64>("end", Self::VT_END, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct QueueEditArgs<'a> {
+    pub partition: u32,
+    pub queue: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub action: u8,
+    pub first: u64,
+    pub end: u64,
+}
+impl<'a> Default for QueueEditArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    QueueEditArgs {
+      partition: 0,
+      queue: None,
+      action: 0,
+      first: 0,
+      end: 0,
+    }
+  }
+}
+
+pub struct QueueEditBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueEditBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_partition(&mut self, partition: u32) {
+    self.fbb_.push_slot::<u32>(QueueEdit::VT_PARTITION, partition, 0);
+  }
+  #[inline]
+  pub fn add_queue(&mut self, queue: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueEdit::VT_QUEUE, queue);
+  }
+  #[inline]
+  pub fn add_action(&mut self, action: u8) {
+    self.fbb_.push_slot::<u8>(QueueEdit::VT_ACTION, action, 0);
+  }
+  #[inline]
+  pub fn add_first(&mut self, first: u64) {
+    self.fbb_.push_slot::<u64>(QueueEdit::VT_FIRST, first, 0);
+  }
+  #[inline]
+  pub fn add_end(&mut self, end: u64) {
+    self.fbb_.push_slot::<u64>(QueueEdit::VT_END, end, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueEditBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    QueueEditBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueEdit<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for QueueEdit<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("QueueEdit");
+      ds.field("partition", &self.partition());
+      ds.field("queue", &self.queue());
+      ds.field("action", &self.action());
+      ds.field("first", &self.first());
+      ds.field("end", &self.end());
       ds.finish()
   }
 }
@@ -2040,6 +2476,7 @@ impl<'a> ::flatbuffers::Follow<'a> for QueueDescribeReply<'a> {
 impl<'a> QueueDescribeReply<'a> {
   pub const VT_QUEUES: ::flatbuffers::VOffsetT = 4;
   pub const VT_CHANGED: ::flatbuffers::VOffsetT = 6;
+  pub const VT_EDITED: ::flatbuffers::VOffsetT = 8;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -2051,6 +2488,7 @@ impl<'a> QueueDescribeReply<'a> {
     args: &'args QueueDescribeReplyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<QueueDescribeReply<'bldr>> {
     let mut builder = QueueDescribeReplyBuilder::new(_fbb);
+    builder.add_edited(args.edited);
     if let Some(x) = args.queues { builder.add_queues(x); }
     builder.add_changed(args.changed);
     builder.finish()
@@ -2071,6 +2509,13 @@ impl<'a> QueueDescribeReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(QueueDescribeReply::VT_CHANGED, Some(false)).unwrap()}
   }
+  #[inline]
+  pub fn edited(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(QueueDescribeReply::VT_EDITED, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for QueueDescribeReply<'_> {
@@ -2081,6 +2526,7 @@ impl ::flatbuffers::Verifiable for QueueDescribeReply<'_> {
     v.visit_table(pos)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<QueueStatus>>>>("queues", Self::VT_QUEUES, false)?
      .visit_field::<bool>("changed", Self::VT_CHANGED, false)?
+     .visit_field::<u64>("edited", Self::VT_EDITED, false)?
      .finish();
     Ok(())
   }
@@ -2088,6 +2534,7 @@ impl ::flatbuffers::Verifiable for QueueDescribeReply<'_> {
 pub struct QueueDescribeReplyArgs<'a> {
     pub queues: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueueStatus<'a>>>>>,
     pub changed: bool,
+    pub edited: u64,
 }
 impl<'a> Default for QueueDescribeReplyArgs<'a> {
   #[inline]
@@ -2095,6 +2542,7 @@ impl<'a> Default for QueueDescribeReplyArgs<'a> {
     QueueDescribeReplyArgs {
       queues: None,
       changed: false,
+      edited: 0,
     }
   }
 }
@@ -2111,6 +2559,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueDescribeReplyBuilder<'a,
   #[inline]
   pub fn add_changed(&mut self, changed: bool) {
     self.fbb_.push_slot::<bool>(QueueDescribeReply::VT_CHANGED, changed, false);
+  }
+  #[inline]
+  pub fn add_edited(&mut self, edited: u64) {
+    self.fbb_.push_slot::<u64>(QueueDescribeReply::VT_EDITED, edited, 0);
   }
   #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueDescribeReplyBuilder<'a, 'b, A> {
@@ -2132,6 +2584,7 @@ impl ::core::fmt::Debug for QueueDescribeReply<'_> {
     let mut ds = f.debug_struct("QueueDescribeReply");
       ds.field("queues", &self.queues());
       ds.field("changed", &self.changed());
+      ds.field("edited", &self.edited());
       ds.finish()
   }
 }

@@ -1,4 +1,4 @@
-//! The cleanup settings of a topic: whether records go by retention, by key compaction, or by both.
+//! The cleanup settings of a topic: whether records go by retention, by key compaction, or when queues have finished them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -24,10 +24,13 @@ pub enum CleanupPolicy {
     Compact = 1,
     /// Both: even the latest record of a key is removed by retention.
     CompactDelete = 2,
+    /// A record is removed when every work queue of the topic has finished it. A topic without queues keeps its records.
+    /// A retention, if the topic has one, also removes unfinished jobs.
+    Queue = 3,
 }
 
 impl CleanupPolicy {
-    const ALL: [Self; 3] = [Self::Delete, Self::Compact, Self::CompactDelete];
+    const ALL: [Self; 4] = [Self::Delete, Self::Compact, Self::CompactDelete, Self::Queue];
 
     /// Returns the policy with this number, or `None` if this version does not know it.
     pub fn from_wire(number: u8) -> Option<Self> {
@@ -36,7 +39,7 @@ impl CleanupPolicy {
 
     /// Whether the topic is compacted, so that every record needs a key.
     pub const fn compacts(self) -> bool {
-        !matches!(self, Self::Delete)
+        matches!(self, Self::Compact | Self::CompactDelete)
     }
 
     /// Name of the policy, as in Kafka.
@@ -45,6 +48,7 @@ impl CleanupPolicy {
             Self::Delete => "delete",
             Self::Compact => "compact",
             Self::CompactDelete => "compact,delete",
+            Self::Queue => "queue",
         }
     }
 }
@@ -61,7 +65,7 @@ impl FromStr for CleanupPolicy {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text = if text == "delete,compact" { "compact,delete" } else { text };
         let found = Self::ALL.into_iter().find(|policy| policy.name() == text);
-        found.ok_or("use delete, compact or compact,delete")
+        found.ok_or("use delete, compact, compact,delete or queue")
     }
 }
 
@@ -93,7 +97,8 @@ impl Default for Cleanup {
 /// Changes of a topic's [`Cleanup`]. Settings with `None` stay the same.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CleanupChanges {
-    /// New policy. [`CleanupPolicy::Compact`] also removes the retention by age and size.
+    /// New policy. [`CleanupPolicy::Compact`] and [`CleanupPolicy::Queue`] also remove the retention by age and size, unless
+    /// the same change sets one.
     pub policy: Option<CleanupPolicy>,
     /// New [`Cleanup::lag_ms_min`].
     pub lag_ms_min: Option<u64>,

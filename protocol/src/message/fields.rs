@@ -2,7 +2,9 @@
 
 use flatbuffers::{FlatBufferBuilder, Follow, ForwardsUOffset, Vector, WIPOffset};
 
-use super::{AckAction, Assigner, GroupState, PendingState, Severity, SlowOutcome};
+use super::{
+    AckAction, Assigner, EditAction, GroupState, LeaseEnd, PendingState, Severity, SlowOutcome,
+};
 use crate::ids::{BrokerId, Epoch, Offset, PartitionId, ShardId};
 use crate::malformed::MalformedError;
 
@@ -62,6 +64,7 @@ field!([] Severity, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as
 field!([] Assigner, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] GroupState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] PendingState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
+field!([] EditAction, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] ShardId, u16, u16, |value| Ok(Self(value)), |own, _| own.0);
 field!([] SlowOutcome, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] AckAction, u8, u8, |value| variant(&Self::ALL, value.wrapping_sub(1)), |own, _| *own as u8);
@@ -74,6 +77,13 @@ field!(
     [] Vec<u32>, Option<Vector<'a, u32>>, Option<WIPOffset<Vector<'a, u32>>>,
     |value| Ok(value.iter().flatten().collect()),
     |own, builder| (!own.is_empty()).then(|| builder.create_vector(own))
+);
+field!(
+    [] Vec<LeaseEnd>, Option<Vector<'a, u8>>, Option<WIPOffset<Vector<'a, u8>>>,
+    |value| value.iter().flatten().map(|number| variant(&LeaseEnd::ALL, number)).collect(),
+    |own, builder| {
+        (!own.is_empty()).then(|| builder.create_vector_from_iter(own.iter().map(|end| *end as u8)))
+    }
 );
 field!(
     [] String, Option<&'a str>, Option<WIPOffset<&'a str>>,

@@ -3,6 +3,8 @@
 //! A queue has a name within its topic. The leader of each partition leases that partition's records to workers, and
 //! gets all requests about them.
 
+use std::fmt;
+
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
 use super::fields::{Field, Mirror, messages, tables};
@@ -27,6 +29,10 @@ pub const HIDDEN_TOPIC: &str = "(hidden)";
 pub const REASON_BYTES_MAX: usize = 200;
 /// Maximum length of a lease, and of one renewal: 12 hours.
 pub const LEASE_MS_MAX: u32 = 12 * 3_600_000;
+/// Minimum length of a lease. A shorter one could end before its first renewal arrives.
+pub const LEASE_MS_MIN: u32 = 100;
+/// A worker whose connection has closed keeps its leases for this time, in which it may connect again.
+pub const WORKER_GRACE_MS: u32 = 5_000;
 
 /// Names of the record headers that queues read and write. Numbers are decimal text.
 pub mod queue_headers {
@@ -46,6 +52,12 @@ pub mod queue_headers {
     pub const DELIVERIES: &str = "corelog-deliveries";
     /// In a dead letter that lacks the original's key, value and headers, because they did not fit.
     pub const TRUNCATED: &str = "corelog-truncated";
+
+    /// Reads the value of [`DELAY_MS`] or [`NOT_BEFORE_MS`]. `None`: it is no integer.
+    #[must_use]
+    pub fn millis(value: Option<&[u8]>) -> Option<i64> {
+        str::from_utf8(value?).ok()?.parse().ok()
+    }
 }
 
 /// A worker's answer to a leased record. The numbers 1 to 4 are Kafka's.
@@ -62,12 +74,69 @@ pub enum AckAction {
     Renew,
     /// The application has not seen the record, so this delivery does not count.
     Return,
+    /// The lease no longer belongs to its worker, and ends only by an answer or at its deadline.
+    Detach,
 }
 
 impl AckAction {
     /// All actions, in the order of their numbers.
+    pub const ALL: [Self; 6] =
+        [Self::Accept, Self::Release, Self::Reject, Self::Renew, Self::Return, Self::Detach];
+
+    /// Whether the action ends the lease.
+    #[must_use]
+    pub const fn is_final(self) -> bool {
+        !matches!(self, Self::Renew | Self::Detach)
+    }
+}
+
+/// Why a lease that an answer names has ended.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum LeaseEnd {
+    /// The lease is not one of this queue, or ended too long ago.
+    #[default]
+    Unknown,
+    /// An earlier answer has ended the lease. If this answer is a repetition, its first attempt has succeeded.
+    Answered,
+    /// The deadline has passed without a renewal.
+    Expired,
+    /// The worker's connection was closed for more than [`WORKER_GRACE_MS`].
+    WorkerGone,
+    /// An operator has released or canceled the record, or retention has deleted it.
+    Withdrawn,
+}
+
+impl LeaseEnd {
+    /// All causes, by their number on the wire.
     pub const ALL: [Self; 5] =
-        [Self::Accept, Self::Release, Self::Reject, Self::Renew, Self::Return];
+        [Self::Unknown, Self::Answered, Self::Expired, Self::WorkerGone, Self::Withdrawn];
+}
+
+impl fmt::Display for LeaseEnd {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Unknown => "it ended long ago, or the receipt is not one of this queue",
+            Self::Answered => "the job was answered before, or the receipt is wrong",
+            Self::Expired => "it expired, and the job went back to its queue",
+            Self::WorkerGone => "its worker was disconnected, and the job went back to its queue",
+            Self::Withdrawn => "an operator has released or canceled the job, or it was deleted",
+        })
+    }
+}
+
+/// An operator's change of unfinished records.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum EditAction {
+    /// Leased and retrying records become due at once. A delivery that this ends does not count.
+    #[default]
+    Release,
+    /// The records are finished, without a further delivery and without a dead letter.
+    Cancel,
+}
+
+impl EditAction {
+    /// All actions, by their number on the wire.
+    pub const ALL: [Self; 2] = [Self::Release, Self::Cancel];
 }
 
 /// State of a record that a queue has not finished.
@@ -96,7 +165,7 @@ fn is_name(name: &str) -> bool {
 tables! {
     /// The settings of a queue. Brokers store them with each partition.
     QueueSettings, QueueSettingsArgs {
-        /// Time that a worker has for a record, unless it renews the lease. Default 30 s.
+        /// Time for which a worker may be silent before it loses its records. Default 30 s.
         lease_ms: u32 = 30_000,
         /// A record is rejected after so many failed deliveries. Default 5. 0: no limit.
         deliveries_max: u32 = 5,
@@ -177,6 +246,10 @@ tables! {
         deliveries: u32,
         /// The record's state.
         state: PendingState,
+        /// Id of the worker that holds the record. 0: the record is not leased, or its lease is detached.
+        worker: u64,
+        /// Time until the lease ends, or until the retry is due. 0 in other states.
+        wait_ms: u64,
     };
 
     /// A queue in one partition, with its numbers of records by state.
@@ -203,6 +276,17 @@ tables! {
         unreadable: u64,
         /// The unfinished records with the lowest offsets, as many as requested.
         oldest: Vec<QueuePending>,
+        /// Canceled or purged by an operator.
+        canceled: u64,
+        /// The part of `waiting` that is not due yet. A record leaves this count up to 2 % of its delay early.
+        delayed: u64,
+        /// Upper bound of the part of `waiting` whose due times the leader has not read yet. The leader reads them only
+        /// while requests ask for `oldest` records.
+        uncounted: u64,
+        /// Time for which the next record has been due, and has waited for a worker. It needs such requests too.
+        overdue_ms: u64,
+        /// The queue holds back records, because its state has used up its share of `memory.shard_bytes`.
+        is_out_of_memory: bool,
     } where it {
         it.settings.is_some() => "queue: no settings",
     };
@@ -219,8 +303,19 @@ tables! {
         records_max: u32,
         /// Reserved. Clients send false, and brokers ignore it.
         pipelined: bool,
+        /// Random id of the worker. Its leases end when its connection stays closed. 0: the new lease is detached.
+        worker: u64,
+        /// Number of this fetch among the worker's fetches from this partition.
+        number: u64,
+        /// The first fetch whose reply the worker will never get. Its lease ends, and does not count as a delivery.
+        lost_start: u64,
+        /// The number behind the last such fetch.
+        lost_end: u64,
+        /// The worker has an isolated record of any partition, and takes no second one.
+        holds_isolated: bool,
     } where it {
         is_name(&it.queue) => "queue: invalid name",
+        it.lost_start <= it.lost_end => "queue: the lost fetches end before they start",
         it.records_max <= QUEUE_RECORDS_MAX => "queue: more than 1,000 records requested",
         it.acks.iter().map(|ack| u64::from(ack.count)).sum::<u64>() <= u64::from(QUEUE_RECORDS_MAX)
             => "queue: more than 1,000 records acknowledged",
@@ -256,6 +351,12 @@ tables! {
         committed_end: u64,
         /// Reserved. Brokers send 0.
         acks_end: u64,
+        /// For each position in `refused`, why its lease had ended.
+        causes: Vec<LeaseEnd>,
+        /// Time from the arrival of the request to the sending of this reply, rounded down.
+        waited_ms: u32,
+        /// The reply has one record, which may have killed earlier workers. If this worker dies too, the record is blamed.
+        is_isolated: bool,
     };
 
     /// Creates a queue in one partition, or changes its settings. A [`QueueDescribeReply`] answers.
@@ -270,9 +371,12 @@ tables! {
         replace: bool,
         /// A new queue skips the records that exist already.
         start_at_end: bool,
+        /// A new queue also delivers the records that a deleted queue of the same name has finished.
+        replay: bool,
     } where it {
         is_name(&it.queue) => "queue: a name has 1 to 249 letters, digits, dots, hyphens and underscores",
         it.settings.is_some() => "queue: no settings",
+        it.settings.iter().all(|settings| settings.lease_ms >= LEASE_MS_MIN) => "queue: a lease lasts at least 100 ms",
     };
 
     /// Deletes a queue in one partition. A [`QueueDescribeReply`] answers with its last status, if it existed.
@@ -283,6 +387,23 @@ tables! {
         queue: String,
     } where it {
         is_name(&it.queue) => "queue: invalid name",
+    };
+
+    /// Releases or cancels unfinished records of one partition. A [`QueueDescribeReply`] answers.
+    QueueEdit, QueueEditArgs {
+        /// The partition.
+        partition: PartitionId,
+        /// Name of the queue.
+        queue: String,
+        /// The change.
+        action: EditAction,
+        /// Offset of the first record.
+        first: Offset,
+        /// Offset behind the last record. The leader lowers it to the high watermark.
+        end: Offset,
+    } where it {
+        is_name(&it.queue) => "queue: invalid name",
+        it.first <= it.end => "queue: the offsets end before they start",
     };
 
     /// Asks for the status of queues in one partition.
@@ -304,6 +425,8 @@ tables! {
         queues: Vec<QueueStatus>,
         /// The request has created, altered or deleted the queue.
         changed: bool,
+        /// Number of records that a [`QueueEdit`] has changed.
+        edited: u64,
     };
 }
 
@@ -314,6 +437,7 @@ messages! {
         Watch(QueueWatch, 0),
         Configure(QueueConfigure, 1),
         Delete(QueueDelete, 0),
+        Edit(QueueEdit, 0),
         Describe(QueueDescribe, 0),
     }
 }
@@ -330,6 +454,15 @@ impl QueueAck {
     /// The acknowledged offsets.
     pub fn offsets(&self) -> impl Iterator<Item = Offset> + use<> {
         (self.first.0..self.first.0.saturating_add(self.count.into())).map(Offset)
+    }
+}
+
+impl QueueFetchReply {
+    /// Why the answer at this position among all offsets of the request was refused. `None`: it was applied.
+    #[must_use]
+    pub fn refusal_at(&self, position: u32) -> Option<LeaseEnd> {
+        let at = self.refused.binary_search(&position).ok()?;
+        Some(self.causes.get(at).copied().unwrap_or_default())
     }
 }
 
@@ -388,6 +521,7 @@ impl QueueRequest {
             | Self::Watch(QueueWatch { partition, .. })
             | Self::Configure(QueueConfigure { partition, .. })
             | Self::Delete(QueueDelete { partition, .. })
+            | Self::Edit(QueueEdit { partition, .. })
             | Self::Describe(QueueDescribe { partition, .. }) => *partition,
         }
     }
@@ -399,6 +533,7 @@ impl QueueRequest {
             | Self::Watch(QueueWatch { partition, .. })
             | Self::Configure(QueueConfigure { partition, .. })
             | Self::Delete(QueueDelete { partition, .. })
+            | Self::Edit(QueueEdit { partition, .. })
             | Self::Describe(QueueDescribe { partition, .. }) => partition,
         }
     }

@@ -87,6 +87,13 @@ impl TopicSettings {
         Self { partitions, replicas: 0, retention_ms: None, retention_bytes: None, cleanup }
     }
 
+    /// Settings that keep each record until all work queues of the topic have finished it, and no longer.
+    #[must_use]
+    pub fn queue(partitions: u32) -> Self {
+        let cleanup = Cleanup { policy: CleanupPolicy::Queue, ..Cleanup::default() };
+        Self { cleanup, ..Self::unlimited(partitions) }
+    }
+
     /// Settings that keep the latest record of each key for ever.
     #[must_use]
     pub fn compacted(partitions: u32) -> Self {

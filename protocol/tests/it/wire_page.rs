@@ -76,6 +76,7 @@ fn wire_page_example_equals_the_encoded_frame() {
         timeout_ms: 0,
         durability: Durability::QuorumDurable,
         want_stages: false,
+        check_delays: false,
         sent_before: false,
         former: None,
     };

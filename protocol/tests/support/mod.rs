@@ -84,6 +84,7 @@ pub fn produce() -> Produce {
         timeout_ms: 30_000,
         durability: Durability::QuorumDurable,
         want_stages: true,
+        check_delays: false,
         sent_before: false,
         former: None,
     }
@@ -585,11 +586,12 @@ macro_rules! for_each_message {
         $call!(GroupDescribeReply: group_describe_reply, group_describe_reply_classic);
         $call!(GroupList: group_list);
         $call!(GroupListReply: group_list_reply, group_list_reply_classic);
-        $call!(QueueFetch: queue_fetch, queue_fetch_pipelined);
-        $call!(QueueFetchReply: queue_fetch_reply, queue_fetch_reply_pipelined);
+        $call!(QueueFetch: queue_fetch, queue_fetch_pipelined, queue_fetch_of_worker);
+        $call!(QueueFetchReply: queue_fetch_reply, queue_fetch_reply_pipelined, queue_fetch_reply_with_causes);
         $call!(QueueWatch: queue_watch);
         $call!(QueueConfigure: queue_configure);
         $call!(QueueDelete: queue_delete);
+        $call!(QueueEdit: queue_edit);
         $call!(QueueDescribe: queue_describe);
         $call!(QueueDescribeReply: queue_describe_reply);
         $call!(ClusterStatus: cluster_status);

@@ -22,7 +22,7 @@ pub fn queue_fetch() -> QueueFetch {
         queue: "mail".into(),
         acks: vec![ack],
         records_max: 10,
-        pipelined: false,
+        ..QueueFetch::default()
     }
 }
 
@@ -70,6 +70,7 @@ pub fn queue_configure() -> QueueConfigure {
         settings: settings(),
         replace: true,
         start_at_end: true,
+        replay: false,
     }
 }
 
@@ -82,8 +83,8 @@ pub fn queue_describe() -> QueueDescribe {
 }
 
 pub fn queue_describe_reply() -> QueueDescribeReply {
-    let oldest =
-        vec![QueuePending { offset: Offset(45), deliveries: 2, state: PendingState::Leased }];
+    let (offset, state) = (Offset(45), PendingState::Leased);
+    let oldest = vec![QueuePending { offset, deliveries: 2, state, ..QueuePending::default() }];
     let status = QueueStatus {
         queue: "mail".into(),
         settings: settings(),
@@ -96,6 +97,22 @@ pub fn queue_describe_reply() -> QueueDescribeReply {
         expired: 7,
         unreadable: 8,
         oldest,
+        ..QueueStatus::default()
     };
-    QueueDescribeReply { queues: vec![status], changed: true }
+    QueueDescribeReply { queues: vec![status], changed: true, edited: 0 }
+}
+
+pub fn queue_fetch_of_worker() -> QueueFetch {
+    let (worker, number, lost_start, lost_end) = (0x0807_0605_0403_0201, 9, 6, 8);
+    QueueFetch { worker, number, lost_start, lost_end, holds_isolated: true, ..queue_fetch() }
+}
+
+pub fn queue_fetch_reply_with_causes() -> QueueFetchReply {
+    let causes = vec![LeaseEnd::Answered, LeaseEnd::WorkerGone];
+    QueueFetchReply { causes, waited_ms: 3, is_isolated: true, ..queue_fetch_reply() }
+}
+
+pub fn queue_edit() -> QueueEdit {
+    let (action, first, end) = (EditAction::Cancel, Offset(45), Offset(47));
+    QueueEdit { partition: PartitionId(7), queue: "mail".into(), action, first, end }
 }

@@ -142,6 +142,7 @@ impl Check<'_> {
                 Ok(Read)
             }
             QueueRequest::Delete(delete) => self.group(Delete, &delete.queue).map(|()| Read),
+            QueueRequest::Edit(edit) => self.group(Delete, &edit.queue).map(|()| Read),
             // The handler filters the list of all queues.
             QueueRequest::Describe(describe) if describe.queue.is_empty() => Ok(Describe),
             QueueRequest::Describe(describe) => {

@@ -71,7 +71,7 @@ const CODECS: &[&str] = &["uncompressed", "zstd", "lz4", "snappy", "gzip", "prod
 
 // A new key gets the next number. The defaults are Kafka's, except `retention.ms` and `message.timestamp.after.max.ms`.
 keys! {
-    0 CLEANUP_POLICY "cleanup.policy" "delete": Rule::ListOf(&["compact", "delete"]), "a list of compact and delete";
+    0 CLEANUP_POLICY "cleanup.policy" "delete": Rule::ListOf(&["compact", "delete", "queue"]), "a list of delete and either compact or queue";
     1 RETENTION_MS "retention.ms" "2592000000": Rule::Long(-1), "an integer from -1";
     2 RETENTION_BYTES "retention.bytes" "-1": Rule::Long(i64::MIN), "an integer";
     3 DELETE_RETENTION_MS "delete.retention.ms" "86400000": Rule::Long(0), "an integer from 0";
@@ -168,6 +168,11 @@ impl ConfigKey {
         };
         match (self, normal.as_deref()) {
             (_, None) | (Self::COMPRESSION_GZIP_LEVEL, Some("0")) => Err(ConfigError::Value(self)),
+            (Self::CLEANUP_POLICY, Some(list))
+                if list.contains("compact") && list.contains("queue") =>
+            {
+                Err(ConfigError::Value(self))
+            }
             (Self::REMOTE_STORAGE_ENABLE, Some("true")) => Err(ConfigError::NoRemoteStorage),
             (_, Some(normal)) => Ok(normal.into()),
         }

@@ -164,6 +164,7 @@ impl TopicConfigs {
                 policy: match (compacts, deletes) {
                     (true, true) => CleanupPolicy::CompactDelete,
                     (true, false) => CleanupPolicy::Compact,
+                    (false, _) if self.has_policy("queue") => CleanupPolicy::Queue,
                     (false, _) => CleanupPolicy::Delete,
                 },
                 lag_ms_min: self.integer(ConfigKey::MIN_COMPACTION_LAG_MS).cast_unsigned(),
@@ -185,7 +186,9 @@ impl TopicConfigs {
         if self.settings(new.partitions).cleanup.policy != policy
             || (has_retention && !self.has_policy("delete"))
         {
-            self.set(ConfigKey::CLEANUP_POLICY, policy.name().into());
+            let is_limited_queue = policy == CleanupPolicy::Queue && has_retention;
+            let name = if is_limited_queue { "queue,delete" } else { policy.name() };
+            self.set(ConfigKey::CLEANUP_POLICY, name.into());
         }
         let old = self.settings(new.partitions);
         let mut update = |key, old: Option<u64>, new: Option<u64>, unlimited: i64| {

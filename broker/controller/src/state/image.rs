@@ -12,7 +12,7 @@
 //! lane:  epoch u64 | leader u32 (0: none) | its position | replica set | previous set (empty: none)
 //!        | transfer: target u32 (0: none), number u64, makes it preferred u8 | target set (empty: none)
 //! topic: id u32 | name | configs | count u32, count x (first u32, count u32)
-//!        | count u32, count x (lane u32, first_offset u64) | has an ordered queue u8
+//!        | count u32, count x (lane u32, first_offset u64) | flags u8: 1 has an ordered queue, 2 a digest u32 of the queues follows
 //! ```
 //! Brokers, configs, replica sets and positions are encoded as in commands, see `command.rs`.
 
@@ -58,7 +58,11 @@ impl State {
             writer.put(&topic.configs);
             writer.put(&topic.ranges);
             writer.put(&topic.assignments);
-            writer.put(&topic.has_ordered_queue);
+            let has_digest = topic.queues_digest != 0;
+            writer.u8(u8::from(topic.has_ordered_queue) | u8::from(has_digest) << 1);
+            if has_digest {
+                writer.u32(topic.queues_digest);
+            }
         }
         writer.put(&self.deleted);
         if has_access {
@@ -178,6 +182,8 @@ fn read_topic(reader: &mut Reader<'_>) -> Result<Topic, DecodeError> {
     if !settings.is_valid() || !is_valid_name(&name) || count != u64::from(partitions) {
         return Err(DecodeError);
     }
+    let flags: u8 = reader.get_if(|flags| *flags < 4)?;
+    let queues_digest = if flags & 2 == 0 { 0 } else { reader.get_if(|digest| *digest != 0)? };
     Ok(Topic {
         id,
         name,
@@ -185,6 +191,7 @@ fn read_topic(reader: &mut Reader<'_>) -> Result<Topic, DecodeError> {
         configs,
         ranges,
         assignments: links,
-        has_ordered_queue: reader.get()?,
+        has_ordered_queue: flags & 1 != 0,
+        queues_digest,
     })
 }

@@ -323,6 +323,7 @@ fn image_of_the_largest_state_fits_into_one_entry() {
             ranges: numbers.map(range).collect(),
             assignments: vec![link; each as usize],
             has_ordered_queue: false,
+            queues_digest: u32::MAX,
         };
         state.topics.insert_mut(topic.id, Arc::new(topic));
     }

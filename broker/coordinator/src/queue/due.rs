@@ -4,7 +4,7 @@ use corelog_base::io::time::Wall;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::batch::Record;
 use corelog_protocol::ids::Offset;
-use corelog_protocol::message::queue_headers::{DELAY_MS, NOT_BEFORE_MS};
+use corelog_protocol::message::queue_headers::{DELAY_MS, NOT_BEFORE_MS, millis};
 
 /// Tolerated clock error. A stored time further in the future is distrusted, and a larger step back counts as a jump.
 const DRIFT_MS_MAX: i64 = 2_000;
@@ -54,7 +54,7 @@ impl Clock {
     pub fn first_due(&self, record: &Record<'_>, appended: Wall, default_delay_ms: u32) -> Wall {
         let (mut delay_ms, mut not_before) = (i64::from(default_delay_ms), i64::MIN);
         for header in record.headers().filter(|_| !is_planted(Bug::DelayIgnored)) {
-            let number = || str::from_utf8(header.value?).ok()?.parse::<i64>().ok();
+            let number = || millis(header.value);
             match header.name {
                 DELAY_MS => delay_ms = number().unwrap_or(delay_ms),
                 NOT_BEFORE_MS => not_before = number().unwrap_or(not_before),
@@ -67,4 +67,14 @@ impl Clock {
 
 pub fn later(time: Wall, ms: i64) -> Wall {
     Wall(time.0.saturating_add(ms))
+}
+
+/// The unit to which a wait may be rounded, so that records share one entry: a power of two, at most a 64th of the wait.
+pub fn precision_ms(wait_ms: u64) -> i64 {
+    1 << (wait_ms / 64).max(1).ilog2()
+}
+
+/// Rounds a time down to a multiple of the unit.
+pub fn round_down(time: Wall, unit_ms: i64) -> Wall {
+    Wall(time.0.saturating_sub(time.0.rem_euclid(unit_ms)))
 }

@@ -3,61 +3,152 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_base::io::time::Wall;
+use corelog_base::offset_set::{offsets_in, word_of};
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::QueueRecord;
 
-use super::due::Rank;
+use super::attempts::Attempts;
+use super::due::{Clock, Rank};
+use super::record::Stage;
 
 #[derive(Debug, Default)]
 pub struct Failed {
-    pub retries: BTreeSet<Rank>,
-    pub rejecting: BTreeSet<Offset>,
+    /// The bits of offsets, by due time and index of their word. No value is 0.
+    retries: BTreeMap<(Wall, u64), u64>,
+    retry_count: u64,
+    isolated: BTreeSet<Offset>,
+    rejecting: BTreeSet<Offset>,
     /// The contents of some of these records.
     loaded: BTreeMap<Offset, QueueRecord>,
-    bytes: usize,
+    loaded_bytes: usize,
 }
 
 impl Failed {
-    /// The retries that are due, in order.
-    pub fn due(&self, now: Wall) -> impl Iterator<Item = Offset> {
-        self.retries.iter().take_while(move |retry| retry.due <= now).map(|retry| retry.offset)
+    /// Adds the records of a word, if their stage is that of a failed record.
+    pub fn schedule(&mut self, clock: &Clock, index: u64, bits: u64, stage: &Stage) {
+        match *stage {
+            Stage::Leased | Stage::Held(_) => {}
+            Stage::Released { at, delay_ms } => {
+                *self.retries.entry((clock.after(at, delay_ms.into()), index)).or_default() |= bits;
+                self.retry_count += u64::from(bits.count_ones());
+            }
+            Stage::Isolated => self.isolated.extend(offsets_in(index, bits)),
+            Stage::Rejecting { .. } => self.rejecting.extend(offsets_in(index, bits)),
+        }
     }
 
-    /// Keeps a record that a read has passed. The next retry and the next dead letter displace other records.
+    /// The retries in the order of delivery.
+    fn retries(&self) -> impl Iterator<Item = Rank> {
+        self.retries.iter().flat_map(|(&(due, index), &bits)| {
+            offsets_in(index, bits).map(move |offset| Rank { due, offset })
+        })
+    }
+
+    /// The records that may be delivered again now, in order. The isolated ones go first, if they are wanted.
+    pub fn due(&self, now: Wall, with_isolated: bool) -> impl Iterator<Item = Offset> {
+        let isolated = self.isolated.iter().copied().take_while(move |_| with_isolated);
+        let retries = self.retries().take_while(move |retry| retry.due <= now);
+        isolated.chain(retries.map(|retry| retry.offset))
+    }
+
+    pub fn is_isolated(&self, offset: Offset) -> bool {
+        self.isolated.contains(&offset)
+    }
+
+    /// The due time of the next retry.
+    pub fn next_due(&self) -> Option<Wall> {
+        self.retries.first_key_value().map(|((due, _), _)| *due)
+    }
+
+    pub fn next_rejecting(&self) -> Option<Offset> {
+        self.rejecting.first().copied()
+    }
+
+    /// The first record of each list. Only these records are read from the log.
+    fn heads(&self) -> [Option<Offset>; 3] {
+        let retry = self.retries().next().map(|retry| retry.offset);
+        [retry, self.isolated.first().copied(), self.next_rejecting()]
+    }
+
+    /// The lowest offset whose contents are needed now, and are not loaded.
+    pub fn next_read(&self, now: Wall) -> Option<Offset> {
+        let [retry, isolated, rejecting] = self.heads();
+        let retry = retry.filter(|_| self.next_due() <= Some(now));
+        let needed = [retry, isolated, rejecting].into_iter().flatten();
+        needed.filter(|offset| !self.loaded.contains_key(offset)).min()
+    }
+
+    /// Keeps a record that a read has passed. The first record of each list displaces other records.
     pub fn offer(&mut self, offset: Offset, bytes_max: usize, copy: impl FnOnce() -> QueueRecord) {
-        let next =
-            [self.retries.first().map(|retry| retry.offset), self.rejecting.first().copied()];
-        let is_full = self.bytes >= bytes_max;
-        if self.loaded.contains_key(&offset) || is_full && !next.contains(&Some(offset)) {
+        if self.loaded.contains_key(&offset) {
             return;
         }
-        if is_full {
-            self.unload(|other| !next.contains(&Some(other)));
+        if self.loaded_bytes >= bytes_max {
+            let heads = self.heads();
+            if !heads.contains(&Some(offset)) {
+                return;
+            }
+            self.unload(|other| !heads.contains(&Some(other)));
         }
-        self.bytes += self.loaded.entry(offset).or_insert_with(copy).heap_bytes();
+        self.loaded_bytes += self.loaded.entry(offset).or_insert_with(copy).heap_bytes();
     }
 
     pub fn get(&self, offset: Offset) -> Option<&QueueRecord> {
         self.loaded.get(&offset)
     }
 
-    pub fn take(&mut self, offset: Offset) -> Option<QueueRecord> {
-        self.loaded.remove(&offset).inspect(|record| self.bytes -= record.heap_bytes())
+    /// Removes a record, if it is the first one of a list. Returns its contents, if they are loaded.
+    pub fn pop(&mut self, offset: Offset) -> Option<QueueRecord> {
+        let (index, bit) = word_of(offset);
+        if let Some(mut first) = self.retries.first_entry()
+            && first.key().1 == index
+            && first.get() & bit != 0
+        {
+            self.retry_count -= 1;
+            *first.get_mut() &= !bit;
+            if *first.get() == 0 {
+                first.remove();
+            }
+        }
+        self.isolated.remove(&offset);
+        self.rejecting.remove(&offset);
+        self.loaded.remove(&offset).inspect(|record| self.loaded_bytes -= record.heap_bytes())
     }
 
     pub fn unload(&mut self, is_unwanted: impl Fn(Offset) -> bool) {
         for (_, record) in self.loaded.extract_if(.., |offset, _| is_unwanted(*offset)) {
-            self.bytes -= record.heap_bytes();
+            self.loaded_bytes -= record.heap_bytes();
         }
     }
 
-    pub fn remove(&mut self, is_gone: impl Fn(Offset) -> bool) {
-        self.retries.retain(|retry| !is_gone(retry.offset));
-        self.rejecting.retain(|offset| !is_gone(*offset));
-        self.unload(is_gone);
+    /// Removes the records that have no attempt any more.
+    pub fn remove_finished(&mut self, attempts: &Attempts) {
+        self.retries.retain(|(_, index), bits| {
+            let finished = *bits & !attempts.bits(*index);
+            self.retry_count -= u64::from(finished.count_ones());
+            *bits &= !finished;
+            *bits != 0
+        });
+        self.isolated.retain(|offset| attempts.get(*offset).is_some());
+        self.rejecting.retain(|offset| attempts.get(*offset).is_some());
+        self.unload(|offset| attempts.get(offset).is_none());
     }
 
-    pub fn bytes(&self) -> usize {
-        self.bytes
+    /// Number of records that wait for another delivery.
+    pub fn retrying_count(&self) -> u64 {
+        self.retry_count + self.isolated.len() as u64
+    }
+
+    pub fn rejecting_count(&self) -> u64 {
+        self.rejecting.len() as u64
+    }
+
+    /// Estimate of the heap bytes of the lists. The entries of retries are counted with their attempts.
+    pub fn state_bytes(&self) -> usize {
+        16 * (self.isolated.len() + self.rejecting.len())
+    }
+
+    pub fn cached_bytes(&self) -> usize {
+        self.loaded_bytes
     }
 }

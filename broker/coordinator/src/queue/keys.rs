@@ -1,45 +1,227 @@
-//! Order by key: the unfinished records of each key, as far as the queue has read.
+//! Order by key: lets only the first unfinished record of each key into the window.
+//!
+//! The later records of a key are *blocked*. They are cached while there is room, and otherwise *skipped*: they stay in the log,
+//! and the key only remembers from which offset on. So a key costs one entry, however many records it has, and the queue reads
+//! on past them.
+//!
+//! ```text
+//! offsets of one key    3       5  8        12  13 … 40,000
+//!                     first   cached        skipped from 12, last 40,000
+//! ```
+//!
+//! A key is *starved* if all its unfinished records are skipped. The queue then reads the log again from that offset. A *scan*
+//! is a series of adjoining reads. It *follows* each key whose skipped records it has seen from their start on, and refills them all.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hasher};
 use std::ops::Range;
 
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Offset;
 
+use super::progress::Progress;
+use super::window::WaitingRecord;
+
+/// Estimate of the heap bytes of a key without cached records.
+const KEY_BYTES: usize = 200;
+/// Keys with so many cached records share half of the cache. So one busy key leaves room for the others.
+const BUSY_KEY_RECORDS: usize = 16;
+
 /// Keys are compared by a hash of 64 bits. A collision only makes one key wait for the other.
+type Hash = u64;
+
 #[derive(Debug, Default)]
 pub struct Keys {
-    by_offset: BTreeMap<Offset, u64>,
-    by_hash: BTreeSet<(u64, Offset)>,
+    /// The keys that have unfinished records, as far as the queue has read.
+    keys: BTreeMap<Hash, Key>,
+    /// The key of each [`Key::first`].
+    firsts: BTreeMap<Offset, Hash>,
+    /// The starved keys, by [`Skipped::from`].
+    starved: BTreeSet<(Offset, Hash)>,
+    scan: Scan,
+    cached_bytes: usize,
+    cached_bytes_max: usize,
+}
+
+#[derive(Debug)]
+struct Key {
+    /// The record that may be delivered. `None`: the key is starved.
+    first: Option<Offset>,
+    cached: VecDeque<WaitingRecord>,
+    skipped: Option<Skipped>,
+    /// The highest offset with this key so far.
+    last: Offset,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Skipped {
+    /// The next record behind the cached ones has this offset, or a higher one.
+    from: Offset,
+    /// The number of a scan that may have passed that record, and so cannot follow the key.
+    missed_by: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+struct Scan {
+    number: u64,
+    offsets: Range<Offset>,
+}
+
+impl Scan {
+    fn follows(&self, skipped: Skipped) -> bool {
+        let has_missed = skipped.missed_by == Some(self.number);
+        (!has_missed || is_planted(Bug::SkippedKeyRecordsOvertaken))
+            && self.offsets.start <= skipped.from
+    }
+
+    /// The state of a key whose record at this offset stays in the log.
+    fn skip(&self, from: Offset) -> Skipped {
+        Skipped { from, missed_by: Some(self.number) }
+    }
 }
 
 impl Keys {
-    pub fn insert(&mut self, offset: Offset, key: &[u8]) {
+    /// A cache above the new limit is emptied.
+    pub fn set_limit(&mut self, cached_bytes_max: usize) {
+        self.cached_bytes_max = cached_bytes_max;
+        if self.cached_bytes <= cached_bytes_max {
+            return;
+        }
+        self.cached_bytes = 0;
+        for key in self.keys.values_mut() {
+            if let Some(next) = std::mem::take(&mut key.cached).front() {
+                key.skipped = Some(self.scan.skip(next.record.offset));
+            }
+        }
+    }
+
+    /// A read passes these offsets next.
+    pub fn begin_batch(&mut self, offsets: Range<Offset>) {
+        if offsets.start == self.scan.offsets.end {
+            self.scan.offsets.end = offsets.end;
+        } else {
+            self.scan = Scan { number: self.scan.number + 1, offsets };
+        }
+    }
+
+    /// Notes an unfinished record of the current batch. Returns whether it is the first one of its key.
+    ///
+    /// The caller must have passed all lower offsets at least once. `bytes` and `copy` are the size and the contents for the cache.
+    pub fn admit(
+        &mut self,
+        offset: Offset,
+        key: &[u8],
+        bytes: usize,
+        copy: impl FnOnce() -> WaitingRecord,
+    ) -> bool {
         let mut hasher = DefaultHasher::new();
         hasher.write(key);
-        self.by_offset.insert(offset, hasher.finish());
-        self.by_hash.insert((hasher.finish(), offset));
-    }
-
-    /// Whether an earlier record has the same key.
-    pub fn is_blocked(&self, offset: Offset) -> bool {
-        let first = self.by_offset.get(&offset).and_then(|hash| self.first(*hash));
-        first.is_some_and(|first| first < offset) && !is_planted(Bug::KeyOrderIgnored)
-    }
-
-    /// Removes records. Returns the records that are now the first of these keys.
-    pub fn remove(&mut self, offsets: Range<Offset>) -> Vec<Offset> {
-        let removed: Vec<_> = self.by_offset.extract_if(offsets, |_, _| true).collect();
-        for &(offset, hash) in &removed {
-            self.by_hash.remove(&(hash, offset));
+        let hash = hasher.finish();
+        let key = match self.keys.entry(hash) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => {
+                let cached = VecDeque::new();
+                new.insert(Key { first: Some(offset), cached, skipped: None, last: offset });
+                self.firsts.insert(offset, hash);
+                return true;
+            }
+        };
+        let is_next = match key.skipped {
+            Some(skipped) => skipped.from <= offset && self.scan.follows(skipped),
+            None => key.last < offset,
+        };
+        key.last = key.last.max(offset);
+        if !is_next {
+            return key.first == Some(offset);
         }
-        removed.into_iter().filter_map(|(_, hash)| self.first(hash)).collect()
+        let rest = (offset < key.last).then_some(Skipped { from: offset.next(), missed_by: None });
+        let skipped = std::mem::replace(&mut key.skipped, rest);
+        if let (None, Some(skipped)) = (key.first, skipped) {
+            self.starved.remove(&(skipped.from, hash));
+            self.firsts.insert(offset, hash);
+            key.first = Some(offset);
+            return true;
+        }
+        let is_busy = key.cached.len() >= BUSY_KEY_RECORDS;
+        let bytes_max = if is_busy { self.cached_bytes_max / 2 } else { self.cached_bytes_max };
+        if self.cached_bytes + bytes <= bytes_max {
+            let waiting = copy();
+            self.cached_bytes += waiting.record.heap_bytes();
+            key.cached.push_back(waiting);
+        } else {
+            key.skipped = Some(self.scan.skip(offset));
+        }
+        false
     }
 
-    /// Lowest offset with this hash.
-    fn first(&self, hash: u64) -> Option<Offset> {
-        let same_key = (hash, Offset(0))..=(hash, Offset(u64::MAX));
-        self.by_hash.range(same_key).next().map(|&(_, offset)| offset)
+    /// These offsets are finished. Returns the cached records that are now the first ones of their keys.
+    pub fn on_finished(
+        &mut self,
+        offsets: Range<Offset>,
+        progress: &Progress,
+    ) -> Vec<WaitingRecord> {
+        let freed: Vec<Hash> =
+            self.firsts.extract_if(offsets, |_, _| true).map(|(_, hash)| hash).collect();
+        freed.into_iter().filter_map(|hash| self.advance(hash, progress)).collect()
+    }
+
+    /// Moves a key on to its next unfinished record. Returns that record if it is cached.
+    fn advance(&mut self, hash: Hash, progress: &Progress) -> Option<WaitingRecord> {
+        let key = self.keys.get_mut(&hash)?;
+        while let Some(next) = key.cached.pop_front() {
+            self.cached_bytes -= next.record.heap_bytes();
+            let offset = next.record.offset;
+            if !progress.finished.contains(offset) {
+                if key.cached.capacity() > 4 * key.cached.len() {
+                    key.cached.shrink_to(2 * key.cached.len());
+                }
+                key.first = Some(offset);
+                self.firsts.insert(offset, hash);
+                return Some(next);
+            }
+        }
+        (key.first, key.cached) = (None, VecDeque::new());
+        match key.skipped {
+            Some(skipped) => _ = self.starved.insert((skipped.from, hash)),
+            None => _ = self.keys.remove(&hash),
+        }
+        None
+    }
+
+    /// The offset from which a starved key needs the log.
+    pub fn next_read(&mut self, progress: &Progress) -> Option<Offset> {
+        while let Some(&(from, hash)) = self.starved.first() {
+            let key = self.keys.get_mut(&hash)?;
+            // A scan that follows a starved key has not found its next record so far.
+            let is_followed = self.scan.follows(key.skipped?);
+            let searched_end = if is_followed { from.max(self.scan.offsets.end) } else { from };
+            let next = progress.finished.next_missing(searched_end);
+            if next == from {
+                return Some(from);
+            }
+            self.starved.pop_first();
+            if next > key.last {
+                self.keys.remove(&hash);
+                continue;
+            }
+            let missed_by = (!is_followed).then_some(self.scan.number);
+            key.skipped = Some(Skipped { from: next, missed_by });
+            self.starved.insert((next, hash));
+        }
+        None
+    }
+
+    pub fn has_starved(&self) -> bool {
+        !self.starved.is_empty()
+    }
+
+    /// Estimate of the heap bytes besides the cached records.
+    pub fn state_bytes(&self) -> usize {
+        KEY_BYTES * self.keys.len()
+    }
+
+    pub fn cached_bytes(&self) -> usize {
+        self.cached_bytes
     }
 }

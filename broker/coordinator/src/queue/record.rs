@@ -4,15 +4,15 @@ use std::ops::Range;
 
 use corelog_api::Subject;
 use corelog_base::codec::{
-    self, DecodeError, OFFSET_MAX, Reader, fields, read_offset, values, variants,
+    self, DecodeError, OFFSET_MAX, Reader, Writer, fields, read_offset, values, variants,
 };
 use corelog_base::io::time::Wall;
+use corelog_base::removed_jobs::{FORMAT, RemovedJobs};
 use corelog_protocol::ids::Offset;
-use corelog_protocol::message::{QUEUE_RECORDS_MAX, QueueSettings};
+use corelog_protocol::message::{LeaseEnd, QUEUE_RECORDS_MAX, QueueSettings};
 
 use crate::journal::JournalRecord;
 
-const FORMAT: u8 = 1;
 /// Ranges or words in one record, and attempts in one record. Either list stays below 8 KiB.
 pub const RANGES_MAX: usize = 500;
 pub const ATTEMPTS_MAX: usize = 32;
@@ -22,8 +22,9 @@ pub const ATTEMPTS_MAX: usize = 32;
 pub enum Record {
     /// Creates the queue, or changes its settings.
     Settings(QueueSettings),
-    Deleted,
-    /// Counts one more delivery of each offset.
+    /// Removes every trace of the queue.
+    Forgotten,
+    /// Written only by earlier versions: as `Granted`, with [`Stage::Leased`].
     Leased {
         ranges: Vec<Range<Offset>>,
     },
@@ -47,18 +48,51 @@ pub enum Record {
         settings: QueueSettings,
         owner: Subject,
     },
+    /// Counts one more delivery of each offset, under this lease.
+    Granted {
+        lease: Lease,
+        ranges: Vec<Range<Offset>>,
+    },
+    /// As `Attempts`, for records whose lease ends without an answer.
+    Revoked {
+        cause: LeaseEnd,
+        attempts: Vec<(Offset, Attempt)>,
+    },
+    /// As `Attempts`, for many records with equal states.
+    AttemptWords {
+        words: Vec<AttemptWord>,
+    },
+    /// In a snapshot, and for a new queue.
+    Revocations {
+        horizon: u64,
+        list: Vec<Revocation>,
+    },
+    /// Deletes the queue, and keeps its finished offsets for a later queue of the same name.
+    Deleted,
+    /// In a snapshot.
+    CanceledTotal(u64),
+    /// Belongs to no queue. The log reads this record too, by its key and its tag.
+    Removed(RemovedJobs),
 }
 
 /// The state of a record that was leased at least once, and is not finished.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Attempt {
     pub deliveries: u32,
     pub stage: Stage,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+/// The attempt of the offsets `64 * index + b`, for each bit `b`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AttemptWord {
+    pub index: u64,
+    pub bits: u64,
+    pub attempt: Attempt,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Stage {
-    #[default]
+    /// A lease of an earlier version, which has stored no id. The next leader ends it.
     Leased,
     Released {
         at: Wall,
@@ -68,6 +102,30 @@ pub enum Stage {
     Rejecting {
         reason: String,
     },
+    Held(Lease),
+    /// The record may have killed its workers. It is due at once, and is delivered alone.
+    Isolated,
+}
+
+/// The durable part of a lease. Its deadline is not stored, since the next leader has another clock.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Lease {
+    pub id: u64,
+    /// `None`: the lease is detached.
+    pub worker: Option<u64>,
+    /// The worker's number for the fetch that got the lease.
+    pub fetch: u64,
+    /// The longest time that a leader has promised at once. A new leader grants this time again.
+    pub length_ms: u32,
+    pub is_isolated: bool,
+}
+
+/// Records whose lease has ended without an answer.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Revocation {
+    pub lease: u64,
+    pub offsets: Range<Offset>,
+    pub cause: LeaseEnd,
 }
 
 /// How a queue has finished a record.
@@ -79,6 +137,7 @@ pub enum Outcome {
     Rejected,
     Expired,
     Unreadable,
+    Canceled,
 }
 
 /// Finished records by outcome.
@@ -88,6 +147,13 @@ pub struct Totals {
     pub rejected: u64,
     pub expired: u64,
     pub unreadable: u64,
+}
+
+impl Attempt {
+    /// The lease, if a worker holds the record.
+    pub fn lease(&self) -> Option<Lease> {
+        if let Stage::Held(lease) = self.stage { Some(lease) } else { None }
+    }
 }
 
 impl Record {
@@ -119,7 +185,7 @@ pub fn push_range(ranges: &mut Vec<Range<Offset>>, offsets: Range<Offset>) {
 
 variants!(Record {
     1 => Settings(settings),
-    2 => Deleted,
+    2 => Forgotten,
     3 => Leased { ranges(read_leased) },
     4 => Barrier,
     5 => Attempts { attempts(read_attempts) },
@@ -127,17 +193,29 @@ variants!(Record {
     7 => FinishedWords { words(read_words) },
     8 => Totals(totals),
     9 => OwnedSettings { settings, owner },
+    10 => Granted { lease, ranges(read_leased) },
+    11 => Revoked { cause(read_cause, write_cause), attempts(read_attempts) },
+    12 => AttemptWords { words },
+    13 => Revocations { horizon, list },
+    14 => Deleted,
+    15 => CanceledTotal(count),
+    16 => Removed(jobs),
 });
 variants!(Stage {
     0 => Leased,
     1 => Released { at, delay_ms },
     2 => Rejecting { reason },
+    3 => Held(lease),
+    4 => Isolated,
 });
+fields!(Lease { id, worker, fetch, length_ms, is_isolated });
+fields!(Revocation { lease, offsets, cause(read_cause, write_cause) });
+fields!(AttemptWord { index, bits, attempt } if |word| word.index <= OFFSET_MAX / 64);
 fields!(Attempt { deliveries, stage });
 fields!(Totals { accepted, rejected, expired, unreadable });
 values! {
 Outcome: |writer, outcome| writer.u8(*outcome as u8), |reader| {
-    let all = [Self::Uncounted, Self::Accepted, Self::Rejected, Self::Expired, Self::Unreadable];
+    let all = [Self::Uncounted, Self::Accepted, Self::Rejected, Self::Expired, Self::Unreadable, Self::Canceled];
     all.get(usize::from(reader.u8()?)).copied().ok_or(DecodeError)
 };
 }
@@ -148,6 +226,14 @@ fn read_leased(reader: &mut Reader<'_>) -> Result<Vec<Range<Offset>>, DecodeErro
         ranges.iter().map(|range| range.end.0 - range.start.0).fold(0, u64::saturating_add)
             <= u64::from(QUEUE_RECORDS_MAX)
     })
+}
+
+fn read_cause(reader: &mut Reader<'_>) -> Result<LeaseEnd, DecodeError> {
+    LeaseEnd::ALL.get(usize::from(reader.u8()?)).copied().ok_or(DecodeError)
+}
+
+fn write_cause(writer: &mut Writer, cause: &LeaseEnd) {
+    writer.u8(*cause as u8);
 }
 
 fn read_attempts(reader: &mut Reader<'_>) -> Result<Vec<(Offset, Attempt)>, DecodeError> {

@@ -7,6 +7,8 @@ use corelog_base::io::random::Random;
 use corelog_protocol::batch::{BatchBuilder, Header, NewRecord};
 use corelog_protocol::message::queue_headers::DELAY_MS;
 
+use corelog_protocol::message::{AckAction, LeaseEnd, QueueAck, QueueStatus};
+
 use super::*;
 use crate::journal::{JournalRecord, decode_batch};
 
@@ -18,6 +20,8 @@ struct Rig {
     batches: Vec<(Range<Offset>, Wall, Vec<u8>)>,
     state: Vec<Vec<u8>>,
     reads: usize,
+    /// The id of the latest lease.
+    lease_id: u64,
     dead_letters: BTreeSet<u64>,
 }
 
@@ -26,11 +30,19 @@ struct Surroundings {
     now: Now,
     readable: Range<Offset>,
     journal: Journal,
+    /// `None`: more than any test needs.
+    state_bytes: Option<usize>,
 }
+
+const WORKERS: Interest = Interest { has_workers: true, is_observed: false };
 
 impl Surroundings {
     fn cx(&mut self) -> Context<'_> {
-        let budget = Budget { window_bytes: 1 << 30, state_bytes: 1 << 30, record_bytes: 1 << 20 };
+        let budget = Budget {
+            window_bytes: 1 << 30,
+            state_bytes: self.state_bytes.unwrap_or(1 << 30),
+            record_bytes: 1 << 20,
+        };
         Context {
             now: self.now,
             readable: self.readable.clone(),
@@ -45,14 +57,21 @@ impl Surroundings {
 impl Rig {
     fn new(settings: QueueSettings) -> Self {
         let mut world = Surroundings::default();
-        let queue =
-            Queue::create(&mut world.cx(), "q".into(), settings, Subject::Unsecured, Offset(0));
+        let queue = Queue::create(
+            &mut world.cx(),
+            "q".into(),
+            Progress::default(),
+            settings,
+            Subject::Unsecured,
+            Offset(0),
+        );
         Self {
             queue,
             world,
             batches: Vec::new(),
             state: Vec::new(),
             reads: 0,
+            lease_id: 0,
             dead_letters: BTreeSet::new(),
         }
     }
@@ -88,9 +107,9 @@ impl Rig {
     /// Serves one read. Returns false if the queue wants none.
     fn step(&mut self) -> bool {
         let cx = &mut self.world.cx();
-        self.queue.refresh(cx, true);
+        self.queue.refresh(cx, WORKERS);
         self.queue.finish_rejections(cx, |letter| self.dead_letters.insert(letter.record.offset.0));
-        let Some(WantedRead { from, .. }) = self.queue.next_read(cx.now.wall, true) else {
+        let Some(WantedRead { from, .. }) = self.queue.next_read(cx, true) else {
             return false;
         };
         let (offsets, time, bytes) =
@@ -107,22 +126,33 @@ impl Rig {
         true
     }
 
-    /// Leases one record, with as few reads as the queue allows. Returns its offset and its deliveries.
-    fn lease(&mut self, id: u64) -> Option<(u64, u32)> {
-        self.queue.refresh(&mut self.world.cx(), true);
+    /// Leases records, with as few reads as the queue allows.
+    fn fetch(&mut self, fetcher: Fetcher, records_max: u32) -> Grant {
+        self.queue.refresh(&mut self.world.cx(), WORKERS);
         while (self.queue.is_rejecting()
-            || self.queue.availability(&self.world.cx()) == Availability::Reading)
+            || self.queue.availability_for(&self.world.cx(), fetcher) == Availability::Reading)
             && self.step()
         {}
-        let records = self.queue.lease(&mut self.world.cx(), id, 1, usize::MAX);
-        self.queue.on_delivered(self.world.now.monotonic, id, &records);
-        records.first().map(|record| (record.offset.0, record.deliveries))
+        let grant = self.queue.lease(&mut self.world.cx(), fetcher, records_max, usize::MAX);
+        self.queue.on_delivered(self.world.now.monotonic, &grant);
+        self.lease_id = grant.id;
+        grant
     }
 
-    fn ack(&mut self, offset: u64, lease: u64, action: AckAction) -> bool {
+    /// Leases one record, detached. Returns its offset and its deliveries.
+    fn lease(&mut self) -> Option<(u64, u32)> {
+        ids(&self.fetch(Fetcher::default(), 1)).pop()
+    }
+
+    /// Returns the cause if the answer is refused.
+    fn ack(&mut self, offset: u64, lease: u64, action: AckAction) -> Option<LeaseEnd> {
         let ack =
             QueueAck { lease, first: Offset(offset), count: 1, action, ..QueueAck::default() };
-        self.queue.acknowledge(&mut self.world.cx(), &[ack]).is_empty()
+        self.queue.acknowledge(&mut self.world.cx(), &[ack]).causes.pop()
+    }
+
+    fn status(&mut self) -> QueueStatus {
+        self.queue.status(&self.world.cx(), 0)
     }
 
     fn commit(&mut self) {
@@ -149,10 +179,17 @@ impl Rig {
     }
 }
 
+/// Offsets and deliveries.
+fn ids(grant: &Grant) -> Vec<(u64, u32)> {
+    grant.records.iter().map(|record| (record.offset.0, record.deliveries)).collect()
+}
+
 /// The specification: a list of all records.
 struct Model {
     settings: QueueSettings,
     jobs: Vec<Job>,
+    /// Offset and lease of the answers that have ended a lease.
+    answered: BTreeSet<(u64, u64)>,
 }
 
 struct Job {
@@ -227,15 +264,28 @@ impl Model {
             AckAction::Return => {
                 (job.state, job.deliveries) = (State::Retrying(now), job.deliveries - 1)
             }
+            AckAction::Detach => {}
+        }
+        if action.is_final() {
+            self.answered.insert((offset, lease));
         }
         true
     }
 
-    fn end_leases(&mut self, now: i64, through: i64) {
+    /// A new leader gives each lease its whole length.
+    fn restart_leases(&mut self, now: i64) {
+        for job in &mut self.jobs {
+            if let State::Leased { until, .. } = &mut job.state {
+                *until = now + i64::from(self.settings.lease_ms);
+            }
+        }
+    }
+
+    fn expire_leases(&mut self, now: i64) {
         let ended = self
             .jobs
             .iter_mut()
-            .filter(|job| matches!(job.state, State::Leased { until, .. } if until <= through));
+            .filter(|job| matches!(job.state, State::Leased { until, .. } if until <= now));
         ended.for_each(|job| job.fail(&self.settings, now));
     }
 }
@@ -267,51 +317,61 @@ fn send_random_records(rig: &mut Rig, model: &mut Model, random: &mut Random) {
     rig.send(&records);
 }
 
+/// Leases a record, and compares it with the model's choice. Returns its offset and lease.
+fn lease_like_model(rig: &mut Rig, model: &mut Model, step: &str) -> Option<(u64, u64)> {
+    // The record of a starved key is available only after its read, and others do not wait for that.
+    if model.settings.order_by_key {
+        while rig.step() {}
+    }
+    let now = rig.world.now.wall.0;
+    let (leased, best) = (rig.lease(), model.candidates(now).first().copied());
+    assert_eq!(leased.map(|(offset, _)| offset as usize), best, "{step}");
+    let (offset, deliveries) = leased?;
+    let job = &mut model.jobs[offset as usize];
+    assert_eq!(deliveries, job.deliveries + 1, "{step}");
+    (job.deliveries, job.state) =
+        (deliveries, State::Leased { id: rig.lease_id, until: now + 300 });
+    Some((offset, rig.lease_id))
+}
+
 fn compare_with_model(seed: u64) {
     let random = &mut Random::new(seed);
     let settings = draw_settings(random);
-    // A small window with order by key does not see all candidates.
-    let sees_all = !settings.order_by_key || settings.window_bytes == 1 << 20;
-    let (mut rig, mut model) = (Rig::new(settings.clone()), Model { settings, jobs: Vec::new() });
+    let (mut rig, mut model) = (
+        Rig::new(settings.clone()),
+        Model { settings, jobs: Vec::new(), answered: BTreeSet::new() },
+    );
     let mut receipts = Vec::new();
     for id in 0..1_500 {
         let now = rig.world.now.wall.0;
         match random.below(100) {
             0..6 => send_random_records(&mut rig, &mut model, random),
-            6..40 => {
-                let (leased, candidates) = (rig.lease(id), model.candidates(now));
-                assert!(
-                    !sees_all
-                        || leased.map(|(offset, _)| offset as usize) == candidates.first().copied(),
-                    "seed {seed}, step {id}"
-                );
-                if let Some((offset, deliveries)) = leased {
-                    let job = &mut model.jobs[offset as usize];
-                    assert!(candidates.contains(&(offset as usize)), "seed {seed}, step {id}");
-                    assert_eq!(deliveries, job.deliveries + 1, "seed {seed}, step {id}");
-                    (job.deliveries, job.state) =
-                        (deliveries, State::Leased { id, until: now + 300 });
-                    receipts.push((offset, id));
-                }
-            }
+            6..40 => receipts.extend(lease_like_model(
+                &mut rig,
+                &mut model,
+                &format!("seed {seed}, step {id}"),
+            )),
             40..85 => {
-                let action = AckAction::ALL[random.below(8).saturating_sub(3) as usize];
+                let action = AckAction::ALL[random.below(9).saturating_sub(3) as usize];
                 if let Some(&(offset, lease)) = receipts.iter().rev().nth(random.below(4) as usize)
                 {
+                    let refusal = rig.ack(offset, lease, action);
+                    let was_answered = model.answered.contains(&(offset, lease));
+                    let is_applied = model.ack(now, offset, lease, action);
                     assert_eq!(
-                        rig.ack(offset, lease, action),
-                        model.ack(now, offset, lease, action),
+                        (refusal.is_none(), refusal == Some(LeaseEnd::Answered)),
+                        (is_applied, was_answered),
                         "seed {seed}, step {id}"
                     );
                 }
             }
             85..95 => {
                 rig.pass(1 << random.below(13));
-                model.end_leases(rig.world.now.wall.0, rig.world.now.wall.0);
+                model.expire_leases(rig.world.now.wall.0);
             }
             95 => {
                 rig.fail_over();
-                model.end_leases(now, i64::MAX);
+                model.restart_leases(now);
             }
             96 => {
                 rig.commit();
@@ -329,12 +389,12 @@ fn compare_with_model(seed: u64) {
                     .filter(|job| job.state < State::Accepted);
                 unfinished.for_each(|job| job.state = State::Expired);
             }
-            98 => rig.queue.refresh(&mut rig.world.cx(), false),
+            98 => rig.queue.refresh(&mut rig.world.cx(), Interest::default()),
             _ => while rig.step() {},
         }
-        rig.queue.refresh(&mut rig.world.cx(), true);
+        rig.queue.refresh(&mut rig.world.cx(), WORKERS);
         while rig.queue.is_rejecting() && rig.step() {}
-        let status = rig.queue.status(rig.world.readable.end, 0);
+        let status = rig.status();
         let expected = [State::Accepted, State::Rejected, State::Expired]
             .map(|state| model.count(|other| other == state));
         assert_eq!(
@@ -354,10 +414,10 @@ fn compare_with_model(seed: u64) {
         .map(|(offset, _)| offset);
     assert_eq!(rig.dead_letters, rejected.collect(), "seed {seed}");
     rig.pass(1 << 20);
-    while let Some((offset, _)) = rig.lease(u64::MAX) {
-        rig.ack(offset, u64::MAX, AckAction::Accept);
+    while let Some((offset, _)) = rig.lease() {
+        rig.ack(offset, rig.lease_id, AckAction::Accept);
     }
-    assert_eq!(rig.queue.status(rig.world.readable.end, 0).unfinished(), 0, "seed {seed}");
+    assert_eq!(rig.status().unfinished(), 0, "seed {seed}");
 }
 
 #[test]
@@ -377,13 +437,13 @@ fn delayed_records_come_on_time_and_in_order_through_a_small_window() {
     for (number, (due, offset)) in (0..).zip(expected) {
         if let Ok(wait) = u64::try_from(due - 1 - rig.world.now.wall.0) {
             rig.pass(wait);
-            assert_eq!(rig.lease(number), None);
+            assert_eq!(rig.lease(), None);
             rig.pass(1);
         }
         rig.step();
-        assert_eq!(rig.lease(number), Some((offset, 1)));
-        assert!(rig.ack(offset, number, AckAction::Accept));
-        assert!(rig.queue.cached_bytes() + rig.queue.state_bytes() < 550 << 10);
+        assert_eq!(rig.lease(), Some((offset, 1)));
+        assert_eq!(rig.ack(offset, rig.lease_id, AckAction::Accept), None);
+        assert!(rig.queue.cached_bytes() + rig.queue.charged_bytes() < 570 << 10);
         if number == 9_000 {
             rig.fail_over();
         }
@@ -397,12 +457,12 @@ fn clock_that_was_a_year_ahead_delays_no_record_by_a_year() {
     let mut rig = Rig::new(QueueSettings::default());
     rig.world.now.wall = Wall(365 * 24 * 3_600_000);
     rig.send(&[(None, 0), (None, 0), (None, 5_000)]);
-    assert_eq!(rig.lease(1), Some((0, 1)));
-    rig.ack(0, 1, AckAction::Release);
+    assert_eq!(rig.lease(), Some((0, 1)));
+    rig.ack(0, rig.lease_id, AckAction::Release);
     rig.world.now.wall = Wall(0);
-    assert_eq!([rig.lease(2), rig.lease(3)], [Some((1, 1)), None]);
+    assert_eq!([rig.lease(), rig.lease()], [Some((1, 1)), None]);
     rig.pass(5_001);
-    assert_eq!([rig.lease(4), rig.lease(5)], [Some((0, 2)), Some((2, 1))]);
+    assert_eq!([rig.lease(), rig.lease()], [Some((0, 2)), Some((2, 1))]);
 }
 
 #[test]
@@ -420,8 +480,179 @@ fn forged_lease_of_many_offsets_is_not_decoded() {
 fn retry_is_read_even_if_the_shard_has_no_memory_for_more_records() {
     let mut rig = Rig::new(QueueSettings { backoff_ms: 0, ..QueueSettings::default() });
     (0..2).for_each(|_| rig.send(&[(None, 0); 2]));
-    assert_eq!(rig.lease(1), Some((0, 1)));
-    assert_eq!(rig.queue.next_read(Wall(0), false), None);
-    rig.ack(0, 1, AckAction::Release);
-    assert_eq!(rig.queue.next_read(Wall(0), false).map(|read| read.from), Some(Offset(0)));
+    assert_eq!(rig.lease(), Some((0, 1)));
+    assert_eq!(rig.queue.next_read(&rig.world.cx(), false), None);
+    rig.ack(0, rig.lease_id, AckAction::Release);
+    assert_eq!(rig.queue.next_read(&rig.world.cx(), false).map(|read| read.from), Some(Offset(0)));
+}
+
+fn worker(id: u64, number: u64) -> Fetcher {
+    Fetcher { worker: Some(id), number, holds_isolated: false }
+}
+
+/// With a limit of one delivery, a failover and a lost reply cost a job nothing.
+#[test]
+fn lease_and_its_answer_survive_failovers_and_a_lost_reply_does_not_count() {
+    let mut rig = Rig::new(QueueSettings { deliveries_max: 1, ..QueueSettings::default() });
+    rig.send(&[(None, 0); 2]);
+    let (held, lost) = (rig.fetch(worker(7, 0), 1), rig.fetch(worker(7, 1), 1));
+    for _ in 0..3 {
+        rig.pass(29_000);
+        rig.fail_over();
+        assert_eq!(rig.lease(), None);
+    }
+    rig.queue.on_replies_lost(&mut rig.world.cx(), 7, 1..2);
+    assert_eq!(ids(&rig.fetch(worker(7, 2), 2)), ids(&lost));
+    assert_eq!(rig.ack(0, held.id, AckAction::Accept), None);
+    rig.fail_over();
+    assert_eq!(rig.ack(0, held.id, AckAction::Accept), Some(LeaseEnd::Answered));
+    assert_eq!(rig.ack(0, held.id + 1_000, AckAction::Accept), Some(LeaseEnd::Unknown));
+}
+
+#[test]
+fn renewal_beyond_the_lease_time_survives_a_failover() {
+    let mut rig = Rig::new(QueueSettings::default());
+    rig.send(&[(None, 0)]);
+    rig.lease();
+    let (lease, action) = (rig.lease_id, AckAction::Renew);
+    let renewal = QueueAck { lease, count: 1, action, time_ms: 90_000, ..QueueAck::default() };
+    rig.queue.acknowledge(&mut rig.world.cx(), &[renewal]);
+    rig.fail_over();
+    rig.pass(89_999);
+    assert_eq!(rig.lease(), None);
+    rig.pass(1);
+    assert_eq!(rig.lease(), Some((0, 2)));
+    assert_eq!(rig.ack(0, lease, AckAction::Accept), Some(LeaseEnd::Expired));
+}
+
+#[test]
+fn forgotten_revocation_is_not_taken_for_an_answer() {
+    let mut rig = Rig::new(QueueSettings { deliveries_max: 0, ..QueueSettings::default() });
+    rig.send(&[(None, 0)]);
+    let first = rig.fetch(Fetcher::default(), 1);
+    for _ in 0..300 {
+        rig.pass(30_000);
+        assert!(rig.lease().is_some());
+    }
+    assert_eq!(rig.ack(0, first.id, AckAction::Accept), Some(LeaseEnd::Unknown));
+}
+
+/// Each worker takes all that it gets, and dies at offset 4.
+#[test]
+fn only_the_record_that_kills_its_workers_is_rejected() {
+    for deliveries_max in [1, 2, 5] {
+        let dead_letter_topic = "dead".into();
+        let mut rig =
+            Rig::new(QueueSettings { deliveries_max, dead_letter_topic, ..Default::default() });
+        rig.send(&[(None, 0); 10]);
+        for id in 1..20 {
+            let grant = rig.fetch(worker(id, 0), 10);
+            for (offset, _) in ids(&grant).into_iter().take_while(|(offset, _)| *offset != 4) {
+                rig.ack(offset, grant.id, AckAction::Accept);
+            }
+            rig.queue.on_worker_gone(&mut rig.world.cx(), id);
+            rig.fail_over();
+        }
+        assert_eq!((rig.status().accepted, rig.dead_letters), (9, [4].into()));
+    }
+}
+
+#[test]
+fn worker_with_an_isolated_record_gets_fresh_records_but_no_second_isolated_one() {
+    let mut rig = Rig::new(QueueSettings { deliveries_max: 1, ..QueueSettings::default() });
+    rig.send(&[(None, 0); 3]);
+    rig.fetch(worker(1, 0), 2);
+    rig.queue.on_worker_gone(&mut rig.world.cx(), 1);
+    let isolated = rig.fetch(worker(2, 0), 10);
+    assert_eq!((ids(&isolated), isolated.is_isolated), (vec![(0, 1)], true));
+    assert_eq!(ids(&rig.fetch(Fetcher { holds_isolated: true, ..worker(2, 1) }, 10)), [(2, 1)]);
+    assert_eq!(ids(&rig.fetch(worker(3, 0), 10)), [(1, 1)]);
+}
+
+/// The queue has a tenth of the default memory.
+#[test]
+fn fresh_record_passes_many_that_wait_for_a_retry_also_after_a_failover() {
+    let (backoff_ms, backoff_ms_max) = (3_600_000, 3_600_000);
+    let mut rig = Rig::new(QueueSettings { backoff_ms, backoff_ms_max, ..Default::default() });
+    rig.world.state_bytes = Some(3 << 20);
+    (0..200).for_each(|_| rig.send(&[(None, 0); 1_000]));
+    while let grant = rig.fetch(Fetcher::default(), 10)
+        && let Some(&(first, _)) = ids(&grant).first()
+    {
+        let (lease, count, action) = (grant.id, grant.records.len() as u32, AckAction::Release);
+        let release = QueueAck { lease, first: Offset(first), count, action, ..Default::default() };
+        rig.queue.acknowledge(&mut rig.world.cx(), &[release]);
+        rig.pass(1);
+    }
+    assert_eq!(rig.status().retrying, 200_000);
+    rig.fail_over();
+    rig.send(&[(None, 0)]);
+    rig.reads = 0;
+    assert_eq!((rig.lease(), rig.reads), (Some((200_000, 1)), 1));
+    assert_eq!(rig.queue.edit(&mut rig.world.cx(), EditAction::Release, Offset(70)..Offset(72)), 2);
+    assert_eq!([(); 3].map(|()| rig.lease()), [Some((70, 2)), Some((71, 2)), None]);
+}
+
+#[test]
+fn record_of_a_free_key_passes_a_blocked_key_and_delayed_records() {
+    let (order_by_key, window_bytes) = (true, 64 << 10);
+    let mut rig = Rig::new(QueueSettings { order_by_key, window_bytes, ..Default::default() });
+    (0..20).for_each(|_| rig.send(&[(Some(1), 0); 1_000]));
+    (0..20).for_each(|_| rig.send(&[(None, 86_400_000); 1_000]));
+    rig.send(&[(Some(2), 0)]);
+    let hot = rig.fetch(Fetcher::default(), 1);
+    assert_eq!((ids(&hot), rig.lease()), (vec![(0, 1)], Some((40_000, 1))));
+    assert!(rig.queue.cached_bytes() + rig.queue.charged_bytes() < 100 << 10);
+    rig.ack(0, hot.id, AckAction::Accept);
+    for offset in 1..2_500 {
+        assert_eq!(rig.lease(), Some((offset, 1)));
+        rig.ack(offset, rig.lease_id, AckAction::Accept);
+    }
+}
+
+#[test]
+fn queue_whose_keys_fill_its_memory_says_so_and_goes_on_when_they_are_finished() {
+    let mut rig = Rig::new(QueueSettings { order_by_key: true, ..QueueSettings::default() });
+    rig.world.state_bytes = Some(0);
+    rig.send(&(0..=255).map(|key| (Some(key), 1_000)).collect::<Vec<_>>());
+    assert_eq!(rig.lease(), None);
+    assert!(rig.status().is_out_of_memory && rig.queue.charged_bytes() < 9 << 10);
+    rig.pass(1_001);
+    for offset in 0..256 {
+        assert_eq!(rig.lease(), Some((offset, 1)));
+        rig.ack(offset, rig.lease_id, AckAction::Accept);
+    }
+    assert!(!rig.status().is_out_of_memory);
+}
+
+#[test]
+fn canceled_record_frees_its_key_and_tells_its_worker() {
+    let mut rig = Rig::new(QueueSettings { order_by_key: true, ..QueueSettings::default() });
+    rig.send(&[(Some(1), 0); 3]);
+    let held = rig.fetch(worker(1, 0), 3);
+    assert_eq!(rig.queue.edit(&mut rig.world.cx(), EditAction::Cancel, Offset(0)..Offset(2)), 2);
+    assert_eq!(rig.lease(), Some((2, 1)));
+    rig.fail_over();
+    assert_eq!(rig.ack(0, held.id, AckAction::Accept), Some(LeaseEnd::Withdrawn));
+    assert_eq!(rig.status().canceled, 2);
+}
+
+#[test]
+fn record_that_was_skipped_as_unreadable_is_not_removed() {
+    let mut rig = Rig::new(QueueSettings::default());
+    rig.send(&[(None, 0); 4]);
+    rig.queue.on_unreadable(&mut rig.world.cx(), Offset(1)..Offset(2));
+    while let Some((offset, _)) = rig.lease() {
+        rig.ack(offset, rig.lease_id, AckAction::Accept);
+    }
+    rig.commit();
+    rig.state.clear();
+    rig.queue.write_snapshot(&mut rig.world.journal);
+    rig.fail_over();
+    let (mut removal, queues) = (Removal::default(), || [&rig.queue].into_iter());
+    assert_eq!(removal.advance_log_start(&rig.world.cx(), queues()), Some(Offset(1)));
+    for _ in 0..2 {
+        removal.remove_holes(&mut rig.world.cx(), corelog_base::io::time::Nanos(0), queues());
+    }
+    assert_eq!(removal.gone().ranges(), [Offset(0)..Offset(1), Offset(2)..Offset(4)]);
 }

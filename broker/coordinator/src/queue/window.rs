@@ -1,18 +1,21 @@
 //! The records that a queue delivers next for the first time, in memory and in the order of their due times.
 //!
 //! The window is a cache: a new leader builds it again from the log. A full window spills its latest records, see
-//! `spilled`. With order by key it stops reading instead, since each record depends on all earlier ones.
+//! `spilled`. With order by key, only the first unfinished record of each key gets here, see `keys`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use corelog_base::io::time::Wall;
-use corelog_base::offset_set::OffsetSet;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::batch::Record;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::QueueRecord;
 
+use super::copy;
 use super::due::Rank;
 use super::keys::Keys;
+use super::progress::Progress;
 use super::spilled::Spilled;
 
 /// A queue with so many bytes of due records reads no further.
@@ -21,11 +24,10 @@ const READ_AHEAD_BYTES: usize = 2 << 20;
 #[derive(Debug, Default)]
 pub struct Window {
     records: BTreeMap<Offset, WaitingRecord>,
-    /// The records that do not wait for their key.
     order: BTreeSet<Rank>,
     /// `None` without order by key.
     keys: Option<Keys>,
-    pub spilled: Spilled,
+    spilled: Spilled,
     /// The first offset that was not read yet.
     head: Offset,
     /// Lower bound of the due times from the head on. `None`: unknown.
@@ -38,9 +40,9 @@ pub struct Window {
 }
 
 #[derive(Debug)]
-struct WaitingRecord {
-    due: Wall,
-    record: QueueRecord,
+pub struct WaitingRecord {
+    pub due: Wall,
+    pub record: QueueRecord,
 }
 
 impl Window {
@@ -48,14 +50,29 @@ impl Window {
         Self { keys: order_by_key.then(Keys::default), ..Self::default() }
     }
 
+    /// With order by key, a quarter of the bytes is for the blocked records.
     pub fn set_limits(&mut self, end: Offset, bytes_max: usize) {
         (self.end, self.bytes_max) = (end, bytes_max);
+        if let Some(keys) = &mut self.keys {
+            keys.set_limit(bytes_max / 4);
+            self.bytes_max -= bytes_max / 4;
+        }
         self.trim();
     }
 
+    /// Keeps the head where it is, until the limits are set again.
+    pub fn stop_head(&mut self) {
+        self.end = Offset(0);
+    }
+
     /// The offset from which the window wants records.
-    pub fn next_read(&mut self, now: Wall, finished: &OffsetSet) -> Option<Offset> {
-        self.head = finished.next_missing(self.head);
+    pub fn next_read(&mut self, now: Wall, progress: &Progress) -> Option<Offset> {
+        let finished = &progress.finished;
+        // A record with an attempt matters to the window only for its key.
+        self.head = match self.keys {
+            Some(_) => finished.next_missing(self.head),
+            None => progress.next_waiting(self.head),
+        };
         if self.bytes_max == 0 {
             return None;
         }
@@ -66,73 +83,71 @@ impl Window {
             self.spilled.begin_sweep_if_due(now);
             swept = self.spilled.continue_sweep(now, finished, self.head);
         }
-        let wants_read_ahead = is_low && self.bytes < READ_AHEAD_BYTES;
+        let starved = self.keys.as_mut().and_then(|keys| keys.next_read(progress));
+        // Blocked records that the cache refuses have to be read a second time.
+        let has_room_for_blocked = self.blocked_bytes() <= self.bytes_max / 16;
+        let wants_read_ahead = is_low && self.bytes() < READ_AHEAD_BYTES && has_room_for_blocked;
         let unread_may_be_next =
             self.order.first().is_none_or(|first| Some(first.due) > self.head_time);
         let wants_head = (wants_read_ahead || unread_may_be_next) && self.can_advance();
-        swept.or(wants_head.then_some(self.head))
+        swept.or(starved).or(wants_head.then_some(self.head))
     }
 
-    /// Whether the head may move. With order by key nothing is spilled, so the head stops before the window is full.
     fn can_advance(&self) -> bool {
-        self.head < self.end && (self.keys.is_none() || self.bytes <= self.bytes_max / 4 * 3)
+        self.head < self.end
+    }
+
+    /// A read passes a batch with these offsets next.
+    pub fn begin_batch(&mut self, offsets: Range<Offset>) {
+        if let Some(keys) = &mut self.keys {
+            keys.begin_batch(offsets);
+        }
     }
 
     /// A read has passed these offsets of a batch. The caller then offers the record at the last one, if there is any.
     pub fn pass(&mut self, offsets: Range<Offset>, appended: Wall) {
         self.spilled.pass(&offsets);
-        if offsets.contains(&self.head) {
+        if offsets.contains(&self.head) && self.can_advance() {
             (self.head, self.head_time) = (offsets.end, self.head_time.max(Some(appended)));
         }
     }
 
-    /// Makes later records of this key wait for an unfinished one.
-    pub fn hold_key(&mut self, offset: Offset, key: Option<&[u8]>) {
-        if let (Some(keys), Some(key)) = (&mut self.keys, key)
-            && offset < self.head
-        {
-            keys.insert(offset, key);
+    /// Notes the key of an unfinished record. Returns false if the record waits for its key, or lies behind the head.
+    pub fn admit(&mut self, Rank { due, offset }: Rank, record: &Record<'_>) -> bool {
+        match (&mut self.keys, record.key) {
+            _ if offset >= self.head => false,
+            (Some(keys), Some(key)) if !is_planted(Bug::KeyOrderIgnored) => {
+                let waiting = || WaitingRecord { due, record: copy(offset, record) };
+                keys.admit(offset, key, QueueRecord::heap_bytes_of(record), waiting)
+            }
+            _ => true,
         }
     }
 
-    /// Takes or spills a record that was never delivered. Offering it again does no harm.
+    /// Takes or spills an admitted record that was never delivered. Offering it again does no harm.
     pub fn offer(&mut self, rank: Rank, now: Wall, copy: impl FnOnce() -> QueueRecord) {
-        if rank.offset >= self.head || self.records.contains_key(&rank.offset) {
+        if self.records.contains_key(&rank.offset) {
             return;
         }
-        if self.keys.is_none() && self.spilled.takes(rank, now) {
+        if self.spilled.takes(rank, now) {
             return self.spilled.insert(rank);
-        }
-        if !self.keys.as_ref().is_some_and(|keys| keys.is_blocked(rank.offset)) {
-            self.order.insert(rank);
         }
         let record = copy();
         self.bytes += record.heap_bytes();
+        self.order.insert(rank);
         self.records.insert(rank.offset, WaitingRecord { due: rank.due, record });
         self.trim();
     }
 
-    /// Evicts the last records until at most one reaches beyond the limit.
+    /// Spills the records with the highest ranks, until at most one reaches beyond the limit.
     fn trim(&mut self) {
         while self.bytes > self.bytes_max
-            && let Some(last) = self.last()
-            && self.bytes - last.record.heap_bytes() >= self.bytes_max
+            && let Some(&last) = self.order.last()
+            && let Some(record) = self.get(last.offset)
+            && self.bytes - record.heap_bytes() >= self.bytes_max
         {
-            let (due, offset) = (last.due, last.record.offset);
-            self.remove(offset..offset.next());
-            match self.keys {
-                // The head moves back, and reads the record again.
-                Some(_) => (self.head, self.head_time) = (offset, None),
-                None => self.spilled.insert(Rank { due, offset }),
-            }
-        }
-    }
-
-    /// The record with the highest rank, or with the highest offset if the order is by key.
-    fn last(&self) -> Option<&WaitingRecord> {
-        match self.keys {
-            Some(_) => self.records.values().next_back(),
-            None => self.order.last().and_then(|rank| self.records.get(&rank.offset)),
+            self.take(last.offset);
+            self.spilled.insert(last);
         }
     }
 
@@ -148,7 +163,9 @@ impl Window {
 
     /// Whether further reads may find a record that is due.
     pub fn may_find_more(&self, now: Wall) -> bool {
-        self.can_advance() || self.spilled.lower_bound().is_some_and(|bound| bound.due <= now)
+        self.can_advance()
+            || self.spilled.lower_bound().is_some_and(|bound| bound.due <= now)
+            || self.keys.as_ref().is_some_and(Keys::has_starved)
     }
 
     pub fn get(&self, offset: Offset) -> Option<&QueueRecord> {
@@ -163,23 +180,47 @@ impl Window {
         Some(record)
     }
 
-    /// Removes records, and frees their keys.
-    pub fn remove(&mut self, offsets: Range<Offset>) {
+    /// Removes finished records. The next records of their keys take their place.
+    pub fn on_finished(&mut self, offsets: Range<Offset>, now: Wall, progress: &Progress) {
         while let Some((&offset, _)) = self.records.range(offsets.clone()).next() {
             self.take(offset);
         }
-        for offset in self.keys.as_mut().map(|keys| keys.remove(offsets)).unwrap_or_default() {
-            self.order
-                .extend(self.records.get(&offset).map(|waiting| Rank { due: waiting.due, offset }));
+        let Some(keys) = &mut self.keys else { return };
+        for WaitingRecord { due, record } in keys.on_finished(offsets, progress) {
+            // A blocked record has an attempt if it was delivered before the queue got its order by key.
+            if progress.attempts.get(record.offset).is_none() {
+                self.offer(Rank { due, offset: record.offset }, now, || record);
+            }
         }
     }
 
+    /// The earliest due time in memory.
     pub fn next_due(&self) -> Option<Wall> {
         self.order.first().map(|rank| rank.due)
     }
 
+    /// The earliest due time of the records that the window has read, in memory or spilled.
+    pub fn earliest_due(&self) -> Option<Wall> {
+        self.next_due().into_iter().chain(self.spilled.lower_bound().map(|rank| rank.due)).min()
+    }
+
+    /// Whether the log has records below this offset that the window has not seen.
+    pub fn has_unread(&self, end: Offset) -> bool {
+        self.head < end
+    }
+
+    fn blocked_bytes(&self) -> usize {
+        self.keys.as_ref().map_or(0, Keys::cached_bytes)
+    }
+
+    /// Estimate of the heap bytes besides the contents of records.
+    pub fn state_bytes(&self) -> usize {
+        self.spilled.bytes() + self.keys.as_ref().map_or(0, Keys::state_bytes)
+    }
+
+    /// Estimate of the heap bytes of the records.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.blocked_bytes()
     }
 
     pub fn bytes_max(&self) -> usize {

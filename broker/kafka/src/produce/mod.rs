@@ -280,6 +280,7 @@ impl Produces {
                 timeout_ms,
                 durability,
                 want_stages: false,
+                check_delays: false,
                 sent_before: false,
                 former: None,
             },

@@ -8,6 +8,9 @@
 //!
 //! A tombstone goes only after all replicas have reported that the values before it have left their disks, and the grace
 //! period has passed since. Otherwise a replica that was away could miss the tombstone and bring a value back.
+//!
+//! The finished jobs of work queues go the same way. There the scan first reads from the state partition which records are
+//! *superseded*, and keys play no part.
 
 mod scan;
 
@@ -24,7 +27,7 @@ use super::format::upkeep::{CompactionPoint, Tombstones, UpkeepImage};
 use super::partitions::{Partition, Partitions};
 use super::read::{ReadContext, Reads};
 use super::segment::SealedSegment;
-use super::{Compaction, LogConfig, ReadId};
+use super::{Compaction, LogConfig, ReadId, Thinning};
 
 /// Ticks between the end of a partition's scan and its next round, at least, unless the greatest lag is shorter.
 const COOLDOWN_TICKS: u64 = 10;
@@ -44,7 +47,9 @@ pub struct Compactor {
 /// A compacted partition on this replica. After a restart it is scanned again.
 #[derive(Debug)]
 struct Progress {
-    policy: Compaction,
+    policy: Thinning,
+    /// Jobs that the leader has listed as removed since its last round.
+    removed_jobs: u64,
     scanned_round: u64,
     /// Latest round whose superseded records have all left this disk.
     purged_round: u64,
@@ -81,13 +86,26 @@ impl Superseded {
 }
 
 impl Compactor {
-    pub fn set_policy(&mut self, partition: PartitionId, policy: Option<Compaction>) {
-        match policy {
-            Some(policy) => {
-                self.partitions.entry(partition).or_insert_with(|| Progress::new(policy)).policy =
-                    policy
+    pub fn set_policy(&mut self, partition: PartitionId, policy: Option<Thinning>) {
+        // Superseded keys may be unfinished jobs, so no finding may outlive the kind of its policy.
+        let kind = |policy: &Thinning| std::mem::discriminant(policy);
+        if let Some(progress) = self.partitions.get(&partition)
+            && policy.as_ref().map(kind) != Some(kind(&progress.policy))
+        {
+            self.partitions.remove(&partition);
+            if let Some(scan) = self.scan.as_mut().filter(|scan| scan.partition() == partition) {
+                scan.is_void = true;
             }
-            None => _ = self.partitions.remove(&partition),
+        }
+        if let Some(policy) = policy {
+            self.partitions.entry(partition).or_insert_with(|| Progress::new(policy)).policy =
+                policy;
+        }
+    }
+
+    pub fn on_jobs_removed(&mut self, partition: PartitionId, records: u64) {
+        if let Some(progress) = self.partitions.get_mut(&partition) {
+            progress.removed_jobs = progress.removed_jobs.saturating_add(records);
         }
     }
 
@@ -192,7 +210,11 @@ impl Compactor {
             self.by_segment.values_mut().for_each(|sum| sum.is_strict = false);
         }
         if self.scan.is_none() && may_scan {
-            self.scan = next.map(|point| Box::new(Scan::new(*point, now)));
+            self.scan = next.and_then(|point| {
+                let progress = self.partitions.get_mut(&PartitionId(point.partition))?;
+                progress.removed_jobs = 0;
+                Some(Box::new(Scan::new(*point, progress.policy, now)))
+            });
         }
     }
 
@@ -258,9 +280,17 @@ impl Compactor {
 }
 
 impl Progress {
-    fn new(policy: Compaction) -> Self {
+    fn new(policy: Thinning) -> Self {
         let (findings, cooldown_end, retry_at) = Default::default();
-        Self { policy, scanned_round: 0, purged_round: 0, findings, cooldown_end, retry_at }
+        Self {
+            policy,
+            removed_jobs: 0,
+            scanned_round: 0,
+            purged_round: 0,
+            findings,
+            cooldown_end,
+            retry_at,
+        }
     }
 
     fn superseded_bytes(&self) -> u64 {
@@ -268,7 +298,7 @@ impl Progress {
     }
 
     fn on_scanned(&mut self, mut scan: Scan, log_first: Lsn, now: Monotonic, rest: Nanos) {
-        if scan.state == ScanState::Failed {
+        if scan.state == ScanState::Failed || scan.is_void {
             return self.retry_at = now + rest;
         }
         scan.findings.superseded_bytes.retain(|lsn, _| *lsn >= log_first);
@@ -286,13 +316,20 @@ impl Progress {
         if self.scanned_round < point.round {
             return point;
         }
-        let time_max = at.time.saturating_sub_unsigned(self.policy.lag_ms_min);
+        let Thinning::ByKey(policy) = self.policy else {
+            if self.are_removed_jobs_worth_a_round(at.now) {
+                (point.round, point.time_max) = (at.round, at.time);
+                point.end = point.end.max(partition.committed_end.0);
+            }
+            // The topic may have been compacted by key before.
+            return CompactionPoint { strict_round: 0, tombstones: Tombstones::None, ..point };
+        };
+        let time_max = at.time.saturating_sub_unsigned(policy.lag_ms_min);
         let mut begins_round =
-            self.is_round_due(partition, time_max.saturating_sub(point.time_max), at.now);
-        let grace_ms =
-            if is_planted(Bug::TombstoneDroppedEarly) { 0 } else { self.policy.tombstone_ms };
+            self.is_round_due(policy, partition, time_max.saturating_sub(point.time_max), at.now);
+        let grace_ms = if is_planted(Bug::TombstoneDroppedEarly) { 0 } else { policy.tombstone_ms };
         // Partitions begin to purge at common times, and so share the rewrites.
-        let period_ms = (self.policy.tombstone_ms / 4).clamp(1, i64::MAX as u64) as i64;
+        let period_ms = (policy.tombstone_ms / 4).clamp(1, i64::MAX as u64) as i64;
         let is_new_period = time_max.div_euclid(period_ms) > point.time_max.div_euclid(period_ms);
         match point.tombstones {
             Tombstones::None if self.findings.has_tombstones && is_new_period => {
@@ -316,18 +353,34 @@ impl Progress {
         if begins_round {
             (point.round, point.time_max) = (at.round, time_max);
             point.end = point.end.max(partition.committed_end.0);
-            if self.policy.lag_ms_max.is_some() {
+            if policy.lag_ms_max.is_some() {
                 point.strict_round = at.round;
             }
         }
         point
     }
 
+    /// Whether the newly removed jobs take half as many bytes as the last scan would read today, by its average record.
+    fn are_removed_jobs_worth_a_round(&self, now: Monotonic) -> bool {
+        let Findings { clean_bytes, record_count, record_bytes, .. } = self.findings;
+        let removed_bytes =
+            self.removed_jobs.saturating_mul(record_bytes.div_ceil(record_count.max(1)));
+        self.removed_jobs > 0
+            && now >= self.cooldown_end
+            && removed_bytes >= (clean_bytes + self.superseded_bytes()) / 2
+    }
+
     /// A round reads the whole partition. So it waits until half of that is new, as with Kafka's default dirty ratio,
     /// or until half of the time is used that the greatest lag allows.
-    fn is_round_due(&self, partition: &Partition, since_last_ms: i64, now: Monotonic) -> bool {
+    fn is_round_due(
+        &self,
+        policy: Compaction,
+        partition: &Partition,
+        since_last_ms: i64,
+        now: Monotonic,
+    ) -> bool {
         let since_last_ms = u64::try_from(since_last_ms).unwrap_or(0);
-        let Compaction { lag_ms_min, lag_ms_max, .. } = self.policy;
+        let Compaction { lag_ms_min, lag_ms_max, .. } = policy;
         let has_new = partition.committed_end.0 > self.findings.end;
         let is_overdue =
             lag_ms_max.is_some_and(|max| since_last_ms >= max.saturating_sub(lag_ms_min) / 2);

@@ -2,12 +2,16 @@
 //!
 //! Keys are compared whole, so no hash collision can delete a record. If they do not fit the memory, a pass keeps the
 //! smallest ones, and the next pass goes on with the rest.
+//!
+//! A scan for finished jobs reads the state partition first. Any part of its list is true, so a part that is lost only keeps records.
 
 use std::collections::BTreeMap;
 
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Monotonic;
+use corelog_base::offset_set::OffsetSet;
 use corelog_base::planted::{Bug, is_planted};
+use corelog_base::removed_jobs::RemovedJobs;
 use corelog_protocol::batch::{BatchView, Record};
 use corelog_protocol::compression::Codec;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
@@ -18,7 +22,7 @@ use crate::clock::corrected_time;
 use crate::format::upkeep::{CompactionPoint, Tombstones};
 use crate::pace::{Pace, Priority};
 use crate::read::{ReadContext, Reads};
-use crate::{Read, ReadId};
+use crate::{Read, ReadId, Thinning};
 
 /// Bytes per read. Each record costs a search in the table of keys, so a step takes few.
 const READ_BYTES: u32 = 64 << 10;
@@ -32,9 +36,23 @@ pub struct Scan {
     pub findings: Findings,
     pub pace: Pace,
     pub began_at: Monotonic,
+    /// The partition has got another kind of policy since the scan began.
+    pub is_void: bool,
     next: Offset,
+    goal: Goal,
     keys: KeyTable,
     codec: Codec,
+}
+
+#[derive(Debug)]
+enum Goal {
+    SupersededKeys,
+    /// Reads the state partition up to `end`, which is its high watermark at the first read.
+    ListOfJobs {
+        removed: OffsetSet,
+        end: Option<Offset>,
+    },
+    RemovedJobs(OffsetSet),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -58,6 +76,9 @@ pub struct Findings {
     pub clean_bytes: u64,
     /// Some records that stay are tombstones.
     pub has_tombstones: bool,
+    /// Number and stored bytes of all records that were read. Only a scan for jobs counts them.
+    pub record_count: u64,
+    pub record_bytes: u64,
 }
 
 /// The latest record of each key from `first` up to `end`.
@@ -114,7 +135,11 @@ impl KeyTable {
 }
 
 impl Scan {
-    pub fn new(point: CompactionPoint, began_at: Monotonic) -> Self {
+    pub fn new(point: CompactionPoint, policy: Thinning, began_at: Monotonic) -> Self {
+        let goal = match policy {
+            Thinning::ByKey(_) => Goal::SupersededKeys,
+            Thinning::FinishedJobs => Goal::ListOfJobs { removed: OffsetSet::default(), end: None },
+        };
         let findings = Findings { end: point.end, ..Findings::default() };
         let (pace, keys, codec) = Default::default();
         Self {
@@ -123,7 +148,9 @@ impl Scan {
             findings,
             pace,
             began_at,
+            is_void: false,
             next: Offset(0),
+            goal,
             keys,
             codec,
         }
@@ -140,11 +167,26 @@ impl Scan {
         if self.state != ScanState::Ready || !self.pace.admit(now, cx.tail.next_lsn, priority) {
             return;
         }
-        let Some(at) = cx.partitions.find_existing(self.partition(), 0) else {
+        let partition = match self.goal {
+            Goal::ListOfJobs { .. } => self.partition().queue_state(),
+            _ => self.partition(),
+        };
+        let Some(at) = cx.partitions.find_existing(partition, 0) else {
             return self.state = ScanState::Failed;
         };
-        self.next = self.next.max(cx.partitions.list[at as usize].log_start);
-        if self.next.0 >= self.findings.end {
+        let bounds = cx.partitions.list[at as usize].bounds();
+        if let Goal::ListOfJobs { end, .. } = &mut self.goal
+            && self.next < bounds.log_start
+        {
+            // A snapshot has replaced the unread records, and ends behind the old end.
+            *end = None;
+        }
+        self.next = self.next.max(bounds.log_start);
+        let end = match &mut self.goal {
+            Goal::ListOfJobs { end, .. } => end.get_or_insert(bounds.committed_end).0,
+            _ => self.findings.end,
+        };
+        if self.next.0 >= end {
             self.end_pass();
         } else {
             let mut pieces = Vec::new();
@@ -179,6 +221,13 @@ impl Scan {
     fn on_batch(&mut self, cx: &ReadContext<'_, '_>, header: &EntryHeader, body: &[u8]) {
         let base = header.base_offset.0;
         self.next = header.next_offset();
+        if let Goal::ListOfJobs { removed, .. } = &mut self.goal {
+            let Ok(batch) = BatchView::check_header(body) else { return };
+            let records = batch.records().map_while(Result::ok);
+            let lists =
+                records.filter_map(|record| RemovedJobs::from_record(record.key, record.value));
+            return lists.for_each(|jobs| jobs.add_to(removed));
+        }
         let time = corrected_time(
             &cx.tail.upkeep.clock_steps,
             header.lsn,
@@ -187,7 +236,8 @@ impl Scan {
         );
         let is_purged =
             matches!(self.point.tombstones, Tombstones::Purging { end, .. } if base < end);
-        if time > self.point.time_max && !is_purged && !is_planted(Bug::CompactionLagIgnored) {
+        let is_young = matches!(self.goal, Goal::SupersededKeys) && time > self.point.time_max;
+        if is_young && !is_purged && !is_planted(Bug::CompactionLagIgnored) {
             self.findings.end = self.findings.end.min(base);
         }
         if base >= self.findings.end {
@@ -208,8 +258,6 @@ impl Scan {
         let total: usize =
             batch.records().map_while(Result::ok).map(|record| weight(&record)).sum();
         for record in batch.records().map_while(Result::ok) {
-            // A record without a key is from before the topic was compacted. It stays.
-            let Some(key) = record.key else { continue };
             let version = Version {
                 offset: base + u64::from(record.offset_delta),
                 segment,
@@ -217,14 +265,28 @@ impl Scan {
                 is_tombstone: record.value.is_none(),
                 has_older: false,
             };
-            if let Some(older) = keys.insert(key, version, cx.common.config.key_table_bytes) {
-                findings.remove(older);
+            let superseded = match (&self.goal, record.key) {
+                (Goal::RemovedJobs(removed), _) => {
+                    findings.record_count += 1;
+                    findings.record_bytes += u64::from(version.bytes);
+                    removed.contains(Offset(version.offset)).then_some(version)
+                }
+                (_, Some(key)) => keys.insert(key, version, cx.common.config.key_table_bytes),
+                // A record without a key is from before the topic was compacted. It stays.
+                (_, None) => None,
+            };
+            if let Some(superseded) = superseded {
+                findings.remove(superseded);
             }
         }
     }
 
     /// Empties the table of keys, a part in each step. Then the next pass begins, or the scan is done.
     fn end_pass(&mut self) {
+        if let Goal::ListOfJobs { removed, .. } = &mut self.goal {
+            (self.goal, self.next) = (Goal::RemovedJobs(std::mem::take(removed)), Offset(0));
+            return;
+        }
         for (_, version) in std::iter::from_fn(|| self.keys.latest.pop_first()).take(2_048) {
             if version.is_tombstone
                 && version.offset < self.point.tombstone_end

@@ -6,7 +6,7 @@ use corelog_protocol::ids::Lsn;
 use super::cleaning::settle;
 use super::replica::leader;
 use super::rig::{Disk, P, Rig, config};
-use crate::{Compaction, LogConfig};
+use crate::{Compaction, LogConfig, Thinning};
 
 const STRICT: Compaction =
     Compaction { lag_ms_min: 0, lag_ms_max: Some(5_000), tombstone_ms: 60_000 };
@@ -32,7 +32,7 @@ pub fn latest_value_of_each_key_stays_at_its_offset() {
     // The small table holds three keys.
     for key_table_bytes in [1 << 20, 300] {
         let mut rig = Rig::started(LogConfig { key_table_bytes, ..config() }, Disk::new());
-        rig.log.set_compaction(P, Some(STRICT));
+        rig.log.set_thinning(P, Some(Thinning::ByKey(STRICT)));
         for offset in 0..100 {
             put(&mut rig, if offset == 13 { 99 } else { offset % 10 }, Some(&[1; 2_000]));
         }
@@ -47,7 +47,7 @@ pub fn latest_value_of_each_key_stays_at_its_offset() {
 #[test]
 fn without_a_greatest_lag_sealed_segments_are_compacted_and_then_left_alone() {
     let mut rig = Rig::fresh();
-    rig.log.set_compaction(P, Some(Compaction { lag_ms_max: None, ..STRICT }));
+    rig.log.set_thinning(P, Some(Thinning::ByKey(Compaction { lag_ms_max: None, ..STRICT })));
     (0..100).for_each(|offset| put(&mut rig, offset % 2, Some(&[1; 3_000])));
     settle(&mut rig, 150);
     let (left, end) = (offsets(&mut rig), rig.log.next_lsn());
@@ -59,9 +59,13 @@ fn without_a_greatest_lag_sealed_segments_are_compacted_and_then_left_alone() {
 #[test]
 pub fn records_younger_than_the_least_lag_supersede_nothing() {
     let mut rig = Rig::fresh();
-    rig.log.set_compaction(
+    rig.log.set_thinning(
         P,
-        Some(Compaction { lag_ms_min: 40_000, lag_ms_max: Some(45_000), ..STRICT }),
+        Some(Thinning::ByKey(Compaction {
+            lag_ms_min: 40_000,
+            lag_ms_max: Some(45_000),
+            ..STRICT
+        })),
     );
     for expected in [&[0][..], &[0, 1], &[1, 2]] {
         put(&mut rig, 1, Some(b"value"));
@@ -73,7 +77,7 @@ pub fn records_younger_than_the_least_lag_supersede_nothing() {
 #[test]
 pub fn tombstone_goes_after_all_replicas_have_purged_and_the_grace_is_over() {
     let mut rig = leader(1);
-    rig.log.set_compaction(P, Some(STRICT));
+    rig.log.set_thinning(P, Some(Thinning::ByKey(STRICT)));
     put(&mut rig, 1, Some(b"stays"));
     put(&mut rig, 2, Some(b"is deleted"));
     put(&mut rig, 2, None);
@@ -90,7 +94,7 @@ pub fn tombstone_goes_after_all_replicas_have_purged_and_the_grace_is_over() {
 #[test]
 fn corrupt_batch_is_not_taken_for_a_compacted_one() {
     let mut rig = Rig::fresh();
-    rig.log.set_compaction(P, Some(STRICT));
+    rig.log.set_thinning(P, Some(Thinning::ByKey(STRICT)));
     for key in [1, 1, 2, 3] {
         put(&mut rig, key, Some(b"value"));
     }
@@ -107,7 +111,7 @@ fn forced_compaction_of_a_tiny_table_takes_at_most_twice_the_space_of_a_plain_to
         let config =
             LogConfig { segment_bytes: 64 << 20, segment_bytes_first: 1 << 20, ..config() };
         let mut rig = Rig::started(config, Disk::new());
-        rig.log.set_compaction(P, policy);
+        rig.log.set_thinning(P, policy.map(Thinning::ByKey));
         let mut peak_bytes = 0;
         for value in 0..60 {
             put(&mut rig, 1, Some(&[value]));

@@ -286,6 +286,7 @@ impl ProduceHandler<'_> {
             awaited: produce.durability.is_durable() || has_waiters,
         };
         if dialect == Dialect::Native
+            && !produce.check_delays
             && found.is_some_and(|found| found.rules().allows_plain_append(batch.len))
         {
             return self.append_entry(cx, lane, new, entry);
@@ -315,7 +316,7 @@ impl ProduceHandler<'_> {
             self.lanes[lane].log_mut().check_room_for_batch(&mut cx.io(), batch.len as usize);
         room.map_err(|error| self.on_append_error(lane, error))?;
         cx.counters.batches_inspected += 1;
-        let inspected = self.inspector.inspect(cx.memory.piece(batch), rules, dialect);
+        let inspected = self.inspector.inspect(cx.memory.piece(batch), rules, new, cx.now.wall);
         cx.counters.batches_invalid += u64::from(inspected.is_err());
         let corrected_max = match inspected {
             Err(refusal) if refusal == KEY_REQUIRED && dialect != Dialect::Native => {

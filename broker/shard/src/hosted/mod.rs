@@ -26,3 +26,16 @@ mod host;
 pub mod queues;
 mod reader;
 mod replay;
+
+use corelog_api::Caller;
+use corelog_coordinator::group::ConnectionId;
+
+use crate::Cx;
+
+/// The client's connection behind a request, which another shard may have forwarded.
+fn connection_of(cx: &Cx<'_>, caller: Caller) -> Option<ConnectionId> {
+    match caller {
+        Caller::Shard { shard, token } => Some(ConnectionId { shard, conn: token.conn }),
+        _ => Some(ConnectionId { shard: cx.config.shard, conn: caller.conn()? }),
+    }
+}

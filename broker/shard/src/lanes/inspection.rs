@@ -3,14 +3,18 @@
 //! The shard that leads the partition inspects a batch just before the append. So a retry, or a batch that is forwarded or
 //! has to wait, is not decompressed for nothing. An ordinary batch of a native client needs no inspection.
 
+use std::num::NonZeroU64;
+
 use corelog_api::refusal::KEY_REQUIRED;
 use corelog_api::{Dialect, Refusal};
+use corelog_base::io::time::Wall;
 use corelog_base::limits::BODY_BYTES_HARD;
 use corelog_controller::{ConfigKey, TimestampType, Topic};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::batch::{BatchView, Compression};
+use corelog_protocol::batch::{BatchView, Compression, Delays};
 use corelog_protocol::compression::{Codec, PackFault};
 
+use super::batch::NewBatch;
 use crate::ShardConfig;
 
 /// Kafka counts these bytes in the size of a batch. Here they are part of the entry header.
@@ -37,6 +41,16 @@ const INVALID_RECORDS: Refusal = Refusal::new(
     "the records of the batch are invalid; nothing was appended",
 );
 
+const INVALID_DELAY: Refusal = Refusal::new(
+    ErrorCode::InvalidBatch,
+    "a header `corelog-delay-ms` or `corelog-not-before-ms` is no integer of milliseconds; nothing was appended",
+);
+const DELAY_BEYOND_RETENTION: Refusal = Refusal::new(
+    ErrorCode::InvalidBatch,
+    "a record of the batch is due only after the topic's retention has deleted it: shorten the delay, or raise \
+     `retention.ms`; nothing was appended",
+);
+
 /// The demands of a topic on the batches of producers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BatchRules {
@@ -46,6 +60,8 @@ pub struct BatchRules {
     requires_keys: bool,
     /// The append time replaces the producer's timestamps.
     stamps_append_time: bool,
+    /// No record may be delayed for so long.
+    retention_ms: Option<NonZeroU64>,
 }
 
 impl BatchRules {
@@ -59,6 +75,7 @@ impl BatchRules {
             bytes_max: bytes_max.min(storable_bytes_max(config)) as u32,
             requires_keys: topic.settings.cleanup.policy.compacts(),
             stamps_append_time: topic.timestamp_type() == TimestampType::LogAppendTime,
+            retention_ms: topic.settings.retention_ms.and_then(NonZeroU64::new),
         }
     }
 
@@ -75,6 +92,18 @@ impl BatchRules {
 
     pub fn stamps_append_time(&self) -> bool {
         self.stamps_append_time
+    }
+
+    fn check_delays(&self, delays: Delays, now: Wall) -> Result<(), Refusal> {
+        if delays.has_invalid {
+            return Err(INVALID_DELAY);
+        }
+        match delays.wait_ms_max(now.0).zip(self.retention_ms) {
+            Some((wait_ms, retention_ms)) if wait_ms >= retention_ms.get() => {
+                Err(DELAY_BEYOND_RETENTION)
+            }
+            _ => Ok(()),
+        }
     }
 }
 
@@ -120,12 +149,13 @@ impl Inspector {
         &mut self,
         batch: &[u8],
         rules: BatchRules,
-        dialect: Dialect,
+        &NewBatch { dialect, produce, .. }: &NewBatch,
+        now: Wall,
     ) -> Result<Option<i64>, Refusal> {
         let batch = BatchView::check_header(batch).map_err(|_| INVALID_RECORDS)?;
         let header = batch.header();
         let must_open = match dialect {
-            Dialect::Native => false,
+            Dialect::Native => produce.check_delays,
             // A maximum below the base is wrong, and only the records have the right one.
             Dialect::Kafka { check_compressed, .. } => {
                 check_compressed
@@ -147,6 +177,7 @@ impl Inspector {
         if rules.requires_keys && !summary.has_keys {
             return Err(KEY_REQUIRED);
         }
+        rules.check_delays(summary.delays, now)?;
         // A native batch keeps its checksum, by which its retry is recognized.
         let needs_patch =
             dialect != Dialect::Native && summary.max_timestamp != header.max_timestamp;

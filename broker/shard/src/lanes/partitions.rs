@@ -5,9 +5,9 @@
 
 use corelog_base::io::jobs::JobId;
 use corelog_controller::{Topic, TopicSettings};
-use corelog_log::{Compaction, Log, Retention};
+use corelog_log::{Compaction, Log, Retention, Thinning};
 use corelog_protocol::ids::PartitionId;
-use corelog_protocol::message::{Cleanup, GROUPS_TOPIC};
+use corelog_protocol::message::{Cleanup, CleanupPolicy, GROUPS_TOPIC};
 use corelog_replica::Traffic;
 
 use super::inspection::BatchRules;
@@ -226,7 +226,12 @@ pub(crate) fn open_in_log(log: &mut Log, partition: PartitionId, topic: &Topic) 
     }
     let Cleanup { policy, lag_ms_min, lag_ms_max, tombstone_ms } = cleanup;
     let compaction = Compaction { lag_ms_min, lag_ms_max, tombstone_ms };
-    log.set_compaction(partition, policy.compacts().then_some(compaction));
+    let thinning = match policy {
+        CleanupPolicy::Delete => None,
+        CleanupPolicy::Compact | CleanupPolicy::CompactDelete => Some(Thinning::ByKey(compaction)),
+        CleanupPolicy::Queue => Some(Thinning::FinishedJobs),
+    };
+    log.set_thinning(partition, thinning);
 }
 
 #[cfg(test)]

@@ -293,7 +293,7 @@ impl Parts {
                 self.finish_fetch(cx, Caller::Shard { shard: from, token })
             }
             ShardMessage::ConnectionClosed { conn } => {
-                self.groups.on_connection_closed(ConnectionId { shard: from, conn });
+                self.on_client_gone(cx, ConnectionId { shard: from, conn });
                 let callers = Callers::ForwardedFor { shard: from, conn };
                 self.cancel_unconfirmed(cx, callers);
                 self.cancel_hosted(cx, callers);

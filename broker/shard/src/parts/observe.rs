@@ -57,9 +57,9 @@ impl Shard {
         if let Depth::Inventory { groups_max } = depth {
             let directories = parts.space.directories(cx, &parts.lanes);
             let groups = parts.groups.summaries(cx, groups_max);
-            let group_faults = parts.groups.faults(cx);
+            let consumer_faults = [parts.groups.faults(cx), parts.queues.faults(cx)].concat();
             observation.inventory =
-                Some(Inventory { directories, partitions, groups, group_faults });
+                Some(Inventory { directories, partitions, groups, consumer_faults });
         }
         observation
     }

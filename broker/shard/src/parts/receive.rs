@@ -41,7 +41,13 @@ impl Parts {
             Closed::LinkLost((broker, shard)) => return self.on_peer_down(cx, broker, shard),
         }
         self.forwards.on_connection_closed(cx, conn);
-        self.groups.on_connection_closed(ConnectionId { shard: cx.config.shard, conn });
+        self.on_client_gone(cx, ConnectionId { shard: cx.config.shard, conn });
+    }
+
+    /// Starts the grace of the members and workers on a closed connection.
+    pub(super) fn on_client_gone(&mut self, cx: &Cx<'_>, connection: ConnectionId) {
+        self.groups.on_connection_closed(connection);
+        self.queues.on_connection_closed(cx.now.monotonic, connection);
     }
 
     pub(super) fn on_received(&mut self, cx: &mut Cx<'_>, conn: Conn, piece: Piece) {

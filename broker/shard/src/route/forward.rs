@@ -105,8 +105,12 @@ impl Forwards {
             self.waiting.insert(caller, id);
         }
         let token = token_of(caller, id);
-        if matches!(request, Request::Group(request) if matches!(**request, GroupRequest::Heartbeat(_)))
-        {
+        let watches_connection = match request {
+            Request::Group(request) => matches!(**request, GroupRequest::Heartbeat(_)),
+            Request::Queue(request) => matches!(**request, QueueRequest::Fetch(_)),
+            _ => false,
+        };
+        if watches_connection {
             self.coordinators.entry(token.conn).or_default().insert(shard);
         }
         cx.send_to_shard(shard, ShardMessage::Request { token, request: allowed });
@@ -119,7 +123,7 @@ impl Forwards {
         }
     }
 
-    /// Tells each shard on which requests of this connection wait, or which coordinates its members, once. The shard still
+    /// Tells each shard on which requests of this connection wait, or which has its members or workers, once. The shard still
     /// replies to the requests.
     pub fn on_connection_closed(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         let waiting = self.take_waiting(Callers::OfConnection(conn));

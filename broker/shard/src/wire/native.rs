@@ -207,6 +207,7 @@ fn decode_request(kind: FrameKind, control: &[u8]) -> Result<Request, MalformedE
         | FrameKind::QueueWatch
         | FrameKind::QueueConfigure
         | FrameKind::QueueDelete
+        | FrameKind::QueueEdit
         | FrameKind::QueueDescribe => {
             Request::Queue(Box::new(QueueRequest::decode(kind, control)?))
         }

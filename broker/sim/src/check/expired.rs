@@ -1,8 +1,10 @@
 //! The entries and records that the cleaner may remove (I1, I3): those below a committed log start, those of deleted
-//! topics, and in compacted topics tombstones and records with a later committed one of the same key.
+//! topics, committed removed jobs, and in compacted topics tombstones and records with a later committed one of the same key.
 
 use std::collections::BTreeMap;
 
+use corelog_base::offset_set::OffsetSet;
+use corelog_base::removed_jobs::RemovedJobs;
 use corelog_controller::State;
 use corelog_log::format::log_start;
 use corelog_protocol::batch::BatchView;
@@ -18,11 +20,13 @@ pub struct Expired {
     records: BTreeMap<(PartitionId, u64), Keyed>,
     /// Offset of the latest committed record of each key.
     latest: BTreeMap<(PartitionId, u32), u64>,
+    /// The queues' checker finds out whether these jobs were really finished.
+    removed_jobs: BTreeMap<PartitionId, OffsetSet>,
     /// The latest metadata of any broker.
     state: State,
 }
 
-/// A record with a key. Checksums stand for the bytes.
+/// A record. Checksums stand for the bytes, and a missing key counts as an empty one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Keyed {
     pub offset: u64,
@@ -35,6 +39,7 @@ pub struct Keyed {
 #[derive(Debug, Default)]
 pub struct Content {
     starts: Vec<(PartitionId, Offset)>,
+    removed_jobs: Vec<RemovedJobs>,
     pub records: Vec<Keyed>,
 }
 
@@ -46,16 +51,14 @@ impl Content {
                 content.starts.extend(log_start::decode(body).into_iter().flatten())
             }
             (EntryKind::Batch, Ok(batch)) => {
-                content.records.extend(batch.records().map_while(Result::ok).filter_map(
-                    |record| {
-                        let offset = header.base_offset.0 + u64::from(record.offset_delta);
-                        Some(Keyed {
-                            offset,
-                            key: crc32c::crc32c(record.key?),
-                            value: record.value.map(crc32c::crc32c),
-                        })
-                    },
-                ));
+                for record in batch.records().map_while(Result::ok) {
+                    content.removed_jobs.extend(RemovedJobs::from_record(record.key, record.value));
+                    content.records.push(Keyed {
+                        offset: header.base_offset.0 + u64::from(record.offset_delta),
+                        key: crc32c::crc32c(record.key.unwrap_or_default()),
+                        value: record.value.map(crc32c::crc32c),
+                    });
+                }
             }
             _ => {}
         }
@@ -79,6 +82,9 @@ impl Expired {
         if header.kind == EntryKind::LaneCheckpoint {
             self.checkpoints.insert(header.lane, header.lsn);
         }
+        for jobs in &content.removed_jobs {
+            jobs.add_to(self.removed_jobs.entry(partition.without_queue_state()).or_default());
+        }
         for (partition, start) in &content.starts {
             let known = self.starts.entry(*partition).or_default();
             *known = (*start).max(*known);
@@ -97,6 +103,9 @@ impl Expired {
 
     /// Whether compaction may remove the record at this offset.
     pub fn may_be_compacted(&self, partition: PartitionId, offset: u64) -> bool {
+        if self.removed_jobs.get(&partition).is_some_and(|jobs| jobs.contains(Offset(offset))) {
+            return true;
+        }
         let record = self.records.get(&(partition, offset));
         record.is_some_and(|it| it.value.is_none() || self.latest[&(partition, it.key)] > offset)
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use corelog_protocol::message::Cleanup;
+use corelog_protocol::message::{Cleanup, CleanupPolicy};
 
 use super::record::{RecordId, StoredRecord};
 use crate::trace::{Checked, Violation};
@@ -368,7 +368,7 @@ impl History {
         skipped: Range<u64>,
         found: Option<i64>,
     ) -> Checked {
-        let may_vanish = self.topics[place.topic].kept.cleanup.policy.compacts();
+        let may_vanish = self.topics[place.topic].kept.cleanup != Cleanup::default();
         let is_match =
             |offset: &u64| self.timestamp_at(place, *offset).is_some_and(|at| at >= time);
         let missed = skipped.clone().find(is_match).filter(|_| !may_vanish);
@@ -472,11 +472,12 @@ impl History {
 
     /// I1 ends with retention, but only there.
     fn check_retention(&self, place: PartitionRef, read: &ReadBack, wall_ms: i64) -> Checked {
-        if read.log_start == 0 {
+        let Kept { age_ms, bytes, cleanup } = self.topics[place.topic].kept;
+        // Under the policy `queue`, the queues' checker demands an acceptance or a dead letter for every record instead.
+        if read.log_start == 0 || cleanup.policy == CleanupPolicy::Queue {
             return Ok(());
         }
         let Partition { acked, seen, .. } = &self.partitions[&place];
-        let Kept { age_ms, bytes, .. } = self.topics[place.topic].kept;
         // A lower bound of what stays: values alone, without keys and headers.
         let kept: u64 = read
             .records

@@ -1,7 +1,8 @@
 //! The promises of a queue in one partition, checked on the wire.
 //!
 //! - I17: a record is not delivered after its acceptance or rejection, and a lease has one holder.
-//! - A worker reports an answer as durable only after a leader has confirmed it.
+//! - A lease lasts its time, whatever happens to the brokers.
+//! - A worker reports an answer as durable only after a leader has confirmed it, or an earlier attempt of it.
 //! - Delivery counts grow and keep their limit. No record comes before its delay or its backoff has passed.
 //! - With order by key, the records of a key come in order, and one at a time.
 //!
@@ -12,7 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::queue_headers::{DELAY_MS, NOT_BEFORE_MS};
-use corelog_protocol::message::{AckAction, QueueAck, QueueFetchReply, QueueRecord, QueueSettings};
+use corelog_protocol::message::{
+    AckAction, LeaseEnd, QueueAck, QueueFetch, QueueFetchReply, QueueRecord, QueueSettings,
+    QueueStatus, WORKER_GRACE_MS,
+};
 
 use super::groups::demand;
 use crate::trace::Checked;
@@ -25,8 +29,6 @@ pub struct Moment {
     pub now: u64,
     /// `None` in runs with clocks that jump.
     pub wall_ms: Option<i64>,
-    /// The broker, its life, and its shard's count of replays. Leases may end when this changes.
-    pub leadership: (usize, u64, u64),
 }
 
 #[derive(Debug, Default)]
@@ -38,20 +40,27 @@ pub struct QueueCheck {
     deliveries: BTreeMap<Offset, BTreeMap<u64, Delivery>>,
     /// Lease and offset of each key's deliveries.
     keys: BTreeMap<Vec<u8>, BTreeSet<(u64, Offset)>>,
+    /// Worker and number of the fetches that were reported as lost.
+    lost_fetches: BTreeSet<(u64, u64)>,
     pub dead_letters: BTreeSet<Offset>,
 }
 
 #[derive(Debug)]
 struct Delivery {
     count: u32,
+    /// Worker and number of the fetch.
+    fetch: (u64, u64),
+    is_isolated: bool,
     asked: Moment,
     sent: Moment,
     /// Lower bounds: of the end of the lease, and of the next delivery after a release.
     held_until: u64,
     retry_at: u64,
-    /// The answers that have reached a broker, and the confirmed one with its time. Renewals are neither.
+    /// The answers that have reached a broker, and the confirmed one with its time. Only answers that end a lease count.
     requested: BTreeSet<AckAction>,
     confirmed: Option<(AckAction, u64)>,
+    /// A reply has said that an answer took effect in its own request, and not in an earlier one.
+    is_applied: bool,
 }
 
 impl Delivery {
@@ -60,13 +69,6 @@ impl Delivery {
         let (action, at) = self.confirmed?;
         matches!(action, AckAction::Accept | AckAction::Reject).then_some(at)
     }
-
-    /// Whether the lease was certainly running when the other delivery was sent.
-    fn is_held_at(&self, other: &Self) -> bool {
-        self.requested.is_empty()
-            && self.asked.leadership == other.sent.leadership
-            && other.sent.now < self.held_until
-    }
 }
 
 impl QueueCheck {
@@ -74,8 +76,17 @@ impl QueueCheck {
         Self { settings, may_expire, ..Self::default() }
     }
 
-    pub fn on_request(&mut self, acks: &[QueueAck]) {
-        for (ack, offset) in each(acks).filter(|(ack, _)| ack.action != AckAction::Renew) {
+    /// Whether the first lease was certainly running when the other delivery was sent.
+    fn overlap(&self, first: &Delivery, other: &Delivery) -> bool {
+        first.requested.is_empty()
+            && !self.lost_fetches.contains(&first.fetch)
+            && other.sent.now < first.held_until
+    }
+
+    pub fn on_request(&mut self, fetch: &QueueFetch) {
+        let lost = fetch.lost_start..fetch.lost_end;
+        self.lost_fetches.extend(lost.map(|number| (fetch.worker, number)));
+        for (ack, offset) in each(&fetch.acks).filter(|(ack, _)| ack.action.is_final()) {
             if let Some(delivery) = self.delivery(offset, ack.lease) {
                 delivery.requested.insert(ack.action);
             }
@@ -84,31 +95,46 @@ impl QueueCheck {
 
     pub fn on_reply(
         &mut self,
-        acks: &[QueueAck],
+        fetch: &QueueFetch,
         asked: Moment,
         reply: &QueueFetchReply,
         sent: Moment,
     ) -> Checked {
-        for (_, (ack, offset)) in
-            (0..).zip(each(acks)).filter(|(at, _)| !reply.refused.contains(at))
-        {
-            self.on_confirmed(ack, offset, asked.now, sent.now)?;
+        for (position, (ack, offset)) in (0..).zip(each(&fetch.acks)) {
+            match reply.refusal_at(position) {
+                None => self.on_confirmed(ack, offset, asked.now, sent.now)?,
+                Some(LeaseEnd::Answered) => self.on_answered_before(ack, offset, sent.now)?,
+                Some(_) => {}
+            }
         }
+        demand(
+            !reply.is_isolated || reply.records.len() == 1 && !fetch.holds_isolated,
+            "isolation",
+            || {
+                format!(
+                    "lease {} gives an isolated record to a worker with other ones",
+                    reply.lease
+                )
+            },
+        )?;
         for record in &reply.records {
             // The lower half of a lease's id is the position of its record in the journal.
             demand(u64::from(reply.lease as u32) < reply.committed_end, "one holder", || {
                 format!("lease {} is sent before its commit", reply.lease)
             })?;
-            let held_until = asked.now + u64::from(self.settings.lease_ms) * MILLIS;
+            let held_until = asked.now + certain_nanos(self.settings.lease_ms);
             let (retry_at, requested, confirmed) = Default::default();
             let delivery = Delivery {
                 count: record.deliveries,
+                fetch: (fetch.worker, fetch.number),
+                is_isolated: reply.is_isolated,
                 asked,
                 sent,
                 held_until,
                 retry_at,
                 requested,
                 confirmed,
+                is_applied: false,
             };
             let earlier =
                 self.deliveries.entry(record.offset).or_default().insert(reply.lease, delivery);
@@ -120,6 +146,13 @@ impl QueueCheck {
             self.check_key(record, reply.lease)?;
         }
         Ok(())
+    }
+
+    /// Without retention and compaction, no record leaves the log before it is finished.
+    pub fn on_status(&self, status: &QueueStatus) -> Checked {
+        demand(self.may_expire || status.expired == 0, "I17", || {
+            format!("unfinished records were removed: {status:?}")
+        })
     }
 
     /// A worker has told its application that this answer is durable.
@@ -137,19 +170,35 @@ impl QueueCheck {
         let Some(delivery) = self.delivery(offset, ack.lease) else {
             return demand(false, "one holder", text);
         };
-        let after = |default: u32| {
-            asked_at + u64::from(if ack.time_ms > 0 { ack.time_ms } else { default }) * MILLIS
-        };
+        let time_ms = |default: u32| if ack.time_ms > 0 { ack.time_ms } else { default };
         match ack.action {
-            AckAction::Renew => delivery.held_until = delivery.held_until.max(after(lease_ms)),
+            AckAction::Renew => {
+                let until = asked_at + certain_nanos(time_ms(lease_ms));
+                delivery.held_until = delivery.held_until.max(until);
+            }
+            AckAction::Detach => {}
+            // The reply to a repetition may overtake that to the first attempt.
             action => {
-                demand(delivery.confirmed.replace((action, now)).is_none(), "one holder", text)?
+                let earlier = delivery.confirmed.replace((action, now));
+                demand(earlier.is_none_or(|(earlier, _)| earlier == action), "one holder", text)?;
+                demand(!std::mem::replace(&mut delivery.is_applied, true), "one holder", text)?;
             }
         }
         if ack.action == AckAction::Release {
-            delivery.retry_at =
-                after((backoff_ms << (delivery.count.clamp(1, 16) - 1)).min(backoff_ms_max));
+            let backoff_ms = (backoff_ms << (delivery.count.clamp(1, 16) - 1)).min(backoff_ms_max);
+            delivery.retry_at = asked_at + u64::from(time_ms(backoff_ms)) * MILLIS;
         }
+        self.check_history(offset)
+    }
+
+    /// A leader has said that an earlier answer has ended this lease. Workers give each record one answer, and repeat it.
+    fn on_answered_before(&mut self, ack: &QueueAck, offset: Offset, now: u64) -> Checked {
+        let Some(delivery) = self.delivery(offset, ack.lease) else { return Ok(()) };
+        let Some(&action) = delivery.requested.first() else {
+            let text = || format!("{offset:?} under lease {} is said to have an answer", ack.lease);
+            return demand(false, "I17", text);
+        };
+        delivery.confirmed.get_or_insert((action, now));
         self.check_history(offset)
     }
 
@@ -161,8 +210,12 @@ impl QueueCheck {
             demand(first.finished_at().is_none(), "I17", text)?;
             // A deposed leader must not deliver the record to a fetch that arrives after it was finished.
             demand(finished_at.is_none_or(|at| first.asked.now <= at), "I17", text)?;
-            demand(!first.is_held_at(next), "one holder", text)?;
-            let counts = !first.requested.contains(&AckAction::Return);
+            demand(!self.overlap(first, next), "one holder", text)?;
+            // The last delivery is repeated alone if its worker has died with it.
+            let may_be_repeated = first.count == self.settings.deliveries_max && !first.is_isolated;
+            let counts = !first.requested.contains(&AckAction::Return)
+                && !self.lost_fetches.contains(&first.fetch)
+                && !may_be_repeated;
             demand(next.count >= first.count + u32::from(counts), "delivery count", text)?;
             demand(
                 next.sent.now >= first.retry_at || next.sent.wall_ms.is_none(),
@@ -196,14 +249,15 @@ impl QueueCheck {
         let Some(key) = record.key.as_ref().filter(|_| self.settings.order_by_key) else {
             return Ok(());
         };
-        let all = self.keys.entry(key.clone()).or_default();
-        all.insert((lease, record.offset));
+        self.keys.entry(key.clone()).or_default().insert((lease, record.offset));
+        let all = &self.keys[key];
         for (first, next) in
             all.iter().zip(all.iter().skip(1)).filter(|(a, b)| a.0 == lease || b.0 == lease)
         {
             let [earlier, later] =
                 [first, next].map(|(lease, offset)| &self.deliveries[offset][lease]);
-            let is_in_order = first.1 <= next.1 && (self.may_expire || !earlier.is_held_at(later));
+            let is_in_order =
+                first.1 <= next.1 && (self.may_expire || !self.overlap(earlier, later));
             demand(is_in_order, "order by key", || {
                 format!("a key had {first:?} {earlier:?}, then {next:?} {later:?}")
             })?;
@@ -229,4 +283,9 @@ impl QueueCheck {
 
 fn each(acks: &[QueueAck]) -> impl Iterator<Item = (&QueueAck, Offset)> {
     acks.iter().flat_map(|ack| ack.offsets().map(move |offset| (ack, offset)))
+}
+
+/// The time for which a lease of this length lasts, even if its connection closes at once.
+fn certain_nanos(length_ms: u32) -> u64 {
+    u64::from(length_ms.min(WORKER_GRACE_MS)) * MILLIS
 }

@@ -179,6 +179,7 @@ pub fn produce_head(partition: PartitionId, durability: Durability) -> Produce {
         timeout_ms: 0,
         durability,
         want_stages: false,
+        check_delays: false,
         sent_before: false,
         former: None,
     }

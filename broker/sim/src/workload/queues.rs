@@ -1,6 +1,7 @@
-//! The workload of queues. Workers accept, release, reject, renew, stall, leave and crash. A supervisor starts them, and
+//! The workload of queues. Workers accept, release, reject, renew, detach, stall, leave and crash. A supervisor starts them, and
 //! reads the status of the queues after the faults. One queue reads the dead letters of the rest.
 
+use core::time::Duration;
 use std::collections::BTreeMap;
 
 use corelog::Offset;
@@ -11,11 +12,12 @@ use corelog_protocol::frame::FrameHeader;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::queue_headers::{DELAY_MS, NOT_BEFORE_MS, ORIGIN};
 use corelog_protocol::message::{
-    QueueDescribe, QueueRecord, QueueReply, QueueRequest, QueueSettings, QueueStatus,
+    LeaseEnd, QueueDescribe, QueueRecord, QueueReply, QueueRequest, QueueSettings, QueueStatus,
+    TopicSettings,
 };
 
 use super::{Role, topic_name, topic_number};
-use crate::check::history::PartitionRef;
+use crate::check::history::{Kept, PartitionRef};
 use crate::check::queues::{Moment, QueueCheck};
 use crate::check::record::{RecordId, read_value};
 use crate::trace::{Checked, Violation};
@@ -24,6 +26,8 @@ use crate::world::plan::{Plan, Theme};
 
 const MILLIS: u64 = 1_000_000;
 const LEASE: u64 = 200 * MILLIS;
+/// A lease that outlasts a failover, and the grace of a worker that has crashed.
+const LONG_LEASE: u64 = 8_000 * MILLIS;
 const DEAD_LETTERS: &str = "jobs.dead";
 const WORKERS_MAX: usize = 8;
 /// Time after the faults in which every queue must have finished all records.
@@ -56,7 +60,7 @@ impl Queues {
     fn draw_queues(&mut self, cx: &mut Cx) {
         for number in 0..cx.plan().queues {
             let settings = QueueSettings {
-                lease_ms: (LEASE / MILLIS) as u32,
+                lease_ms: (if cx.chance(1, 3) { LONG_LEASE } else { LEASE } / MILLIS) as u32,
                 deliveries_max: cx.below(5) as u32,
                 leases_max: 16 << cx.below(5),
                 backoff_ms: 20,
@@ -67,18 +71,18 @@ impl Queues {
                 window_bytes: 8 << (10 + 2 * cx.below(4)),
             };
             let topic = topic_name(cx.below(cx.plan().topics.len() as u64) as usize);
-            self.configs.push(QueueConfig { topic, queue: number.to_string(), settings });
+            // Without renewals, the leases of a stalled worker expire.
+            let processing_max = Duration::from_nanos(LEASE * cx.below(4) / 2);
+            let queue = number.to_string();
+            self.configs.push(QueueConfig { topic, queue, settings, processing_max });
         }
         let settings = QueueSettings {
             lease_ms: (LEASE / MILLIS) as u32,
             deliveries_max: 0,
             ..QueueSettings::default()
         };
-        self.configs.push(QueueConfig {
-            topic: DEAD_LETTERS.into(),
-            queue: cx.plan().queues.to_string(),
-            settings,
-        });
+        let letters = QueueConfig::named(DEAD_LETTERS, &cx.plan().queues.to_string());
+        self.configs.push(QueueConfig { settings, ..letters });
     }
 
     pub fn supervisor_work(&mut self, cx: &mut Cx, client: usize) {
@@ -261,8 +265,10 @@ impl Queues {
 
     fn queue_check(&mut self, cx: &Cx, queue: usize, partition: u32) -> &mut QueueCheck {
         let config = &self.configs[queue];
-        let may_expire = topic_number(&config.topic)
-            .is_some_and(|topic| cx.may_expire(PartitionRef { topic, partition }));
+        let plan = topic_number(&config.topic).map(|topic| cx.plan().topics.get(topic));
+        let may_expire = plan.is_some_and(|plan| {
+            plan.is_none_or(|plan| ![Kept::default(), kept_for_queues()].contains(&plan.kept))
+        });
         self.checks
             .entry((queue, partition))
             .or_insert_with(|| QueueCheck::new(config.settings.clone(), may_expire))
@@ -289,11 +295,9 @@ impl Queues {
         if let QueueRequest::Fetch(fetch) = &request
             && let Some((queue, partition)) = queue_key(cx, &fetch.queue, fetch.partition)
         {
-            self.queue_check(cx, queue, partition).on_request(&fetch.acks);
+            self.queue_check(cx, queue, partition).on_request(fetch);
         }
-        if let Some(moment) = moment(cx, stream) {
-            self.asked.insert((stream, header.correlation), (request, moment));
-        }
+        self.asked.insert((stream, header.correlation), (request, moment(cx)));
     }
 
     pub fn overhear_answer(
@@ -306,7 +310,7 @@ impl Queues {
         let Some((request, asked)) = self.asked.remove(&(stream, header.correlation)) else {
             return;
         };
-        let Some(sent) = moment(cx, stream) else { return };
+        let sent = moment(cx);
         match (request, QueueReply::decode(header.kind, control)) {
             (QueueRequest::Fetch(fetch), Ok(QueueReply::Fetch(reply))) => {
                 let Some((queue, partition)) = queue_key(cx, &fetch.queue, fetch.partition) else {
@@ -320,17 +324,22 @@ impl Queues {
                         reply.refused, reply.lease
                     )
                 });
+                let repeated = reply.causes.iter().filter(|cause| **cause == LeaseEnd::Answered);
+                cx.count_many("answers repeated", repeated.count() as u64);
+                cx.count_many("jobs isolated", reply.is_isolated.into());
                 cx.count_many("checked I17 deliveries", reply.records.len() as u64);
-                let checked = self.queue_check(cx, queue, partition).on_reply(
-                    &fetch.acks,
-                    asked,
-                    &reply,
-                    sent,
-                );
+                let checked =
+                    self.queue_check(cx, queue, partition).on_reply(&fetch, asked, &reply, sent);
                 self.check_unless_unreadable(cx, checked);
             }
             (QueueRequest::Describe(it), Ok(QueueReply::Describe(mut reply))) => {
                 let audit = reply.queues.pop().map(|status| (asked.now, status));
+                if let Some((queue, partition)) = queue_key(cx, &it.queue, it.partition)
+                    && let Some((_, status)) = &audit
+                {
+                    let checked = self.queue_check(cx, queue, partition).on_status(status);
+                    self.check_unless_unreadable(cx, checked);
+                }
                 self.audits.extend(queue_key(cx, &it.queue, it.partition).zip(audit));
             }
             _ => {}
@@ -375,13 +384,19 @@ impl Queues {
     }
 }
 
-/// Name and value of a header that delays a new record, now and then.
-pub(super) fn draw_due(cx: &mut Cx) -> Option<(&'static str, String)> {
-    let delay_ms = (cx.plan().queues > 0 && cx.chance(1, 8)).then(|| cx.below(400) as i64)?;
+/// Name and value of a header that delays a new record, now and then. Brokers refuse a delay beyond the topic's retention.
+pub(super) fn draw_due(cx: &mut Cx, topic: usize) -> Option<(&'static str, String)> {
+    let age_ms = cx.plan().topics.get(topic)?.kept.age_ms.unwrap_or(u64::MAX);
+    let is_delayed = cx.plan().queues > 0 && cx.chance(1, 8);
+    let delay_ms = is_delayed.then(|| cx.below(400.min(age_ms / 2 + 1)) as i64)?;
     Some(match steady_wall_ms(cx).filter(|_| cx.chance(1, 2)) {
         Some(now) => (NOT_BEFORE_MS, (now + delay_ms).to_string()),
         None => (DELAY_MS, delay_ms.to_string()),
     })
+}
+
+fn kept_for_queues() -> Kept {
+    Kept { cleanup: TopicSettings::queue(1).cleanup, ..Kept::default() }
 }
 
 fn steady_wall_ms(cx: &Cx) -> Option<i64> {
@@ -395,14 +410,8 @@ fn has_unreadable_records(cx: &Cx) -> bool {
     cx.is_damaged() || cx.plan().theme == Theme::Decay && has_losses
 }
 
-fn moment(cx: &Cx, stream: usize) -> Option<Moment> {
-    let (broker, life, shard) = cx.server_of(stream)?;
-    let counters = cx.shards_of(broker).nth(shard)?.counters();
-    Some(Moment {
-        now: cx.now(),
-        wall_ms: steady_wall_ms(cx),
-        leadership: (broker, life, counters.queue_loads),
-    })
+fn moment(cx: &Cx) -> Moment {
+    Moment { now: cx.now(), wall_ms: steady_wall_ms(cx) }
 }
 
 fn queue_key(cx: &Cx, queue: &str, partition: PartitionId) -> Option<(usize, u32)> {
@@ -413,7 +422,14 @@ fn queue_key(cx: &Cx, queue: &str, partition: PartitionId) -> Option<(usize, u32
 impl Plan {
     /// Adds work queues to the workload.
     #[must_use]
-    pub fn with_queues(self) -> Self {
-        Self { queues: 1 + (self.seed / 2 % 2) as usize, ..self.with_full_disks() }
+    pub fn with_queues(mut self) -> Self {
+        self.queues = 1 + (self.seed / 2 % 2) as usize;
+        // A second queue might be created after the first one has finished records, and would rightly miss those.
+        if self.queues == 1 && !self.seed.is_multiple_of(3) {
+            for topic in self.topics.iter_mut().filter(|topic| topic.kept == Kept::default()) {
+                topic.kept = kept_for_queues();
+            }
+        }
+        self.with_full_disks()
     }
 }

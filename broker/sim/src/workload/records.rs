@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use corelog::engine::{AssignmentId, ConsumerId, FetchedBatch, Position};
-use corelog::{Durability, Error, Record};
+use corelog::{CleanupPolicy, Durability, Error, Record};
 use corelog_protocol::ids::PartitionId;
 
 use super::queues::draw_due;
@@ -147,7 +147,7 @@ impl Cx<'_> {
         let is_compacted =
             self.plan().topics.get(topic).is_some_and(|it| it.kept.cleanup.policy.compacts());
         record.key = (is_compacted || id.sequence.is_multiple_of(2)).then_some(&key);
-        let due = draw_due(self);
+        let due = draw_due(self, topic);
         let due =
             due.as_ref().map(|(name, text)| corelog::Header { name, value: Some(text.as_bytes()) });
         record.headers = due.as_slice();
@@ -185,6 +185,6 @@ pub fn compacted_partition(expired: &Expired, place: PartitionRef) -> Option<Par
         .state()
         .topics()
         .values()
-        .find(|it| *it.name == *name && it.settings.cleanup.policy.compacts())?;
+        .find(|it| *it.name == *name && it.settings.cleanup.policy != CleanupPolicy::Delete)?;
     Some(topic.partitions().nth(place.partition as usize)?.0)
 }

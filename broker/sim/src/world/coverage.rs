@@ -202,6 +202,8 @@ pub const QUEUES: &[&str] = &[
     "checked dead letters",
     "checked queues not stuck",
     "leases renewed",
+    "answers repeated",
+    "jobs isolated",
     "workers crashed",
     "workers left",
     "queue_acks_refused",

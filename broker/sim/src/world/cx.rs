@@ -251,14 +251,6 @@ impl Cx<'_> {
         self.world.machines[broker].life()
     }
 
-    /// The broker, its life, and its shard that have accepted a connection.
-    pub fn server_of(&self, stream: usize) -> Option<(usize, u64, usize)> {
-        match self.world.streams[stream].ends[1].owner {
-            Owner::Shard { broker, life, shard, .. } => Some((broker, life, shard)),
-            _ => None,
-        }
-    }
-
     /// The greatest difference between the wall clocks of two brokers.
     pub fn clock_skew_ms(&self) -> i64 {
         let clocks = || self.world.machines.iter().map(|machine| machine.wall_offset_ms);

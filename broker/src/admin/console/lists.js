@@ -93,8 +93,9 @@ export const queues = {
     unknown.length > 0 && h("p.notice.degraded", `No answer about the queues of ${unknown.join(", ")}.`),
     table(rows, empty("No queues to show. Create one with `corelog queue create TOPIC`."), {
       Queue: (it) => [topicLink(it.topic), ` / ${it.queue}`],
-      "#Waiting": (it) => count(it.waiting),
-      "#Oldest": (it) => duration(it.oldest_seconds),
+      "#Due": (it) => count(it.waiting),
+      "#Overdue": (it) => duration(it.overdue_seconds),
+      "#Delayed": (it) => count(it.delayed),
       "#Leased": (it) => count(it.leased),
       "#Retrying": (it) => count(it.retrying),
       "#Accepted": (it) => count(it.accepted),

@@ -4,12 +4,16 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use super::{Host, PATIENCE, until};
 
 #[path = "../../../../client/examples/ack_latency.rs"]
 mod ack_latency;
 #[path = "../../../../client/examples/fan_out.rs"]
 mod fan_out;
+#[path = "../../../../client/examples/job_runner.rs"]
+mod job_runner;
 #[path = "../../../../client/examples/request_reply.rs"]
 mod request_reply;
 #[path = "../../../../client/examples/web_service.rs"]
@@ -54,6 +58,7 @@ fn orders_flow_from_the_web_service_to_every_reader() {
     match std::env::var("EXAMPLE").as_deref() {
         Ok("ack_latency") => return ack_latency::main().unwrap(),
         Ok("fan_out") => return fan_out::main().unwrap(),
+        Ok("job_runner") => return job_runner::main().unwrap(),
         Ok("request_reply") => return request_reply::main().unwrap(),
         Ok("work_queue") => return work_queue::main().unwrap(),
         Ok("web_service") => return web_service::main().unwrap(),
@@ -96,4 +101,16 @@ fn queue_examples_report_dead_letters_and_replies() {
     mails.line("dead letter mails/default/0/1: the address has no domain");
     mails.line("dead letter mails/default/0/2: delivery limit reached");
     assert_eq!([(); 2].map(|()| calls.line("->")), ["hello -> HELLO", "goodbye -> GOODBYE"]);
+}
+
+#[test]
+fn job_runner_example_runs_jobs_side_by_side_and_finishes_them_after_ctrl_c() {
+    let Some(host) = Host::start(1) else { return };
+    host.admin().create_topic("reports", 1).unwrap();
+    host.send("reports", 0, 3);
+    let mut runner = Example::start(&host, "job_runner");
+    (0..3).for_each(|_| drop(runner.line("began")));
+    kill_process(Pid::from_child(&runner.child), Signal::INT).unwrap();
+    assert!(runner.child.wait().unwrap().success());
+    assert_eq!(host.admin().describe_queue("reports", "default", 0).unwrap()[0].accepted, 3);
 }

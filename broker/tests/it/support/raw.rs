@@ -37,6 +37,7 @@ impl RawClient {
             timeout_ms: 30_000,
             durability: Durability::QuorumDurable,
             want_stages: false,
+            check_delays: false,
             sent_before: false,
             former: None,
         };

@@ -31,6 +31,14 @@ pub fn run(
     let (admin, failure) = (context.admin(&client), of_group(context, group));
     let offsets = |to| admin.plan_reset(group, &command.topic, to).map_err(&failure);
     let ends = offsets(ResetTo::Position(Position::End))?;
+    let settings = admin.describe_topic(&command.topic).map_err(&failure)?.settings;
+    if settings.cleanup.policy == corelog::CleanupPolicy::Queue {
+        let topic = &command.topic;
+        let text = format!(
+            "topic {topic} has the policy queue: records go when its queues have finished them, even if group {group} has not read them"
+        );
+        warn(output.json, &text);
+    }
     let is_interrupted = catch_interrupt()?;
     let mut consumer = join(&client, command, group, output.json).map_err(&failure)?;
     let printer = Printer::new(output.json, command);
@@ -138,9 +146,9 @@ fn join(
     }))
 }
 
-/// Lets the first Ctrl-C commit and leave the group, so that its partitions move at once. The second one
+/// Lets the first Ctrl-C set a flag, so that a member can leave its group and a worker can finish its jobs. The second one
 /// ends the process.
-fn catch_interrupt() -> std::io::Result<Arc<AtomicBool>> {
+pub fn catch_interrupt() -> std::io::Result<Arc<AtomicBool>> {
     let flag = Arc::default();
     for signal in [SIGINT, SIGTERM] {
         signal_hook::flag::register_conditional_default(signal, Arc::clone(&flag))?;

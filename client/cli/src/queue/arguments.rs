@@ -1,8 +1,10 @@
 //! Arguments and help texts of `corelog queue`.
 
+use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use corelog::Offset;
 use corelog::queue::{QueueConfig, QueueSettings, Receipt};
 
 use crate::arguments::Produce;
@@ -12,6 +14,8 @@ use crate::units::{Bytes, span};
 #[derive(Subcommand, Debug)]
 pub enum QueueCommand {
     /// Create a queue, and its topic if necessary. Fails if the queue exists with other settings.
+    ///
+    /// A new topic keeps each job until all its queues have finished it, and no longer. An existing topic keeps its policy.
     Create {
         #[command(flatten)]
         name: Name,
@@ -23,6 +27,9 @@ pub enum QueueCommand {
         /// Skip the records that the topic has already.
         #[arg(long)]
         from_end: bool,
+        /// Also deliver the jobs that a deleted queue of this name has finished.
+        #[arg(long, conflicts_with = "from_end")]
+        replay: bool,
     },
     /// Change the settings of a queue.
     Alter {
@@ -43,6 +50,7 @@ pub enum QueueCommand {
         #[arg(long, value_name = "TIME", value_parser = time_of)]
         not_before: Option<i64>,
     },
+    Work(Work),
     Receive(Receive),
     Ack(Answer),
     /// List the queues of a topic.
@@ -60,9 +68,38 @@ pub enum QueueCommand {
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1_000))]
         count: u32,
     },
+    /// Deliver leased or retrying jobs again at once. A delivery that this ends does not count.
+    Release {
+        #[command(flatten)]
+        name: Name,
+        /// The jobs, as `queue peek` shows them.
+        #[arg(value_name = "PARTITION:OFFSET", value_parser = job_place, required_unless_present = "all")]
+        jobs: Vec<JobPlace>,
+        /// Release all leased and retrying jobs. Those that still run will run twice.
+        #[arg(long, conflicts_with = "jobs")]
+        all: bool,
+    },
+    /// Finish jobs without running them, and without dead letters.
+    Cancel {
+        #[command(flatten)]
+        name: Name,
+        /// The jobs, as `queue peek` shows them.
+        #[arg(value_name = "PARTITION:OFFSET", value_parser = job_place, required = true)]
+        jobs: Vec<JobPlace>,
+    },
+    /// Cancel all unfinished jobs. Other queues of the topic keep theirs.
+    Purge {
+        #[command(flatten)]
+        name: Name,
+        /// Do not ask for confirmation.
+        #[arg(long)]
+        yes: bool,
+    },
     /// Send the dead letters of a queue back to it.
     Redrive(Name),
-    /// Delete a queue. Its topic and the records stay.
+    /// Delete a queue. Its topic stays, and finished jobs stay finished.
+    ///
+    /// Under the policy queue, its unfinished jobs go if the topic has other queues, and these have finished them.
     Delete {
         #[command(flatten)]
         name: Name,
@@ -79,6 +116,33 @@ pub struct Name {
     /// Name of the queue. Each queue of a topic gets every job.
     #[arg(long, default_value = "default", value_name = "NAME")]
     pub queue: String,
+}
+
+/// The position of a job in its topic.
+#[derive(Clone, Copy, Debug)]
+pub struct JobPlace {
+    pub partition: u32,
+    pub offset: Offset,
+}
+
+/// Run a program for each job, until Ctrl-C. Creates the queue if necessary.
+///
+/// The program gets the job's value on stdin, and the variables CORELOG_JOB_TOPIC, CORELOG_JOB_PARTITION,
+/// CORELOG_JOB_OFFSET, CORELOG_JOB_DELIVERY and CORELOG_JOB_KEY. Exit code 0 accepts the job, and 65 makes it a dead
+/// letter. After any other end the job is delivered again. Ctrl-C or SIGTERM lets the running jobs finish.
+#[derive(Args, Debug)]
+pub struct Work {
+    #[command(flatten)]
+    pub name: Name,
+    /// Jobs that run at a time.
+    #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=1_000))]
+    pub concurrency: u16,
+    /// Time after which a program is killed, which counts as a failure of its job.
+    #[arg(long, default_value = "1h", value_name = "TIME", value_parser = span)]
+    pub processing_max: Duration,
+    /// The program and its arguments.
+    #[arg(last = true, required = true)]
+    pub command: Vec<OsString>,
 }
 
 /// Lease jobs, and print the receipt and the value of each. Creates the queue if necessary.
@@ -118,7 +182,7 @@ pub struct Answer {
 
 #[derive(Args, Debug)]
 pub struct Settings {
-    /// Time that a worker has for a job. Default 30s.
+    /// Time for which a worker may be silent before it loses its jobs. Default 30s.
     #[arg(long, value_name = "TIME", value_parser = millis)]
     lease: Option<u32>,
     /// Failed deliveries after which a job is rejected. Default 5; 0 is no limit.
@@ -174,4 +238,15 @@ impl Settings {
 
 fn millis(text: &str) -> Result<u32, String> {
     span(text)?.as_millis().try_into().map_err(|_| "use at most 49 days".into())
+}
+
+/// Also reads a receipt, which has the lease as a third part.
+fn job_place(text: &str) -> Result<JobPlace, String> {
+    let mut parts = text.split(':');
+    let mut parse = || {
+        let partition = parts.next()?.parse().ok()?;
+        let offset = parts.next()?.parse().ok().filter(|offset| *offset < u64::MAX)?;
+        Some(JobPlace { partition, offset: Offset(offset) })
+    };
+    parse().ok_or_else(|| "use PARTITION:OFFSET, as in 0:17".into())
 }

@@ -1,11 +1,19 @@
 //! `corelog queue`: sends, receives and answers jobs, and manages queues.
 
 mod arguments;
+mod work;
 
 use std::time::Duration;
 
-use corelog::queue::{Ack, Due, Job, QueueConfig, QueueSettings, QueueStart};
-use corelog::{Compression, Error, ErrorCode, Position};
+use corelog::queue::{
+    Ack, Due, Job, PendingState, QueueConfig, QueuePending, QueueSettings, QueueStart,
+};
+use corelog::{
+    Admin, Compression, Error, ErrorCode, FetchedBatch, FetchedRecord, Offset, Position,
+    TopicSettings,
+};
+use corelog_protocol::batch::Delays;
+use corelog_protocol::message::EditAction;
 use serde_json::{Map, Value, json};
 
 use crate::consume::format::{insert, object};
@@ -14,15 +22,19 @@ use crate::failure::{Exit, Failure};
 use crate::group::print;
 use crate::output::Output;
 pub use arguments::QueueCommand;
-use arguments::{Answer, Name, Receive};
+use arguments::{Answer, JobPlace, Name, Receive};
 
 pub fn run(context: &Context, output: &mut Output, command: QueueCommand) -> Result<(), Failure> {
     let admin = || context.connect().map(|client| context.admin(&client));
     match command {
-        QueueCommand::Create { name, settings, partitions, from_end } => {
+        QueueCommand::Create { name, settings, partitions, from_end, replay } => {
             let mut config = name.config();
             config.settings = settings.applied_to(config.settings);
-            let start = if from_end { QueueStart::End } else { QueueStart::Beginning };
+            let start = match (from_end, replay) {
+                (true, _) => QueueStart::End,
+                (_, true) => QueueStart::Replay,
+                _ => QueueStart::Beginning,
+            };
             create(context, output, &name, &config, partitions, start)
         }
         QueueCommand::Alter { name, settings } => {
@@ -37,15 +49,11 @@ pub fn run(context: &Context, output: &mut Output, command: QueueCommand) -> Res
             )
         }
         QueueCommand::Send { mut produce, delay, not_before } => {
-            for due in delay.map(Due::after).into_iter().chain(not_before.map(Due::at_ms)) {
-                let header = due.header();
-                produce.headers.push((
-                    header.name.into(),
-                    String::from_utf8_lossy(header.value.unwrap_or_default()).into(),
-                ));
-            }
+            let dues = delay.map(Due::After).into_iter().chain(not_before.map(Due::AtMs));
+            produce.headers.extend(dues.map(Due::header).map(|(name, value)| (name.into(), value)));
             crate::produce::run(context, output, &produce)
         }
+        QueueCommand::Work(command) => work::run(context, output.json, &command),
         QueueCommand::Receive(command) => receive(context, output, &command),
         QueueCommand::Ack(command) => answer(context, output, command),
         QueueCommand::List { topic } => {
@@ -54,6 +62,19 @@ pub fn run(context: &Context, output: &mut Output, command: QueueCommand) -> Res
         }
         QueueCommand::Describe(name) => describe(context, output, &name),
         QueueCommand::Peek { name, count } => peek(context, output, &name, count),
+        QueueCommand::Release { name, all: true, .. } => release_all(context, output, &name),
+        QueueCommand::Release { name, jobs, .. } => {
+            edit(context, output, &name, &jobs, EditAction::Release)
+        }
+        QueueCommand::Cancel { name, jobs } => {
+            edit(context, output, &name, &jobs, EditAction::Cancel)
+        }
+        QueueCommand::Purge { name, yes } => {
+            let what = format!("all unfinished jobs of queue {} of topic", name.queue);
+            crate::topic::confirm(&name.topic, &what, yes)?;
+            let purged = admin()?.purge_queue(&name.topic, &name.queue);
+            report_count(output, "canceled", purged.map_err(of_queue(context, &name))?)
+        }
         QueueCommand::Redrive(name) => {
             // A job may fit the batch limit only when compressed, as its dead letter did.
             let client = context.connect_with(|builder| builder.compression(Compression::Zstd))?;
@@ -92,7 +113,8 @@ fn create(
     // A mistake in the arguments must not leave a topic behind.
     config.check().map_err(&failure)?;
     let admin = context.admin(&context.connect()?);
-    let is_topic_new = match admin.create_topic(&name.topic, partitions) {
+    let is_topic_new = match admin.create_topic_with(&name.topic, TopicSettings::queue(partitions))
+    {
         Ok(_) => true,
         Err(Error::Refused(refusal)) if refusal.code == ErrorCode::TopicExists => false,
         // A worker may create a queue without the right to create its topic.
@@ -122,16 +144,21 @@ fn create(
 /// Time for a fetch to be answered. With less, a full queue would look empty.
 const WAIT_MIN: std::time::Duration = std::time::Duration::from_millis(250);
 
+/// Creates a queue that is missing. A worker would do that too, but a cluster that does not answer would look like an empty queue.
+fn ensure_queue(admin: &Admin, config: &QueueConfig) -> Result<(), Error> {
+    if !admin.list_queues(&config.topic)?.contains(&config.queue) {
+        admin.create_queue(config, QueueStart::Beginning)?;
+        eprintln!("created queue {} of topic {}", config.queue, config.topic);
+    }
+    Ok(())
+}
+
 fn receive(context: &Context, output: &mut Output, command: &Receive) -> Result<(), Failure> {
     let (client, config, failure) =
         (context.connect()?, command.name.config(), of_queue(context, &command.name));
-    // Otherwise a cluster that does not answer would look like an empty queue.
-    let admin = context.admin(&client);
-    if !admin.list_queues(&config.topic).map_err(&failure)?.contains(&config.queue) {
-        admin.create_queue(&config, QueueStart::Beginning).map_err(&failure)?;
-        eprintln!("created queue {} of topic {}", config.queue, config.topic);
-    }
+    ensure_queue(&context.admin(&client), &config).map_err(&failure)?;
     let (mut worker, mut left) = (client.queue(config).map_err(&failure)?, command.count);
+    let mut answers = Vec::new();
     while left > 0 {
         let jobs = worker
             .recv_batch_blocking(left, command.wait.max(WAIT_MIN))
@@ -152,11 +179,12 @@ fn receive(context: &Context, output: &mut Output, command: &Receive) -> Result<
         }
         output.flush()?;
         let receipts: Vec<_> = jobs.into_iter().map(Job::detach).collect();
-        if command.accept {
-            worker.ack(receipts, &Ack::Accept).wait().map_err(&failure)?;
-        }
+        answers
+            .push(worker.ack(receipts, if command.accept { &Ack::Accept } else { &Ack::Detach }));
     }
-    Ok(())
+    // A worker that is closed gives its answers up if the cluster stays away.
+    worker.close().wait().map_err(&failure)?;
+    answers.into_iter().try_for_each(|answer| answer.wait().map_err(&failure))
 }
 
 fn job_json(job: &Job) -> Map<String, Value> {
@@ -190,12 +218,59 @@ fn answer(context: &Context, output: &mut Output, command: Answer) -> Result<(),
     let (count, failure) = (receipts.len(), of_queue(context, &name));
     let worker = context.connect()?.queue(name.config()).map_err(&failure)?;
     let answers: Vec<_> = receipts.into_iter().map(|it| worker.ack([it], &ack)).collect();
+    worker.close().wait().map_err(&failure)?;
     let mut errors: Vec<_> = answers.into_iter().filter_map(|it| it.wait().err()).collect();
-    let count = count - errors.len();
-    report(output, &json!({ done: count }), &format!("{done}: {count}"))?;
+    report_count(output, done, (count - errors.len()) as u64)?;
     let last = errors.pop();
     errors.iter().for_each(|error| crate::failure::warn(output.json, &error.to_string()));
     last.map_or(Ok(()), |error| Err(failure(error)))
+}
+
+/// Releases or cancels single jobs. Fails if one of them was in no state for that.
+fn edit(
+    context: &Context,
+    output: &mut Output,
+    name: &Name,
+    jobs: &[JobPlace],
+    action: EditAction,
+) -> Result<(), Failure> {
+    let (admin, Name { topic, queue }) = (context.admin(&context.connect()?), name);
+    let (done, needed_state) = match action {
+        EditAction::Release => ("released", "leased or retrying"),
+        EditAction::Cancel => ("canceled", "unfinished"),
+    };
+    let mut missed = Vec::new();
+    for &JobPlace { partition, offset } in jobs {
+        let count = match action {
+            EditAction::Release => {
+                admin.release_jobs(topic, queue, partition, offset..offset.next())
+            }
+            EditAction::Cancel => admin.cancel_jobs(topic, queue, partition, offset..offset.next()),
+        };
+        if count.map_err(of_queue(context, name))? == 0 {
+            missed.push(format!("{partition}:{offset}"));
+        }
+    }
+    report_count(output, done, (jobs.len() - missed.len()) as u64)?;
+    if missed.is_empty() {
+        return Ok(());
+    }
+    let text = format!(
+        "queue {queue} of topic {topic} has no {needed_state} job at {}",
+        missed.join(", ")
+    );
+    Err(Failure::new(Exit::NotFound, text)
+        .fix(format!("see the jobs with `corelog queue peek {topic} --queue {queue}`")))
+}
+
+fn release_all(context: &Context, output: &mut Output, name: &Name) -> Result<(), Failure> {
+    let (admin, failure) = (context.admin(&context.connect()?), of_queue(context, name));
+    let mut count = 0;
+    for partition in 0..admin.describe_topic(&name.topic).map_err(&failure)?.settings.partitions {
+        let all = Offset(0)..Offset(u64::MAX);
+        count += admin.release_jobs(&name.topic, &name.queue, partition, all).map_err(&failure)?;
+    }
+    report_count(output, "released", count)
 }
 
 fn describe(context: &Context, output: &mut Output, name: &Name) -> Result<(), Failure> {
@@ -204,31 +279,36 @@ fn describe(context: &Context, output: &mut Output, name: &Name) -> Result<(), F
     let settings = all.first().and_then(|it| it.settings.clone()).unwrap_or_default();
     let mut rows = Vec::new();
     for (partition, it) in (0..).zip(&all) {
-        let age =
-            admin.oldest_job_age(&name.topic, partition, it).map_err(of_queue(context, name))?;
         rows.push(json!({
-            "partition": partition, "waiting": it.waiting, "leased": it.leased, "retrying": it.retrying,
-            "rejecting": it.rejecting, "accepted": it.accepted, "rejected": it.rejected, "expired": it.expired,
-            "unreadable": it.unreadable, "oldest_seconds": age.map(|age| age.as_secs()),
+            "partition": partition, "waiting": it.waiting.saturating_sub(it.delayed), "delayed": it.delayed,
+            "leased": it.leased, "retrying": it.retrying, "rejecting": it.rejecting, "accepted": it.accepted,
+            "rejected": it.rejected, "canceled": it.canceled, "expired": it.expired, "unreadable": it.unreadable,
+            "overdue_seconds": it.overdue_ms / 1_000, "uncounted": it.uncounted, "out_of_memory": it.is_out_of_memory,
         }));
     }
     if output.json {
         return output.json(&json!({ "settings": settings_json(&settings), "partitions": rows }));
     }
     output.line(&settings_text(name, &settings))?;
-    let fields = [
-        "partition",
-        "waiting",
-        "leased",
-        "retrying",
-        "rejecting",
-        "accepted",
-        "rejected",
-        "expired",
-        "unreadable",
-        "oldest_seconds",
-    ];
-    print(output, &fields, rows)
+    // Columns that are 0 in a healthy queue appear only when they are not, so that the table fits a terminal.
+    let mut fields = vec!["partition", "waiting", "delayed", "leased", "retrying", "accepted"];
+    let rare = ["rejecting", "rejected", "canceled", "expired", "unreadable"];
+    fields.extend(rare.into_iter().filter(|field| rows.iter().any(|row| row[field] != 0)));
+    fields.push("overdue_seconds");
+    print(output, &fields, rows)?;
+    let uncounted: u64 = all.iter().map(|status| status.uncounted).sum();
+    if uncounted > 0 {
+        eprintln!(
+            "up to {uncounted} of the waiting jobs may be delayed: the brokers have not read them yet"
+        );
+    }
+    for (partition, _) in (0..).zip(&all).filter(|(_, status)| status.is_out_of_memory) {
+        let text = format!(
+            "partition {partition} holds back jobs: its retries, delays and keys fill an eighth of the broker's `memory.shard_bytes`"
+        );
+        crate::failure::warn(false, &text);
+    }
+    Ok(())
 }
 
 fn peek(context: &Context, output: &mut Output, name: &Name, count: u32) -> Result<(), Failure> {
@@ -236,6 +316,8 @@ fn peek(context: &Context, output: &mut Output, name: &Name, count: u32) -> Resu
     let all =
         context.admin(&client).describe_queue(&name.topic, &name.queue, count).map_err(&failure)?;
     for (partition, status) in (0..).zip(all) {
+        let now_ms = jiff::Timestamp::now().as_millisecond();
+        let delay_ms = status.settings.as_ref().map_or(0, |settings| settings.delay_ms);
         let mut wanted = &status.oldest[..];
         while let Some(first) = wanted.first() {
             let mut consumer = client.consumer();
@@ -249,13 +331,42 @@ fn peek(context: &Context, output: &mut Output, name: &Name, count: u32) -> Resu
                     let mut row = object(&batch, &record);
                     row["state"] = json!(format!("{:?}", wanted[at].state).to_lowercase());
                     row["deliveries"] = json!(wanted[at].deliveries);
+                    let QueuePending { state, worker, wait_ms, .. } = wanted[at];
+                    row["worker"] = json!((worker != 0).then(|| format!("{worker:016x}")));
+                    // The end of a lease, or the due time of a job.
+                    let until_ms = match state {
+                        PendingState::Leased | PendingState::Retrying => {
+                            Some(now_ms.saturating_add_unsigned(wait_ms))
+                        }
+                        PendingState::Waiting => Some(first_due_ms(&batch, &record, delay_ms))
+                            .filter(|due| *due > now_ms),
+                        PendingState::Rejecting => None,
+                    };
+                    if state == PendingState::Waiting && until_ms.is_some() {
+                        row["state"] = json!("delayed");
+                    }
+                    let until =
+                        until_ms.and_then(|ms| jiff::Timestamp::from_second(ms / 1_000).ok());
+                    row["until"] = json!(until.map(|time| time.to_string()));
                     rows.push(row);
                 }
             }
             wanted = &wanted[wanted.partition_point(|it| it.offset < batch.end_offset).max(1)..];
         }
     }
-    print(output, &["partition", "offset", "state", "deliveries", "key", "value"], rows)
+    print(
+        output,
+        &["partition", "offset", "state", "deliveries", "until", "worker", "key", "value"],
+        rows,
+    )
+}
+
+/// When a job is due for its first delivery, in ms since the Unix epoch.
+fn first_due_ms(batch: &FetchedBatch, record: &FetchedRecord<'_>, queue_delay_ms: u32) -> i64 {
+    let mut delays = Delays::default();
+    delays.add(record.headers);
+    let delay_ms = delays.delay_ms_max.unwrap_or(queue_delay_ms.into());
+    batch.append_time_ms.saturating_add(delay_ms).max(delays.not_before_ms_max.unwrap_or(0))
 }
 
 fn settings_json(it: &QueueSettings) -> Value {
@@ -286,6 +397,10 @@ fn settings_text(Name { topic, queue }: &Name, it: &QueueSettings) -> String {
         "queue {queue} of topic {topic}{}",
         lines.map(|(name, value)| format!("\n  {name:<14}{value}")).concat()
     )
+}
+
+fn report_count(output: &mut Output, done: &str, count: u64) -> Result<(), Failure> {
+    report(output, &json!({ done: count }), &format!("{done}: {count}"))
 }
 
 fn report(output: &mut Output, value: &Value, text: &str) -> Result<(), Failure> {

@@ -1,12 +1,13 @@
 //! The answers of a worker, from the application's call to their outcome.
 
-use super::{Ack, Receipt};
+use super::{Ack, Receipt, millis};
 use crate::engine::{AdminReply, Effect, Effects, Monotonic, RequestId};
 use crate::{Error, Offset};
-use corelog_protocol::message::{AckAction, QUEUE_RECORDS_MAX, QueueAck, REASON_BYTES_MAX};
+use corelog_protocol::message::{
+    AckAction, LeaseEnd, QUEUE_RECORDS_MAX, QueueAck, REASON_BYTES_MAX,
+};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
 
 /// The answers in one request have about this size at most, which every broker takes.
 const REQUEST_BYTES_MAX: usize = 12 << 10;
@@ -27,9 +28,25 @@ pub(super) struct Acks {
 pub(super) struct PendingAck {
     pub ack: QueueAck,
     pub call: RequestId,
+    /// A renewal is not repeated after this time. Other answers are, as long as the worker runs.
     pub deadline: Monotonic,
-    /// The error of an attempt that may have taken effect. A later refusal proves nothing then.
+    /// The error of an attempt that may have taken effect.
     pub unknown: Option<Error>,
+}
+
+impl PendingAck {
+    /// Whether a refusal shows that an earlier attempt of this answer has succeeded.
+    pub fn has_succeeded_before(&self, cause: LeaseEnd) -> bool {
+        cause == LeaseEnd::Answered && self.unknown.is_some() && self.ack.action.is_final()
+    }
+
+    /// The error for the application. After an unknown outcome, only the known end of the lease proves a failure.
+    fn error(&self, error: Error) -> Error {
+        match error {
+            Error::LeaseEnded { cause, .. } if cause != LeaseEnd::Unknown => error,
+            _ => self.unknown.clone().unwrap_or(error),
+        }
+    }
 }
 
 impl Acks {
@@ -43,10 +60,9 @@ impl Acks {
             }
             Ack::Renew(length) => (AckAction::Renew, *length, ""),
             Ack::Return => (AckAction::Return, None, ""),
+            Ack::Detach => (AckAction::Detach, None, ""),
         };
-        let time_ms = time.map_or(0, |it: Duration| {
-            it.as_nanos().div_ceil(1_000_000).clamp(1, u32::MAX.into()) as u32
-        });
+        let time_ms = time.map_or(0, |time| millis(time).max(1));
         self.calls.insert(call, (receipts.len(), None));
         for &Receipt { partition, offset, lease } in receipts {
             // A forged receipt must not make the whole request malformed.
@@ -108,7 +124,7 @@ impl Acks {
         let Entry::Occupied(mut call) = self.calls.entry(pending.call) else { return };
         let (open, first_error) = call.get_mut();
         *open -= 1;
-        *first_error = first_error.take().or(error.map(|error| pending.unknown.unwrap_or(error)));
+        *first_error = first_error.take().or(error.map(|error| pending.error(error)));
         if *open == 0 {
             let answer = call.remove().1.map_or(Ok(AdminReply::Done), Err);
             effects.push(Effect::Answered { request: pending.call, answer });
@@ -149,14 +165,19 @@ mod tests {
     }
 
     #[test]
-    fn refusal_after_an_unknown_outcome_stays_unknown() {
+    fn refusal_without_a_cause_leaves_an_outcome_unknown() {
         let (mut acks, mut effects) = (Acks::default(), Effects::<()>::new());
         acks.add(RequestId(1), &[receipt(1, 7)], &Ack::Accept, Monotonic(0));
         let pending =
             PendingAck { unknown: Some(Error::ConnectionLost), ..acks.take(0).1.remove(0) };
         acks.finish(
             pending,
-            Some(Error::LeaseEnded { topic: "t".into(), partition: 0, offset: Offset(1) }),
+            Some(Error::LeaseEnded {
+                topic: "t".into(),
+                partition: 0,
+                offset: Offset(1),
+                cause: LeaseEnd::Unknown,
+            }),
             &mut effects,
         );
         assert!(matches!(

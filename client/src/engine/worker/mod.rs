@@ -3,9 +3,12 @@
 //! A worker *watches* every partition, which leases nothing, and fetches from one that has records. It does both only while
 //! the application waits, so no record sits at a busy worker while another worker is idle.
 //!
-//! `state` has the application's side, `requests` the brokers' side, `acks` the answers that are not sent yet.
+//! `state` has the application's side, `requests` the brokers' side, `acks` the answers that are not sent yet, and
+//! `held` the jobs whose leases the worker keeps.
 
 mod acks;
+mod fetch_numbers;
+mod held;
 mod requests;
 mod state;
 
@@ -13,7 +16,9 @@ pub use state::Worker;
 
 use super::{ConsumerConfig, ConsumerId, Effects, Engine, Now};
 use crate::{Error, Offset};
-use corelog_protocol::message::{QueueConfigure, QueueRecord, QueueRequest, QueueSettings};
+use corelog_protocol::message::{
+    HIDDEN_TOPIC, QueueConfigure, QueueRecord, QueueRequest, QueueSettings,
+};
 use state::WorkerState;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,8 +32,12 @@ pub struct QueueConfig {
     pub topic: String,
     /// Name of the queue within its topic. Each queue gets every record.
     pub queue: String,
-    /// An existing queue keeps its settings: `Admin::alter_queue` changes them.
+    /// The settings of a new queue. An existing queue keeps its own: `Admin::alter_queue` changes them. If one that differs
+    /// from its default is not the queue's, the worker's first wait fails with [`Error::QueueSettingsDiffer`].
     pub settings: QueueSettings,
+    /// The worker keeps the lease of a job for so long. The lease then runs out, which frees the job of a handler that
+    /// hangs. Default: one hour.
+    pub processing_max: Duration,
 }
 
 /// A worker's answer to a record.
@@ -44,6 +53,8 @@ pub enum Ack {
     Renew(Option<Duration>),
     /// Gives the record back untouched. This delivery does not count.
     Return,
+    /// Lets the lease outlive this worker. It then ends only by an answer, or at its deadline.
+    Detach,
 }
 
 /// Identifies one delivery. Any worker of the queue can answer with it. As text: `partition:offset:lease`.
@@ -89,7 +100,60 @@ impl QueueConfig {
             dead_letter_topic: format!("{topic}.dead"),
             ..QueueSettings::default()
         };
-        Self { topic: topic.into(), queue: queue.into(), settings }
+        let processing_max = Duration::from_secs(3_600);
+        Self { topic: topic.into(), queue: queue.into(), settings, processing_max }
+    }
+
+    /// Sets the time for which a worker may be silent before it loses its jobs, from 100 ms to 12 hours. Default: 30 s.
+    #[must_use]
+    pub fn lease(mut self, length: Duration) -> Self {
+        self.settings.lease_ms = millis(length);
+        self
+    }
+
+    /// Sets the number of failed deliveries after which a job becomes a dead letter. Default: 5. 0: no limit.
+    #[must_use]
+    pub fn deliveries_max(mut self, count: u32) -> Self {
+        self.settings.deliveries_max = count;
+        self
+    }
+
+    /// Sets the delay after a job's first release, and the bound up to which it doubles. Default: 1 s to 1 minute.
+    /// Each is 49 days at most.
+    #[must_use]
+    pub fn backoff(mut self, first: Duration, max: Duration) -> Self {
+        (self.settings.backoff_ms, self.settings.backoff_ms_max) = (millis(first), millis(max));
+        self
+    }
+
+    /// Delivers the jobs of a key one after the other.
+    #[must_use]
+    pub fn order_by_key(mut self) -> Self {
+        self.settings.order_by_key = true;
+        self
+    }
+
+    /// Whether a setting differs from its default.
+    fn has_chosen_settings(&self) -> bool {
+        self.settings != Self::new(&self.topic).settings
+    }
+
+    /// Checks that an existing queue has the chosen settings.
+    fn check_chosen_settings(&self, actual: &QueueSettings) -> Result<(), Error> {
+        let default = Self::new(&self.topic).settings;
+        let [chosen, default, actual] = [&self.settings, &default, actual].map(settings_by_name);
+        let mut differences = Vec::new();
+        for ((name, chosen), ((_, default), (_, actual))) in
+            chosen.into_iter().zip(default.into_iter().zip(actual))
+        {
+            if chosen != default && chosen != actual && actual != HIDDEN_TOPIC {
+                differences.push(format!("{name} is {actual}, not {chosen}"));
+            }
+        }
+        match differences.is_empty() {
+            true => Ok(()),
+            false => Err(Error::QueueSettingsDiffer(differences.join("; ").into())),
+        }
     }
 
     /// The request that creates the queue in a partition.
@@ -118,6 +182,38 @@ impl QueueConfig {
     pub(crate) fn error(&self, partition: Option<u32>, error: Error) -> QueueError {
         QueueError { topic: self.topic.clone(), queue: self.queue.clone(), partition, error }
     }
+}
+
+/// The queue `default` of the topic with this name.
+impl From<&str> for QueueConfig {
+    fn from(topic: &str) -> Self {
+        Self::new(topic)
+    }
+}
+
+/// Rounds up to whole ms, and saturates.
+fn millis(time: Duration) -> u32 {
+    time.as_nanos().div_ceil(1_000_000).try_into().unwrap_or(u32::MAX)
+}
+
+fn settings_by_name(settings: &QueueSettings) -> [(&'static str, String); 9] {
+    macro_rules! by_name {
+        ($($name:ident),*) => {{
+            let QueueSettings { $($name),* } = settings;
+            [$((stringify!($name), $name.to_string())),*]
+        }};
+    }
+    by_name!(
+        lease_ms,
+        deliveries_max,
+        leases_max,
+        backoff_ms,
+        backoff_ms_max,
+        delay_ms,
+        order_by_key,
+        dead_letter_topic,
+        window_bytes
+    )
 }
 
 impl super::AdminRequest {
@@ -177,7 +273,8 @@ impl<T> Engine<T> {
         config.check()?;
         // The consumer only lends its id, under which answers, timers and the driver find the worker.
         let id = self.consumers.create(ConsumerConfig::default());
-        self.workers.insert(id, WorkerState::new(config, topic));
+        let worker_id = self.context.random.next_u64().max(1);
+        self.workers.insert(id, WorkerState::new(config, topic, worker_id));
         Ok(id)
     }
 

@@ -1,15 +1,17 @@
 //! The requests of a worker. They travel as admin requests about a partition, which find its leader.
 
-use super::Receipt;
 use super::acks::PendingAck;
-use super::state::{Demand, Worker};
+use super::fetch_numbers::FetchNumbers;
+use super::held::Terms;
+use super::state::{Demand, Fetched, SettingsCheck, Worker};
+use super::{QueueConfig, Receipt};
 use crate::engine::context::Retry;
 use crate::engine::time::MILLIS;
 use crate::engine::{AdminReply, AdminRequest, Effect, Monotonic, RequestId};
 use crate::{Error, ErrorCode, Refusal};
 use corelog_protocol::message::{
-    QueueConfigure, QueueDescribe, QueueFetch, QueueFetchReply, QueueReply, QueueRequest,
-    QueueWatch,
+    AckAction, LEASE_MS_MAX, LeaseEnd, QueueConfigure, QueueDescribe, QueueDescribeReply,
+    QueueFetch, QueueFetchReply, QueueReply, QueueRequest, QueueWatch, WORKER_GRACE_MS,
 };
 
 /// A leader answers within 3.4 s, even if it cannot commit.
@@ -19,8 +21,6 @@ const WATCH_MS_MAX: u64 = 2_000;
 const PAUSE_NANOS: u64 = 100 * MILLIS;
 /// A worker stays so long with one partition, where its answers and its next fetch share a flush.
 const TURN_NANOS: u64 = 50 * MILLIS;
-/// Longest time that records wait for an application which has canceled its call.
-const UNCLAIMED_NANOS_MAX: u64 = 5_000 * MILLIS;
 /// Longest time between two looks for new partitions.
 const DESCRIBE_NANOS_MAX: u64 = 5_000 * MILLIS;
 
@@ -31,7 +31,17 @@ const WRONG_KIND: Error = Error::Protocol("answer of the wrong kind");
 pub(super) struct Source {
     state: SourceState,
     not_before: Monotonic,
+    /// Pauses only fetches. Renewals must not wait for it.
+    fetch_not_before: Monotonic,
     failing_since: Option<Monotonic>,
+    fetches: FetchNumbers,
+}
+
+impl Source {
+    /// The earliest time for the next fetch.
+    fn ready_at(&self) -> Monotonic {
+        self.not_before.max(self.fetch_not_before)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -48,7 +58,19 @@ enum SourceState {
 }
 
 #[derive(Debug)]
+pub(super) struct InFlight {
+    partition: u32,
+    pub sent: Sent,
+    /// No broker can have got the request earlier.
+    made_at: Monotonic,
+    /// Set if the request is the first to report lost fetches. See `WorkerState::unreported`.
+    pub report_deadline: Option<Monotonic>,
+}
+
+#[derive(Debug)]
 pub(super) enum Sent {
+    /// Asks partition 0 for the settings, to compare them with the chosen ones.
+    Check,
     Watch,
     Fetch(Vec<PendingAck>),
     Acks(Vec<PendingAck>),
@@ -62,14 +84,19 @@ impl<T> Worker<'_, T> {
     pub(super) fn advance(&mut self) {
         let now = self.cx.now;
         self.return_unclaimed();
+        self.keep_leases();
         let mut wake_at = None;
         let mut wake = |at: Option<Monotonic>| {
             wake_at = [wake_at, at.filter(|at| *at > now)].into_iter().flatten().min();
         };
         if let Demand::Records(count) = self.state.demand {
             self.find_partitions();
-            wake(self.fetch(count));
-            wake(self.watch());
+            if self.state.settings_check == SettingsCheck::Done {
+                wake(self.fetch(count));
+                wake(self.watch());
+            } else {
+                wake(self.check_settings());
+            }
         }
         let mut open = self.state.acks.first_unsent_partition(0);
         while let Some(partition) = open {
@@ -78,11 +105,14 @@ impl<T> Worker<'_, T> {
                 .checked_add(1)
                 .and_then(|next| self.state.acks.first_unsent_partition(next));
         }
+        wake(self.report_lost_fetches());
         if !self.state.drains.is_empty() && self.state.is_drained() {
-            let done = |request| Effect::Answered { request, answer: Ok(AdminReply::Done) };
+            let answer = self.state.abandoned.clone().map_or(Ok(AdminReply::Done), Err);
+            let done = |request| Effect::Answered { request, answer: answer.clone() };
             self.effects.extend(self.state.drains.drain(..).map(done));
         }
-        wake(self.state.fetched.front().map(|it| it.0));
+        wake(self.state.fetched.front().map(|first| first.return_at));
+        wake(self.state.held.next_deadline());
         let timer = |at| (at, Retry::Member(self.id));
         if let Some(before) = std::mem::replace(&mut self.state.wake_at, wake_at) {
             self.cx.retries.remove(&timer(before));
@@ -97,6 +127,34 @@ impl<T> Worker<'_, T> {
             self.send_fetch(partition, 0, Sent::Acks);
         }
         self.state.acks.has_unsent(partition).then_some(at)
+    }
+
+    /// Sends the reports that no other request has carried. Returns the time at which the next one is due.
+    fn report_lost_fetches(&mut self) -> Option<Monotonic> {
+        let mut next = None;
+        for partition in self.state.unreported.keys().copied().collect::<Vec<_>>() {
+            let source = self.state.sources.get(partition as usize);
+            match source.map(|source| source.not_before).filter(|at| *at > self.cx.now) {
+                Some(at) => next = Some(next.map_or(at, |next: Monotonic| next.min(at))),
+                None => self.send_fetch(partition, 0, Sent::Acks),
+            }
+        }
+        next
+    }
+
+    /// Asks for the queue's settings, unless it has just done so. Returns the end of a pause.
+    fn check_settings(&mut self) -> Option<Monotonic> {
+        let not_before = self.state.sources.first()?.not_before;
+        if self.state.settings_check == SettingsCheck::Due && not_before <= self.cx.now {
+            self.state.settings_check = SettingsCheck::InFlight;
+            self.send(0, self.description(), Sent::Check);
+        }
+        Some(not_before)
+    }
+
+    fn description(&self) -> QueueRequest {
+        let queue = self.state.config.queue.clone();
+        QueueRequest::Describe(QueueDescribe { queue, ..QueueDescribe::default() })
     }
 
     /// When a request about answers may leave. It lingers only while the application is busy, and may soon fetch anyway.
@@ -133,7 +191,7 @@ impl<T> Worker<'_, T> {
             let source = &state.sources[it as usize];
             // An answer may free a key or a lease, and needs a request anyway.
             let is_worth_a_try = source.state == SourceState::Unknown && state.acks.has_unsent(it);
-            source.not_before <= now && (source.state == SourceState::HasRecords || is_worth_a_try)
+            source.ready_at() <= now && (source.state == SourceState::HasRecords || is_worth_a_try)
         })?;
         if partition != last || until <= now {
             state.turn = (partition, now.after(TURN_NANOS));
@@ -161,26 +219,37 @@ impl<T> Worker<'_, T> {
                 self.send(partition as u32, QueueRequest::Watch(watch), Sent::Watch);
             }
         }
-        self.state.sources.iter().map(|it| it.not_before).filter(|at| *at > self.cx.now).min()
+        self.state.sources.iter().map(Source::ready_at).filter(|at| *at > self.cx.now).min()
     }
 
     fn send_fetch(&mut self, partition: u32, records_max: u32, sent: fn(Vec<PendingAck>) -> Sent) {
         let (acks, pending) = self.state.acks.take(partition);
-        let fetch = QueueFetch {
+        let mut fetch = QueueFetch {
             queue: self.state.config.queue.clone(),
             acks,
             records_max,
+            worker: self.state.worker_id,
+            holds_isolated: self.state.held.has_isolated(),
             ..QueueFetch::default()
         };
+        if let Some(Source { fetches, .. }) = self.state.sources.get_mut(partition as usize) {
+            (fetch.lost_start, fetch.lost_end) = (fetches.lost().start, fetches.lost().end);
+            if records_max > 0 {
+                fetch.number = fetches.begin();
+            }
+        }
         self.send(partition, QueueRequest::Fetch(fetch), sent(pending));
     }
 
     fn send(&mut self, partition: u32, request: QueueRequest, sent: Sent) {
         let asked = if matches!(sent, Sent::Settings) { 0 } else { partition };
+        let is_fetch = matches!(request, QueueRequest::Fetch(_));
+        let report_deadline = is_fetch.then(|| self.state.unreported.remove(&partition)).flatten();
         let request = AdminRequest::queue(&self.state.config.topic, asked, request);
         let id =
             self.cx.request(Some(self.id), request, self.cx.now.after(REQUEST_NANOS), self.effects);
-        self.state.in_flight.insert(id, (partition, sent));
+        let made_at = self.cx.now;
+        self.state.in_flight.insert(id, InFlight { partition, sent, made_at, report_deadline });
     }
 
     pub(in crate::engine) fn on_answer(
@@ -188,28 +257,40 @@ impl<T> Worker<'_, T> {
         request: RequestId,
         answer: Result<AdminReply, Error>,
     ) {
-        let Some((partition, sent)) = self.state.in_flight.remove(&request) else { return };
+        let Some(request) = self.state.in_flight.remove(&request) else { return };
+        let InFlight { partition, sent, made_at, report_deadline } = request;
         let reply = answer.and_then(|reply| match reply {
             AdminReply::Queue(reply) => Ok(reply),
             _ => Err(WRONG_KIND),
         });
+        if let Err(error) = &reply {
+            self.note_lost_fetch(partition, &sent, error, report_deadline);
+        }
         match (sent, reply) {
+            (Sent::Check, Ok(QueueReply::Describe(reply))) => {
+                self.state.settings_check = SettingsCheck::Done;
+                self.compare_settings(&reply);
+            }
             (Sent::Watch, Ok(QueueReply::Fetch(reply))) => self.on_supply(partition, reply.more),
             (Sent::Fetch(acks), Ok(QueueReply::Fetch(reply))) => {
-                self.on_acknowledged(partition, acks, &reply);
+                self.on_acknowledged(partition, acks, made_at, &reply);
                 self.on_supply(partition, reply.more);
-                self.on_records(partition, reply);
+                self.on_records(partition, made_at, reply);
             }
             (Sent::Acks(acks), Ok(QueueReply::Fetch(reply))) => {
-                self.on_acknowledged(partition, acks, &reply)
+                self.on_acknowledged(partition, acks, made_at, &reply)
             }
             (Sent::Watch, Err(Error::Refused(it))) if it.code == ErrorCode::UnknownQueue => {
                 self.ask_settings(partition)
             }
-            (Sent::Settings, Ok(QueueReply::Describe(mut reply))) => match reply.queues.pop() {
+            (Sent::Settings, Ok(QueueReply::Describe(reply))) => match reply.queues.first() {
                 Some(status) => {
+                    // Another worker may have created the queue since the check.
+                    if !self.state.has_seen_queue {
+                        self.compare_settings(&reply);
+                    }
                     let create = QueueConfigure {
-                        settings: status.settings,
+                        settings: status.settings.clone(),
                         ..self.state.config.creation()
                     };
                     self.send(partition, QueueRequest::Configure(create), Sent::Create);
@@ -227,14 +308,39 @@ impl<T> Worker<'_, T> {
         }
     }
 
+    fn compare_settings(&mut self, reply: &QueueDescribeReply) {
+        let Some(actual) = reply.queues.first().and_then(|status| status.settings.as_ref()) else {
+            return;
+        };
+        self.state.has_seen_queue = true;
+        if let Err(error) = self.state.config.check_chosen_settings(actual) {
+            self.state.error = Some(self.state.config.error(None, error));
+            self.wake_application();
+        }
+    }
+
+    /// Plans a report if a failed request may have got a lease, or was to report such a request.
+    fn note_lost_fetch(
+        &mut self,
+        partition: u32,
+        sent: &Sent,
+        error: &Error,
+        mut report_deadline: Option<Monotonic>,
+    ) {
+        let (now, is_stopping) = (self.cx.now, self.state.is_stopping());
+        report_deadline.take_if(|deadline| !is_temporary(error) || is_stopping && *deadline <= now);
+        let Some(source) = self.state.sources.get_mut(partition as usize) else { return };
+        if matches!(sent, Sent::Fetch(_)) && !error.is_definite() {
+            source.fetches.on_lost();
+            report_deadline = Some(now.after(self.cx.config.request_nanos_max));
+        }
+        self.state.unreported.extend(report_deadline.map(|deadline| (partition, deadline)));
+    }
+
     fn ask_settings(&mut self, partition: u32) {
-        let config = &self.state.config;
         let request = match self.state.has_seen_queue {
-            true => QueueRequest::Describe(QueueDescribe {
-                queue: config.queue.clone(),
-                ..QueueDescribe::default()
-            }),
-            false => QueueRequest::Configure(config.creation()),
+            true => self.description(),
+            false => QueueRequest::Configure(self.state.config.creation()),
         };
         self.send(partition, request, Sent::Settings);
     }
@@ -248,35 +354,71 @@ impl<T> Worker<'_, T> {
         }
     }
 
-    fn on_records(&mut self, partition: u32, reply: QueueFetchReply) {
-        // The application gets a record only while most of its lease is left.
-        let until = self.cx.now.after(
-            (u64::from(reply.lease_ms) * MILLIS / 4).clamp(PAUSE_NANOS, UNCLAIMED_NANOS_MAX),
-        );
-        for record in reply.records {
+    fn on_records(&mut self, partition: u32, made_at: Monotonic, reply: QueueFetchReply) {
+        let now = self.cx.now;
+        if let Some(source) = self.state.sources.get_mut(partition as usize) {
+            source.fetches.on_answered();
+            // The available records may all be isolated, and this worker gets none of those for now.
+            if reply.records.is_empty() && reply.more && self.state.held.has_isolated() {
+                source.fetch_not_before = now.after(PAUSE_NANOS);
+            }
+        }
+        // The reply may have waited in the socket of a stopped process, so the lease is not counted from its arrival.
+        let began_at = made_at.after(u64::from(reply.waited_ms) * MILLIS).min(now);
+        let length = u64::from(reply.lease_ms) * MILLIS;
+        let (length_ms, is_isolated) = (reply.lease_ms, reply.is_isolated);
+        let terms = Terms { length_ms, ends_at: began_at.after(length), is_isolated };
+        // The application gets a record only while there is time for a renewal, even if the connection has closed since.
+        let safe_nanos = length.min(u64::from(WORKER_GRACE_MS) * MILLIS) / 4 * 3;
+        let return_at = began_at.after(safe_nanos).min(now.after((length / 4).max(PAUSE_NANOS)));
+        let first_at = self.state.fetched.partition_point(|other| other.return_at <= return_at);
+        for (at, record) in (first_at..).zip(reply.records) {
             let receipt = Receipt { partition, offset: record.offset, lease: reply.lease };
             self.state.lease_ms = reply.lease_ms;
-            self.state.fetched.push_back((until, (receipt, record)));
+            self.state.fetched.insert(at, Fetched { return_at, terms, leased: (receipt, record) });
             self.wake_application();
         }
     }
 
-    fn on_acknowledged(&mut self, partition: u32, acks: Vec<PendingAck>, reply: &QueueFetchReply) {
+    fn on_acknowledged(
+        &mut self,
+        partition: u32,
+        acks: Vec<PendingAck>,
+        made_at: Monotonic,
+        reply: &QueueFetchReply,
+    ) {
         for (position, pending) in (0..).zip(acks) {
-            let error = reply.refused.binary_search(&position).is_ok().then(|| Error::LeaseEnded {
-                topic: self.state.config.topic.as_str().into(),
+            let (offset, time_ms) = (pending.ack.first, pending.ack.time_ms.min(LEASE_MS_MAX));
+            let receipt = Receipt { partition, offset, lease: pending.ack.lease };
+            let refusal = reply.refusal_at(position);
+            if refusal.is_some() {
+                self.state.held.remove(receipt);
+            } else if pending.ack.action == AckAction::Renew {
+                self.state.held.on_renewed(receipt, made_at.after(u64::from(time_ms) * MILLIS));
+            }
+            let QueueConfig { topic, queue, .. } = &self.state.config;
+            let cause = refusal.filter(|cause| !pending.has_succeeded_before(*cause));
+            // The application need not wait for its answers, and would otherwise not learn that a job runs twice.
+            if let Some(cause @ (LeaseEnd::Expired | LeaseEnd::WorkerGone)) = cause
+                && pending.ack.action == AckAction::Accept
+            {
+                tracing::warn!(topic, queue, %receipt, %cause, "a job was accepted after its lease had ended");
+            }
+            let error = cause.map(|cause| Error::LeaseEnded {
+                topic: topic.as_str().into(),
                 partition,
-                offset: pending.ack.first,
+                offset,
+                cause,
             });
             self.state.acks.finish(pending, error, self.effects);
         }
     }
 
     fn on_failed(&mut self, partition: u32, sent: Sent, error: Error) {
-        // A worker builds only valid requests, so a malformed one was damaged on its way.
-        let is_damaged = matches!(&error, Error::Refused(it) if it.code == ErrorCode::Malformed);
-        let (now, is_temporary) =
-            (self.cx.now, error.may_retry() || !error.is_definite() || is_damaged);
+        let (now, is_temporary) = (self.cx.now, is_temporary(&error));
+        if matches!(sent, Sent::Check) {
+            self.state.settings_check = SettingsCheck::Due;
+        }
         if let Some(source) = self.state.sources.get_mut(partition as usize) {
             source.not_before = now.after(PAUSE_NANOS);
             if !matches!(sent, Sent::Acks(_)) {
@@ -294,9 +436,15 @@ impl<T> Worker<'_, T> {
         for mut pending in acks {
             pending.unknown =
                 pending.unknown.or_else(|| (!error.is_definite()).then(|| error.clone()));
-            match is_temporary && now < pending.deadline {
+            let has_limit = pending.ack.action == AckAction::Renew || self.state.is_stopping();
+            match is_temporary && !(has_limit && pending.deadline <= now) {
                 true => self.state.acks.push(partition, pending),
-                false => self.state.acks.finish(pending, Some(error.clone()), self.effects),
+                false => {
+                    if is_temporary && pending.ack.action != AckAction::Renew {
+                        self.state.abandoned.get_or_insert_with(|| error.clone());
+                    }
+                    self.state.acks.finish(pending, Some(error.clone()), self.effects)
+                }
             }
         }
     }
@@ -307,4 +455,12 @@ impl<T> Worker<'_, T> {
             self.effects.push(Effect::Readable { consumer: self.id });
         }
     }
+}
+
+/// Whether the same request may succeed later.
+fn is_temporary(error: &Error) -> bool {
+    // A worker builds only valid requests, so a malformed one was damaged on its way.
+    let is_damaged =
+        matches!(error, Error::Refused(refusal) if refusal.code == ErrorCode::Malformed);
+    error.may_retry() || !error.is_definite() || is_damaged
 }

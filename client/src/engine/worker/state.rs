@@ -1,7 +1,8 @@
 //! The state of a worker, and the calls of its application.
 
 use super::acks::Acks;
-use super::requests::{Sent, Source};
+use super::held::{Held, Terms};
+use super::requests::{InFlight, Sent, Source};
 use super::{Ack, Leased, QueueConfig, QueueError, Receipt};
 use crate::Error;
 use crate::engine::context::Context;
@@ -9,6 +10,7 @@ use crate::engine::time::MILLIS;
 use crate::engine::{AdminReply, ConsumerId, Effect, Effects, Monotonic, RequestId};
 use corelog_protocol::message::QUEUE_RECORDS_MAX;
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 /// Answers wait at most so long for the application's next fetch, to share its round trip and its flush. A much shorter
 /// time would cost two system calls for the timer for every record.
@@ -27,18 +29,26 @@ pub struct Worker<'a, T> {
 pub(in crate::engine) struct WorkerState {
     pub(super) config: QueueConfig,
     pub(super) topic: usize,
+    /// The name of this worker at the brokers, never 0.
+    pub(super) worker_id: u64,
+    pub(super) settings_check: SettingsCheck,
     pub(super) demand: Demand,
     /// Indexed by the number of the partition.
     pub(super) sources: Vec<Source>,
-    pub(super) in_flight: BTreeMap<RequestId, (u32, Sent)>,
-    /// Records that the application has not taken, each with the time at which it is returned.
-    pub(super) fetched: VecDeque<(Monotonic, Leased)>,
+    pub(super) in_flight: BTreeMap<RequestId, InFlight>,
+    /// Records that the application has not taken, by the time at which they are returned.
+    pub(super) fetched: VecDeque<Fetched>,
+    pub(super) held: Held,
+    /// The partitions whose lost fetches are not reported yet. A worker that ends stops trying at the given time.
+    pub(super) unreported: BTreeMap<u32, Monotonic>,
     pub(super) error: Option<QueueError>,
     pub(super) acks: Acks,
     /// Length of the latest lease in ms.
     pub(super) lease_ms: u32,
     /// Calls of `drain` that have not ended.
     pub(super) drains: Vec<RequestId>,
+    /// Why the first answer was given up during a drain. The drain fails with it.
+    pub(super) abandoned: Option<Error>,
     /// The partition that is fetched first, and until when.
     pub(super) turn: (u32, Monotonic),
     /// A queue that the worker has seen is not created again: it was deleted on purpose.
@@ -46,6 +56,21 @@ pub(in crate::engine) struct WorkerState {
     /// Next look for new partitions.
     pub(super) describe_at: Monotonic,
     pub(super) wake_at: Option<Monotonic>,
+}
+
+#[derive(Debug)]
+pub(super) struct Fetched {
+    pub return_at: Monotonic,
+    pub terms: Terms,
+    pub leased: Leased,
+}
+
+/// A worker with chosen settings compares them with the queue's before its first fetch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum SettingsCheck {
+    Due,
+    InFlight,
+    Done,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,12 +86,19 @@ pub(super) enum Demand {
 }
 
 impl WorkerState {
-    pub(super) fn new(config: QueueConfig, topic: usize) -> Self {
+    pub(super) fn new(config: QueueConfig, topic: usize, worker_id: u64) -> Self {
         let (sources, in_flight, fetched, error, acks, drains, turn, describe_at, wake_at) =
             Default::default();
+        let settings_check =
+            if config.has_chosen_settings() { SettingsCheck::Due } else { SettingsCheck::Done };
         Self {
             config,
             topic,
+            worker_id,
+            settings_check,
+            held: Held::default(),
+            abandoned: None,
+            unreported: BTreeMap::new(),
             demand: Demand::None,
             sources,
             in_flight,
@@ -89,7 +121,15 @@ impl WorkerState {
 
     pub(super) fn is_drained(&self) -> bool {
         self.acks.open_calls().next().is_none()
-            && !self.in_flight.values().any(|it| matches!(it.1, Sent::Fetch(_)))
+            && self.unreported.is_empty()
+            && !self.in_flight.values().any(|request| {
+                matches!(request.sent, Sent::Fetch(_)) || request.report_deadline.is_some()
+            })
+    }
+
+    /// Whether the application asks for no more records.
+    pub(super) fn is_stopping(&self) -> bool {
+        matches!(self.demand, Demand::Draining | Demand::Ending)
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -98,7 +138,7 @@ impl WorkerState {
 
     /// The engine is closed. Open answers may have been sent.
     pub(super) fn close<T>(self, id: ConsumerId, effects: &mut Effects<T>) {
-        let calls = self.acks.open_calls().chain(self.drains);
+        let calls = self.acks.open_calls().chain(self.drains).chain(self.held.watchers());
         effects.extend(
             calls.map(|request| Effect::Answered { request, answer: Err(Error::ConnectionLost) }),
         );
@@ -112,10 +152,16 @@ impl<T> Worker<'_, T> {
     pub fn take(&mut self, count: usize) -> Option<Result<Vec<Leased>, QueueError>> {
         let count = count.clamp(1, QUEUE_RECORDS_MAX as usize);
         self.return_unclaimed();
-        let WorkerState { fetched, error, demand, .. } = &mut *self.state;
+        let WorkerState { config, fetched, held, error, demand, .. } = &mut *self.state;
+        let renewed_until =
+            self.cx.now.after(config.processing_max.as_nanos().try_into().unwrap_or(u64::MAX));
+        let hand_out = |Fetched { terms, leased, .. }| {
+            held.insert(leased.0, terms, renewed_until);
+            leased
+        };
         let outcome = match fetched.len().min(count) {
             0 => error.take().map(Err),
-            count => Some(Ok(fetched.drain(..count).map(|it| it.1).collect())),
+            count => Some(Ok(fetched.drain(..count).map(hand_out).collect())),
         };
         *demand = if outcome.is_some() { Demand::None } else { Demand::Records(count as u32) };
         outcome
@@ -127,7 +173,17 @@ impl<T> Worker<'_, T> {
     }
 
     /// Answers records. [`Effect::Answered`] follows when all answers are durable or have failed.
+    ///
+    /// An answer that ends a lease is repeated until its outcome is known, through outages of any length. Only a worker
+    /// that drains gives it up, after the time limit of requests.
     pub fn ack(&mut self, receipts: &[Receipt], ack: &Ack) -> RequestId {
+        if !matches!(ack, Ack::Renew(_)) {
+            receipts.iter().for_each(|receipt| self.state.held.remove(*receipt));
+        }
+        self.queue_ack(receipts, ack, self.cx.now.after(self.cx.config.request_nanos_max))
+    }
+
+    fn queue_ack(&mut self, receipts: &[Receipt], ack: &Ack, deadline: Monotonic) -> RequestId {
         let linger_until = self.cx.now.after(self.state.linger_nanos());
         let (request, acks) = (self.cx.requests.next_id(), &mut self.state.acks);
         if receipts.is_empty() {
@@ -137,8 +193,41 @@ impl<T> Worker<'_, T> {
         if !acks.has_any_unsent() {
             acks.linger_until = linger_until;
         }
-        acks.add(request, receipts, ack, self.cx.now.after(self.cx.config.request_nanos_max));
+        acks.add(request, receipts, ack, deadline);
         request
+    }
+
+    /// Like [`Ack::Detach`], but costs no request if an answer to the record follows at once.
+    pub fn detach(&mut self, receipt: Receipt) {
+        let at = self.cx.now.after(self.state.linger_nanos());
+        self.state.held.detach(receipt, at);
+    }
+
+    /// The time for which the lease of a taken record lasts without another renewal. Zero: it may have ended.
+    #[must_use]
+    pub fn time_left(&self, receipt: Receipt) -> Duration {
+        let ends_at = self.state.held.ends_at(receipt);
+        Duration::from_nanos(ends_at.map_or(0, |ends_at| ends_at.since(self.cx.now)))
+    }
+
+    /// Whether the application holds a record that may have killed earlier workers.
+    #[must_use]
+    pub fn holds_isolated(&self) -> bool {
+        self.state.held.has_isolated()
+    }
+
+    /// [`Effect::Answered`] follows when the [time left](Self::time_left) of a taken record is zero.
+    pub fn watch_lease(&mut self, receipt: Receipt) -> RequestId {
+        let request = self.cx.requests.next_id();
+        self.state.held.watch(request, receipt);
+        request
+    }
+
+    /// Ends a call of [`watch_lease`](Self::watch_lease) at once, unless it has ended.
+    pub fn unwatch_lease(&mut self, request: RequestId) {
+        if self.state.held.unwatch(request) {
+            self.effects.push(Effect::Answered { request, answer: Ok(AdminReply::Done) });
+        }
     }
 
     /// Sends the answers that linger.
@@ -161,11 +250,37 @@ impl<T> Worker<'_, T> {
 
     /// Gives back the records that arrived after the application had stopped waiting, and that it has not asked for since.
     pub(super) fn return_unclaimed(&mut self) {
-        let is_over = matches!(self.state.demand, Demand::Draining | Demand::Ending);
-        while let Some((_, (receipt, _))) =
-            self.state.fetched.pop_front_if(|it| is_over || it.0 <= self.cx.now)
+        let is_stopping = self.state.is_stopping();
+        while let Some(Fetched { leased: (receipt, _), .. }) =
+            self.state.fetched.pop_front_if(|first| is_stopping || first.return_at <= self.cx.now)
         {
             self.ack(&[receipt], &Ack::Return);
         }
+    }
+
+    /// Renews and detaches the leases that are due for it, and tells the watchers of those that have ended.
+    pub(super) fn keep_leases(&mut self) {
+        let now = self.cx.now;
+        let detached_by = if self.state.is_stopping() { Monotonic::NEVER } else { now };
+        let mut detached = self.state.held.take_detached(detached_by);
+        if let Some(round) = self.state.held.take_round(now) {
+            for (length_ms, receipts) in round.renewals {
+                let length = Duration::from_millis(length_ms.into());
+                self.queue_ack(&receipts, &Ack::Renew(Some(length)), now);
+                self.flush();
+            }
+            if let Some(receipt) = round.overdue.first() {
+                let QueueConfig { topic, queue, processing_max, .. } = &self.state.config;
+                tracing::warn!(topic, queue, %receipt, ?processing_max, "a job takes too long, and its lease runs out");
+            }
+            // The job itself has failed, so its expiry must not look like the death of its worker.
+            detached.extend(round.overdue);
+        }
+        if !detached.is_empty() {
+            self.queue_ack(&detached, &Ack::Detach, now.after(self.cx.config.request_nanos_max));
+            self.flush();
+        }
+        let ended = |request| Effect::Answered { request, answer: Ok(AdminReply::Done) };
+        self.effects.extend(self.state.held.take_watchers(now).into_iter().map(ended));
     }
 }

@@ -48,7 +48,7 @@ impl Scene {
             let settings = Some(QueueSettings { dead_letter_topic, ..QueueSettings::default() });
             let queue = "q".into();
             let request =
-                QueueConfigure { partition, queue, settings, replace, start_at_end: false };
+                QueueConfigure { partition, queue, settings, replace, ..QueueConfigure::default() };
             let reply = self.world.call(self.client, 1, &request);
             if reply.kind == FrameKind::Error {
                 // As a client does, which leaves the later partitions alone.

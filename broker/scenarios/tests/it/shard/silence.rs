@@ -39,6 +39,7 @@ fn query_appends_nothing_and_is_acknowledged_after_the_flush() {
         timeout_ms: 0,
         durability: DURABLE,
         want_stages: false,
+        check_delays: false,
         sent_before: true,
         former: None,
     };

@@ -24,6 +24,7 @@ use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{GROUPS_TOPIC, GroupReply, GroupRequest, GroupState, GroupSummary};
 use home::{Home, Parked};
 
+use super::connection_of;
 use super::host::{Leadership, Serving};
 use crate::lanes::Lanes;
 use crate::lanes::lane::{Lane, ReadOwner};
@@ -200,14 +201,6 @@ fn fault_of(name: Box<str>, problem: Problem) -> Fault {
             index: loss.index,
             records: loss.records,
         },
-    }
-}
-
-/// The client's connection behind a request, which another shard may have forwarded.
-fn connection_of(cx: &Cx<'_>, caller: Caller) -> Option<ConnectionId> {
-    match caller {
-        Caller::Shard { shard, token } => Some(ConnectionId { shard, conn: token.conn }),
-        _ => Some(ConnectionId { shard: cx.config.shard, conn: caller.conn()? }),
     }
 }
 

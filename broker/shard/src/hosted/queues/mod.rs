@@ -7,16 +7,19 @@
 //! | --- | --- |
 //! | run | One round of work for the queues of a partition. It follows a request, a commit, a read or a deadline, and serves all requests since the last run with one batch of the journal. |
 //! | watch | A request that waits until a record is available, and leases nothing. |
-//! | waiter | A watch, or a fetch that waits for the next run or for a read of the log. |
+//! | waiter | A watch, or a fetch or description that waits for the next run or for a read of the log. |
 //!
 //! This file schedules the runs. `requests` executes a request, and `partition` a run.
 
 mod dead_letters;
 mod key_order;
 mod partition;
+mod problems;
 mod requests;
+mod storage;
 mod usage;
 mod waiters;
+mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,13 +29,16 @@ use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::lane_log::DiskState;
 use corelog_controller::Change;
+use corelog_coordinator::group::ConnectionId;
 use corelog_coordinator::queue::Context;
+use corelog_health::report::Fault;
 use corelog_log::{Read, ReadId, Retention};
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::QueueRequest;
 use partition::{PartitionQueues, PartitionQueuesHandler};
 use usage::Usage;
 
+use super::connection_of;
 use super::groups::Groups;
 use super::host::{Host, Leadership, Serving};
 use crate::lanes::Lanes;
@@ -48,6 +54,8 @@ const BUSY_TICK: Nanos = Nanos::from_millis(5);
 /// A host without requests and leases is dropped after this time.
 const UNUSED: Nanos = Nanos::from_secs(60);
 const RUNS_PER_TURN: usize = 16;
+/// Problems of queues that a shard reports at a time.
+const FAULTS_MAX: usize = 8;
 
 const LOADING: Refusal =
     Refusal { message: "the leader is loading the partition's queues", ..RECOVERING };
@@ -60,6 +68,8 @@ pub(crate) struct Queues {
     hosted: BTreeMap<PartitionId, HostedPartition>,
     /// The next run of each hosted partition, earliest first.
     schedule: BTreeSet<Run>,
+    /// The open connections on which workers have fetched. Other connections close without a search of the queues.
+    worker_connections: BTreeSet<ConnectionId>,
     /// Sum over all hosted partitions.
     usage: Usage,
 }
@@ -87,7 +97,7 @@ struct HostedPartition {
 pub(crate) struct FollowUp {
     /// Lanes in which a read has met a corrupt entry.
     pub damaged_lanes: Vec<LaneIndex>,
-    /// Changes of the metadata that dead letters and ordered queues wait for.
+    /// Changes of the metadata that dead letters, ordered queues and the removal of finished jobs wait for.
     pub changes: Vec<Change>,
 }
 
@@ -120,6 +130,27 @@ impl Queues {
         }
         pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
         self.wake(partition, cx.now.monotonic);
+    }
+
+    /// A client's connection to this shard or to another one has closed.
+    pub fn on_connection_closed(&mut self, now: Monotonic, connection: ConnectionId) {
+        if !self.worker_connections.remove(&connection) {
+            return;
+        }
+        for serving in self.hosted.values_mut().filter_map(|hosted| hosted.host.serving()) {
+            for active in serving.machine.queues.values_mut() {
+                active.workers.on_connection_closed(now, connection);
+            }
+        }
+    }
+
+    /// The problems of this shard's queues, for the health.
+    pub fn faults(&self, cx: &Cx<'_>) -> Vec<Fault> {
+        let faults = self.hosted.iter().filter_map(|(&partition, hosted)| {
+            let topic = cx.view.state().topic_of(partition)?;
+            Some(hosted.host.machine().faults(cx.now.monotonic, topic, topic.index_of(partition)?))
+        });
+        faults.flatten().take(FAULTS_MAX).collect()
     }
 
     #[inline]
@@ -237,7 +268,10 @@ impl QueuesHandler<'_> {
             return Err(INTERNAL_TOPIC);
         }
         let leadership = self.follow_leadership(cx, partition).ok_or(NOT_LEADER)?;
-        let Queues { hosted, schedule, usage } = &mut *self.queues;
+        let Queues { hosted, schedule, worker_connections, usage } = &mut *self.queues;
+        if matches!(&request, QueueRequest::Fetch(fetch) if fetch.worker != 0) {
+            worker_connections.extend(connection_of(cx, caller));
+        }
         let lane = &mut self.lanes[leadership.lane];
         if lane.is_refusing_batches() {
             return Err(NOT_LEADER);
@@ -274,7 +308,7 @@ impl QueuesHandler<'_> {
 
     /// Ends the waiting requests of these callers. Their acknowledgments stay applied, and their leases are given back.
     pub fn cancel(&mut self, cx: &mut Cx<'_>, callers: Callers) {
-        let Queues { hosted, schedule, usage } = &mut *self.queues;
+        let Queues { hosted, schedule, usage, .. } = &mut *self.queues;
         for hosted in hosted.values_mut() {
             hosted.host.cancel(cx, self.connections, callers);
             let Some(serving) = hosted.host.serving() else { continue };
@@ -304,7 +338,7 @@ impl QueuesHandler<'_> {
     }
 
     fn run(&mut self, cx: &mut Cx<'_>, partition: PartitionId, follow_up: &mut FollowUp) {
-        let Queues { hosted, schedule, usage } = &mut *self.queues;
+        let Queues { hosted, schedule, usage, .. } = &mut *self.queues;
         let Some(hosted) = hosted.get_mut(&partition) else { return };
         let (lane_index, now) = (hosted.host.leadership().lane, cx.now.monotonic);
         let lane = &mut self.lanes[lane_index];
@@ -322,6 +356,9 @@ impl QueuesHandler<'_> {
         }
         // The journal is appended last: one batch then has the acknowledgments and the new leases.
         hosted.host.advance(cx, self.connections, lane);
+        if let Some(mut handler) = hosted.handler(cx, lane, *usage) {
+            follow_up.changes.extend(handler.free_finished(cx, lane));
+        }
         if is_damaged {
             follow_up.damaged_lanes.push(lane_index);
         }

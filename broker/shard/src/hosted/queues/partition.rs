@@ -4,21 +4,29 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use corelog_api::{Refusal, Reply, queue_fetch_reply_bytes, queue_reply_bytes};
-use corelog_base::io::time::{Monotonic, Now, Wall};
+use corelog_api::{Refusal, Reply, Rights, queue_reply_bytes};
+use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
 use corelog_base::planted::Bug;
-use corelog_controller::Change;
-use corelog_coordinator::queue::{Context, Journal, Progress, Queue, Record, Replay, WantedRead};
+use corelog_controller::{Change, Topic};
+use corelog_coordinator::queue::{
+    Availability, Context, DeletedQueues, Grant, Journal, Progress, Queue, Record, Refused,
+    Removal, Replay, WantedRead,
+};
+use corelog_health::report::Fault;
 use corelog_protocol::batch::{BatchView, Compression};
 use corelog_protocol::compression::unpack_batch;
 use corelog_protocol::entry::Entries;
 use corelog_protocol::ids::Offset;
-use corelog_protocol::message::{QueueFetchReply, QueueReply};
+use corelog_protocol::message::{QueueDescribeReply, QueueFetchReply, QueueRecord, QueueReply};
 
 use super::dead_letters::{DeadLetters, Stall};
 use super::key_order::KeyOrder;
+use super::problems::Problems;
+use super::requests::hide_dead_letter_topics;
+use super::storage::Storage;
 use super::usage::Usage;
-use super::waiters::Waiters;
+use super::waiters::{Description, Fetch, Waiters, reader_of, writer_of};
+use super::workers::Workers;
 use crate::Cx;
 use crate::hosted::appender::Appender;
 use crate::hosted::held_replies::{HeldReplies, Recipient};
@@ -31,14 +39,21 @@ use crate::wire::Connections;
 /// Bounds of one read of a queue's records.
 const READ_BYTES_MIN: usize = 16 << 10;
 const READ_BYTES_MAX: usize = 256 << 10;
+/// Runs are 200 ms apart at most. A longer pause means that the process was stopped, or that the journal took no changes.
+const PAUSE_MAX: Nanos = Nanos::from_millis(250);
 
 #[derive(Debug, Default)]
 pub struct PartitionQueues {
     /// The durable states during the replay. Empty afterwards.
     replayed: Replay,
     pub queues: BTreeMap<Arc<str>, ActiveQueue>,
-    /// The creation of every queue is durable once the state partition is committed up to here.
-    pub created_end: Offset,
+    pub deleted: DeletedQueues,
+    pub removal: Removal,
+    pub storage: Storage,
+    /// When the leases were last checked for their deadlines. `None` during the replay.
+    refreshed_at: Option<Monotonic>,
+    /// Every creation and deletion of a queue is durable once the state partition is committed up to here.
+    pub queues_changed_end: Offset,
     /// Reads the records of the partition, for one queue at a time.
     pub reader: Reader,
     /// Name of the queue that started the latest read.
@@ -51,12 +66,15 @@ pub struct PartitionQueues {
 pub struct ActiveQueue {
     pub queue: Queue,
     pub waiters: Waiters,
+    pub workers: Workers,
     stall: Stall,
+    problems: Problems,
 }
 
 impl ActiveQueue {
     pub fn new(queue: Queue) -> Self {
-        Self { queue, waiters: Waiters::default(), stall: Stall::default() }
+        let (waiters, workers, stall) = Default::default();
+        Self { problems: Problems::new(&queue), queue, waiters, workers, stall }
     }
 }
 
@@ -66,7 +84,10 @@ pub enum PendingReply {
     /// The time of the lease starts when the reply is sent.
     Lease {
         queue: Arc<str>,
-        reply: QueueFetchReply,
+        grant: Grant,
+        refused: Refused,
+        has_more: bool,
+        arrived_at: Monotonic,
     },
     Other(QueueReply),
 }
@@ -83,11 +104,15 @@ impl StateMachine for PartitionQueues {
     }
 
     fn snapshot_bytes(&self) -> usize {
-        self.queues.values().map(|active| active.queue.snapshot_bytes()).sum()
+        self.queues.values().map(|active| active.queue.snapshot_bytes()).sum::<usize>()
+            + self.deleted.bytes()
+            + self.removal.bytes()
     }
 
     fn write_snapshot(&mut self, journal: &mut Journal) -> bool {
         self.queues.values().for_each(|active| active.queue.write_snapshot(journal));
+        self.deleted.write_snapshot(journal);
+        self.removal.write_snapshot(journal);
         true
     }
 
@@ -101,25 +126,38 @@ impl StateMachine for PartitionQueues {
         reply: PendingReply,
         committed_end: Offset,
     ) -> Reply {
-        let (name, mut reply) = match reply {
-            PendingReply::Lease { queue, reply } => (queue, reply),
+        let (name, grant, refused, more, arrived_at) = match reply {
+            PendingReply::Lease { queue, grant, refused, has_more, arrived_at } => {
+                (queue, grant, refused, has_more, arrived_at)
+            }
             PendingReply::Other(reply) => return reply.into(),
         };
-        reply.committed_end = committed_end.0;
         if let Some(ActiveQueue { queue, .. }) = self.queues.get_mut(&name) {
-            reply.lease_ms = queue.on_delivered(cx.now.monotonic, reply.lease, &reply.records);
-            let redelivered = reply.records.iter().filter(|record| record.deliveries > 1);
+            queue.on_delivered(cx.now.monotonic, &grant);
+            let redelivered = grant.records.iter().filter(|record| record.deliveries > 1);
             cx.counters.queue_redeliveries += redelivered.count() as u64;
-            cx.counters.queue_deliveries += reply.records.len() as u64;
+            cx.counters.queue_deliveries += grant.records.len() as u64;
         }
+        let reply = QueueFetchReply {
+            refused: refused.positions,
+            causes: refused.causes,
+            lease: grant.id,
+            lease_ms: grant.length_ms,
+            is_isolated: grant.is_isolated,
+            records: grant.records,
+            more,
+            committed_end: committed_end.0,
+            waited_ms: (cx.now.monotonic - arrived_at).as_millis().try_into().unwrap_or(u32::MAX),
+            ..QueueFetchReply::default()
+        };
         QueueReply::Fetch(reply).into()
     }
 
     fn on_reply_dropped(&mut self, cx: &Cx<'_>, journal: &mut Journal, reply: PendingReply) {
-        if let PendingReply::Lease { queue: name, reply } = reply
+        if let PendingReply::Lease { queue: name, grant, .. } = reply
             && let Some(ActiveQueue { queue, .. }) = self.queues.get_mut(&name)
         {
-            queue.give_back(cx.now.wall, journal, reply.lease, reply.records);
+            queue.give_back(cx.now.wall, journal, grant);
         }
     }
 }
@@ -133,23 +171,38 @@ impl PartitionQueues {
         deadlines.flatten().filter(|at| *at > now.monotonic).min()
     }
 
-    /// Whether dropping the queues from memory would end no lease, and delay no dead letter.
+    /// Whether dropping the queues from memory would delay no expiry or dead letter, and hide no problem.
     pub fn is_at_rest(&self) -> bool {
-        self.queues
-            .values()
-            .all(|active| !active.queue.has_leases() && !active.queue.is_rejecting())
+        self.queues.values().all(|ActiveQueue { queue, problems, .. }| {
+            queue.leased_count() == 0 && !queue.is_rejecting() && !problems.has_any()
+        })
+    }
+
+    /// The problems of the queues, for the health. `index` is the number of their partition in its topic.
+    pub fn faults(&self, now: Monotonic, topic: &Topic, index: u32) -> Vec<Fault> {
+        let mut faults = Vec::new();
+        for (name, ActiveQueue { stall, problems, .. }) in &self.queues {
+            faults.extend(problems.faults(now, topic, index, name));
+            if stall.is_reported() {
+                let (name, topic) = (Box::from(&**name), topic.name.clone());
+                faults.push(Fault::DeadLettersStalled { name, topic, index });
+            }
+        }
+        faults
     }
 
     pub fn usage(&self) -> Usage {
         let mut usage = Usage {
             queues: self.queues.len(),
-            state_bytes: self.replayed.queues.values().map(Progress::bytes).sum(),
+            state_bytes: self.replayed.queues.values().map(Progress::bytes).sum::<usize>()
+                + self.deleted.bytes()
+                + self.removal.bytes(),
             cached_bytes: self.reader.bytes(),
             ..Usage::default()
         };
-        for ActiveQueue { queue, waiters, stall } in self.queues.values() {
+        for ActiveQueue { queue, waiters, workers, stall, .. } in self.queues.values() {
             usage.stalled_queues += usize::from(stall.is_reported());
-            usage.state_bytes += queue.state_bytes();
+            usage.state_bytes += queue.charged_bytes() + workers.bytes();
             usage.cached_bytes += queue.cached_bytes();
             usage.request_bytes += waiters.bytes();
         }
@@ -161,7 +214,10 @@ impl PendingReply {
     /// Estimate of heap bytes.
     fn bytes(&self) -> usize {
         match self {
-            Self::Lease { reply, .. } => queue_fetch_reply_bytes(reply),
+            Self::Lease { grant, refused, .. } => {
+                let records: usize = grant.records.iter().map(QueueRecord::heap_bytes).sum();
+                records + size_of_val(&refused.positions[..]) + size_of_val(&refused.causes[..])
+            }
             Self::Other(reply) => queue_reply_bytes(reply),
         }
     }
@@ -176,9 +232,15 @@ pub struct PartitionQueuesHandler<'a> {
 }
 
 impl PartitionQueuesHandler<'_> {
-    /// The replay is complete: turns the durable states into queues. The leases of earlier leaders end.
+    /// The replay is complete: turns the durable states into queues.
     pub fn resume(&mut self) {
-        for (name, progress) in std::mem::take(&mut self.state.replayed.queues) {
+        let Replay { queues, removal } = std::mem::take(&mut self.state.replayed);
+        self.state.removal = removal;
+        for (name, progress) in queues {
+            if progress.is_deleted() {
+                self.state.deleted.insert(self.context.journal, name, progress);
+                continue;
+            }
             let queue = Queue::resume(&mut self.context, Arc::clone(&name), progress);
             self.state.key_order.note(queue.settings().order_by_key);
             self.state.queues.insert(name, ActiveQueue::new(queue));
@@ -202,7 +264,8 @@ impl PartitionQueuesHandler<'_> {
             if let Some(found) = found {
                 self.on_found(cx, found);
             }
-            for ActiveQueue { queue, stall, .. } in self.state.queues.values_mut() {
+            for ActiveQueue { queue, workers, stall, .. } in self.state.queues.values_mut() {
+                workers.end_graces(&mut self.context, queue);
                 self.state.dead_letters.write(
                     cx,
                     lane,
@@ -214,6 +277,9 @@ impl PartitionQueuesHandler<'_> {
             }
         }
         self.serve_waiters(cx, connections, is_writable);
+        for ActiveQueue { queue, problems, .. } in self.state.queues.values_mut() {
+            problems.observe(&self.context, queue);
+        }
         // The next read comes last, since the new leases have made room in the windows.
         if is_writable && self.state.reader.is_free(cx.now.monotonic) {
             self.start_read(cx, lane, may_grow);
@@ -236,9 +302,16 @@ impl PartitionQueuesHandler<'_> {
 
     /// Lets all queues catch up with the time and with retention.
     pub fn refresh(&mut self) {
-        for ActiveQueue { queue, waiters, .. } in self.state.queues.values_mut() {
-            let has_workers = waiters.has_workers(self.context.now.monotonic);
-            queue.refresh(&mut self.context, has_workers);
+        let now = self.context.now.monotonic;
+        let pause = self.state.refreshed_at.replace(now).map_or(Nanos(0), |before| now - before);
+        for ActiveQueue { queue, waiters, workers, .. } in self.state.queues.values_mut() {
+            // No worker could renew its leases during the pause, and that must not count against their jobs.
+            if pause > PAUSE_MAX {
+                let lost = Nanos(pause.0 - PAUSE_MAX.0);
+                queue.prolong_leases(lost);
+                workers.prolong_graces(lost);
+            }
+            queue.refresh(&mut self.context, waiters.interest(now));
         }
     }
 
@@ -266,12 +339,27 @@ impl PartitionQueuesHandler<'_> {
     /// Leases records to the waiting fetches, and tells watches about the records that are left.
     fn serve_waiters(&mut self, cx: &mut Cx<'_>, connections: &mut Connections, may_lease: bool) {
         let context = &mut self.context;
-        for (name, ActiveQueue { queue, waiters, .. }) in &mut self.state.queues {
+        for (name, ActiveQueue { queue, waiters, workers, .. }) in &mut self.state.queues {
             queue.advance_window(context.now.wall);
-            while let Some((recipient, reply)) = waiters.serve_fetch(context, queue, may_lease) {
-                let reply = PendingReply::Lease { queue: Arc::clone(name), reply };
+            while let Some((fetch, grant)) = waiters.serve_fetch(context, queue, may_lease) {
+                let Fetch { caller, connection, fetcher, refused, arrived_at, .. } = fetch;
+                if let Some((worker, connection)) = fetcher.worker.zip(connection) {
+                    workers.on_contact(queue, worker, connection);
+                }
+                let has_more = queue.availability(context) != Availability::Empty;
+                let queue = Arc::clone(name);
+                let reply = PendingReply::Lease { queue, grant, refused, has_more, arrived_at };
                 let bytes = reply.bytes();
-                self.replies.hold(cx, context.journal.end(), recipient, Ok(reply), bytes);
+                self.replies.hold(cx, context.journal.end(), writer_of(caller), Ok(reply), bytes);
+            }
+            while let Some(description) = waiters.pop_description(context, queue) {
+                let Description { caller, subject, oldest_max, .. } = description;
+                let queues = vec![queue.status(context, oldest_max)];
+                let mut reply = QueueDescribeReply { queues, ..QueueDescribeReply::default() };
+                hide_dead_letter_topics(Rights::new(&subject, cx.view.state()), &mut reply);
+                let reply = PendingReply::Other(QueueReply::Describe(reply));
+                let bytes = reply.bytes();
+                self.replies.hold(cx, context.journal.end(), reader_of(caller), Ok(reply), bytes);
             }
             // The reply to a watch is only a hint, so it waits for no commit.
             waiters.serve_watches(context, queue, |caller, hint| {
@@ -284,7 +372,7 @@ impl PartitionQueuesHandler<'_> {
     fn start_read(&mut self, cx: &mut Cx<'_>, lane: &mut Lane, may_grow: bool) {
         let PartitionQueues { queues, reader, reading, .. } = &mut *self.state;
         let wanted = queues.iter_mut().filter_map(|(name, active)| {
-            Some((name, active.queue.next_read(cx.now.wall, may_grow)?))
+            Some((name, active.queue.next_read(&self.context, may_grow)?))
         });
         // False sorts first: names behind the latest reader win, and then the turn starts again at the first name.
         let Some((name, WantedRead { from, bytes })) =

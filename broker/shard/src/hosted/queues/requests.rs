@@ -4,18 +4,20 @@ use std::sync::Arc;
 
 use corelog_api::refusal::OVERLOADED;
 use corelog_api::{Caller, Refusal, Rights, Subject};
-use corelog_coordinator::queue::{Availability, Queue};
+use corelog_coordinator::queue::{Availability, Fetcher, Queue, Refused};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation;
 use corelog_protocol::message::{
-    HIDDEN_TOPIC, QUEUES_PER_TOPIC_MAX, QueueConfigure, QueueDescribe, QueueDescribeReply,
-    QueueFetch, QueueFetchReply, QueueReply, QueueRequest, QueueStatus, QueueWatch,
+    CleanupPolicy, HIDDEN_TOPIC, QUEUES_PER_TOPIC_MAX, QueueConfigure, QueueDescribe,
+    QueueDescribeReply, QueueEdit, QueueFetch, QueueFetchReply, QueueReply, QueueRequest,
+    QueueStatus, QueueWatch,
 };
 
 use super::dead_letters;
 use super::partition::{ActiveQueue, PartitionQueuesHandler};
-use super::waiters::{reader_of, writer_of};
+use super::waiters::{Description, Fetch, reader_of, writer_of};
 use crate::Cx;
+use crate::hosted::connection_of;
 
 const UNKNOWN_QUEUE: Refusal =
     Refusal::new(ErrorCode::UnknownQueue, "the partition has no queue of this name");
@@ -30,6 +32,19 @@ const ORDER_DENIED: Refusal = Refusal::new(
     ErrorCode::AccessDenied,
     "order by key keeps the topic from getting partitions, and so needs Alter on the topic: \
      let an admin create the queue, or grant that right",
+);
+const DELAY_BEYOND_RETENTION: Refusal = Refusal::new(
+    ErrorCode::InvalidConfig,
+    "the topic's retention would delete every job before the queue's delay is over: shorten the delay, or raise `retention.ms`",
+);
+const NOTHING_TO_REPLAY: Refusal = Refusal::new(
+    ErrorCode::InvalidConfig,
+    "the topic has the policy queue, which removes finished jobs: a replay needs a topic with the policy delete",
+);
+const BACKLOG_SKIPPED: Refusal = Refusal::new(
+    ErrorCode::InvalidConfig,
+    "the topic has the policy queue, so its only queue would delete the jobs that it skips: start at the beginning, and purge \
+     the queue if they may go",
 );
 
 const TOO_MANY_WATCHES: Refusal =
@@ -63,10 +78,10 @@ impl PartitionQueuesHandler<'_> {
                 (writer_of(caller), self.configure(cx, &subject, configure))
             }
             QueueRequest::Delete(delete) => (writer_of(caller), self.delete(cx, &delete.queue)),
-            QueueRequest::Describe(describe) => (
-                reader_of(caller),
-                self.describe(Rights::new(&subject, cx.view.state()), &describe),
-            ),
+            QueueRequest::Edit(edit) => (writer_of(caller), self.edit(&edit)),
+            QueueRequest::Describe(describe) => {
+                (reader_of(caller), self.describe(cx, caller, &subject, &describe))
+            }
         };
         let Some(mut result) = executed.transpose() else { return Ok(()) };
         if let Ok(QueueReply::Describe(reply)) = &mut result {
@@ -87,16 +102,33 @@ impl PartitionQueuesHandler<'_> {
 
     /// Applies the acknowledgments at once. The records are leased in the next run.
     fn fetch(&mut self, cx: &mut Cx<'_>, caller: Caller, fetch: &QueueFetch) -> Executed {
-        let active = self.state.queues.get_mut(&*fetch.queue).ok_or(UNKNOWN_QUEUE)?;
-        let refused = active.queue.acknowledge(&mut self.context, &fetch.acks);
-        cx.counters.queue_acks_refused += refused.len() as u64;
+        let ActiveQueue { queue, waiters, workers, .. } =
+            self.state.queues.get_mut(&*fetch.queue).ok_or(UNKNOWN_QUEUE)?;
+        let refused = queue.acknowledge(&mut self.context, &fetch.acks);
+        cx.counters.queue_acks_refused += refused.positions.len() as u64;
+        let worker = (fetch.worker != 0).then_some(fetch.worker);
+        let (connection, lost) = (connection_of(cx, caller), fetch.lost_start..fetch.lost_end);
+        if let Some(worker) = worker.filter(|_| !lost.is_empty()) {
+            waiters.on_replies_lost(worker, &lost);
+            queue.on_replies_lost(&mut self.context, worker, lost);
+            // The reply confirms the report, which a deposed leader must not do.
+            if fetch.acks.is_empty() && fetch.records_max == 0 {
+                self.context.write_barrier();
+            }
+        }
+        if let Some((worker, connection)) = worker.zip(connection) {
+            workers.on_contact(queue, worker, connection);
+        }
         if fetch.records_max == 0 {
             // A quota may have cut the fetch down to its acknowledgments. The client must not take the queue for empty.
-            let more = active.queue.availability(&self.context) != Availability::Empty;
-            let reply = QueueFetchReply { refused, more, ..Default::default() };
+            let more = queue.availability(&self.context) != Availability::Empty;
+            let Refused { positions: refused, causes } = refused;
+            let reply = QueueFetchReply { refused, causes, more, ..Default::default() };
             return Ok(Some(QueueReply::Fetch(reply)));
         }
-        active.waiters.add_fetch(cx.now.monotonic, caller, refused, fetch.records_max);
+        let &QueueFetch { number, holds_isolated, records_max, .. } = fetch;
+        let (fetcher, arrived_at) = (Fetcher { worker, number, holds_isolated }, cx.now.monotonic);
+        waiters.add_fetch(Fetch { caller, connection, fetcher, refused, records_max, arrived_at });
         Ok(None)
     }
 
@@ -111,7 +143,7 @@ impl PartitionQueuesHandler<'_> {
             return Ok(Err(UNKNOWN_QUEUE));
         };
         // The reply tells the worker that the queue exists, so it is held until all creations are committed.
-        if self.state.created_end > self.context.committed_end {
+        if self.state.queues_changed_end > self.context.committed_end {
             return Ok(Ok(Some(QueueReply::Fetch(QueueFetchReply::default()))));
         }
         if may_wait {
@@ -146,6 +178,14 @@ impl PartitionQueuesHandler<'_> {
             return Err(HIDDEN_TARGET);
         }
         if applies_settings && is_first_partition {
+            let policy = topic.map(|topic| topic.settings.cleanup.policy);
+            if request.replay && policy == Some(CleanupPolicy::Queue) {
+                return Err(NOTHING_TO_REPLAY);
+            }
+            let retention_ms = topic.and_then(|topic| topic.settings.retention_ms);
+            if retention_ms.is_some_and(|retention_ms| retention_ms <= settings.delay_ms.into()) {
+                return Err(DELAY_BEYOND_RETENTION);
+            }
             dead_letters::check_topic(
                 cx.view.state(),
                 context.partition,
@@ -165,20 +205,35 @@ impl PartitionQueuesHandler<'_> {
         if let Some(ActiveQueue { queue, .. }) = queues.get_mut(&*request.queue) {
             if request.replace {
                 queue.configure(context, settings, subject.clone());
-                return changed(queue.status(context.readable.end, 0));
+                return changed(queue.status(context, 0));
             }
-            return described([queue.status(context.readable.end, 0)]);
+            return described([queue.status(context, 0)]);
         }
         if queues.len() >= QUEUES_PER_TOPIC_MAX {
             return Err(TOO_MANY);
         }
+        if let Some(topic) =
+            topic.filter(|topic| topic.settings.cleanup.policy == CleanupPolicy::Queue)
+        {
+            if request.start_at_end && queues.is_empty() && !context.readable.is_empty() {
+                return Err(BACKLOG_SKIPPED);
+            }
+            if is_first_partition {
+                self.state.storage.admit_queue(topic, cx.now.monotonic)?;
+            }
+        }
         let name: Arc<str> = request.queue.into();
         let start =
             if request.start_at_end { context.readable.end } else { context.readable.start };
-        let queue = Queue::create(context, Arc::clone(&name), settings, subject.clone(), start);
-        let status = queue.status(context.readable.end, 0);
+        if request.replay {
+            self.state.deleted.forget(context.journal, &name);
+        }
+        let (earlier, owner) = (self.state.deleted.take(&name), subject.clone());
+        let mut queue = Queue::create(context, Arc::clone(&name), earlier, settings, owner, start);
+        queue.skip_removed(context.journal, &self.state.removal);
+        let status = queue.status(context, 0);
         queues.insert(name, ActiveQueue::new(queue));
-        self.state.created_end = context.journal.end();
+        self.state.queues_changed_end = context.journal.end();
         changed(status)
     }
 
@@ -187,31 +242,48 @@ impl PartitionQueuesHandler<'_> {
         let Some(ActiveQueue { queue, waiters, .. }) = self.state.queues.remove(name) else {
             return described([]);
         };
-        let status = queue.status(self.context.readable.end, 0);
-        queue.delete(self.context.journal);
+        let status = queue.status(&self.context, 0);
+        queue.delete(self.context.journal, &mut self.state.deleted);
+        self.state.queues_changed_end = self.context.journal.end();
         for recipient in waiters.into_recipients() {
             self.hold(cx, recipient, Err(UNKNOWN_QUEUE));
         }
         changed(status)
     }
 
-    fn describe(&self, rights: Rights<'_>, request: &QueueDescribe) -> Executed {
-        let (queues, end) = (&self.state.queues, self.context.readable.end);
-        match &*request.queue {
-            "" => {
-                let visible =
-                    queues.iter().filter(|(name, _)| rights.on_group(Operation::Describe, name));
-                described(visible.map(|(_, active)| active.queue.status(end, 0)))
-            }
-            name => described(
-                queues.get(name).map(|active| active.queue.status(end, request.oldest_max)),
-            ),
+    fn edit(&mut self, edit: &QueueEdit) -> Executed {
+        let queue = &mut self.state.queues.get_mut(&*edit.queue).ok_or(UNKNOWN_QUEUE)?.queue;
+        let edited = queue.edit(&mut self.context, edit.action, edit.first..edit.end);
+        let queues = vec![queue.status(&self.context, 0)];
+        Ok(Some(QueueReply::Describe(QueueDescribeReply { queues, changed: edited > 0, edited })))
+    }
+
+    fn describe(
+        &mut self,
+        cx: &Cx<'_>,
+        caller: Caller,
+        subject: &Subject,
+        request: &QueueDescribe,
+    ) -> Executed {
+        if request.queue.is_empty() {
+            let rights = Rights::new(subject, cx.view.state());
+            let queues = self.state.queues.iter();
+            let visible = queues.filter(|(name, _)| rights.on_group(Operation::Describe, name));
+            return described(visible.map(|(_, active)| active.queue.status(&self.context, 0)));
         }
+        let Some(active) = self.state.queues.get_mut(&*request.queue) else { return described([]) };
+        if request.oldest_max == 0 {
+            return described([active.queue.status(&self.context, 0)]);
+        }
+        let (subject, oldest_max) = (subject.clone(), request.oldest_max);
+        let arrived_at = cx.now.monotonic;
+        active.waiters.add_description(Description { caller, subject, oldest_max, arrived_at });
+        Ok(None)
     }
 }
 
 /// Replaces the names of the dead-letter topics that the client may not describe.
-fn hide_dead_letter_topics(rights: Rights<'_>, reply: &mut QueueDescribeReply) {
+pub fn hide_dead_letter_topics(rights: Rights<'_>, reply: &mut QueueDescribeReply) {
     for settings in reply.queues.iter_mut().filter_map(|status| status.settings.as_mut()) {
         let name = &mut settings.dead_letter_topic;
         if !name.is_empty() && !rights.on_topic(Operation::Describe, name) {
@@ -222,9 +294,13 @@ fn hide_dead_letter_topics(rights: Rights<'_>, reply: &mut QueueDescribeReply) {
 
 fn described(statuses: impl IntoIterator<Item = QueueStatus>) -> Executed {
     let queues = statuses.into_iter().collect();
-    Ok(Some(QueueReply::Describe(QueueDescribeReply { queues, changed: false })))
+    Ok(Some(QueueReply::Describe(QueueDescribeReply { queues, changed: false, edited: 0 })))
 }
 
 fn changed(status: QueueStatus) -> Executed {
-    Ok(Some(QueueReply::Describe(QueueDescribeReply { queues: vec![status], changed: true })))
+    Ok(Some(QueueReply::Describe(QueueDescribeReply {
+        queues: vec![status],
+        changed: true,
+        edited: 0,
+    })))
 }

@@ -1,11 +1,13 @@
-//! The requests that wait at one queue: fetches for a read of the log, watches for a due record.
+//! The requests that wait at one queue: fetches and descriptions for a read of the log, watches for a due record.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use corelog_api::refusal::{CANCELED, NOT_LEADER};
-use corelog_api::{Caller, Callers, Refusal};
+use corelog_api::{Caller, Callers, Refusal, Subject};
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_coordinator::queue::{Availability, Context, Queue};
+use corelog_coordinator::group::ConnectionId;
+use corelog_coordinator::queue::{Availability, Context, Fetcher, Grant, Interest, Queue, Refused};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::message::QueueFetchReply;
 
@@ -18,6 +20,8 @@ const READ_WAIT_MAX: Nanos = Nanos::from_millis(200);
 const WAKE_PAUSE: Nanos = Nanos::from_millis(2);
 /// A queue counts as without workers after this time without a request.
 const IDLE: Nanos = Nanos::from_secs(10);
+/// A queue goes on counting its delayed records for this time after a description. It outlasts the pause between two scrapes.
+const OBSERVED: Nanos = Nanos::from_secs(60);
 /// A reply with several records has at most this size.
 const REPLY_BYTES_MAX: usize = 1 << 20;
 /// Estimate of the heap bytes of a waiting request.
@@ -44,6 +48,8 @@ pub struct Waiters {
     fetches: VecDeque<Fetch>,
     /// Heap bytes of all `Fetch::refused`.
     refused_bytes: usize,
+    /// Oldest first.
+    descriptions: VecDeque<Description>,
     watches: BTreeMap<WatchKey, Caller>,
     /// Number of watches so far.
     watch_count: u64,
@@ -51,16 +57,37 @@ pub struct Waiters {
     wake_at: Monotonic,
     /// The queue counts as without workers from this time on.
     idle_at: Monotonic,
+    observed_until: Monotonic,
 }
 
 /// A fetch whose acknowledgments are applied.
 #[derive(Debug)]
-struct Fetch {
-    caller: Caller,
-    /// Positions of the acknowledged offsets whose lease had ended.
-    refused: Vec<u32>,
-    records_max: u32,
-    deadline: Monotonic,
+pub struct Fetch {
+    pub caller: Caller,
+    pub connection: Option<ConnectionId>,
+    pub fetcher: Fetcher,
+    pub refused: Refused,
+    pub records_max: u32,
+    pub arrived_at: Monotonic,
+}
+
+impl Fetch {
+    fn deadline(&self) -> Monotonic {
+        self.arrived_at + READ_WAIT_MAX
+    }
+
+    fn heap_bytes(&self) -> usize {
+        size_of_val(&self.refused.positions[..]) + size_of_val(&self.refused.causes[..])
+    }
+}
+
+/// A request for the status, which waits until the queue has read the due times of its records.
+#[derive(Debug)]
+pub struct Description {
+    pub caller: Caller,
+    pub subject: Subject,
+    pub oldest_max: u32,
+    pub arrived_at: Monotonic,
 }
 
 /// Orders watches by deadline, and then by arrival.
@@ -71,17 +98,32 @@ struct WatchKey {
 }
 
 impl Waiters {
-    pub fn add_fetch(
-        &mut self,
-        now: Monotonic,
-        caller: Caller,
-        refused: Vec<u32>,
-        records_max: u32,
-    ) {
-        self.idle_at = now + IDLE;
-        self.refused_bytes += size_of_val(&refused[..]);
-        let deadline = now + READ_WAIT_MAX;
-        self.fetches.push_back(Fetch { caller, refused, records_max, deadline });
+    pub fn add_fetch(&mut self, fetch: Fetch) {
+        self.idle_at = fetch.arrived_at + IDLE;
+        self.refused_bytes += fetch.heap_bytes();
+        self.fetches.push_back(fetch);
+    }
+
+    /// A worker has given these fetches up. If they still wait, they must lease nothing.
+    pub fn on_replies_lost(&mut self, worker: u64, numbers: &Range<u64>) {
+        for fetch in &mut self.fetches {
+            if fetch.fetcher.worker == Some(worker) && numbers.contains(&fetch.fetcher.number) {
+                fetch.records_max = 0;
+            }
+        }
+    }
+
+    pub fn add_description(&mut self, description: Description) {
+        self.observed_until = description.arrived_at + OBSERVED;
+        self.descriptions.push_back(description);
+    }
+
+    /// Takes the oldest description, unless it has to wait.
+    pub fn pop_description(&mut self, context: &Context<'_>, queue: &Queue) -> Option<Description> {
+        self.descriptions.pop_front_if(|description| {
+            description.arrived_at + READ_WAIT_MAX <= context.now.monotonic
+                || !queue.is_counting(context)
+        })
     }
 
     pub fn add_watch(&mut self, now: Monotonic, caller: Caller, wait_ms: u32) {
@@ -91,7 +133,7 @@ impl Waiters {
         self.watches.insert(WatchKey { deadline, number: self.watch_count }, caller);
     }
 
-    /// Leases records to the oldest fetch, unless it has to wait. Returns its reply, which the caller must hold until the commit.
+    /// Leases records to the oldest fetch, unless it has to wait. The caller must hold its reply until the commit.
     ///
     /// `may_lease` is false while the journal cannot be appended. A fetch then gets an empty reply at its deadline.
     pub fn serve_fetch(
@@ -99,23 +141,22 @@ impl Waiters {
         context: &mut Context<'_>,
         queue: &mut Queue,
         may_lease: bool,
-    ) -> Option<(Recipient, QueueFetchReply)> {
+    ) -> Option<(Fetch, Grant)> {
         let now = context.now.monotonic;
-        let can_serve = || may_lease && queue.availability(context) != Availability::Reading;
-        let fetch = self.fetches.pop_front_if(|fetch| fetch.deadline <= now || can_serve())?;
-        self.refused_bytes -= size_of_val(&fetch.refused[..]);
-        let mut reply = QueueFetchReply { refused: fetch.refused, ..QueueFetchReply::default() };
-        if may_lease {
-            let bytes_max = REPLY_BYTES_MAX.min(context.budget.record_bytes / 8);
-            reply.lease = context.next_lease_id();
-            reply.records = queue.lease(context, reply.lease, fetch.records_max, bytes_max);
-        }
-        if !reply.records.is_empty() {
+        let fetch = self.fetches.pop_front_if(|fetch| {
+            fetch.deadline() <= now
+                || may_lease
+                    && queue.availability_for(context, fetch.fetcher) != Availability::Reading
+        })?;
+        self.refused_bytes -= fetch.heap_bytes();
+        let records_max = if may_lease { fetch.records_max } else { 0 };
+        let bytes_max = REPLY_BYTES_MAX.min(context.budget.record_bytes / 8);
+        let grant = queue.lease(context, fetch.fetcher, records_max, bytes_max);
+        if !grant.records.is_empty() {
             // A worker has come for its records, so the records that are left may wake other workers at once.
             self.wake_at = now;
         }
-        reply.more = queue.availability(context) != Availability::Empty;
-        Some((writer_of(fetch.caller), reply))
+        Some((fetch, grant))
     }
 
     /// Ends the watches that have expired, and wakes workers for the available records.
@@ -153,9 +194,14 @@ impl Waiters {
         self.fetches.retain(|fetch| {
             let is_taken = callers.contains(fetch.caller);
             if is_taken {
-                self.refused_bytes -= size_of_val(&fetch.refused[..]);
+                self.refused_bytes -= fetch.heap_bytes();
                 taken.push(writer_of(fetch.caller));
             }
+            !is_taken
+        });
+        self.descriptions.retain(|description| {
+            let is_taken = callers.contains(description.caller);
+            taken.extend(is_taken.then(|| reader_of(description.caller)));
             !is_taken
         });
         taken
@@ -164,23 +210,26 @@ impl Waiters {
     /// Takes all waiting requests, when their queue or its leadership ends.
     pub fn into_recipients(self) -> impl Iterator<Item = Recipient> {
         let fetches = self.fetches.into_iter().map(|fetch| writer_of(fetch.caller));
-        fetches.chain(self.watches.into_values().map(reader_of))
+        let describers = self.descriptions.into_iter().map(|description| description.caller);
+        fetches.chain(self.watches.into_values().chain(describers).map(reader_of))
     }
 
-    pub fn has_workers(&self, now: Monotonic) -> bool {
-        now < self.idle_at
+    pub fn interest(&self, now: Monotonic) -> Interest {
+        Interest { has_workers: now < self.idle_at, is_observed: now < self.observed_until }
     }
 
     /// When a request expires, or the next watches may be woken.
     pub fn next_deadline(&self, now: Monotonic) -> Option<Monotonic> {
-        let fetch = self.fetches.front().map(|fetch| fetch.deadline);
+        let fetch = self.fetches.front().map(Fetch::deadline);
+        let description = self.descriptions.front().map(|first| first.arrived_at + READ_WAIT_MAX);
         let watch = self.watches.keys().next().map(|key| key.deadline);
         let pause_end = (watch.is_some() && self.wake_at > now).then_some(self.wake_at);
-        [fetch, watch, pause_end].into_iter().flatten().min()
+        [fetch, description, watch, pause_end].into_iter().flatten().min()
     }
 
     /// Estimate of heap bytes.
     pub fn bytes(&self) -> usize {
-        WAITER_BYTES * (self.fetches.len() + self.watches.len()) + self.refused_bytes
+        WAITER_BYTES * (self.fetches.len() + self.descriptions.len() + self.watches.len())
+            + self.refused_bytes
     }
 }

@@ -607,13 +607,77 @@ fn queue_commands_lease_answer_peek_and_redrive() {
     let peeked = json("queue peek t");
     assert_eq!(
         json!([0, 1].map(|at| [&peeked[at]["value"], &peeked[at]["state"]])),
-        json!([["later", "waiting"], ["c", "leased"]])
+        json!([["later", "delayed"], ["c", "leased"]])
     );
     assert_eq!(json("queue redrive t")["redriven"], 1);
     assert_eq!(ok("queue receive t --accept --wait 1m"), "b\n");
     assert_eq!(ok("queue list t"), "QUEUE\ndefault\n");
     ok("queue delete t --yes");
     assert_eq!(run("queue describe t").code, Some(4));
+}
+
+#[test]
+fn queue_work_answers_by_exit_code_and_lets_its_job_finish_after_sigterm() {
+    let Some(host) = Host::start() else { return };
+    let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
+    host.ok(&words("queue create t --backoff 1ms --order-by-key"), "");
+    host.ok(&words("queue send t --key-separator :"), "k:0\nk:65\nk:1\nk:slow\nk:0\n");
+    let missing = host.run(&words("queue work t -- /no/such/program"));
+    assert!(missing.code == Some(2) && missing.stderr.contains("/no/such"), "{}", missing.stderr);
+
+    let script = r#"job=$(cat); echo $CORELOG_JOB_KEY $job $CORELOG_JOB_DELIVERY
+        case $job-$CORELOG_JOB_DELIVERY in slow-1) kill $PPID; sleep 0.5;; *-1) exit $job;; esac"#;
+    let ran = host.run(&[&words("queue work t --concurrency 3 -- sh -c")[..], &[script]].concat());
+    assert_eq!((ran.code, &*ran.stdout), (Some(0), "k 0 1\nk 65 1\nk 1 1\nk 1 2\nk slow 1\n"));
+    assert!(ran.stderr.contains("job 0:2, delivery 1, has failed"), "{}", ran.stderr);
+    let status = &host.json(&words("queue describe t --json"), "")["partitions"][0];
+    assert_eq!(
+        json!([status["accepted"], status["rejected"], status["waiting"]]),
+        json!([3, 1, 1])
+    );
+}
+
+#[test]
+fn queue_work_kills_a_program_that_hangs() {
+    let Some(host) = Host::start() else { return };
+    let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
+    host.ok(&words("queue create t --backoff 1h"), "");
+    host.ok(&words("queue send t"), "hang\nnext\n");
+    let script = "[ $(cat) = next ] && kill $PPID || sleep 3600";
+    let ran =
+        host.run(&[&words("queue work t --processing-max 1s -- sh -c")[..], &[script]].concat());
+    assert!(ran.code == Some(0) && ran.stderr.contains("SIGKILL"), "{}", ran.stderr);
+}
+
+#[test]
+fn only_queue_of_a_topic_may_not_skip_and_so_delete_its_jobs() {
+    let Some(host) = Host::start() else { return };
+    let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
+    host.ok(&words("topic create t --policy queue"), "");
+    host.ok(&words("queue send t"), "job\n");
+    assert!(host.run(&words("queue create t --from-end")).stderr.contains("would delete the jobs"));
+    host.ok(&words("queue create t"), "");
+    host.ok(&words("queue create t --queue late --from-end"), "");
+    assert_eq!(host.ok(&words("queue receive t --accept --wait 1m"), ""), "job\n");
+}
+
+#[test]
+fn operator_releases_cancels_and_purges_jobs() {
+    let Some(host) = Host::start() else { return };
+    let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
+    let ok = |line| host.ok(&words(line), "");
+    ok("topic create t");
+    ok("queue create t --lease 1h");
+    host.ok(&words("queue send t"), "a\nb\nc\nd\n");
+    ok("queue receive t --count 2 --wait 1m");
+    assert_eq!(ok("queue cancel t 0:0"), "canceled: 1\n");
+    assert_eq!(host.run(&words("queue release t 0:2")).code, Some(4));
+    assert_eq!(ok("queue release t --all"), "released: 1\n");
+    assert_eq!(ok("queue receive t --accept --wait 1m"), "b\n");
+    assert_eq!(ok("queue purge t --yes"), "canceled: 2\n");
+    ok("queue delete t --yes");
+    ok("queue create t --replay");
+    assert_eq!(ok("queue receive t --accept --wait 1m"), "a\n");
 }
 
 #[test]

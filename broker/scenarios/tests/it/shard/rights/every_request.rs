@@ -177,6 +177,9 @@ fn native_sample(kind: FrameKind, Names { topic, partition, group }: Names) -> O
         FrameKind::QueueDelete => {
             sample!(QueueDelete { partition, queue }, &[(Delete, Group, group), member[1]])
         }
+        FrameKind::QueueEdit => {
+            sample!(with!(QueueEdit { partition, queue }), &[(Delete, Group, group), member[1]])
+        }
         FrameKind::QueueDescribe => sample!(
             with!(QueueDescribe { partition, queue }),
             &[(Describe, Group, group), (Describe, Topic, topic)]

@@ -1,0 +1,56 @@
+//! The record by which a partition's leader lets the cleaners of all replicas remove finished jobs.
+//!
+//! It lies in the partition's state partition, between the records of the queues. It is the only one that the log reads.
+
+use std::ops::Range;
+
+use corelog_protocol::ids::Offset;
+
+use crate::codec::{OFFSET_MAX, Reader, fields};
+use crate::offset_set::{OffsetSet, WORD};
+
+/// The record's key, which no queue can have as its name.
+pub const KEY: &str = "#removed";
+/// The format of all records of a state partition, and the tag of this one.
+pub const FORMAT: u8 = 1;
+pub const TAG: u8 = 16;
+/// Runs, or words, in one record. It stays below 8 KiB.
+const ITEMS_MAX: usize = 500;
+
+/// Offsets that every queue of their partition has finished. Later queues count them as finished too.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct RemovedJobs {
+    runs: Vec<Range<Offset>>,
+    /// Index and bits. Bit `b` stands for the offset `64 * index + b`.
+    words: Vec<(u64, u64)>,
+}
+
+fields!(RemovedJobs { runs, words } if |jobs| jobs.words.iter().all(|(index, _)| *index <= OFFSET_MAX / WORD));
+
+impl RemovedJobs {
+    /// The records that add the offsets of `set` to `known`.
+    pub fn records(set: &OffsetSet, known: &OffsetSet) -> Vec<Self> {
+        let runs = set.runs().map(|run| known.next_missing(run.start)..run.end);
+        let runs: Vec<_> = runs.filter(|run| !run.is_empty()).collect();
+        let words: Vec<_> =
+            set.words().filter(|(index, bits)| bits & !known.bits(*index) != 0).collect();
+        let of_runs =
+            runs.chunks(ITEMS_MAX).map(|runs| Self { runs: runs.into(), words: Vec::new() });
+        let of_words =
+            words.chunks(ITEMS_MAX).map(|words| Self { runs: Vec::new(), words: words.into() });
+        of_runs.chain(of_words).collect()
+    }
+
+    /// Reads a record of a state partition. `None`: it is another record.
+    pub fn from_record(key: Option<&[u8]>, value: Option<&[u8]>) -> Option<Self> {
+        let value = value.filter(|_| key == Some(KEY.as_bytes()))?;
+        let (TAG, mut reader) = Reader::new(value, FORMAT).ok()? else { return None };
+        let jobs = reader.get().ok()?;
+        reader.finish().ok().map(|()| jobs)
+    }
+
+    pub fn add_to(&self, set: &mut OffsetSet) {
+        self.runs.iter().for_each(|run| set.insert(run));
+        self.words.iter().for_each(|&(index, bits)| set.insert_word(index, bits));
+    }
+}

@@ -1,0 +1,83 @@
+//! Counts the records whose first delivery is not due yet, for the status of a queue.
+//!
+//! Only the records tell their delays. The census sees those that the window reads anyway, and reads the rest of the backlog
+//! once, while an operator or a metric asks for the status.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use corelog_base::io::time::Wall;
+use corelog_protocol::ids::Offset;
+
+use super::due::{precision_ms, round_down};
+use super::progress::Progress;
+
+#[derive(Debug, Default)]
+pub struct Census {
+    /// The first offset that is not counted yet.
+    head: Offset,
+    /// The delayed records by due time. The times are rounded down, which leaves about 64 for each doubling of the delay.
+    delayed: BTreeMap<Wall, Bucket>,
+}
+
+#[derive(Debug)]
+struct Bucket {
+    count: u64,
+    /// All records of the bucket lie in this range.
+    offsets: Range<Offset>,
+}
+
+impl Census {
+    /// Skips the records that need no count, and forgets those that have become due.
+    pub fn refresh(&mut self, now: Wall, progress: &Progress) {
+        self.head = progress.next_waiting(self.head);
+        while let Some(first) = self.delayed.first_entry()
+            && *first.key() <= now
+        {
+            first.remove();
+        }
+    }
+
+    /// A read has passed these offsets. Returns whether they are new to the census.
+    pub fn pass(&mut self, offsets: Range<Offset>) -> bool {
+        let is_new = offsets.contains(&self.head);
+        if is_new {
+            self.head = offsets.end;
+        }
+        is_new
+    }
+
+    /// Counts a new record that was never delivered.
+    pub fn count(&mut self, now: Wall, offset: Offset, due: Wall) {
+        if due > now {
+            let due = round_down(due, precision_ms(due.0.abs_diff(now.0)));
+            let bucket =
+                self.delayed.entry(due).or_insert(Bucket { count: 0, offsets: offset..offset });
+            bucket.count += 1;
+            bucket.offsets.end = offset.next();
+        }
+    }
+
+    /// These offsets have ended without a delivery. If some may be delayed, the count begins again.
+    pub fn on_dropped(&mut self, offsets: &Range<Offset>) {
+        let overlaps = |bucket: &Bucket| {
+            bucket.offsets.start < offsets.end && offsets.start < bucket.offsets.end
+        };
+        if self.delayed.values().any(overlaps) {
+            *self = Self::default();
+        }
+    }
+
+    pub fn head(&self) -> Offset {
+        self.head
+    }
+
+    pub fn delayed_count(&self) -> u64 {
+        self.delayed.values().map(|bucket| bucket.count).sum()
+    }
+
+    /// Estimate of heap bytes.
+    pub fn bytes(&self) -> usize {
+        48 * self.delayed.len()
+    }
+}

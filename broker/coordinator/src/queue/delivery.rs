@@ -1,0 +1,406 @@
+//! Leases from their grant to their end, and which ends count against a record.
+//!
+//! A lease belongs to its worker, not to the leader: it is in the journal, and the next leader continues it.
+//!
+//! | The lease ends by | The delivery counts | Then the record is |
+//! | --- | --- | --- |
+//! | a release | yes | retried after its backoff, or rejected at the limit of deliveries |
+//! | the expiry of a detached lease | yes | retried at once, or rejected at the limit |
+//! | the expiry or the closed connection of a worker | yes | retried at once after its first delivery, and isolated after a later one |
+//! | a return, a lost reply or an operator | no | retried at once |
+//!
+//! A worker that dies may hold many records, of which one at most has killed it. So a death makes a dead letter only of a record
+//! that was isolated, and that the worker therefore got alone. A first death isolates nothing: most are restarts of the
+//! worker's host, after which its records should run side by side again.
+
+use std::ops::Range;
+
+use corelog_base::io::time::{Monotonic, Nanos, Wall};
+use corelog_base::offset_set::word_of;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ids::Offset;
+use corelog_protocol::message::{AckAction, LEASE_MS_MAX, LeaseEnd, QueueAck, QueueRecord};
+
+use super::due::{precision_ms, round_down};
+use super::leases::Expiry;
+use super::record::{ATTEMPTS_MAX, Attempt, AttemptWord, Lease, Outcome, RANGES_MAX, Stage};
+use super::record::{Record, push_range};
+use super::{ATTEMPTS_MIN, Availability, Context, Journal, Queue};
+
+/// The worker that asks for records.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Fetcher {
+    /// `None`: the lease is detached.
+    pub worker: Option<u64>,
+    /// The worker's number for this fetch.
+    pub number: u64,
+    /// The worker has an isolated record already, and gets no second one.
+    pub holds_isolated: bool,
+}
+
+/// A new lease with its records.
+#[derive(Debug, Default)]
+pub struct Grant {
+    pub id: u64,
+    pub length_ms: u32,
+    pub is_isolated: bool,
+    pub records: Vec<QueueRecord>,
+}
+
+/// The answers whose lease had ended.
+#[derive(Debug, Default)]
+pub struct Refused {
+    /// Positions among all offsets of the request.
+    pub positions: Vec<u32>,
+    pub causes: Vec<LeaseEnd>,
+}
+
+/// New states of records.
+type Changes = Vec<(Offset, Attempt)>;
+
+impl Queue {
+    /// Gives each lease of an earlier leader its whole length again. So no clocks of two brokers are compared.
+    pub(super) fn resume_leases(&mut self, cx: &mut Context<'_>) {
+        let mut ended = Changes::new();
+        for word in self.progress.attempts.words() {
+            match word.attempt.stage {
+                Stage::Held(lease) if !is_planted(Bug::LeaseEndsWithLeader) => {
+                    let deadline = cx.now.monotonic + Nanos::from_millis(lease.length_ms.into());
+                    for offset in word.offsets() {
+                        self.leases.insert(offset, lease);
+                        self.leases.extend(offset, lease.id, deadline);
+                    }
+                }
+                Stage::Held(_) | Stage::Leased => ended.extend(
+                    word.offsets().map(|offset| (offset, self.uncounted(cx.now.wall, offset))),
+                ),
+                _ => {}
+            }
+        }
+        self.write_attempts(cx.journal, &ended, Some(LeaseEnd::Withdrawn));
+    }
+
+    /// Whether a worker without an isolated record would get records.
+    pub fn availability(&self, cx: &Context<'_>) -> Availability {
+        self.availability_for(cx, Fetcher::default())
+    }
+
+    pub fn availability_for(&self, cx: &Context<'_>, fetcher: Fetcher) -> Availability {
+        let now = cx.now.wall;
+        match self.failed.due(now, !fetcher.holds_isolated).next() {
+            _ if self.leases.count() >= self.settings().leases_max as usize => Availability::Empty,
+            Some(retry) if self.failed.get(retry).is_some() => Availability::Ready,
+            Some(_) => Availability::Reading,
+            None if !self.has_room(cx) && self.progress.attempts.count() >= ATTEMPTS_MIN => {
+                Availability::Empty
+            }
+            None if self.window.available(now).next().is_some() => Availability::Ready,
+            None if self.window.may_find_more(now) => Availability::Reading,
+            None => Availability::Empty,
+        }
+    }
+
+    /// The due records that the queue knows and may lease, in the order of delivery.
+    pub fn available(&self, now: Wall) -> impl Iterator<Item = Offset> {
+        let room = (self.settings().leases_max as usize).saturating_sub(self.leases.count());
+        self.failed.due(now, true).chain(self.window.available(now)).take(room)
+    }
+
+    /// The record that this worker would get now.
+    fn peek(&self, cx: &Context<'_>, fetcher: Fetcher) -> Option<&QueueRecord> {
+        if self.availability_for(cx, fetcher) != Availability::Ready {
+            return None;
+        }
+        match self.failed.due(cx.now.wall, !fetcher.holds_isolated).next() {
+            Some(retry) => self.failed.get(retry),
+            None => self.window.get(self.window.available(cx.now.wall).next()?),
+        }
+    }
+
+    /// Leases records. The lease does not expire before [`Self::on_delivered`].
+    pub fn lease(
+        &mut self,
+        cx: &mut Context<'_>,
+        fetcher: Fetcher,
+        records_max: u32,
+        bytes_max: usize,
+    ) -> Grant {
+        let (id, length_ms) = (cx.next_lease_id(), self.settings().lease_ms);
+        let is_isolated =
+            self.peek(cx, fetcher).is_some_and(|next| self.failed.is_isolated(next.offset));
+        let Fetcher { worker, number: fetch, .. } = fetcher;
+        let lease = Lease { id, worker, fetch, length_ms, is_isolated };
+        let records_max = if is_isolated { records_max.min(1) } else { records_max };
+        let (mut records, mut ranges, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while records.len() < records_max as usize
+            && let Some(next) = self.peek(cx, fetcher)
+        {
+            let offset = next.offset;
+            // `availability` has the same limit, but does not see the attempts of this lease yet.
+            if !self.has_room(cx) && records.len() as u64 >= ATTEMPTS_MIN {
+                break;
+            }
+            bytes += next.heap_bytes();
+            if bytes > bytes_max && !records.is_empty() {
+                break;
+            }
+            let Some(record) = self.window.take(offset).or_else(|| self.failed.pop(offset)) else {
+                break;
+            };
+            self.leases.insert(offset, lease);
+            push_range(&mut ranges, offset..offset.next());
+            let deliveries = self.progress.deliveries(offset).saturating_add(1);
+            records.push(QueueRecord { deliveries, ..record });
+        }
+        for chunk in ranges.chunks(RANGES_MAX) {
+            self.write(cx.journal, Record::Granted { lease, ranges: chunk.into() });
+        }
+        Grant { id, length_ms, is_isolated, records }
+    }
+
+    /// The reply with this grant is sent, which starts the time of its lease.
+    pub fn on_delivered(&mut self, now: Monotonic, grant: &Grant) {
+        let divisor = if is_planted(Bug::LeaseEndsEarly) { 2 } else { 1 };
+        let deadline = now + Nanos::from_millis((grant.length_ms / divisor).into());
+        for record in &grant.records {
+            self.leases.extend(record.offset, grant.id, deadline);
+        }
+    }
+
+    /// Ends a lease whose reply was never sent.
+    pub fn give_back(&mut self, now: Wall, journal: &mut Journal, grant: Grant) {
+        let mut returned = Changes::new();
+        for record in grant.records {
+            let offset = record.offset;
+            if self.leases.get(offset, grant.id).is_some() {
+                returned.push((offset, self.uncounted(now, offset)));
+                self.keep_failed(offset, || record);
+            }
+        }
+        self.write_attempts(journal, &returned, None);
+    }
+
+    /// Ends the leases of the fetches whose replies a worker has never got.
+    pub fn on_replies_lost(&mut self, cx: &mut Context<'_>, worker: u64, mut fetches: Range<u64>) {
+        if is_planted(Bug::ReceivedLeaseTakenForLost) {
+            fetches = 0..if fetches.is_empty() { 0 } else { u64::MAX };
+        }
+        let lost = self.leases.held_by(worker, fetches);
+        let returned: Changes =
+            lost.map(|offset| (offset, self.uncounted(cx.now.wall, offset))).collect();
+        self.write_attempts(cx.journal, &returned, None);
+    }
+
+    /// Applies a worker's answers.
+    pub fn acknowledge(&mut self, cx: &mut Context<'_>, acks: &[QueueAck]) -> Refused {
+        let (mut refused, mut accepted, mut failed) =
+            (Refused::default(), Vec::new(), Changes::new());
+        // The changed leases, which a later answer of the same request may still end.
+        let mut changed = Vec::new();
+        let offsets = acks.iter().flat_map(|ack| ack.offsets().map(move |offset| (ack, offset)));
+        for (position, (ack, offset)) in (0..).zip(offsets) {
+            let Some(lease) = self.leases.get(offset, ack.lease) else {
+                let is_known = ack.lease < cx.next_lease_id();
+                let cause = self.progress.revocations.cause(ack.lease, offset);
+                refused.positions.push(position);
+                refused.causes.push(if is_known { cause } else { LeaseEnd::Unknown });
+                continue;
+            };
+            let now = cx.now.wall;
+            match ack.action {
+                AckAction::Accept => push_range(&mut accepted, offset..offset.next()),
+                AckAction::Release => {
+                    failed.push((offset, self.released(now, offset, ack.time_ms)))
+                }
+                AckAction::Reject => {
+                    failed.push((offset, self.rejected(offset, ack.reason.clone())))
+                }
+                AckAction::Return => failed.push((offset, self.uncounted(now, offset))),
+                AckAction::Renew | AckAction::Detach => {
+                    let new = self.keep_lease(cx.now.monotonic, offset, lease, ack);
+                    changed.extend((new != lease).then_some((offset, lease.id)));
+                }
+            }
+            if ack.action.is_final() {
+                self.leases.end(offset..offset.next());
+            }
+        }
+        // A refusal or a renewal may write no record of its own, but a deposed leader must not report it.
+        if !refused.positions.is_empty() || acks.iter().any(|ack| !ack.action.is_final()) {
+            cx.write_barrier();
+        }
+        let held = |(offset, id)| {
+            let stage = Stage::Held(self.leases.get(offset, id)?);
+            Some((offset, Attempt { deliveries: self.progress.deliveries(offset), stage }))
+        };
+        failed.extend(changed.into_iter().filter_map(held));
+        self.finish(cx, Outcome::Accepted, &accepted);
+        self.write_attempts(cx.journal, &failed, None);
+        refused
+    }
+
+    /// Renews or detaches a lease. Returns its new durable part.
+    fn keep_lease(
+        &mut self,
+        now: Monotonic,
+        offset: Offset,
+        mut lease: Lease,
+        ack: &QueueAck,
+    ) -> Lease {
+        if ack.action == AckAction::Detach {
+            lease.worker = None;
+        } else if !is_planted(Bug::RenewalIgnored) {
+            let asked_ms = if ack.time_ms > 0 { ack.time_ms } else { self.settings().lease_ms };
+            let length_ms = asked_ms.min(LEASE_MS_MAX);
+            lease.length_ms = lease.length_ms.max(length_ms);
+            self.leases.extend(offset, lease.id, now + Nanos::from_millis(length_ms.into()));
+        }
+        self.leases.update(offset, lease);
+        lease
+    }
+
+    pub(super) fn expire_leases(&mut self, cx: &mut Context<'_>) {
+        let mut expired = Changes::new();
+        while let Some(Expiry { at, offset }) = self.leases.next_expiry()
+            && at <= cx.now.monotonic
+        {
+            self.leases.end(offset..offset.next());
+            expired.push((offset, self.abandoned(cx.now.wall, offset, "the lease expired")));
+        }
+        self.write_attempts(cx.journal, &expired, Some(LeaseEnd::Expired));
+    }
+
+    /// Ends the leases of a worker that has not come back after its connection closed.
+    pub fn on_worker_gone(&mut self, cx: &mut Context<'_>, worker: u64) {
+        let abandoned = |offset| (offset, self.abandoned(cx.now.wall, offset, "the worker died"));
+        let ended: Changes = self.leases.held_by(worker, 0..u64::MAX).map(abandoned).collect();
+        self.write_attempts(cx.journal, &ended, Some(LeaseEnd::WorkerGone));
+    }
+
+    /// Whether this worker has a lease that is not detached.
+    pub fn is_holder(&self, worker: u64) -> bool {
+        self.leases.held_by(worker, 0..u64::MAX).next().is_some()
+    }
+
+    /// Moves all deadlines back by a time in which the leader could take no renewals.
+    pub fn prolong_leases(&mut self, time: Nanos) {
+        self.leases.prolong(time);
+    }
+
+    /// Makes the leased and retrying records in a range due, for an operator. Returns their number.
+    pub(super) fn release_now(&mut self, cx: &mut Context<'_>, offsets: Range<Offset>) -> u64 {
+        let (now, mut leased, mut retrying) = (cx.now.wall, Changes::new(), Vec::new());
+        for mut word in self.progress.attempts.words_in(offsets) {
+            match word.attempt.stage {
+                Stage::Held(_) => leased
+                    .extend(word.offsets().map(|offset| (offset, self.uncounted(now, offset)))),
+                Stage::Released { .. } => {
+                    word.attempt.stage = retry(now, 0);
+                    retrying.push(word);
+                }
+                _ => {}
+            }
+        }
+        self.write_attempts(cx.journal, &leased, Some(LeaseEnd::Withdrawn));
+        for chunk in retrying.chunks(ATTEMPTS_MAX) {
+            self.write(cx.journal, Record::AttemptWords { words: chunk.into() });
+        }
+        if !retrying.is_empty() {
+            self.reschedule_failed();
+        }
+        let count = |word: &AttemptWord| u64::from(word.bits.count_ones());
+        leased.len() as u64 + retrying.iter().map(count).sum::<u64>()
+    }
+
+    /// Whether a failure of the current delivery rejects the record. A limit of 0 allows any number.
+    fn is_last_delivery(&self, offset: Offset) -> bool {
+        (1..=self.progress.deliveries(offset)).contains(&self.settings().deliveries_max)
+            && !is_planted(Bug::DeliveryLimitIgnored)
+    }
+
+    fn lease_of(&self, offset: Offset) -> Option<Lease> {
+        self.progress.attempts.get(offset)?.lease()
+    }
+
+    /// The state of a record that comes back untouched: due at once, and with one delivery less.
+    fn uncounted(&self, now: Wall, offset: Offset) -> Attempt {
+        let is_isolated = self.lease_of(offset).is_some_and(|lease| lease.is_isolated);
+        let stage = if is_isolated { Stage::Isolated } else { retry(now, 0) };
+        Attempt { deliveries: self.progress.deliveries(offset).saturating_sub(1), stage }
+    }
+
+    fn rejected(&self, offset: Offset, reason: String) -> Attempt {
+        Attempt { deliveries: self.progress.deliveries(offset), stage: Stage::Rejecting { reason } }
+    }
+
+    /// The state of a record after its worker has reported a failure. A delay of 0 stands for the queue's backoff.
+    fn released(&self, now: Wall, offset: Offset, delay_ms: u32) -> Attempt {
+        if self.is_last_delivery(offset) {
+            return self.rejected(offset, limit_reached("the worker released the record"));
+        }
+        let deliveries = self.progress.deliveries(offset);
+        let delay_ms = if delay_ms > 0 { delay_ms } else { self.backoff_ms(deliveries) };
+        Attempt { deliveries, stage: retry(now, delay_ms) }
+    }
+
+    /// The state of a record whose holder has not answered.
+    fn abandoned(&self, now: Wall, offset: Offset, cause: &str) -> Attempt {
+        let (deliveries, lease) = (self.progress.deliveries(offset), self.lease_of(offset));
+        let was_isolated = lease.is_some_and(|lease| lease.is_isolated);
+        let is_detached = lease.is_none_or(|lease| lease.worker.is_none());
+        if !self.is_last_delivery(offset) {
+            let isolates = was_isolated || !is_detached && deliveries > 1;
+            let stage = if isolates { Stage::Isolated } else { retry(now, 0) };
+            Attempt { deliveries, stage }
+        } else if was_isolated || is_detached {
+            self.rejected(offset, limit_reached(cause))
+        } else {
+            // A neighbor may be to blame, so the record gets its last delivery again, alone.
+            Attempt { deliveries: deliveries - 1, stage: Stage::Isolated }
+        }
+    }
+
+    fn backoff_ms(&self, deliveries: u32) -> u32 {
+        let factor = if is_planted(Bug::BackoffIgnored) {
+            0
+        } else {
+            2u32.saturating_pow(deliveries.saturating_sub(1))
+        };
+        self.settings().backoff_ms.saturating_mul(factor).min(self.settings().backoff_ms_max)
+    }
+
+    /// Stores the new states of leased records, and ends their leases unless they stay held. `revoked`: the cause, if the
+    /// worker has not given the records up itself.
+    fn write_attempts(
+        &mut self,
+        journal: &mut Journal,
+        changes: &[(Offset, Attempt)],
+        revoked: Option<LeaseEnd>,
+    ) {
+        for (offset, attempt) in changes.iter().filter(|(_, attempt)| attempt.lease().is_none()) {
+            let (index, bit) = word_of(*offset);
+            self.leases.end(*offset..offset.next());
+            self.failed.schedule(&self.clock, index, bit, &attempt.stage);
+        }
+        for chunk in changes.chunks(ATTEMPTS_MAX) {
+            let attempts = chunk.into();
+            let record = match revoked {
+                Some(cause) => Record::Revoked { cause, attempts },
+                None => Record::Attempts { attempts },
+            };
+            self.write(journal, record);
+        }
+    }
+}
+
+/// The stage of a record that is due after a delay. A long delay grows by up to a 64th, so that the records which fail at about
+/// the same time have equal states.
+fn retry(now: Wall, delay_ms: u32) -> Stage {
+    let unit_ms = precision_ms(delay_ms.into());
+    let delay_ms = delay_ms.saturating_add(unit_ms as u32 - 1);
+    Stage::Released { at: round_down(now, unit_ms), delay_ms }
+}
+
+fn limit_reached(cause: &str) -> String {
+    format!("delivery limit reached: {cause}")
+}

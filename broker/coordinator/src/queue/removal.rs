@@ -1,0 +1,128 @@
+//! Decides which records leave a partition whose topic has the policy `queue`: those that all its queues have finished.
+//!
+//! ```text
+//! offsets    0 1 2 3 │ 4 │ 5 6 7 │ 8 │ 9 10 │ 11 12
+//!           finished │ … │  hole │ … │ hole │ recent        4 and 8 are delayed
+//! ```
+//! The log start follows the first unfinished record, which costs next to nothing. A job that is due next month would keep all
+//! records behind it, though. So the *holes* between unfinished records are written to the journal, and the cleaner removes
+//! them as it removes superseded keys.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::offset_set::OffsetSet;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_base::removed_jobs::{self, RemovedJobs};
+use corelog_protocol::ids::Offset;
+
+use super::{Context, Journal, Queue, Record};
+
+/// The removed records of one partition.
+#[derive(Debug, Default)]
+pub struct Removal {
+    /// The offsets in the journal's records of removed jobs.
+    removed: OffsetSet,
+    /// The log start that this leader has asked for.
+    log_start: Offset,
+    /// The next search for holes.
+    search_at: Monotonic,
+    /// The high watermark at the last search. Later holes are young, and the log start will probably pass them soon.
+    searched_end: Offset,
+}
+
+impl Removal {
+    pub(super) fn replay(&mut self, jobs: &RemovedJobs) {
+        jobs.add_to(&mut self.removed);
+    }
+
+    /// Returns a new log start, if all queues have got further. The journal must have no backlog: the log start may be committed
+    /// only with the records that justify it.
+    pub fn advance_log_start<'q>(
+        &mut self,
+        cx: &Context<'_>,
+        queues: impl Iterator<Item = &'q Queue>,
+    ) -> Option<Offset> {
+        let firsts = queues.map(|queue| {
+            let unfinished = queue.progress.finished.next_missing(Offset(0));
+            skipped_in_log(cx, queue).next().map_or(unfinished, |first| unfinished.min(first.start))
+        });
+        let mut first = firsts.min().filter(|first| *first > self.log_start)?;
+        if is_planted(Bug::UnfinishedJobRemoved) {
+            first = first.next();
+        }
+        self.log_start = first;
+        Some(first)
+    }
+
+    /// Writes the holes that are older than one `period`, if a search is due. Returns the number of their new records.
+    pub fn remove_holes<'q>(
+        &mut self,
+        cx: &mut Context<'_>,
+        period: Nanos,
+        queues: impl Iterator<Item = &'q Queue>,
+    ) -> u64 {
+        if cx.now.monotonic < self.search_at {
+            return 0;
+        }
+        self.search_at = cx.now.monotonic + period;
+        let old_end = std::mem::replace(&mut self.searched_end, cx.readable.end);
+        let mut finished = OffsetSet::default();
+        finished.insert(&(Offset(0)..old_end));
+        let mut has_queue = false;
+        for queue in queues {
+            let (mut processed, mut next) = (OffsetSet::default(), Offset(0));
+            for skipped in skipped_in_log(cx, queue).chain([old_end..old_end]) {
+                processed.insert(&(next..skipped.start));
+                next = skipped.end;
+            }
+            finished = finished.intersection(&queue.progress.finished).intersection(&processed);
+            has_queue = true;
+        }
+        let first = finished.next_missing(Offset(0));
+        // The cleaner has to read the whole partition. A few slow jobs in front of a large backlog do not repay that.
+        let (holes, kept) =
+            (finished.count() - first.0, cx.readable.end.0.saturating_sub(finished.count()));
+        if !has_queue || holes == 0 || holes < kept / 2 {
+            return 0;
+        }
+        let holes_before = self.holes_from(first);
+        for jobs in RemovedJobs::records(&finished, &self.removed) {
+            jobs.add_to(&mut self.removed);
+            cx.journal.push(&Arc::from(removed_jobs::KEY), Record::Removed(jobs));
+        }
+        self.holes_from(first) - holes_before
+    }
+
+    /// The number of removed offsets from this one on.
+    fn holes_from(&self, first: Offset) -> u64 {
+        let mut below = OffsetSet::default();
+        below.insert(&(Offset(0)..first));
+        self.removed.count() - self.removed.intersection(&below).count()
+    }
+
+    /// The offsets that a new queue must count as finished, since their records may leave the log at any time.
+    pub(super) fn gone(&self) -> OffsetSet {
+        let mut gone = self.removed.clone();
+        gone.insert(&(Offset(0)..self.log_start));
+        gone
+    }
+
+    pub fn write_snapshot(&self, journal: &mut Journal) {
+        for jobs in RemovedJobs::records(&self.removed, &OffsetSet::default()) {
+            journal.push(&Arc::from(removed_jobs::KEY), Record::Removed(jobs));
+        }
+    }
+
+    /// Estimate of heap bytes.
+    pub fn bytes(&self) -> usize {
+        self.removed.bytes()
+    }
+}
+
+/// The records that a queue has skipped as unreadable, and that no trim has removed since.
+fn skipped_in_log(cx: &Context<'_>, queue: &Queue) -> impl Iterator<Item = Range<Offset>> + use<> {
+    let log_start = cx.readable.start;
+    queue.progress.skipped.ranges().into_iter().filter(move |range| range.end > log_start)
+}

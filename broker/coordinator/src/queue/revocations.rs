@@ -1,0 +1,73 @@
+//! The latest leases that have ended without an answer.
+//!
+//! A worker repeats an answer whose reply was lost, and has to learn whether the first attempt has succeeded. Answers are too
+//! many to remember, but revocations are rare. So a lease that has ended, and that this list lacks, was answered.
+
+use std::collections::BTreeMap;
+
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ids::Offset;
+use corelog_protocol::message::LeaseEnd;
+
+use super::record::{Record, Revocation};
+
+/// The whole list fits one record of the journal.
+const ENTRIES_MAX: usize = 256;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Revocations {
+    /// By lease and first offset.
+    entries: BTreeMap<(u64, Offset), Revocation>,
+    /// The list is complete for the leases from this id on.
+    horizon: u64,
+}
+
+impl Revocations {
+    pub fn new(horizon: u64, list: &[Revocation]) -> Self {
+        let list = list.iter().take(ENTRIES_MAX);
+        let entries = list.map(|entry| ((entry.lease, entry.offsets.start), entry.clone()));
+        Self { entries: entries.collect(), horizon }
+    }
+
+    pub fn insert(&mut self, lease: u64, offset: Offset, cause: LeaseEnd) {
+        if is_planted(Bug::RevocationForgotten) {
+            return;
+        }
+        if let Some((_, before)) = self.entries.range_mut(..(lease, offset)).next_back()
+            && (before.lease, before.offsets.end, before.cause) == (lease, offset, cause)
+        {
+            before.offsets.end = offset.next();
+            return;
+        }
+        let offsets = offset..offset.next();
+        self.entries.insert((lease, offset), Revocation { lease, offsets, cause });
+        if self.entries.len() > ENTRIES_MAX
+            && let Some((_, oldest)) = self.entries.pop_first()
+        {
+            self.horizon = self.horizon.max(oldest.lease.saturating_add(1));
+        }
+    }
+
+    /// Why a lease on this record has ended.
+    pub fn cause(&self, lease: u64, offset: Offset) -> LeaseEnd {
+        match self.entries.range(..=(lease, offset)).next_back() {
+            Some((_, entry)) if entry.lease == lease && entry.offsets.contains(&offset) => {
+                entry.cause
+            }
+            _ if lease < self.horizon => LeaseEnd::Unknown,
+            _ => LeaseEnd::Answered,
+        }
+    }
+
+    pub fn snapshot(&self) -> Record {
+        Record::Revocations {
+            horizon: self.horizon,
+            list: self.entries.values().cloned().collect(),
+        }
+    }
+
+    /// Estimate of heap bytes.
+    pub fn bytes(&self) -> usize {
+        80 * self.entries.len()
+    }
+}

@@ -1,0 +1,94 @@
+//! Frees the space of finished jobs, in a topic with the policy `queue`. `corelog_coordinator::queue::Removal` has the rules.
+//!
+//! A new partition gets each queue only when a worker of that queue comes by, and must keep its records until then. So the leader
+//! of partition 0, which has every queue, keeps a digest of their names in the metadata. Another partition frees space only
+//! while its own queues have that digest. The digest is cleared before a queue is created.
+
+use corelog_api::Refusal;
+use corelog_api::refusal::RECOVERING;
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_controller::{Change, Topic};
+use corelog_protocol::checksum::crc32c;
+use corelog_protocol::message::CleanupPolicy;
+
+use super::partition::{PartitionQueues, PartitionQueuesHandler};
+use crate::Cx;
+use crate::lanes::lane::Lane;
+
+/// Ticks of the log between two searches for holes: 10 s.
+const SEARCH_TICKS: u64 = 10;
+/// Pause before a request to the controller is repeated.
+const ASK_PAUSE: Nanos = Nanos::from_millis(200);
+/// Time for which a client may repeat its creation of a queue. Afterwards the digest is set again.
+const CREATION_WAIT: Nanos = Nanos::from_secs(10);
+
+const NOT_CLEARED_YET: Refusal = Refusal {
+    message: "the controller has not stopped the removal of the topic's finished jobs yet",
+    ..RECOVERING
+};
+
+/// The news that the leader owes to the log and to the controller.
+#[derive(Debug, Default)]
+pub struct Storage {
+    /// Records in the latest holes. The log hears of them when they are appended, so that its scan finds them.
+    removed_jobs: u64,
+    /// A client wants to create a queue until then.
+    creation_until: Monotonic,
+    /// The digest in the latest request to the controller, and the time for its repetition.
+    asked: Option<(u32, Monotonic)>,
+}
+
+impl Storage {
+    /// Checks that partition 0 may get a further queue now. Otherwise the next run has the digest cleared.
+    pub fn admit_queue(&mut self, topic: &Topic, now: Monotonic) -> Result<(), Refusal> {
+        let must_wait = topic.queues_digest != 0;
+        self.creation_until = if must_wait { now + CREATION_WAIT } else { now };
+        if must_wait { Err(NOT_CLEARED_YET) } else { Ok(()) }
+    }
+
+    /// Returns the change that makes the metadata right, if one is due. `digest` is that of the committed queues.
+    fn next_change(&mut self, topic: &Topic, digest: u32, now: Monotonic) -> Option<Change> {
+        let digest = if now < self.creation_until { 0 } else { digest };
+        let has_just_asked = self.asked.is_some_and(|(asked, at)| asked == digest && now < at);
+        if digest == topic.queues_digest || has_just_asked {
+            return None;
+        }
+        self.asked = Some((digest, now + ASK_PAUSE));
+        Some(Change::TopicSetQueues { topic: topic.id, digest })
+    }
+}
+
+impl PartitionQueuesHandler<'_> {
+    /// Lets the log remove the records that all queues have finished. Call it after the journal was appended.
+    /// Returns a change of the metadata, if the digest of the topic's queues is out of date.
+    pub fn free_finished(&mut self, cx: &Cx<'_>, lane: &mut Lane) -> Option<Change> {
+        let partition = self.context.partition;
+        let topic = cx.view.state().topic_of(partition)?;
+        if topic.settings.cleanup.policy != CleanupPolicy::Queue
+            || self.context.journal.backlog() > 0
+        {
+            return None;
+        }
+        let PartitionQueues { queues, queues_changed_end, removal, storage, .. } = &mut *self.state;
+        if storage.removed_jobs > 0 {
+            lane.log_mut().on_jobs_removed(partition, std::mem::take(&mut storage.removed_jobs));
+        }
+        let names: Vec<&str> = queues.keys().map(|name| &**name).collect();
+        let digest = crc32c(names.join("/").as_bytes()).max(1);
+        let is_first = topic.index_of(partition) == Some(0);
+        if is_first || digest == topic.queues_digest {
+            let queues = || queues.values().map(|active| &active.queue);
+            if let Some(log_start) = removal.advance_log_start(&self.context, queues()) {
+                lane.log_mut().delete_before_at_next_tick(partition, log_start);
+            }
+            let period = lane.log().config().ticks(SEARCH_TICKS);
+            storage.removed_jobs = removal.remove_holes(&mut self.context, period, queues());
+        }
+        // A deletion that is not committed may be undone by the next leader.
+        let is_committed = *queues_changed_end <= self.context.committed_end;
+        let digest = if names.is_empty() { 0 } else { digest };
+        (is_first && is_committed)
+            .then(|| storage.next_change(topic, digest, cx.now.monotonic))
+            .flatten()
+    }
+}

@@ -1,0 +1,38 @@
+//! Numbers the fetches of a worker from one partition, so that the worker can name those whose replies were lost.
+//!
+//! A leader may have committed a lease whose reply never arrived. The worker then reports the fetch, and the jobs go back to
+//! their queue at once, without a count against them.
+
+use std::ops::Range;
+
+/// A worker has one fetch in flight for each partition, so the lost ones are always the latest.
+#[derive(Debug, Default)]
+pub(super) struct FetchNumbers {
+    next: u64,
+    /// The number behind the latest fetch that got its reply.
+    answered_end: u64,
+    /// Every later request repeats these. A lost fetch may reach the leader after its first report.
+    lost: Range<u64>,
+}
+
+impl FetchNumbers {
+    /// Returns the number of a new fetch.
+    pub fn begin(&mut self) -> u64 {
+        self.next += 1;
+        self.next - 1
+    }
+
+    /// The fetch in flight has got its reply.
+    pub fn on_answered(&mut self) {
+        self.answered_end = self.next;
+    }
+
+    /// The fetch in flight has failed, and a leader may have served it.
+    pub fn on_lost(&mut self) {
+        self.lost = self.answered_end..self.next;
+    }
+
+    pub fn lost(&self) -> Range<u64> {
+        self.lost.clone()
+    }
+}

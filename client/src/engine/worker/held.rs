@@ -1,0 +1,179 @@
+//! The jobs that the application holds. The worker renews their leases until they are answered or detached.
+//!
+//! All times are lower bounds by the client's clock: a lease is counted from the moment at which its request was made.
+
+use super::Receipt;
+use crate::engine::time::MILLIS;
+use crate::engine::{Monotonic, RequestId};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Longest time between two renewals. They also tell a broker that the worker has reconnected, well within its grace.
+const RENEWAL_NANOS_MAX: u64 = 1_000 * MILLIS;
+
+#[derive(Debug, Default)]
+pub(super) struct Held {
+    jobs: BTreeMap<Receipt, HeldJob>,
+    /// The isolated one among the jobs. Brokers give a worker one at a time.
+    isolated: Option<Receipt>,
+    /// The next round of renewals. `None` if there was no job at the last one.
+    renew_at: Option<Monotonic>,
+    /// The calls that wait for the loss of a lease.
+    watchers: BTreeMap<RequestId, Receipt>,
+    /// No watched lease ends earlier.
+    watch_at: Option<Monotonic>,
+    /// Detached jobs of which the broker does not know yet. An answer often follows at once, and saves that request.
+    detached: BTreeSet<Receipt>,
+    detach_at: Monotonic,
+}
+
+/// A lease, as its reply has described it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Terms {
+    pub length_ms: u32,
+    /// The lease lasts at least until then.
+    pub ends_at: Monotonic,
+    pub is_isolated: bool,
+}
+
+#[derive(Debug)]
+struct HeldJob {
+    terms: Terms,
+    /// `None`: the job has been held for `processing_max`, and its lease runs out.
+    renewed_until: Option<Monotonic>,
+}
+
+/// The result of a round of renewals.
+#[derive(Debug, Default)]
+pub(super) struct Round {
+    /// By the length of their lease in ms.
+    pub renewals: BTreeMap<u32, Vec<Receipt>>,
+    /// The jobs that have just reached `processing_max`.
+    pub overdue: Vec<Receipt>,
+}
+
+impl Terms {
+    /// Two renewals in a row may fail before the lease ends.
+    fn renewal_nanos(&self) -> u64 {
+        (u64::from(self.length_ms) * MILLIS / 4).clamp(MILLIS, RENEWAL_NANOS_MAX)
+    }
+
+    /// When the lease is in need of a renewal, which may have passed.
+    fn stale_at(&self) -> Monotonic {
+        let start = self.ends_at.0.saturating_sub(u64::from(self.length_ms) * MILLIS);
+        Monotonic(start).after(self.renewal_nanos())
+    }
+}
+
+impl Held {
+    pub fn insert(&mut self, receipt: Receipt, terms: Terms, renewed_until: Monotonic) {
+        let at = terms.stale_at().min(renewed_until);
+        self.renew_at = Some(self.renew_at.map_or(at, |planned| planned.min(at)));
+        self.isolated = terms.is_isolated.then_some(receipt).or(self.isolated);
+        self.jobs.insert(receipt, HeldJob { terms, renewed_until: Some(renewed_until) });
+    }
+
+    /// The job is answered, or its lease is lost.
+    pub fn remove(&mut self, receipt: Receipt) {
+        self.jobs.remove(&receipt);
+        self.detached.remove(&receipt);
+        self.isolated.take_if(|isolated| *isolated == receipt);
+        if !self.watchers.is_empty() {
+            self.watch_at = Some(Monotonic(0));
+        }
+    }
+
+    /// Stops the renewals of a job. The broker is told at `at`, unless the job is answered first.
+    pub fn detach(&mut self, receipt: Receipt, at: Monotonic) {
+        self.remove(receipt);
+        if self.detached.is_empty() {
+            self.detach_at = at;
+        }
+        self.detached.insert(receipt);
+    }
+
+    /// Takes the detached jobs that are due by `now`.
+    pub fn take_detached(&mut self, now: Monotonic) -> Vec<Receipt> {
+        match self.detach_at <= now {
+            true => std::mem::take(&mut self.detached).into_iter().collect(),
+            false => Vec::new(),
+        }
+    }
+
+    /// A broker has confirmed that the lease lasts until then.
+    pub fn on_renewed(&mut self, receipt: Receipt, ends_at: Monotonic) {
+        if let Some(HeldJob { terms, .. }) = self.jobs.get_mut(&receipt) {
+            terms.ends_at = terms.ends_at.max(ends_at);
+        }
+    }
+
+    /// Returns the renewals that are due. A renewal that fails is not repeated: the next round has another one.
+    pub fn take_round(&mut self, now: Monotonic) -> Option<Round> {
+        self.renew_at.take_if(|at| *at <= now)?;
+        let mut round = Round::default();
+        for (&receipt, job) in &mut self.jobs {
+            let Some(until) = job.renewed_until else { continue };
+            if until <= now {
+                job.renewed_until = None;
+                round.overdue.push(receipt);
+                continue;
+            }
+            // Jobs that need a renewal soon join this round. So rounds are at least half a period apart.
+            let (period, stale_at) = (job.terms.renewal_nanos(), job.terms.stale_at());
+            let mut next = now.after(period);
+            if stale_at <= now.after(period / 2) || job.is_renewed_by_hand(now) {
+                round.renewals.entry(job.terms.length_ms).or_default().push(receipt);
+            } else {
+                next = next.min(stale_at);
+            }
+            self.renew_at = Some(self.renew_at.map_or(next, |planned| planned.min(next)));
+        }
+        Some(round)
+    }
+
+    /// The time until which the lease certainly lasts. `None`: it has ended.
+    pub fn ends_at(&self, receipt: Receipt) -> Option<Monotonic> {
+        self.jobs.get(&receipt).map(|job| job.terms.ends_at)
+    }
+
+    pub fn has_isolated(&self) -> bool {
+        self.isolated.is_some()
+    }
+
+    pub fn watch(&mut self, call: RequestId, receipt: Receipt) {
+        self.watchers.insert(call, receipt);
+        self.watch_at = Some(Monotonic(0));
+    }
+
+    /// Returns whether the call was still waiting.
+    pub fn unwatch(&mut self, call: RequestId) -> bool {
+        self.watchers.remove(&call).is_some()
+    }
+
+    /// Takes the calls whose lease has ended, or may have.
+    pub fn take_watchers(&mut self, now: Monotonic) -> Vec<RequestId> {
+        if self.watch_at.take_if(|at| *at <= now).is_none() {
+            return Vec::new();
+        }
+        let ends_at = |receipt: &Receipt| self.jobs.get(receipt).map(|job| job.terms.ends_at);
+        let ended = self.watchers.extract_if(.., |_, receipt| ends_at(receipt) <= Some(now));
+        let calls = ended.map(|(call, _)| call).collect();
+        self.watch_at = self.watchers.values().filter_map(ends_at).min();
+        calls
+    }
+
+    pub fn watchers(&self) -> impl Iterator<Item = RequestId> {
+        self.watchers.keys().copied()
+    }
+
+    pub fn next_deadline(&self) -> Option<Monotonic> {
+        let detach_at = (!self.detached.is_empty()).then_some(self.detach_at);
+        [self.renew_at, self.watch_at, detach_at].into_iter().flatten().min()
+    }
+}
+
+impl HeldJob {
+    /// Whether the application has renewed the lease beyond its length. Rounds go on then, for the sake of a new connection.
+    fn is_renewed_by_hand(&self, now: Monotonic) -> bool {
+        self.terms.ends_at > now.after(u64::from(self.terms.length_ms) * MILLIS)
+    }
+}

@@ -1,0 +1,229 @@
+//! Runs a handler for each job of a queue, for async code and for threads.
+
+use super::signal::Signal;
+use super::worker::{Job, Outstanding, QueueWorker};
+use super::{AsyncClient, Client};
+use crate::engine::{Ack, QueueConfig, QueueError};
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+/// A blocked runner looks at its flag so often. A signal handler can set a flag, but cannot wake a thread.
+const FLAG_PERIOD: Duration = Duration::from_millis(50);
+
+/// The result of a handler. `Ok` accepts the job. An error releases it for another delivery, after the queue's backoff.
+pub type JobResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
+
+/// Runs a handler for each job of a queue, with a limit of concurrency and a clean shutdown.
+///
+/// - The runner leases only as many jobs as it can start, and keeps their leases while they run.
+/// - A handler that returns `Ok` accepts its job. An error or a panic is logged, and releases the job. A handler may
+///   also answer the job itself, for example with [`Job::reject`], and the runner then adds no answer.
+/// - A handler that exceeds [`QueueConfig::processing_max`] loses its job, but keeps its place until it ends.
+///   [`Job::lease_lost`] tells it when to give up.
+/// - The runner waits out outages of any length.
+/// - At shutdown it starts no further job, lets the running ones finish, and returns when their answers are durable.
+///
+/// ```no_run
+/// # async fn send_mail(_: Option<&[u8]>) -> std::io::Result<()> { Ok(()) }
+/// # async fn example(shutdown: impl Future) -> Result<(), Box<dyn std::error::Error>> {
+/// let client = corelog::Builder::from_env().connect_async().await?;
+/// let runner = client.worker("mails").concurrency(32);
+/// runner.run_until(shutdown, |job| async move { Ok(send_mail(job.value()).await?) }).await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+#[must_use = "a runner does nothing until it is run"]
+pub struct JobRunner {
+    client: Client,
+    config: QueueConfig,
+    concurrency: usize,
+}
+
+/// A job whose handler has not ended.
+struct Running<F> {
+    handler: Pin<Box<F>>,
+    job: Outstanding,
+}
+
+/// A job for a thread, and the place for its result.
+type Task = (Job, Arc<Signal<JobResult>>);
+
+impl Client {
+    /// Prepares a runner for a queue: the name of a topic, or a [`QueueConfig`]. It creates the queue if necessary.
+    pub fn worker(&self, queue: impl Into<QueueConfig>) -> JobRunner {
+        JobRunner { client: self.clone(), config: queue.into(), concurrency: 1 }
+    }
+}
+
+impl AsyncClient {
+    /// Like [`Client::worker`].
+    pub fn worker(&self, queue: impl Into<QueueConfig>) -> JobRunner {
+        self.client.worker(queue)
+    }
+}
+
+impl JobRunner {
+    /// Sets the number of jobs that may run at a time. The default and the minimum are 1.
+    pub fn concurrency(self, jobs: usize) -> Self {
+        Self { concurrency: jobs.max(1), ..self }
+    }
+
+    /// Runs async handlers until `shutdown` completes. It needs no particular runtime.
+    ///
+    /// All handlers run within this future, so a handler that blocks holds up the others. Dropping the future releases
+    /// the running jobs.
+    ///
+    /// # Errors
+    /// Waiting cannot help: the topic or queue was deleted, access is denied, or the queue has other settings than the
+    /// chosen ones. The running jobs have finished by then. Or the brokers stayed unreachable during the shutdown, so that
+    /// finished jobs will run again.
+    pub async fn run_until<F: Future<Output = JobResult>>(
+        self,
+        shutdown: impl Future,
+        mut handler: impl FnMut(Job) -> F,
+    ) -> Result<(), QueueError> {
+        let config = &self.config;
+        let worker =
+            self.client.queue(config.clone()).map_err(|error| config.error(None, error))?;
+        let (mut shutdown, mut running) = (pin!(shutdown), Vec::new());
+        let outcome = poll_fn(|context| {
+            poll_handlers(config, &mut running, context);
+            if shutdown.as_mut().poll(context).is_ready() {
+                return Poll::Ready(Ok(()));
+            }
+            self.start_jobs(&worker, &mut running, &mut handler, context).map(Err)
+        })
+        .await;
+        worker.stop_fetching();
+        poll_fn(|context| {
+            poll_handlers(config, &mut running, context);
+            if running.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+        let closed = worker.close().await.map_err(|error| config.error(None, error));
+        outcome.and(closed)
+    }
+
+    /// Fills the free places with new jobs. Is ready only with an error that ends the run.
+    fn start_jobs<F>(
+        &self,
+        worker: &QueueWorker,
+        running: &mut Vec<Running<F>>,
+        handler: &mut impl FnMut(Job) -> F,
+        context: &mut Context<'_>,
+    ) -> Poll<QueueError> {
+        // A death is blamed on an isolated job, so no further job may start beside it.
+        while running.len() < self.concurrency && (running.is_empty() || !worker.holds_isolated()) {
+            let jobs =
+                match std::task::ready!(worker.poll(context, self.concurrency - running.len())) {
+                    Ok(jobs) => jobs,
+                    Err(error) if error.error.may_retry() || !error.error.is_definite() => {
+                        tracing::warn!(%error, "a worker gets no jobs, and keeps trying");
+                        continue;
+                    }
+                    Err(error) => return Poll::Ready(error),
+                };
+            for mut job in jobs {
+                let outstanding = job.leave_answer_to_runner();
+                match catch_unwind(AssertUnwindSafe(|| Box::pin(handler(job)))) {
+                    Ok(handler) => running.push(Running { handler, job: outstanding }),
+                    Err(_) => answer(&self.config, outstanding, Err(PANICKED.into())),
+                }
+            }
+            // The new handlers need their first poll.
+            context.waker().wake_by_ref();
+        }
+        Poll::Pending
+    }
+
+    /// Runs blocking handlers on as many threads as the concurrency, until `shutdown` is true.
+    ///
+    /// ```no_run
+    /// # use std::sync::atomic::AtomicBool;
+    /// static SHUTDOWN: AtomicBool = AtomicBool::new(false);
+    /// let runner = corelog::Builder::from_env().connect()?.worker("thumbnails").concurrency(4);
+    /// runner.run_on_threads(&SHUTDOWN, |job| Ok(std::fs::write("last", job.value().unwrap_or_default())?))?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`run_until`](Self::run_until).
+    ///
+    /// # Panics
+    /// If the system refuses a thread.
+    pub fn run_on_threads(
+        self,
+        shutdown: &AtomicBool,
+        handler: impl Fn(Job) -> JobResult + Sync,
+    ) -> Result<(), QueueError> {
+        let (sender, tasks) = channel::<Task>();
+        let (tasks, config) = (Mutex::new(tasks), self.config.clone());
+        let shared = Arc::clone(&self.client.inner.shared);
+        std::thread::scope(|scope| {
+            for _ in 0..self.concurrency {
+                scope.spawn(|| work_off(&tasks, &handler));
+            }
+            let flag = poll_fn(|_| match shutdown.load(Ordering::Relaxed) {
+                true => Poll::Ready(()),
+                false => Poll::Pending,
+            });
+            // The threads end when this future is dropped with its sender.
+            let mut run = pin!(self.run_until(flag, move |job| {
+                let result = Arc::new(Signal::default());
+                sender.send((job, Arc::clone(&result))).expect("the receiver outlives the threads");
+                poll_fn(move |context| result.poll(context))
+            }));
+            loop {
+                let waited = shared.block_until(Some(Instant::now() + FLAG_PERIOD), &mut run);
+                if let Some(outcome) = waited.map_err(|error| config.error(None, error))? {
+                    return outcome;
+                }
+            }
+        })
+    }
+}
+
+const PANICKED: &str = "the handler has panicked";
+
+/// Polls each handler once, and answers the jobs of those that have ended.
+fn poll_handlers<F: Future<Output = JobResult>>(
+    config: &QueueConfig,
+    running: &mut Vec<Running<F>>,
+    context: &mut Context<'_>,
+) {
+    for Running { mut handler, job } in std::mem::take(running) {
+        match catch_unwind(AssertUnwindSafe(|| handler.as_mut().poll(context))) {
+            Ok(Poll::Pending) => running.push(Running { handler, job }),
+            Ok(Poll::Ready(result)) => answer(config, job, result),
+            Err(_) => answer(config, job, Err(PANICKED.into())),
+        }
+    }
+}
+
+fn answer(config: &QueueConfig, job: Outstanding, result: JobResult) {
+    match result {
+        Ok(()) => job.answer(&Ack::Accept),
+        Err(error) => {
+            let (topic, queue, receipt) = (&config.topic, &config.queue, job.receipt());
+            tracing::warn!(topic, queue, %receipt, %error, "a job has failed");
+            job.answer(&Ack::Release(None));
+        }
+    }
+}
+
+/// The life of one thread.
+fn work_off(tasks: &Mutex<Receiver<Task>>, handler: &impl Fn(Job) -> JobResult) {
+    // The closure releases the lock before the handler runs.
+    let next = || tasks.lock().unwrap_or_else(PoisonError::into_inner).recv().ok();
+    while let Some((job, result)) = next() {
+        let outcome = catch_unwind(AssertUnwindSafe(|| handler(job)));
+        result.set(outcome.unwrap_or_else(|_| Err(PANICKED.into())));
+    }
+}
