@@ -1,7 +1,7 @@
 //! The records that a queue has read and left in the log, because they are due later than those in its window.
 //!
 //! Only the lowest rank of each *zone* of 1,024 offsets stays in memory. A *sweep* reads the zones again in the order of
-//! the log, and offers their records to the window. It skips zones whose records the window would refuse.
+//! the log, and offers their records to the window. It skips zones, and the rest of a zone, whose records the window would refuse.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -33,6 +33,8 @@ struct Sweep {
     zones: BTreeMap<u64, Rank>,
     lowest: Rank,
     next: Offset,
+    /// Lower bound of the due times from `next` on: no record is due before its append. `None`: unknown.
+    next_time: Option<Wall>,
 }
 
 impl Spilled {
@@ -60,8 +62,12 @@ impl Spilled {
             && let Some(lowest) =
                 self.lowest.take_if(|lowest| lowest.due <= later(now, SWEEP_LEAD_MS))
         {
-            self.sweep =
-                Some(Sweep { zones: std::mem::take(&mut self.zones), lowest, next: Offset(0) });
+            self.sweep = Some(Sweep {
+                zones: std::mem::take(&mut self.zones),
+                lowest,
+                next: Offset(0),
+                next_time: None,
+            });
         }
     }
 
@@ -76,10 +82,12 @@ impl Spilled {
         while let Some((&zone, &lowest)) = sweep.zones.first_key_value() {
             sweep.next = finished.next_missing(sweep.next.max(Offset(zone * ZONE)));
             if sweep.next < head.min(Offset((zone + 1) * ZONE)) {
+                let unread = sweep.next_time.map(|due| Rank { due, offset: sweep.next });
+                let lowest = unread.map_or(lowest, |unread| unread.max(lowest));
                 if !self.takes(lowest, now) {
                     return Some(self.sweep.insert(sweep).next);
                 }
-                // The window would refuse the whole zone, so the zone waits for a later sweep.
+                // The window would refuse the rest of the zone, which so waits for a later sweep.
                 self.insert(lowest);
             }
             sweep.zones.pop_first();
@@ -87,10 +95,10 @@ impl Spilled {
         None
     }
 
-    /// A read has passed these offsets.
-    pub fn pass(&mut self, offsets: &Range<Offset>) {
+    /// A read has passed these offsets. No later record is due before `appended`.
+    pub fn pass(&mut self, offsets: &Range<Offset>, appended: Wall) {
         if let Some(sweep) = self.sweep.as_mut().filter(|sweep| offsets.contains(&sweep.next)) {
-            sweep.next = offsets.end;
+            (sweep.next, sweep.next_time) = (offsets.end, sweep.next_time.max(Some(appended)));
         }
     }
 

@@ -106,13 +106,13 @@ impl Window {
 
     /// A read has passed these offsets of a batch. The caller then offers the record at the last one, if there is any.
     pub fn pass(&mut self, offsets: Range<Offset>, appended: Wall) {
-        self.spilled.pass(&offsets);
+        self.spilled.pass(&offsets, appended);
         if offsets.contains(&self.head) && self.can_advance() {
             (self.head, self.head_time) = (offsets.end, self.head_time.max(Some(appended)));
         }
     }
 
-    /// Notes the key of an unfinished record. Returns false if the record waits for its key, or lies behind the head.
+    /// Notes the key of an unfinished record. Returns false if the record waits for its key, or if the head has not passed it yet.
     pub fn admit(&mut self, Rank { due, offset }: Rank, record: &Record<'_>) -> bool {
         match (&mut self.keys, record.key) {
             _ if offset >= self.head => false,
