@@ -82,9 +82,7 @@ impl Expired {
         if header.kind == EntryKind::LaneCheckpoint {
             self.checkpoints.insert(header.lane, header.lsn);
         }
-        for jobs in &content.removed_jobs {
-            jobs.add_to(self.removed_jobs.entry(partition.without_queue_state()).or_default());
-        }
+        self.note_removed_jobs(partition, content);
         for (partition, start) in &content.starts {
             let known = self.starts.entry(*partition).or_default();
             *known = (*start).max(*known);
@@ -98,6 +96,13 @@ impl Expired {
                 self.records.insert((partition, record.offset), *record);
                 self.latest.insert((partition, record.key), record.offset);
             }
+        }
+    }
+
+    /// Notes the removed jobs in a committed entry of a state partition.
+    pub fn note_removed_jobs(&mut self, partition: PartitionId, content: &Content) {
+        for jobs in &content.removed_jobs {
+            jobs.add_to(self.removed_jobs.entry(partition.without_queue_state()).or_default());
         }
     }
 

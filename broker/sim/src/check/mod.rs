@@ -106,6 +106,13 @@ impl Checks {
             self.disks.on_durable_write(broker, before, bytes, &self.commits.expired)?
         {
             self.commits.on_durable(broker, &header, id, &self.disks)?;
+            // After damage, only replies tell this checker of commits, and no reply follows removed jobs. A single broker has
+            // committed what is durable.
+            if self.disks.is_damaged
+                && let Some(known) = self.disks.known(header.lane.0, id.epoch, header.lsn.0)
+            {
+                self.commits.expired.note_removed_jobs(header.partition, &known.content);
+            }
         }
         Ok(())
     }
