@@ -13,10 +13,12 @@ pub use corelog_protocol::message::{
 
 /// Names the kind of a group, from its [`GroupSummary::protocol_type`]. The coordinator assigns the partitions of an
 /// `incremental` group. A group with Kafka's classic protocol is named with its type, such as `classic:connect`.
+/// The members of a `share` group are Kafka clients that work on the queues with the group's name.
 #[must_use]
 pub fn kind_name(protocol_type: &str) -> String {
     match protocol_type {
         "" => "incremental".into(),
+        corelog_protocol::message::SHARE_PROTOCOL_TYPE => "share".into(),
         _ => format!("classic:{protocol_type}"),
     }
 }

@@ -27,7 +27,7 @@ pub const FRAME_VERSION: u8 = 1;
 macro_rules! frame_kinds {
     ($( $(#[$doc:meta])* $name:ident = $number:literal, )*) => {
         /// Type of a frame. Reserved ranges: 9 to 15 session, 23 to 31 data, 44 to 47 topics,
-        /// 76 to 95 groups, 104 to 127 queues, 138 to 175 replication and metadata.
+        /// 76 to 95 groups, 104 to 127 queues, 139 to 175 replication and metadata.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[repr(u8)]
         pub enum FrameKind {
@@ -204,6 +204,8 @@ frame_kinds! {
     PeerSurveyReply = 136,
     /// A broker's report about itself, for the health evaluation.
     PeerHealth = 137,
+    /// A client's request for a partition that the receiver leads. The reply is an ordinary frame, on the same connection.
+    PeerRelay = 138,
 }
 
 impl FrameKind {

@@ -5,7 +5,8 @@
 use corelog_controller::view::View;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
-    DeleteRecords, EditAction, GroupRequest, GroupReset, QueueEdit, QueueReply, QueueRequest, Space,
+    DeleteRecords, EditAction, GroupRequest, GroupReset, QueueConfigure, QueueEdit, QueueReply,
+    QueueRequest, Space,
 };
 
 use crate::kafka_group::{ConsumerReply, ConsumerRequest, KafkaGroupReply, KafkaGroupRequest};
@@ -101,6 +102,8 @@ fn describe_kafka_group_change(view: &View, request: &KafkaGroupRequest) -> Opti
         | ConsumerRequest::FetchOffsets(_)
         | ConsumerRequest::Heartbeat(_)
         | ConsumerRequest::Describe => None,
+        // The changes of the group's queues have their own lines.
+        ConsumerRequest::Share(_) => None,
         ConsumerRequest::DeleteOffsets(partitions) if partitions.is_empty() => None,
         ConsumerRequest::DeleteOffsets(partitions) => {
             let listed = partitions.iter().take(OFFSETS_MAX);
@@ -128,6 +131,9 @@ fn describe_queue_change(view: &View, request: &QueueRequest) -> Option<String> 
     let partition = || name_partition(view, request.partition());
     match request {
         QueueRequest::Fetch(_) | QueueRequest::Watch(_) | QueueRequest::Describe(_) => None,
+        QueueRequest::Configure(QueueConfigure { queue, start, restart: true, .. }) => {
+            Some(format!("restart queue {queue:?} of {} at offset {start}", partition()))
+        }
         QueueRequest::Configure(configure) => {
             let verb = if configure.replace { "alter" } else { "create" };
             let start = match (configure.start_at_end, configure.replay) {
@@ -186,6 +192,11 @@ fn describe_admin_change(view: &View, request: &AdminRequest) -> Option<String> 
             let edits: Vec<_> = change.edits.iter().map(ToString::to_string).collect();
             (!edits.is_empty()).then(|| edits.join(", "))
         }
+        AdminRequest::GroupAlter { group, edits, check_only } => {
+            let edits: Vec<_> = edits.iter().map(ToString::to_string).collect();
+            (!check_only).then(|| format!("alter group {group:?}: {}", edits.join(", ")))
+        }
+        AdminRequest::Relay(request) => request.to_request().describe_change(view),
         AdminRequest::Operate(operate) => {
             (!operate.check_only).then(|| format!("change the cluster: {:?}", operate.operation))
         }

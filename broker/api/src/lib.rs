@@ -19,6 +19,7 @@ mod caller;
 mod change;
 pub mod kafka_group;
 pub mod refusal;
+mod relay;
 mod reply;
 mod reply_bytes;
 mod request;
@@ -30,6 +31,7 @@ pub use access::{
 pub use caller::{Caller, Callers, ClientCaller, Ticket, Token};
 pub use change::ChangeOutcome;
 pub use refusal::Refusal;
+pub use relay::{LeaderRequest, Relay};
 pub use reply::{DirectoryReport, LiveView, Payload, ReplicaSize, Reply, Volume};
 pub use reply_bytes::{group_reply_bytes, queue_reply_bytes};
 pub use request::{

@@ -43,6 +43,8 @@ pub enum Reply {
     TopicDeleted(TopicId),
     /// A dry run has found no reason for a refusal.
     TopicChecked,
+    /// A group's configs are changed, or a dry run has found no reason for a refusal.
+    GroupAltered,
     /// The version of the metadata with which the operation started, or the precondition that failed.
     Operated(Result<u64, FailedPrecondition>),
     /// Sent when the other brokers have the change too, or after a bounded wait.

@@ -5,6 +5,7 @@ use std::ops::Range;
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Monotonic;
 use corelog_base::limits::FRAME_BYTES_HARD;
+use corelog_controller::GroupConfigEdit;
 use corelog_protocol::ids::{PartitionId, TopicId};
 use corelog_protocol::message::{
     ACCESS_ENTRY_BYTES_MAX, AccessChange, AccessDescribe, DeleteRecords, Fetch, GroupRequest,
@@ -13,6 +14,7 @@ use corelog_protocol::message::{
 };
 use corelog_protocol::produce::Produce;
 
+use crate::LeaderRequest;
 use crate::kafka_group::KafkaGroupRequest;
 
 /// A request to a broker. Large and rare kinds are boxed, so that a produce request moves few bytes.
@@ -91,6 +93,14 @@ pub enum AdminRequest {
     TopicDeleteById(TopicId),
     /// A dry run of a creation or an alteration. Has no native frame.
     TopicCheck(TopicCheck),
+    /// Sets or deletes configs of a share group. Has no native frame.
+    GroupAlter {
+        group: String,
+        edits: Vec<GroupConfigEdit>,
+        check_only: bool,
+    },
+    /// Passes a request to the other broker that leads its partition. Has no native frame.
+    Relay(LeaderRequest),
     Operate(Operate),
     /// Changes users, roles and rules.
     AccessChange(AccessChange),

@@ -7,11 +7,12 @@ use corelog_controller::{ConfigEdit, ConfigError, TopicConfigs, TopicSettings};
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
     ACCESS_EDITS_MAX, AccessChange, AccessEdit, ConfigAction, ConfigChange, FETCH_PARTITIONS_MAX,
-    Fetch, GROUPS_TOPIC, GroupRequest, LANE_REPLICAS_MAX, Operation, QueueRequest,
-    TOPIC_CONFIGS_MAX, TopicAlter, TopicCreate,
+    Fetch, GROUP_NAME_BYTES_MAX, GROUPS_TOPIC, GroupRequest, LANE_REPLICAS_MAX, Operation,
+    QueueRequest, TOPIC_CONFIGS_MAX, TopicAlter, TopicCreate, is_queue_name,
 };
 use corelog_protocol::{ErrorCode, MalformedError};
 
+use crate::kafka_group::SHARE_GROUP_NAME_RULE;
 use crate::refusal::{AUDIT_TOPIC_RESERVED, INTERNAL_TOPIC};
 use crate::{AdminRequest, FetchDialect, Refusal, Request, TopicCheck};
 
@@ -208,6 +209,14 @@ fn validate_admin(request: &AdminRequest) -> Result<(), Invalid> {
                 _ => Ok(()),
             };
         }
+        AdminRequest::GroupAlter { group, edits, .. } => {
+            let is_name = (1..=GROUP_NAME_BYTES_MAX).contains(&group.len());
+            return match is_queue_name(group) || is_name && edits.is_empty() {
+                true => validate_config_count(edits.len()),
+                false => refuse(ErrorCode::InvalidConfig, SHARE_GROUP_NAME_RULE),
+            };
+        }
+        AdminRequest::Relay(request) => return request.to_request().validate_contents(),
         AdminRequest::AccessChange(change) => return validate_access_change(change),
         // Without partitions, the request asks for the directories alone.
         AdminRequest::Directories(partitions) => {

@@ -191,7 +191,7 @@ pub use corelog_protocol::message::{PARTITIONS_PER_TOPIC_MAX, TOPIC_NAME_BYTES_M
 /// the whole list in memory.
 pub const TOPICS_MAX: usize = 20_000;
 pub const PARTITIONS_MAX: u32 = 200_000;
-/// Configs of all topics together, each counted as its value and 3 bytes. That is 157 bytes for each of `TOPICS_MAX`
+/// Configs of all topics and groups together, each counted as its value and 3 bytes. That is 157 bytes for each of `TOPICS_MAX`
 /// topics, whose retention and compaction take at most 127.
 pub const CONFIG_BYTES_MAX: usize = 3 << 20;
 /// Users, members of roles and rules together, as stored. That is all the room which the largest image leaves in a frame.

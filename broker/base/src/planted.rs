@@ -106,6 +106,10 @@ pub enum Bug {
     CommitGoesBack,
     /// A Kafka client's commit of a lower offset is confirmed, and changes nothing.
     LowerKafkaCommitIgnored,
+    /// An answer that names no lease ends the lease of any worker.
+    OtherWorkersAnswerAccepted,
+    /// Each fetch of a share session gives back the records that its member holds.
+    ShareLeasesTakenForLost,
     /// A commit stores the offset after the requested one.
     CommitOneTooHigh,
     /// A coordinator answers before the group's records are committed.
@@ -329,6 +333,10 @@ impl Bug {
         Bug::UnfinishedJobRemoved,
         Bug::StateRefusedOnFullDisk,
     ];
+
+    /// Bugs of share groups, caught by the simulator with `--queues --kafka`.
+    pub const SHARE_GROUPS: &[Bug] =
+        &[Bug::OtherWorkersAnswerAccepted, Bug::ShareLeasesTakenForLost];
 
     /// Bugs of access control (I20, I21), caught by the simulator with `--secure`.
     pub const ACCESS: &[Bug] = &[

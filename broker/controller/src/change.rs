@@ -20,6 +20,7 @@
 //! tag 16 decided:       version u64, outcome u8, topic u32 (only for outcome 0, else 0), precondition (only for outcome 8)
 //! tag 17 refused:       code u16, retry_after_ms u32
 //! tag 19 TopicSetQueues: topic u32, digest u32
+//! tag 20 GroupAlter:    group, count u32, count x edit
 //! outcomes: 0 done, 1 applied, 2 topic exists, 3 unknown topic, 4 invalid, 5 fewer partitions, 6 limit reached,
 //!           7 dry run succeeded, 8 failed precondition, 9 to 11 keys would move, 12 quorum too small,
 //!           13 refused change of access, with its reason as u8
@@ -35,8 +36,9 @@ use corelog_protocol::ids::{LaneId, TopicId};
 use corelog_protocol::message::{AccessEdit, FailedPrecondition, Operation};
 
 use super::broker::BrokerRecord;
-use super::command::{Command, read_creator, read_name};
+use super::command::{Command, read_creator, read_group, read_name};
 use super::config::{ConfigEdit, TopicConfigs};
+use super::group_configs::GroupConfigEdit;
 use super::operation::{self, LiveCluster};
 use super::state::{Outcome, State};
 use super::topic::{KeyConflict, TopicChanges};
@@ -81,6 +83,11 @@ pub enum Change {
     TopicSetQueues {
         topic: TopicId,
         digest: u32,
+    },
+    /// Sets or deletes configs of a group.
+    GroupAlter {
+        group: Box<str>,
+        edits: Vec<GroupConfigEdit>,
     },
     /// Registers a broker or updates its record.
     BrokerRegister {
@@ -166,6 +173,9 @@ impl Change {
                 Some(found) if found.queues_digest == digest => Err(Outcome::Done(topic)),
                 Some(_) => Ok(Command::TopicSetQueues { topic, digest }),
             },
+            Self::GroupAlter { group, edits } => {
+                Ok(Command::GroupAlter { group: group.clone(), edits: edits.clone() })
+            }
             Self::BrokerRegister { record } => state.broker_register(record),
             Self::Access { now, edits } => match state.access().edited(edits, *now) {
                 Ok(_) => Ok(Command::Access { now: *now, edits: edits.clone() }),
@@ -207,6 +217,7 @@ impl Variants for Change {
             Self::TopicExtend { .. } => 18,
             Self::TopicSetOrdered { .. } => 12,
             Self::TopicSetQueues { .. } => 19,
+            Self::GroupAlter { .. } => 20,
             Self::TopicDeleteById { .. } => 13,
             Self::Access { .. } => 14,
             Self::Operate { operation, .. } => operation.tag(),
@@ -239,6 +250,10 @@ impl Variants for Change {
                 writer.put(is_ordered);
             }
             Self::TopicSetQueues { topic, digest } => writer.put(&(*topic, *digest)),
+            Self::GroupAlter { group, edits } => {
+                writer.put(group);
+                writer.put(edits);
+            }
             Self::Access { now, edits } => {
                 writer.put(now);
                 writer.put(edits);
@@ -272,6 +287,7 @@ impl Variants for Change {
             },
             12 => Self::TopicSetOrdered { topic: reader.get()?, is_ordered: reader.get()? },
             19 => Self::TopicSetQueues { topic: reader.get()?, digest: reader.get()? },
+            20 => Self::GroupAlter { group: read_group(reader)?, edits: reader.get()? },
             13 => Self::TopicDeleteById { topic: reader.get()? },
             14 => Self::Access { now: reader.get()?, edits: reader.get()? },
             _ => Self::Operate {
@@ -396,6 +412,7 @@ mod tests {
             Change::BrokerRegister { record },
             Change::TopicSetOrdered { topic: TopicId(3), is_ordered: true },
             Change::TopicSetQueues { topic: TopicId(3), digest: 64 },
+            Change::GroupAlter { group: "mails".into(), edits: Vec::new() },
             Change::Access {
                 now: Wall(5),
                 edits: vec![AccessEdit::DeleteUser { name: "a".into() }],

@@ -23,6 +23,7 @@
 //! tag 22 Access:            now i64, count u32, count x edit    and for these edits
 //! tag 23 TopicCreateAs:     creator, then as tag 2
 //! tag 24 TopicSetQueues: topic u32, digest u32
+//! tag 25 GroupAlter:        group, count u32, count x edit      see `group_configs.rs`
 //! configs:  count u8, count x (key u8, value)                   the keys are in `config/key.rs`
 //! edits:    count u32, count x (action u8, key u8, value)
 //! changes:  for each setting 0 u8, or 1 u8 and the new value; then force u8. The settings: partitions u32,
@@ -41,10 +42,11 @@ use corelog_base::codec::{self, DecodeError, Reader, variants};
 use corelog_base::io::time::Wall;
 use corelog_protocol::access::Principal;
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Position, TopicId};
-use corelog_protocol::message::{AccessEdit, PasswordVerifier};
+use corelog_protocol::message::{AccessEdit, GROUP_NAME_BYTES_MAX, PasswordVerifier};
 
 use super::broker::BrokerRecord;
 use super::config::{ConfigEdit, TopicConfigs};
+use super::group_configs::GroupConfigEdit;
 use super::lane::{LaneReplica, is_valid_replica_set};
 use super::topic::{TopicChanges, is_valid_name};
 
@@ -99,6 +101,11 @@ pub enum Command {
     TopicSetQueues {
         topic: TopicId,
         digest: u32,
+    },
+    /// Sets or deletes configs of a group, which need not exist.
+    GroupAlter {
+        group: Box<str>,
+        edits: Vec<GroupConfigEdit>,
     },
     /// Registers a broker: at its first start, and after each change of its record.
     BrokerRegister {
@@ -219,6 +226,7 @@ variants!(Command {
     22 => Access { now, edits },
     23 => TopicCreateAs { creator(read_creator), name(read_name), configs, lanes },
     24 => TopicSetQueues { topic, digest },
+    25 => GroupAlter { group(read_group), edits },
 });
 
 fn read_sets(reader: &mut Reader<'_>) -> Result<Vec<Arc<[LaneReplica]>>, DecodeError> {
@@ -231,6 +239,11 @@ fn read_set(reader: &mut Reader<'_>) -> Result<Arc<[LaneReplica]>, DecodeError> 
 
 pub(super) fn read_creator(reader: &mut Reader<'_>) -> Result<Principal, DecodeError> {
     reader.get_if(Principal::is_identity)
+}
+
+pub(super) fn read_group(reader: &mut Reader<'_>) -> Result<Box<str>, DecodeError> {
+    let name = reader.text()?;
+    (1..=GROUP_NAME_BYTES_MAX).contains(&name.len()).then(|| name.into()).ok_or(DecodeError)
 }
 
 /// Refuses an invalid name early: no topic can have it.

@@ -19,6 +19,7 @@ use super::access::{AccessError, AccessTable};
 use super::broker::BrokerRecord;
 use super::command::Command;
 use super::config::{ConfigEdit, ConfigKey, TopicConfigs};
+use super::group_configs::{GroupConfigEdit, GroupConfigs};
 use super::lane::{LaneRecord, LaneReplica};
 use super::placement;
 use super::topic::{
@@ -31,7 +32,7 @@ use super::topic::{
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
     Done(TopicId),
-    /// The change of brokers, lanes or access is in force.
+    /// The change of brokers, lanes, access or a group's configs is in force.
     Applied,
     TopicExists,
     UnknownTopic,
@@ -76,7 +77,9 @@ pub struct State {
     topic_by_range: RedBlackTreeMapSync<PartitionId, TopicId>,
     /// Number of partitions per lane without deleted ones, indexed like `lanes`.
     partition_counts: Vec<u32>,
-    /// Size of the configs of all topics in an image.
+    /// Only the groups that have configs.
+    group_configs: RedBlackTreeMapSync<Box<str>, GroupConfigs>,
+    /// Size of the configs of all topics and groups in an image.
     config_bytes: usize,
     next_topic: u32,
     next_partition: u32,
@@ -140,6 +143,19 @@ impl State {
     }
     pub fn topic_with_id(&self, id: TopicId) -> Option<&Arc<Topic>> {
         self.topics.get(&id)
+    }
+
+    /// True if a topic has had this id, and was deleted.
+    pub fn is_topic_deleted(&self, id: TopicId) -> bool {
+        id.0 < self.next_topic && !self.topics.contains_key(&id)
+    }
+    /// `None` if no config is set for the group.
+    pub fn group_configs(&self, group: &str) -> Option<&GroupConfigs> {
+        self.group_configs.get(group)
+    }
+    /// The names of the groups that have configs, ascending.
+    pub fn configured_groups(&self) -> impl Iterator<Item = &str> {
+        self.group_configs.keys().map(|name| &**name)
     }
 
     /// Topics sorted by name, starting behind `after`.
@@ -298,6 +314,7 @@ impl State {
             Command::TopicSetQueues { topic, digest } => {
                 self.mark_topic(*topic, |topic| topic.queues_digest = *digest)
             }
+            Command::GroupAlter { group, edits } => self.alter_group(group, edits),
             Command::BrokerRegister { record } => self.register(record),
             Command::BrokerRemove { id } => self.remove_broker(*id),
             Command::LaneFence { lane, epoch } => self.fence_lane(*lane, *epoch),
@@ -417,6 +434,23 @@ impl State {
         }
         self.topics.insert_mut(id, Arc::new(topic));
         Outcome::Done(id)
+    }
+
+    fn alter_group(&mut self, group: &str, edits: &[GroupConfigEdit]) -> Outcome {
+        let mut configs = self.group_configs(group).cloned().unwrap_or_default();
+        let others_bytes = self.config_bytes - configs.stored_bytes(group);
+        edits.iter().for_each(|edit| configs.edit(edit));
+        let config_bytes = others_bytes + configs.stored_bytes(group);
+        if config_bytes > CONFIG_BYTES_MAX {
+            return Outcome::LimitReached;
+        }
+        self.config_bytes = config_bytes;
+        if configs.is_empty() {
+            self.group_configs.remove_mut(group);
+        } else {
+            self.group_configs.insert_mut(group.into(), configs);
+        }
+        Outcome::Applied
     }
 
     /// Changes what the metadata knows about a topic's queues.

@@ -152,6 +152,7 @@ pub fn message(input: &[u8]) {
         Some(FrameKind::PeerHello) => decode!(fixed PeerHello),
         Some(FrameKind::PeerHelloReply) => decode!(fixed PeerHelloReply),
         Some(FrameKind::PeerSurvey | FrameKind::PeerSurveyReply) => decode_survey(control),
+        Some(FrameKind::PeerRelay) => decode_relay(control),
         // These use the broker's own codecs.
         Some(
             FrameKind::PeerMetadata
@@ -163,6 +164,12 @@ pub fn message(input: &[u8]) {
         )
         | None => {}
     }
+}
+
+fn decode_relay(control: &[u8]) {
+    let mut bytes = control.to_vec();
+    repair_body(&mut bytes);
+    _ = corelog_api::Relay::decode(&bytes);
 }
 
 /// Decodes the questions and reports about replication and applied metadata, after repairing their checksum.

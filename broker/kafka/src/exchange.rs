@@ -27,10 +27,11 @@ use corelog_controller::view::View;
 use corelog_protocol::batch::BatchHeader;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::Offset;
+use corelog_protocol::message::{QueueRequest, QueueWatch};
 
 use crate::codec::{DecodeError, Encoded};
-use crate::message::RequestHeader;
-use crate::{Identity, Settings, translate};
+use crate::message::{Api, RequestHeader, ShareAcknowledgeRequest, ShareFetchRequest};
+use crate::{Identity, Settings, ShareSession, translate};
 
 /// Calls of [`Broker::call_all`] that are open at once. A shard lets 64 deletions of records wait.
 pub(crate) const OPEN_CALLS_MAX: usize = 32;
@@ -104,6 +105,7 @@ struct Mailbox {
     fetch_throttle_ms: i32,
     withholds_records: bool,
     denial: FirstDenial,
+    share: Option<ShareSession>,
 }
 
 /// The first right that a translation has found missing. As for a native request, only that one is reported.
@@ -151,6 +153,7 @@ impl Exchange {
             fetch_throttle_ms: 0,
             withholds_records: false,
             denial: FirstDenial::None,
+            share: None,
         });
         let Surroundings { identity, settings, .. } = shard;
         let subject = shard.grants.subject().cloned().unwrap_or_default();
@@ -160,6 +163,16 @@ impl Exchange {
         let decoded_bytes = heap_bytes_max - reader.heap_bytes_left();
         broker.mailbox().held_bytes = EXCHANGE_BYTES + 3 * decoded_bytes;
         Ok(Self { translating, broker, pieces: Vec::new() })
+    }
+
+    /// Gives the exchange the share session of its connection, which is created for the first request that needs one.
+    /// Call it before the first [`Self::poll`].
+    pub fn attach(&mut self, share: &mut Option<ShareSession>) {
+        if [ShareFetchRequest::KEY, ShareAcknowledgeRequest::KEY]
+            .contains(&self.broker.header().key)
+        {
+            self.broker.mailbox().share = Some(share.get_or_insert_default().clone());
+        }
     }
 
     /// Sets the time for which the response to a Fetch tells the client to wait, because of a quota.
@@ -193,7 +206,9 @@ impl Exchange {
 
     /// Takes the next request for `dispatch`, with the number that its result must have.
     pub fn take_call(&mut self) -> Option<(u64, Request)> {
-        self.broker.mailbox().calls.pop_front()
+        let Mailbox { calls, share, .. } = &mut *self.broker.mailbox();
+        let mut calls = std::iter::from_fn(|| calls.pop_front());
+        calls.find(|(number, _)| share.as_ref().is_none_or(|share| share.admit_call(*number)))
     }
 
     /// Takes the denial that the translation has answered by itself, without `dispatch`.
@@ -382,11 +397,26 @@ impl Broker {
         std::mem::take(&mut self.mailbox().fetched)
     }
 
+    pub(crate) fn share_session(&self) -> ShareSession {
+        self.mailbox().share.get_or_insert_default().clone()
+    }
+
+    /// Begins a watch whose result goes to the share session. It is dropped if the exchange ends without another wait.
+    pub(crate) fn begin_watch(&self, watch: QueueWatch) {
+        let number = ShareSession::watch_number(watch.partition);
+        let request = Request::Queue(Box::new(QueueRequest::Watch(watch)));
+        self.mailbox().calls.push_back((number, request));
+    }
+
     pub async fn sleep(&self, duration: Nanos) {
-        let until = self.now().monotonic + duration;
+        self.wait(self.now().monotonic + duration, || false).await;
+    }
+
+    /// Waits until a time, or until a poll finds that the wait `is_over`.
+    pub async fn wait(&self, until: Monotonic, mut is_over: impl FnMut() -> bool) {
         poll_fn(|_| {
             let mut mailbox = self.mailbox();
-            if mailbox.now.monotonic >= until {
+            if mailbox.now.monotonic >= until || is_over() {
                 return Poll::Ready(());
             }
             mailbox.wake_at = Some(until);

@@ -10,6 +10,7 @@
 //! | `produce` | Produce: read as a stream, pipelined, and answered in order |
 //! | `exchange` | any other request: an `async fn` that the shard polls within its step |
 //! | `translate` | those functions, and the table of the APIs that the broker announces |
+//! | `share_session` | what a connection remembers between the fetches of a share group's member |
 //! | `access` | what the client of an exchange may do |
 //! | [`ids`] | Kafka's names for the cluster, topics and partitions |
 
@@ -23,6 +24,7 @@ pub mod ids;
 pub mod message;
 mod produce;
 mod settings;
+mod share_session;
 mod translate;
 
 pub use error::KafkaError;
@@ -30,4 +32,5 @@ use exchange::Broker;
 pub use exchange::{Exchange, Progress, Surroundings};
 pub use produce::{BatchToAppend, Finished, ProduceStep, Produces};
 pub use settings::{GroupTimes, Identity, Settings};
+pub use share_session::ShareSession;
 pub use translate::{Translation, translations};

@@ -92,7 +92,7 @@ struct Options {
     /// Adds work queues to the workload. With --planted: plants the bugs of queues.
     #[arg(long)]
     queues: bool,
-    /// Adds Kafka's clients to the workload. With --planted: plants the bugs that only they can show.
+    /// Adds Kafka's clients to the workload, and with --queues a share group. With --planted: plants the bugs that only they can show.
     #[arg(long)]
     kafka: bool,
     /// Gives the brokers a cluster key, and adds an intruder whose password and rights change. With --planted: plants
@@ -236,6 +236,7 @@ fn known_bugs() -> impl Iterator<Item = Bug> {
         Bug::CONSENSUS,
         Bug::GROUPS,
         Bug::QUEUES,
+        Bug::SHARE_GROUPS,
         Bug::ACCESS,
         KAFKA_BUGS,
         RARE_KAFKA_BUGS,
@@ -410,6 +411,7 @@ fn planted(options: &Options) -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
     let bugs = match options.brokers {
         _ if options.secure => Bug::ACCESS,
+        _ if options.kafka && options.queues => Bug::SHARE_GROUPS,
         _ if options.kafka => KAFKA_BUGS,
         _ if options.groups && options.queues => &[Bug::GROUPS, Bug::QUEUES].concat()[..],
         _ if options.groups => Bug::GROUPS,

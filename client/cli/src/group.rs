@@ -174,6 +174,12 @@ fn describe(
             "missing_topics": reply.missing_topics, "standstill": standstill, "loss": loss,
         }));
     }
+    if reply.protocol_type == corelog_protocol::message::SHARE_PROTOCOL_TYPE {
+        output.line(&format!(
+            "group {group} is a share group: see its jobs with `corelog queue describe TOPIC --queue {group}`"
+        ))?;
+        return print(output, &["member", "client_id", "host", "rack", "topics"], members);
+    }
     let is_classic = !reply.protocol_type.is_empty();
     output.line(&if is_classic {
         let (kind, protocol) = (cell(&json!(kind)), cell(&json!(reply.protocol)));

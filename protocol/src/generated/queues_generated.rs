@@ -906,6 +906,8 @@ impl<'a> QueueStatus<'a> {
   pub const VT_UNCOUNTED: ::flatbuffers::VOffsetT = 30;
   pub const VT_OVERDUE_MS: ::flatbuffers::VOffsetT = 32;
   pub const VT_IS_OUT_OF_MEMORY: ::flatbuffers::VOffsetT = 34;
+  pub const VT_FIRST_UNFINISHED: ::flatbuffers::VOffsetT = 36;
+  pub const VT_OWN_SETTINGS: ::flatbuffers::VOffsetT = 38;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -917,6 +919,7 @@ impl<'a> QueueStatus<'a> {
     args: &'args QueueStatusArgs<'args>
   ) -> ::flatbuffers::WIPOffset<QueueStatus<'bldr>> {
     let mut builder = QueueStatusBuilder::new(_fbb);
+    builder.add_first_unfinished(args.first_unfinished);
     builder.add_overdue_ms(args.overdue_ms);
     builder.add_uncounted(args.uncounted);
     builder.add_delayed(args.delayed);
@@ -929,6 +932,7 @@ impl<'a> QueueStatus<'a> {
     builder.add_retrying(args.retrying);
     builder.add_leased(args.leased);
     builder.add_waiting(args.waiting);
+    if let Some(x) = args.own_settings { builder.add_own_settings(x); }
     if let Some(x) = args.oldest { builder.add_oldest(x); }
     if let Some(x) = args.settings { builder.add_settings(x); }
     if let Some(x) = args.queue { builder.add_queue(x); }
@@ -1049,6 +1053,20 @@ impl<'a> QueueStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(QueueStatus::VT_IS_OUT_OF_MEMORY, Some(false)).unwrap()}
   }
+  #[inline]
+  pub fn first_unfinished(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(QueueStatus::VT_FIRST_UNFINISHED, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn own_settings(&self) -> Option<QueueSettings<'a>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<QueueSettings>>(QueueStatus::VT_OWN_SETTINGS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for QueueStatus<'_> {
@@ -1073,6 +1091,8 @@ impl ::flatbuffers::Verifiable for QueueStatus<'_> {
      .visit_field::<u64>("uncounted", Self::VT_UNCOUNTED, false)?
      .visit_field::<u64>("overdue_ms", Self::VT_OVERDUE_MS, false)?
      .visit_field::<bool>("is_out_of_memory", Self::VT_IS_OUT_OF_MEMORY, false)?
+     .visit_field::<u64>("first_unfinished", Self::VT_FIRST_UNFINISHED, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<QueueSettings>>("own_settings", Self::VT_OWN_SETTINGS, false)?
      .finish();
     Ok(())
   }
@@ -1094,6 +1114,8 @@ pub struct QueueStatusArgs<'a> {
     pub uncounted: u64,
     pub overdue_ms: u64,
     pub is_out_of_memory: bool,
+    pub first_unfinished: u64,
+    pub own_settings: Option<::flatbuffers::WIPOffset<QueueSettings<'a>>>,
 }
 impl<'a> Default for QueueStatusArgs<'a> {
   #[inline]
@@ -1115,6 +1137,8 @@ impl<'a> Default for QueueStatusArgs<'a> {
       uncounted: 0,
       overdue_ms: 0,
       is_out_of_memory: false,
+      first_unfinished: 0,
+      own_settings: None,
     }
   }
 }
@@ -1189,6 +1213,14 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueStatusBuilder<'a, 'b, A>
     self.fbb_.push_slot::<bool>(QueueStatus::VT_IS_OUT_OF_MEMORY, is_out_of_memory, false);
   }
   #[inline]
+  pub fn add_first_unfinished(&mut self, first_unfinished: u64) {
+    self.fbb_.push_slot::<u64>(QueueStatus::VT_FIRST_UNFINISHED, first_unfinished, 0);
+  }
+  #[inline]
+  pub fn add_own_settings(&mut self, own_settings: ::flatbuffers::WIPOffset<QueueSettings<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<QueueSettings>>(QueueStatus::VT_OWN_SETTINGS, own_settings);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueStatusBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     QueueStatusBuilder {
@@ -1222,6 +1254,8 @@ impl ::core::fmt::Debug for QueueStatus<'_> {
       ds.field("uncounted", &self.uncounted());
       ds.field("overdue_ms", &self.overdue_ms());
       ds.field("is_out_of_memory", &self.is_out_of_memory());
+      ds.field("first_unfinished", &self.first_unfinished());
+      ds.field("own_settings", &self.own_settings());
       ds.finish()
   }
 }
@@ -1251,6 +1285,8 @@ impl<'a> QueueFetch<'a> {
   pub const VT_LOST_START: ::flatbuffers::VOffsetT = 18;
   pub const VT_LOST_END: ::flatbuffers::VOffsetT = 20;
   pub const VT_HOLDS_ISOLATED: ::flatbuffers::VOffsetT = 22;
+  pub const VT_LEAVES: ::flatbuffers::VOffsetT = 24;
+  pub const VT_BYTES_MAX: ::flatbuffers::VOffsetT = 26;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -1266,10 +1302,12 @@ impl<'a> QueueFetch<'a> {
     builder.add_lost_start(args.lost_start);
     builder.add_number(args.number);
     builder.add_worker(args.worker);
+    builder.add_bytes_max(args.bytes_max);
     builder.add_records_max(args.records_max);
     if let Some(x) = args.acks { builder.add_acks(x); }
     if let Some(x) = args.queue { builder.add_queue(x); }
     builder.add_partition(args.partition);
+    builder.add_leaves(args.leaves);
     builder.add_holds_isolated(args.holds_isolated);
     builder.add_pipelined(args.pipelined);
     builder.finish()
@@ -1346,6 +1384,20 @@ impl<'a> QueueFetch<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(QueueFetch::VT_HOLDS_ISOLATED, Some(false)).unwrap()}
   }
+  #[inline]
+  pub fn leaves(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(QueueFetch::VT_LEAVES, Some(false)).unwrap()}
+  }
+  #[inline]
+  pub fn bytes_max(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(QueueFetch::VT_BYTES_MAX, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for QueueFetch<'_> {
@@ -1364,6 +1416,8 @@ impl ::flatbuffers::Verifiable for QueueFetch<'_> {
      .visit_field::<u64>("lost_start", Self::VT_LOST_START, false)?
      .visit_field::<u64>("lost_end", Self::VT_LOST_END, false)?
      .visit_field::<bool>("holds_isolated", Self::VT_HOLDS_ISOLATED, false)?
+     .visit_field::<bool>("leaves", Self::VT_LEAVES, false)?
+     .visit_field::<u32>("bytes_max", Self::VT_BYTES_MAX, false)?
      .finish();
     Ok(())
   }
@@ -1379,6 +1433,8 @@ pub struct QueueFetchArgs<'a> {
     pub lost_start: u64,
     pub lost_end: u64,
     pub holds_isolated: bool,
+    pub leaves: bool,
+    pub bytes_max: u32,
 }
 impl<'a> Default for QueueFetchArgs<'a> {
   #[inline]
@@ -1394,6 +1450,8 @@ impl<'a> Default for QueueFetchArgs<'a> {
       lost_start: 0,
       lost_end: 0,
       holds_isolated: false,
+      leaves: false,
+      bytes_max: 0,
     }
   }
 }
@@ -1444,6 +1502,14 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueFetchBuilder<'a, 'b, A> 
     self.fbb_.push_slot::<bool>(QueueFetch::VT_HOLDS_ISOLATED, holds_isolated, false);
   }
   #[inline]
+  pub fn add_leaves(&mut self, leaves: bool) {
+    self.fbb_.push_slot::<bool>(QueueFetch::VT_LEAVES, leaves, false);
+  }
+  #[inline]
+  pub fn add_bytes_max(&mut self, bytes_max: u32) {
+    self.fbb_.push_slot::<u32>(QueueFetch::VT_BYTES_MAX, bytes_max, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueFetchBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     QueueFetchBuilder {
@@ -1471,6 +1537,8 @@ impl ::core::fmt::Debug for QueueFetch<'_> {
       ds.field("lost_start", &self.lost_start());
       ds.field("lost_end", &self.lost_end());
       ds.field("holds_isolated", &self.holds_isolated());
+      ds.field("leaves", &self.leaves());
+      ds.field("bytes_max", &self.bytes_max());
       ds.finish()
   }
 }
@@ -1892,6 +1960,8 @@ impl<'a> QueueConfigure<'a> {
   pub const VT_REPLACE: ::flatbuffers::VOffsetT = 10;
   pub const VT_START_AT_END: ::flatbuffers::VOffsetT = 12;
   pub const VT_REPLAY: ::flatbuffers::VOffsetT = 14;
+  pub const VT_START: ::flatbuffers::VOffsetT = 16;
+  pub const VT_RESTART: ::flatbuffers::VOffsetT = 18;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -1903,9 +1973,11 @@ impl<'a> QueueConfigure<'a> {
     args: &'args QueueConfigureArgs<'args>
   ) -> ::flatbuffers::WIPOffset<QueueConfigure<'bldr>> {
     let mut builder = QueueConfigureBuilder::new(_fbb);
+    builder.add_start(args.start);
     if let Some(x) = args.settings { builder.add_settings(x); }
     if let Some(x) = args.queue { builder.add_queue(x); }
     builder.add_partition(args.partition);
+    builder.add_restart(args.restart);
     builder.add_replay(args.replay);
     builder.add_start_at_end(args.start_at_end);
     builder.add_replace(args.replace);
@@ -1955,6 +2027,20 @@ impl<'a> QueueConfigure<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(QueueConfigure::VT_REPLAY, Some(false)).unwrap()}
   }
+  #[inline]
+  pub fn start(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(QueueConfigure::VT_START, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn restart(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(QueueConfigure::VT_RESTART, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for QueueConfigure<'_> {
@@ -1969,6 +2055,8 @@ impl ::flatbuffers::Verifiable for QueueConfigure<'_> {
      .visit_field::<bool>("replace", Self::VT_REPLACE, false)?
      .visit_field::<bool>("start_at_end", Self::VT_START_AT_END, false)?
      .visit_field::<bool>("replay", Self::VT_REPLAY, false)?
+     .visit_field::<u64>("start", Self::VT_START, false)?
+     .visit_field::<bool>("restart", Self::VT_RESTART, false)?
      .finish();
     Ok(())
   }
@@ -1980,6 +2068,8 @@ pub struct QueueConfigureArgs<'a> {
     pub replace: bool,
     pub start_at_end: bool,
     pub replay: bool,
+    pub start: u64,
+    pub restart: bool,
 }
 impl<'a> Default for QueueConfigureArgs<'a> {
   #[inline]
@@ -1991,6 +2081,8 @@ impl<'a> Default for QueueConfigureArgs<'a> {
       replace: false,
       start_at_end: false,
       replay: false,
+      start: 0,
+      restart: false,
     }
   }
 }
@@ -2025,6 +2117,14 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueConfigureBuilder<'a, 'b,
     self.fbb_.push_slot::<bool>(QueueConfigure::VT_REPLAY, replay, false);
   }
   #[inline]
+  pub fn add_start(&mut self, start: u64) {
+    self.fbb_.push_slot::<u64>(QueueConfigure::VT_START, start, 0);
+  }
+  #[inline]
+  pub fn add_restart(&mut self, restart: bool) {
+    self.fbb_.push_slot::<bool>(QueueConfigure::VT_RESTART, restart, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueConfigureBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     QueueConfigureBuilder {
@@ -2048,6 +2148,8 @@ impl ::core::fmt::Debug for QueueConfigure<'_> {
       ds.field("replace", &self.replace());
       ds.field("start_at_end", &self.start_at_end());
       ds.field("replay", &self.replay());
+      ds.field("start", &self.start());
+      ds.field("restart", &self.restart());
       ds.finish()
   }
 }
@@ -2069,6 +2171,7 @@ impl<'a> ::flatbuffers::Follow<'a> for QueueDelete<'a> {
 impl<'a> QueueDelete<'a> {
   pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
   pub const VT_QUEUE: ::flatbuffers::VOffsetT = 6;
+  pub const VT_FORGET: ::flatbuffers::VOffsetT = 8;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -2082,6 +2185,7 @@ impl<'a> QueueDelete<'a> {
     let mut builder = QueueDeleteBuilder::new(_fbb);
     if let Some(x) = args.queue { builder.add_queue(x); }
     builder.add_partition(args.partition);
+    builder.add_forget(args.forget);
     builder.finish()
   }
 
@@ -2100,6 +2204,13 @@ impl<'a> QueueDelete<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(QueueDelete::VT_QUEUE, None)}
   }
+  #[inline]
+  pub fn forget(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(QueueDelete::VT_FORGET, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for QueueDelete<'_> {
@@ -2110,6 +2221,7 @@ impl ::flatbuffers::Verifiable for QueueDelete<'_> {
     v.visit_table(pos)?
      .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("queue", Self::VT_QUEUE, false)?
+     .visit_field::<bool>("forget", Self::VT_FORGET, false)?
      .finish();
     Ok(())
   }
@@ -2117,6 +2229,7 @@ impl ::flatbuffers::Verifiable for QueueDelete<'_> {
 pub struct QueueDeleteArgs<'a> {
     pub partition: u32,
     pub queue: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub forget: bool,
 }
 impl<'a> Default for QueueDeleteArgs<'a> {
   #[inline]
@@ -2124,6 +2237,7 @@ impl<'a> Default for QueueDeleteArgs<'a> {
     QueueDeleteArgs {
       partition: 0,
       queue: None,
+      forget: false,
     }
   }
 }
@@ -2140,6 +2254,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueDeleteBuilder<'a, 'b, A>
   #[inline]
   pub fn add_queue(&mut self, queue: ::flatbuffers::WIPOffset<&'b  str>) {
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueDelete::VT_QUEUE, queue);
+  }
+  #[inline]
+  pub fn add_forget(&mut self, forget: bool) {
+    self.fbb_.push_slot::<bool>(QueueDelete::VT_FORGET, forget, false);
   }
   #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueDeleteBuilder<'a, 'b, A> {
@@ -2161,6 +2279,7 @@ impl ::core::fmt::Debug for QueueDelete<'_> {
     let mut ds = f.debug_struct("QueueDelete");
       ds.field("partition", &self.partition());
       ds.field("queue", &self.queue());
+      ds.field("forget", &self.forget());
       ds.finish()
   }
 }

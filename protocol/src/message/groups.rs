@@ -48,6 +48,9 @@ fn is_name(name: &str) -> bool {
     (1..=GROUP_NAME_BYTES_MAX).contains(&name.len())
 }
 
+/// The [`GroupSummary::protocol_type`] of Kafka's share groups.
+pub const SHARE_PROTOCOL_TYPE: &str = "share";
+
 /// How a group assigns partitions to its members.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Assigner {
@@ -56,7 +59,7 @@ pub enum Assigner {
     Broker,
     /// A member assigns, with data that is opaque to the coordinator. Reserved: brokers refuse it.
     Member,
-    /// Several members may read a partition. Reserved: brokers refuse it.
+    /// Every member reads all partitions, through a queue. Only for Kafka's share groups: brokers refuse it in a native join.
     Shared,
 }
 

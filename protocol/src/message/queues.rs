@@ -8,7 +8,10 @@ use std::fmt;
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
 use super::fields::{Field, Mirror, messages, tables};
-use super::{GROUPS_TOPIC, TABLES_MAX, check, check_topic_name, message, read_root_within, sealed};
+use super::{
+    GROUP_NAME_BYTES_MAX, GROUPS_TOPIC, TABLES_MAX, check, check_topic_name, message,
+    read_root_within, sealed,
+};
 use crate::batch::{Header, Record};
 use crate::frame::FrameKind;
 use crate::generated::queues as wire;
@@ -158,8 +161,13 @@ impl PendingState {
     pub const ALL: [Self; 4] = [Self::Waiting, Self::Leased, Self::Retrying, Self::Rejecting];
 }
 
-fn is_name(name: &str) -> bool {
-    check_topic_name(name).is_ok()
+/// Whether a queue can have this name: 1 to 249 letters, digits and characters of `._-:@+=`.
+#[must_use]
+pub fn is_queue_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-:@+=".contains(&byte);
+    (1..=GROUP_NAME_BYTES_MAX).contains(&name.len())
+        && name.bytes().all(is_allowed)
+        && !matches!(name, "." | "..")
 }
 
 tables! {
@@ -188,14 +196,14 @@ tables! {
         (1..=LEASE_MS_MAX).contains(&it.lease_ms) => "queue: a lease lasts from 1 ms to 12 hours",
         (1..=100_000).contains(&it.leases_max) => "queue: the limit of leases is from 1 to 100,000",
         it.backoff_ms <= it.backoff_ms_max => "queue: the backoff is above its maximum",
-        ["", HIDDEN_TOPIC].contains(&&*it.dead_letter_topic) || is_name(&it.dead_letter_topic) => "queue: invalid name of the dead-letter topic",
+        ["", HIDDEN_TOPIC].contains(&&*it.dead_letter_topic) || check_topic_name(&it.dead_letter_topic).is_ok() => "queue: invalid name of the dead-letter topic",
         it.dead_letter_topic != GROUPS_TOPIC => "queue: the dead-letter topic is internal",
         it.window_bytes >= 1 << 10 => "queue: the window has less than 1 KiB",
     };
 
     /// The answer to consecutive records of one lease.
     QueueAck, QueueAckArgs {
-        /// The lease id of the reply that delivered the records.
+        /// The lease id of the reply that delivered the records. 0: the lease that the request's worker holds on each record.
         lease: u64,
         /// Offset of the first record.
         first: Offset,
@@ -205,7 +213,7 @@ tables! {
         action: AckAction,
         /// Delay of a release, or length of a renewal. 0: the queue's setting.
         time_ms: u32,
-        /// Reason of a rejection, for the dead letter.
+        /// Reason of a rejection or a release, for the dead letter.
         reason: String,
     } where it {
         it.first.0.checked_add(it.count.into()).is_some() => "queue: an offset is out of range",
@@ -287,6 +295,10 @@ tables! {
         overdue_ms: u64,
         /// The queue holds back records, because its state has used up its share of `memory.shard_bytes`.
         is_out_of_memory: bool,
+        /// All lower offsets are finished.
+        first_unfinished: Offset,
+        /// The stored settings, if configs of a share group override them in `settings`.
+        own_settings: Option<QueueSettings>,
     } where it {
         it.settings.is_some() => "queue: no settings",
     };
@@ -313,8 +325,12 @@ tables! {
         lost_end: u64,
         /// The worker has an isolated record of any partition, and takes no second one.
         holds_isolated: bool,
+        /// The worker ends. After the acknowledgments, its leases end as if it had died.
+        leaves: bool,
+        /// Limit of the leased records, apart from the first one. 0: the broker's limit.
+        bytes_max: u32,
     } where it {
-        is_name(&it.queue) => "queue: invalid name",
+        is_queue_name(&it.queue) => "queue: invalid name",
         it.lost_start <= it.lost_end => "queue: the lost fetches end before they start",
         it.records_max <= QUEUE_RECORDS_MAX => "queue: more than 1,000 records requested",
         it.acks.iter().map(|ack| u64::from(ack.count)).sum::<u64>() <= u64::from(QUEUE_RECORDS_MAX)
@@ -330,7 +346,7 @@ tables! {
         /// Longest wait. Brokers lower it to 5 s.
         wait_ms: u32,
     } where it {
-        is_name(&it.queue) => "queue: invalid name",
+        is_queue_name(&it.queue) => "queue: invalid name",
     };
 
     /// The outcome of acknowledgments, and newly leased records.
@@ -363,7 +379,7 @@ tables! {
     QueueConfigure, QueueConfigureArgs {
         /// The partition.
         partition: PartitionId,
-        /// Name of the queue, with the rules of a topic's name.
+        /// Name of the queue, see [`is_queue_name`].
         queue: String,
         /// Always present.
         settings: Option<QueueSettings>,
@@ -373,8 +389,13 @@ tables! {
         start_at_end: bool,
         /// A new queue also delivers the records that a deleted queue of the same name has finished.
         replay: bool,
+        /// A new queue skips lower offsets. The leader lowers this one to the high watermark.
+        start: Offset,
+        /// An existing queue keeps its settings, forgets what it has finished, and begins anew like a new one. Its leases end.
+        restart: bool,
     } where it {
-        is_name(&it.queue) => "queue: a name has 1 to 249 letters, digits, dots, hyphens and underscores",
+        is_queue_name(&it.queue) => "queue: a name has 1 to 249 letters, digits and characters of ._-:@+=",
+        !(it.replace && it.restart) => "queue: a restart cannot change the settings",
         it.settings.is_some() => "queue: no settings",
         it.settings.iter().all(|settings| settings.lease_ms >= LEASE_MS_MIN) => "queue: a lease lasts at least 100 ms",
     };
@@ -385,8 +406,10 @@ tables! {
         partition: PartitionId,
         /// Name of the queue.
         queue: String,
+        /// A later queue of this name also delivers the records that this one has finished.
+        forget: bool,
     } where it {
-        is_name(&it.queue) => "queue: invalid name",
+        is_queue_name(&it.queue) => "queue: invalid name",
     };
 
     /// Releases or cancels unfinished records of one partition. A [`QueueDescribeReply`] answers.
@@ -402,7 +425,7 @@ tables! {
         /// Offset behind the last record. The leader lowers it to the high watermark.
         end: Offset,
     } where it {
-        is_name(&it.queue) => "queue: invalid name",
+        is_queue_name(&it.queue) => "queue: invalid name",
         it.first <= it.end => "queue: the offsets end before they start",
     };
 
@@ -415,7 +438,7 @@ tables! {
         /// Unfinished records to list. Ignored without a name.
         oldest_max: u32,
     } where it {
-        it.queue.is_empty() || is_name(&it.queue) => "queue: invalid name",
+        it.queue.is_empty() || is_queue_name(&it.queue) => "queue: invalid name",
         it.oldest_max <= QUEUE_RECORDS_MAX => "queue: more than 1,000 records requested",
     };
 
@@ -503,6 +526,12 @@ impl QueueRecord {
 }
 
 impl QueueStatus {
+    /// The settings without the overrides of a share group. Copies and alterations start from these.
+    #[must_use]
+    pub fn stored_settings(&self) -> Option<QueueSettings> {
+        self.own_settings.clone().or_else(|| self.settings.clone())
+    }
+
     /// Number of records that the queue has not finished.
     #[must_use]
     pub fn unfinished(&self) -> u64 {

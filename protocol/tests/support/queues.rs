@@ -70,12 +70,12 @@ pub fn queue_configure() -> QueueConfigure {
         settings: settings(),
         replace: true,
         start_at_end: true,
-        replay: false,
+        ..QueueConfigure::default()
     }
 }
 
 pub fn queue_delete() -> QueueDelete {
-    QueueDelete { partition: PartitionId(7), queue: "mail".into() }
+    QueueDelete { partition: PartitionId(7), queue: "mail".into(), forget: false }
 }
 
 pub fn queue_describe() -> QueueDescribe {

@@ -1,6 +1,6 @@
 """The suites by name. A suite is a function that takes a `Trial`, starts its cluster and adds results."""
 
-from . import clients, commands, connect, differential, go_tests, kafka_python, kills, librdkafka, speed, streams, testssl
+from . import clients, commands, connect, differential, go_tests, kafka_python, kills, librdkafka, shares, speed, streams, testssl
 
 SUITES = {
     "short": clients.short,
@@ -10,6 +10,7 @@ SUITES = {
     "commands": commands.suite,
     "differential": differential.suite,
     "kills": kills.suite,
+    "shares": shares.suite,
     "streams": streams.suite,
     "connect": connect.suite,
     "librdkafka": librdkafka.suite,

@@ -9,6 +9,7 @@ from ..trial import needs
 from .clients import kcat
 
 GROUPS = "consumer.group.ConsumerGroupCommand"
+SHARE_GROUPS = "consumer.group.ShareGroupCommand"
 
 
 class Commands:
@@ -94,9 +95,32 @@ def test_group(trial, commands, protocol):
     check("delete a group", f"--delete {group}", "was successful")
 
 
+def test_share_group(trial, commands):
+    def check(name, arguments, *patterns):
+        commands.check(f"{name}, share", SHARE_GROUPS, arguments, *patterns)
+
+    configs = "--entity-type groups --entity-name workers"
+    commands.check("alter a group's configs", "ConfigCommand", f"{configs} --alter --add-config share.auto.offset.reset=earliest", "Completed")
+    commands.check("describe a group's configs", "ConfigCommand", f"{configs} --describe", "^  share.auto.offset.reset=earliest ")
+    line = commands.line("consumer.ConsoleShareConsumer", "--topic orders --group workers --command-property client.id=console")
+    consumer = Process(line, trial.folder / "console-share.log")
+    with trial.test("console share consumer"):
+        wait_until(lambda: consumer.output().count("record\n") >= 162, 120, "the records that were not deleted are read")
+        expect(consumer.output().count("record\n"), 162, "number of records")
+    check("list groups", "--list --state", r"^workers\s+Stable")
+    check("describe members", "--describe --group workers --members", r"console\s.*orders:0,1,2")
+    commands.check("keep a group with members, share", SHARE_GROUPS, "--delete --group workers", "GroupNotEmptyException", absent=None)
+    consumer.stop()
+    check("describe a group", "--describe --group workers", r"^workers\s+orders\s+2\s+102\s+0")
+    check("reset offsets", "--reset-offsets --group workers --topic orders --to-earliest --execute", r"orders\s+0\s+40")
+    check("lag after the reset", "--describe --group workers", r"^workers\s+orders\s+0\s+40\s+60")
+    check("delete offsets", "--delete-offsets --group workers --topic orders", r"orders\s+Successful")
+    check("delete a group", "--delete --group workers", "was successful")
+
+
 @needs(downloads.kafka, downloads.kcat)
 def suite(trial):
-    """Kafka's commands for topics, configs, offsets, log directories, deleting records and groups"""
+    """Kafka's commands for topics, configs, offsets, log directories, deleting records, groups and share groups"""
     with trial.cluster() as cluster:
         commands = Commands(trial, cluster)
         check = commands.check
@@ -106,5 +130,6 @@ def suite(trial):
         test_offsets(check, cluster, trial.folder)
         for protocol in ["classic", "consumer"]:
             test_group(trial, commands, protocol)
+        test_share_group(trial, commands)
         check("delete a topic", "TopicCommand", "--delete --topic orders")
         check("the topic is gone", "TopicCommand", "--list", absent="orders|Exception")

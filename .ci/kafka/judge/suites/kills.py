@@ -40,33 +40,55 @@ class Client:
 
 
 class Workload:
-    def __init__(self, trial, cluster, protocol):
+    """A producer and consumers. `name` is that of the topic, the group and the group's protocol."""
+
+    def __init__(self, trial, cluster, name):
         self._trial = trial
         self._cluster = cluster
-        self._protocol = protocol
+        self.name = name
         self.all_consumers = []
-        cluster.create_topic(protocol, PARTITIONS)
+        cluster.create_topic(name, PARTITIONS)
         # This tool turns retries off unless the file turns them on.
         settings = {"enable.idempotence": True, "retries": 2**31 - 1, "delivery.timeout.ms": 600_000, "max.block.ms": 600_000}
         arguments = ["--acks", "-1", "--throughput", RECORDS_PER_SECOND, "--repeating-keys", 1000]
-        self.producer = self._start("VerifiableProducer", "producer", settings, arguments)
-        self._consumers = [self._start_consumer() for _ in range(CONSUMERS)]
+        self.producer = self.start_tool("VerifiableProducer", "producer", settings, arguments)
+        self._consumers = [self._add_consumer() for _ in range(CONSUMERS)]
 
-    def _start(self, tool, name, settings, arguments):
-        path = self._trial.folder / f"{self._protocol}-{name}"
+    def start_tool(self, tool, name, settings, arguments):
+        path = self._trial.folder / f"{self.name}-{name}"
         file = java.write_properties(path.with_suffix(".properties"), settings)
-        common = ["--bootstrap-server", self._cluster.bootstrap, "--topic", self._protocol, "--command-config", file]
+        common = ["--bootstrap-server", self._cluster.bootstrap, "--topic", self.name, "--command-config", file]
         return Client(java.tool(tool, *common, *arguments), path.with_suffix(".log"))
 
-    def _start_consumer(self):
-        arguments = ["--group-id", self._protocol, "--group-protocol", self._protocol, "--verbose", "--reset-policy", "earliest"]
-        settings = {"session.timeout.ms": SESSION_TIMEOUT_MS, "heartbeat.interval.ms": 1000} if self._protocol == "classic" else {}
-        self.all_consumers.append(self._start("VerifiableConsumer", f"consumer-{len(self.all_consumers)}", settings, arguments))
+    def start_consumer(self):
+        arguments = ["--group-id", self.name, "--group-protocol", self.name, "--verbose", "--reset-policy", "earliest"]
+        settings = {"session.timeout.ms": SESSION_TIMEOUT_MS, "heartbeat.interval.ms": 1000} if self.name == "classic" else {}
+        return self.start_tool("VerifiableConsumer", f"consumer-{len(self.all_consumers)}", settings, arguments)
+
+    def _add_consumer(self):
+        self.all_consumers.append(self.start_consumer())
         return self.all_consumers[-1]
 
-    def replace_consumer(self, index):
-        self._consumers[index].process.kill()
-        self._consumers[index] = self._start_consumer()
+    def kill_in_turn(self, victims, chance):
+        """Kills and replaces a random "broker" or "consumer" for each of `victims`."""
+        cluster = self._cluster
+        self.wait_for_progress()
+        for victim in victims:
+            time.sleep(chance.uniform(0, 0.5))
+            if victim == "consumer":
+                # No wait follows, so the next kill of a broker may hit the rebalance.
+                index = chance.randrange(CONSUMERS)
+                self._consumers[index].process.kill()
+                self._consumers[index] = self._add_consumer()
+                continue
+            number = chance.choice(cluster.numbers)
+            cluster.kill_broker(number)
+            if cluster.replicas > 1 and chance.random() < 0.5:
+                self.wait_for_progress()
+            cluster.start_broker(number)
+            cluster.wait_until_complete()
+            self.wait_for_progress()
+        self.wait_for_progress()
 
     def _wait_until(self, condition, subject):
         def check():
@@ -91,17 +113,19 @@ class Workload:
 
         self._wait_until(has_progressed, "all partitions make progress")
 
+    def has_consumed(self, stored):
+        last_offsets = {partition: offset for partition, offset in sorted(stored)}
+        return set(last_offsets.items()) <= set(map(place, self.consumer_events("record_data")))
+
     def finish(self):
         """Stops the clients once everything is consumed. Returns the topic's values by partition and offset."""
         expect(self.producer.process.is_running(), True, "the producer runs")
         self.producer.process.stop(300)
-        output = kcat(self._cluster, "-C", "-t", self._protocol, "-e", "-f", "%p %o %s\n")
+        output = kcat(self._cluster, "-C", "-t", self.name, "-e", "-f", "%p %o %s\n")
         rows = [line.split() for line in output.splitlines()]
         stored = {(int(partition), int(offset)): value for partition, offset, value in rows}
         expect(len(stored), len(rows), "number of distinct offsets")
-        last_offsets = {partition: offset for partition, offset in sorted(stored)}
-        last_places = set(last_offsets.items())
-        self._wait_until(lambda: last_places <= set(map(place, self.consumer_events("record_data"))), "the consumers reach the end")
+        self._wait_until(lambda: self.has_consumed(stored), "the consumers reach the end")
         for client in self._consumers:
             client.process.stop()
         return stored
@@ -148,21 +172,7 @@ def run_protocol(trial, cluster, protocol):
     victims = ["broker"] * trial.scaled(30) + ["consumer"] * trial.scaled(10)
     chance.shuffle(victims)
     workload = Workload(trial, cluster, protocol)
-    workload.wait_for_progress()
-    for victim in victims:
-        time.sleep(chance.uniform(0, 0.5))
-        if victim == "consumer":
-            # No wait follows, so the next kill of a broker may hit the rebalance.
-            workload.replace_consumer(chance.randrange(CONSUMERS))
-            continue
-        number = chance.choice(cluster.numbers)
-        cluster.kill_broker(number)
-        if cluster.replicas > 1 and chance.random() < 0.5:
-            workload.wait_for_progress()
-        cluster.start_broker(number)
-        cluster.wait_until_complete()
-        workload.wait_for_progress()
-    workload.wait_for_progress()
+    workload.kill_in_turn(victims, chance)
     stored = workload.finish()
     repeated = len(workload.consumer_events("record_data")) - len(stored)
     print(f"{protocol}: kills {dict(Counter(victims))}, {len(stored)} records, {repeated} consumed again", flush=True)

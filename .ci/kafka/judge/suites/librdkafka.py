@@ -49,8 +49,9 @@ def run_test(trial, cluster, name, scenario, protocol):
     }
     if part:
         env["SUBTESTS"] = f"do_test_{part}:"
-    quick, not_local = "-Q", "-L"
-    process = Process([downloads.librdkafka(), quick, not_local, "-p1", "-s", scenario], trial.folder / f"{name}-{protocol}.log", env, trial.folder)
+    # The quick mode would leave out nearly all parts of the share consumer's tests.
+    quick, not_local = [] if "share_consumer" in test else ["-Q"], "-L"
+    process = Process([downloads.librdkafka(), *quick, not_local, "-p1", "-s", scenario], trial.folder / f"{name}-{protocol}.log", env, trial.folder)
     process.wait(SECONDS_PER_TEST_MAX)
     output = re.sub(r"\x1b\[[0-9;]*m", "", process.output())
     states = re.findall(rf"^\| {test} +\| +(\w+) \|", output, re.MULTILINE)

@@ -4,6 +4,7 @@ The brokers of each load are new. Each gets the load once to warm up, and then t
 Corelog always flushes. With `--nodes shards`, no request may be forwarded; compare its numbers with those of a run without.
 """
 
+import itertools
 import re
 import shutil
 import statistics
@@ -12,6 +13,7 @@ from dataclasses import dataclass
 from .. import downloads, java, processes
 from ..processes import Failure, expect
 from ..trial import needs
+from .shares import start_at_earliest
 
 ROUNDS = 3
 FLUSHING, NOT_FLUSHING = "Kafka, flushing", "Kafka, not flushing"
@@ -27,6 +29,7 @@ class Load:
 
 THROUGHPUT = Load(partitions=12, records=1_000_000, record_bytes=2000, warm_up_rounds=3)
 MANY_PARTITIONS = Load(partitions=9000, records=500_000, record_bytes=1024, warm_up_rounds=2)
+SHARES = Load(partitions=4, records=2_000_000, record_bytes=100, warm_up_rounds=2)
 LATENCY = Load(partitions=1, records=40_000, record_bytes=100, warm_up_rounds=2)
 
 
@@ -57,6 +60,23 @@ def end_to_end(cluster, topic, load, records):
     }
 
 
+GROUP_NUMBERS = itertools.count()
+
+
+def share(cluster, topic, load, records):
+    """A new share group of four consumers works the topic off. The first round fills the topic."""
+    if run_tool("GetOffsetShell", "--bootstrap-server", cluster.bootstrap, "--topic", topic).count(":0\n") == load.partitions:
+        produce(cluster, topic, load, records)
+    group = f"workers-{next(GROUP_NUMBERS)}"
+    start_at_earliest(cluster, group)
+    processor_before = cluster.processor_seconds()
+    arguments = ["--topic", topic, "--group", group, "--num-records", records, "--threads", 4, "--timeout", 60_000, "--hide-header"]
+    output = run_tool("ShareConsumerPerformance", "--bootstrap-server", cluster.bootstrap, *arguments)
+    *_, per_second, consumed, _ = output.splitlines()[-1].split(", ")
+    expect(int(consumed) >= records, True, f"all records were consumed: {output[-300:]}")
+    return {"records/s": float(per_second), "processor s/million": (cluster.processor_seconds() - processor_before) * 1e6 / records}
+
+
 def measure(trial, name, load, run_round):
     """Returns the medians by contender and unit."""
     records = trial.scaled(load.records)
@@ -66,6 +86,8 @@ def measure(trial, name, load, run_round):
     kafka_settings = {"log.segment.bytes": 2**28, "log.retention.check.interval.ms": 5000, "log.segment.delete.delay.ms": 0}
     with trial.cluster("corelog") as corelog, trial.cluster("kafka", java_options=java.FULL_SPEED, kafka_settings=kafka_settings) as kafka:
         contenders = {"Corelog": (corelog, "load"), FLUSHING: (kafka, "flushing"), NOT_FLUSHING: (kafka, "load")}
+        if load is SHARES:
+            del contenders[FLUSHING]  # a topic's config does not make Kafka flush the state of share groups
         for contender, (cluster, topic) in contenders.items():
             cluster.create_topic(topic, partitions, retention | ({"flush.messages": "1"} if contender == FLUSHING else {}))
         rounds = {contender: [] for contender in contenders}
@@ -109,7 +131,7 @@ def compare(trial, name, medians, unit, rival, at_least=0.0, at_most=float("inf"
 @needs(downloads.kafka)
 def suite(trial):
     """throughput, processor time and latency of Corelog beside Kafka's"""
-    for name in trial.results.select(["throughput", "partitions", "latency"], trial.options.only):
+    for name in trial.results.select(["throughput", "partitions", "shares", "latency"], trial.options.only):
         if name == "throughput":
             medians = measure(trial, name, THROUGHPUT, produce)
             compare(trial, name, medians, "MB/s", FLUSHING, at_least=1.3)
@@ -120,6 +142,8 @@ def suite(trial):
             medians = measure(trial, name, MANY_PARTITIONS, produce)
             for rival in [FLUSHING, NOT_FLUSHING]:
                 compare(trial, name, medians, "MB/s", rival, at_least=1.0)
+        elif name == "shares":
+            compare(trial, name, measure(trial, name, SHARES, share), "records/s", NOT_FLUSHING, at_least=1.0)
         else:
             medians = measure(trial, name, LATENCY, end_to_end)
             for unit in ["median ms, of every 1,000th", "mean ms"]:

@@ -2,7 +2,7 @@
 //! compile without a rule.
 
 use corelog_base::planted::{Bug, is_planted};
-use corelog_controller::State;
+use corelog_controller::{GroupConfigEdit, State};
 use corelog_protocol::access::Operation::{
     Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write,
 };
@@ -16,7 +16,7 @@ use corelog_protocol::message::{
 
 use super::{Denial, DenyReason, Grants, Rights, Subject};
 use crate::kafka_group::classic::ClassicRequest;
-use crate::kafka_group::{ConsumerRequest, KafkaGroupRequest, OffsetChange};
+use crate::kafka_group::{ConsumerRequest, KafkaGroupRequest, OffsetChange, ShareRequest};
 use crate::{AdminRequest, Request, TopicCheck};
 
 type Verdict = Result<(), DenyReason>;
@@ -107,7 +107,8 @@ impl Check<'_> {
                 ClassicRequest::Describe => self.group(Describe, group),
             },
             KafkaGroupRequest::Consumer { group, request } => match request {
-                ConsumerRequest::Heartbeat(heartbeat) => {
+                ConsumerRequest::Heartbeat(heartbeat)
+                | ConsumerRequest::Share(ShareRequest::Heartbeat(heartbeat)) => {
                     self.membership(group)?;
                     self.topics(Read, heartbeat.topics.iter().flatten())
                 }
@@ -123,9 +124,14 @@ impl Check<'_> {
                     self.partitions_unless_deleted(Read, partitions.iter().copied())
                 }
                 // The coordinator filters the topics in these answers, and the groups in a list.
-                ConsumerRequest::FetchOffsets(_) | ConsumerRequest::Describe => {
+                ConsumerRequest::FetchOffsets(_)
+                | ConsumerRequest::Describe
+                | ConsumerRequest::Share(ShareRequest::Describe | ShareRequest::Topics) => {
                     self.group(Describe, group)
                 }
+                ConsumerRequest::Share(
+                    ShareRequest::AddTopics(_) | ShareRequest::RemoveTopics(_),
+                ) => self.group(Delete, group),
             },
             KafkaGroupRequest::List { .. } => Ok(()),
         }
@@ -138,6 +144,10 @@ impl Check<'_> {
             QueueRequest::Watch(watch) => self.membership(&watch.queue).map(|()| Read),
             QueueRequest::Configure(configure) => {
                 self.group(if configure.replace { AlterConfigs } else { Read }, &configure.queue)?;
+                // A restart can finish jobs, as a purge does.
+                if configure.restart {
+                    self.group(Delete, &configure.queue)?;
+                }
                 self.dead_letter_topic(configure)?;
                 Ok(Read)
             }
@@ -188,6 +198,8 @@ impl Check<'_> {
                 let topic = self.metadata.topic_with_id(*id).ok_or(DenyReason::UnknownTopic)?;
                 rights.require_topic_by_id(Delete, &topic.name)
             }
+            AdminRequest::GroupAlter { group, edits, .. } => group_alteration(rights, group, edits),
+            AdminRequest::Relay(request) => return self.request(&request.to_request()),
             AdminRequest::Operate(_) => rights.require_cluster(AlterConfigs),
             AdminRequest::ClusterStatus | AdminRequest::Status(_) => {
                 rights.require_cluster(Describe)
@@ -262,6 +274,21 @@ fn alteration(rights: Rights<'_>, alter: &TopicAlter) -> Result<(), Denial> {
         }
     }
     rights.require(AlterConfigs, Topic, &alter.name)
+}
+
+/// A group's dead-letter topic gets records of any topic that the group reads, now or later.
+fn group_alteration(
+    rights: Rights<'_>,
+    group: &str,
+    edits: &[GroupConfigEdit],
+) -> Result<(), Denial> {
+    rights.require(AlterConfigs, Group, group)?;
+    for target in edits.iter().filter_map(GroupConfigEdit::dead_letter_topic) {
+        rights.require_every(Read, Topic)?;
+        rights.require(Write, Topic, target)?;
+        rights.require_creation(target)?;
+    }
+    Ok(())
 }
 
 /// Quotas need AlterConfigs, as in Kafka. Anything else needs Alter, even a change without edits.

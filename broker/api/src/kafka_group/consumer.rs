@@ -1,4 +1,4 @@
-//! Requests of Kafka's consumers and tools: committed offsets, and the heartbeats of KIP-848.
+//! Requests of Kafka's consumers and tools: committed offsets, the heartbeats of KIP-848, and share groups.
 
 use corelog_protocol::ids::{PartitionId, TopicId};
 use corelog_protocol::message::{
@@ -12,6 +12,10 @@ use super::require;
 /// Maximum length of the client id and of the host that a group stores for a member.
 pub const CLIENT_TEXT_BYTES_MAX: usize = 249;
 
+/// The name of a share group is that of its queues.
+pub const SHARE_GROUP_NAME_RULE: &str =
+    "the name of a share group has 1 to 249 letters, digits and characters of ._-:@+=";
+
 /// Estimate of the heap bytes of a request's or a member's ids and names.
 const NAMES_BYTES: usize = 1 << 10;
 
@@ -23,6 +27,20 @@ pub enum ConsumerRequest {
     DeleteOffsets(Vec<PartitionId>),
     Heartbeat(ConsumerHeartbeat),
     Describe,
+    Share(ShareRequest),
+}
+
+/// A request about a share group (KIP-932). Its *topics* are those on which it may have queues.
+#[derive(Clone, Debug)]
+pub enum ShareRequest {
+    /// Has neither instance id, pattern, assignor nor owned partitions.
+    Heartbeat(ConsumerHeartbeat),
+    Describe,
+    Topics,
+    /// Creates the group if necessary. Refused while it has members.
+    AddTopics(Vec<TopicId>),
+    /// Refused while the group has members, also if the list is empty.
+    RemoveTopics(Vec<TopicId>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,6 +57,8 @@ pub enum ConsumerReply {
     },
     Heartbeat(ConsumerHeartbeatReply),
     Described(ConsumerGroup),
+    /// All topics of a share group, ascending, after the request's change.
+    ShareTopics(Vec<TopicId>),
     /// A classic group has refused the commit.
     CommitRefused(ClassicError),
 }
@@ -193,7 +213,12 @@ impl OffsetChange {
 
 impl ConsumerRequest {
     pub(super) fn is_read_only(&self) -> bool {
-        matches!(self, Self::FetchOffsets(_) | Self::Describe)
+        matches!(
+            self,
+            Self::FetchOffsets(_)
+                | Self::Describe
+                | Self::Share(ShareRequest::Describe | ShareRequest::Topics)
+        )
     }
 
     /// These need no confirmation of the coordinator: it writes a record for each accepted commit and each fatal refusal.
@@ -201,6 +226,7 @@ impl ConsumerRequest {
         match self {
             Self::Commit(commit) => commit.member.epoch >= 0,
             Self::Heartbeat(_) => true,
+            Self::Share(request) => matches!(request, ShareRequest::Heartbeat(_)),
             Self::FetchOffsets(_) | Self::DeleteOffsets(_) | Self::Describe => false,
         }
     }
@@ -216,12 +242,15 @@ impl ConsumerRequest {
                     + fetch.member.as_ref().map_or(0, MemberClaim::bytes)
             }
             Self::DeleteOffsets(partitions) => size_of_val(&partitions[..]),
-            Self::Heartbeat(heartbeat) => {
+            Self::Share(ShareRequest::AddTopics(topics) | ShareRequest::RemoveTopics(topics)) => {
+                size_of_val(&topics[..])
+            }
+            Self::Heartbeat(heartbeat) | Self::Share(ShareRequest::Heartbeat(heartbeat)) => {
                 heartbeat.owned.as_deref().map_or(0, size_of_val)
                     + heartbeat.topics.as_deref().map_or(0, names_bytes)
                     + heartbeat.pattern.as_ref().map_or(0, String::len)
             }
-            Self::Describe => 0,
+            Self::Describe | Self::Share(ShareRequest::Describe | ShareRequest::Topics) => 0,
         };
         NAMES_BYTES + lists
     }
@@ -242,8 +271,10 @@ impl ConsumerRequest {
                 partitions.len()
             }
             Self::DeleteOffsets(partitions) => partitions.len(),
-            Self::Heartbeat(heartbeat) => return heartbeat.check(),
-            Self::Describe => 0,
+            Self::Heartbeat(heartbeat) | Self::Share(ShareRequest::Heartbeat(heartbeat)) => {
+                return heartbeat.check();
+            }
+            Self::Describe | Self::Share(_) => 0,
         };
         require(partitions <= GROUP_PAGE_MAX, "a request names at most 1,024 offsets")
     }
@@ -305,6 +336,7 @@ impl ConsumerReply {
     pub(super) fn heap_bytes(&self) -> usize {
         match self {
             Self::OffsetsChanged { refused } => size_of_val(&refused[..]),
+            Self::ShareTopics(topics) => size_of_val(&topics[..]),
             Self::CommitRefused(_) => 0,
             Self::Offsets { offsets, .. } => {
                 let texts: usize = offsets.iter().map(|offset| offset.text.len()).sum();

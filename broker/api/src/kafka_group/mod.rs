@@ -16,7 +16,7 @@ use crate::{Reply, Request};
 pub enum KafkaGroupRequest {
     /// A request of the classic protocol, in which a member assigns.
     Classic { group: String, request: ClassicRequest },
-    /// About committed offsets, or of KIP-848.
+    /// About committed offsets, of KIP-848, or of a share group.
     Consumer { group: String, request: ConsumerRequest },
     /// One page of the groups of a home, of all kinds, with names after `after`.
     List { home: u32, after: String },
@@ -39,7 +39,8 @@ pub struct ListedGroup {
     pub name: String,
     /// Such as `consumer` or `connect`. Empty for a group that has only ever had offsets.
     pub protocol_type: String,
-    pub is_classic: bool,
+    /// `classic`, `consumer` or `share`.
+    pub group_type: &'static str,
     /// Kafka's name of the state, such as `PreparingRebalance`.
     pub state: &'static str,
 }
@@ -78,6 +79,19 @@ impl KafkaGroupRequest {
             }
             Self::Consumer { request, .. } => request.is_of_member(),
             Self::List { .. } => false,
+        }
+    }
+
+    /// The heartbeat, if the request is one of KIP-848 or of a share group.
+    pub fn heartbeat(&self) -> Option<&ConsumerHeartbeat> {
+        match self {
+            Self::Consumer {
+                request:
+                    ConsumerRequest::Heartbeat(heartbeat)
+                    | ConsumerRequest::Share(ShareRequest::Heartbeat(heartbeat)),
+                ..
+            } => Some(heartbeat),
+            _ => None,
         }
     }
 

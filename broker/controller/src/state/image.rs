@@ -1,14 +1,15 @@
 //! Encodes the state as the image of a Raft snapshot, and decodes it.
 //!
 //! ```text
-//! crc32c u32 (of all that follows) | format u8 = 9 | tag u8 = 0x49, or 0x4a with access | 0 u16
+//! crc32c u32 (of all that follows) | format u8 = 9 | tag u8 = 0x49, plus 1 with access, plus 2 with groups | 0 u16
 //! version u64 | next_topic u32 | next_partition u32
 //! count u32, count x broker | count u32, count x id u32          removed brokers
 //! count u32, count x id u32                                      draining brokers
 //! count u32, count x (lane u32, broker u32, directory u16)       former replicas
 //! count u32, count x lane                                        lanes 1, 2, 3, ...
 //! count u32, count x topic | count u32, count x (first u32, count u32)      deleted partitions
-//! users, roles and rules, see `access/image.rs`                  only with the tag 0x4a
+//! count u32, count x (group, configs), see `group_configs.rs`    only with groups
+//! users, roles and rules, see `access/image.rs`                  only with access
 //! lane:  epoch u64 | leader u32 (0: none) | its position | replica set | previous set (empty: none)
 //!        | transfer: target u32 (0: none), number u64, makes it preferred u8 | target set (empty: none)
 //! topic: id u32 | name | configs | count u32, count x (first u32, count u32)
@@ -23,15 +24,19 @@ use corelog_base::limits::CONFIG_BYTES_MAX;
 use corelog_protocol::ids::{LaneId, TopicId};
 
 use super::State;
+use crate::command::read_group;
 use crate::config::TopicConfigs;
+use crate::group_configs::GroupConfigs;
 use crate::lane::{LaneRecord, LaneReplica};
 use crate::topic::{LaneAssignment, PartitionRange, Topic, is_valid_name};
 
 const IMAGE_FORMAT: u8 = 9;
 const IMAGE_TAG: u8 = 0x49;
-/// Only a cluster that has had a key writes this tag. A version without access control refuses it, and so cannot serve
+/// Added to the tag by a cluster that has had a key. A version without access control refuses it, and so cannot serve
 /// protected data.
-const IMAGE_TAG_WITH_ACCESS: u8 = 0x4a;
+const WITH_ACCESS: u8 = 1;
+/// Added to the tag if a group has configs.
+const WITH_GROUPS: u8 = 2;
 
 /// Upper limit of the version. Commands are counted one by one, so a higher value is corrupt.
 const VERSION_MAX: u64 = 1 << 62;
@@ -40,7 +45,9 @@ impl State {
     /// Encodes the whole state.
     pub fn image(&self) -> Vec<u8> {
         let has_access = self.access.is_initialized();
-        let tag = if has_access { IMAGE_TAG_WITH_ACCESS } else { IMAGE_TAG };
+        let has_groups = !self.group_configs.is_empty();
+        let tag =
+            IMAGE_TAG + u8::from(has_access) * WITH_ACCESS + u8::from(has_groups) * WITH_GROUPS;
         let mut writer = Writer::new(IMAGE_FORMAT, tag);
         writer.u64(self.version);
         writer.u32(self.next_topic);
@@ -65,6 +72,13 @@ impl State {
             }
         }
         writer.put(&self.deleted);
+        if has_groups {
+            writer.u32(self.group_configs.size() as u32);
+            for (group, configs) in &self.group_configs {
+                writer.put(group);
+                writer.put(configs);
+            }
+        }
         if has_access {
             writer.put(&self.access);
         }
@@ -74,7 +88,8 @@ impl State {
     /// Decodes an image. Returns an error for any state that [`State::apply`] cannot have produced.
     pub fn from_image(body: &[u8]) -> Result<Self, DecodeError> {
         let (tag, mut reader) = Reader::new(body, IMAGE_FORMAT)?;
-        if tag != IMAGE_TAG && tag != IMAGE_TAG_WITH_ACCESS {
+        let parts = tag.wrapping_sub(IMAGE_TAG);
+        if parts > WITH_ACCESS + WITH_GROUPS {
             return Err(DecodeError);
         }
         let mut state = Self { version: reader.u64()?, ..Self::default() };
@@ -130,18 +145,35 @@ impl State {
             state.topic_by_name.insert_mut(topic.name.clone(), topic.id);
             state.topics.insert_mut(topic.id, Arc::new(topic));
         }
-        if state.config_bytes > CONFIG_BYTES_MAX {
-            return Err(DecodeError);
-        }
         state.deleted = reader.get()?;
         if !state.are_deleted_ranges_valid() || !state.are_ranges_disjoint() {
             return Err(DecodeError);
         }
-        if tag == IMAGE_TAG_WITH_ACCESS {
+        if parts & WITH_GROUPS != 0 {
+            state.read_group_configs(&mut reader)?;
+        }
+        if state.config_bytes > CONFIG_BYTES_MAX {
+            return Err(DecodeError);
+        }
+        if parts & WITH_ACCESS != 0 {
             state.access = reader.get()?;
         }
         reader.finish()?;
         Ok(state)
+    }
+
+    fn read_group_configs(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
+        let groups = reader.list(|reader| {
+            Ok((read_group(reader)?, reader.get_if(|configs: &GroupConfigs| !configs.is_empty())?))
+        })?;
+        if groups.is_empty() || !groups.is_sorted_by(|(one, _), (next, _)| one < next) {
+            return Err(DecodeError);
+        }
+        for (group, configs) in groups {
+            self.config_bytes += configs.stored_bytes(&group);
+            self.group_configs.insert_mut(group, configs);
+        }
+        Ok(())
     }
 
     /// True if the deleted ranges have assigned ids only, are sorted, and are not adjacent: adjacent ones would have

@@ -25,6 +25,7 @@ use super::handler::{GroupHandler, NO_MEMORY, UNKNOWN_GROUP, UNKNOWN_MEMBER};
 use super::heartbeat::{FENCED_EPOCH, HAS_CLASSIC_MEMBERS, INVALID_PATTERN};
 use super::record::{KafkaClient, Ownership, Record, Registration};
 use super::setbacks::Removal;
+use super::share::IS_SHARE_GROUP;
 use super::state::{Group, Rebalance};
 use super::{Context, GroupError, topics};
 
@@ -41,6 +42,11 @@ impl GroupHandler<'_> {
         request: ConsumerRequest,
     ) -> Result<ConsumerReply, GroupError> {
         match request {
+            ConsumerRequest::Share(request) => self.on_share_request(request),
+            // Kafka's clients know only this error for a group of another type.
+            _ if self.group.is_share_group() => {
+                Err(GroupError { code: ErrorCode::UnknownGroup, ..IS_SHARE_GROUP })
+            }
             ConsumerRequest::Commit(commit) => self.commit_kafka(commit),
             ConsumerRequest::FetchOffsets(fetch) => self.group.fetch_offsets(self.cx, &fetch),
             ConsumerRequest::DeleteOffsets(partitions) => self.delete_offsets(partitions),
@@ -110,6 +116,13 @@ impl GroupHandler<'_> {
         &mut self,
         request: &ConsumerHeartbeat,
     ) -> Result<ConsumerHeartbeatReply, GroupError> {
+        let id = self.add_consumer(request)?;
+        self.reconcile(&id, &[]);
+        Ok(self.consumer_reply(&id, false))
+    }
+
+    /// Registers the sender of a join.
+    pub fn add_consumer(&mut self, request: &ConsumerHeartbeat) -> Result<Arc<str>, GroupError> {
         let instance = request.instance.clone().unwrap_or_default();
         let join = GroupHeartbeat {
             member: request.member.clone(),
@@ -117,6 +130,7 @@ impl GroupHandler<'_> {
             rebalance_timeout_ms: request.rebalance_timeout_ms.unwrap_or_default(),
             subscription: Some(changed_subscription(&Subscription::default(), request)?),
             instance,
+            assigner: self.group.header.assigner,
             ..GroupHeartbeat::default()
         };
         // The id may be that of a member which is away. It hands over its partitions only to its own instance.
@@ -130,9 +144,7 @@ impl GroupHandler<'_> {
             host: request.client_host.clone(),
             assignor: request.assignor,
         };
-        let id = self.add_member(join, Some(client))?;
-        self.reconcile(&id, &[]);
-        Ok(self.consumer_reply(&id, false))
+        self.add_member(join, Some(client))
     }
 
     fn continue_consumer(
@@ -187,7 +199,7 @@ impl GroupHandler<'_> {
     }
 
     /// Stores the values that a heartbeat changes.
-    fn update_consumer(
+    pub fn update_consumer(
         &mut self,
         id: &Arc<str>,
         old: &Registration,
@@ -252,6 +264,7 @@ impl Group {
     pub fn consumer_state(&self) -> &'static str {
         match self.rebalance {
             _ if self.members.is_empty() => "Empty",
+            _ if self.is_share_group() => "Stable",
             Rebalance::Done => "Stable",
             Rebalance::Due | Rebalance::Running => "Reconciling",
         }
@@ -261,6 +274,10 @@ impl Group {
         if !self.is_consumer_group() {
             return Err(if self.is_void() { UNKNOWN_GROUP } else { NO_CONSUMER_GROUP });
         }
+        Ok(self.describe_members(cx))
+    }
+
+    pub fn describe_members(&self, cx: &Context<'_>) -> ConsumerGroup {
         let members = self.members.iter().map(|(id, member)| {
             let registration = &member.registration;
             let client = registration.kafka.clone().unwrap_or_default();
@@ -281,12 +298,12 @@ impl Group {
                 target: topics::by_topic(cx, member.target.iter().copied()),
             }
         });
-        Ok(ConsumerGroup {
+        ConsumerGroup {
             state: self.consumer_state(),
             epoch: self.header.epoch,
             assignor: self.assignor(),
             members: members.collect(),
-        })
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
     CommittedOffset, GroupDescribeReply, GroupMember, GroupOffsetsReply, GroupPartition,
-    GroupState, GroupSummary, MISSING_TOPICS_MAX,
+    GroupState, GroupSummary, MISSING_TOPICS_MAX, SHARE_PROTOCOL_TYPE,
 };
 
 use super::record::Ownership;
@@ -40,8 +40,12 @@ impl Group {
             name,
             state: self.state(cx),
             members,
-            protocol_type: self.classic.protocol_type().into(),
+            protocol_type: self.protocol_type().into(),
         }
+    }
+
+    fn protocol_type(&self) -> &str {
+        if self.is_share_group() { SHARE_PROTOCOL_TYPE } else { self.classic.protocol_type() }
     }
 
     pub fn describe(&self, cx: &Context<'_>) -> GroupDescribeReply {
@@ -94,7 +98,7 @@ impl Group {
                 .standstill(cx.metadata)
                 .filter(|at| cx.may_see_topic(&at.topic)),
             loss: self.setbacks.loss(cx.metadata).filter(|loss| cx.may_see_topic(&loss.topic)),
-            protocol_type: String::new(),
+            protocol_type: self.protocol_type().into(),
             protocol: String::new(),
         }
     }

@@ -67,6 +67,11 @@ impl GroupHandler<'_> {
             for partition in deleted.copied().collect::<Vec<_>>() {
                 self.write(Record::OffsetRemoved(partition));
             }
+            let deleted =
+                self.group.share_topics.iter().filter(|id| metadata.is_topic_deleted(**id));
+            for topic in deleted.copied().collect::<Vec<_>>() {
+                self.write(Record::ShareTopic { topic, is_used: false });
+            }
             if !is_planted(Bug::NewPartitionsIgnored) {
                 self.group.rebalance = Rebalance::Due;
             }
@@ -75,7 +80,9 @@ impl GroupHandler<'_> {
         let idle_ms = self.cx.now.wall.0.saturating_sub(self.group.header.used_at.0);
         let is_expired = self.cx.is_wall_trusted
             && idle_ms > self.cx.settings.offsets_retention_ms.cast_signed();
-        if is_expired && !self.group.has_members() && !self.group.is_void() {
+        // Queues never expire, and tools find those of a share group only through the group.
+        let is_in_use = self.group.has_members() || !self.group.share_topics.is_empty();
+        if is_expired && !is_in_use && !self.group.is_void() {
             tracing::info!(group = &*self.group.name, idle_ms, "deleted an expired group");
             self.write(Record::Deleted);
         }
@@ -206,6 +213,9 @@ impl GroupHandler<'_> {
     }
 
     fn compute_targets(&mut self) {
+        if self.group.is_share_group() {
+            return;
+        }
         let assignor = self.group.assignor();
         let (metadata, members) = (self.cx.metadata, &mut self.group.members);
         let resolved = topics::resolve_all(metadata, members);

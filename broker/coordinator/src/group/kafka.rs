@@ -4,6 +4,7 @@ use corelog_api::Caller;
 use corelog_api::kafka_group::classic::{ClassicError, ClassicReply, ClassicRequest};
 use corelog_api::kafka_group::{ConsumerReply, KafkaGroupReply, KafkaGroupRequest, ListedGroup};
 use corelog_protocol::ErrorCode;
+use corelog_protocol::message::SHARE_PROTOCOL_TYPE;
 
 use super::classic::Answer;
 use super::handler::GroupHandler;
@@ -23,6 +24,13 @@ impl Coordinator {
         self.change(name, |group| {
             let mut handler = GroupHandler { group, journal, cx };
             handler.refresh();
+            if handler.group.is_share_group() {
+                return Some(ClassicReply::Failed(match request {
+                    ClassicRequest::Join(_) => ClassicError::InconsistentProtocol,
+                    ClassicRequest::Describe => ClassicError::NotClassic,
+                    _ => ClassicError::UnknownMember,
+                }));
+            }
             handler.classic().handle(caller, request)
         })
     }
@@ -85,15 +93,17 @@ fn is_fatal(result: &Result<ConsumerReply, GroupError>) -> bool {
 
 impl Group {
     fn listed(&self) -> ListedGroup {
-        let is_classic = !self.is_consumer_group();
-        let (protocol_type, state) = match is_classic {
-            true => (self.classic.protocol_type(), self.classic.kafka_state()),
-            false => ("consumer", self.consumer_state()),
+        let (group_type, protocol_type, state) = if self.is_share_group() {
+            ("share", SHARE_PROTOCOL_TYPE, self.consumer_state())
+        } else if self.is_consumer_group() {
+            ("consumer", "consumer", self.consumer_state())
+        } else {
+            ("classic", self.classic.protocol_type(), self.classic.kafka_state())
         };
         ListedGroup {
             name: self.name.to_string(),
             protocol_type: protocol_type.into(),
-            is_classic,
+            group_type,
             state,
         }
     }

@@ -20,6 +20,7 @@
 //! | members of KIP-848; Kafka's commits | `consumer`; `kafka_offsets` |
 //! | deadlines, commits, resets | `handler`; `timing` for the times of a member |
 //! | Kafka's classic protocol, in which a member assigns | `classic` |
+//! | Kafka's share groups | `share` |
 //! | failing members and lost records | `setbacks` |
 //!
 //! A *snapshot* writes all groups again, a few at a time between other records. Once it is committed, the records before
@@ -39,6 +40,7 @@ mod range;
 mod record;
 mod setbacks;
 mod settings;
+mod share;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -238,6 +240,11 @@ impl Coordinator {
             handler.refresh();
             let changed = GroupReply::Changed(GroupChanged { epoch: handler.group.header.epoch });
             match request {
+                GroupRequest::Heartbeat(_) | GroupRequest::Commit(_) | GroupRequest::Reset(_)
+                    if handler.group.is_share_group() =>
+                {
+                    Err(share::IS_SHARE_GROUP)
+                }
                 GroupRequest::Heartbeat(heartbeat) => {
                     handler.heartbeat(heartbeat).map(GroupReply::Heartbeat)
                 }

@@ -14,6 +14,7 @@
 //! tag 7 OffsetRemoved: partition u32
 //! tag 8 Member of a cluster with a key: as tag 3, then the subject: u8 (0 nobody, 2 superuser, 3 user), and for a user
 //!                      its principal and its address
+//! tag 9 ShareTopic:    topic u32, is_used u8
 //! tag 16 ImagePart:    position u32, length of the image u32, bytes; see `classic/image.rs`
 //! tag 17 MemberRemoved of a classic group: id
 //! ```
@@ -24,7 +25,7 @@ use corelog_api::Subject;
 use corelog_api::kafka_group::Assignor;
 use corelog_base::codec::{DecodeError, Reader, Writer};
 use corelog_base::io::time::Wall;
-use corelog_protocol::ids::{Epoch, Offset, PartitionId};
+use corelog_protocol::ids::{Epoch, Offset, PartitionId, TopicId};
 use corelog_protocol::message::{Assigner, CommittedOffset, Subscription};
 
 use super::classic::ClassicRecord;
@@ -45,6 +46,11 @@ pub enum Record {
     Ownership(Arc<str>, PartitionId, Option<Ownership>),
     Offset(Arc<CommittedOffset>),
     OffsetRemoved(PartitionId),
+    /// Adds or removes a topic on which a share group may have queues.
+    ShareTopic {
+        topic: TopicId,
+        is_used: bool,
+    },
     Classic(ClassicRecord),
 }
 
@@ -190,6 +196,7 @@ impl JournalRecord for Record {
                 out.u64(committed.lost);
             }
             Self::OffsetRemoved(partition) => out.u32(partition.0),
+            Self::ShareTopic { topic, is_used } => out.put(&(*topic, *is_used)),
             Self::Classic(ClassicRecord::ImagePart { position, image_bytes, bytes }) => {
                 out.u32(*position);
                 out.u32(*image_bytes);
@@ -257,6 +264,7 @@ impl JournalRecord for Record {
                 lost: fields.u64()?,
             })),
             7 => Self::OffsetRemoved(PartitionId(fields.u32()?)),
+            9 => Self::ShareTopic { topic: fields.get()?, is_used: fields.get()? },
             16 => Self::Classic(ClassicRecord::ImagePart {
                 position: fields.u32()?,
                 image_bytes: fields.u32()?,
@@ -287,6 +295,7 @@ impl Record {
             Self::Ownership(..) => 5,
             Self::Offset(_) => 6,
             Self::OffsetRemoved(_) => 7,
+            Self::ShareTopic { .. } => 9,
             Self::Classic(ClassicRecord::ImagePart { .. }) => 16,
             Self::Classic(ClassicRecord::MemberRemoved(_)) => 17,
         }

@@ -7,19 +7,21 @@ use std::sync::Arc;
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
-use corelog_protocol::ids::PartitionId;
+use corelog_protocol::ids::{PartitionId, TopicId};
 use corelog_protocol::message::CommittedOffset;
 
 use super::ConnectionId;
 use super::classic::Classic;
 use super::record::{Header, Ownership, Record, Registration};
 use super::setbacks::{Removal, Setbacks};
+use super::share::AssignmentDigest;
 
 /// Estimates of heap bytes, with the nodes of maps and without strings.
 const GROUP_BYTES: usize = 1_024;
 const MEMBER_BYTES: usize = 656;
 const OWNERSHIP_BYTES: usize = 32;
 const OFFSET_BYTES: usize = 120;
+const SHARE_TOPIC_BYTES: usize = 32;
 const TOPIC_NAME_BYTES: usize = 48;
 
 #[derive(Debug)]
@@ -30,6 +32,8 @@ pub struct Group {
     /// Has members only while `members` is empty.
     pub classic: Classic,
     pub offsets: BTreeMap<PartitionId, Arc<CommittedOffset>>,
+    /// The topics on which a share group may have queues.
+    pub share_topics: BTreeSet<TopicId>,
     pub rebalance: Rebalance,
     /// When the rebalance began, or a partition last moved. `None`: no rebalance is running.
     pub progress_at: Option<Monotonic>,
@@ -38,7 +42,7 @@ pub struct Group {
     /// Lower bound of the deadlines of all members. `None`: the group had no members at the last look.
     pub deadline_min: Option<Monotonic>,
     pub setbacks: Setbacks,
-    /// Estimate of the heap bytes of this group, without `setbacks` and `classic`.
+    /// Estimate of the heap bytes of this group, without `setbacks`, `classic` and `share_topics`.
     pub bytes: usize,
 }
 
@@ -71,6 +75,8 @@ pub struct Member {
     pub known_since: Option<Monotonic>,
     /// Whether the subscription lists a topic that did not exist when the targets were computed.
     pub lacks_topics: bool,
+    /// In a share group. `None` until this coordinator has told the member its partitions.
+    pub assignment_digest: Option<AssignmentDigest>,
 }
 
 /// The connection of a member's last heartbeat.
@@ -138,6 +144,7 @@ impl Group {
             members: BTreeMap::new(),
             classic: Classic::default(),
             offsets: BTreeMap::new(),
+            share_topics: BTreeSet::new(),
             rebalance: Rebalance::Due,
             progress_at: None,
             metadata_version: 0,
@@ -178,7 +185,8 @@ impl Group {
 
     /// Estimate of the heap bytes of the group with all its parts.
     pub fn total_bytes(&self) -> usize {
-        self.bytes + self.setbacks.bytes() + self.classic.bytes()
+        let share_bytes = self.share_topics.len() * SHARE_TOPIC_BYTES;
+        self.bytes + self.setbacks.bytes() + self.classic.bytes() + share_bytes
     }
 
     pub fn apply(&mut self, record: &Record) {
@@ -223,6 +231,8 @@ impl Group {
                 let old = self.offsets.insert(committed.partition, Arc::clone(committed));
                 self.bytes -= old.map_or(0, offset_bytes);
             }
+            Record::ShareTopic { topic, is_used: true } => _ = self.share_topics.insert(*topic),
+            Record::ShareTopic { topic, is_used: false } => _ = self.share_topics.remove(topic),
             Record::OffsetRemoved(partition) => {
                 self.bytes -= self.offsets.remove(partition).map_or(0, offset_bytes);
             }
@@ -245,5 +255,8 @@ impl Group {
             .chain(members)
             .chain(self.classic.image())
             .chain(offsets)
+            .chain(
+                self.share_topics.iter().map(|&topic| Record::ShareTopic { topic, is_used: true }),
+            )
     }
 }

@@ -13,7 +13,7 @@ use corelog_protocol::message::{GROUPS_TOPIC, GroupPartition, Subscription};
 use regex_lite::{Regex, RegexBuilder};
 
 use super::Context;
-use super::record::Interest;
+use super::record::{Interest, Registration};
 use super::state::Member;
 
 /// Maximum size of a compiled pattern. The time of a match grows with it.
@@ -45,6 +45,13 @@ pub fn resolve_all<'a>(
         });
     }
     readable
+}
+
+/// The existing topics that one member has subscribed to, and may read.
+pub fn readable<'a>(metadata: &'a State, member: &Registration) -> Vec<&'a Topic> {
+    let rights = Rights::new(&member.subject, metadata);
+    let topics = resolve(metadata, &member.subscription).into_iter().map(|topic| &**topic);
+    topics.filter(|topic| rights.on_topic(Operation::Read, &topic.name)).collect()
 }
 
 /// The existing topics of a subscription.

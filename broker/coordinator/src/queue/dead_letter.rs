@@ -14,8 +14,15 @@ pub struct DeadLetter<'a> {
 }
 
 impl DeadLetter<'_> {
-    /// A batch of one record. A copy above `bytes_max` is compressed. If that is not enough, it only names its origin.
-    pub fn batch(&self, topic: &str, partition: u32, bytes_max: usize) -> Vec<u8> {
+    /// A batch of one record. A copy above `plain_bytes_max` is compressed. If it then exceeds `bytes_max`, it only names
+    /// its origin.
+    pub fn batch(
+        &self,
+        topic: &str,
+        partition: u32,
+        plain_bytes_max: usize,
+        bytes_max: usize,
+    ) -> Vec<u8> {
         let Self { queue, record, reason, .. } = *self;
         let origin = format!("{topic}/{queue}/{partition}/{}", record.offset);
         let deliveries = self.deliveries.to_string();
@@ -33,15 +40,13 @@ impl DeadLetter<'_> {
         build(record.key.as_deref(), record.value.as_deref(), &headers)
             // The record may have no room for more headers.
             .or_else(|| build(record.key.as_deref(), record.value.as_deref(), &added))
-            .map(
-                |batch| {
-                    if batch.len() > bytes_max {
-                        pack_batch(Compression::Zstd, batch)
-                    } else {
-                        batch
-                    }
-                },
-            )
+            .map(|batch| {
+                if batch.len() > plain_bytes_max {
+                    pack_batch(Compression::Zstd, batch)
+                } else {
+                    batch
+                }
+            })
             .filter(|batch| batch.len() <= bytes_max)
             .or_else(|| build(None, None, &added))
             .expect("four short headers fit a batch")
@@ -59,12 +64,14 @@ mod tests {
     #[test]
     fn oversized_copy_is_compressed_or_else_marked_as_truncated() {
         let mut random = Random::new(1);
-        let noise = (0..5_000).map(|_| random.next_u64() as u8).collect();
-        for (value, fits) in [(vec![7; 5_000], true), (noise, false)] {
+        let noise: Vec<_> = (0..5_000).map(|_| random.next_u64() as u8).collect();
+        let cases =
+            [(vec![7; 5_000], 5_000, true), (noise.clone(), 6_000, true), (noise, 5_000, false)];
+        for (value, bytes_max, fits) in cases {
             let record = QueueRecord { value: Some(value), ..QueueRecord::default() };
             let batch = DeadLetter { queue: "q", record: &record, reason: "bad", deliveries: 2 }
-                .batch("t", 3, 5_000);
-            assert!(batch.len() <= 5_000);
+                .batch("t", 3, 5_000, bytes_max);
+            assert!(batch.len() <= bytes_max);
             let plain = unpack_batch(&batch).unwrap();
             let copy = BatchView::parse(&plain).unwrap().records().next().unwrap().unwrap();
             assert_eq!(copy.value, record.value.as_deref().filter(|_| fits));

@@ -19,7 +19,7 @@ pub struct DeletedQueues {
 }
 
 impl DeletedQueues {
-    /// Keeps the rest of a deleted queue. Beyond 64 of them, the one with the fewest finished records is forgotten.
+    /// Keeps the finished offsets of a deleted queue. Beyond 64 of them, the one with the fewest finished records is forgotten.
     pub fn insert(&mut self, journal: &mut Journal, name: Arc<str>, progress: Progress) {
         self.queues.insert(name, progress);
         if self.queues.len() > QUEUES_PER_TOPIC_MAX

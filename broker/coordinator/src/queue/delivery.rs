@@ -6,12 +6,14 @@
 //! | --- | --- | --- |
 //! | a release | yes | retried after its backoff, or rejected at the limit of deliveries |
 //! | the expiry of a detached lease | yes | retried at once, or rejected at the limit |
-//! | the expiry or the closed connection of a worker | yes | retried at once after its first delivery, and isolated after a later one |
+//! | a worker's death or silence, before the last delivery | yes | retried at once after delivery 1, and isolated after a later one |
+//! | the same, in the last delivery | no | isolated |
+//! | the same, in the last delivery of an isolated record | yes | rejected |
 //! | a return, a lost reply or an operator | no | retried at once |
 //!
-//! A worker that dies may hold many records, of which one at most has killed it. So a death makes a dead letter only of a record
-//! that was isolated, and that the worker therefore got alone. A first death isolates nothing: most are restarts of the
-//! worker's host, after which its records should run side by side again.
+//! A worker that dies may hold many records, of which one at most has killed it. So a death makes a dead letter only of an
+//! isolated record, of which a worker gets one at a time. A death during a record's first delivery does not isolate it, unless
+//! the limit is 1: most deaths are restarts of the worker's host, after which its records should run side by side again.
 
 use std::ops::Range;
 
@@ -192,15 +194,24 @@ impl Queue {
     }
 
     /// Applies a worker's answers.
-    pub fn acknowledge(&mut self, cx: &mut Context<'_>, acks: &[QueueAck]) -> Refused {
+    pub fn acknowledge(
+        &mut self,
+        cx: &mut Context<'_>,
+        worker: Option<u64>,
+        acks: &[QueueAck],
+    ) -> Refused {
         let (mut refused, mut accepted, mut failed) =
             (Refused::default(), Vec::new(), Changes::new());
         // The changed leases, which a later answer of the same request may still end.
         let mut changed = Vec::new();
         let offsets = acks.iter().flat_map(|ack| ack.offsets().map(move |offset| (ack, offset)));
         for (position, (ack, offset)) in (0..).zip(offsets) {
-            let Some(lease) = self.leases.get(offset, ack.lease) else {
-                let is_known = ack.lease < cx.next_lease_id();
+            let lease = match ack.lease {
+                0 => worker.and_then(|worker| self.leases.get_of_worker(offset, worker)),
+                id => self.leases.get(offset, id),
+            };
+            let Some(lease) = lease else {
+                let is_known = (1..cx.next_lease_id()).contains(&ack.lease);
                 let cause = self.progress.revocations.cause(ack.lease, offset);
                 refused.positions.push(position);
                 refused.causes.push(if is_known { cause } else { LeaseEnd::Unknown });
@@ -209,9 +220,7 @@ impl Queue {
             let now = cx.now.wall;
             match ack.action {
                 AckAction::Accept => push_range(&mut accepted, offset..offset.next()),
-                AckAction::Release => {
-                    failed.push((offset, self.released(now, offset, ack.time_ms)))
-                }
+                AckAction::Release => failed.push((offset, self.released(now, offset, ack))),
                 AckAction::Reject => {
                     failed.push((offset, self.rejected(offset, ack.reason.clone())))
                 }
@@ -279,10 +288,10 @@ impl Queue {
 
     /// Whether this worker has a lease that is not detached.
     pub fn is_holder(&self, worker: u64) -> bool {
-        self.leases.held_by(worker, 0..u64::MAX).next().is_some()
+        self.leases.is_holder(worker)
     }
 
-    /// Moves all deadlines back by a time in which the leader could take no renewals.
+    /// Postpones all deadlines by a time in which the leader could take no renewals.
     pub fn prolong_leases(&mut self, time: Nanos) {
         self.leases.prolong(time);
     }
@@ -334,12 +343,14 @@ impl Queue {
     }
 
     /// The state of a record after its worker has reported a failure. A delay of 0 stands for the queue's backoff.
-    fn released(&self, now: Wall, offset: Offset, delay_ms: u32) -> Attempt {
+    fn released(&self, now: Wall, offset: Offset, ack: &QueueAck) -> Attempt {
         if self.is_last_delivery(offset) {
-            return self.rejected(offset, limit_reached("the worker released the record"));
+            let cause =
+                if ack.reason.is_empty() { "the worker released the record" } else { &ack.reason };
+            return self.rejected(offset, limit_reached(cause));
         }
         let deliveries = self.progress.deliveries(offset);
-        let delay_ms = if delay_ms > 0 { delay_ms } else { self.backoff_ms(deliveries) };
+        let delay_ms = if ack.time_ms > 0 { ack.time_ms } else { self.backoff_ms(deliveries) };
         Attempt { deliveries, stage: retry(now, delay_ms) }
     }
 

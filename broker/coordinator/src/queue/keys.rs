@@ -56,7 +56,7 @@ struct Key {
 
 #[derive(Clone, Copy, Debug)]
 struct Skipped {
-    /// The next record behind the cached ones has this offset, or a higher one.
+    /// The next record after the cached ones has this offset, or a higher one.
     from: Offset,
     /// The number of a scan that may have passed that record, and so cannot follow the key.
     missed_by: Option<u64>,

@@ -1,5 +1,6 @@
 //! The running leases of a queue, with their deadlines by this leader's clock.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -17,8 +18,7 @@ pub struct Leases {
     held: BTreeMap<Offset, Running>,
     /// The leases that have a deadline, earliest first.
     expiries: BTreeSet<Expiry>,
-    /// The leases that are not detached.
-    holdings: BTreeSet<Holding>,
+    holdings: Holdings,
 }
 
 #[derive(Debug)]
@@ -35,22 +35,43 @@ pub struct Expiry {
     pub offset: Offset,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+/// An index of the leases that are not detached, with one entry for each fetch.
+#[derive(Debug, Default)]
+struct Holdings(BTreeMap<(u64, u64), Holding>);
+
+/// The records that a worker still holds from one fetch.
+#[derive(Debug)]
 struct Holding {
-    worker: u64,
-    fetch: u64,
-    offset: Offset,
+    count: u32,
+    /// The range of their offsets, which may also contain records of other leases.
+    span: Range<Offset>,
 }
 
-impl Holding {
-    fn of(offset: Offset, lease: &Lease) -> Option<Self> {
-        Some(Self { worker: lease.worker?, fetch: lease.fetch, offset })
+impl Holdings {
+    fn add(&mut self, offset: Offset, lease: &Lease) {
+        let Some(worker) = lease.worker else { return };
+        let holding = self
+            .0
+            .entry((worker, lease.fetch))
+            .or_insert(Holding { count: 0, span: offset..offset });
+        holding.count += 1;
+        holding.span = holding.span.start.min(offset)..holding.span.end.max(offset.next());
+    }
+
+    fn remove(&mut self, lease: &Lease) {
+        let Some(worker) = lease.worker else { return };
+        if let Entry::Occupied(mut entry) = self.0.entry((worker, lease.fetch)) {
+            entry.get_mut().count -= 1;
+            if entry.get().count == 0 {
+                entry.remove();
+            }
+        }
     }
 }
 
 impl Leases {
     pub fn insert(&mut self, offset: Offset, lease: Lease) {
-        self.holdings.extend(Holding::of(offset, &lease));
+        self.holdings.add(offset, &lease);
         let earlier = self.held.insert(offset, Running { lease, deadline: None });
         assert!(earlier.is_none(), "I17: a lease has one holder");
     }
@@ -61,13 +82,18 @@ impl Leases {
         (lease.id == id || is_planted(Bug::StaleLeaseAccepted)).then_some(lease)
     }
 
+    /// The lease on a record, if this worker holds it.
+    pub fn get_of_worker(&self, offset: Offset, worker: u64) -> Option<Lease> {
+        let lease = self.held.get(&offset)?.lease;
+        (lease.worker == Some(worker) || is_planted(Bug::OtherWorkersAnswerAccepted))
+            .then_some(lease)
+    }
+
     /// Changes the worker or the length of a running lease.
     pub fn update(&mut self, offset: Offset, lease: Lease) {
         let Some(running) = self.held.get_mut(&offset) else { return };
-        if let Some(holding) = Holding::of(offset, &running.lease) {
-            self.holdings.remove(&holding);
-        }
-        self.holdings.extend(Holding::of(offset, &lease));
+        self.holdings.remove(&running.lease);
+        self.holdings.add(offset, &lease);
         running.lease = lease;
     }
 
@@ -83,7 +109,7 @@ impl Leases {
         self.expiries.insert(Expiry { at: until, offset });
     }
 
-    /// Moves all deadlines back by this time.
+    /// Postpones all deadlines by this time.
     pub fn prolong(&mut self, time: Nanos) {
         self.expiries.clear();
         for (&offset, running) in &mut self.held {
@@ -97,17 +123,24 @@ impl Leases {
             if let Some(at) = deadline {
                 self.expiries.remove(&Expiry { at, offset });
             }
-            if let Some(holding) = Holding::of(offset, &lease) {
-                self.holdings.remove(&holding);
-            }
+            self.holdings.remove(&lease);
         }
     }
 
     /// The records that a worker has got with these fetches, and still holds.
     pub fn held_by(&self, worker: u64, fetches: Range<u64>) -> impl Iterator<Item = Offset> {
-        let bound = |fetch| Holding { worker, fetch, offset: Offset(0) };
-        let holdings = bound(fetches.start)..bound(fetches.end.max(fetches.start));
-        self.holdings.range(holdings).map(|holding| holding.offset)
+        let keys = (worker, fetches.start)..(worker, fetches.end.max(fetches.start));
+        self.holdings.0.range(keys).flat_map(move |(&(_, fetch), holding)| {
+            let candidates = self.held.range(holding.span.clone());
+            let own = candidates.filter(move |(_, running)| {
+                (running.lease.worker, running.lease.fetch) == (Some(worker), fetch)
+            });
+            own.map(|(offset, _)| *offset)
+        })
+    }
+
+    pub fn is_holder(&self, worker: u64) -> bool {
+        self.holdings.0.range((worker, 0)..(worker, u64::MAX)).next().is_some()
     }
 
     pub fn deadline(&self, offset: Offset) -> Option<Monotonic> {

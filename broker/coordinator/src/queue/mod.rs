@@ -8,10 +8,14 @@
 //! ```
 //!
 //! A [`Queue`] knows neither log nor connection. The shard reads the batches that it asks for, appends its
-//! [`Journal`], and holds each answer back until the records behind it are committed.
+//! [`Journal`], and holds each reply until the journal records that it depends on are committed.
 //!
 //! | Word | Meaning |
 //! | --- | --- |
+//! | answer | A worker's acknowledgment of a record: accept, release, reject, return, renew or detach. |
+//! | detached | A lease without a worker. Only an answer or its deadline ends it. |
+//! | word | 64 consecutive offsets, as an index and a bit mask. |
+//! | barrier | A journal record without effect. Its commit proves that this broker still leads. |
 //! | finished | A record that the queue never delivers again: accepted, rejected, canceled, expired or unreadable. |
 //! | attempt | Delivery count and stage of a record that was leased at least once, and is not finished. |
 //! | failed | A record whose last delivery ended without acceptance. It waits for a retry or for its dead letter. |
@@ -54,6 +58,7 @@ use census::Census;
 use corelog_api::Subject;
 use corelog_base::io::time::{Monotonic, Now, Wall};
 use corelog_base::planted::{Bug, is_planted};
+use corelog_controller::GroupConfigs;
 use corelog_protocol::batch::{self, BatchView};
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::queue_headers::ONLY_QUEUE;
@@ -146,6 +151,8 @@ pub struct WantedRead {
 pub struct Queue {
     name: Arc<str>,
     progress: Progress,
+    /// The settings in effect, if configs of a share group override the stored ones.
+    overridden: Option<Box<QueueSettings>>,
     window: Window,
     leases: Leases,
     failed: Failed,
@@ -155,7 +162,7 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// Creates a queue that delivers the records from `start` on. `progress` is empty, or the rest of a deleted queue.
+    /// Creates a queue that delivers the records from `start` on. `progress` is empty, or the finished offsets of a deleted queue.
     pub fn create(
         cx: &mut Context<'_>,
         name: Arc<str>,
@@ -184,7 +191,17 @@ impl Queue {
     pub fn resume(cx: &mut Context<'_>, name: Arc<str>, progress: Progress) -> Self {
         let (window, leases, failed, census, interest) = Default::default();
         let clock = Clock::new(cx.now.wall);
-        let mut queue = Self { name, progress, window, leases, failed, census, clock, interest };
+        let mut queue = Self {
+            name,
+            progress,
+            overridden: None,
+            window,
+            leases,
+            failed,
+            census,
+            clock,
+            interest,
+        };
         queue.reschedule();
         queue.resume_leases(cx);
         queue
@@ -197,7 +214,22 @@ impl Queue {
 
     pub fn configure(&mut self, cx: &mut Context<'_>, settings: QueueSettings, owner: Subject) {
         self.write(cx.journal, Record::settings(settings, owner));
+        self.overridden = None;
         self.reschedule();
+    }
+
+    /// Lets the configs of the share group with the queue's name override the settings, until the next [`Self::configure`].
+    pub fn override_settings(&mut self, configs: Option<&GroupConfigs>, topic: &str) {
+        self.overridden =
+            configs.map(|configs| Box::new(configs.applied_to(&self.progress.settings, topic)));
+    }
+
+    /// Forgets all leases, failures and finished records, and delivers the records from `start` on.
+    pub fn restart(&mut self, cx: &mut Context<'_>, start: Offset) {
+        let Progress { settings, owner, .. } = std::mem::take(&mut self.progress);
+        cx.journal.push(&self.name, Record::Forgotten);
+        *self =
+            Self::create(cx, Arc::clone(&self.name), Progress::default(), settings, owner, start);
     }
 
     /// Drops all due times and keys. Reads bring them back.
@@ -409,7 +441,8 @@ impl Queue {
         for range in ranges {
             self.window.on_finished(range.clone(), cx.now.wall, &self.progress);
         }
-        // An accepted or rejected record has left `leases` and `failed` already. The census has not counted an uncounted one.
+        // An accepted or rejected record has left `leases` and `failed` already.
+        // The census never counts records that are older than the queue, or meant for another queue.
         if matches!(outcome, Outcome::Accepted | Outcome::Rejected) {
             return;
         }
@@ -453,8 +486,13 @@ impl Queue {
         &self.name
     }
 
-    pub fn settings(&self) -> &QueueSettings {
+    /// The stored settings, without the overrides of a share group.
+    pub fn own_settings(&self) -> &QueueSettings {
         &self.progress.settings
+    }
+
+    pub fn settings(&self) -> &QueueSettings {
+        self.overridden.as_deref().unwrap_or(&self.progress.settings)
     }
 
     /// Number of leased records.

@@ -24,7 +24,7 @@ pub enum Record {
     Settings(QueueSettings),
     /// Removes every trace of the queue.
     Forgotten,
-    /// Written only by earlier versions: as `Granted`, with [`Stage::Leased`].
+    /// Written only by earlier versions: as `Granted`, with `Stage::Leased`.
     Leased {
         ranges: Vec<Range<Offset>>,
     },

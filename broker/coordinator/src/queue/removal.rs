@@ -5,7 +5,7 @@
 //!           finished │ … │  hole │ … │ hole │ recent        4 and 8 are delayed
 //! ```
 //! The log start follows the first unfinished record, which costs next to nothing. A job that is due next month would keep all
-//! records behind it, though. So the *holes* between unfinished records are written to the journal, and the cleaner removes
+//! records after it, though. So the *holes* between unfinished records are written to the journal, and the cleaner removes
 //! them as it removes superseded keys.
 
 use std::ops::Range;

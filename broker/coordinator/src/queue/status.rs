@@ -9,7 +9,7 @@ use super::{Availability, Context, Progress, Queue};
 impl Queue {
     /// Lists up to `oldest_max` unfinished records.
     pub fn status(&self, cx: &Context<'_>, oldest_max: u32) -> QueueStatus {
-        let Progress { settings, finished, attempts, totals, .. } = &self.progress;
+        let Progress { finished, attempts, totals, .. } = &self.progress;
         let Totals { accepted, rejected, expired, unreadable } = *totals;
         let (now, end) = (cx.now.wall, cx.readable.end);
         let first = finished.next_missing(Offset(0));
@@ -21,7 +21,7 @@ impl Queue {
         let next_due = self.failed.next_due().into_iter().chain(self.window.earliest_due()).min();
         QueueStatus {
             queue: self.name.to_string(),
-            settings: Some(settings.clone()),
+            settings: Some(self.settings().clone()),
             waiting,
             leased: self.leases.count() as u64,
             retrying: self.failed.retrying_count(),
@@ -36,6 +36,8 @@ impl Queue {
             uncounted: end.0.saturating_sub(self.census.head().0).min(waiting - delayed),
             overdue_ms: next_due.filter(|due| *due < now).map_or(0, |due| now.0.abs_diff(due.0)),
             is_out_of_memory: self.is_out_of_memory(cx),
+            first_unfinished: first,
+            own_settings: Some(self.own_settings()).filter(|own| *own != self.settings()).cloned(),
         }
     }
 

@@ -148,7 +148,7 @@ impl Rig {
     fn ack(&mut self, offset: u64, lease: u64, action: AckAction) -> Option<LeaseEnd> {
         let ack =
             QueueAck { lease, first: Offset(offset), count: 1, action, ..QueueAck::default() };
-        self.queue.acknowledge(&mut self.world.cx(), &[ack]).causes.pop()
+        self.queue.acknowledge(&mut self.world.cx(), None, &[ack]).causes.pop()
     }
 
     fn status(&mut self) -> QueueStatus {
@@ -516,7 +516,7 @@ fn renewal_beyond_the_lease_time_survives_a_failover() {
     rig.lease();
     let (lease, action) = (rig.lease_id, AckAction::Renew);
     let renewal = QueueAck { lease, count: 1, action, time_ms: 90_000, ..QueueAck::default() };
-    rig.queue.acknowledge(&mut rig.world.cx(), &[renewal]);
+    rig.queue.acknowledge(&mut rig.world.cx(), None, &[renewal]);
     rig.fail_over();
     rig.pass(89_999);
     assert_eq!(rig.lease(), None);
@@ -581,7 +581,7 @@ fn fresh_record_passes_many_that_wait_for_a_retry_also_after_a_failover() {
     {
         let (lease, count, action) = (grant.id, grant.records.len() as u32, AckAction::Release);
         let release = QueueAck { lease, first: Offset(first), count, action, ..Default::default() };
-        rig.queue.acknowledge(&mut rig.world.cx(), &[release]);
+        rig.queue.acknowledge(&mut rig.world.cx(), None, &[release]);
         rig.pass(1);
     }
     assert_eq!(rig.status().retrying, 200_000);

@@ -107,9 +107,20 @@ impl Draw<'_, '_> {
             "max.message.bytes",
             "min.compaction.lag.ms",
             "message.timestamp.type",
+            "share.auto.offset.reset",
+            "share.record.lock.duration.ms",
         ];
-        let values =
-            ["0", "-1", "100", "9223372036854775807", "compact", "compact,delete", "LogAppendTime"];
+        let values = [
+            "0",
+            "-1",
+            "100",
+            "9223372036854775807",
+            "compact",
+            "compact,delete",
+            "LogAppendTime",
+            "earliest",
+            "by_duration:P1DT1H",
+        ];
         (self.text(&names), (!self.is_rare()).then(|| self.text(&values)))
     }
 
@@ -133,6 +144,22 @@ impl Draw<'_, '_> {
             repair_body(&mut batch);
         }
         batch
+    }
+
+    fn share_topic(&mut self, topic: &mut message::ShareRequestTopic) {
+        topic.topic_id = self.topic_id();
+        self.list(&mut topic.partitions, |draw, part| {
+            part.partition_index = draw.partition();
+            if draw.flag() {
+                draw.list(&mut part.acknowledgement_batches, |draw, batch| {
+                    (batch.first_offset, batch.last_offset) =
+                        (draw.long(&[0, 1]), draw.long(&[1, 2_000]));
+                    draw.list(&mut batch.acknowledge_types, |draw, it| {
+                        *it = draw.int(&[0, 1, 2, 3, 4]) as i8
+                    });
+                });
+            }
+        });
     }
 
     /// Fills a list: mostly with one or two elements, rarely with none or with many equal ones.
@@ -409,6 +436,52 @@ pub(super) const KINDS: &[Kind] = kinds! { |draw, request|
             topic.name = draw.topic();
             draw.list(&mut topic.partitions, |draw, part| part.partition_index = draw.partition());
         });
+    }
+    ShareGroupHeartbeatRequest {
+        (request.group_id, request.member_id, request.member_epoch) = (draw.group(), draw.member(), draw.int(&[0, 0, 1, 2, -1]));
+        request.rack_id = draw.maybe(&["r"]);
+        draw.nullable(&mut request.subscribed_topic_names, |draw, name| *name = draw.topic());
+    }
+    ShareGroupDescribeRequest {
+        draw.list(&mut request.group_ids, |draw, group| *group = draw.group());
+    }
+    ShareFetchRequest {
+        (request.group_id, request.member_id) = (Some(draw.group()), Some(draw.text(&["m"])));
+        (request.share_session_epoch, request.max_wait_ms) = (draw.int(&[0, 0, 1, 2, -1]), draw.timeout_ms());
+        (request.max_records, request.max_bytes, request.is_renew_ack) = (draw.int(&[1, 500]), draw.int(&[1, 1 << 24]), draw.is_rare());
+        draw.list(&mut request.topics, Draw::share_topic);
+        if draw.is_rare() {
+            draw.list(&mut request.forgotten_topics_data, |draw, topic| {
+                (topic.topic_id, topic.partitions) = (draw.topic_id(), vec![draw.partition()]);
+            });
+        }
+    }
+    ShareAcknowledgeRequest {
+        (request.group_id, request.member_id) = (Some(draw.group()), Some(draw.text(&["m"])));
+        request.share_session_epoch = draw.int(&[1, 1, 2, -1]);
+        draw.list(&mut request.topics, Draw::share_topic);
+    }
+    DescribeShareGroupOffsetsRequest {
+        draw.list(&mut request.groups, |draw, group| {
+            group.group_id = draw.group();
+            draw.nullable(&mut group.topics, |draw, topic| {
+                topic.topic_name = draw.topic();
+                draw.list(&mut topic.partitions, |draw, index| *index = draw.partition());
+            });
+        });
+    }
+    AlterShareGroupOffsetsRequest {
+        request.group_id = draw.group();
+        draw.list(&mut request.topics, |draw, topic| {
+            topic.topic_name = draw.topic();
+            draw.list(&mut topic.partitions, |draw, part| {
+                (part.partition_index, part.start_offset) = (draw.partition(), draw.long(&[0, 1]));
+            });
+        });
+    }
+    DeleteShareGroupOffsetsRequest {
+        request.group_id = draw.group();
+        draw.list(&mut request.topics, |draw, topic| topic.topic_name = draw.topic());
     }
     DescribeClientQuotasRequest {
         draw.list(&mut request.components, |draw, part| part.entity_type = draw.text(&["user"]));

@@ -9,6 +9,7 @@ mod groups;
 mod login;
 mod offsets;
 mod records;
+mod share;
 mod topics;
 mod users;
 
@@ -20,6 +21,7 @@ pub use groups::*;
 pub use login::*;
 pub use offsets::*;
 pub use records::*;
+pub use share::*;
 pub use topics::*;
 pub use users::*;
 

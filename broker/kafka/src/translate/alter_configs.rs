@@ -1,10 +1,12 @@
-//! AlterConfigs and IncrementalAlterConfigs. Only topics have configs that can be changed.
+//! AlterConfigs and IncrementalAlterConfigs. Only topics and share groups have configs that can be changed.
 //!
 //! Nothing here reads a topic's configs. The controller applies the changes to the configs that the topic has at the
 //! commit, so two clients never undo each other's changes.
 
+use std::collections::BTreeMap;
+
 use corelog_api::{AdminRequest, TopicCheck};
-use corelog_controller::{ConfigEdit, ConfigError, ConfigKey};
+use corelog_controller::{ConfigEdit, ConfigError, ConfigKey, GroupConfigEdit, GroupConfigKey};
 use corelog_protocol::access;
 use corelog_protocol::message::{
     ConfigAction, ConfigChange, GROUPS_TOPIC, TopicAlter, TopicChanges,
@@ -12,7 +14,7 @@ use corelog_protocol::message::{
 
 use super::changes::{Failure, error_of, make_changes, repeated};
 use super::describe_configs::{
-    BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, group_configs, require_resource,
+    BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, fixed_group_configs, require_resource,
 };
 use super::shortened;
 use super::topics::check_name;
@@ -115,9 +117,17 @@ async fn alter(
         })
     });
     let mut topic_results = make_changes(broker, alterations).await.into_iter();
+    let groups = resources.iter().filter(|resource| resource.resource_type == GROUP);
+    let alterations = groups.map(|group| {
+        let edits = group_edits(broker, &changes_of(group)?, unnamed)?;
+        let check_only = request.validate_only || edits.is_empty();
+        Ok(AdminRequest::GroupAlter { group: group.resource_name.clone(), edits, check_only })
+    });
+    let mut group_results = make_changes(broker, alterations).await.into_iter();
     let result_of = |resource: &Resource| match resource.resource_type {
         TOPIC => topic_results.next().expect("each topic has a result").map(drop),
-        other => check_unchanged(broker, other, &changes_of(resource)?),
+        GROUP => group_results.next().expect("each group has a result").map(drop),
+        other => check_unchanged(other, &changes_of(resource)?),
     };
     resources.iter().map(result_of).collect()
 }
@@ -186,27 +196,49 @@ pub(super) fn check_config(name: &str, action: ConfigAction, value: &str) -> Res
     Err(Failure::new(KafkaError::INVALID_CONFIG, message))
 }
 
-/// Accepts changes of another resource than a topic only if they are true already, such as a return to the default.
-fn check_unchanged(
+/// A change of a config that is the same for all groups is accepted only if it is true already.
+fn group_edits(
     broker: &Broker,
-    resource_type: i8,
     changes: &[ConfigChange],
-) -> Result<(), Failure> {
+    unnamed: Unnamed,
+) -> Result<Vec<GroupConfigEdit>, Failure> {
+    let invalid = |message: &str| Failure::new(KafkaError::INVALID_CONFIG, message);
+    let mut values = BTreeMap::new();
+    if unnamed == Unnamed::Delete {
+        values.extend(GroupConfigKey::ALL.map(|key| (key, None)));
+    }
+    for ConfigChange { name, action, value } in changes {
+        match (GroupConfigKey::with_name(name), action) {
+            (_, ConfigAction::Append | ConfigAction::Subtract) => {
+                return Err(invalid(ConfigError::NotAList.message()));
+            }
+            (Some(key), ConfigAction::Set) => _ = values.insert(key, Some(value.trim())),
+            (Some(key), ConfigAction::Delete) => _ = values.insert(key, None),
+            (None, ConfigAction::Delete) => {}
+            (None, ConfigAction::Set) => {
+                let quoted = shortened(name, QUOTED_BYTES_MAX);
+                let fixed = fixed_group_configs(broker).into_iter().find(|it| it.name == name);
+                let current = fixed.and_then(|config| config.value);
+                let current = current
+                    .ok_or_else(|| invalid(&format!("no group config has the name {quoted}")))?;
+                if current != *value {
+                    return Err(invalid(&format!(
+                        "{quoted} is {current} for all groups: the times are in the section [groups] of the broker's configuration"
+                    )));
+                }
+            }
+        }
+    }
+    values
+        .into_iter()
+        .map(|(key, value)| GroupConfigEdit::new(key, value).map_err(invalid))
+        .collect()
+}
+
+/// Accepts changes of a broker only if they are true already, as a return to the default is.
+fn check_unchanged(resource_type: i8, changes: &[ConfigChange]) -> Result<(), Failure> {
     let mut new_values = changes.iter().filter(|change| change.action != ConfigAction::Delete);
     match resource_type {
-        GROUP => {
-            let current = group_configs(broker);
-            let is_current = |change: &ConfigChange| {
-                current.iter().any(|config| {
-                    config.name == change.name && config.value.as_ref() == Some(&change.value)
-                })
-            };
-            if new_values.all(is_current) {
-                return Ok(());
-            }
-            let message = "a group has no configs of its own: see the section [groups] of the broker's configuration";
-            Err(Failure::new(KafkaError::INVALID_CONFIG, message))
-        }
         BROKER | BROKER_LOGGER | CLIENT_METRICS => match new_values.next() {
             None => Ok(()),
             Some(_) => Err(Failure::invalid_request(

@@ -11,9 +11,9 @@ use crate::message::{
 };
 use crate::{Broker, KafkaError, ids};
 
-/// This level of this feature says that the broker has the groups of KIP-848.
-const GROUP_FEATURE: &str = "group.version";
-const GROUP_FEATURE_LEVEL: i16 = 1;
+/// This level of these features says that the broker has the groups of KIP-848, and share groups.
+const FEATURES: [&str; 2] = ["group.version", "share.version"];
+const FEATURE_LEVEL: i16 = 1;
 
 pub(super) async fn api_versions(
     broker: &Broker,
@@ -32,20 +32,22 @@ pub(super) async fn api_versions(
         api_keys.retain(|api| !super::users::KEYS.contains(&api.api_key));
     }
     api_keys.sort_by_key(|api| api.api_key);
+    let supported = |name: &str| ApiVersionsResponseSupportedFeatureKey {
+        name: name.into(),
+        min_version: FEATURE_LEVEL,
+        max_version: FEATURE_LEVEL,
+    };
+    let finalized = |name: &str| ApiVersionsResponseFinalizedFeatureKey {
+        name: name.into(),
+        min_version_level: FEATURE_LEVEL,
+        max_version_level: FEATURE_LEVEL,
+    };
     ApiVersionsResponse {
         api_keys,
-        supported_features: vec![ApiVersionsResponseSupportedFeatureKey {
-            name: GROUP_FEATURE.into(),
-            min_version: GROUP_FEATURE_LEVEL,
-            max_version: GROUP_FEATURE_LEVEL,
-        }],
+        supported_features: FEATURES.map(supported).into(),
         // The features never change.
         finalized_features_epoch: 0,
-        finalized_features: vec![ApiVersionsResponseFinalizedFeatureKey {
-            name: GROUP_FEATURE.into(),
-            min_version_level: GROUP_FEATURE_LEVEL,
-            max_version_level: GROUP_FEATURE_LEVEL,
-        }],
+        finalized_features: FEATURES.map(finalized).into(),
         ..Default::default()
     }
 }

@@ -41,7 +41,15 @@ pub(super) async fn consumer_group_heartbeat(
         request.member_id = format!("{:016x}{:016x}", broker.random(), broker.random());
     }
     let member_id = request.member_id.clone();
-    let reply = match send_heartbeat(broker, request).await {
+    heartbeat_response(broker, member_id, send_heartbeat(broker, request).await)
+}
+
+pub(super) fn heartbeat_response(
+    broker: &Broker,
+    member_id: String,
+    result: Result<ConsumerHeartbeatReply, GroupFailure>,
+) -> ConsumerGroupHeartbeatResponse {
+    let reply = match result {
         Ok(reply) => reply,
         Err(failure) => {
             return ConsumerGroupHeartbeatResponse {
@@ -195,7 +203,7 @@ fn describe_member(broker: &Broker, member: ConsumerMember) -> ConsumerGroupDesc
     }
 }
 
-fn describe_assignment(
+pub(super) fn describe_assignment(
     broker: &Broker,
     topics: Vec<AssignedTopic>,
 ) -> ConsumerGroupDescribeResponseAssignment {

@@ -134,7 +134,8 @@ pub(super) async fn find_coordinator(
             Err(GroupFailure::new(error, "Corelog has no transactions"))
         }
         KEY_SHARE => {
-            Err(GroupFailure::new(KafkaError::UNSUPPORTED_VERSION, "Corelog has no share groups"))
+            let message = "Corelog has no share coordinators: each partition stores its own queues";
+            Err(GroupFailure::new(KafkaError::INVALID_REQUEST, message))
         }
         _ => Err(GroupFailure::new(KafkaError::INVALID_REQUEST, "unknown type of coordinator")),
     };
@@ -207,22 +208,9 @@ pub(super) async fn delete_groups(
     let mut names = request.groups_names;
     let mut seen = BTreeSet::new();
     names.retain(|name| seen.insert(name.clone()));
-    let deletions = names.iter().filter(|name| is_group_name(name)).map(|name| {
-        Request::Group(Box::new(GroupRequest::Delete(GroupDelete { group: name.clone() })))
-    });
-    let mut deleted = broker.call_all(deletions).await.into_iter();
-
     let mut results = Vec::new();
     for group_id in names {
-        let failure = match is_group_name(&group_id) {
-            true => deleted.next().unwrap_or(Err(WRONG_REPLY)).err().map(GroupFailure::from),
-            false => Some(match broker.require_group(Operation::Delete, &group_id) {
-                Ok(()) => {
-                    GroupFailure::new(KafkaError::GROUP_ID_NOT_FOUND, "no group of this name")
-                }
-                Err(denial) => denial.into(),
-            }),
-        };
+        let failure = delete_group(broker, &group_id).await.err();
         results.push(DeleteGroupsResponseDeletableGroupResult {
             group_id,
             error_code: failure.map_or(KafkaError::NONE, |failure| failure.error),
@@ -230,4 +218,15 @@ pub(super) async fn delete_groups(
         });
     }
     DeleteGroupsResponse { results, ..Default::default() }
+}
+
+async fn delete_group(broker: &Broker, group: &str) -> Result<(), GroupFailure> {
+    broker.require_group(Operation::Delete, group)?;
+    if !is_group_name(group) {
+        return Err(GroupFailure::new(KafkaError::GROUP_ID_NOT_FOUND, "no group of this name"));
+    }
+    super::share::delete_all_queues(broker, group).await?;
+    let deletion = GroupRequest::Delete(GroupDelete { group: group.into() });
+    broker.call(Request::Group(Box::new(deletion))).await?;
+    Ok(())
 }

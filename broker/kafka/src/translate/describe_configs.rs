@@ -1,8 +1,8 @@
-//! DescribeConfigs and ListConfigResources: the configs of topics, and a read-only excerpt of the broker's settings under
+//! DescribeConfigs and ListConfigResources: the configs of topics and groups, and a read-only excerpt of the broker's settings under
 //! Kafka's names.
 
 use corelog_api::Denial;
-use corelog_controller::{ConfigKey, ConfigType, TopicConfigs, View};
+use corelog_controller::{ConfigKey, ConfigType, GroupConfigKey, TopicConfigs, View};
 use corelog_protocol::access::Operation;
 use corelog_protocol::ids::ShardId;
 use corelog_protocol::message::RETENTION_MS_DEFAULT;
@@ -53,6 +53,7 @@ pub(super) enum Source {
     Topic = 1,
     BrokerFile = 4,
     Default = 5,
+    Group = 8,
 }
 
 /// A config with its current value.
@@ -61,7 +62,8 @@ pub(super) struct Config {
     pub value: Option<String>,
     pub source: Source,
     value_type: ConfigType,
-    /// `None` for the read-only configs of brokers and groups.
+    is_read_only: bool,
+    /// `None` for the configs of brokers and groups.
     key: Option<ConfigKey>,
 }
 
@@ -99,7 +101,7 @@ pub(super) async fn describe_configs(
     response
 }
 
-/// Lists the nodes and the topics. No other resource has configs of its own.
+/// Lists the nodes, the topics, and the groups that have configs.
 pub(super) async fn list_config_resources(
     broker: &Broker,
     request: ListConfigResourcesRequest,
@@ -141,6 +143,16 @@ pub(super) async fn list_config_resources(
             .config_resources
             .extend(topics().map(|topic| resource(TOPIC, topic.name.to_string())));
     }
+    if types.contains(&GROUP) {
+        let rights = broker.rights(&view);
+        let groups = || {
+            view.state()
+                .configured_groups()
+                .filter(|name| rights.on_group(Operation::Describe, name))
+        };
+        broker.reserve(groups().map(|name| CONFIG_BYTES + 2 * name.len()).sum()).await;
+        response.config_resources.extend(groups().map(|name| resource(GROUP, name.into())));
+    }
     response
 }
 
@@ -176,7 +188,7 @@ fn configs_of(
         BROKER if name.is_empty() => Ok(Vec::new()),
         BROKER => broker_configs(broker, view, name),
         GROUP if name.is_empty() => Err(Failure::invalid_request("the group's name is empty")),
-        GROUP => Ok(group_configs(broker).into()),
+        GROUP => Ok(share_configs(view, name).chain(fixed_group_configs(broker)).collect()),
         BROKER_LOGGER | CLIENT_METRICS => Ok(Vec::new()),
         _ => Err(Failure::invalid_request("unknown type of resource")),
     }
@@ -196,6 +208,7 @@ pub(super) fn topic_configs(view: &View, configs: &TopicConfigs) -> impl Iterato
             value: Some(value),
             source,
             value_type: key.value_type(),
+            is_read_only: false,
             key: Some(key),
         })
     })
@@ -214,7 +227,14 @@ fn read_only(
     source: Source,
     value: impl ToString,
 ) -> Config {
-    Config { name, value: Some(value.to_string()), source, value_type, key: None }
+    Config {
+        name,
+        value: Some(value.to_string()),
+        source,
+        value_type,
+        is_read_only: true,
+        key: None,
+    }
 }
 
 /// Like Kafka, a broker describes only itself. With a node per shard, that is any of its nodes.
@@ -267,22 +287,30 @@ fn broker_configs(broker: &Broker, view: &View, node_id: &str) -> Result<Vec<Con
     Ok(configs)
 }
 
-/// All groups have the broker's settings.
-pub(super) fn group_configs(broker: &Broker) -> [Config; 2] {
+/// Returns the configs that a group can set, set or not.
+fn share_configs(view: &View, group: &str) -> impl Iterator<Item = Config> {
+    let configs = view.state().group_configs(group);
+    GroupConfigKey::ALL.into_iter().map(move |key| {
+        let (value, source) = match configs.and_then(|configs| configs.get(key)) {
+            Some(value) => (value.into(), Source::Group),
+            None => (key.default_value(), Source::Default),
+        };
+        Config { is_read_only: false, ..read_only(key.name(), key.value_type(), source, value) }
+    })
+}
+
+/// The configs that are the same for all groups.
+pub(super) fn fixed_group_configs(broker: &Broker) -> [Config; 6] {
     let groups = broker.identity().groups;
+    let time = |name, ms: u32| read_only(name, ConfigType::Int, Source::Default, ms);
+    let enabled = |name| read_only(name, ConfigType::Boolean, Source::Default, true);
     [
-        read_only(
-            "consumer.session.timeout.ms",
-            ConfigType::Int,
-            Source::Default,
-            groups.session_timeout_ms,
-        ),
-        read_only(
-            "consumer.heartbeat.interval.ms",
-            ConfigType::Int,
-            Source::Default,
-            groups.heartbeat_interval_ms,
-        ),
+        time("consumer.session.timeout.ms", groups.session_timeout_ms),
+        time("consumer.heartbeat.interval.ms", groups.heartbeat_interval_ms),
+        time("share.session.timeout.ms", groups.session_timeout_ms),
+        time("share.heartbeat.interval.ms", groups.heartbeat_interval_ms),
+        enabled("share.renew.acknowledge.enable"),
+        enabled("errors.deadletterqueue.copy.record.enable"),
     ]
 }
 
@@ -292,7 +320,7 @@ fn describe(
     include_synonyms: bool,
     include_documentation: bool,
 ) -> DescribeConfigsResponseResourceResult {
-    let read_only = config.key.is_none();
+    let read_only = config.is_read_only;
     DescribeConfigsResponseResourceResult {
         name: config.name.into(),
         synonyms: if include_synonyms { synonyms(view, &config) } else { Vec::new() },

@@ -88,7 +88,8 @@ pub(super) async fn fetch(broker: &Broker, request: FetchRequest) -> FetchRespon
                 answer.preferred_read_replica = follower.map_or(NO_NODE, |node| node.id);
             }
         }
-        name_leader(&view, partition.lane, answer, &mut response.node_endpoints);
+        answer.current_leader =
+            name_leader(&view, partition.lane, answer.error_code, &mut response.node_endpoints);
     }
     // Consumers know no error for an overload, and some make no progress with empty batches. Both would ask again at once.
     if (is_overloaded || has_empty_batches) && !has_records {
@@ -245,23 +246,16 @@ fn fill(answer: &mut FetchResponsePartition, result: &FetchedPartition, version:
 }
 
 /// Tells a client that has asked the wrong node where the leader is. That saves it a Metadata request (KIP-951).
-fn name_leader(
+pub(super) fn name_leader(
     view: &View,
     lane: LaneId,
-    answer: &mut FetchResponsePartition,
+    error: KafkaError,
     endpoints: &mut Vec<FetchResponseNodeEndpoint>,
-) {
-    let is_misdirected = matches!(
-        answer.error_code,
-        KafkaError::NOT_LEADER_OR_FOLLOWER | KafkaError::FENCED_LEADER_EPOCH
-    );
-    if !is_misdirected {
-        return;
-    }
-    let Some(leader) = view.leader_node(lane) else { return };
-    answer.current_leader = FetchResponseLeaderIdAndEpoch {
-        leader_id: leader.id,
-        leader_epoch: view.kafka_leader_epoch(lane),
+) -> FetchResponseLeaderIdAndEpoch {
+    let is_misdirected =
+        matches!(error, KafkaError::NOT_LEADER_OR_FOLLOWER | KafkaError::FENCED_LEADER_EPOCH);
+    let Some(leader) = is_misdirected.then(|| view.leader_node(lane)).flatten() else {
+        return FetchResponseLeaderIdAndEpoch::default();
     };
     if endpoints.iter().all(|known| known.node_id != leader.id) {
         endpoints.push(FetchResponseNodeEndpoint {
@@ -270,6 +264,10 @@ fn name_leader(
             port: leader.port.into(),
             rack: leader.rack.map(Into::into),
         });
+    }
+    FetchResponseLeaderIdAndEpoch {
+        leader_id: leader.id,
+        leader_epoch: view.kafka_leader_epoch(lane),
     }
 }
 

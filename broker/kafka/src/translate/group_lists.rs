@@ -32,13 +32,12 @@ pub(super) async fn list_groups(broker: &Broker, request: ListGroupsRequest) -> 
     let (states, types) = (Filter::new(request.states_filter), Filter::new(request.types_filter));
     let mut groups = Vec::new();
     for group in listed {
-        let group_type = if group.is_classic { "classic" } else { "consumer" };
-        if states.passes(group.state) && types.passes(group_type) {
+        if states.passes(group.state) && types.passes(group.group_type) {
             groups.push(ListGroupsResponseListedGroup {
                 group_id: group.name,
                 protocol_type: group.protocol_type,
                 group_state: group.state.into(),
-                group_type: group_type.into(),
+                group_type: group.group_type.into(),
             });
         }
     }
@@ -166,7 +165,9 @@ fn missing(
         described.error_code = KafkaError::GROUP_ID_NOT_FOUND;
         described.error_message = Some(match error {
             ClassicError::NotClassic => {
-                format!("group {group} is no classic group: ask with ConsumerGroupDescribe")
+                format!(
+                    "group {group} is no classic group: ask with ConsumerGroupDescribe or ShareGroupDescribe"
+                )
             }
             _ => format!("group {group} does not exist"),
         });

@@ -24,6 +24,7 @@ mod placement;
 mod producer_id;
 mod quotas;
 mod repeats;
+mod share;
 mod topics;
 mod users;
 
@@ -105,6 +106,15 @@ const TRANSLATIONS: &[Translation] = translations! {
     OffsetDeleteRequest => group_offsets::offset_delete,
     ConsumerGroupHeartbeatRequest => consumer_groups::consumer_group_heartbeat,
     ConsumerGroupDescribeRequest => consumer_groups::consumer_group_describe,
+
+    // Share groups.
+    ShareGroupHeartbeatRequest => share::share_group_heartbeat,
+    ShareGroupDescribeRequest => share::share_group_describe,
+    ShareFetchRequest => share::share_fetch,
+    ShareAcknowledgeRequest => share::share_acknowledge,
+    DescribeShareGroupOffsetsRequest => share::describe_share_group_offsets,
+    AlterShareGroupOffsetsRequest => share::alter_share_group_offsets,
+    DeleteShareGroupOffsetsRequest => share::delete_share_group_offsets,
 };
 
 /// All APIs that the broker announces, but for Produce.

@@ -23,6 +23,11 @@ fn kafka_clients_lose_nothing_under_faults() {
 }
 
 #[test]
+fn share_groups_keep_their_promises_under_faults() {
+    run_seeds(|plan| plan.with_queues().with_kafka(), coverage::SHARE_GROUPS);
+}
+
+#[test]
 fn intruder_gets_only_what_the_changing_rules_allow() {
     run_seeds(Plan::with_security, coverage::SECURITY);
 }
@@ -57,6 +62,11 @@ fn planted_bugs_of_queues_are_caught() {
 #[test]
 fn planted_bugs_of_kafka_clients_are_caught() {
     catch_all(KAFKA_BUGS);
+}
+
+#[test]
+fn planted_bugs_of_share_groups_are_caught() {
+    catch_all(Bug::SHARE_GROUPS);
 }
 
 #[test]

@@ -40,6 +40,7 @@ pub(crate) fn needs_confirmed_view(cx: &Cx<'_>, request: &AdminRequest) -> bool 
                 | AdminRequest::TopicDelete(_)
                 | AdminRequest::TopicDeleteById(_)
                 | AdminRequest::TopicCheck(_)
+                | AdminRequest::GroupAlter { .. }
                 | AdminRequest::Operate(_)
                 | AdminRequest::AccessChange(_)
                 | AdminRequest::AccessDescribe(_)

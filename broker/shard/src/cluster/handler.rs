@@ -61,6 +61,7 @@ impl ControllerHandler<'_> {
         let subject = match change {
             Change::TopicCreate { .. } => Subject::TopicCreation,
             Change::TopicAlter { .. } => Subject::TopicAlteration,
+            Change::GroupAlter { .. } => Subject::GroupAlteration,
             Change::Access { .. } => Subject::Access,
             _ => Subject::Other,
         };

@@ -51,6 +51,7 @@ pub(crate) struct LocalRequest {
 pub(super) enum Subject {
     TopicCreation,
     TopicAlteration,
+    GroupAlteration,
     /// A change of users, roles or rules. If it is made, its reply waits for the other brokers.
     Access,
     /// A deletion, an operation, or the status of the cluster: the result tells which.
@@ -101,8 +102,11 @@ impl Decision {
             Outcome::Done(id) => match subject {
                 Subject::TopicCreation => describe(id).map(Reply::TopicCreated),
                 Subject::TopicAlteration => describe(id).map(Reply::TopicAltered),
-                Subject::Access | Subject::Other => Ok(Reply::TopicDeleted(id)),
+                Subject::GroupAlteration | Subject::Access | Subject::Other => {
+                    Ok(Reply::TopicDeleted(id))
+                }
             },
+            Outcome::Applied if subject == Subject::GroupAlteration => Ok(Reply::GroupAltered),
             Outcome::CheckPassed => Ok(Reply::Operated(Ok(0))),
             Outcome::PreconditionFailed(precondition) => Ok(Reply::Operated(Err(precondition))),
             other => refusal_of_outcome(other).map_or(Ok(Reply::Operated(Ok(version))), Err),
@@ -127,7 +131,7 @@ pub(crate) fn refusal_of_outcome(outcome: Outcome) -> Option<Refusal> {
         Outcome::QuorumTooSmall => (ErrorCode::InvalidConfig, QUORUM_TOO_SMALL),
         Outcome::KeysWouldMove(conflict) => (ErrorCode::KeysWouldMove, reason_of(conflict)),
         Outcome::LimitReached => {
-            (ErrorCode::LimitReached, "the limit of topics, partitions or topic configs is reached")
+            (ErrorCode::LimitReached, "the limit of topics, partitions or configs is reached")
         }
     };
     Some(Refusal::new(code, message))

@@ -13,9 +13,11 @@
 
 use corelog_api::refusal::{NOT_LEADER, REMOVED, STOPPING};
 use corelog_api::{
-    AdminRequest, Allowed, Caller, Callers, Invalid, Refusal, Reply, Request, Subject,
+    AdminRequest, Allowed, Caller, Callers, Grants, Invalid, Refusal, Relay, Reply, Request,
+    Subject, Ticket,
 };
 use corelog_base::io::connection::Conn;
+use corelog_controller::Change;
 use corelog_protocol::access::Operation;
 use corelog_protocol::ids::{PartitionId, ShardId};
 
@@ -23,6 +25,7 @@ use super::Parts;
 use super::denial::refusal_of;
 use crate::Cx;
 use crate::admin::{access, freshness, live_view, space, topics};
+use crate::hosted::queues::dead_letters::check_group_configs;
 use crate::route::{Merged, Part, partition_owner};
 use crate::wire::Flow;
 
@@ -82,6 +85,32 @@ impl Parts {
             Err(refusal) => self.connections.refuse(cx, caller, refusal),
         }
         Flow::Done
+    }
+
+    /// Handles a request that another broker has relayed over the link `conn`. That broker has the client, and logs the change.
+    #[inline(never)]
+    pub(super) fn dispatch_relayed(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        ticket: Ticket,
+        relay: Relay,
+    ) {
+        let request = relay.request.to_request();
+        let caller = Caller::client(conn, ticket, &request);
+        let within_limit = self.connections.begin_request(cx, caller);
+        let request = match Grants::new(relay.subject).check(cx.view.state(), request, drop) {
+            Ok(request) => request,
+            Err(denied) => {
+                return self.connections.refuse(cx, caller, refusal_of(cx, &denied.reason));
+            }
+        };
+        let admitted = self.admit(cx, caller, &request, within_limit);
+        match admitted.and_then(|()| self.route_to_owner(cx, relay.request.partition())) {
+            Ok(Route::Shard(shard)) => self.forward(cx, caller, shard, request),
+            Ok(Route::Here | Route::Split) => self.execute_when_confirmed(cx, caller, request),
+            Err(refusal) => self.connections.refuse(cx, caller, refusal),
+        }
     }
 
     /// Checks whether this shard takes the request in its present state.
@@ -166,7 +195,7 @@ impl Parts {
                 | AdminRequest::Space(_)
                 | AdminRequest::SpacePage(_)
                 | AdminRequest::Directories(_) => Route::Split,
-                // The controller runs on shard 0.
+                // Shard 0 has the controller, and links to all brokers.
                 AdminRequest::TopicList(_)
                 | AdminRequest::TopicDescribe(_)
                 | AdminRequest::TopicCreate(_)
@@ -174,6 +203,8 @@ impl Parts {
                 | AdminRequest::TopicDelete(_)
                 | AdminRequest::TopicDeleteById(_)
                 | AdminRequest::TopicCheck(_)
+                | AdminRequest::GroupAlter { .. }
+                | AdminRequest::Relay(_)
                 | AdminRequest::Operate(_)
                 | AdminRequest::AccessChange(_)
                 | AdminRequest::AccessDescribe(_)
@@ -255,6 +286,25 @@ impl Parts {
             AdminRequest::TopicCheck(check) => topics::check(cx, subject, check),
             AdminRequest::TopicDelete(delete) => {
                 return self.on_change(cx, caller, topics::deletion(delete));
+            }
+            AdminRequest::GroupAlter { group, edits, check_only } => {
+                match check_group_configs(cx.view.state(), &group, &edits) {
+                    Ok(()) if !check_only => {
+                        return self.on_change(
+                            cx,
+                            caller,
+                            Change::GroupAlter { group: group.into(), edits },
+                        );
+                    }
+                    checked => checked.map(|()| Reply::GroupAltered),
+                }
+            }
+            AdminRequest::Relay(request) => {
+                match self.relays.send(cx, &mut self.connections, caller, subject.clone(), request)
+                {
+                    Ok(()) => return,
+                    Err(refusal) => Err(refusal),
+                }
             }
             AdminRequest::Operate(operate) => {
                 return self.on_change(cx, caller, topics::operation(operate));

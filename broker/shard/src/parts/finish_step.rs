@@ -319,6 +319,7 @@ impl Parts {
             earliest = earliest.min(deadline.unwrap_or(Monotonic::NEVER))
         };
         include(self.fetches.next_deadline());
+        include(self.relays.next_deadline());
         include(self.connections.next_exchange_wake());
         include(self.connections.next_login_wake());
         include(self.connections.next_quota_wake());

@@ -101,6 +101,12 @@ impl Parts {
                 }
                 self.connections.close_refused(cx, conn, dialed);
             }
+            LinkInput::Relayed { conn, ticket, relay } => {
+                self.dispatch_relayed(cx, conn, ticket, *relay)
+            }
+            LinkInput::RelayResult { token, result } => {
+                self.relays.on_result(cx, &mut self.connections, token, *result)
+            }
             LinkInput::Message { from: (broker, shard), message, control } => {
                 match message {
                     PeerMessage::Lane { payload } => {
@@ -143,6 +149,7 @@ impl Parts {
         self.on_lanes_peer_down(cx, broker, shard);
         if shard == ShardId(0) {
             self.on_metadata_peer_down(cx, broker);
+            self.relays.fail_unanswered(cx, &mut self.connections, Some(broker));
         }
     }
 

@@ -52,7 +52,7 @@ use crate::lanes::partitions::Partitions;
 use crate::lanes::replication::lane_of_vote;
 use crate::observe::health::HealthExchange;
 use crate::observe::recorder::Recorder;
-use crate::route::{FanOuts, Forwards};
+use crate::route::{FanOuts, Forwards, Relays};
 use crate::step::event::Event;
 use crate::step::lifecycle::Lifecycle;
 use crate::step::message::ShardMessage;
@@ -83,6 +83,8 @@ pub(crate) struct Parts {
     fan_outs: FanOuts,
     /// Requests to other shards that are not answered yet.
     forwards: Forwards,
+    /// The same for other brokers. Only on shard 0.
+    relays: Relays,
     /// Takes part in the metadata's Raft group. Only on shard 0.
     controller: Option<Controller>,
     timers: Timers,
@@ -257,6 +259,7 @@ impl Parts {
         let now = cx.now.monotonic;
         self.timers.on_woken();
         self.fetches.expire(now);
+        self.relays.fail_unanswered(cx, &mut self.connections, None);
         self.connections.wake_exchanges(now);
         self.connections.wake_logins(cx);
         self.connections.wake_quotas(cx);

@@ -6,15 +6,18 @@
 //! | `owner` | which shard serves a partition |
 //! | `forward` | one request to one other shard |
 //! | `fan_out` | a request with parts on several shards; `merge` joins their replies |
+//! | `relay` | one request to another broker |
 
 mod caller_index;
 mod fan_out;
 mod forward;
 mod merge;
 mod owner;
+mod relay;
 
 pub(crate) use caller_index::CallerIndex;
 pub(crate) use fan_out::{FanOuts, Merged, Part};
 pub(crate) use forward::{Forwards, held_bytes};
 pub(crate) use merge::refused_offsets;
 pub(crate) use owner::{partition_owner, unknown_partition};
+pub(crate) use relay::Relays;

@@ -19,7 +19,7 @@ use corelog_kafka::codec::Encoded;
 use corelog_kafka::message::{self, Api};
 use corelog_kafka::{
     BatchToAppend, Exchange, Finished, GroupTimes, Identity, ProduceStep, Produces, Progress,
-    Surroundings,
+    ShareSession, Surroundings,
 };
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::preamble::PREAMBLE_MAGIC;
@@ -50,6 +50,8 @@ const PRODUCES_BYTES_MIN: usize = 4 << 20;
 pub struct KafkaSession {
     produces: Produces,
     exchange: Option<Exchange>,
+    /// Created by the first request that fetches or acknowledges records of a share group.
+    share: Option<ShareSession>,
     /// The connection is in [`Exchanges::runnable`].
     is_runnable: bool,
     /// Heap bytes that count against the shard's budget.
@@ -109,8 +111,9 @@ impl KafkaSession {
     /// Brings the shard's budget up to date.
     fn recount(&mut self, cx: &mut Cx<'_>) {
         cx.release(self.held_bytes);
-        self.held_bytes =
-            self.produces.held_bytes() + self.exchange.as_ref().map_or(0, Exchange::held_bytes);
+        self.held_bytes = self.produces.held_bytes()
+            + self.exchange.as_ref().map_or(0, Exchange::held_bytes)
+            + self.share.as_ref().map_or(0, ShareSession::held_bytes);
         cx.hold(self.held_bytes);
     }
 
@@ -394,7 +397,8 @@ fn begin_request<E: Display>(
     }
     let end = LENGTH_BYTES + len;
     let Some(request) = bytes.get(LENGTH_BYTES..end) else { return Ok(Read::Need(end)) };
-    kafka.exchange = Some(new_exchange(request).map_err(|error| error.to_string())?);
+    let exchange = new_exchange(request).map_err(|error| error.to_string())?;
+    kafka.exchange.insert(exchange).attach(&mut kafka.share);
     Ok(Read::Consumed(end))
 }
 
@@ -422,7 +426,9 @@ impl Connections {
         result: Result<Reply, Refusal>,
     ) {
         match &result {
-            Ok(reply @ Reply::Fetched { .. }) => self.charge_reply(cx, conn, reply),
+            Ok(reply @ (Reply::Fetched { .. } | Reply::Queue(_))) => {
+                self.charge_reply(cx, conn, reply)
+            }
             Ok(_) => {}
             Err(refusal) => self.note_refusal(cx, refusal),
         }
@@ -430,6 +436,12 @@ impl Connections {
         else {
             return result.into_iter().for_each(|reply| reply.release(cx.memory));
         };
+        if kafka.share.as_ref().is_some_and(|share| share.take_watch_result(number, &result)) {
+            if kafka.exchange.is_some() {
+                self.exchanges.make_runnable(conn, kafka);
+            }
+            return;
+        }
         if let Some(exchange) = &mut kafka.exchange {
             exchange.on_result(number, result, cx.memory);
             return self.exchanges.make_runnable(conn, kafka);

@@ -280,7 +280,8 @@ fn decode_request(kind: FrameKind, control: &[u8]) -> Result<Request, MalformedE
         | FrameKind::PeerChangeReply
         | FrameKind::PeerSurvey
         | FrameKind::PeerSurveyReply
-        | FrameKind::PeerHealth => unreachable!("{kind} is decoded before"),
+        | FrameKind::PeerHealth
+        | FrameKind::PeerRelay => unreachable!("{kind} is decoded before"),
     })
 }
 
@@ -351,6 +352,7 @@ impl Connections {
             Reply::TopicAltered(topic) => send!(TopicAlterReply { topic: *topic }),
             Reply::TopicDeleted(id) => send!(TopicDeleteReply { id }),
             Reply::TopicChecked => unreachable!("no native frame asks for a dry run"),
+            Reply::GroupAltered => unreachable!("no native frame changes a group's configs"),
             Reply::Operated(result) => send!(OperateReply { result }),
             Reply::AccessChanged(reply) => send!(reply),
             Reply::AccessDescribed(reply) => send!(*reply),

@@ -30,6 +30,7 @@ pub mod readers;
 pub mod record;
 pub mod reserve;
 pub mod rules;
+pub mod share_groups;
 
 use std::collections::BTreeSet;
 

@@ -395,7 +395,7 @@ pub(super) fn draw_due(cx: &mut Cx, topic: usize) -> Option<(&'static str, Strin
     })
 }
 
-fn kept_for_queues() -> Kept {
+pub(super) fn kept_for_queues() -> Kept {
     Kept { cleanup: TopicSettings::queue(1).cleanup, ..Kept::default() }
 }
 
@@ -403,7 +403,7 @@ fn steady_wall_ms(cx: &Cx) -> Option<i64> {
     (!cx.plan().has_clock_jumps()).then(|| cx.wall_ms())
 }
 
-fn has_unreadable_records(cx: &Cx) -> bool {
+pub(super) fn has_unreadable_records(cx: &Cx) -> bool {
     // The counts include those of processes that have ended.
     let has_losses = cx.counted("queue_losses") > 0
         || cx.shards().any(|shard| shard.counters().queue_losses > 0);

@@ -228,6 +228,15 @@ pub const KAFKA: &[&str] = &[
     "Kafka members left",
 ];
 
+/// Further counters for runs with both queues and Kafka's clients.
+pub const SHARE_GROUPS: &[&str] = &[
+    "checked share deliveries",
+    "checked share leases",
+    "checked share groups not stuck",
+    "share answers refused",
+    "share sessions closed",
+];
+
 /// Further counters for runs with a cluster key.
 pub const SECURITY: &[&str] = &[
     "checked I20 logins",

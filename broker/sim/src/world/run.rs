@@ -59,6 +59,8 @@ pub fn seeds_until_caught(
         let plan = if Bug::GROUPS.contains(&bug) { plan.with_groups() } else { plan };
         let plan = if Bug::QUEUES.contains(&bug) { plan.with_queues() } else { plan };
         let plan = if KAFKA_BUGS.contains(&bug) { plan.with_kafka() } else { plan };
+        let is_shared = Bug::SHARE_GROUPS.contains(&bug);
+        let plan = if is_shared { plan.with_queues().with_kafka() } else { plan };
         let plan = if Bug::ACCESS.contains(&bug) { plan.with_security() } else { plan };
         let outcome = run_plan(plan.clone(), bug, false);
         // A violation that the seed finds without the bug is no sign of it.

@@ -173,9 +173,9 @@ fn partitions_are_not_added_while_a_queue_is_ordered_by_key() {
     let client = world.client(0);
     assert!(key_refusal(&mut world, client, grow_to(3)).is_some());
     // The first request loads the queue, and may be refused meanwhile.
-    world.call(client, 1, &QueueDelete { partition, queue: queue.clone() });
+    world.call(client, 1, &QueueDelete { partition, queue: queue.clone(), forget: false });
     world.pass(Nanos::from_secs(1));
-    world.call(client, 1, &QueueDelete { partition, queue });
+    world.call(client, 1, &QueueDelete { partition, queue, forget: false });
     world.pass(Nanos::from_secs(1));
     assert_eq!(key_refusal(&mut world, client, grow_to(3)), None);
 }

@@ -44,6 +44,7 @@ mod replication;
 mod request_limits;
 mod reserve;
 mod rights;
+mod share_groups;
 mod silence;
 mod status;
 mod timestamps;

@@ -250,11 +250,19 @@ fn new_partition_keeps_its_jobs_for_a_queue_that_has_not_reached_it_yet() {
         jobs.work(name, |_| false);
     }
     // Both partitions have two queues now, but not the same ones.
-    jobs.world.call(jobs.client, 1, &QueueDelete { partition: first, queue: "c".into() });
+    jobs.world.call(
+        jobs.client,
+        1,
+        &QueueDelete { partition: first, queue: "c".into(), forget: false },
+    );
     jobs.world.pass(Nanos::from_secs(30));
     jobs.create_queue("b");
     assert_eq!(jobs.work("b", |_| false).len(), 3_000);
-    jobs.world.call(jobs.client, 1, &QueueDelete { partition: jobs.partition, queue: "c".into() });
+    jobs.world.call(
+        jobs.client,
+        1,
+        &QueueDelete { partition: jobs.partition, queue: "c".into(), forget: false },
+    );
     let stored = jobs.stored_jobs();
     assert!(stored < 800, "{stored} jobs are stored");
 }

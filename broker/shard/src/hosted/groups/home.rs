@@ -127,16 +127,13 @@ pub fn execute_kafka(
         home.serving().ok_or(LOADING)?;
     // The epoch of a member that stays, and whether its heartbeat has values that must become durable.
     let (mut renewed_epoch, mut has_settings) = (None, false);
-    match &request {
-        KafkaGroupRequest::Consumer { request: ConsumerRequest::Heartbeat(heartbeat), .. } => {
-            cx.counters.group_heartbeats += 1;
-            renewed_epoch = Some(heartbeat.epoch).filter(|epoch| *epoch > 0);
-            has_settings = heartbeat.has_settings();
-        }
-        KafkaGroupRequest::Consumer { request: ConsumerRequest::Commit(_), .. } => {
-            cx.counters.group_commits += 1;
-        }
-        _ => {}
+    if let Some(heartbeat) = request.heartbeat() {
+        cx.counters.group_heartbeats += 1;
+        renewed_epoch = Some(heartbeat.epoch).filter(|epoch| *epoch > 0);
+        has_settings = heartbeat.has_settings();
+    } else if let KafkaGroupRequest::Consumer { request: ConsumerRequest::Commit(_), .. } = request
+    {
+        cx.counters.group_commits += 1;
     }
     let shortage = appender.refusal(journal).or((!cx.can_hold(0)).then_some(OVERLOADED));
     let mut context = *context;

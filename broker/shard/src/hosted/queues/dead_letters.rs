@@ -17,10 +17,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use corelog_api::{Refusal, Rights};
+use corelog_api::{Refusal, Rights, Subject};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::RECEIVE_BYTES;
-use corelog_controller::{Change, State};
+use corelog_controller::{Change, GroupConfigEdit, GroupConfigKey, State};
 use corelog_coordinator::queue::{Context, Queue};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation;
@@ -29,6 +29,7 @@ use corelog_protocol::message::HIDDEN_TOPIC;
 
 use crate::Cx;
 use crate::hosted::appender::Appender;
+use crate::lanes::inspection::storable_bytes_max;
 use crate::lanes::lane::Lane;
 use crate::lanes::own_batch::{self, Contents};
 use crate::wire::Warning;
@@ -48,6 +49,10 @@ const LACKS_PARTITION: Refusal = Refusal::new(
     "the dead-letter topic lacks a partition in a lane of the queue, and adding one would move its keys: \
      add partitions to it, or choose a topic that is new or whose name ends in .dead",
 );
+const DEFAULT_GROUP: Refusal = Refusal::new(
+    ErrorCode::InvalidConfig,
+    "this config would change the queue `default` of every topic: use `corelog queue alter`, or another name for the group",
+);
 const NO_PARTITION_YET: &str = "the controller adds no partition to the dead-letter topic: \
      check the cluster's status, and its limits of topics and partitions";
 
@@ -61,6 +66,27 @@ pub fn check_topic(metadata: &State, partition: PartitionId, name: &str) -> Resu
     let Some(source) = metadata.topic_of(partition) else { return Ok(()) };
     let lanes: BTreeSet<_> = source.assignments.iter().map(|assignment| assignment.lane).collect();
     lanes.into_iter().try_for_each(|lane| find_target(metadata, name, lane).map(drop))
+}
+
+/// Checks new configs of a share group. They hold on all topics, so a dead-letter topic must be fit for every lane.
+pub fn check_group_configs(
+    metadata: &State,
+    group: &str,
+    edits: &[GroupConfigEdit],
+) -> Result<(), Refusal> {
+    if group == "default" && edits.iter().any(GroupConfigEdit::overrides_setting) {
+        return Err(DEFAULT_GROUP);
+    }
+    for name in edits.iter().filter_map(GroupConfigEdit::dead_letter_topic) {
+        let lanes: BTreeSet<_> = metadata
+            .topics()
+            .values()
+            .flat_map(|topic| &topic.assignments)
+            .map(|assignment| assignment.lane)
+            .collect();
+        lanes.into_iter().try_for_each(|lane| find_target(metadata, name, lane).map(drop))?;
+    }
+    Ok(())
 }
 
 /// Returns the partition for the dead letters of a lane. `Ok(None)`: the controller has to add it.
@@ -132,7 +158,12 @@ impl DeadLetters {
         let Some(source) = view.state().topic_of(context.partition) else { return };
         let name = queue.settings().dead_letter_topic.as_str();
         let now = cx.now.monotonic;
-        let rights = Rights::new(queue.owner(), view.state());
+        // The rights to the dead-letter topic of a share group were checked when its config was set.
+        let configs = view.state().group_configs(queue.name());
+        let is_of_group =
+            configs.and_then(|configs| configs.get(GroupConfigKey::DeadLetterTopic)) == Some(name);
+        let owner = if is_of_group { &Subject::Superuser } else { queue.owner() };
+        let rights = Rights::new(owner, view.state());
         let may_copy = name != HIDDEN_TOPIC
             && rights.on_topic(Operation::Read, &source.name)
             && rights.on_topic(Operation::Write, name);
@@ -147,7 +178,7 @@ impl DeadLetters {
             }
             Ok(Some(target)) => Some(target),
             Ok(None) => {
-                let creator = queue.owner().principal().cloned();
+                let creator = owner.principal().cloned();
                 self.ask(now, Change::TopicExtend { name: name.into(), lane: lane.id(), creator });
                 return stall.on_wait(now, &source.name, queue, NO_PARTITION_YET);
             }
@@ -163,8 +194,13 @@ impl DeadLetters {
             if bytes >= RECEIVE_BYTES || !appender.is_ready(lane) {
                 return false;
             }
-            let batch =
-                letter.batch(&source.name, index, lane.log().config().body_bytes_max as usize);
+            // The job may have filled a batch, or its topic may allow larger ones than the dead-letter topic.
+            let batch = letter.batch(
+                &source.name,
+                index,
+                cx.config.frame_bytes_max,
+                storable_bytes_max(cx.config),
+            );
             bytes += batch.len();
             let is_appended =
                 appender.append(cx, lane, target, Contents::Records, 1, &batch).is_some();

@@ -11,7 +11,7 @@
 //!
 //! This file schedules the runs. `requests` executes a request, and `partition` a run.
 
-mod dead_letters;
+pub mod dead_letters;
 mod key_order;
 mod partition;
 mod problems;

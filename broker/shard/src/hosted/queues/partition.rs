@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use corelog_api::{Refusal, Reply, Rights, queue_reply_bytes};
+use corelog_api::{Refusal, Reply, Rights, Subject, queue_reply_bytes};
 use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
 use corelog_base::planted::Bug;
-use corelog_controller::{Change, Topic};
+use corelog_controller::{Change, State, Topic};
 use corelog_coordinator::queue::{
     Availability, Context, DeletedQueues, Grant, Journal, Progress, Queue, Record, Refused,
     Removal, Replay, WantedRead,
@@ -16,8 +16,10 @@ use corelog_health::report::Fault;
 use corelog_protocol::batch::{BatchView, Compression};
 use corelog_protocol::compression::unpack_batch;
 use corelog_protocol::entry::Entries;
-use corelog_protocol::ids::Offset;
-use corelog_protocol::message::{QueueDescribeReply, QueueFetchReply, QueueRecord, QueueReply};
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{
+    QueueDescribeReply, QueueFetchReply, QueueRecord, QueueReply, QueueSettings,
+};
 
 use super::dead_letters::{DeadLetters, Stall};
 use super::key_order::KeyOrder;
@@ -69,12 +71,46 @@ pub struct ActiveQueue {
     pub workers: Workers,
     stall: Stall,
     problems: Problems,
+    /// Version of the metadata whose group configs the queue has. `None`: they must be applied again.
+    configs_version: Option<u64>,
 }
 
 impl ActiveQueue {
     pub fn new(queue: Queue) -> Self {
         let (waiters, workers, stall) = Default::default();
-        Self { problems: Problems::new(&queue), queue, waiters, workers, stall }
+        Self {
+            problems: Problems::new(&queue),
+            queue,
+            waiters,
+            workers,
+            stall,
+            configs_version: None,
+        }
+    }
+
+    /// Applies the configs of the share group with the queue's name, if they may have changed.
+    pub fn follow_group_configs(&mut self, metadata: &State, partition: PartitionId) {
+        if self.configs_version.replace(metadata.version()) != Some(metadata.version()) {
+            let topic = metadata.topic_of(partition).map_or("", |topic| &topic.name);
+            self.queue.override_settings(metadata.group_configs(self.queue.name()), topic);
+        }
+    }
+
+    pub fn configure(
+        &mut self,
+        context: &mut Context<'_>,
+        settings: QueueSettings,
+        owner: Subject,
+    ) {
+        self.queue.configure(context, settings, owner);
+        self.configs_version = None;
+    }
+
+    pub fn restart(&mut self, context: &mut Context<'_>, start: Offset, removal: &Removal) {
+        self.queue.restart(context, start);
+        self.queue.skip_removed(context.journal, removal);
+        self.problems = Problems::new(&self.queue);
+        self.configs_version = None;
     }
 }
 
@@ -260,7 +296,7 @@ impl PartitionQueuesHandler<'_> {
         let found = self.state.reader.take();
         // Expired leases, the completed read and finished rejections can all make records available. So they go first.
         if is_writable {
-            self.refresh();
+            self.refresh(cx);
             if let Some(found) = found {
                 self.on_found(cx, found);
             }
@@ -300,11 +336,13 @@ impl PartitionQueuesHandler<'_> {
         key_order.next_change(topic, is_ordered, is_committed, cx.now.monotonic)
     }
 
-    /// Lets all queues catch up with the time and with retention.
-    pub fn refresh(&mut self) {
+    /// Lets all queues catch up with the metadata, the time and retention.
+    pub fn refresh(&mut self, cx: &Cx<'_>) {
         let now = self.context.now.monotonic;
         let pause = self.state.refreshed_at.replace(now).map_or(Nanos(0), |before| now - before);
-        for ActiveQueue { queue, waiters, workers, .. } in self.state.queues.values_mut() {
+        for active in self.state.queues.values_mut() {
+            active.follow_group_configs(cx.view.state(), self.context.partition);
+            let ActiveQueue { queue, waiters, workers, .. } = active;
             // No worker could renew its leases during the pause, and that must not count against their jobs.
             if pause > PAUSE_MAX {
                 let lost = Nanos(pause.0 - PAUSE_MAX.0);

@@ -1,5 +1,6 @@
 //! Executes the requests about the queues of one partition.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use corelog_api::refusal::OVERLOADED;
@@ -8,7 +9,7 @@ use corelog_coordinator::queue::{Availability, Fetcher, Queue, Refused};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation;
 use corelog_protocol::message::{
-    CleanupPolicy, HIDDEN_TOPIC, QUEUES_PER_TOPIC_MAX, QueueConfigure, QueueDescribe,
+    CleanupPolicy, HIDDEN_TOPIC, QUEUES_PER_TOPIC_MAX, QueueConfigure, QueueDelete, QueueDescribe,
     QueueDescribeReply, QueueEdit, QueueFetch, QueueFetchReply, QueueReply, QueueRequest,
     QueueStatus, QueueWatch,
 };
@@ -46,7 +47,11 @@ const BACKLOG_SKIPPED: Refusal = Refusal::new(
     "the topic has the policy queue, so its only queue would delete the jobs that it skips: start at the beginning, and purge \
      the queue if they may go",
 );
-
+const OVERRIDDEN: Refusal = Refusal::new(
+    ErrorCode::InvalidConfig,
+    "a config of the share group with the queue's name overrides this setting: change or delete it with `kafka-configs \
+     --entity-type groups`",
+);
 const TOO_MANY_WATCHES: Refusal =
     Refusal { message: "the shard's memory for watches of queues is used up", ..OVERLOADED };
 
@@ -68,7 +73,7 @@ impl PartitionQueuesHandler<'_> {
             return Err(refusal);
         }
         // An acknowledgment must not find a lease that has expired since the last run.
-        self.refresh();
+        self.refresh(cx);
         let (recipient, executed) = match request {
             QueueRequest::Fetch(fetch) => (writer_of(caller), self.fetch(cx, caller, &fetch)),
             QueueRequest::Watch(watch) => {
@@ -77,7 +82,7 @@ impl PartitionQueuesHandler<'_> {
             QueueRequest::Configure(configure) => {
                 (writer_of(caller), self.configure(cx, &subject, configure))
             }
-            QueueRequest::Delete(delete) => (writer_of(caller), self.delete(cx, &delete.queue)),
+            QueueRequest::Delete(delete) => (writer_of(caller), self.delete(cx, &delete)),
             QueueRequest::Edit(edit) => (writer_of(caller), self.edit(&edit)),
             QueueRequest::Describe(describe) => {
                 (reader_of(caller), self.describe(cx, caller, &subject, &describe))
@@ -92,7 +97,8 @@ impl PartitionQueuesHandler<'_> {
             Ok(QueueReply::Fetch(reply)) => !reply.refused.is_empty(),
             Err(_) => true,
         };
-        // A deposed leader may have missed the creation of the queue, or a lease. Descriptions were confirmed before.
+        // A deposed leader may have missed the creation of the queue or a lease, so a refusal waits for a commit.
+        // For operators' requests, `parts/confirm.rs` has already confirmed the leadership.
         if finds_nothing {
             self.context.write_barrier();
         }
@@ -104,9 +110,9 @@ impl PartitionQueuesHandler<'_> {
     fn fetch(&mut self, cx: &mut Cx<'_>, caller: Caller, fetch: &QueueFetch) -> Executed {
         let ActiveQueue { queue, waiters, workers, .. } =
             self.state.queues.get_mut(&*fetch.queue).ok_or(UNKNOWN_QUEUE)?;
-        let refused = queue.acknowledge(&mut self.context, &fetch.acks);
-        cx.counters.queue_acks_refused += refused.positions.len() as u64;
         let worker = (fetch.worker != 0).then_some(fetch.worker);
+        let refused = queue.acknowledge(&mut self.context, worker, &fetch.acks);
+        cx.counters.queue_acks_refused += refused.positions.len() as u64;
         let (connection, lost) = (connection_of(cx, caller), fetch.lost_start..fetch.lost_end);
         if let Some(worker) = worker.filter(|_| !lost.is_empty()) {
             waiters.on_replies_lost(worker, &lost);
@@ -115,6 +121,9 @@ impl PartitionQueuesHandler<'_> {
             if fetch.acks.is_empty() && fetch.records_max == 0 {
                 self.context.write_barrier();
             }
+        }
+        if let Some(worker) = worker.filter(|_| fetch.leaves) {
+            queue.on_worker_gone(&mut self.context, worker);
         }
         if let Some((worker, connection)) = worker.zip(connection) {
             workers.on_contact(queue, worker, connection);
@@ -126,9 +135,17 @@ impl PartitionQueuesHandler<'_> {
             let reply = QueueFetchReply { refused, causes, more, ..Default::default() };
             return Ok(Some(QueueReply::Fetch(reply)));
         }
-        let &QueueFetch { number, holds_isolated, records_max, .. } = fetch;
+        let &QueueFetch { number, holds_isolated, records_max, bytes_max, .. } = fetch;
         let (fetcher, arrived_at) = (Fetcher { worker, number, holds_isolated }, cx.now.monotonic);
-        waiters.add_fetch(Fetch { caller, connection, fetcher, refused, records_max, arrived_at });
+        waiters.add_fetch(Fetch {
+            caller,
+            connection,
+            fetcher,
+            refused,
+            records_max,
+            bytes_max,
+            arrived_at,
+        });
         Ok(None)
     }
 
@@ -202,12 +219,24 @@ impl PartitionQueuesHandler<'_> {
                 self.state.key_order.admit(topic, cx.now.monotonic)?;
             }
         }
-        if let Some(ActiveQueue { queue, .. }) = queues.get_mut(&*request.queue) {
-            if request.replace {
-                queue.configure(context, settings, subject.clone());
-                return changed(queue.status(context, 0));
+        let Range { start: log_start, end } = context.readable;
+        let start = if request.start_at_end { end } else { request.start.max(log_start).min(end) };
+        if let Some(active) = queues.get_mut(&*request.queue) {
+            if request.restart {
+                active.restart(context, start, &self.state.removal);
+            } else if request.replace {
+                let configs = cx.view.state().group_configs(&request.queue);
+                if configs.is_some_and(|configs| {
+                    configs.hides_change(active.queue.own_settings(), &settings)
+                }) {
+                    return Err(OVERRIDDEN);
+                }
+                active.configure(context, settings, subject.clone());
+            } else {
+                return described([active.queue.status(context, 0)]);
             }
-            return described([queue.status(context, 0)]);
+            active.follow_group_configs(cx.view.state(), context.partition);
+            return changed(active.queue.status(context, 0));
         }
         if queues.len() >= QUEUES_PER_TOPIC_MAX {
             return Err(TOO_MANY);
@@ -215,7 +244,7 @@ impl PartitionQueuesHandler<'_> {
         if let Some(topic) =
             topic.filter(|topic| topic.settings.cleanup.policy == CleanupPolicy::Queue)
         {
-            if request.start_at_end && queues.is_empty() && !context.readable.is_empty() {
+            if start > log_start && queues.is_empty() && !request.restart {
                 return Err(BACKLOG_SKIPPED);
             }
             if is_first_partition {
@@ -223,27 +252,31 @@ impl PartitionQueuesHandler<'_> {
             }
         }
         let name: Arc<str> = request.queue.into();
-        let start =
-            if request.start_at_end { context.readable.end } else { context.readable.start };
-        if request.replay {
+        if request.replay || request.restart {
             self.state.deleted.forget(context.journal, &name);
         }
         let (earlier, owner) = (self.state.deleted.take(&name), subject.clone());
         let mut queue = Queue::create(context, Arc::clone(&name), earlier, settings, owner, start);
         queue.skip_removed(context.journal, &self.state.removal);
-        let status = queue.status(context, 0);
-        queues.insert(name, ActiveQueue::new(queue));
+        let mut active = ActiveQueue::new(queue);
+        active.follow_group_configs(cx.view.state(), context.partition);
+        let status = active.queue.status(context, 0);
+        queues.insert(name, active);
         self.state.queues_changed_end = context.journal.end();
         changed(status)
     }
 
     /// Deletes a queue, and replies with its last status. Its waiters learn of the deletion when that is committed.
-    fn delete(&mut self, cx: &mut Cx<'_>, name: &str) -> Executed {
-        let Some(ActiveQueue { queue, waiters, .. }) = self.state.queues.remove(name) else {
+    fn delete(&mut self, cx: &mut Cx<'_>, request: &QueueDelete) -> Executed {
+        let Some(ActiveQueue { queue, waiters, .. }) = self.state.queues.remove(&*request.queue)
+        else {
             return described([]);
         };
         let status = queue.status(&self.context, 0);
         queue.delete(self.context.journal, &mut self.state.deleted);
+        if request.forget {
+            self.state.deleted.forget(self.context.journal, &request.queue);
+        }
         self.state.queues_changed_end = self.context.journal.end();
         for recipient in waiters.into_recipients() {
             self.hold(cx, recipient, Err(UNKNOWN_QUEUE));
@@ -284,7 +317,9 @@ impl PartitionQueuesHandler<'_> {
 
 /// Replaces the names of the dead-letter topics that the client may not describe.
 pub fn hide_dead_letter_topics(rights: Rights<'_>, reply: &mut QueueDescribeReply) {
-    for settings in reply.queues.iter_mut().filter_map(|status| status.settings.as_mut()) {
+    let all =
+        reply.queues.iter_mut().flat_map(|status| [&mut status.settings, &mut status.own_settings]);
+    for settings in all.flatten() {
         let name = &mut settings.dead_letter_topic;
         if !name.is_empty() && !rights.on_topic(Operation::Describe, name) {
             *name = HIDDEN_TOPIC.into();

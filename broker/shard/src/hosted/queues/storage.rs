@@ -27,7 +27,7 @@ const NOT_CLEARED_YET: Refusal = Refusal {
     ..RECOVERING
 };
 
-/// The news that the leader owes to the log and to the controller.
+/// Pending notifications: removed jobs for the log, and the digest of the queues for the controller.
 #[derive(Debug, Default)]
 pub struct Storage {
     /// Records in the latest holes. The log hears of them when they are appended, so that its scan finds them.

@@ -68,6 +68,8 @@ pub struct Fetch {
     pub fetcher: Fetcher,
     pub refused: Refused,
     pub records_max: u32,
+    /// 0: no limit of the client.
+    pub bytes_max: u32,
     pub arrived_at: Monotonic,
 }
 
@@ -150,7 +152,8 @@ impl Waiters {
         })?;
         self.refused_bytes -= fetch.heap_bytes();
         let records_max = if may_lease { fetch.records_max } else { 0 };
-        let bytes_max = REPLY_BYTES_MAX.min(context.budget.record_bytes / 8);
+        let asked = if fetch.bytes_max > 0 { fetch.bytes_max as usize } else { usize::MAX };
+        let bytes_max = asked.min(REPLY_BYTES_MAX).min(context.budget.record_bytes / 8);
         let grant = queue.lease(context, fetch.fetcher, records_max, bytes_max);
         if !grant.records.is_empty() {
             // A worker has come for its records, so the records that are left may wake other workers at once.

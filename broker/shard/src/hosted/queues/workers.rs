@@ -50,7 +50,7 @@ impl Workers {
         }
     }
 
-    /// Moves the ends of all graces back by a time in which the leader could take no requests.
+    /// Postpones the ends of all graces by a time in which the leader could take no requests.
     pub fn prolong_graces(&mut self, time: Nanos) {
         self.absent.values_mut().for_each(|grace_end| *grace_end = *grace_end + time);
     }

@@ -1,12 +1,12 @@
 //! Decodes the frames that other brokers send, and encodes the frames for them.
 
-use corelog_api::{Refusal, Ticket};
+use corelog_api::{Refusal, Relay, Reply, Ticket};
 use corelog_base::io::connection::{Conn, KeyHolder, Transport};
 use corelog_base::io::memory::Piece;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, ShardId};
-use corelog_protocol::message::ErrorReply;
+use corelog_protocol::message::{ErrorReply, OffsetsReply, QueueDescribeReply, QueueReply};
 use corelog_protocol::peer::{PeerHello, PeerHelloReply, common_peer_version};
 
 use super::PeerShard;
@@ -30,6 +30,10 @@ pub(crate) enum LinkInput {
     HelloFailed { conn: Conn, dialed: PeerShard, error: Option<ErrorReply> },
     /// A message on an established link. The caller returns `control` with [`Connections::recycle`].
     Message { from: PeerShard, message: PeerMessage, control: Vec<u8> },
+    /// A request of the other broker's client. Its reply goes to `conn`.
+    Relayed { conn: Conn, ticket: Ticket, relay: Box<Relay> },
+    /// The dialed broker has answered a request that this one has relayed.
+    RelayResult { token: u64, result: Box<Result<Reply, Refusal>> },
 }
 
 /// The part of the shard that a message of another broker is for.
@@ -77,6 +81,14 @@ impl Connections {
         let is_established =
             self.sessions.get(conn).is_some_and(|session| session.phase == Phase::Open);
         let (header, control) = (&frame.header, frame.control(cx.memory));
+        // No other frame on an established link has a correlation id.
+        if is_established
+            && header.correlation != 0
+            && let Some(result) = decode_relay_result(dialed.0, header.kind, control)
+        {
+            let (token, result) = (header.correlation, Box::new(result));
+            return Input::Link(LinkInput::RelayResult { token, result });
+        }
         let mut error = None;
         match header.kind {
             FrameKind::PeerHelloReply => match PeerHelloReply::decode(control) {
@@ -109,6 +121,10 @@ impl Connections {
         let message = match frame.header.kind {
             FrameKind::PeerLane => PeerMessage::Lane { payload: frame.payload() },
             FrameKind::PeerHealth => PeerMessage::Health,
+            FrameKind::PeerRelay if let Ok(relay) = Relay::decode(frame.control(cx.memory)) => {
+                let ticket = Ticket { number: relay.token, tag: FrameKind::PeerRelay.to_wire() };
+                return Input::Link(LinkInput::Relayed { conn, ticket, relay: Box::new(relay) });
+            }
             kind @ (FrameKind::PeerMetadata
             | FrameKind::PeerFence
             | FrameKind::PeerChange
@@ -157,4 +173,29 @@ impl Connections {
             self.send_peer(cx, broker, ShardId(0), FrameKind::PeerHealth, report, &[]);
         }
     }
+}
+
+fn decode_relay_result(
+    leader: BrokerId,
+    kind: FrameKind,
+    control: &[u8],
+) -> Option<Result<Reply, Refusal>> {
+    Some(match kind {
+        FrameKind::QueueDescribeReply => {
+            Ok(QueueReply::Describe(QueueDescribeReply::decode(control).ok()?).into())
+        }
+        FrameKind::OffsetsReply => {
+            Ok(Reply::Offsets(OffsetsReply::decode(control).ok()?.partitions))
+        }
+        FrameKind::Error => {
+            let ErrorReply { code, retry_after_ms, message, .. } =
+                ErrorReply::decode(control).ok()?;
+            if !code.may_retry() {
+                tracing::warn!(%leader, "the leader of a partition has refused a relayed request: {message}");
+            }
+            let message = "the leader of the partition has refused the request: this broker's log has the reason";
+            Err(Refusal { code, retry_after_ms, message })
+        }
+        _ => return None,
+    })
 }

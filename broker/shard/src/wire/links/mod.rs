@@ -5,6 +5,7 @@
 //! ```
 //! A shard keeps one link to each remote shard that it sends messages to ([`wanted`]). A link carries messages in one
 //! direction. For the other direction the remote broker dials a link of its own ([`handshake`]).
+//! Only the reply to a relayed request comes back on the same connection.
 //!
 //! Messages may be lost: together with their link, or because there is none ([`send`]). Messages of one link arrive in
 //! order, and never after messages of a later link from the same shard. [`frames`] decodes the

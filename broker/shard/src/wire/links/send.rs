@@ -1,5 +1,6 @@
 //! Sending frames to other brokers.
 
+use corelog_api::Relay;
 use corelog_base::io::connection::Conn;
 use corelog_base::io::memory::Piece;
 use corelog_base::limits::{FRAME_BYTES_HARD, PEER_SEND_BYTES_MAX, REPLICATION_FRAME_BYTES};
@@ -13,6 +14,11 @@ use crate::wire::Connections;
 const PEER_SENDS_MAX: usize = 64;
 
 impl Connections {
+    /// Sends a client's request to shard 0 of its partition's leader. Returns false as [`Self::send_peer`] does.
+    pub(crate) fn send_relay(&mut self, cx: &mut Cx<'_>, leader: BrokerId, relay: &Relay) -> bool {
+        self.send_peer(cx, leader, ShardId(0), FrameKind::PeerRelay, &relay.encode(), &[])
+    }
+
     /// Sends a frame to a shard of another broker, and retains the payload's buffers until it is sent. Returns false if
     /// there is no link or its queue is full. The message is then lost, as it could be on the network.
     ///

@@ -11,14 +11,16 @@ use super::accounts::{Account, BURST, Rate};
 use super::last_producer::{LastProducer, ProducerPair};
 use crate::Cx;
 
-/// Kafka's requests that keep a member in its group, or end its membership.
-const KAFKA_MEMBER_KEYS: [i16; 6] = [
+/// Kafka's requests that keep a member in its group, end its membership, or answer its jobs.
+const KAFKA_MEMBER_KEYS: [i16; 8] = [
     message::OffsetCommitRequest::KEY,
     message::JoinGroupRequest::KEY,
     message::HeartbeatRequest::KEY,
     message::LeaveGroupRequest::KEY,
     message::SyncGroupRequest::KEY,
     message::ConsumerGroupHeartbeatRequest::KEY,
+    message::ShareGroupHeartbeatRequest::KEY,
+    message::ShareAcknowledgeRequest::KEY,
 ];
 
 /// The use that a request will cause.
@@ -112,7 +114,7 @@ impl Demand {
     /// The demand of a Kafka request with this API key. A Produce request has none: each of its batches has its own.
     pub(super) fn of_kafka(key: i16) -> Self {
         match key {
-            message::FetchRequest::KEY => Self::read(),
+            message::FetchRequest::KEY | message::ShareFetchRequest::KEY => Self::read(),
             message::ProduceRequest::KEY
             | message::SaslHandshakeRequest::KEY
             | message::SaslAuthenticateRequest::KEY => Self::default(),

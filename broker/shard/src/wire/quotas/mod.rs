@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | of a native client | pauses its connection for at most 250 ms. Beyond that it gets `QuotaExceeded`, with the time to wait |
 //! | with a Kafka client's batch | pauses its connection. The batch is refused if its timeout would pass first |
-//! | that is Kafka's Fetch | pauses its connection for at most 1 s. Then it gets no records, and the time to wait |
+//! | that is Kafka's Fetch or ShareFetch | pauses its connection for at most 1 s. Then it gets no records, and the time to wait |
 //! | of another Kafka kind | pauses its connection for at most 1 s. Then it runs and is charged, as in Kafka |
 //! | with a batch of level `none` | pauses its connection for any time, since the client would not send it again |
 //!
@@ -26,7 +26,7 @@ use corelog_base::io::connection::Conn;
 use corelog_base::io::jobs::JobId;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::RETRY_AFTER_MS;
-use corelog_kafka::message::{Api, FetchRequest};
+use corelog_kafka::message::{Api, FetchRequest, ShareFetchRequest};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::{Principal, QuotaKind};
 
@@ -216,7 +216,7 @@ impl Quotas {
                 self.pause(cx, session.conn, meter, paid_at.min(deadline));
                 return KafkaAdmission::Pause;
             }
-            if key == FetchRequest::KEY {
+            if [FetchRequest::KEY, ShareFetchRequest::KEY].contains(&key) {
                 return KafkaAdmission::WithholdRecords;
             }
         }

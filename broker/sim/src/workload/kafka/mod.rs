@@ -8,6 +8,7 @@
 //! | `reader.rs`, `lookups.rs` | positions and fetches; the ends of partitions, and searches by time |
 //! | `member.rs` | the coordinator and the offsets of a group |
 //! | `classic.rs`, `incremental.rs` | membership in the classic protocol, and in that of KIP-848 |
+//! | `share.rs` | the members of a share group, in runs with queues |
 //!
 //! The records pass the same checkers as native ones. After the faults, consumers and groups must reach the end of each
 //! partition. After the last power cut, new ones must do so again.
@@ -20,6 +21,7 @@ mod member;
 mod metadata;
 mod producer;
 mod reader;
+mod share;
 
 use std::collections::BTreeMap;
 
@@ -29,10 +31,12 @@ use lookups::Lookups;
 use member::{GroupKind, Member};
 use producer::Producer;
 use reader::Reader;
+use share::{ShareMember, share_topics};
 
 use super::Role;
 use crate::check::history::PartitionRef;
 use crate::check::kafka_groups::KafkaGroupCheck;
+use crate::check::share_groups::ShareCheck;
 use crate::trace::Violation;
 use crate::world::Cx;
 use crate::world::plan::Plan;
@@ -46,6 +50,7 @@ const BACKOFF: u64 = 30 * MILLIS;
 const RECOVERY: u64 = 30_000 * MILLIS;
 pub const PRODUCERS: usize = 2;
 const MEMBERS_MAX: usize = 6;
+const SHARE_MEMBERS: usize = 3;
 
 #[derive(Debug, Default)]
 pub struct Kafka {
@@ -53,6 +58,7 @@ pub struct Kafka {
     /// The running applications, by the number of their client.
     applications: BTreeMap<usize, Application>,
     groups: BTreeMap<GroupKind, KafkaGroupCheck>,
+    share_group: ShareCheck,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -77,6 +83,7 @@ enum Work {
     /// Reads every partition, without a group.
     Consumer(Reader, Lookups),
     Member(Box<Member>),
+    ShareMember(ShareMember),
 }
 
 /// An event of a connection that no engine reads.
@@ -103,6 +110,11 @@ impl Kafka {
                 if self.members().all(|member| member.kind() != kind) {
                     self.add_member(cx, kind);
                 }
+            }
+            if self.share_members().count() < SHARE_MEMBERS && !share_topics(cx).is_empty() {
+                let age = if cx.chance(1, 2) { Age::Latest } else { Age::Mixed };
+                let member = ShareMember::new(cx);
+                self.add(cx, age, Work::ShareMember(member));
             }
         }
         if !cx.is_ending() {
@@ -145,6 +157,13 @@ impl Kafka {
         })
     }
 
+    fn share_members(&self) -> impl Iterator<Item = &ShareMember> {
+        self.applications.values().filter_map(|application| match &application.work {
+            Work::ShareMember(member) => Some(member),
+            _ => None,
+        })
+    }
+
     fn disturb(&mut self, cx: &mut Cx) {
         let has_room = self.members().count() < MEMBERS_MAX;
         let chosen = cx.below(self.applications.len() as u64) as usize;
@@ -153,7 +172,7 @@ impl Kafka {
         match (cx.below(12 << (2 * (cx.plan().seed / 3 % 2))), &mut application.work) {
             (roll @ 0..=3, _) if has_room => self.add_member(cx, GroupKind::ALL[roll as usize % 2]),
             (4 | 5, Work::Member(member)) => member.leave(),
-            (6, Work::Member(_)) => {
+            (6, Work::Member(_) | Work::ShareMember(_)) => {
                 cx.count("Kafka members crashed");
                 application.client.close_all(cx);
                 self.applications.remove(&number);
@@ -217,6 +236,11 @@ impl Kafka {
                 }
                 member.send_due(cx, client, check);
             }
+            Work::ShareMember(member) => {
+                let check = &mut self.share_group;
+                replies.iter().for_each(|reply| member.on_reply(cx, client, check, reply));
+                member.send_due(cx, client, check);
+            }
         }
         client.refresh_metadata_if_due(cx);
     }
@@ -238,6 +262,7 @@ impl Kafka {
             return false;
         }
         cx.count("checked Kafka clients not stuck");
+        cx.count_many("checked share groups not stuck", (!share_topics(cx).is_empty()).into());
         for mut application in std::mem::take(&mut self.applications).into_values() {
             application.client.close_all(cx);
         }
@@ -253,6 +278,11 @@ impl Kafka {
         });
         if !has_read {
             return Some(format!("the Kafka consumer has not read {place:?} up to {end}"));
+        }
+        if share_topics(cx).contains(&place.topic)
+            && !self.share_members().any(|member| member.has_finished(place, end))
+        {
+            return Some(format!("the share group has not finished {place:?} up to {end}"));
         }
         let has_finished = |kind: GroupKind| {
             self.members().any(|member| member.kind() == kind && member.has_finished(place, end))

@@ -175,7 +175,10 @@ fn native_sample(kind: FrameKind, Names { topic, partition, group }: Names) -> O
             sample!(with!(QueueConfigure { partition, queue, settings, replace: true }), &needs)
         }
         FrameKind::QueueDelete => {
-            sample!(QueueDelete { partition, queue }, &[(Delete, Group, group), member[1]])
+            sample!(
+                QueueDelete { partition, queue, forget: false },
+                &[(Delete, Group, group), member[1]]
+            )
         }
         FrameKind::QueueEdit => {
             sample!(with!(QueueEdit { partition, queue }), &[(Delete, Group, group), member[1]])
@@ -401,6 +404,45 @@ fn kafka_group_samples(topic: &'static str, group: &'static str) -> Vec<(i16, Sa
     ]
 }
 
+/// `side_doors.rs` has the rights on the topics of a fetch, which names them by their ids.
+fn kafka_share_samples(topic: &'static str, group: &'static str) -> Vec<(i16, Sample)> {
+    let (name, id, member) = (|| topic.to_owned(), || group.to_owned(), || "one".to_owned());
+    let on_group = |operation| [(operation, Group, group)];
+    let subscribed_topic_names = Some(vec![name()]);
+    let heartbeat = with!(ShareGroupHeartbeatRequest {
+        group_id: id(),
+        member_id: member(),
+        subscribed_topic_names
+    });
+    let answer = with!(ShareAcknowledgeRequest {
+        group_id: Some(id()),
+        member_id: Some(member()),
+        share_session_epoch: 1
+    });
+    let topics = Some(vec![DescribeShareGroupOffsetsRequestTopic {
+        topic_name: name(),
+        partitions: vec![0],
+    }]);
+    let groups = vec![DescribeShareGroupOffsetsRequestGroup { group_id: id(), topics }];
+    vec![
+        kafka(1, heartbeat, &[(Read, Group, group), (Read, Topic, topic)]),
+        kafka(1, with!(ShareGroupDescribeRequest { group_ids: vec![id()] }), &on_group(Describe)),
+        kafka(
+            2,
+            with!(ShareFetchRequest { group_id: Some(id()), member_id: Some(member()) }),
+            &on_group(Read),
+        ),
+        kafka(2, answer, &on_group(Read)),
+        kafka(
+            1,
+            DescribeShareGroupOffsetsRequest { groups },
+            &[(Describe, Group, group), (Describe, Topic, topic)],
+        ),
+        kafka(0, with!(AlterShareGroupOffsetsRequest { group_id: id() }), &on_group(Delete)),
+        kafka(0, with!(DeleteShareGroupOffsetsRequest { group_id: id() }), &on_group(Delete)),
+    ]
+}
+
 fn native_samples(names: Names) -> Vec<Sample> {
     let requests = FrameKind::ALL.iter().filter(|kind| !is_no_request(**kind));
     requests
@@ -414,6 +456,7 @@ fn kafka_samples(Names { topic, group, .. }: Names) -> Vec<Sample> {
         kafka_topic_samples(topic),
         kafka_cluster_samples(),
         kafka_group_samples(topic, group),
+        kafka_share_samples(topic, group),
     ];
     let (keys, samples): (Vec<_>, Vec<_>) = lists.into_iter().flatten().unzip();
     for translation in translations().iter().filter(|api| !api.name.starts_with("Sasl")) {

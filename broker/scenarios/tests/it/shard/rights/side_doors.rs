@@ -6,7 +6,9 @@ use corelog_base::io::time::Nanos;
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
     DeleteTopicsRequest, DeleteTopicsRequestDeleteTopicState, DescribeGroupsRequest,
-    MetadataRequest, MetadataRequestTopic, OffsetFetchRequest, OffsetFetchRequestTopic,
+    IncrementalAlterConfigsRequest, IncrementalAlterConfigsRequestAlterConfigsResource,
+    IncrementalAlterConfigsRequestAlterableConfig, MetadataRequest, MetadataRequestTopic,
+    OffsetFetchRequest, OffsetFetchRequestTopic, ShareFetchRequest, ShareRequestTopic,
 };
 use corelog_protocol::ErrorCode::{AccessDenied, UnknownPartition};
 use corelog_protocol::access::Operation::{All, Alter, Create, Describe, Read, Write};
@@ -95,6 +97,12 @@ fn denied_topic_stays_closed_by_its_kafka_id() {
             scene.kafka_call(client, 13, &produce).responses[0].partition_responses[0].error_code,
             expected
         );
+        let topics = vec![ShareRequestTopic { topic_id, partitions: vec![Default::default()] }];
+        let (group_id, member_id) = (Some("g".into()), Some("one".into()));
+        let share = with!(ShareFetchRequest { group_id, member_id, max_records: 1, topics });
+        let shared = scene.kafka_call(client, 2, &share).responses;
+        let error = shared.first().map(|topic| topic.partitions[0].error_code);
+        assert_eq!(error.unwrap_or(KafkaError::NONE), expected);
         let topics = Some(vec![MetadataRequestTopic { topic_id, name: None }]);
         let described =
             scene.kafka_call(client, 12, &with!(MetadataRequest { topics })).topics.remove(0);
@@ -255,6 +263,31 @@ fn dead_letter_waits_while_the_owner_of_its_queue_lacks_a_right() {
         scene.allow("owner", &[lost]);
         assert_eq!(dead_letter_counts(&mut scene, partition), (0, 1, true), "{lost:?}");
     }
+}
+
+#[test]
+fn dead_letter_topic_of_a_share_group_needs_no_rights_of_its_members() {
+    let mut scene = Scene::new();
+    scene.allow("worker", &WORKER);
+    scene.allow("boss", &[(All, Topic, "*"), (All, Group, "*")]);
+    let (worker, partition) = (scene.native(0, "worker"), scene.orders[0]);
+    assert_eq!(configure(&mut scene, worker, partition, ""), None);
+    let (name, value) = ("errors.deadletterqueue.topic.name".into(), Some("dead".into()));
+    let configs = vec![with!(IncrementalAlterConfigsRequestAlterableConfig { name, value })];
+    let resources = vec![IncrementalAlterConfigsRequestAlterConfigsResource {
+        resource_type: 32,
+        resource_name: "jobs".into(),
+        configs,
+    }];
+    let request = with!(IncrementalAlterConfigsRequest { resources });
+    for (user, error) in
+        [("worker", KafkaError::GROUP_AUTHORIZATION_FAILED), ("boss", KafkaError::NONE)]
+    {
+        let client = scene.kafka(0, user);
+        assert_eq!(scene.kafka_call(client, 1, &request).responses[0].error_code, error);
+    }
+    reject_first_job(&mut scene, partition);
+    assert_eq!(dead_letter_counts(&mut scene, partition), (0, 1, true));
 }
 
 fn reject_first_job(scene: &mut Scene, partition: PartitionId) {

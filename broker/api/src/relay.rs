@@ -1,0 +1,100 @@
+//! Requests that one broker passes to another one for its client.
+//!
+//! Clients send a request about a partition to its leader. But Kafka's requests about the offsets of a share group go to
+//! the group's coordinator, and the first fetch of such a group creates its queue in all partitions.
+//!
+//! ```text
+//! crc32c u32 | format u8 = 1 | tag u8 | 0 u16 | token u64 | subject | fields
+//! tag 1 Queue:     length u32, a native frame with the request
+//! tag 2 FirstFrom: partition u32, timestamp i64
+//! ```
+
+use corelog_base::codec::{DecodeError, Reader, Writer};
+use corelog_protocol::frame::FrameHeader;
+use corelog_protocol::ids::PartitionId;
+use corelog_protocol::message::{OffsetSearch, OffsetsQuery, QueueRequest};
+
+use crate::{Request, Subject};
+
+const FORMAT: u8 = 1;
+
+/// A request for the leader of one partition, on whichever broker that is.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum LeaderRequest {
+    /// Neither a fetch nor a watch: those belong to the connection of their worker.
+    Queue(QueueRequest),
+    /// Asks for the first offset with this timestamp or a later one.
+    FirstFrom { partition: PartitionId, timestamp: i64 },
+}
+
+/// A request on its way between two brokers.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Relay {
+    /// The correlation id of the reply.
+    pub token: u64,
+    /// The receiver checks the rights of this subject again.
+    pub subject: Subject,
+    pub request: LeaderRequest,
+}
+
+impl LeaderRequest {
+    pub fn partition(&self) -> PartitionId {
+        match self {
+            Self::Queue(request) => request.partition(),
+            Self::FirstFrom { partition, .. } => *partition,
+        }
+    }
+
+    /// The request as a client would send it to the leader.
+    pub fn to_request(&self) -> Request {
+        match *self {
+            Self::Queue(ref request) => Request::Queue(Box::new(request.clone())),
+            Self::FirstFrom { partition, timestamp } => Request::Offsets(vec![OffsetsQuery {
+                search: Some(OffsetSearch::Timestamp(timestamp)),
+                ..OffsetsQuery::bounds(partition)
+            }]),
+        }
+    }
+}
+
+impl Relay {
+    pub fn encode(&self) -> Vec<u8> {
+        let is_queue = matches!(self.request, LeaderRequest::Queue(_));
+        let mut writer = Writer::new(FORMAT, if is_queue { 1 } else { 2 });
+        writer.u64(self.token);
+        writer.put(&self.subject);
+        match &self.request {
+            LeaderRequest::Queue(request) => {
+                let mut frame = Vec::new();
+                request.encode(0, &mut frame);
+                writer.bytes(&frame);
+            }
+            LeaderRequest::FirstFrom { partition, timestamp } => {
+                writer.put(partition);
+                writer.u64(timestamp.cast_unsigned());
+            }
+        }
+        writer.finish()
+    }
+
+    /// # Errors
+    /// If `encode` cannot have written this.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let (tag, mut reader) = Reader::new(bytes, FORMAT)?;
+        let (token, subject) = (reader.u64()?, reader.get()?);
+        let request = match tag {
+            1 => LeaderRequest::Queue(decode_frame(reader.bytes()?).ok_or(DecodeError)?),
+            2 => LeaderRequest::FirstFrom {
+                partition: reader.get()?,
+                timestamp: reader.u64()?.cast_signed(),
+            },
+            _ => return Err(DecodeError),
+        };
+        reader.finish().map(|()| Self { token, subject, request })
+    }
+}
+
+fn decode_frame(frame: &[u8]) -> Option<QueueRequest> {
+    let header = FrameHeader::decode(frame, u32::try_from(frame.len()).ok()?).ok()?;
+    QueueRequest::decode(header.kind, header.control(frame).ok()?).ok()
+}

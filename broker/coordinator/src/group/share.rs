@@ -1,0 +1,213 @@
+//! Kafka's share groups (KIP-932). Their records are delivered by the queues with the group's name, see `crate::queue`.
+//!
+//! Every member gets all partitions of its topics, so no partition has an owner and nothing is rebalanced. The group only
+//! tells its members these partitions, and tells tools its members and the topics on which it has queues.
+
+use std::sync::Arc;
+
+use corelog_api::kafka_group::{
+    AssignedTopic, ConsumerGroup, ConsumerHeartbeat, ConsumerHeartbeatReply, ConsumerReply,
+    ShareRequest,
+};
+use corelog_controller::Topic;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::TopicId;
+use corelog_protocol::message::{Assigner, GroupHeartbeat, MEMBER_PARTITIONS_MAX};
+
+use super::handler::{GroupHandler, NO_MEMORY, NOT_EMPTY, UNKNOWN_GROUP, UNKNOWN_MEMBER};
+use super::heartbeat::FENCED_EPOCH;
+use super::record::{Header, Record};
+use super::setbacks::Removal;
+use super::state::Group;
+use super::{Context, GroupError, topics};
+
+pub const IS_SHARE_GROUP: GroupError = GroupError::new(
+    ErrorCode::UnsupportedAssigner,
+    "the group is a share group, which has queues instead of offsets: use another name",
+);
+const NO_SHARE_GROUP: GroupError = GroupError::new(
+    ErrorCode::UnknownGroup,
+    "the group is no share group: use another name, or delete the group",
+);
+const TOO_MANY_PARTITIONS: GroupError = GroupError::new(
+    ErrorCode::LimitReached,
+    "the topics of a share group's member have at most 12,000 partitions: subscribe to fewer",
+);
+
+/// The partitions that a member was told last, as a hash over each topic's id and number of partitions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct AssignmentDigest(u64);
+
+impl AssignmentDigest {
+    fn of(topics: &[&Topic]) -> Self {
+        let words = topics.iter().flat_map(|topic| [topic.id.0, topic.settings.partitions]);
+        Self(
+            words
+                .fold(1, |hash, word| (hash ^ u64::from(word)).wrapping_mul(0x9e37_79b9_7f4a_7c15)),
+        )
+    }
+}
+
+impl GroupHandler<'_> {
+    pub fn on_share_request(&mut self, request: ShareRequest) -> Result<ConsumerReply, GroupError> {
+        if !self.group.is_void() && !self.group.is_share_group() {
+            return Err(NO_SHARE_GROUP);
+        }
+        match request {
+            ShareRequest::Heartbeat(heartbeat) => {
+                return self.share_heartbeat(&heartbeat).map(ConsumerReply::Heartbeat);
+            }
+            ShareRequest::AddTopics(_) | ShareRequest::RemoveTopics(_)
+                if self.group.has_members() =>
+            {
+                return Err(NOT_EMPTY);
+            }
+            ShareRequest::AddTopics(_) if !self.may_grow() => return Err(NO_MEMORY),
+            ShareRequest::AddTopics(topics) => {
+                self.become_share_group();
+                self.add_share_topics(topics);
+            }
+            _ if self.group.is_void() => return Err(UNKNOWN_GROUP),
+            ShareRequest::RemoveTopics(topics) => {
+                for topic in topics {
+                    if self.group.share_topics.contains(&topic) {
+                        self.write(Record::ShareTopic { topic, is_used: false });
+                    }
+                }
+            }
+            ShareRequest::Describe => {
+                return Ok(ConsumerReply::Described(self.group.describe_share_group(self.cx)));
+            }
+            ShareRequest::Topics => {}
+        }
+        Ok(ConsumerReply::ShareTopics(self.group.share_topics.iter().copied().collect()))
+    }
+
+    /// Makes a void group a share group.
+    fn become_share_group(&mut self) {
+        if self.group.is_void() {
+            let header = Header {
+                assigner: Assigner::Shared,
+                used_at: self.cx.now.wall,
+                ..self.group.header
+            };
+            self.write(Record::Header(header));
+        }
+    }
+
+    fn add_share_topics(&mut self, topics: impl IntoIterator<Item = TopicId>) {
+        for topic in topics {
+            if !self.group.share_topics.contains(&topic) {
+                self.write(Record::ShareTopic { topic, is_used: true });
+            }
+        }
+    }
+
+    fn share_heartbeat(
+        &mut self,
+        request: &ConsumerHeartbeat,
+    ) -> Result<ConsumerHeartbeatReply, GroupError> {
+        self.check_sender(&request.member)?;
+        let known = self.group.members.get_key_value(&*request.member);
+        let known = known.map(|(id, member)| (Arc::clone(id), Arc::clone(&member.registration)));
+        if request.epoch == GroupHeartbeat::LEAVE {
+            if let Some((id, registration)) = known {
+                // The member may have read a topic that was created since its last heartbeat.
+                if self.may_grow() {
+                    let topics = topics::readable(self.cx.metadata, &registration);
+                    self.add_share_topics(topics.iter().map(|topic| topic.id));
+                }
+                self.remove_member(id, Removal::Left);
+            }
+            return Ok(ConsumerHeartbeatReply {
+                epoch: request.epoch,
+                interval_ms: 0,
+                assignment: None,
+            });
+        }
+        let id = match known {
+            Some((id, registration)) => {
+                let epochs =
+                    [GroupHeartbeat::JOIN, registration.previous_epoch, registration.epoch];
+                if !epochs.contains(&request.epoch) {
+                    return Err(FENCED_EPOCH);
+                }
+                self.update_consumer(&id, &registration, request)?;
+                self.adopt_subject(&id)?;
+                id
+            }
+            None if request.epoch != GroupHeartbeat::JOIN => return Err(UNKNOWN_MEMBER),
+            None if !self.may_grow() => return Err(NO_MEMORY),
+            None => {
+                self.become_share_group();
+                self.add_consumer(request)?
+            }
+        };
+        self.renew_session(&id);
+        // This computes no targets. It only ends the rebalance that a join or a new subscription has marked as due.
+        self.rebalance();
+        let assignment = self.share_assignment(&id, request)?;
+        let interval_ms = self.schedule_heartbeat(&id);
+        Ok(ConsumerHeartbeatReply {
+            epoch: self.member(&id).registration.epoch,
+            interval_ms,
+            assignment,
+        })
+    }
+
+    /// Returns the member's partitions, unless it knows them.
+    ///
+    /// Other partitions come with a new epoch. So a member that has missed the answer shows that by its next heartbeat.
+    fn share_assignment(
+        &mut self,
+        id: &Arc<str>,
+        request: &ConsumerHeartbeat,
+    ) -> Result<Option<Vec<AssignedTopic>>, GroupError> {
+        let metadata = self.cx.metadata;
+        let registration = Arc::clone(&self.member(id).registration);
+        let topics = topics::readable(metadata, &registration);
+        if topics.iter().map(|topic| topic.assignments.len()).sum::<usize>() > MEMBER_PARTITIONS_MAX
+        {
+            return Err(TOO_MANY_PARTITIONS);
+        }
+        let (digest, is_current) =
+            (AssignmentDigest::of(&topics), request.epoch == registration.epoch);
+        let is_changed = self.member(id).assignment_digest != Some(digest);
+        // A client repeats its topics after an error, and then expects its assignment.
+        if is_current && !is_changed && request.topics.is_none() {
+            return Ok(None);
+        }
+        if is_changed {
+            if !self.may_grow() {
+                return if is_current { Ok(None) } else { Err(NO_MEMORY) };
+            }
+            self.add_share_topics(topics.iter().map(|topic| topic.id));
+            if is_current {
+                self.raise_epoch(id);
+            }
+            self.member(id).assignment_digest = Some(digest);
+        }
+        Ok(Some(topics.into_iter().map(all_partitions).collect()))
+    }
+}
+
+impl Group {
+    pub fn is_share_group(&self) -> bool {
+        self.header.assigner == Assigner::Shared
+    }
+
+    fn describe_share_group(&self, cx: &Context<'_>) -> ConsumerGroup {
+        let mut described = self.describe_members(cx);
+        for (shown, member) in described.members.iter_mut().zip(self.members.values()) {
+            let topics = topics::readable(cx.metadata, &member.registration).into_iter();
+            let visible = topics.filter(|topic| cx.may_see_topic(&topic.name));
+            shown.assigned = visible.map(all_partitions).collect();
+        }
+        described
+    }
+}
+
+fn all_partitions(topic: &Topic) -> AssignedTopic {
+    let indexes = (0..topic.settings.partitions).collect();
+    AssignedTopic { id: topic.id, name: topic.name.to_string(), indexes }
+}

@@ -1,0 +1,268 @@
+//! [`ShareSession`]: the state of a share group's member on one connection.
+//!
+//! As in Kafka, a session ends with its connection, and a client names a partition only when it begins or ends to fetch it.
+//! The leases are not here: the leader knows them by the member's id. The session makes the member look like a native worker:
+//!
+//! | A native worker | The session |
+//! | --- | --- |
+//! | keeps a watch open for each empty partition | does so too. A watch outlasts the exchange that has begun it. |
+//! | reports the fetches whose replies it will never get | reports all fetches of earlier sessions and leaders, since Kafka's clients no longer answer their records |
+//! | takes only one isolated record at a time | remembers that record until its answer, or the end of its lease |
+
+use std::cell::{RefCell, RefMut};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::rc::Rc;
+
+use corelog_api::{Refusal, Reply};
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_controller::State;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{QueueFetch, QueueFetchReply, QueueReply, QueueSettings};
+
+use crate::KafkaError;
+use crate::codec::Uuid;
+
+/// The session epochs that open and close a session.
+pub(crate) const OPEN: i32 = 0;
+pub(crate) const CLOSE: i32 = -1;
+
+/// The number of a watch has its partition in the high half, and this in the low half. No other call or batch has that.
+const WATCH_MARK: u32 = u32::MAX;
+const ALL_FETCHES: Range<u64> = 0..u64::MAX;
+/// Estimate of the heap bytes of a session without its partitions, and of an entry in one of its maps.
+const SESSION_BYTES: usize = 1 << 10;
+const ENTRY_BYTES: usize = 64;
+
+/// Shared between a connection and its current exchange. Neither borrows it across an `await`.
+#[derive(Clone, Debug, Default)]
+pub struct ShareSession(Rc<RefCell<Session>>);
+
+/// A partition as the client names it. It need not exist.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct TopicPartition {
+    pub topic: Uuid,
+    pub index: i32,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Session {
+    /// `None`: no session is open.
+    member: Option<Member>,
+    /// The partitions that the client fetches.
+    wanted: BTreeSet<TopicPartition>,
+    /// The partitions that the session has used, also those that the client no longer fetches.
+    used: BTreeMap<PartitionId, UsedPartition>,
+    /// The partitions with an open watch, also of an earlier session.
+    watched: BTreeSet<PartitionId>,
+    /// A watch has ended since the last [`Self::take_wake`].
+    is_woken: bool,
+    /// The partition that went first in the last fetch.
+    first_fetched: PartitionId,
+    fetch_count: u64,
+    isolated: Option<IsolatedRecord>,
+    /// Length of the latest lease.
+    lease_ms: Option<u32>,
+}
+
+#[derive(Debug)]
+struct Member {
+    group: String,
+    id: String,
+    next_epoch: i32,
+}
+
+#[derive(Debug)]
+struct UsedPartition {
+    /// The last reply has said that no record is available.
+    is_empty: bool,
+    /// The numbers of the fetches whose records the client will never answer, until the leader has learned them.
+    lost: Range<u64>,
+    /// The leader epoch of the last fetch request.
+    leader_epoch: Option<i32>,
+}
+
+impl Default for UsedPartition {
+    fn default() -> Self {
+        Self { is_empty: false, lost: ALL_FETCHES, leader_epoch: None }
+    }
+}
+
+#[derive(Debug)]
+struct IsolatedRecord {
+    partition: PartitionId,
+    offset: Offset,
+    deadline: Monotonic,
+}
+
+impl ShareSession {
+    pub(crate) fn lock(&self) -> RefMut<'_, Session> {
+        self.0.borrow_mut()
+    }
+
+    /// The number of the call that watches this partition.
+    pub(crate) fn watch_number(partition: PartitionId) -> u64 {
+        u64::from(partition.0) << 32 | u64::from(WATCH_MARK)
+    }
+
+    /// Notes that a call goes to `dispatch`. Returns false for a watch of a partition that has one already.
+    pub(crate) fn admit_call(&self, number: u64) -> bool {
+        watched_partition(number).is_none_or(|partition| self.lock().watched.insert(partition))
+    }
+
+    /// Takes the result of a call if that was a watch. Returns whether it was.
+    pub fn take_watch_result(&self, number: u64, result: &Result<Reply, Refusal>) -> bool {
+        let Some(partition) = watched_partition(number) else { return false };
+        let mut session = self.lock();
+        session.watched.remove(&partition);
+        // After an error, a fetch finds out its cause.
+        let is_empty = matches!(result, Ok(Reply::Queue(reply)) if matches!(**reply, QueueReply::Fetch(QueueFetchReply { more: false, .. })));
+        if let Some(used) = session.used.get_mut(&partition) {
+            used.is_empty &= is_empty;
+        }
+        // Without room for a watch, the partition is fetched once per request.
+        session.is_woken |=
+            !result.as_ref().is_err_and(|refusal| refusal.code == ErrorCode::Overloaded);
+        true
+    }
+
+    /// Estimate of the heap bytes, for the shard's budget.
+    pub fn held_bytes(&self) -> usize {
+        let session = self.lock();
+        SESSION_BYTES
+            + ENTRY_BYTES * (session.wanted.len() + session.used.len() + session.watched.len())
+    }
+}
+
+fn watched_partition(number: u64) -> Option<PartitionId> {
+    (number as u32 == WATCH_MARK).then_some(PartitionId((number >> 32) as u32))
+}
+
+impl Session {
+    /// Opens a session, or checks that the request continues the open one.
+    pub fn begin_request(&mut self, group: &str, id: &str, epoch: i32) -> Result<(), KafkaError> {
+        if epoch == OPEN {
+            self.close();
+            self.member = Some(Member { group: group.into(), id: id.into(), next_epoch: 1 });
+            return Ok(());
+        }
+        let member = self.member.as_mut().filter(|member| member.group == group && member.id == id);
+        let member = member.ok_or(KafkaError::SHARE_SESSION_NOT_FOUND)?;
+        if epoch == CLOSE {
+            self.wanted.clear();
+        } else if epoch == member.next_epoch {
+            member.next_epoch = epoch.checked_add(1).unwrap_or(1);
+        } else {
+            return Err(KafkaError::INVALID_SHARE_SESSION_EPOCH);
+        }
+        Ok(())
+    }
+
+    pub fn close(&mut self) {
+        *self = Self { watched: std::mem::take(&mut self.watched), ..Self::default() };
+    }
+
+    pub fn wanted(&mut self) -> &mut BTreeSet<TopicPartition> {
+        &mut self.wanted
+    }
+
+    /// Makes the session use these partitions with their leader epochs, and forget deleted ones.
+    pub fn use_partitions(
+        &mut self,
+        partitions: impl Iterator<Item = (PartitionId, i32)>,
+        metadata: &State,
+    ) {
+        let count_before = self.used.len();
+        for (partition, epoch) in partitions {
+            let used = self.used.entry(partition).or_default();
+            // The leadership may have left and returned between two requests. The client may then have dropped its answers.
+            if used.leader_epoch.replace(epoch).is_some_and(|before| before != epoch) {
+                used.lost = ALL_FETCHES;
+            }
+        }
+        if self.used.len() > count_before {
+            self.used.retain(|partition, _| !metadata.is_deleted(*partition));
+        }
+    }
+
+    pub fn used(&self) -> impl Iterator<Item = PartitionId> {
+        self.used.keys().copied()
+    }
+
+    /// The partitions whose leaders have to learn of lost fetches.
+    pub fn unreported(&self) -> impl Iterator<Item = PartitionId> {
+        self.used.iter().filter(|(_, used)| !used.lost.is_empty()).map(|(partition, _)| *partition)
+    }
+
+    /// The partitions that may have records. They take turns at going first.
+    pub fn fetchable(&self) -> impl Iterator<Item = PartitionId> {
+        let turn = PartitionId(self.first_fetched.0 + 1);
+        let all = self.used.range(turn..).chain(self.used.range(..turn));
+        all.filter(|(_, used)| !used.is_empty).map(|(partition, _)| *partition)
+    }
+
+    /// The empty partitions without a watch.
+    pub fn unwatched(&self) -> impl Iterator<Item = PartitionId> {
+        let empty = self.used.iter().filter(|(_, used)| used.is_empty);
+        empty.map(|(partition, _)| *partition).filter(|partition| !self.watched.contains(partition))
+    }
+
+    pub fn take_wake(&mut self) -> bool {
+        std::mem::take(&mut self.is_woken)
+    }
+
+    /// Completes a fetch with its number and the lost fetches. Only the fetch that `goes_first` may get an isolated record.
+    pub fn prepare(&mut self, now: Monotonic, fetch: &mut QueueFetch, goes_first: bool) {
+        self.fetch_count += 1;
+        fetch.number = self.fetch_count;
+        let lost = self.used.entry(fetch.partition).or_default().lost.clone();
+        (fetch.lost_start, fetch.lost_end) = (lost.start, lost.end);
+        if goes_first {
+            self.first_fetched = fetch.partition;
+        }
+        let lease = Nanos::from_millis(self.lease_ms().into());
+        if let Some(isolated) = self.isolated.as_mut().filter(|it| it.partition == fetch.partition)
+            && let Some(ack) =
+                fetch.acks.iter().find(|ack| ack.offsets().any(|it| it == isolated.offset))
+        {
+            isolated.deadline = if ack.action.is_final() { now } else { now + lease };
+        }
+        self.isolated.take_if(|isolated| isolated.deadline <= now);
+        fetch.holds_isolated = self.isolated.is_some() || !goes_first;
+    }
+
+    pub fn on_fetched(&mut self, now: Monotonic, fetch: &QueueFetch, reply: &QueueFetchReply) {
+        let used = self.used.entry(fetch.partition).or_default();
+        used.is_empty = !reply.more;
+        if used.lost == (fetch.lost_start..fetch.lost_end)
+            && !is_planted(Bug::ShareLeasesTakenForLost)
+        {
+            used.lost = 0..0;
+        }
+        let Some(first) = reply.records.first() else { return };
+        self.lease_ms = Some(reply.lease_ms);
+        if reply.is_isolated {
+            let deadline = now + Nanos::from_millis(reply.lease_ms.into());
+            self.isolated =
+                Some(IsolatedRecord { partition: fetch.partition, offset: first.offset, deadline });
+        }
+    }
+
+    pub fn on_refused(&mut self, fetch: &QueueFetch, refusal: Refusal) {
+        let used = self.used.entry(fetch.partition).or_default();
+        used.is_empty = false;
+        if refusal.code == ErrorCode::NotLeader {
+            used.lost = ALL_FETCHES;
+        } else if !refusal.code.is_definite() {
+            // Widening the range is safe: a successful fetch would have reported it, and emptied it.
+            let start = if used.lost.is_empty() { fetch.number } else { used.lost.start };
+            used.lost = start..used.lost.end.max(fetch.number + 1);
+        }
+    }
+
+    pub fn lease_ms(&self) -> u32 {
+        self.lease_ms.unwrap_or(QueueSettings::default().lease_ms)
+    }
+}

@@ -1,0 +1,507 @@
+//! ShareFetch and ShareAcknowledge. Both become fetches of queues, which acknowledge and lease in one commit.
+//!
+//! A request runs in *rounds*. The first round has the acknowledgments. Each round leases from a few partitions that may have
+//! records. The response leaves after the first round with records. Until then the request waits for the session's watches.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use corelog_api::{Refusal, Reply, Request};
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::limits::RETRY_AFTER_MS;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::access::Operation;
+use corelog_protocol::ids::{LaneId, PartitionId};
+use corelog_protocol::message::{
+    GROUP_NAME_BYTES_MAX, MEMBER_PARTITIONS_MAX, QUEUE_RECORDS_MAX, QueueAck, QueueFetch,
+    QueueFetchReply, QueueRecord, QueueReply, QueueRequest, QueueWatch,
+};
+
+use super::queues::{ask_queue, call_with_retries, creation, ensure_queues, partition_failure};
+use super::records::{acquired_ranges, encode_batches, queue_acks};
+use super::{check_group, error_of};
+use crate::codec::Records;
+use crate::message::{
+    ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareAcknowledgeResponsePartition,
+    ShareAcknowledgeResponseTopic, ShareFetchRequest, ShareFetchResponse,
+    ShareFetchResponsePartition, ShareFetchResponseTopic, ShareRequestTopic,
+};
+use crate::share_session::{CLOSE, OPEN, TopicPartition};
+use crate::translate::coordinator::{GroupFailure, WRONG_REPLY};
+use crate::translate::fetch::name_leader;
+use crate::{Broker, KafkaError, ShareSession, ids};
+
+/// A round leases from min(max records / 64, max bytes / 1 MiB) partitions: at least 1, and at most 8. A queue's reply has up
+/// to 1 MiB.
+const RECORDS_PER_PARTITION_MIN: u32 = 64;
+const BYTES_PER_PARTITION: u32 = 1 << 20;
+const PARTITIONS_PER_ROUND_MAX: u32 = 8;
+/// Watches begin only when a request waits. Without any wait, a session would never look at an empty partition again.
+const WAIT_MS_MIN: i32 = 1;
+/// Brokers lower this to their longest wait of a watch.
+const WATCH_MS: u32 = u32::MAX;
+/// Estimate of the heap bytes of a request's state for one partition, with its part of the response.
+const PARTITION_BYTES: usize = 256;
+
+const NOT_LEASED: GroupFailure = GroupFailure::new(
+    KafkaError::INVALID_RECORD_STATE,
+    "the member no longer holds some of these records, which may be delivered again; its other answers have taken effect",
+);
+
+const fn invalid_request(message: &'static str) -> GroupFailure {
+    GroupFailure::new(KafkaError::INVALID_REQUEST, message)
+}
+
+/// One request of a session.
+struct SessionRequest<'a> {
+    broker: &'a Broker,
+    session: ShareSession,
+    group: String,
+    worker: u64,
+    /// The client's limit for the records of the response. It matters below 1 MiB, where a round has one partition.
+    bytes_max: u32,
+    /// The request closes the session, which ends its leases in all partitions.
+    is_closing: bool,
+    /// The client's names of the partitions that exist, and that it fetches or answers.
+    names: BTreeMap<PartitionId, (TopicPartition, LaneId)>,
+    /// The partitions from which this request may still lease.
+    leasable: BTreeSet<PartitionId>,
+    /// The acknowledgments that are not sent yet, in parts that fit one fetch.
+    acks: BTreeMap<PartitionId, Vec<Vec<QueueAck>>>,
+    answers: BTreeMap<TopicPartition, PartitionResponse>,
+    /// A partition could not be served now. The client would ask for it again at once.
+    is_held_up: bool,
+}
+
+/// The part of a response about one partition.
+#[derive(Default)]
+struct PartitionResponse {
+    lane: Option<LaneId>,
+    failure: Option<GroupFailure>,
+    ack_failure: Option<GroupFailure>,
+    records: Vec<QueueRecord>,
+}
+
+pub async fn share_fetch(broker: &Broker, request: ShareFetchRequest) -> ShareFetchResponse {
+    match fetch(broker, request).await {
+        Ok(response) => {
+            ShareFetchResponse { throttle_time_ms: broker.fetch_throttle_ms(), ..response }
+        }
+        Err(failure) => {
+            let (error_code, error_message) = error_of(Some(failure));
+            ShareFetchResponse { error_code, error_message, ..Default::default() }
+        }
+    }
+}
+
+async fn fetch(
+    broker: &Broker,
+    request: ShareFetchRequest,
+) -> Result<ShareFetchResponse, GroupFailure> {
+    let epoch = request.share_session_epoch;
+    let mut exchange = SessionRequest::begin(broker, request.group_id, request.member_id, epoch)?;
+    let has_acks = |topic: &ShareRequestTopic| {
+        topic.partitions.iter().any(|it| !it.acknowledgement_batches.is_empty())
+    };
+    if epoch == OPEN && request.topics.iter().any(has_acks) {
+        exchange.session.lock().close();
+        return Err(invalid_request("the first request of a session cannot acknowledge records"));
+    }
+    let wanted = {
+        let mut session = exchange.session.lock();
+        for topic in &request.topics {
+            let name = |index| TopicPartition { topic: topic.topic_id, index };
+            session.wanted().extend(topic.partitions.iter().map(|it| name(it.partition_index)));
+        }
+        for topic in &request.forgotten_topics_data {
+            for &index in &topic.partitions {
+                session.wanted().remove(&TopicPartition { topic: topic.topic_id, index });
+            }
+        }
+        if session.wanted().len() > MEMBER_PARTITIONS_MAX {
+            session.close();
+            return Err(invalid_request("a share session has at most 12,000 partitions"));
+        }
+        session.wanted().clone()
+    };
+    exchange.add_acks(&request.topics).await;
+    if epoch == CLOSE
+        || request.is_renew_ack
+        || request.max_records <= 0
+        || broker.withholds_records()
+    {
+        exchange.run_round(&[], 0).await;
+    } else {
+        broker.reserve(wanted.len() * PARTITION_BYTES).await;
+        exchange.add_wanted(wanted);
+        let deadline = broker.now().monotonic
+            + Nanos::from_millis(request.max_wait_ms.max(WAIT_MS_MIN) as u64);
+        exchange.lease(request.max_records as u32, request.max_bytes.max(0) as u32, deadline).await;
+    }
+    Ok(exchange.respond().await)
+}
+
+pub async fn share_acknowledge(
+    broker: &Broker,
+    request: ShareAcknowledgeRequest,
+) -> ShareAcknowledgeResponse {
+    let epoch = request.share_session_epoch;
+    let begun = match epoch {
+        OPEN => Err(GroupFailure::new(
+            KafkaError::INVALID_SHARE_SESSION_EPOCH,
+            "only a fetch opens a share session",
+        )),
+        _ => SessionRequest::begin(broker, request.group_id, request.member_id, epoch),
+    };
+    let mut exchange = match begun {
+        Ok(exchange) => exchange,
+        Err(failure) => {
+            let (error_code, error_message) = error_of(Some(failure));
+            return ShareAcknowledgeResponse { error_code, error_message, ..Default::default() };
+        }
+    };
+    exchange.add_acks(&request.topics).await;
+    exchange.run_round(&[], 0).await;
+    let response = exchange.respond().await;
+    let partition_of = |fetched: ShareFetchResponsePartition| ShareAcknowledgeResponsePartition {
+        partition_index: fetched.partition_index,
+        error_code: fetched.acknowledge_error_code,
+        error_message: fetched.acknowledge_error_message,
+        current_leader: fetched.current_leader,
+    };
+    let topic_of = |topic: ShareFetchResponseTopic| ShareAcknowledgeResponseTopic {
+        topic_id: topic.topic_id,
+        partitions: topic.partitions.into_iter().map(partition_of).collect(),
+    };
+    ShareAcknowledgeResponse {
+        acquisition_lock_timeout_ms: response.acquisition_lock_timeout_ms,
+        responses: response.responses.into_iter().map(topic_of).collect(),
+        node_endpoints: response.node_endpoints,
+        ..Default::default()
+    }
+}
+
+/// The id under which queues know a member: FNV-1a of its member id, and never 0. All brokers must compute the same.
+fn worker_of(member: &str) -> u64 {
+    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+    member.bytes().fold(0xcbf2_9ce4_8422_2325, step).max(1)
+}
+
+impl<'a> SessionRequest<'a> {
+    fn begin(
+        broker: &'a Broker,
+        group: Option<String>,
+        member: Option<String>,
+        epoch: i32,
+    ) -> Result<Self, GroupFailure> {
+        let (group, member) = (group.unwrap_or_default(), member.unwrap_or_default());
+        check_group(broker, Operation::Read, &group)?;
+        if !(1..=GROUP_NAME_BYTES_MAX).contains(&member.len()) {
+            return Err(invalid_request("a member id has 1 to 249 bytes"));
+        }
+        let session = broker.share_session();
+        let begun = session.lock().begin_request(&group, &member, epoch);
+        begun.map_err(|error| {
+            GroupFailure::new(
+                error,
+                "the request does not continue the share session of its connection",
+            )
+        })?;
+        let (names, leasable, acks, answers) = Default::default();
+        let (worker, is_closing) = (worker_of(&member), epoch == CLOSE);
+        Ok(Self {
+            broker,
+            session,
+            group,
+            worker,
+            bytes_max: 0,
+            is_closing,
+            names,
+            leasable,
+            acks,
+            answers,
+            is_held_up: false,
+        })
+    }
+
+    fn resolve(&mut self, name: TopicPartition) -> Result<PartitionId, GroupFailure> {
+        let view = self.broker.view();
+        let topic = self.broker.topic_by_uuid(&view, Operation::Read, name.topic);
+        let partition = topic.and_then(|topic| ids::partition(topic, name.index));
+        let partition = partition.map_err(|error| {
+            GroupFailure::new(error, "the partition is unknown to this broker, or forbidden")
+        })?;
+        self.names.insert(partition.id, (name, partition.lane));
+        Ok(partition.id)
+    }
+
+    async fn add_acks(&mut self, topics: &[ShareRequestTopic]) {
+        for topic in topics {
+            for asked in topic.partitions.iter().filter(|it| !it.acknowledgement_batches.is_empty())
+            {
+                let name = TopicPartition { topic: topic.topic_id, index: asked.partition_index };
+                let is_repeated = self.answers.insert(name, PartitionResponse::default()).is_some();
+                let resolved = self.resolve(name).and_then(|partition| {
+                    self.acks.remove(&partition);
+                    let parts = (!is_repeated).then(|| queue_acks(&asked.acknowledgement_batches)).flatten();
+                    let invalid = invalid_request("acknowledgments must be ascending, with one known type for each batch or offset");
+                    Ok((partition, parts.ok_or(invalid)?))
+                });
+                match resolved {
+                    Ok((partition, parts)) => {
+                        let ack_count: usize = parts.iter().map(Vec::len).sum();
+                        self.broker
+                            .reserve(
+                                PARTITION_BYTES * parts.len()
+                                    + 2 * size_of::<QueueAck>() * ack_count,
+                            )
+                            .await;
+                        self.acks.insert(partition, parts);
+                    }
+                    Err(failure) => {
+                        self.answers.entry(name).or_default().ack_failure = Some(failure)
+                    }
+                }
+            }
+        }
+    }
+
+    fn add_wanted(&mut self, wanted: BTreeSet<TopicPartition>) {
+        for name in wanted {
+            match self.resolve(name) {
+                Ok(partition) => _ = self.leasable.insert(partition),
+                Err(failure) => {
+                    self.answers.entry(name).or_default().failure = Some(failure);
+                    self.is_held_up = true;
+                }
+            }
+        }
+        let view = self.broker.view();
+        let epoch_of = |partition: &PartitionId| {
+            Some((*partition, view.kafka_leader_epoch(self.names.get(partition)?.1)))
+        };
+        self.session.lock().use_partitions(self.leasable.iter().filter_map(epoch_of), view.state());
+    }
+
+    /// Runs rounds until one has leased records, no partition is left, or the time is over.
+    async fn lease(&mut self, records_max: u32, bytes_max: u32, deadline: Monotonic) {
+        self.bytes_max = bytes_max;
+        let width = (records_max / RECORDS_PER_PARTITION_MIN).min(bytes_max / BYTES_PER_PARTITION);
+        let width = width.clamp(1, PARTITIONS_PER_ROUND_MAX) as usize;
+        // The watches go first, or a partition that is never empty would keep the others from being looked at.
+        self.begin_watches();
+        loop {
+            let chosen = self.fetchable(width);
+            let share = records_max / chosen.len().max(1) as u32;
+            self.run_round(&chosen, share.min(QUEUE_RECORDS_MAX)).await;
+            if self.answers.values().any(|answer| !answer.records.is_empty()) {
+                return;
+            }
+            let has_work_left = !self.fetchable(1).is_empty();
+            if !has_work_left && self.is_held_up {
+                let pause_end =
+                    self.broker.now().monotonic + Nanos::from_millis(RETRY_AFTER_MS.into());
+                return self.broker.wait(pause_end.min(deadline), || false).await;
+            }
+            // A round without records takes no commit, so one pass over the partitions may exceed the time.
+            if self.broker.now().monotonic >= deadline && (!has_work_left || chosen.is_empty()) {
+                return;
+            }
+            if self.broker.now().monotonic >= deadline {
+                chosen.iter().for_each(|partition| _ = self.leasable.remove(partition));
+            } else if !has_work_left {
+                self.begin_watches();
+                self.broker.wait(deadline, || self.session.lock().take_wake()).await;
+            }
+        }
+    }
+
+    fn fetchable(&self, count_max: usize) -> Vec<PartitionId> {
+        let session = self.session.lock();
+        session
+            .fetchable()
+            .filter(|partition| self.leasable.contains(partition))
+            .take(count_max)
+            .collect()
+    }
+
+    fn begin_watches(&self) {
+        let mut session = self.session.lock();
+        session.take_wake();
+        for partition in session.unwatched().filter(|partition| self.leasable.contains(partition)) {
+            self.broker.begin_watch(QueueWatch {
+                partition,
+                queue: self.group.clone(),
+                wait_ms: WATCH_MS,
+            });
+        }
+    }
+
+    /// Sends the acknowledgments and the reports of lost fetches, and leases up to `records_max` from each chosen partition.
+    async fn run_round(&mut self, chosen: &[PartitionId], records_max: u32) {
+        let mut fetches = self.plan_round(chosen, records_max);
+        let mut may_create = true;
+        while !fetches.is_empty() {
+            let request_at =
+                |at: usize| Request::Queue(Box::new(QueueRequest::Fetch(fetches[at].clone())));
+            let is_passing = |code| matches!(code, ErrorCode::Recovering | ErrorCode::Overloaded);
+            let results =
+                call_with_retries(self.broker, fetches.len(), request_at, is_passing).await;
+            for (fetch, mut result) in std::mem::take(&mut fetches).into_iter().zip(results) {
+                let is_missing =
+                    result.as_ref().is_err_and(|refusal| refusal.code == ErrorCode::UnknownQueue);
+                if is_missing && may_create && self.leasable.contains(&fetch.partition) {
+                    match self.create_queue(fetch.partition).await {
+                        Ok(()) => {
+                            fetches.push(fetch);
+                            continue;
+                        }
+                        // The other partitions wait for the next request, since each attempt may take seconds.
+                        Err(refusal) => (may_create, result) = (false, Err(refusal)),
+                    }
+                }
+                self.on_result(&fetch, result);
+            }
+            may_create = false;
+        }
+    }
+
+    fn plan_round(&mut self, chosen: &[PartitionId], records_max: u32) -> Vec<QueueFetch> {
+        let mut session = self.session.lock();
+        let mut acks = std::mem::take(&mut self.acks);
+        let reported = session.unreported().filter(|partition| self.leasable.contains(partition));
+        let left = session.used().filter(|_| self.is_closing);
+        for partition in reported.chain(left).chain(chosen.iter().copied()) {
+            acks.entry(partition).or_default();
+        }
+        let mut fetches = Vec::new();
+        for (partition, mut parts) in acks {
+            let new = |acks| QueueFetch {
+                partition,
+                queue: self.group.clone(),
+                acks,
+                worker: self.worker,
+                bytes_max: self.bytes_max,
+                ..QueueFetch::default()
+            };
+            let mut last = new(parts.pop().unwrap_or_default());
+            fetches.extend(parts.into_iter().map(new));
+            last.leaves = self.is_closing;
+            last.records_max = if chosen.contains(&partition) { records_max } else { 0 };
+            session.prepare(
+                self.broker.now().monotonic,
+                &mut last,
+                chosen.first() == Some(&partition),
+            );
+            fetches.push(last);
+        }
+        fetches
+    }
+
+    async fn create_queue(&self, partition: PartitionId) -> Result<(), Refusal> {
+        let view = self.broker.view();
+        let topic =
+            view.state().topic_of(partition).ok_or(corelog_api::refusal::UNKNOWN_PARTITION)?;
+        let settings = ensure_queues(self.broker, &self.group, topic).await?;
+        if topic.partition(0) != Some(partition) {
+            ask_queue(
+                self.broker,
+                QueueRequest::Configure(creation(partition, &self.group, &settings)),
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    fn on_result(&mut self, fetch: &QueueFetch, result: Result<Reply, Refusal>) {
+        let result = result.and_then(|reply| match reply {
+            Reply::Queue(reply) => match *reply {
+                QueueReply::Fetch(reply) => Ok(reply),
+                QueueReply::Describe(_) => Err(WRONG_REPLY),
+            },
+            _ => Err(WRONG_REPLY),
+        });
+        let is_stuck = match &result {
+            Ok(reply) => {
+                self.session.lock().on_fetched(self.broker.now().monotonic, fetch, reply);
+                // The available record is isolated, or its read takes long.
+                fetch.records_max > 0 && reply.records.is_empty() && reply.more
+            }
+            Err(refusal) => {
+                self.session.lock().on_refused(fetch, *refusal);
+                true
+            }
+        };
+        let was_leasable = is_stuck && self.leasable.remove(&fetch.partition);
+        self.is_held_up |= was_leasable;
+        let has_records = result.as_ref().is_ok_and(|reply| !reply.records.is_empty());
+        let has_failed = result.is_err() && was_leasable;
+        let Some(&(name, lane)) = self.names.get(&fetch.partition) else { return };
+        if !has_records && !has_failed && fetch.acks.is_empty() {
+            return;
+        }
+        let answer = self.answers.entry(name).or_default();
+        answer.lane = Some(lane);
+        match result {
+            Ok(QueueFetchReply { refused, mut records, .. }) => {
+                answer.ack_failure =
+                    answer.ack_failure.or((!refused.is_empty()).then_some(NOT_LEASED));
+                answer.records.append(&mut records);
+            }
+            Err(refusal) => {
+                let failure = partition_failure(refusal);
+                answer.failure = answer.failure.or(has_failed.then_some(failure));
+                if !fetch.acks.is_empty() {
+                    answer.ack_failure = Some(if refusal.code == ErrorCode::UnknownQueue {
+                        NOT_LEASED
+                    } else {
+                        failure
+                    });
+                }
+            }
+        }
+    }
+
+    async fn respond(self) -> ShareFetchResponse {
+        let records = self.answers.values().flat_map(|answer| &answer.records);
+        // The records are counted already, and the batches and the response each have a copy.
+        self.broker.reserve(records.map(QueueRecord::heap_bytes).sum()).await;
+        let (view, mut session) = (self.broker.view(), self.session.lock());
+        let mut response = ShareFetchResponse {
+            acquisition_lock_timeout_ms: session.lease_ms().cast_signed(),
+            ..Default::default()
+        };
+        if self.is_closing {
+            session.close();
+        }
+        for (name, mut answer) in self.answers {
+            // A queue delivers retries first, and then by due time. Kafka's clients need ascending offsets.
+            answer.records.sort_by_key(|record| record.offset);
+            let (error_code, error_message) =
+                error_of(answer.failure.filter(|_| answer.records.is_empty()));
+            let (acknowledge_error_code, acknowledge_error_message) = error_of(answer.ack_failure);
+            let error =
+                if error_code == KafkaError::NONE { acknowledge_error_code } else { error_code };
+            let leader = answer
+                .lane
+                .map(|lane| name_leader(&view, lane, error, &mut response.node_endpoints));
+            let partition = ShareFetchResponsePartition {
+                partition_index: name.index,
+                error_code,
+                error_message,
+                acknowledge_error_code,
+                acknowledge_error_message,
+                current_leader: leader.unwrap_or_default(),
+                records: Records::Bytes(encode_batches(&answer.records)),
+                acquired_records: acquired_ranges(&answer.records),
+            };
+            match response.responses.last_mut() {
+                Some(topic) if topic.topic_id == name.topic => topic.partitions.push(partition),
+                _ => response.responses.push(ShareFetchResponseTopic {
+                    topic_id: name.topic,
+                    partitions: vec![partition],
+                }),
+            }
+        }
+        response
+    }
+}

@@ -1,0 +1,101 @@
+//! Passes a request to the other broker that leads its partition, and passes the result on to the caller.
+//!
+//! ```text
+//! client ─▶ any shard ─ forward ─▶ shard 0 ═ link ═▶ shard 0 ─ forward ─▶ the partition's shard
+//! ```
+//! Only shard 0 has a link to every broker. The other broker treats that link like a client's connection, and replies on it.
+
+use std::collections::BTreeMap;
+
+use corelog_api::refusal::{NOT_LEADER, OVERLOADED};
+use corelog_api::{Caller, LeaderRequest, Refusal, Relay, Reply, Subject};
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::BrokerId;
+
+use crate::Cx;
+use crate::wire::Connections;
+
+const OPEN_MAX: usize = 4_096;
+const TIMEOUT: Nanos = Nanos::from_secs(5);
+
+const UNREACHABLE: Refusal =
+    Refusal { message: "this broker cannot reach the leader of the partition", ..NOT_LEADER };
+const UNANSWERED: Refusal = Refusal::new(
+    ErrorCode::OutcomeUnknown,
+    "the leader of the partition has not answered: the request may or may not take effect",
+);
+
+/// The requests to other brokers that are not answered yet.
+#[derive(Debug, Default)]
+pub(crate) struct Relays {
+    /// By token, and so by deadline.
+    open: BTreeMap<u64, OpenRelay>,
+    /// Replies come on the connection of their request, so those for an earlier process never arrive.
+    last_token: u64,
+}
+
+#[derive(Debug)]
+struct OpenRelay {
+    caller: Caller,
+    leader: BrokerId,
+    deadline: Monotonic,
+}
+
+impl Relays {
+    /// Sends a request, or returns the refusal for its caller.
+    pub fn send(
+        &mut self,
+        cx: &mut Cx<'_>,
+        connections: &mut Connections,
+        caller: Caller,
+        subject: Subject,
+        request: LeaderRequest,
+    ) -> Result<(), Refusal> {
+        if self.open.len() >= OPEN_MAX {
+            return Err(OVERLOADED);
+        }
+        let location = cx.view.locate(request.partition(), cx.config.shards);
+        let leader = location.and_then(|location| location.broker).ok_or(UNREACHABLE)?;
+        self.last_token += 1;
+        if !connections.send_relay(cx, leader, &Relay { token: self.last_token, subject, request })
+        {
+            return Err(UNREACHABLE);
+        }
+        let deadline = cx.now.monotonic + TIMEOUT;
+        self.open.insert(self.last_token, OpenRelay { caller, leader, deadline });
+        Ok(())
+    }
+
+    pub fn on_result(
+        &mut self,
+        cx: &mut Cx<'_>,
+        connections: &mut Connections,
+        token: u64,
+        result: Result<Reply, Refusal>,
+    ) {
+        if let Some(relay) = self.open.remove(&token) {
+            connections.reply(cx, relay.caller, result);
+        }
+    }
+
+    /// Fails the requests that are overdue, and those to a broker whose link is `lost`.
+    pub fn fail_unanswered(
+        &mut self,
+        cx: &mut Cx<'_>,
+        connections: &mut Connections,
+        lost: Option<BrokerId>,
+    ) {
+        let now = cx.now.monotonic;
+        let is_over =
+            |_: &u64, relay: &mut OpenRelay| relay.deadline <= now || Some(relay.leader) == lost;
+        for (_, relay) in self.open.extract_if(.., is_over) {
+            connections.refuse(cx, relay.caller, UNANSWERED);
+        }
+    }
+
+    #[inline]
+    pub fn next_deadline(&self) -> Option<Monotonic> {
+        self.open.first_key_value().map(|(_, relay)| relay.deadline)
+    }
+}
