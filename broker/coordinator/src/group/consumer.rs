@@ -64,8 +64,10 @@ impl GroupHandler<'_> {
         request: &ConsumerHeartbeat,
     ) -> Result<ConsumerHeartbeatReply, GroupError> {
         let is_join = request.epoch == GroupHeartbeat::JOIN;
+        // A group without offsets ends with its last member's session. That member must join again, and clients do so only
+        // after this error.
         if self.group.is_void() && !is_join {
-            return Err(UNKNOWN_GROUP);
+            return Err(UNKNOWN_MEMBER);
         }
         if self.group.classic.has_members() {
             return Err(if is_join { HAS_CLASSIC_MEMBERS } else { NO_CONSUMER_GROUP });

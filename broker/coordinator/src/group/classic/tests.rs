@@ -375,8 +375,13 @@ fn fatal_answer_to_a_member_waits_for_a_new_record() {
     assert_eq!(scene.log.len(), before + 1);
 
     let mut scene = Scene::default();
+    // The member of a vanished group only has to join again, but its commit is fatal.
     let heartbeat = ConsumerHeartbeat { member: "a".into(), epoch: 1, ..Default::default() };
     let refused = scene.as_consumer(ConsumerRequest::Heartbeat(heartbeat));
+    assert_eq!((refused, scene.log.len()), (Err(ErrorCode::UnknownMember), 0));
+    let member = MemberClaim { id: "a".into(), instance: None, epoch: 1 };
+    let refused =
+        scene.as_consumer(ConsumerRequest::Commit(OffsetCommit { member, changes: Vec::new() }));
     assert_eq!((refused, scene.log.len()), (Err(ErrorCode::UnknownGroup), 1));
     assert_eq!(scene.successor(&scene.log).coordinator.usage().groups, 0);
 }

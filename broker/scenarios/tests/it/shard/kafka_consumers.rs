@@ -230,6 +230,9 @@ fn offsets_and_group_are_deleted_only_without_members() {
     assert_eq!((delete_offsets(&mut scene), scene.offsets()), (NONE, vec![(1, 2)]));
     assert_eq!((delete_group(&mut scene), scene.offsets()), (NONE, vec![]));
     assert_eq!(scene.call(0, &offsets).error_code, KafkaError::GROUP_ID_NOT_FOUND);
+    // A member of a group that is gone must be told to join again.
+    member.member_epoch = 1;
+    assert_eq!(scene.beat(1, &mut member).err(), Some(KafkaError::UNKNOWN_MEMBER_ID));
 }
 
 #[test]
