@@ -155,12 +155,12 @@ groups:
         expr: >
           max by (job, topic, queue) (min_over_time(corelog_queue_records{state="waiting"}[10m]))
           > max by (job, topic, queue) (min_over_time(corelog_queue_records{state="waiting"}[10m] offset 10m))
-          and max by (job, topic, queue) (corelog_queue_overdue_seconds) > 300
+          and max by (job, topic, queue) (corelog_queue_overdue_seconds{queue!~"redrive-.*"}) > 300
         for: 10m
         labels: { severity: warning }
         annotations: { summary: "The backlog of queue {{ $labels.queue }} of {{ $labels.topic }} grows. Check its workers, or add some." }
       - alert: CorelogQueueBehind
-        expr: max by (job, topic, queue) (corelog_queue_overdue_seconds) > 900
+        expr: max by (job, topic, queue) (corelog_queue_overdue_seconds{queue!~"redrive-.*"}) > 900
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "A job of queue {{ $labels.queue }} of {{ $labels.topic }} has been due for over 15 minutes. Check its workers, or add some." }

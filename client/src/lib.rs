@@ -56,7 +56,8 @@ pub use profile::{ClientCertificate, Login, Profile, ProfileError, Tls};
 pub use record::Record;
 pub use thread::{
     Admin, AsyncAdmin, AsyncClient, AsyncProducer, Batches, Builder, CallbackProducer, Client,
-    ConsumeError, Consumer, Deliveries, Delivery, Producer, Records, Report, SendAllError,
+    ConsumeError, Consumer, Deliveries, Delivery, Producer, ReadToEnd, Records, Report,
+    SendAllError,
 };
 pub use unreachable::{FailedAttempt, Unreachable};
 

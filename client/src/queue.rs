@@ -7,7 +7,9 @@
 //! [`Client::queue`](crate::Client::queue) returns a [`QueueWorker`].
 
 pub use crate::engine::{Ack, QueueConfig, QueueError, Receipt};
-pub use crate::thread::{Completion, Job, JobResult, JobRunner, QueueStart, QueueWorker};
+pub use crate::thread::{
+    Completion, DeadLetters, Job, JobResult, JobRunner, QueueStart, QueueWorker, Redriven,
+};
 pub use corelog_protocol::message::{
     LeaseEnd, PendingState, QueueHeader, QueuePending, QueueRecord, QueueSettings, QueueStatus,
     queue_headers as headers,

@@ -11,7 +11,7 @@ use crate::group::RankedGroup;
 use crate::group::{
     GroupDescribeReply, GroupPartition, GroupSummary, PartitionLag, Reset, ResetTo,
 };
-use crate::queue::{QueueConfig, QueueSettings, QueueStart, QueueStatus};
+use crate::queue::{DeadLetters, QueueConfig, QueueSettings, QueueStart, QueueStatus, Redriven};
 use crate::{
     ConfigChange, Error, Offset, SlowRequestsReply, SpaceReply, StatusReply, TopicChanges,
     TopicConfig, TopicInfo, TopicSettings, TopicSpace, TopicSummary,
@@ -122,7 +122,7 @@ impl Admin {
         cancel_jobs(topic: &str, queue: &str, partition: u32, offsets: Range<Offset>) -> u64;
         purge_queue(topic: &str, queue: &str) -> u64;
         delete_queue(topic: &str, queue: &str) -> ();
-        redrive(topic: &str, queue: &str) -> u64;
+        redrive(topic: &str, queue: &str, chosen: &DeadLetters) -> Redriven;
     }
 
     /// Begins an operation and returns when it is done. Retries while a precondition fails temporarily, and begins a

@@ -1,24 +1,16 @@
-//! Administration of queues: create, alter, describe, delete, release, cancel, redrive.
+//! Administration of queues: create, alter, describe, delete, release, cancel.
 //!
 //! Each partition stores its own part of a queue. A change goes through the partitions in order, and may be repeated if
 //! it fails on the way. Partitions that lack the queue take its settings from partition 0.
 
 use super::async_admin::{AsyncAdmin, WRONG_KIND};
-use super::async_client::AsyncProducer;
 use crate::engine::{AdminReply, AdminRequest, QueueConfig};
-use crate::{
-    CleanupPolicy, Durability, Error, ErrorCode, Header, Offset, Position, Record, Refusal,
-};
-use corelog_protocol::message::queue_headers::{ONLY_QUEUE, ORIGIN, TRUNCATED};
+use crate::{Error, ErrorCode, Offset, Position, Refusal};
 use corelog_protocol::message::{
-    AckAction, EditAction, HIDDEN_TOPIC, QUEUE_RECORDS_MAX, QueueAck, QueueConfigure, QueueDelete,
-    QueueDescribe, QueueEdit, QueueFetch, QueuePending, QueueRecord, QueueReply, QueueRequest,
-    QueueSettings, QueueStatus,
+    EditAction, QUEUE_RECORDS_MAX, QueueConfigure, QueueDelete, QueueDescribe, QueueEdit,
+    QueuePending, QueueReply, QueueRequest, QueueSettings, QueueStatus,
 };
 use std::ops::Range;
-
-/// Dead letters that a redrive leases at a time.
-const REDRIVE_RECORDS: u32 = 200;
 
 /// The first record of a new queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,13 +49,15 @@ impl AsyncAdmin {
             .map(drop)
     }
 
-    /// Returns the settings of a queue.
+    /// Returns the stored settings of a queue. [`describe_queue`](Self::describe_queue) also shows the overrides of a share group.
     ///
     /// # Errors
     /// A refusal with `UnknownQueue`, or the reason for which a leader could not be asked.
     pub async fn queue_settings(&self, topic: &str, queue: &str) -> Result<QueueSettings, Error> {
         let status = self.ask_status(topic, 0, describe(queue, 0)?).await?.pop();
-        status.and_then(|it| it.settings).ok_or_else(|| unknown_queue(topic, queue))
+        status
+            .and_then(|status| status.stored_settings())
+            .ok_or_else(|| unknown_queue(topic, queue))
     }
 
     /// Returns the names of a topic's queues, sorted.
@@ -199,145 +193,26 @@ impl AsyncAdmin {
         if deleted > 0 { Ok(()) } else { Err(unknown_queue(topic, queue)) }
     }
 
-    /// Sends the dead letters of a queue back to their partitions, for this queue only. Returns their number.
-    ///
-    /// A queue `redrive-…` on the dead-letter topic remembers which letters were sent back. An interrupted call may send
-    /// some twice. Truncated letters are skipped.
-    ///
-    /// The letters are sent with this client's compression. If jobs fit the batch limit only when compressed, connect with
-    /// [`Compression::Zstd`](crate::Compression::Zstd). Otherwise the call ends with [`Error::RecordTooLarge`], and the
-    /// letter stays.
-    ///
-    /// # Errors
-    /// As for [`queue_settings`](Self::queue_settings), or the error of a record.
-    pub async fn redrive(&self, topic: &str, queue: &str) -> Result<u64, Error> {
-        let dead = self.queue_settings(topic, queue).await?.dead_letter_topic;
-        if dead.is_empty() {
-            return Err(Error::InvalidArgument("the queue has no dead-letter topic"));
-        }
-        if dead == HIDDEN_TOPIC {
-            let message =
-                "no rule allows this user to describe the queue's dead-letter topic".into();
-            return Err(Error::Refused(Refusal {
-                message,
-                ..Refusal::new(ErrorCode::AccessDenied)
-            }));
-        }
-        let partitions = match self.describe_topic(&dead).await {
-            Err(Error::UnknownTopic(_)) => 0,
-            // The redrive accepts all letters, also those of other queues.
-            Ok(info) if info.settings.cleanup.policy == CleanupPolicy::Queue => {
-                return Err(Error::InvalidArgument(
-                    "a redrive would remove other dead letters from a topic with the policy queue: give the dead-letter topic the policy delete",
-                ));
-            }
-            info => info?.settings.partitions,
-        };
-        let name = format!("redrive-{:08x}", crc32c::crc32c(format!("{topic}/{queue}").as_bytes()));
-        let settings = QueueSettings { deliveries_max: 0, ..QueueSettings::default() };
-        let (letters, mut count) =
-            (QueueConfig { settings, ..QueueConfig::named(&dead, &name) }, 0);
-        for partition in 0..partitions {
-            count += self.redrive_partition(&letters, partition, topic, queue).await?;
-        }
-        Ok(count)
-    }
-
-    async fn redrive_partition(
-        &self,
-        letters: &QueueConfig,
-        partition: u32,
-        topic: &str,
-        queue: &str,
-    ) -> Result<u64, Error> {
-        self.ask_status(&letters.topic, partition, QueueRequest::Configure(letters.creation()))
-            .await?;
-        // Records that fail again during this call wait for the next one.
-        let end = self.offsets(&letters.topic, partition, Position::End).await?.committed_end;
-        let (mut acks, mut records_max, mut count) = (Vec::new(), REDRIVE_RECORDS, 0);
-        while records_max > 0 || !acks.is_empty() {
-            let fetch = QueueFetch {
-                queue: letters.queue.clone(),
-                acks,
-                records_max,
-                ..QueueFetch::default()
-            };
-            let request =
-                AdminRequest::queue(&letters.topic, partition, QueueRequest::Fetch(fetch));
-            let AdminReply::Queue(QueueReply::Fetch(reply)) = self.ask(request).await? else {
-                return Err(WRONG_KIND);
-            };
-            let old: Vec<_> = reply.records.iter().filter(|it| it.offset < end).collect();
-            count += self.send_back(&old, topic, queue).await?;
-            if !reply.more || old.len() < reply.records.len() {
-                records_max = 0;
-            }
-            let ack = |record: &QueueRecord| {
-                let action =
-                    if record.offset < end { AckAction::Accept } else { AckAction::Return };
-                QueueAck {
-                    lease: reply.lease,
-                    first: record.offset,
-                    count: 1,
-                    action,
-                    ..QueueAck::default()
-                }
-            };
-            acks = reply.records.iter().map(ack).collect();
-        }
-        Ok(count)
-    }
-
-    /// Sends the letters that come from this queue, and waits until they are durable.
-    async fn send_back(
-        &self,
-        letters: &[&QueueRecord],
-        topic: &str,
-        queue: &str,
-    ) -> Result<u64, Error> {
-        let (producer, prefix, mut deliveries) =
-            (AsyncProducer::new(&self.inner), format!("{topic}/{queue}/"), Vec::new());
-        for letter in letters {
-            let origin =
-                letter.header(ORIGIN).and_then(|it| it.strip_prefix(&prefix)?.split_once('/'));
-            let Some((partition, _)) = origin.filter(|_| letter.header(TRUNCATED).is_none()) else {
-                continue;
-            };
-            let mut headers: Vec<_> = letter.application_headers().collect();
-            headers.push(Header { name: ONLY_QUEUE, value: Some(queue.as_bytes()) });
-            let mut record = Record::to(topic)
-                .headers(&headers)
-                .timestamp_ms(letter.timestamp_ms)
-                .level(Durability::QuorumDurable);
-            (record.partition, record.key, record.value) =
-                (partition.parse().ok(), letter.key.as_deref(), letter.value.as_deref());
-            deliveries.push(producer.send(&record).await?);
-        }
-        let count = deliveries.len() as u64;
-        for delivery in deliveries {
-            delivery.await?;
-        }
-        Ok(count)
-    }
-
     async fn configure_queue(
         &self,
         config: &QueueConfig,
         mut request: QueueConfigure,
     ) -> Result<QueueSettings, Error> {
         config.check()?;
+        let mut in_force = None;
         for partition in 0..self.describe_topic(&config.topic).await?.settings.partitions {
             let mut status = self
                 .ask_status(&config.topic, partition, QueueRequest::Configure(request.clone()))
                 .await?;
             if partition == 0 {
-                request.settings = status.pop().ok_or(WRONG_KIND)?.settings;
+                let status = status.pop().ok_or(WRONG_KIND)?;
+                (request.settings, in_force) = (status.stored_settings(), status.settings);
             }
         }
-        request.settings.ok_or(WRONG_KIND)
+        in_force.ok_or(WRONG_KIND)
     }
 
-    async fn ask_status(
+    pub(super) async fn ask_status(
         &self,
         topic: &str,
         partition: u32,

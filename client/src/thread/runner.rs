@@ -22,7 +22,7 @@ pub type JobResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 /// Runs a handler for each job of a queue, with a limit of concurrency and a clean shutdown.
 ///
 /// - The runner leases only as many jobs as it can start, and keeps their leases while they run.
-/// - A handler that returns `Ok` accepts its job. An error or a panic is logged, and releases the job. A handler may
+/// - A handler that returns `Ok` accepts its job. An error or a panic is logged, releases the job, and is the reason of its dead letter. A handler may
 ///   also answer the job itself, for example with [`Job::reject`], and the runner then adds no answer.
 /// - A handler that exceeds [`QueueConfig::processing_max`] loses its job, but keeps its place until it ends.
 ///   [`Job::lease_lost`] tells it when to give up.
@@ -213,7 +213,7 @@ fn answer(config: &QueueConfig, job: Outstanding, result: JobResult) {
         Err(error) => {
             let (topic, queue, receipt) = (&config.topic, &config.queue, job.receipt());
             tracing::warn!(topic, queue, %receipt, %error, "a job has failed");
-            job.answer(&Ack::Release(None));
+            job.answer(&Ack::Fail(error.to_string()));
         }
     }
 }

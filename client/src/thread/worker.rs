@@ -154,8 +154,20 @@ impl QueueWorker {
         std::iter::from_fn(|| self.recv_blocking(Duration::MAX).transpose())
     }
 
-    /// Gives one answer to many records of this queue: see [`Job::detach`]. Each succeeds or fails by itself, and the
-    /// completion has the first error.
+    /// Gives one answer to many jobs of this worker. Each succeeds or fails by itself, and the completion has the first error.
+    pub fn answer(&self, jobs: impl IntoIterator<Item = Job>, ack: &Ack) -> Completion {
+        let receipt_of = |mut job: Job| {
+            // A job of another worker must leave that worker's renewals.
+            if !Arc::ptr_eq(job.handle(), &self.handle) || matches!(ack, Ack::Renew(_)) {
+                return job.detach();
+            }
+            job.disarm();
+            job.receipt
+        };
+        self.ack(jobs.into_iter().map(receipt_of), ack)
+    }
+
+    /// Like [`answer`](Self::answer), for the receipts of [`Job::detach`].
     pub fn ack(&self, receipts: impl IntoIterator<Item = Receipt>, ack: &Ack) -> Completion {
         self.handle.ack(&receipts.into_iter().collect::<Vec<_>>(), ack)
     }
@@ -245,6 +257,11 @@ impl Job {
         self.finish(&Ack::Release(None))
     }
 
+    /// Like [`release`](Self::release). If this was the last delivery, the dead letter gets this reason.
+    pub fn fail(self, reason: &str) -> Completion {
+        self.finish(&Ack::Fail(reason.into()))
+    }
+
     /// Like [`release`](Self::release), with another delay.
     pub fn release_after(self, delay: Duration) -> Completion {
         self.finish(&Ack::Release(Some(delay)))
@@ -272,6 +289,13 @@ impl Job {
         // The clock is read first, so that the result is never too late.
         Instant::now()
             + self.handle().act(|worker| worker.time_left(self.receipt)).unwrap_or_default()
+    }
+
+    /// Whether a broker has said that the lease has ended: it has expired, or an operator has released or canceled the job.
+    /// Unlike the [`deadline`](Self::deadline), an outage does not change this.
+    #[must_use]
+    pub fn has_lease_ended(&self) -> bool {
+        self.handle().act(|worker| worker.has_lease_ended(self.receipt)).unwrap_or(true)
     }
 
     /// Completes when another worker may have the job: a renewal was refused, or the [`deadline`](Self::deadline) has passed.

@@ -10,6 +10,8 @@ use super::{Host, PATIENCE, until};
 
 #[path = "../../../../client/examples/ack_latency.rs"]
 mod ack_latency;
+#[path = "../../../../client/examples/async_member.rs"]
+mod async_member;
 #[path = "../../../../client/examples/fan_out.rs"]
 mod fan_out;
 #[path = "../../../../client/examples/job_runner.rs"]
@@ -57,6 +59,7 @@ impl Drop for Example {
 fn orders_flow_from_the_web_service_to_every_reader() {
     match std::env::var("EXAMPLE").as_deref() {
         Ok("ack_latency") => return ack_latency::main().unwrap(),
+        Ok("async_member") => return async_member::main().unwrap(),
         Ok("fan_out") => return fan_out::main().unwrap(),
         Ok("job_runner") => return job_runner::main().unwrap(),
         Ok("request_reply") => return request_reply::main().unwrap(),
@@ -113,4 +116,29 @@ fn job_runner_example_runs_jobs_side_by_side_and_finishes_them_after_ctrl_c() {
     kill_process(Pid::from_child(&runner.child), Signal::INT).unwrap();
     assert!(runner.child.wait().unwrap().success());
     assert_eq!(host.admin().describe_queue("reports", "default", 0).unwrap()[0].accepted, 3);
+}
+
+#[test]
+fn async_member_example_commits_its_position_after_ctrl_c() {
+    let Some(host) = Host::start(1) else { return };
+    host.admin().create_topic("orders", 1).unwrap();
+    host.send("orders", 0, 3);
+    let mut member = Example::start(&host, "async_member");
+    (0..3).for_each(|_| drop(member.line("mailed")));
+    kill_process(Pid::from_child(&member.child), Signal::INT).unwrap();
+    assert!(member.child.wait().unwrap().success());
+    assert_eq!(host.admin().group_lag("mailers").unwrap()[0].lag, Some(0));
+}
+
+#[test]
+fn read_to_end_returns_the_present_records_and_no_later_one() {
+    let Some(host) = Host::start(3) else { return };
+    host.send("t", 0, 3);
+    host.send("t", 2, 2);
+    let records = host.client.read_to_end("t").unwrap();
+    (0..3).for_each(|partition| host.send("t", partition, 1));
+    let places = records.map(Result::unwrap).map(|record| (record.partition(), record.offset().0));
+    let mut places: Vec<_> = places.collect();
+    places.sort_unstable();
+    assert_eq!(places, [(0, 0), (0, 1), (0, 2), (2, 0), (2, 1)]);
 }

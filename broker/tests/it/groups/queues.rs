@@ -88,7 +88,10 @@ fn dead_letters_of_all_lanes_name_their_origin_and_return_to_their_queue_only() 
     assert_eq!(origins, (0..4).map(|partition| format!("t/default/{partition}/0")).collect());
     assert_eq!(letters[0].record().header(headers::DELIVERIES), Some("2"));
 
-    assert_eq!([(); 2].map(|()| host.admin().redrive("t", "default").unwrap()), [4, 0]);
+    assert_eq!(
+        [(); 2].map(|()| host.admin().redrive("t", "default", &Default::default()).unwrap().count),
+        [4, 0]
+    );
     let job = next(&mut worker);
     assert_eq!((id(&job), job.key(), job.value()), ((1, 1), Some(&b"k"[..]), Some(&b"v"[..])));
     assert_eq!(job.record().application_headers().collect::<Vec<_>>(), trace);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use corelog::Offset;
-use corelog::queue::{QueueConfig, QueueSettings, Receipt};
+use corelog::queue::{DeadLetters, QueueConfig, QueueSettings, Receipt};
 
 use crate::arguments::Produce;
 use crate::place::time_of;
@@ -79,7 +79,7 @@ pub enum QueueCommand {
         #[arg(long, conflicts_with = "jobs")]
         all: bool,
     },
-    /// Finish jobs without running them, and without dead letters.
+    /// Finish jobs without a further delivery, and without dead letters. `queue work` kills the program of a running one.
     Cancel {
         #[command(flatten)]
         name: Name,
@@ -95,8 +95,7 @@ pub enum QueueCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Send the dead letters of a queue back to it.
-    Redrive(Name),
+    Redrive(Redrive),
     /// Delete a queue. Its topic stays, and finished jobs stay finished.
     ///
     /// Under the policy queue, its unfinished jobs go if the topic has other queues, and these have finished them.
@@ -125,11 +124,43 @@ pub struct JobPlace {
     pub offset: Offset,
 }
 
+/// Send the dead letters of a queue back to it: all, or those that meet the given conditions. Each is sent back once.
+#[derive(Args, Debug)]
+pub struct Redrive {
+    #[command(flatten)]
+    pub name: Name,
+    /// Only these records of the dead-letter topic, as `consume TOPIC.dead --with partition,offset,headers` shows them.
+    #[arg(value_name = "PARTITION:OFFSET", value_parser = job_place)]
+    letters: Vec<JobPlace>,
+    /// Only jobs that were given up at this time or later, as in 2026-01-31T12:00:00Z or -2h.
+    #[arg(long, value_name = "TIME", value_parser = time_of, allow_hyphen_values = true)]
+    since: Option<i64>,
+    /// Only jobs that were given up before this time.
+    #[arg(long, value_name = "TIME", value_parser = time_of, allow_hyphen_values = true)]
+    until: Option<i64>,
+    /// Only jobs whose reason contains this text.
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+}
+
+impl Redrive {
+    pub fn chosen(&self) -> DeadLetters {
+        DeadLetters {
+            places: self.letters.iter().map(|letter| (letter.partition, letter.offset)).collect(),
+            since_ms: self.since,
+            until_ms: self.until,
+            reason: self.reason.clone(),
+        }
+    }
+}
+
 /// Run a program for each job, until Ctrl-C. Creates the queue if necessary.
 ///
 /// The program gets the job's value on stdin, and the variables CORELOG_JOB_TOPIC, CORELOG_JOB_PARTITION,
 /// CORELOG_JOB_OFFSET, CORELOG_JOB_DELIVERY and CORELOG_JOB_KEY. Exit code 0 accepts the job, and 65 makes it a dead
 /// letter. After any other end the job is delivered again. Ctrl-C or SIGTERM lets the running jobs finish.
+///
+/// A program is killed if its job is canceled or released, if its lease expires, or if this command is killed.
 #[derive(Args, Debug)]
 pub struct Work {
     #[command(flatten)]

@@ -75,19 +75,7 @@ pub fn run(context: &Context, output: &mut Output, command: QueueCommand) -> Res
             let purged = admin()?.purge_queue(&name.topic, &name.queue);
             report_count(output, "canceled", purged.map_err(of_queue(context, &name))?)
         }
-        QueueCommand::Redrive(name) => {
-            // A job may fit the batch limit only when compressed, as its dead letter did.
-            let client = context.connect_with(|builder| builder.compression(Compression::Zstd))?;
-            let count = context
-                .admin(&client)
-                .redrive(&name.topic, &name.queue)
-                .map_err(of_queue(context, &name))?;
-            report(
-                output,
-                &json!({ "redriven": count }),
-                &format!("dead letters sent back: {count}"),
-            )
-        }
+        QueueCommand::Redrive(arguments) => redrive(context, output, &arguments),
         QueueCommand::Delete { name, yes } => {
             crate::topic::confirm(&name.topic, &format!("queue {} of topic", name.queue), yes)?;
             admin()?.delete_queue(&name.topic, &name.queue).map_err(of_queue(context, &name))?;
@@ -98,6 +86,41 @@ pub fn run(context: &Context, output: &mut Output, command: QueueCommand) -> Res
             )
         }
     }
+}
+
+fn redrive(
+    context: &Context,
+    output: &mut Output,
+    arguments: &arguments::Redrive,
+) -> Result<(), Failure> {
+    let (name, chosen) = (&arguments.name, arguments.chosen());
+    // A job may fit the batch limit only when compressed, as its dead letter did.
+    let client = context.connect_with(|builder| builder.compression(Compression::Zstd))?;
+    let redriven = context
+        .admin(&client)
+        .redrive(&name.topic, &name.queue, &chosen)
+        .map_err(of_queue(context, name))?;
+    report(
+        output,
+        &json!({ "redriven": redriven.count }),
+        &format!("dead letters sent back: {}", redriven.count),
+    )?;
+    if let Some((partition, offset)) = redriven.too_large.first() {
+        let text = format!(
+            "dead letters that are too large to be sent back: {}, the first at {partition}:{offset}",
+            redriven.too_large.len()
+        );
+        return Err(Failure::new(Exit::Refused, text)
+            .fix("read them with `corelog consume`, and send their jobs anew"));
+    }
+    if redriven.count < chosen.places.len() as u64 {
+        return Err(Failure::new(
+            Exit::NotFound,
+            "some of these are no dead letters of this queue, or were sent back before",
+        )
+        .fix("use the offsets of the dead-letter topic, not those of the jobs"));
+    }
+    Ok(())
 }
 
 /// Creates a queue, and its topic if that is missing.
@@ -136,7 +159,7 @@ fn create(
     })?;
     if settings != config.settings {
         let text = format!("queue {queue} of topic {topic} exists with other settings");
-        return Err(Failure::new(Exit::Refused, text).fix("change them with `corelog queue alter`"));
+        return Err(Failure::new(Exit::Refused, text).fix("change them with `corelog queue alter`, unless `corelog queue describe` says that a share group overrides them"));
     }
     report(output, &settings_json(&settings), &settings_text(name, &settings))
 }
@@ -290,6 +313,12 @@ fn describe(context: &Context, output: &mut Output, name: &Name) -> Result<(), F
         return output.json(&json!({ "settings": settings_json(&settings), "partitions": rows }));
     }
     output.line(&settings_text(name, &settings))?;
+    if all.iter().any(|status| status.own_settings.is_some()) {
+        output.line(&format!(
+            "configs of the share group {} override some of these settings",
+            name.queue
+        ))?;
+    }
     // Columns that are 0 in a healthy queue appear only when they are not, so that the table fits a terminal.
     let mut fields = vec!["partition", "waiting", "delayed", "leased", "retrying", "accepted"];
     let rare = ["rejecting", "rejected", "canceled", "expired", "unreadable"];
@@ -409,16 +438,20 @@ fn report(output: &mut Output, value: &Value, text: &str) -> Result<(), Failure>
 
 /// Converts the error of a request about a queue.
 fn of_queue(context: &Context, Name { topic, queue }: &Name) -> impl Fn(Error) -> Failure {
-    move |error| match &error {
+    move |error| {
+        match &error {
         Error::Refused(refusal) if refusal.code == ErrorCode::UnknownQueue => {
             Failure::new(Exit::NotFound, format!("topic {topic} has no queue {queue}"))
                 .fix(format!("create it with `corelog queue create {topic} --queue {queue}`"))
         }
+        Error::UnknownTopic(_) => Failure { what: format!("queue {queue} of topic {topic}: {}", context.of_broker(&error).what), ..context.of_broker(&error) }
+            .fix(format!("create it with `corelog queue create {topic}`, or list the topics with `corelog topic list`")),
         Error::LeaseEnded { .. } => Failure::new(Exit::Refused, error.to_string())
             .fix(format!("see the job's state with `corelog queue peek {topic} --queue {queue}`")),
         _ => {
             let failure = context.of_broker(&error);
             Failure { what: format!("queue {queue} of topic {topic}: {}", failure.what), ..failure }
         }
+    }
     }
 }

@@ -1,14 +1,16 @@
 //! `corelog queue work`: runs a program for each job.
 
 use std::io::{self, Write};
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::OnceLock;
-use std::sync::atomic::Ordering;
-use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::time::{Duration, Instant};
 
+use corelog::Admin;
 use corelog::queue::{Job, QueueConfig};
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process_group, set_parent_process_death_signal};
 
 use super::arguments::Work;
 use super::{ensure_queue, of_queue};
@@ -18,6 +20,19 @@ use crate::failure::{Exit, Failure, warn};
 
 /// The exit code with which a program rejects its job: `EX_DATAERR` of `sysexits.h`.
 const EXIT_REJECT: i32 = 65;
+/// Time between two looks at the lease and the age of a running job.
+const CHECK_PERIOD: Duration = Duration::from_millis(100);
+/// Time between two tests of the contact to the brokers, and the time limit of one.
+const CONTACT_PERIOD: Duration = Duration::from_millis(1_500);
+
+/// How a job's program has ended.
+enum End {
+    Exited(ExitStatus),
+    /// The program was killed after `--processing-max`.
+    TimedOut,
+    /// The program was killed, since another worker may have its job.
+    LeaseEnded,
+}
 
 pub fn run(context: &Context, is_json: bool, work: &Work) -> Result<(), Failure> {
     let (client, failure) = (context.connect()?, of_queue(context, &work.name));
@@ -27,18 +42,35 @@ pub fn run(context: &Context, is_json: bool, work: &Work) -> Result<(), Failure>
         .map_err(|error| Failure::new(Exit::Refused, format!("cannot catch signals: {error}")))?;
     let (program, start_error) = (work.command[0].display(), OnceLock::new());
     let runner = client.worker(config).concurrency(work.concurrency.into());
-    let outcome = runner.run_on_threads(&shutdown, |job| {
+    let handler = |job: Job| {
         let (receipt, delivery) = (job.receipt(), job.deliveries());
         let name = format!("job {}:{}, delivery {delivery}", receipt.partition, receipt.offset);
+        let fail = |job: Job, reason: String| {
+            warn(is_json, &format!("{name}, has failed: {reason}"));
+            job.fail(&reason);
+        };
         match execute(work, &job) {
-            Ok(status) if status.success() => {}
-            Ok(status) if status.code() == Some(EXIT_REJECT) => {
+            Ok(End::Exited(status)) if status.success() => {}
+            Ok(End::Exited(status)) if status.code() == Some(EXIT_REJECT) => {
                 warn(is_json, &format!("{name}, is rejected: {program} ended with {status}"));
                 job.reject(&format!("the program ended with {status}"));
             }
-            Ok(status) => {
-                warn(is_json, &format!("{name}, has failed: {program} ended with {status}"));
-                job.release();
+            // A service manager may send its signal to the programs too.
+            Ok(End::Exited(status))
+                if status.signal() == Some(Signal::TERM.as_raw()) && is_set_soon(&shutdown) =>
+            {
+                _ = job.give_back()
+            }
+            Ok(End::Exited(status)) => fail(job, format!("{program} ended with {status}")),
+            Ok(End::TimedOut) => fail(job, format!("{program} was killed after --processing-max")),
+            Ok(End::LeaseEnded) => {
+                warn(
+                    is_json,
+                    &format!(
+                        "{name}, was canceled or released, or its lease has expired: {program} was killed"
+                    ),
+                );
+                job.give_back();
             }
             // A mistake in the command must not use up the deliveries of every job.
             Err(error) => {
@@ -48,6 +80,14 @@ pub fn run(context: &Context, is_json: bool, work: &Work) -> Result<(), Failure>
             }
         }
         Ok(())
+    };
+    let outcome = std::thread::scope(|scope| {
+        let (running, has_ended) = channel::<()>();
+        let admin = client.admin().timeout(CONTACT_PERIOD);
+        scope.spawn(move || report_outages(&admin, &work.name.topic, is_json, &has_ended));
+        let outcome = runner.run_on_threads(&shutdown, handler);
+        drop(running);
+        outcome
     });
     if let Some(error) = start_error.get() {
         return Err(Failure::new(Exit::Input, format!("cannot run {program}: {error}"))
@@ -57,7 +97,7 @@ pub fn run(context: &Context, is_json: bool, work: &Work) -> Result<(), Failure>
 }
 
 /// Runs the program with the job's value on its stdin, and waits for its end.
-fn execute(work: &Work, job: &Job) -> io::Result<ExitStatus> {
+fn execute(work: &Work, job: &Job) -> io::Result<End> {
     let (receipt, mut command) = (job.receipt(), Command::new(&work.command[0]));
     // Ctrl-C goes to the terminal's process group, and must not kill the running jobs.
     command.args(&work.command[1..]).stdin(Stdio::piped()).process_group(0);
@@ -71,21 +111,56 @@ fn execute(work: &Work, job: &Job) -> io::Result<ExitStatus> {
         Some(key) => command.env("CORELOG_JOB_KEY", key),
         None => command.env_remove("CORELOG_JOB_KEY"),
     };
+    // The job of a killed worker is delivered again, so its program must not go on.
+    // SAFETY: the closure makes one system call with plain numbers, which is allowed between fork and exec.
+    unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
     let mut child = command.spawn()?;
-    let (group, (ended, has_ended)) = (Pid::from_child(&child), channel::<()>());
+    let (group, (running, has_ended)) = (Pid::from_child(&child), channel::<()>());
+    let begin = Instant::now();
     std::thread::scope(|scope| {
-        // A program that hangs would keep its place for ever.
-        scope.spawn(move || {
-            if has_ended.recv_timeout(work.processing_max) == Err(RecvTimeoutError::Timeout) {
+        let killer = scope.spawn(move || {
+            while has_ended.recv_timeout(CHECK_PERIOD) == Err(RecvTimeoutError::Timeout) {
+                let end = match begin.elapsed() >= work.processing_max {
+                    true => End::TimedOut,
+                    false if job.has_lease_ended() => End::LeaseEnded,
+                    false => continue,
+                };
                 _ = kill_process_group(group, Signal::KILL);
+                return Some(end);
             }
+            None
         });
         if let Some(mut input) = child.stdin.take() {
             // A program need not read its input. Its exit code decides.
             _ = input.write_all(job.value().unwrap_or_default());
         }
-        let status = child.wait();
-        drop(ended);
-        status
+        let status = child.wait()?;
+        drop(running);
+        // The program may have ended by itself just before the signal.
+        let killed = killer.join().ok().flatten().filter(|_| status.code().is_none());
+        Ok(killed.unwrap_or(End::Exited(status)))
     })
+}
+
+/// The signal for this process may come a moment after that for its program.
+fn is_set_soon(flag: &AtomicBool) -> bool {
+    std::thread::sleep(CHECK_PERIOD);
+    flag.load(Ordering::Relaxed)
+}
+
+/// Says when the queue's broker stops to answer, and when it is back. The runner waits outages out in silence.
+fn report_outages(admin: &Admin, topic: &str, is_json: bool, has_ended: &Receiver<()>) {
+    let mut was_reachable = true;
+    while has_ended.recv_timeout(CONTACT_PERIOD) == Err(RecvTimeoutError::Timeout) {
+        let result = admin.list_queues(topic);
+        match (&result, was_reachable) {
+            (Err(error), true) => warn(
+                is_json,
+                &format!("the queue does not answer, and this worker keeps trying: {error}"),
+            ),
+            (Ok(_), false) => warn(is_json, "the queue answers again"),
+            _ => {}
+        }
+        was_reachable = result.is_ok();
+    }
 }

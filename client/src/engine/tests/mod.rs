@@ -18,3 +18,4 @@ mod sharing;
 mod silence;
 mod stale_metadata;
 mod three_brokers;
+mod workers;

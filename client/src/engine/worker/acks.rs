@@ -55,6 +55,9 @@ impl Acks {
         let (action, time, reason) = match ack {
             Ack::Accept => (AckAction::Accept, None, ""),
             Ack::Release(delay) => (AckAction::Release, *delay, ""),
+            Ack::Fail(reason) => {
+                (AckAction::Release, None, &reason[..reason.floor_char_boundary(REASON_BYTES_MAX)])
+            }
             Ack::Reject(reason) => {
                 (AckAction::Reject, None, &reason[..reason.floor_char_boundary(REASON_BYTES_MAX)])
             }

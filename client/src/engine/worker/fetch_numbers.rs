@@ -9,7 +9,7 @@ use std::ops::Range;
 #[derive(Debug, Default)]
 pub(super) struct FetchNumbers {
     next: u64,
-    /// The number behind the latest fetch that got its reply.
+    /// One more than the number of the latest fetch that got its reply.
     answered_end: u64,
     /// Every later request repeats these. A lost fetch may reach the leader after its first report.
     lost: Range<u64>,

@@ -115,6 +115,8 @@ impl Held {
             if until <= now {
                 job.renewed_until = None;
                 round.overdue.push(receipt);
+                // A handler that hangs must not keep its runner from all other jobs.
+                self.isolated.take_if(|isolated| *isolated == receipt);
                 continue;
             }
             // Jobs that need a renewal soon join this round. So rounds are at least half a period apart.

@@ -47,6 +47,8 @@ pub enum Ack {
     Accept,
     /// Delivers the record again after this delay, of at most 49 days. None: after the queue's backoff.
     Release(Option<Duration>),
+    /// Like a release with the queue's backoff. If this was the last delivery, the dead letter gets the first 200 bytes of this reason.
+    Fail(String),
     /// Makes the record a dead letter, with the first 200 bytes of this reason.
     Reject(String),
     /// Keeps the lease for this long from now, at most 12 hours. None: for the queue's lease time.

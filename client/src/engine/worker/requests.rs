@@ -290,7 +290,7 @@ impl<T> Worker<'_, T> {
                         self.compare_settings(&reply);
                     }
                     let create = QueueConfigure {
-                        settings: status.settings.clone(),
+                        settings: status.stored_settings(),
                         ..self.state.config.creation()
                     };
                     self.send(partition, QueueRequest::Configure(create), Sent::Create);

@@ -210,6 +210,12 @@ impl<T> Worker<'_, T> {
         Duration::from_nanos(ends_at.map_or(0, |ends_at| ends_at.since(self.cx.now)))
     }
 
+    /// Whether a broker has refused a renewal of a taken record, or the record is answered.
+    #[must_use]
+    pub fn has_lease_ended(&self, receipt: Receipt) -> bool {
+        self.state.held.ends_at(receipt).is_none()
+    }
+
     /// Whether the application holds a record that may have killed earlier workers.
     #[must_use]
     pub fn holds_isolated(&self) -> bool {

@@ -617,6 +617,36 @@ fn queue_commands_lease_answer_peek_and_redrive() {
 }
 
 #[test]
+fn redrive_sends_only_the_chosen_dead_letters_and_keeps_the_others_for_later() {
+    let Some(host) = Host::start() else { return };
+    let ok = |line: &str| host.ok(&line.split(' ').collect::<Vec<_>>(), "");
+    ok("queue create t");
+    host.ok(&["queue", "send", "t"], "a\nb\nc\nd\n");
+    let printed = ok("queue receive t --count 4 --wait 1m");
+    for (line, reason) in printed.lines().zip(["invalid", "timeout", "invalid", "invalid"]) {
+        ok(&format!("queue ack t {} --reject {reason}", line.split_once('\t').unwrap().0));
+    }
+    let begin = Instant::now();
+    while !ok("queue describe t --json").contains("\"rejected\":4") {
+        assert!(begin.elapsed() < PATIENCE, "no dead letters");
+    }
+    let redriven = |conditions: &str| {
+        let output: Value =
+            serde_json::from_str(&ok(&format!("queue redrive t --json {conditions}"))).unwrap();
+        match output["redriven"].as_u64().unwrap() {
+            0 => String::new(),
+            count => ok(&format!("queue receive t --accept --wait 1m --count {count}")),
+        }
+    };
+    assert_eq!(redriven("--until -1h"), "");
+    assert_eq!(redriven("--since 2100-01-01T00:00:00Z"), "");
+    assert_eq!(redriven("--reason time"), "b\n");
+    assert_eq!(host.run(&["queue", "redrive", "t", "0:1"]).code, Some(4));
+    assert_eq!(redriven("0:2"), "c\n");
+    assert_eq!(redriven("--since -1h"), "a\nd\n");
+}
+
+#[test]
 fn queue_work_answers_by_exit_code_and_lets_its_job_finish_after_sigterm() {
     let Some(host) = Host::start() else { return };
     let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
@@ -641,12 +671,27 @@ fn queue_work_answers_by_exit_code_and_lets_its_job_finish_after_sigterm() {
 fn queue_work_kills_a_program_that_hangs() {
     let Some(host) = Host::start() else { return };
     let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
-    host.ok(&words("queue create t --backoff 1h"), "");
+    host.ok(&words("queue create t --deliveries-max 1"), "");
     host.ok(&words("queue send t"), "hang\nnext\n");
     let script = "[ $(cat) = next ] && kill $PPID || sleep 3600";
     let ran =
         host.run(&[&words("queue work t --processing-max 1s -- sh -c")[..], &[script]].concat());
-    assert!(ran.code == Some(0) && ran.stderr.contains("SIGKILL"), "{}", ran.stderr);
+    assert!(ran.code == Some(0) && ran.stderr.contains("--processing-max"), "{}", ran.stderr);
+    let letter = host.run(&words("queue receive t.dead --wait 1m --json")).stdout;
+    assert!(letter.contains("delivery limit reached: sh was killed after"), "{letter}");
+}
+
+#[test]
+fn queue_work_kills_the_program_of_a_canceled_job() {
+    let Some(host) = Host::start() else { return };
+    let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
+    host.ok(&words("queue create t"), "");
+    host.ok(&words("queue send t"), "long\nnext\n");
+    // The first program cancels its own job.
+    let script =
+        "[ $(cat) = next ] && kill $PPID && exit; /proc/$PPID/exe queue cancel t 0:0 && sleep 3600";
+    let ran = host.run(&[&words("queue work t -- sh -c")[..], &[script]].concat());
+    assert!(ran.code == Some(0) && ran.stderr.contains("was canceled"), "{}", ran.stderr);
 }
 
 #[test]

@@ -1,0 +1,78 @@
+//! Reads a topic up to its present end, for programs that rebuild a table from it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{Client, ConsumeError, Consumer};
+use crate::engine::{BatchRecords, ConsumedRecord, Position};
+use crate::{Error, Offset};
+
+/// The iterator of [`Client::read_to_end`].
+#[derive(Debug)]
+pub struct ReadToEnd {
+    consumer: Consumer,
+    /// The partitions that are not read to their end yet, with that end.
+    ends: BTreeMap<u32, Offset>,
+    current: Option<BatchRecords>,
+}
+
+impl Client {
+    /// Returns the records that a topic has now, each partition in the order of its offsets. The iterator blocks, and ends
+    /// after the last of them. It also finds the end of a compacted topic, whose last offsets may have no records.
+    ///
+    /// ```no_run
+    /// # let client = corelog::Builder::from_env().connect()?;
+    /// let mut prices = std::collections::HashMap::new();
+    /// for record in client.read_to_end("prices")? {
+    ///     let record = record?;
+    ///     prices.insert(record.key().map(Vec::from), record.value().map(Vec::from));
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// The reason for which the ends could not be found. An error while reading is an item, and ends its partition. Only
+    /// after [`Error::Unreachable`] does that partition continue.
+    pub fn read_to_end(&self, topic: &str) -> Result<ReadToEnd, Error> {
+        let (admin, mut consumer, mut ends) = (self.admin(), self.consumer(), BTreeMap::new());
+        for partition in 0..admin.describe_topic(topic)?.settings.partitions {
+            let offsets = admin.offsets(topic, partition, Position::End)?;
+            if offsets.log_start < offsets.committed_end {
+                consumer.assign(topic, partition, Position::Offset(offsets.log_start));
+                ends.insert(partition, offsets.committed_end);
+            }
+        }
+        Ok(ReadToEnd { consumer, ends, current: None })
+    }
+}
+
+impl Iterator for ReadToEnd {
+    type Item = Result<ConsumedRecord, ConsumeError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            if let Some(record) = self.current.as_mut().and_then(Iterator::next) {
+                return Some(Ok(record));
+            }
+            if self.ends.is_empty() {
+                return None;
+            }
+            // A high watermark lies between two batches, so no record of the last batch is beyond the end.
+            match self.consumer.poll(Duration::MAX).transpose()? {
+                Ok(batch) => {
+                    if self.ends.get(&batch.partition).is_some_and(|end| batch.end_offset >= *end) {
+                        self.ends.remove(&batch.partition);
+                        self.consumer.unassign(&batch.topic, batch.partition);
+                    }
+                    self.current = Some(batch.into_iter());
+                }
+                Err(failure) => {
+                    if !matches!(failure.error, Error::Unreachable { .. }) {
+                        self.ends.remove(&failure.partition);
+                    }
+                    return Some(Err(failure));
+                }
+            }
+        }
+    }
+}

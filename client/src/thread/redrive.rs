@@ -1,0 +1,217 @@
+//! Sends dead letters back to their queue.
+//!
+//! A queue `redrive-…` on the dead-letter topic remembers which letters were sent back. A redrive works that queue off: it
+//! accepts the letters that it has sent, and chosen ones of other queues. It releases the rest for the next redrive.
+
+use super::async_admin::{AsyncAdmin, WRONG_KIND};
+use super::async_client::AsyncProducer;
+use crate::engine::{AdminReply, AdminRequest, QueueConfig};
+use crate::{
+    CleanupPolicy, Durability, Error, ErrorCode, Header, Offset, Position, Record, Refusal,
+};
+use corelog_protocol::message::queue_headers::{ONLY_QUEUE, ORIGIN, REASON, TRUNCATED};
+use corelog_protocol::message::{
+    AckAction, HIDDEN_TOPIC, QueueAck, QueueFetch, QueueRecord, QueueReply, QueueRequest,
+    QueueSettings,
+};
+
+/// Dead letters that a redrive leases at a time.
+const REDRIVE_RECORDS: u32 = 200;
+/// Delay of a letter that was not chosen. It must outlast the redrive; the next one cuts it short.
+const NOT_CHOSEN_DELAY_MS: u32 = 24 * 60 * 60 * 1_000;
+
+/// The dead letters that [`AsyncAdmin::redrive`] sends back: those that meet all conditions. The default chooses all.
+///
+/// ```
+/// let timeouts = corelog::queue::DeadLetters { reason: Some("timeout".into()), ..Default::default() };
+/// ```
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct DeadLetters {
+    /// Partitions and offsets in the dead-letter topic. Empty: any.
+    pub places: Vec<(u32, Offset)>,
+    /// The job was given up at this time or later, in ms since the Unix epoch.
+    pub since_ms: Option<i64>,
+    /// The job was given up before this time.
+    pub until_ms: Option<i64>,
+    /// The header `corelog-reason` contains this text.
+    pub reason: Option<String>,
+}
+
+/// The outcome of [`AsyncAdmin::redrive`].
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Redriven {
+    /// Number of letters that were sent back.
+    pub count: u64,
+    /// Partitions and offsets of the chosen letters that stay, because they are truncated or fit no batch.
+    pub too_large: Vec<(u32, Offset)>,
+}
+
+impl DeadLetters {
+    /// Checks the conditions other than the times.
+    fn includes(&self, partition: u32, letter: &QueueRecord) -> bool {
+        let reason = letter.header(REASON).unwrap_or_default();
+        (self.places.is_empty() || self.places.contains(&(partition, letter.offset)))
+            && self.reason.as_ref().is_none_or(|text| reason.contains(text))
+    }
+}
+
+impl AsyncAdmin {
+    /// Sends the chosen dead letters of a queue back to their partitions, for this queue only.
+    ///
+    /// Each letter is sent back once. An interrupted call, or two calls at the same time, may send some twice.
+    ///
+    /// The letters are sent with this client's compression. If jobs fit the batch limit only when compressed, connect with
+    /// [`Compression::Zstd`](crate::Compression::Zstd).
+    ///
+    /// # Errors
+    /// As for [`queue_settings`](Self::queue_settings), or the error of a record.
+    pub async fn redrive(
+        &self,
+        topic: &str,
+        queue: &str,
+        chosen: &DeadLetters,
+    ) -> Result<Redriven, Error> {
+        let dead = self.queue_settings(topic, queue).await?.dead_letter_topic;
+        if dead.is_empty() {
+            return Err(Error::InvalidArgument("the queue has no dead-letter topic"));
+        }
+        if dead == HIDDEN_TOPIC {
+            let message =
+                "no rule allows this user to describe the queue's dead-letter topic".into();
+            return Err(Error::Refused(Refusal {
+                message,
+                ..Refusal::new(ErrorCode::AccessDenied)
+            }));
+        }
+        let partitions = match self.describe_topic(&dead).await {
+            Err(Error::UnknownTopic(_)) => 0,
+            // The redrive also accepts letters of other queues, and this policy would then remove them.
+            Ok(info) if info.settings.cleanup.policy == CleanupPolicy::Queue => {
+                return Err(Error::InvalidArgument(
+                    "a redrive would remove other dead letters from a topic with the policy queue: give the dead-letter topic the policy delete",
+                ));
+            }
+            info => info?.settings.partitions,
+        };
+        let name = format!("redrive-{:08x}", crc32c::crc32c(format!("{topic}/{queue}").as_bytes()));
+        let settings = QueueSettings { deliveries_max: 0, ..QueueSettings::default() };
+        let letters = QueueConfig { settings, ..QueueConfig::named(&dead, &name) };
+        let mut redriven = Redriven::default();
+        for partition in 0..partitions {
+            self.redrive_partition(&letters, partition, chosen, (topic, queue), &mut redriven)
+                .await?;
+        }
+        Ok(redriven)
+    }
+
+    async fn redrive_partition(
+        &self,
+        letters: &QueueConfig,
+        partition: u32,
+        chosen: &DeadLetters,
+        (topic, queue): (&str, &str),
+        redriven: &mut Redriven,
+    ) -> Result<(), Error> {
+        self.ask_status(&letters.topic, partition, QueueRequest::Configure(letters.creation()))
+            .await?;
+        // The letters that earlier calls left are due from now on, so they come before any letter beyond `end`.
+        self.release_jobs(&letters.topic, &letters.queue, partition, Offset(0)..Offset(u64::MAX))
+            .await?;
+        // Jobs that fail again during this call wait for the next one.
+        let end = self.offsets(&letters.topic, partition, Position::End).await?.committed_end;
+        let mut in_time = Offset(0)..end;
+        for (bound, time_ms) in
+            [(&mut in_time.start, chosen.since_ms), (&mut in_time.end, chosen.until_ms)]
+        {
+            if let Some(time_ms) = time_ms {
+                let offsets =
+                    self.offsets(&letters.topic, partition, Position::AppendTime(time_ms)).await?;
+                *bound = offsets.found.min(end);
+            }
+        }
+        let is_chosen = |letter: &QueueRecord| {
+            in_time.contains(&letter.offset) && chosen.includes(partition, letter)
+        };
+        let (mut acks, mut records_max) = (Vec::new(), REDRIVE_RECORDS);
+        while records_max > 0 || !acks.is_empty() {
+            let fetch = QueueFetch {
+                queue: letters.queue.clone(),
+                acks,
+                records_max,
+                ..QueueFetch::default()
+            };
+            let request =
+                AdminRequest::queue(&letters.topic, partition, QueueRequest::Fetch(fetch));
+            let AdminReply::Queue(QueueReply::Fetch(reply)) = self.ask(request).await? else {
+                return Err(WRONG_KIND);
+            };
+            let to_send: Vec<_> = reply.records.iter().filter(|letter| is_chosen(letter)).collect();
+            let (count, unsent) = self.send_back(&to_send, topic, queue).await?;
+            redriven.count += count;
+            redriven.too_large.extend(unsent.iter().map(|offset| (partition, *offset)));
+            if !reply.more || reply.records.iter().any(|letter| letter.offset >= end) {
+                records_max = 0;
+            }
+            let ack = |record: &QueueRecord| {
+                let (action, time_ms) = match is_chosen(record) && !unsent.contains(&record.offset)
+                {
+                    true => (AckAction::Accept, 0),
+                    false => (AckAction::Release, NOT_CHOSEN_DELAY_MS),
+                };
+                QueueAck {
+                    lease: reply.lease,
+                    first: record.offset,
+                    count: 1,
+                    action,
+                    time_ms,
+                    ..QueueAck::default()
+                }
+            };
+            acks = reply.records.iter().map(ack).collect();
+        }
+        Ok(())
+    }
+
+    /// Sends the letters that come from this queue, and waits until they are durable. Returns their number, and the offsets of
+    /// those that cannot be sent.
+    async fn send_back(
+        &self,
+        letters: &[&QueueRecord],
+        topic: &str,
+        queue: &str,
+    ) -> Result<(u64, Vec<Offset>), Error> {
+        let (producer, prefix) = (AsyncProducer::new(&self.inner), format!("{topic}/{queue}/"));
+        let (mut sends, mut unsent) = (Vec::new(), Vec::new());
+        for letter in letters {
+            let origin = letter
+                .header(ORIGIN)
+                .and_then(|origin| origin.strip_prefix(&prefix)?.split_once('/'));
+            let Some((partition, _)) = origin else { continue };
+            if letter.header(TRUNCATED).is_some() {
+                unsent.push(letter.offset);
+                continue;
+            }
+            let mut headers: Vec<_> = letter.application_headers().collect();
+            headers.push(Header { name: ONLY_QUEUE, value: Some(queue.as_bytes()) });
+            let mut record = Record::to(topic)
+                .headers(&headers)
+                .timestamp_ms(letter.timestamp_ms)
+                .level(Durability::QuorumDurable);
+            (record.partition, record.key, record.value) =
+                (partition.parse().ok(), letter.key.as_deref(), letter.value.as_deref());
+            sends.push((letter.offset, producer.send(&record).await));
+        }
+        let mut count = 0;
+        for (offset, send) in sends {
+            match async { send?.await }.await {
+                Ok(_) => count += 1,
+                Err(
+                    Error::RecordTooLarge { .. }
+                    | Error::Refused(Refusal { code: ErrorCode::BatchTooLarge, .. }),
+                ) => unsent.push(offset),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok((count, unsent))
+    }
+}
