@@ -145,8 +145,13 @@ pub fn verification(outcome: &Outcome) -> String {
     let checked = &outcome.verdict;
     let count = |count: u64| thousands(count as f64);
     if checked.is_clean {
+        let order = if outcome.scenario.readers.shared.is_some() {
+            "each at least once"
+        } else {
+            "each once, in order"
+        };
         return format!(
-            "Verified: all {} acknowledged of {} sent were read back, byte for byte, each once, in order and at the offset of its \
+            "Verified: all {} acknowledged of {} sent were read back, byte for byte, {order} and at the offset of its \
              acknowledgment ({} refused, {} without an answer).",
             count(checked.acknowledged),
             count(checked.sent),

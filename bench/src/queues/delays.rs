@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use corelog::queue::{Ack, Due, Job, QueueConfig, headers};
+use corelog::queue::{Ack, Due, QueueConfig, headers};
 use corelog_protocol::random::Random;
 
 use super::{Arguments, create, fill, total};
@@ -46,7 +46,7 @@ pub fn run(arguments: &Arguments, brokers: &Brokers, bounds: &mut Bounds) -> Res
             misplaced += u64::from(last.replace(rank) >= Some(rank));
             lateness.record_nanos(at.saturating_sub(due));
         }
-        worker.ack(jobs.into_iter().map(Job::detach), &Ack::Accept);
+        worker.answer(jobs, &Ack::Accept);
         if at >= sample_at {
             (peak, sample_at) = (peak.max(brokers.resident_bytes(0)), at + 100 * MILLIS);
         }

@@ -9,7 +9,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use corelog::queue::{Ack, Job, QueueConfig, QueueStatus, Receipt};
+use corelog::queue::{Ack, QueueConfig, QueueStatus, Receipt};
 use corelog_protocol::random::Random;
 use serde::{Deserialize, Serialize};
 
@@ -74,8 +74,7 @@ pub fn work(brokers: &[SocketAddr]) -> Result<bool> {
             since,
         });
         sleep(if random.below(500) == 0 { LEASE + WORK } else { WORK });
-        let is_confirmed =
-            worker.ack(jobs.into_iter().map(Job::detach), &Ack::Accept).wait().is_ok();
+        let is_confirmed = worker.answer(jobs, &Ack::Accept).wait().is_ok();
         since = now();
         log(Event::Answered { is_confirmed, at: since });
     }

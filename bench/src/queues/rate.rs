@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use corelog::Client;
-use corelog::queue::{Ack, Completion, Job, QueueConfig, QueueWorker};
+use corelog::queue::{Ack, Completion, QueueConfig, QueueWorker};
 
 use super::{Arguments, POLL, VALUE_BYTES, create, fill, total};
 use crate::brokers::Brokers;
@@ -165,8 +165,7 @@ impl Worker for CorelogWorker {
         let jobs = self.worker.recv_batch_blocking(batch, POLL)?;
         let count = jobs.len();
         if count > 0 {
-            self.acceptance =
-                Some(self.worker.ack(jobs.into_iter().map(Job::detach), &Ack::Accept));
+            self.acceptance = Some(self.worker.answer(jobs, &Ack::Accept));
         }
         Ok(count)
     }

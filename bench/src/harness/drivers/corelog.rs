@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use corelog::group::{GroupConfig, GroupConsumer};
+use corelog::queue::{Ack, QueueConfig, QueueStart, QueueWorker};
 use corelog::{
     Admin, BrokerId, CallbackProducer, Client, Consumer, ConsumerConfig, Leader, Offset,
     PartitionPlace, Position, Profile, Record as Sending, TopicSettings,
@@ -15,7 +17,7 @@ use super::{
     About, Acknowledged, Deliveries, Delivery, Driver, Failure, Message, Producer, Reader, Record,
     ShardWork, TopicPlan, id_of, tag_of,
 };
-use crate::harness::scenario::Messages;
+use crate::harness::scenario::{Messages, SharedReading};
 use crate::history::Partition;
 
 pub struct Corelog {
@@ -212,6 +214,23 @@ impl Driver for Corelog {
         Ok(Box::new(Receiver { consumer, numbers, next: BTreeMap::new(), _client: client }))
     }
 
+    fn shared_reader(&self, _: &TopicPlan, shared: &SharedReading) -> Result<Box<dyn Reader>> {
+        let names = &self.topics()?.names;
+        let client = builder(&self.addresses, &self.profile).connect()?;
+        Ok(match shared {
+            SharedReading::Group { group, .. } => {
+                let member = client.join(GroupConfig::new(group, names))?;
+                let numbers = names.iter().cloned().zip(0..).collect();
+                Box::new(Member { member, numbers, _client: client })
+            }
+            SharedReading::Queue { queue, .. } => {
+                let config = QueueConfig::named(&names[0], queue);
+                client.admin().create_queue(&config, QueueStart::Beginning)?;
+                Box::new(Worker { worker: client.queue(config)?, _client: client })
+            }
+        })
+    }
+
     fn leader(&self) -> Result<Option<BrokerId>> {
         let places = self.places(&self.topics()?.names[0])?;
         Ok(places.first().map(|place| place.broker))
@@ -326,5 +345,44 @@ impl Reader for Receiver {
                 bail!(error.error)
             }
         }
+    }
+}
+
+struct Member {
+    member: GroupConsumer,
+    /// Topics by name.
+    numbers: BTreeMap<String, u32>,
+    _client: Client,
+}
+
+impl Reader for Member {
+    fn poll(&mut self, timeout: Duration, take: &mut dyn FnMut(Record<'_>)) -> Result<()> {
+        let Some(batch) = self.member.recv_batch_blocking(timeout)? else { return Ok(()) };
+        let topic = *self.numbers.get(&*batch.topic).context("a record of another topic")?;
+        for record in batch.records() {
+            let (offset, key, value) = (record.offset.0, record.key, record.value);
+            take(Record { topic, partition: batch.partition, offset, key, value });
+        }
+        Ok(())
+    }
+}
+
+struct Worker {
+    worker: QueueWorker,
+    _client: Client,
+}
+
+/// Jobs that a worker leases at a time.
+const JOBS_MAX: usize = 100;
+
+impl Reader for Worker {
+    fn poll(&mut self, timeout: Duration, take: &mut dyn FnMut(Record<'_>)) -> Result<()> {
+        let jobs = self.worker.recv_batch_blocking(JOBS_MAX, timeout)?;
+        for job in &jobs {
+            let (partition, offset) = (job.receipt().partition, job.receipt().offset.0);
+            take(Record { topic: 0, partition, offset, key: job.key(), value: job.value() });
+        }
+        self.worker.answer(jobs, &Ack::Accept);
+        Ok(())
     }
 }

@@ -25,6 +25,7 @@ use corelog_protocol::produce::StageTimes;
 
 use super::clock::Clock;
 use super::mailbox::Mailbox;
+use super::scenario::SharedReading;
 use crate::history::{Partition, RecordId};
 
 /// A connection to one kind of broker.
@@ -39,6 +40,14 @@ pub trait Driver: Send + Sync {
 
     /// A new client that reads all topics from the beginning.
     fn reader(&self, plan: &TopicPlan) -> Result<Box<dyn Reader>>;
+
+    /// A new client that gets a share of the messages: at least once each, and in any order.
+    fn shared_reader(&self, _: &TopicPlan, _: &SharedReading) -> Result<Box<dyn Reader>> {
+        anyhow::bail!(
+            "the driver {} has no groups or queues: remove `readers.shared`",
+            self.about().name
+        )
+    }
 
     /// Leader of the first partition, if the broker has leaders.
     fn leader(&self) -> Result<Option<BrokerId>> {

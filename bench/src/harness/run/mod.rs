@@ -106,7 +106,8 @@ pub struct Prepared<'a> {
     run: Run<'a>,
     driver: &'a dyn Driver,
     producers: Vec<Box<dyn Producer>>,
-    consumer: Box<dyn Reader>,
+    /// Together they read every message.
+    consumers: Vec<Box<dyn Reader>>,
     catch_up: Vec<Box<dyn Reader>>,
 }
 
@@ -129,7 +130,12 @@ impl<'a> Prepared<'a> {
             retention_bytes: (topics.retention_mib > 0).then_some(topics.retention_mib << 20),
         };
         driver.make_topics(&plan)?;
-        let consumer = driver.reader(&plan)?;
+        let consumers = match &scenario.readers.shared {
+            None => vec![driver.reader(&plan)?],
+            Some(shared) => (0..shared.readers())
+                .map(|_| driver.shared_reader(&plan, shared))
+                .collect::<Result<_>>()?,
+        };
         let catch_up = (0..scenario.readers.catch_up).map(|_| driver.reader(&plan));
         let catch_up = catch_up.collect::<Result<_>>()?;
         let clock = Clock::starting_in(LEAD_TIME);
@@ -151,7 +157,7 @@ impl<'a> Prepared<'a> {
             sent_count: AtomicU64::new(0),
             phase: AtomicU8::new(Phase::Sending as u8),
         };
-        Ok(Self { run, driver, producers, consumer, catch_up })
+        Ok(Self { run, driver, producers, consumers, catch_up })
     }
 
     /// Sends, reads and verifies while `meanwhile` runs on this thread, and until everything is answered and read. An
@@ -161,12 +167,14 @@ impl<'a> Prepared<'a> {
         progress: Progress,
         meanwhile: impl FnOnce(&Run<'_>) -> Result<T>,
     ) -> Result<(T, Finished)> {
-        let Self { run, driver, producers, consumer, catch_up } = self;
+        let Self { run, driver, producers, consumers, catch_up } = self;
         let (value, catch_up) = std::thread::scope(|scope| -> Result<_> {
             let run = &run;
             // The other threads end in any case, also after a panic.
             let guard = EndOnDrop(run);
-            scope.spawn(move || reading::consume(run, consumer));
+            for consumer in consumers {
+                scope.spawn(move || reading::consume(run, consumer));
+            }
             let spawn = |reader| scope.spawn(move || reading::catch_up(run, reader));
             let catch_up: Vec<_> = catch_up.into_iter().map(spawn).collect();
             let sending = scope.spawn(move || {
@@ -209,6 +217,7 @@ fn collect(run: &Run<'_>, progress: Progress, driver: &dyn Driver) -> Result<()>
     let mut last_change = Instant::now();
     let (mut sent, mut delivered, mut read, mut unsent) = (vec![], vec![], vec![], vec![]);
     let mut open = 0_u64;
+    let mut in_order = reading::InOrder::default();
     loop {
         let is_last = run.has_reached(Phase::Draining);
         // Take the read records first and enter them last, so that the sends of all of them are already entered.
@@ -216,7 +225,11 @@ fn collect(run: &Run<'_>, progress: Progress, driver: &dyn Driver) -> Result<()>
         run.deliveries.take(&mut delivered);
         run.sent.take(&mut sent);
         run.unsent.take(&mut unsent);
-        let has_changed = !(read.is_empty() && delivered.is_empty() && sent.is_empty());
+        let has_read = !read.is_empty();
+        if run.scenario.readers.shared.is_some() {
+            in_order.sort(&mut read);
+        }
+        let has_changed = has_read || !delivered.is_empty() || !sent.is_empty();
         if has_changed {
             last_change = Instant::now();
         }

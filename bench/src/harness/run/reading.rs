@@ -37,6 +37,44 @@ impl<'a> Batches<'a> {
     }
 }
 
+/// Puts the batches of several readers into the order of their offsets, which the checker needs. Each keeps its time.
+///
+/// Groups and queues may deliver a record again, so only the first copy passes. A missing record keeps back all later ones
+/// of its partition, and the checker reports them as unread.
+#[derive(Default)]
+pub struct InOrder {
+    partitions: BTreeMap<Partition, Waiting>,
+}
+
+#[derive(Default)]
+struct Waiting {
+    /// All records before this offset have passed.
+    next: u64,
+    /// By first offset and time.
+    batches: BTreeMap<(u64, u64), ReadBatch>,
+}
+
+impl InOrder {
+    /// Replaces `batches` with the batches that can pass now.
+    pub fn sort(&mut self, batches: &mut Vec<(Partition, ReadBatch)>) {
+        for (partition, batch) in std::mem::take(batches) {
+            let waiting = self.partitions.entry(partition).or_default();
+            waiting.batches.insert((batch.base, batch.at), batch);
+            while let Some(entry) = waiting.batches.first_entry()
+                && entry.get().base <= waiting.next
+            {
+                let mut batch = entry.remove();
+                if batch.end() > waiting.next {
+                    batch.records.drain(..(waiting.next - batch.base) as usize);
+                    batch.base = waiting.next;
+                    waiting.next = batch.end();
+                    batches.push((partition, batch));
+                }
+            }
+        }
+    }
+}
+
 /// Reads everything until the run is over. In a scenario with an end, an error ends the run.
 pub fn consume(run: &Run<'_>, mut reader: Box<dyn Reader>) {
     let mut batches = Batches::new(&run.content);
@@ -91,4 +129,23 @@ pub fn catch_up(run: &Run<'_>, mut reader: Box<dyn Reader>) -> Result<CatchUp> {
     found.seconds = begin.elapsed().as_secs_f64();
     found.is_complete = found.records >= wanted;
     Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batches_of_several_readers_pass_in_order_and_once() {
+        let mut in_order = InOrder::default();
+        let mut add = |base, count| {
+            let mut batches = vec![((0, 0), ReadBatch { base, at: 0, records: vec![None; count] })];
+            in_order.sort(&mut batches);
+            batches.iter().map(|(_, batch)| (batch.base, batch.end())).collect::<Vec<_>>()
+        };
+        assert_eq!(add(2, 3), []);
+        assert_eq!(add(0, 3), [(0, 3), (3, 5)]);
+        assert_eq!(add(1, 4), []);
+        assert_eq!(add(6, 1), []);
+    }
 }

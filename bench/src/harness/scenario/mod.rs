@@ -91,10 +91,40 @@ pub struct Topics {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Readers {
+    /// The messages are verified by the members of a group or the workers of a queue, in place of one consumer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shared: Option<SharedReading>,
     /// Consumers that read everything from the beginning, besides the one that verifies.
     pub catch_up: u32,
     /// When they start.
     pub catch_up_at_seconds: f64,
+}
+
+/// Readers that share the messages, each with a client of its own.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(
+    untagged,
+    deny_unknown_fields,
+    expecting = "`group` and `members`, or `queue` and `workers`"
+)]
+pub enum SharedReading {
+    Group {
+        group: String,
+        members: u32,
+    },
+    /// The workers accept each message at once.
+    Queue {
+        queue: String,
+        workers: u32,
+    },
+}
+
+impl SharedReading {
+    pub fn readers(&self) -> u32 {
+        match *self {
+            Self::Group { members: count, .. } | Self::Queue { workers: count, .. } => count,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -247,7 +277,8 @@ impl Scenario {
     /// The same load for one of many short measurements: without faults and catch-up readers.
     #[must_use]
     pub fn as_trial(&self, seconds: f64) -> Self {
-        let (faults, readers) = (Vec::new(), Readers::default());
+        let (faults, readers) =
+            (Vec::new(), Readers { catch_up: 0, catch_up_at_seconds: 0.0, ..self.readers.clone() });
         Self { seconds, warm_up_seconds: seconds * 0.2, faults, readers, ..self.clone() }
     }
 
@@ -278,6 +309,13 @@ impl Scenario {
         within("topics.count", self.topics.count.into(), 1.0, 100_000.0)?;
         within("topics.partitions", self.topics.partitions.into(), 1.0, 1_000.0)?;
         within("readers.catch_up", self.readers.catch_up.into(), 0.0, 16.0)?;
+        if let Some(shared) = &self.readers.shared {
+            within("readers.shared", shared.readers().into(), 1.0, 1_000.0)?;
+            ensure!(
+                self.topics.count == 1 || matches!(shared, SharedReading::Group { .. }),
+                "a queue in `readers.shared` has one topic: set `topics.count` to 1"
+            );
+        }
         within("broker.count", self.broker.count as f64, 1.0, 9.0)?;
         let streams = u64::from(self.messages.producers) * u64::from(self.topics.count);
         within("messages.producers x topics.count", streams as f64, 1.0, f64::from(1 << 24))?;

@@ -23,6 +23,8 @@ shipped! {
     "retention-for-hours",
     "catch-up-beside-live",
     "end-to-end",
+    "consumer-group",
+    "work-queue",
     "three-brokers",
     "replicated-with-a-kill",
     "paused-follower",
