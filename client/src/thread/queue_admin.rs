@@ -24,6 +24,16 @@ pub enum QueueStart {
 }
 
 impl AsyncAdmin {
+    /// Returns the settings in force, with the overrides of a share group.
+    pub(super) async fn settings_in_force(
+        &self,
+        topic: &str,
+        queue: &str,
+    ) -> Result<QueueSettings, Error> {
+        let status = self.ask_status(topic, 0, describe(queue, 0)?).await?.pop();
+        status.and_then(|status| status.settings).ok_or_else(|| unknown_queue(topic, queue))
+    }
+
     /// Creates a queue on an existing topic. Returns the settings in force: an existing queue keeps its own.
     ///
     /// # Errors

@@ -71,7 +71,7 @@ impl AsyncAdmin {
         queue: &str,
         chosen: &DeadLetters,
     ) -> Result<Redriven, Error> {
-        let dead = self.queue_settings(topic, queue).await?.dead_letter_topic;
+        let dead = self.settings_in_force(topic, queue).await?.dead_letter_topic;
         if dead.is_empty() {
             return Err(Error::InvalidArgument("the queue has no dead-letter topic"));
         }
