@@ -167,17 +167,22 @@ def check_commits(workload):
                     raise Failure(f"{client.process.log.name} started at {place(event)}, although {committed} was committed")
 
 
-def run_protocol(trial, cluster, protocol):
-    chance = random.Random(f"{trial.options.seed} {protocol}")
-    victims = ["broker"] * trial.scaled(30) + ["consumer"] * trial.scaled(10)
+def run_with_kills(trial, workload, broker_kills, consumer_kills):
+    """Runs the workload to its end through these kills, in random order. Checks what holds for every kind of group."""
+    chance = random.Random(f"{trial.options.seed} {workload.name}")
+    victims = ["broker"] * broker_kills + ["consumer"] * consumer_kills
     chance.shuffle(victims)
-    workload = Workload(trial, cluster, protocol)
     workload.kill_in_turn(victims, chance)
     stored = workload.finish()
     repeated = len(workload.consumer_events("record_data")) - len(stored)
-    print(f"{protocol}: kills {dict(Counter(victims))}, {len(stored)} records, {repeated} consumed again", flush=True)
+    print(f"{workload.name}: kills {dict(Counter(victims))}, {len(stored)} records, {repeated} consumed again", flush=True)
     check_producer(workload, stored)
     check_consumers(workload, stored)
+
+
+def run_protocol(trial, cluster, protocol):
+    workload = Workload(trial, cluster, protocol)
+    run_with_kills(trial, workload, trial.scaled(30), trial.scaled(10))
     check_commits(workload)
 
 

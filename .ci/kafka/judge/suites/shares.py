@@ -3,13 +3,10 @@
 The clients print each record and each acknowledgment. Afterwards those events are compared with the topic.
 """
 
-import random
-from collections import Counter
-
 from .. import downloads, java, processes
 from ..processes import Failure, expect, kill_all
 from ..trial import needs
-from .kills import SESSION_TIMEOUT_MS, Workload, check_consumers, check_producer, place
+from .kills import SESSION_TIMEOUT_MS, Workload, place, run_with_kills
 
 MODES = {
     "auto": [],
@@ -50,18 +47,10 @@ def start_at_earliest(cluster, group):
 
 
 def run_mode(trial, cluster, mode):
-    chance = random.Random(f"{trial.options.seed} {mode}")
-    # After a change of leaders, Java's client may have a record twice in one poll. It then fails to acknowledge both explicitly.
-    victims = ["broker"] * (0 if mode == "renew" else trial.scaled(10)) + ["consumer"] * trial.scaled(4)
-    chance.shuffle(victims)
     start_at_earliest(cluster, mode)
     workload = ShareWorkload(trial, cluster, mode)
-    workload.kill_in_turn(victims, chance)
-    stored = workload.finish()
-    repeated = len(workload.consumer_events("record_data")) - len(stored)
-    print(f"{mode}: kills {dict(Counter(victims))}, {len(stored)} records, {repeated} consumed again", flush=True)
-    check_producer(workload, stored)
-    check_consumers(workload, stored)
+    # After a change of leaders, Java's client may have a record twice in one poll. It then fails to acknowledge both explicitly.
+    run_with_kills(trial, workload, 0 if mode == "renew" else trial.scaled(10), trial.scaled(4))
     check_acceptances(workload)
 
 
