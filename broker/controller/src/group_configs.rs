@@ -31,7 +31,7 @@ pub enum GroupConfigKey {
 pub enum OffsetReset {
     Earliest,
     Latest,
-    /// At the first record whose timestamp is at most so many ms ago.
+    /// The queues begin at the first record that is at most this old, in ms.
     Ago(u64),
 }
 

@@ -50,7 +50,7 @@ pub struct InOrder {
 struct Waiting {
     /// All records before this offset have passed.
     next: u64,
-    /// By first offset and time.
+    /// The batches that wait for earlier records, by first offset and time of reading.
     batches: BTreeMap<(u64, u64), ReadBatch>,
 }
 

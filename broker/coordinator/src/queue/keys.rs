@@ -25,7 +25,7 @@ use super::window::WaitingRecord;
 
 /// Estimate of the heap bytes of a key without cached records.
 const KEY_BYTES: usize = 200;
-/// Keys with so many cached records share half of the cache. So one busy key leaves room for the others.
+/// Number of cached records from which a key counts as busy. Busy keys share half of the cache, which leaves room for quiet keys.
 const BUSY_KEY_RECORDS: usize = 16;
 
 /// Keys are compared by a hash of 64 bits. A collision only makes one key wait for the other.

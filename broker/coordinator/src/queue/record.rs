@@ -53,12 +53,12 @@ pub enum Record {
         lease: Lease,
         ranges: Vec<Range<Offset>>,
     },
-    /// As `Attempts`, for records whose lease ends without an answer.
+    /// New states of records whose lease has ended without an answer.
     Revoked {
         cause: LeaseEnd,
         attempts: Vec<(Offset, Attempt)>,
     },
-    /// As `Attempts`, for many records with equal states.
+    /// New states of many records, with one entry for the equal states in a word of 64 offsets.
     AttemptWords {
         words: Vec<AttemptWord>,
     },

@@ -16,7 +16,7 @@ const ENTRIES_MAX: usize = 256;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Revocations {
-    /// By lease and first offset.
+    /// The revocations, by lease id and first offset.
     entries: BTreeMap<(u64, Offset), Revocation>,
     /// The list is complete for the leases from this id on.
     horizon: u64,

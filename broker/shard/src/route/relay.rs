@@ -29,7 +29,7 @@ const UNANSWERED: Refusal = Refusal::new(
 /// The requests to other brokers that are not answered yet.
 #[derive(Debug, Default)]
 pub(crate) struct Relays {
-    /// By token, and so by deadline.
+    /// The open requests by token. Tokens grow, so the first request has the earliest deadline.
     open: BTreeMap<u64, OpenRelay>,
     /// Replies come on the connection of their request, so those for an earlier process never arrive.
     last_token: u64,

@@ -287,7 +287,7 @@ impl<'a> SessionRequest<'a> {
         self.bytes_max = bytes_max;
         let width = (records_max / RECORDS_PER_PARTITION_MIN).min(bytes_max / BYTES_PER_PARTITION);
         let width = width.clamp(1, PARTITIONS_PER_ROUND_MAX) as usize;
-        // The watches go first, or a partition that is never empty would keep the others from being looked at.
+        // The watches begin before the first round. Otherwise a partition that is never empty would hide new records in empty ones.
         self.begin_watches();
         loop {
             let chosen = self.fetchable(width);
