@@ -18,6 +18,7 @@ mod fields;
 mod groups;
 mod health;
 mod login;
+mod operation;
 mod queues;
 mod session;
 mod slow;
@@ -37,8 +38,8 @@ pub use brokers::{
 };
 pub use cleanup::{Cleanup, CleanupChanges, CleanupPolicy, RETENTION_MS_DEFAULT};
 pub use cluster::{
-    BrokerStatus, ClusterStatus, ClusterStatusReply, FailedPrecondition, LANE_REPLICAS_MAX,
-    LANES_MAX, LaneLoad, LaneStatus, Operate, OperateReply, Operation, ReplicaStatus,
+    BrokerStatus, ClusterStatus, ClusterStatusReply, LANE_REPLICAS_MAX, LANES_MAX, LaneLoad,
+    LaneStatus, ReplicaStatus,
 };
 pub use configs::{ConfigAction, ConfigChange, TOPIC_CONFIGS_MAX, TopicConfig};
 pub use data::{
@@ -48,6 +49,7 @@ pub use data::{
 pub use groups::*;
 pub use health::{FINDINGS_MAX, Finding, Health, HealthReply, Peer, Severity};
 pub use login::{AuthChallenge, AuthResponse, CREDENTIALS_BYTES_MAX, Reauthenticate};
+pub use operation::{FailedPrecondition, Operate, OperateReply, Operation};
 pub use queues::*;
 pub use session::{ErrorReply, Hello, HelloReply, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN};
 pub use slow::*;

@@ -1,0 +1,311 @@
+//! Planned changes of the cluster, as an operator requests them, and the preconditions that can fail.
+
+use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
+
+use super::{LANE_REPLICAS_MAX, LANES_MAX, TABLES_MAX, check, message, read_root, sealed};
+use crate::generated::cluster as wire;
+use crate::ids::{BrokerId, LaneId};
+use crate::malformed::MalformedError;
+
+/// A planned change of the cluster. None of them loses acknowledged records, at any durability level.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Operation {
+    /// Transfers the leadership of a lane. The new leader also becomes its preferred leader.
+    Transfer {
+        /// The lane.
+        lane: LaneId,
+        /// The new leader. It must have a replica of the lane.
+        to: BrokerId,
+    },
+    /// Moves all leaderships away from a broker, until `Undrain`.
+    Drain {
+        /// The broker.
+        broker: BrokerId,
+    },
+    /// Ends `Drain`: the broker may lead lanes again.
+    Undrain {
+        /// The broker.
+        broker: BrokerId,
+    },
+    /// Reassigns the replicas of a lane. Its leader stays the same, and new replicas copy the whole lane.
+    Replace {
+        /// The lane.
+        lane: LaneId,
+        /// The new replicas, the preferred leader first. As many as before, at most [`LANE_REPLICAS_MAX`].
+        replicas: Vec<BrokerId>,
+    },
+    /// Removes a broker from the cluster, whether it runs or not. Its number is never reused. It must not have any
+    /// replicas.
+    Remove {
+        /// The broker.
+        broker: BrokerId,
+    },
+    /// Creates the missing lanes up to this number. They have as many replicas as the existing lanes, and receive new
+    /// partitions.
+    AddLanes {
+        /// The broker that leads the new lanes.
+        broker: BrokerId,
+        /// The highest new lane. Must be above the current number of lanes, and at most [`LANES_MAX`].
+        up_to: LaneId,
+    },
+}
+
+/// Request to start an operation, or to check whether it is possible.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Operate {
+    /// The requested change.
+    pub operation: Operation,
+    /// Only check the preconditions, and change nothing.
+    pub check_only: bool,
+    /// Time limit for the broker. 0: no limit.
+    pub timeout_ms: u32,
+}
+
+impl Operate {
+    /// Reads a control part.
+    pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
+        let table = read_root::<wire::Operate>(control, TABLES_MAX)?;
+        let (lane, broker) = (LaneId(table.lane()), BrokerId(table.broker()));
+        let operation = match table.operation() {
+            1 => Operation::Transfer { lane, to: broker },
+            2 => Operation::Drain { broker },
+            3 => Operation::Undrain { broker },
+            4 => {
+                let replicas = table.replicas().unwrap_or_default();
+                check(replicas.len() <= LANE_REPLICAS_MAX, "operate: too many replicas")?;
+                Operation::Replace { lane, replicas: replicas.iter().map(BrokerId).collect() }
+            }
+            5 => Operation::Remove { broker },
+            6 => Operation::AddLanes { broker, up_to: lane },
+            _ => return Err(MalformedError::new("operate: no such operation")),
+        };
+        Ok(Self { operation, check_only: table.check_only(), timeout_ms: table.timeout_ms() })
+    }
+}
+
+impl sealed::Table for Operate {
+    fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
+        let (operation, lane, broker, replicas) = match &self.operation {
+            Operation::Transfer { lane, to } => (1, lane.0, to.0, &[][..]),
+            Operation::Drain { broker } => (2, 0, broker.0, &[][..]),
+            Operation::Undrain { broker } => (3, 0, broker.0, &[][..]),
+            Operation::Replace { lane, replicas } => (4, lane.0, 0, &replicas[..]),
+            Operation::Remove { broker } => (5, 0, broker.0, &[][..]),
+            Operation::AddLanes { broker, up_to } => (6, up_to.0, broker.0, &[][..]),
+        };
+        let replicas: Vec<u32> = replicas.iter().map(|id| id.0).collect();
+        let args = wire::OperateArgs {
+            replicas: (!replicas.is_empty()).then(|| builder.create_vector(&replicas)),
+            operation,
+            lane,
+            broker,
+            check_only: self.check_only,
+            timeout_ms: self.timeout_ms,
+        };
+        wire::Operate::create(builder, &args).as_union_value()
+    }
+}
+
+/// A failed precondition of an operation. Nothing was changed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the fields' names say it")]
+pub enum FailedPrecondition {
+    /// The broker runs without a cluster.
+    #[error("this broker is not part of a cluster")]
+    NoCluster,
+    /// No broker has this id.
+    #[error("broker {broker} does not exist")]
+    UnknownBroker { broker: BrokerId },
+    /// No lane has this number.
+    #[error("lane {lane} does not exist")]
+    UnknownLane { lane: LaneId },
+    /// The lane has only one replica.
+    #[error("lane {lane} has only one replica")]
+    NotReplicated { lane: LaneId },
+    /// The broker has no replica of the lane.
+    #[error("broker {broker} has no replica of lane {lane}")]
+    NoReplica { lane: LaneId, broker: BrokerId },
+    /// The broker is unreachable.
+    #[error("broker {broker} is unreachable")]
+    BrokerUnreachable { broker: BrokerId },
+    /// The broker is draining.
+    #[error("broker {broker} is draining and must not lead")]
+    Draining { broker: BrokerId },
+    /// The lane has no leader now, or the leader has not reported the progress of its followers yet.
+    #[error("lane {lane} has no leader that serves clients")]
+    NoLeader { lane: LaneId },
+    /// A leadership transfer or reassignment of the lane is already running.
+    #[error("lane {lane} is being transferred or reassigned")]
+    MoveInProgress { lane: LaneId },
+    /// The replica is not caught up: it lacks this many entries.
+    #[error("broker {broker} is {entries} entries behind in lane {lane}")]
+    Behind { lane: LaneId, broker: BrokerId, entries: u64 },
+    /// All other replicas of the lane are on unreachable or draining brokers.
+    #[error("only broker {broker} can lead lane {lane} now")]
+    NoOtherLeader { lane: LaneId, broker: BrokerId },
+    /// The replicas are invalid: the lane needs `count` replicas on different brokers.
+    #[error("lane {lane} needs {count} replicas, each on a different broker")]
+    BadReplicas { lane: LaneId, count: u64 },
+    /// The lane already has exactly these replicas.
+    #[error("lane {lane} has these replicas already")]
+    SameReplicas { lane: LaneId },
+    /// The previous reassignment of the lane is still running.
+    #[error("the previous reassignment of lane {lane} has not finished")]
+    ReassignmentInProgress { lane: LaneId },
+    /// The broker leads the lane but is not among the new replicas.
+    #[error(
+        "broker {broker} leads lane {lane} and is not among the new replicas: transfer the leadership first"
+    )]
+    LeaderNotInNewReplicas { lane: LaneId, broker: BrokerId },
+    /// Too few current replicas remain. The lane would be unavailable until the new replicas have copied it.
+    #[error(
+        "lane {lane} would stop until the new replicas are caught up: replace one replica at a time"
+    )]
+    TooFewReplicasRemain { lane: LaneId },
+    /// The broker still has a replica of the lane, counts for its quorum, or is about to receive a replica.
+    #[error("broker {broker} has a replica of lane {lane}: move it to another broker first")]
+    HasReplicas { lane: LaneId, broker: BrokerId },
+    /// No other broker is reachable.
+    #[error("no broker except {broker} is reachable")]
+    NoOtherBroker { broker: BrokerId },
+    /// Fewer than a majority of the metadata group's voters would be reachable without the broker.
+    #[error("without broker {broker}, the metadata would have no majority of reachable voters")]
+    NoQuorumWithout { broker: BrokerId },
+    /// A lane with this number exists already.
+    #[error("lane {lane} exists already")]
+    LaneExists { lane: LaneId },
+    /// The lane number exceeds the maximum number of lanes.
+    #[error("lane {lane} is above the limit of {LANES_MAX} lanes")]
+    TooManyLanes { lane: LaneId },
+    /// This broker would replace the removed one as a voter of the metadata group, but it is unreachable. Until it is
+    /// back, the group could not tolerate another failure.
+    #[error(
+        "broker {broker} would become a metadata voter, but is unreachable: start it, or remove it first"
+    )]
+    SuccessorUnreachable { broker: BrokerId },
+}
+
+impl FailedPrecondition {
+    /// Whether the condition usually resolves itself soon.
+    #[must_use]
+    pub const fn is_temporary(self) -> bool {
+        matches!(
+            self,
+            Self::NoLeader { .. }
+                | Self::MoveInProgress { .. }
+                | Self::Behind { .. }
+                | Self::ReassignmentInProgress { .. }
+        )
+    }
+
+    /// Returns number, lane, broker and entries for the wire. 0 means none.
+    #[must_use]
+    pub const fn to_wire(self) -> (u8, u32, u32, u64) {
+        match self {
+            Self::NoCluster => (1, 0, 0, 0),
+            Self::UnknownBroker { broker } => (2, 0, broker.0, 0),
+            Self::UnknownLane { lane } => (3, lane.0, 0, 0),
+            Self::NotReplicated { lane } => (4, lane.0, 0, 0),
+            Self::NoReplica { lane, broker } => (5, lane.0, broker.0, 0),
+            Self::BrokerUnreachable { broker } => (6, 0, broker.0, 0),
+            Self::Draining { broker } => (7, 0, broker.0, 0),
+            Self::NoLeader { lane } => (8, lane.0, 0, 0),
+            Self::MoveInProgress { lane } => (9, lane.0, 0, 0),
+            Self::Behind { lane, broker, entries } => (10, lane.0, broker.0, entries),
+            Self::NoOtherLeader { lane, broker } => (11, lane.0, broker.0, 0),
+            Self::BadReplicas { lane, count } => (12, lane.0, 0, count),
+            Self::SameReplicas { lane } => (13, lane.0, 0, 0),
+            Self::ReassignmentInProgress { lane } => (14, lane.0, 0, 0),
+            Self::LeaderNotInNewReplicas { lane, broker } => (15, lane.0, broker.0, 0),
+            Self::TooFewReplicasRemain { lane } => (16, lane.0, 0, 0),
+            Self::HasReplicas { lane, broker } => (17, lane.0, broker.0, 0),
+            Self::NoOtherBroker { broker } => (18, 0, broker.0, 0),
+            Self::NoQuorumWithout { broker } => (19, 0, broker.0, 0),
+            Self::LaneExists { lane } => (20, lane.0, 0, 0),
+            Self::TooManyLanes { lane } => (21, lane.0, 0, 0),
+            Self::SuccessorUnreachable { broker } => (22, 0, broker.0, 0),
+        }
+    }
+
+    /// Inverse of [`Self::to_wire`]. Fields that the condition does not have must be 0.
+    ///
+    /// # Errors
+    /// If the number is unknown, or an unused field is not 0.
+    pub fn from_wire(
+        number: u8,
+        lane: u32,
+        broker: u32,
+        entries: u64,
+    ) -> Result<Self, MalformedError> {
+        let parts = (number, lane, broker, entries);
+        let (lane, broker) = (LaneId(lane), BrokerId(broker));
+        let obstacle = match number {
+            1 => Self::NoCluster,
+            2 => Self::UnknownBroker { broker },
+            3 => Self::UnknownLane { lane },
+            4 => Self::NotReplicated { lane },
+            5 => Self::NoReplica { lane, broker },
+            6 => Self::BrokerUnreachable { broker },
+            7 => Self::Draining { broker },
+            8 => Self::NoLeader { lane },
+            9 => Self::MoveInProgress { lane },
+            10 => Self::Behind { lane, broker, entries },
+            11 => Self::NoOtherLeader { lane, broker },
+            12 => Self::BadReplicas { lane, count: entries },
+            13 => Self::SameReplicas { lane },
+            14 => Self::ReassignmentInProgress { lane },
+            15 => Self::LeaderNotInNewReplicas { lane, broker },
+            16 => Self::TooFewReplicasRemain { lane },
+            17 => Self::HasReplicas { lane, broker },
+            18 => Self::NoOtherBroker { broker },
+            19 => Self::NoQuorumWithout { broker },
+            20 => Self::LaneExists { lane },
+            21 => Self::TooManyLanes { lane },
+            22 => Self::SuccessorUnreachable { broker },
+            _ => return Err(MalformedError::new("operate: no such obstacle")),
+        };
+        check(obstacle.to_wire() == parts, "operate: an obstacle that cannot be")?;
+        Ok(obstacle)
+    }
+}
+
+/// Result of an operation.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct OperateReply {
+    /// `Ok`: the metadata version in which the operation has started, or 0 if only its preconditions were checked.
+    /// `Err`: the failed precondition.
+    pub result: Result<u64, FailedPrecondition>,
+}
+
+impl OperateReply {
+    /// Reads a control part.
+    pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
+        let table = read_root::<wire::OperateReply>(control, TABLES_MAX)?;
+        let (lane, broker, entries) = (table.lane(), table.broker(), table.entries());
+        let result = match table.obstacle() {
+            0 => {
+                check((lane, broker, entries) == (0, 0, 0), "operate: named without an obstacle")?;
+                Ok(table.version())
+            }
+            number => {
+                check(table.version() == 0, "operate: done in spite of an obstacle")?;
+                Err(FailedPrecondition::from_wire(number, lane, broker, entries)?)
+            }
+        };
+        Ok(Self { result })
+    }
+}
+
+impl sealed::Table for OperateReply {
+    fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
+        let (version, (obstacle, lane, broker, entries)) = match self.result {
+            Ok(version) => (version, (0, 0, 0, 0)),
+            Err(obstacle) => (0, obstacle.to_wire()),
+        };
+        let args = wire::OperateReplyArgs { version, obstacle, lane, broker, entries };
+        wire::OperateReply::create(builder, &args).as_union_value()
+    }
+}
+
+message!(Operate);
+message!(OperateReply);
