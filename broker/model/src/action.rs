@@ -7,8 +7,8 @@ use crate::log::{Log, Position};
 pub enum Action {
     /// The controller enters the next epoch, without a leader.
     Enter,
-    /// The controller enters the next epoch, with replica `joiner` in the place of `out`.
-    Change { out: usize, joiner: usize },
+    /// The controller enters the next epoch, with other replicas. `members` has one bit for each, by its index.
+    Change { members: u8 },
     /// The replica promises `epoch`, and answers the fence if that epoch is the current one.
     Promise { id: usize, epoch: u8 },
     /// The replica answers the fence again, since something has changed.

@@ -7,7 +7,7 @@ use crate::config::Config;
 use crate::log::{Position, Slot};
 use crate::planted::Planted;
 use crate::repair;
-use crate::state::{Replica, State};
+use crate::state::{Replica, Role, State};
 
 /// Whether the bounds allow another epoch.
 pub(crate) fn may_enter(state: &State, config: &Config) -> bool {
@@ -26,19 +26,29 @@ pub(crate) fn enter(state: &mut State) {
     }
 }
 
-/// Whether `joiner` may replace `out`. Changes come one at a time, and a replica that has left does not return.
-pub(crate) fn may_change(state: &State, config: &Config, out: usize, joiner: usize) -> bool {
+/// Whether these replicas, one bit for each, may become the replica set. All spares join. Changes come one at a time, and a
+/// replica that has left does not return.
+pub(crate) fn may_change(state: &State, config: &Config, members: u8) -> bool {
+    let fits = |(id, replica): (usize, &Replica)| match members & (1 << id) != 0 {
+        true if replica.member_epochs == 0 => !replica.has_lost_disk,
+        true => replica.is_member(state.epoch),
+        false => replica.member_epochs != 0,
+    };
+    let is_ready_leader = |(id, replica): (usize, &Replica)| {
+        members & (1 << id) != 0
+            && matches!(replica.role, Role::Leading { epoch, .. } if epoch == state.epoch)
+            && replica.log.durable() == replica.log.len()
+    };
     state.changes > 0
         && may_enter(state, config)
+        && (!config.pauses_appends || state.replicas.iter().enumerate().any(is_ready_leader))
+        && members.count_ones() == u32::from(config.replicas_after)
         && state.replicas.iter().all(|replica| !replica.is_in_previous_set)
-        && state.replicas[out].is_member(state.epoch)
-        && state.replicas[joiner].member_epochs == 0
-        && !state.replicas[joiner].has_lost_disk
+        && state.replicas.iter().enumerate().all(fits)
 }
 
-/// The lane enters the next epoch with `joiner` in the place of `out`. The previous set still counts beside the new
-/// one.
-pub(crate) fn change(state: &mut State, config: &Config, out: usize, joiner: usize) {
+/// The lane enters the next epoch with these replicas. The previous set still counts beside the new one.
+pub(crate) fn change(state: &mut State, config: &Config, members: u8) {
     state.changes -= 1;
     for replica in &mut state.replicas {
         replica.is_in_previous_set =
@@ -46,8 +56,12 @@ pub(crate) fn change(state: &mut State, config: &Config, out: usize, joiner: usi
     }
     enter(state);
     let bit = 1 << state.epoch;
-    state.replicas[out].member_epochs &= !bit;
-    state.replicas[joiner].member_epochs |= bit | 1;
+    for (id, replica) in state.replicas.iter_mut().enumerate() {
+        match members & (1 << id) != 0 {
+            true => replica.member_epochs |= bit | 1,
+            false => replica.member_epochs &= !bit,
+        }
+    }
 }
 
 /// Whether the previous replica set can be dropped. The leader of exactly this epoch must have committed its epoch

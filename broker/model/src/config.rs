@@ -30,6 +30,10 @@ pub struct Config {
     pub wipes: u8,
     /// Number of changes of the replica set.
     pub changes: u8,
+    /// Size of the replica set after a change. With the same size one replica is replaced; otherwise some join or leave.
+    pub replicas_after: u8,
+    /// Whether a change waits for a leader that stays, has flushed its log, and appends no more in its epoch.
+    pub pauses_appends: bool,
     /// Whether a truncation takes effect before it is durable, so that a crash may undo it.
     pub lazy_truncation: bool,
     /// The planted error.
@@ -50,6 +54,8 @@ impl Config {
             rots: 0,
             wipes: 0,
             changes: 0,
+            replicas_after: 3,
+            pauses_appends: false,
             lazy_truncation: false,
             planted: Planted::Nothing,
         }
@@ -78,6 +84,22 @@ impl Config {
     /// Adds one spare replica and one change of the replica set.
     pub const fn change(self) -> Config {
         Config { spares: 1, changes: 1, ..self }
+    }
+
+    /// Adds one change of the replica set, from one size to another. At most five replicas.
+    pub const fn resize(self, from: u8, to: u8) -> Config {
+        Config {
+            replicas: from,
+            replicas_after: to,
+            spares: to.saturating_sub(from),
+            changes: 1,
+            ..self
+        }
+    }
+
+    /// Lets a change wait for a leader that has paused its appends.
+    pub const fn paused(self) -> Config {
+        Config { pauses_appends: true, ..self }
     }
 
     /// Lets spares follow the leader before they join.

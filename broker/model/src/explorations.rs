@@ -8,7 +8,7 @@ use crate::planted::Planted;
 pub type Exploration = (&'static str, Config);
 
 /// Take less than two minutes together, on two cores.
-pub const SMALL: [Exploration; 9] = [
+pub const SMALL: [Exploration; 12] = [
     ("late messages", Config::new(3, 2)),
     ("late messages, four epochs", Config::new(4, 2)),
     ("crashes", Config::new(3, 2).crashes(2)),
@@ -18,10 +18,16 @@ pub const SMALL: [Exploration; 9] = [
     ("rot", Config::new(2, 3).rots(1)),
     ("rot and torn writes", Config::new(2, 2).torn(1).rots(1)),
     ("a change of the set", Config::new(2, 2).change()),
+    ("from one replica to three", Config::new(3, 2).resize(1, 3)),
+    (
+        "from one replica to three, with learners and torn writes",
+        Config::new(2, 2).resize(1, 3).learners().torn(1),
+    ),
+    ("from three replicas to one", Config::new(2, 3).resize(3, 1).paused().torn(1)),
 ];
 
 /// Take seconds to minutes each, and gigabytes of memory.
-pub const LARGE: [Exploration; 11] = [
+pub const LARGE: [Exploration; 15] = [
     ("late messages, three entries", Config::new(3, 3)),
     ("crashes, three entries", Config::new(3, 3).crashes(1)),
     ("crashes, four epochs", Config::new(4, 2).crashes(1)),
@@ -33,6 +39,10 @@ pub const LARGE: [Exploration; 11] = [
     ("a change of the set, with learners", Config::new(2, 2).change().learners()),
     ("a change of the set, three epochs", Config::new(3, 2).change()),
     ("a lost disk and a change of the set", Config::new(2, 2).change().wipes(1).crashes(1)),
+    ("from one replica to three, three epochs", Config::new(3, 2).resize(1, 3).crashes(1)),
+    ("from three replicas to one, three epochs", Config::new(3, 2).resize(3, 1).crashes(1)),
+    ("from three replicas to five", Config::new(2, 2).resize(3, 5)),
+    ("from five replicas to three", Config::new(2, 2).resize(5, 3)),
 ];
 
 impl Planted {
@@ -52,6 +62,7 @@ impl Planted {
             Planted::OnlyIntactQuorumDrops => Config::new(2, 2).torn(2),
             Planted::MarkDroppedBeforeRepair => Config::new(2, 2).crashes(1).rots(1),
             Planted::NewSetOnly | Planted::OldSetForgottenAtOnce => Config::new(3, 2).change(),
+            Planted::QuorumOfOldSize => Config::new(3, 2).resize(1, 3),
             Planted::LearnerCounts => Config::new(2, 2).change().learners(),
             Planted::AmnesiaCounts => Config::new(2, 2).wipes(1),
             Planted::TruncationNotDurable => Config::new(3, 2).crashes(1).lazy_truncation(),

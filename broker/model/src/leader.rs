@@ -55,7 +55,8 @@ pub(crate) fn may_append(state: &State, config: &Config, id: usize) -> bool {
     let replica = &state.replicas[id];
     let Role::Leading { epoch, .. } = replica.role else { return false };
     let serves = epoch == replica.promised || config.has(Planted::BeginsBelowPromise);
-    serves && replica.log.len() < config.entries
+    let is_paused = config.pauses_appends && replica.is_in_previous_set && epoch < state.epoch;
+    serves && !is_paused && replica.log.len() < config.entries
 }
 
 /// The leader writes an entry, and sends it at the same time.
@@ -78,7 +79,10 @@ pub(crate) fn commit(state: &mut State, config: &Config, epoch: u8) {
         return;
     }
     let own = if replica.before_truncation.is_some() { 0 } else { replica.log.durable() };
-    let members = state.replicas.iter().filter(|replica| replica.is_member(epoch)).count();
+    let members = match config.has(Planted::QuorumOfOldSize) {
+        true => usize::from(config.replicas),
+        false => state.replicas.iter().filter(|replica| replica.is_member(epoch)).count(),
+    };
     let mut through: Vec<u8> = (state.replicas.iter().enumerate())
         .filter(|(_, replica)| replica.is_member(epoch) || config.has(Planted::LearnerCounts))
         .map(|(id, replica)| if id == leader { own } else { replica.acked[usize::from(epoch)] })

@@ -29,10 +29,9 @@ impl Model for Lane {
             actions.push(Action::Enter);
         }
         if state.changes > 0 {
-            let pairs = (0..count).flat_map(|out| (0..count).map(move |joiner| (out, joiner)));
-            let possible =
-                pairs.filter(|&(out, joiner)| authority::may_change(state, &self.0, out, joiner));
-            actions.extend(possible.map(|(out, joiner)| Action::Change { out, joiner }));
+            let sets =
+                (0..1 << count).filter(|members| authority::may_change(state, &self.0, *members));
+            actions.extend(sets.map(|members| Action::Change { members }));
         }
         if authority::may_finish_change(state) {
             actions.push(Action::FinishChange);
@@ -50,7 +49,7 @@ impl Model for Lane {
         let state = &mut next;
         match action {
             Action::Enter => authority::enter(state),
-            Action::Change { out, joiner } => authority::change(state, config, out, joiner),
+            Action::Change { members } => authority::change(state, config, members),
             Action::Promise { id, epoch } => replica::promise(state, config, id, epoch),
             Action::Answer { id } => {
                 let answer = replica::answer(state, config, id)?;

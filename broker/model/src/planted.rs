@@ -31,6 +31,8 @@ pub enum Planted {
     NewSetOnly,
     /// The previous replica set is dropped when the new leader is appointed, not when its epoch start is committed.
     OldSetForgottenAtOnce,
+    /// After the replica set has grown, the leader counts the quorum of its former size.
+    QuorumOfOldSize,
     /// The acknowledgments of a learner count.
     LearnerCounts,
     /// A replica that has lost its disk continues under its old id.
@@ -53,7 +55,7 @@ pub enum Planted {
 
 impl Planted {
     /// Every error, in the order above.
-    pub const ALL: [Planted; 22] = [
+    pub const ALL: [Planted; 23] = [
         Planted::AckBeforeMatch,
         Planted::PromiseNotDurable,
         Planted::FencedLeaderCounts,
@@ -67,6 +69,7 @@ impl Planted {
         Planted::MarkDroppedBeforeRepair,
         Planted::NewSetOnly,
         Planted::OldSetForgottenAtOnce,
+        Planted::QuorumOfOldSize,
         Planted::LearnerCounts,
         Planted::AmnesiaCounts,
         Planted::TwoProposals,

@@ -104,7 +104,6 @@ pub enum Violation {
     CommittedTruncated,
 }
 
-/// The world.
 /// The state of the model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
@@ -132,7 +131,7 @@ pub struct State {
 
 impl Hash for State {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let mut order: [usize; 4] = [0, 1, 2, 3];
+        let mut order: [usize; 5] = [0, 1, 2, 3, 4];
         let order = &mut order[..self.replicas.len()];
         order.sort_unstable_by(|&left, &right| self.replicas[left].cmp(&self.replicas[right]));
         for &index in order.iter() {

@@ -40,6 +40,7 @@ found! {
     an_unreadable_entry_forgotten_before_its_replacement_is_durable: MarkDroppedBeforeRepair,
     a_change_of_the_set_with_a_quorum_of_the_new_one_only: NewSetOnly,
     a_previous_set_dropped_before_the_new_one_has_all_entries: OldSetForgottenAtOnce,
+    a_quorum_of_the_former_size: QuorumOfOldSize,
     a_learner_that_counts: LearnerCounts,
     a_replica_that_lost_its_disk_and_still_counts: AmnesiaCounts,
     a_second_proposal_for_an_epoch: TwoProposals,

@@ -28,6 +28,12 @@ fn every_small_exploration_ends_without_a_counterexample() {
 }
 
 #[test]
+fn lane_that_shrinks_without_a_pause_can_be_left_without_a_leader() {
+    let found = shortest_counterexample(Config::new(2, 2).resize(3, 1).torn(1));
+    assert!(found.is_some_and(|(property, _)| property.starts_with("I14")));
+}
+
+#[test]
 fn two_damaged_copies_of_three_can_lose_committed_entries() {
     assert!(shortest_counterexample(Config::new(1, 1).rots(1)).is_none());
     assert!(shortest_counterexample(Config::new(1, 1).rots(2)).is_some());
