@@ -73,7 +73,7 @@ impl Queue {
                         self.leases.extend(offset, lease.id, deadline);
                     }
                 }
-                Stage::Held(_) | Stage::Leased => ended.extend(
+                Stage::Held(_) => ended.extend(
                     word.offsets().map(|offset| (offset, self.uncounted(cx.now.wall, offset))),
                 ),
                 _ => {}

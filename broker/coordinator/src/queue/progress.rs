@@ -49,7 +49,6 @@ impl Progress {
                 let Self { finished, skipped, .. } = std::mem::take(self);
                 *self = Self { finished, skipped, is_deleted: true, ..Self::default() };
             }
-            Record::Leased { ranges } => self.deliver(ranges, Stage::Leased),
             Record::Granted { lease, ranges } => self.deliver(ranges, Stage::Held(*lease)),
             Record::Attempts { attempts } => {
                 attempts.iter().for_each(|(offset, attempt)| self.attempts.insert(*offset, attempt))

@@ -24,10 +24,6 @@ pub enum Record {
     Settings(QueueSettings),
     /// Removes every trace of the queue.
     Forgotten,
-    /// Written only by earlier versions: as `Granted`, with `Stage::Leased`.
-    Leased {
-        ranges: Vec<Range<Offset>>,
-    },
     /// Changes nothing. Its commit proves that the leader still leads, for answers that have no other record.
     Barrier,
     Attempts {
@@ -92,8 +88,6 @@ pub struct AttemptWord {
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Stage {
-    /// A lease of an earlier version, which has stored no id. The next leader ends it.
-    Leased,
     Released {
         at: Wall,
         delay_ms: u32,
@@ -186,7 +180,6 @@ pub fn push_range(ranges: &mut Vec<Range<Offset>>, offsets: Range<Offset>) {
 variants!(Record {
     1 => Settings(settings),
     2 => Forgotten,
-    3 => Leased { ranges(read_leased) },
     4 => Barrier,
     5 => Attempts { attempts(read_attempts) },
     6 => Finished { outcome, ranges },
@@ -202,7 +195,6 @@ variants!(Record {
     16 => Removed(jobs),
 });
 variants!(Stage {
-    0 => Leased,
     1 => Released { at, delay_ms },
     2 => Rejecting { reason },
     3 => Held(lease),

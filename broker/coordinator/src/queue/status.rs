@@ -46,7 +46,6 @@ impl Queue {
         let Some(attempt) = self.progress.attempts.get(offset) else { return pending };
         pending.deliveries = attempt.deliveries;
         pending.state = match attempt.stage {
-            Stage::Leased => PendingState::Leased,
             Stage::Held(lease) => {
                 let left = self.leases.deadline(offset).map(|at| at.since(cx.now.monotonic));
                 pending.wait_ms = left.map_or(lease.length_ms.into(), |nanos| nanos / 1_000_000);

@@ -467,11 +467,16 @@ fn clock_that_was_a_year_ahead_delays_no_record_by_a_year() {
 
 #[test]
 fn forged_lease_of_many_offsets_is_not_decoded() {
+    let lease = record::Lease {
+        id: 1,
+        worker: None,
+        fetch: Default::default(),
+        length_ms: 1,
+        is_isolated: false,
+    };
     let decodes = |end| {
-        Record::decode(
-            &Record::Leased { ranges: vec![Offset(0)..Offset(1), Offset(1)..Offset(end)] }.encode(),
-        )
-        .is_ok()
+        let ranges = vec![Offset(0)..Offset(1), Offset(1)..Offset(end)];
+        Record::decode(&Record::Granted { lease, ranges }.encode()).is_ok()
     };
     assert_eq!([1_000, 1_001, 1 << 60, 0].map(decodes), [true, false, false, false]);
 }
