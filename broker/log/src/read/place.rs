@@ -46,7 +46,6 @@ pub fn locate(
     offset: Offset,
 ) -> Result<(ReadableSegment, Offset), Offset> {
     let mut lost_to = partition.committed_end;
-    // Newest segment first, since most consumers are near the end.
     if let Some(active) = &segments.active
         && let Some(part) = active.active_part(partition)
     {
@@ -55,17 +54,21 @@ pub fn locate(
         }
         lost_to = lost_to.min(Offset(part.first_offset));
     }
-    for sealed in segments.sealed.iter().rev() {
-        let Some(part) = sealed.find(partition.id) else { continue };
-        if part.first <= offset.0 && offset.0 < part.next {
-            return Ok((sealed.into(), Offset(part.next).min(partition.committed_end)));
+    // A binary search for the last part that begins at or below the offset. Segments without the partition are skipped.
+    let (mut range, mut last) = (0..segments.sealed.len(), None);
+    while !range.is_empty() {
+        let middle = range.start.midpoint(range.end);
+        match (middle..range.end).find_map(|at| Some((at, segments.sealed[at].find(partition.id)?)))
+        {
+            Some((at, part)) if part.first <= offset.0 => {
+                (range.start, last) = (at + 1, Some((at, part)))
+            }
+            Some((_, part)) => (range.end, lost_to) = (middle, lost_to.min(Offset(part.first))),
+            None => range.end = middle,
         }
-        if part.next <= offset.0 {
-            break;
-        }
-        lost_to = lost_to.min(Offset(part.first));
     }
-    Err(lost_to)
+    let (at, part) = last.filter(|(_, part)| offset.0 < part.next).ok_or(lost_to)?;
+    Ok(((&segments.sealed[at]).into(), Offset(part.next).min(partition.committed_end)))
 }
 
 /// The first offset from `offset` on that compaction has not removed together with all others of its segment. Never
@@ -161,7 +164,12 @@ pub fn point_in_active(
             let near = active
                 .points_back(&part)
                 .find(|point| is_read && point.offset <= selection.wanted().0);
-            near.or_else(|| selection.start_point(&active.points_of(&part)))
+            near.or_else(|| {
+                // A search by time may be for a batch that is not on the disk yet.
+                let mut points = active.points_of(&part);
+                points.retain(|point| point.position < active.durable_position);
+                selection.start_point(&points)
+            })
         }
         Target::Lane(selection) => active.point_before(selection.from()),
         Target::Index(_) => None,

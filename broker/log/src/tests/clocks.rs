@@ -85,3 +85,25 @@ fn search_by_time_skips_records_of_a_clock_that_was_ahead_since_the_start() {
         }
     }
 }
+
+#[test]
+fn search_by_time_ignores_batches_that_are_not_on_the_disk_yet() {
+    let mut config = config();
+    (config.segment_bytes, config.segment_bytes_first) = (1 << 20, 1 << 20);
+    config.body_bytes_max = 128 << 10;
+    let mut rig = Rig::started(config, Disk::new());
+    rig.commit(P, &body(1, 100));
+    // The batch behind this one gets a point in the index.
+    rig.append(P, &body(2, 70_000)).unwrap();
+    rig.now.wall.0 += 1;
+    rig.append(P, &body(3, 100)).unwrap();
+    let now = rig.now.wall.0;
+    let answer = rig.call(|log, io| log.offset_at_time(io, P, Offset(0), now));
+    rig.run();
+    let done = rig.events.iter().find_map(|event| match event {
+        LogEvent::LookupDone { answer, .. } => Some(*answer),
+        _ => None,
+    });
+    let answer = done.unwrap_or(answer);
+    assert!(matches!(answer, Lookup::Found(_)), "{answer:?}");
+}
