@@ -438,3 +438,22 @@ fn batch_that_is_larger_than_a_segment_is_stored_and_survives_a_restart() {
         assert!(fetched[0].1[0].1.starts_with(text), "{offset}");
     }
 }
+
+#[test]
+fn fetch_reads_no_further_partitions_once_a_batch_has_not_fitted_into_its_reply() {
+    let mut world = World::with(1, |config| config.frame_bytes_max = 256 << 10);
+    let (client, partitions) = world.orders(20);
+    for partition in &partitions {
+        world.commit(client, *partition, &batch(&"a".repeat(100_000), 1));
+    }
+    world.crash_and_restart(1);
+    let reads = |world: &World| -> u64 {
+        let lanes = world.nodes[0].shard.lane_counters();
+        lanes.map(|(_, counters)| counters.reads_cold + counters.reads_cached).sum()
+    };
+    let (client, before) = (world.client(0), reads(&world));
+    let wanted: Vec<_> = partitions.iter().map(|partition| (*partition, 0)).collect();
+    let fetched = records(&world.call(client, 1, &fetch_of(&wanted, 0, 0)));
+    assert_eq!(fetched.iter().filter(|(_, records)| !records.is_empty()).count(), 2);
+    assert_eq!(reads(&world) - before, 3);
+}

@@ -69,6 +69,8 @@ struct FetchJob {
     pieces: Vec<Piece>,
     bytes: usize,
     has_error: bool,
+    /// An entry did not fit into the reply. The remaining partitions are not read, or each could be read in vain.
+    is_full: bool,
     /// The pass waited for the disk, so partitions read earlier may have grown.
     is_stale: bool,
     /// Bytes that must be committed before the fetch runs again.
@@ -221,7 +223,7 @@ impl FetchHandler<'_> {
         let reply_bytes_max =
             (job.fetch.bytes_max as usize).min(job.reply_bytes_max(cx).saturating_sub(control));
         let room_in_reply = reply_bytes_max.saturating_sub(job.bytes);
-        if is_beyond_follower || room_in_reply == 0 && job.bytes > 0 {
+        if is_beyond_follower || job.is_full || room_in_reply == 0 && job.bytes > 0 {
             return Some(ReadPlan::Skip(Ok(bounds)));
         }
         let bytes_max = wanted.bytes_max.clamp(1, room_in_reply.max(1) as u32);
@@ -308,6 +310,7 @@ impl FetchHandler<'_> {
                 let whole = job.bytes + bytes as usize + control;
                 if job.bytes > 0 && whole > job.reply_bytes_max(cx) {
                     // The entry is too large for the rest of this reply. The next fetch starts with it.
+                    job.is_full = true;
                     for piece in job.pieces.drain(before..) {
                         cx.memory.release(piece.slot);
                     }
@@ -420,6 +423,7 @@ impl FetchHandler<'_> {
         let Some(job) = self.fetches.jobs.get_mut(id) else { return };
         let is_enough = job.bytes >= job.fetch.bytes_min as usize
             || job.has_error
+            || job.is_full
             || job.is_forced
             || is_stopping
             || job.deadline <= now;
@@ -588,6 +592,7 @@ impl Fetches {
             pieces: Vec::new(),
             bytes: 0,
             has_error: false,
+            is_full: false,
             is_stale: false,
             missing_bytes: 0,
             is_forced: wait == Nanos(0),
