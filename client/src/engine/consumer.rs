@@ -28,15 +28,17 @@ pub enum Fetched {
     Error { assignment: AssignmentId, topic: Arc<str>, partition: u32, error: Error },
 }
 
-/// One fetch may return up to this fraction of the budget: an eighth.
-pub(super) const BUDGET_PARTS: usize = 8;
+/// One fetch may return up to this fraction of the budget: an eighth, while few fetches are in flight.
+const BUDGET_PARTS: usize = 8;
 
 #[derive(Debug)]
 pub(super) struct Consumer {
     pub config: ConsumerConfig,
     /// Budget in use, bytes: fetched and not yet taken, and reserved for fetches in flight.
     pub used: usize,
-    pub reserved: usize,
+    reserved: usize,
+    /// Number of fetches in flight.
+    fetches: usize,
     /// Assignments that wait for free budget.
     pub starved: Vec<AssignmentId>,
     /// Assignments with a batch or error to take, served in turn.
@@ -54,6 +56,7 @@ impl Consumer {
             config,
             used: 0,
             reserved: 0,
+            fetches: 0,
             starved: Vec::new(),
             readable: VecDeque::new(),
             paused: BTreeSet::new(),
@@ -63,13 +66,37 @@ impl Consumer {
     }
 
     /// Free budget, bytes.
-    pub(super) fn room(&self) -> usize {
+    fn room(&self) -> usize {
         self.config.ahead_bytes_max.saturating_sub(self.used + self.reserved)
     }
 
     /// Whether there is budget for another fetch.
     fn has_room(&self) -> bool {
-        self.room() > self.config.ahead_bytes_max / BUDGET_PARTS
+        self.room() > self.config.ahead_bytes_max / self.parts()
+    }
+
+    /// Number of parts into which the budget is divided. A fetch holds its part while it waits for records. So there are more
+    /// parts than fetches: otherwise the partitions of idle fetches would keep all others from being fetched.
+    fn parts(&self) -> usize {
+        BUDGET_PARTS.max(self.fetches + 2)
+    }
+
+    /// Reserves at most `wanted` bytes for the answer to a fetch. `None` if the budget is used up.
+    pub(super) fn reserve(&mut self, wanted: usize) -> Option<usize> {
+        let mut part = self.config.ahead_bytes_max / self.parts();
+        if self.parts() == BUDGET_PARTS {
+            part = part.max(self.config.partition_bytes_max as usize);
+        }
+        let bytes = Some(self.room().min(part.max(1)).min(wanted)).filter(|bytes| *bytes > 0)?;
+        self.reserved += bytes;
+        self.fetches += 1;
+        Some(bytes)
+    }
+
+    /// A fetch has ended, for which so many bytes were reserved.
+    pub(super) fn release(&mut self, bytes: usize) {
+        self.reserved -= bytes;
+        self.fetches -= 1;
     }
 }
 

@@ -3,7 +3,7 @@
 
 use super::accept::{FetchedBatch, accept_entries};
 use super::assignment::{AssignmentId, FetchState, Stage};
-use super::consumer::{BUDGET_PARTS, ConsumerId, Consumers};
+use super::consumer::{ConsumerId, Consumers};
 use super::context::{Context, RETRY_NANOS, Retry};
 use super::link::Frame;
 use super::outcomes::means_stale_metadata;
@@ -253,14 +253,8 @@ impl Consumers {
         let frame_bytes_max = cx.config.frame_bytes_max.saturating_sub(REPLY_CONTROL_BYTES).max(1);
         let consumer = &mut self[group.consumer];
         let partition_bytes_max = consumer.config.partition_bytes_max as usize;
-        let part = consumer.config.ahead_bytes_max / BUDGET_PARTS;
-        let bytes_max = consumer
-            .room()
-            .min(part.max(partition_bytes_max))
-            .min(group.items.len().saturating_mul(partition_bytes_max))
-            .min(frame_bytes_max);
-        consumer.reserved += bytes_max;
-        if bytes_max > 0 {
+        let wanted = group.items.len().saturating_mul(partition_bytes_max).min(frame_bytes_max);
+        if let Some(bytes_max) = consumer.reserve(wanted) {
             return Some(bytes_max);
         }
         for item in &group.items {
@@ -275,7 +269,7 @@ impl Consumers {
 
     /// Ends a fetch, whatever its result: frees its reserved budget, and marks its assignments as not being fetched.
     fn end_fetch(&mut self, fetch: &FetchRequest) {
-        self[fetch.consumer].reserved -= fetch.bytes_max;
+        self[fetch.consumer].release(fetch.bytes_max);
         self.free_slot(fetch.consumer);
         for item in &fetch.items {
             if let Some(at) = self.assignments.get_mut(&item.assignment)
@@ -350,7 +344,14 @@ impl Consumers {
     ) -> Result<(), ProtocolViolation> {
         self.end_fetch(fetch);
         let outcome = self.accept_reply(cx, &fetch.items, frame, effects);
-        for item in &fetch.items {
+        // A broker fills its reply in the order of the request. So the partitions behind the last one with records come first now.
+        let has_records = |item: &FetchItem| {
+            self.assignments.get(&item.assignment).is_some_and(|at| at.buffer.bytes > 0)
+        };
+        let (served, rest) = fetch
+            .items
+            .split_at(fetch.items.iter().rposition(has_records).map_or(0, |last| last + 1));
+        for item in rest.iter().chain(served) {
             self.schedule_fetch(cx, item.assignment);
         }
         self.resume_starved(cx, fetch.consumer);

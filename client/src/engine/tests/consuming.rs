@@ -1,5 +1,7 @@
 //! Consuming: positions, validation, fetch budget, and sharing of fetches.
 
+use std::collections::{BTreeSet, VecDeque};
+
 use super::peer::*;
 use crate::Error;
 use crate::engine::*;
@@ -321,6 +323,23 @@ fn idle_partitions_share_a_few_long_fetches() {
     let rest = scene.requests();
     assert_eq!(rest.len(), 1);
     assert_eq!(rest[0].fetch().partitions.len(), 43);
+}
+
+#[test]
+fn busy_partitions_leave_budget_for_those_of_other_shards() {
+    let shards: Vec<u16> = (0..32).map(|partition| partition % 4).collect();
+    let mut scene = Scene::with_topic(config(), &shards);
+    scene.consume(ConsumerConfig::default(), 0..32, 0);
+    let mut in_flight = VecDeque::from(scene.handshake());
+    let mut fetched = BTreeSet::new();
+    // The answers come one at a time, so the budget of two fetches is never free at once.
+    for _ in 0..200 {
+        let request = in_flight.pop_front().expect("a fetch");
+        fetched.extend(request.fetch().partitions.iter().map(|wanted| wanted.partition));
+        scene.answer_fetch(&request, 0, &[]);
+        in_flight.extend(scene.handshake());
+    }
+    assert_eq!(fetched.len(), 32);
 }
 
 #[test]
