@@ -20,15 +20,15 @@ pub(super) struct Acked<'a> {
 }
 
 /// Whether this error code means that the broker does not lead the lane, so that the topic's metadata must be
-/// refreshed. `has_peers`: the cluster has several brokers, so a broker that is stopping or recovering may have been
-/// replaced as leader.
+/// refreshed. `has_peers`: the cluster has several brokers, so a broker that is stopping, recovering or removed may
+/// have been replaced as leader.
 pub(super) fn means_stale_metadata(code: ErrorCode, has_peers: bool) -> bool {
     match code {
         ErrorCode::UnknownPartition
         | ErrorCode::UnknownTopic
         | ErrorCode::NotLeader
         | ErrorCode::Moved => true,
-        ErrorCode::Stopping | ErrorCode::Recovering => has_peers,
+        ErrorCode::Stopping | ErrorCode::Recovering | ErrorCode::BrokerRemoved => has_peers,
         _ => false,
     }
 }

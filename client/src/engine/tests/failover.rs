@@ -574,3 +574,16 @@ fn random_failovers_append_each_acknowledged_record_once_and_in_order() {
     // The run must have covered elections, failures and deliveries.
     assert!(moved > 500 && failed > 100 && told_all > 10_000, "{moved} {failed} {told_all}");
 }
+
+#[test]
+fn consumer_that_asks_a_removed_broker_goes_on_at_the_new_leader() {
+    let mut cluster = ThreeBrokers::new(|_| {});
+    let consumer = cluster.scene.consume(ConsumerConfig::default(), [0], 0);
+    cluster.run(20);
+    cluster.elect_and_tell(2, &[1, 2, 3]);
+    let waiting = cluster.fetches.pop().expect("a fetch at broker 1");
+    cluster.scene.refuse(&waiting, ErrorCode::BrokerRemoved, 0);
+    send(&mut cluster, 1);
+    cluster.run(500);
+    assert_eq!(values(take(&mut cluster.scene, consumer)), [(0, "r1".to_owned())]);
+}

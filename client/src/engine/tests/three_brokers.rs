@@ -24,7 +24,7 @@ pub struct ThreeBrokers {
     pub log: Vec<AppendedBatch>,
     /// Number of requests by broker and kind.
     pub request_counts: BTreeMap<(u32, FrameKind), usize>,
-    fetches: Vec<ClientRequest>,
+    pub fetches: Vec<ClientRequest>,
     /// Fetches waiting at followers, with their deadline.
     follower_fetches: Vec<(ClientRequest, Monotonic)>,
     /// The leader refuses offsets beyond the end as out of range, instead of waiting for them.

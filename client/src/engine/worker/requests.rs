@@ -459,8 +459,9 @@ impl<T> Worker<'_, T> {
 
 /// Whether the same request may succeed later.
 fn is_temporary(error: &Error) -> bool {
-    // A worker builds only valid requests, so a malformed one was damaged on its way.
-    let is_damaged =
-        matches!(error, Error::Refused(refusal) if refusal.code == ErrorCode::Malformed);
-    error.may_retry() || !error.is_definite() || is_damaged
+    // A worker builds only valid requests, so a malformed one was damaged on its way. The lanes of a removed broker have
+    // other leaders.
+    let passing = [ErrorCode::Malformed, ErrorCode::BrokerRemoved];
+    let will_pass = matches!(error, Error::Refused(refusal) if passing.contains(&refusal.code));
+    error.may_retry() || !error.is_definite() || will_pass
 }
