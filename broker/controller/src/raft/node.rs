@@ -99,6 +99,8 @@ struct Disk {
     /// Term and vote of the last hard state record, and the number of that record.
     vote: (u64, u64),
     vote_record: RecordNumber,
+    /// Commit index at the start. The changes of members up to it are known to be committed after any restart.
+    recovered_commit: u64,
 }
 
 /// The election timeout of this member, from the given random numbers.
@@ -229,6 +231,7 @@ impl RaftNode {
             in_flight: VecDeque::new(),
             vote: (hard.term, hard.vote.map_or(0, |id| id.0)),
             vote_record: 0,
+            recovered_commit: hard.commit,
         };
         let mut group = Self {
             config,

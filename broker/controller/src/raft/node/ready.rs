@@ -84,6 +84,15 @@ impl RaftNode {
             self.record(&Record::Entry { commit: hard.commit, entry });
         }
         let committed = ready.take_committed_entries();
+        // The next entry would record the commit index, but may never come. Without it, a restarted member would ask
+        // voters that have left.
+        let is_new_change = |entry: &Entry| {
+            entry.index > self.disk.recovered_commit
+                && matches!(convert::entry_from_crate(entry).payload, Payload::Members(_))
+        };
+        if committed.iter().any(is_new_change) {
+            self.record(&Record::HardState(hard));
+        }
         let messages: Vec<PeerMessage> = held.iter().map(convert::message_from_crate).collect();
         let number = ready.number();
         self.raw.advance_append_async(ready);
